@@ -4,6 +4,8 @@
 # Where cargo puts the programs.
 # shellcheck disable=SC2034
 built=${CARGO_TARGET_DIR:-target}/debug
+# Shared by all clones on this machine.
+cache=${REVOQ_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/revoq}
 
 say() { printf '\033[1m==>\033[0m %s\n' "$*"; }
 die() {
@@ -55,7 +57,7 @@ rocksdb() {
   local version folder
   version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = "\(.*\)"$/\1/p}' Cargo.lock)
   [ -n "$version" ] || die "Cargo.lock names no librocksdb-sys"
-  folder=${REVOQ_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/revoq}/rocksdb-$version
+  folder=$cache/rocksdb-$version
   export ROCKSDB_LIB_DIR=$folder ROCKSDB_STATIC=1
   [ -f "$folder/librocksdb.a" ] && return
   say "compiling RocksDB $version into $folder, once for this machine, beside everything else"

@@ -250,8 +250,8 @@ async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_of_the_previous_release_outvote_a_wrong_clock() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(revoq_tests::released::SECOND)? else { return Ok(()) };
+async fn replicas_of_the_previous_release_outvote_a_wrong_clock_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(revoq_tests::released::SECOND)?;
     let mut programs: Vec<_> =
         (0..2).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
     programs.push((TestClusterHost::Broker(0), released.path("revoq-broker")));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{QoS, Version};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::process::{ProcessOutput, binary, run_with};
+use revoq_tests::process::{ProcessOutput, binary};
 use revoq_tests::released::{FIRST, UnpackedRelease};
 use revoq_tests::{FleetConfig, LeafCertificate, MqttTestClient, ProcessFleet, TestClusterHost, until};
 
@@ -37,22 +37,6 @@ impl ExternalDevice {
     }
 }
 
-/// Runs the released `revoqctl`.
-async fn old_revoqctl(
-    released: &UnpackedRelease,
-    fleet: &ProcessFleet,
-    arguments: &[&str],
-) -> Result<String> {
-    let mut command = tokio::process::Command::new(released.path("revoqctl"));
-    command.args(arguments).current_dir(fleet.directory());
-    command
-        .env("REVOQ_CONTEXT", fleet.bundle_path())
-        .env("REVOQ_CONFIG", fleet.directory().join("contexts.toml"));
-    let done = run_with(&mut command).await?;
-    ensure!(done.code == 0, "revoqctl {arguments:?}: {done:?}");
-    Ok(done.out)
-}
-
 /// On each broker, connects a device, suspends it with the released `revoqctl`, and reactivates it with the
 /// current one.
 async fn suspend_and_reactivate(
@@ -63,7 +47,7 @@ async fn suspend_and_reactivate(
     let issued = fleet.issue(device).await?;
     for n in 0..fleet.brokers() {
         let client = fleet.connect(n, &issued, device).await?;
-        old_revoqctl(released, fleet, &["certificate", "suspend", "--device", device, "--wait"]).await?;
+        released.revoqctl_ok(fleet, &["certificate", "suspend", "--device", device, "--wait"]).await?;
         client.ended().await?;
         ensure!(fleet.try_connect(n, &issued, device).await?.is_err(), "accepted while suspended");
         fleet.revoqctl_ok(&["certificate", "reactivate", "--device", device, "--wait"]).await?;
@@ -86,7 +70,7 @@ async fn with_old_brokers(released: &UnpackedRelease, brokers: usize) -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_of_the_first_release_serves_until_a_new_feature_is_used() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
+    let released = UnpackedRelease::find(FIRST)?;
     let fleet = with_old_brokers(&released, 2).await?;
     fleet.upgrade_broker(0).await?;
     suspend_and_reactivate(&released, &fleet, "pump").await?;
@@ -123,7 +107,7 @@ async fn a_broker_of_the_first_release_serves_until_a_new_feature_is_used() -> R
 /// Until then, each broker delivers only locally. Connected clients need not reconnect or resubscribe.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
+    let released = UnpackedRelease::find(FIRST)?;
     let fleet = with_old_brokers(&released, 3).await?;
     for n in [0, 1] {
         fleet.upgrade_broker(n).await?;
@@ -171,7 +155,7 @@ async fn connect(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_are_upgraded_one_by_one() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
+    let released = UnpackedRelease::find(FIRST)?;
     let old = released.path("revoq-control");
     let binaries = (0..3).map(|n| (TestClusterHost::Replica(n), old.clone())).collect();
     let fleet = ProcessFleet::start(FleetConfig { brokers: 1, binaries, ..FleetConfig::default() }).await?;
@@ -217,7 +201,7 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_authority_suspension_that_a_release_ignored_applies_after_the_upgrade() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(FIRST)? else { return Ok(()) };
+    let released = UnpackedRelease::find(FIRST)?;
     let binaries = vec![
         (TestClusterHost::Replica(0), released.path("revoq-control")),
         (TestClusterHost::Broker(0), released.path("revoq-broker")),

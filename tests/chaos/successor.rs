@@ -372,8 +372,8 @@ async fn a_paused_or_partitioned_broker_is_waited_for_despite_nodes_of_the_same_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_exit_proof_is_kept_until_the_control_plane_is_upgraded() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+async fn an_exit_proof_is_kept_until_the_control_plane_is_upgraded_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(SECOND)?;
     let directory = TempDir::new()?;
     let binaries = vec![(TestClusterHost::Replica(0), released.path("revoq-control"))];
     let fleet = ProcessFleet::start(FleetConfig { binaries, ..fleet_config(1, 1, &directory) }).await?;

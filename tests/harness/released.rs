@@ -1,48 +1,47 @@
-//! A released version: its binaries, a data directory, and the output of its commands for that data.
+//! The binaries of earlier releases, which `tests/install-releases` provides.
+//!
+//! A test that uses them is in a module named `released`, or its name ends in `_with_releases`. `tests/run`
+//! reports those tests as skipped if the releases are unavailable.
 
-use std::path::PathBuf;
-use std::process::Command;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use tempfile::TempDir;
+use tokio::process::Command;
+
+use crate::ClusterAccess;
+use crate::process::run_with;
 
 /// The first release.
 pub const FIRST: &str = "0965c52";
 /// The second release, 0.2.0.
 pub const SECOND: &str = "17c233c";
 
-/// An unpacked release.
+/// The binaries of a release.
 pub struct UnpackedRelease {
-    directory: TempDir,
+    directory: PathBuf,
 }
 
 impl UnpackedRelease {
-    /// Unpacks a release into a temporary directory. Prints a note and returns `None` if it is unavailable.
-    ///
-    /// `REVOQ_RELEASED` names the directory that holds the releases.
-    pub fn unpack(version: &str) -> Result<Option<UnpackedRelease>> {
-        let beside = || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/released"));
-        let releases = std::env::var_os("REVOQ_RELEASED").map_or_else(beside, PathBuf::from).join(version);
-        if !releases.is_dir() {
-            eprintln!("skipped: release {version} is not in {}; set REVOQ_RELEASED", releases.display());
-            return Ok(None);
-        }
-        let directory = TempDir::with_prefix("revoq-released-")?;
-        for archive in ["programs.tar.xz", "data.tar.xz"] {
-            let mut tar = Command::new("tar");
-            tar.arg("-xf").arg(releases.join(archive)).arg("-C").arg(directory.path());
-            ensure!(tar.status()?.success(), "{archive} cannot be unpacked");
-        }
-        Ok(Some(UnpackedRelease { directory }))
+    /// Finds the release of `commit`. Fails if it is not installed.
+    pub fn find(commit: &str) -> Result<UnpackedRelease> {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/released").join(commit);
+        ensure!(directory.is_dir(), "{} is missing: run tests/install-releases", directory.display());
+        Ok(UnpackedRelease { directory })
     }
 
-    /// The path of a binary or file in the release.
+    /// The path of a binary.
     pub fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
+        self.directory.join(name)
     }
 
-    /// Returns the directory, so that a cluster can be opened from its data.
-    pub fn into_directory(self) -> TempDir {
-        self.directory
+    /// Like [`ClusterAccess::revoqctl_ok`], with the release's `revoqctl`.
+    pub async fn revoqctl_ok(&self, cluster: &ClusterAccess, arguments: &[&str]) -> Result<String> {
+        let mut command = Command::new(self.path("revoqctl"));
+        command.args(arguments).args(["--timeout", "60s"]).current_dir(cluster.directory());
+        command.env("REVOQ_CONTEXT", cluster.bundle_path());
+        command.env("REVOQ_CONFIG", cluster.directory().join("contexts.toml"));
+        let done = run_with(&mut command).await?;
+        ensure!(done.code == 0, "{} {arguments:?}: {done:?}", self.path("revoqctl").display());
+        Ok(done.out)
     }
 }

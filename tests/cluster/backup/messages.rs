@@ -198,8 +198,8 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_released_replica_neither_omits_messages_nor_restores_them() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+async fn a_released_replica_neither_omits_messages_nor_restores_them_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(SECOND)?;
     let programs = vec![(TestClusterHost::Replica(0), released.path("revoq-control"))];
     let fleet =
         ProcessFleet::start(FleetConfig { brokers: 0, binaries: programs, ..single_replica_plan() }).await?;

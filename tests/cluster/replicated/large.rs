@@ -265,8 +265,8 @@ async fn reads_of_retained_pictures_share_one_budget() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_of_the_previous_release_work_with_current_ones() -> Result<()> {
-    let Some(release) = UnpackedRelease::unpack(released::SECOND)? else { return Ok(()) };
+async fn nodes_of_the_previous_release_work_with_current_ones_with_releases() -> Result<()> {
+    let release = UnpackedRelease::find(released::SECOND)?;
     let programs = vec![
         (TestClusterHost::Replica(0), release.path("revoq-control")),
         (TestClusterHost::Broker(1), release.path("revoq-broker")),

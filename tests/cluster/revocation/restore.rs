@@ -101,8 +101,8 @@ pub(super) async fn start_released(released: &UnpackedRelease) -> Result<Process
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+async fn a_released_audit_log_fails_closed_and_names_the_devices_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(SECOND)?;
     let fleet = start_released(&released).await?;
     let revoked = revoke_after_a_backup(&fleet).await?;
     let later = ExternalAuthority::root("Later")?.leaf("later", 1)?;
@@ -131,8 +131,8 @@ async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_upgrade_suspends_what_a_released_replay_missed() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+async fn the_upgrade_suspends_what_a_released_replay_missed_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(SECOND)?;
     let fleet = start_released(&released).await?;
     let revoked = revoke_after_a_backup(&fleet).await?;
     let context = restore(&fleet, released.path("revoq-control")).await?;

@@ -4,7 +4,6 @@ use anyhow::{Result, ensure};
 use rcgen::KeyUsagePurpose;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::faketime::FakeClock;
-use revoq_tests::process::run_with;
 use revoq_tests::released::{SECOND, UnpackedRelease};
 use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, until};
 
@@ -36,8 +35,8 @@ async fn cut_by_root(fleet: &ProcessFleet, leaf: &LeafCertificate) -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+async fn revocations_hold_at_every_step_of_a_rolling_upgrade_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(SECOND)?;
     let fleet = start(&released, 3).await?;
     let root = ExternalAuthority::root("Root")?;
     let line =
@@ -83,15 +82,14 @@ async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
     );
     fleet.wait_for_agreement(TIMEOUT).await?;
 
-    let mut old = tokio::process::Command::new(released.path("revoqctl"));
-    let verified = run_with(old.args(["audit", "verify"]).env("REVOQ_CONTEXT", fleet.bundle_path())).await?;
-    ensure!(verified.code == 0, "the released revoqctl cannot verify entries with records: {verified:?}");
+    // The released `revoqctl` can verify entries with records.
+    released.revoqctl_ok(&fleet, &["audit", "verify"]).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(SECOND)?;
     let fleet = start(&released, 1).await?;
     const WEEK_MS: u64 = 7 * 86_400_000;
     let (revoked, deleted) =
@@ -125,8 +123,8 @@ async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned() -> Result<()> 
 /// The number of certificates exceeds the fixed limit only with `--long`. The model test of
 /// `revoq-credentials` covers the case with a limit of two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_root_above_too_many_certificates_waits_for_the_upgrade() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+async fn a_root_above_too_many_certificates_waits_for_the_upgrade_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(SECOND)?;
     let (fleet, count) = (start(&released, 1).await?, if is_long() { 55_000 } else { 60 });
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
@@ -148,8 +146,8 @@ async fn a_root_above_too_many_certificates_waits_for_the_upgrade() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_intermediate_that_the_release_deleted_keeps_denying() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(SECOND)? else { return Ok(()) };
+async fn an_intermediate_that_the_release_deleted_keeps_denying_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(SECOND)?;
     let fleet = start(&released, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;

@@ -11,8 +11,8 @@ use super::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade() -> Result<()> {
-    let Some(released) = UnpackedRelease::unpack(revoq_tests::released::SECOND)? else { return Ok(()) };
+async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade_with_releases() -> Result<()> {
+    let released = UnpackedRelease::find(revoq_tests::released::SECOND)?;
     let mut programs: Vec<_> =
         (0..3).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
     programs.push((TestClusterHost::Broker(0), released.path("revoq-broker")));

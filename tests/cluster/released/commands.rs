@@ -1,0 +1,153 @@
+//! The released `revoqctl` binaries administer a current cluster.
+
+use anyhow::{Result, ensure};
+use revoq_mqtt::Version;
+use revoq_proto::pem;
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::released::{FIRST, SECOND, UnpackedRelease};
+use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use super::current;
+
+/// The commands that a release introduced.
+pub(super) struct Commands {
+    /// Commands that create every kind of stored object.
+    changes: &'static [&'static str],
+    /// Commands that list those objects.
+    pub(super) lists: &'static [&'static str],
+}
+
+pub(super) const SINCE_FIRST: Commands = Commands {
+    changes: &[
+        "tenant create acme",
+        "authority create plant --tenant acme",
+        "certificate issue valve-1 --authority plant --tenant acme",
+        "device create lab-7 --label kind=lab --label site=north",
+        "certificate issue lab-7 --authority factory --out lab-7",
+        "certificate issue pump-1 --authority factory --out pump-1",
+        "certificate issue pump-2 --authority factory --out pump-2",
+        "certificate issue pump-3 --authority factory --out pump-3",
+        "certificate issue pump-4 --authority factory --out pump-4",
+        "certificate register old-sensor self-signed.pem",
+        "authority trust partner --certificate partner.pem",
+        "password set kiosk-1 --device kiosk-1 --password-file password",
+        "password set kiosk-2 --device kiosk-2 --password-file password",
+        "password suspend kiosk-2",
+        "administrator issue olga --role operator",
+        "setting set client_certificate optional",
+        "setting set stale_grace 2m",
+        "device suspend pump-2",
+        "device revoke pump-3 --reason keyCompromise --yes",
+        "certificate revoke --device pump-4 --yes --wait",
+    ],
+    lists: &[
+        "administrator list",
+        "audit list --all",
+        "authority list",
+        "authority list --tenant acme",
+        "certificate list",
+        "certificate list --tenant acme",
+        "device list",
+        "device list --tenant acme",
+        "password list",
+        "setting get",
+        "tenant list",
+    ],
+};
+
+pub(super) const SINCE_SECOND: Commands = Commands {
+    changes: &[
+        "token create meter",
+        "access create ci --role auditor",
+        "topic-map set thingsboard --yes",
+        "setting set message_access allow --wait",
+        "message publish devices/pump-1/state on --qos 1 --retain",
+        "policy apply services --label service",
+        "policy apply own-topics --all --wait",
+    ],
+    lists: &["access list", "policy list", "retained list", "token list", "topic-map list"],
+};
+
+pub(super) fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+/// Makes the changes of `commands` with the `revoqctl` of `release`.
+pub(super) async fn populate(
+    release: &UnpackedRelease,
+    fleet: &ProcessFleet,
+    commands: &[Commands],
+) -> Result<()> {
+    for name in ["self-signed", "partner"] {
+        std::fs::write(fleet.directory().join(format!("{name}.pem")), ExternalAuthority::root(name)?.pem())?;
+    }
+    std::fs::write(fleet.directory().join("password"), "kiosk-password")?;
+    for line in commands.iter().flat_map(|commands| commands.changes) {
+        release.revoqctl_ok(fleet, &words(line)).await?;
+    }
+    Ok(())
+}
+
+/// Reads a certificate that [`populate`] has issued.
+pub(super) fn leaf(fleet: &ProcessFleet, device: &str) -> Result<LeafCertificate> {
+    let read = |name: &str| std::fs::read_to_string(fleet.directory().join(device).join(name));
+    let chain = pem::decode_all("chain", pem::CERTIFICATE, &read("chain.pem")?)?;
+    let key = pem::private_key("key", &read("key.pem")?)?;
+    Ok(LeafCertificate {
+        chain: chain.into_iter().map(CertificateDer::from).collect(),
+        key: PrivateKeyDer::try_from(key.der).map_err(anyhow::Error::msg)?,
+    })
+}
+
+/// Checks which devices can connect after [`populate`].
+pub(super) async fn expect_admission(fleet: &ProcessFleet) -> Result<()> {
+    for (device, is_accepted) in
+        [("lab-7", true), ("pump-2", false), ("pump-3", false), ("pump-4", false), ("pump-1", true)]
+    {
+        let tls = fleet.tls(Some(&leaf(fleet, device)?))?;
+        let connected = MqttTestClient::connect(fleet.broker(0), tls, Version::V5, device).await?;
+        ensure!(connected.is_ok() == is_accepted, "{device}: {:?}", connected.err());
+    }
+    Ok(())
+}
+
+async fn administer(commit: &str, commands: &[Commands]) -> Result<()> {
+    let release = UnpackedRelease::find(commit)?;
+    let mut config = current(1);
+    config.settings.push(("sessions", "replicated"));
+    let fleet = ProcessFleet::start(config).await?;
+    fleet.wait_message_log().await?;
+    populate(&release, &fleet, commands).await?;
+    expect_admission(&fleet).await?;
+
+    let run = async |line: &str| release.revoqctl_ok(&fleet, &words(line)).await;
+    let client = fleet.connect(0, &fleet.issue("live").await?, "live").await?;
+    for line in commands.iter().flat_map(|commands| commands.lists).chain(&["session list", "cluster nodes"])
+    {
+        let list: serde_json::Value = serde_json::from_str(&run(&format!("{line} --output json")).await?)?;
+        ensure!(list["items"][0].is_object(), "{line}: {list}");
+    }
+    run("device suspend live --wait").await?;
+    client.ended().await?;
+    for line in [
+        "device reactivate live",
+        "device show live",
+        "device delete live --yes",
+        "cluster status",
+        "audit verify",
+    ] {
+        run(line).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoqctl_of_the_first_release_administers_a_current_cluster() -> Result<()> {
+    administer(FIRST, &[SINCE_FIRST]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoqctl_of_the_second_release_administers_a_current_cluster() -> Result<()> {
+    administer(SECOND, &[SINCE_FIRST, SINCE_SECOND]).await
+}

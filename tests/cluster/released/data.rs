@@ -1,0 +1,165 @@
+//! The current binaries open the data of earlier releases without loss.
+
+use anyhow::{Context, Result, ensure};
+use revoq_local::{Layout, Ports};
+use revoq_mqtt::{Connect, Version};
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::process::binary;
+use revoq_tests::released::{FIRST, SECOND, UnpackedRelease};
+use revoq_tests::{MqttTestClient, ProcessFleet, until};
+use serde_json::Value;
+
+use super::commands::{Commands, SINCE_FIRST, SINCE_SECOND, expect_admission, leaf, populate, words};
+use super::{TIMEOUT, current, start_released};
+
+/// Fields with human-readable text, which may be reworded between releases.
+const PROSE_FIELDS: [&str; 1] = ["description"];
+
+/// Returns whether `now` contains everything in `then` unchanged. Additions are allowed.
+fn contains_all(now: &Value, then: &Value) -> bool {
+    match (now, then) {
+        (Value::Object(now), Value::Object(then)) => then.iter().all(|(key, value)| {
+            PROSE_FIELDS.contains(&key.as_str()) || now.get(key).is_some_and(|now| contains_all(now, value))
+        }),
+        (Value::Array(now), Value::Array(then)) => {
+            then.iter().all(|value| now.iter().any(|now| contains_all(now, value)))
+        }
+        _ => now == then,
+    }
+}
+
+/// Connects as `pump-1` with a persistent session.
+async fn connect_persistent(fleet: &ProcessFleet, client_id: &str) -> Result<MqttTestClient> {
+    until(&format!("{client_id} connects"), TIMEOUT, || async {
+        let tls = fleet.tls(Some(&leaf(fleet, "pump-1")?))?;
+        let mut connect = Connect::new(Version::V5, client_id.parse()?);
+        (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(600));
+        Ok(MqttTestClient::connect_with(fleet.broker(0), tls, connect).await?.ok())
+    })
+    .await
+}
+
+/// Queues a message for the offline client `archive`.
+async fn enqueue(fleet: &ProcessFleet) -> Result<()> {
+    connect_persistent(fleet, "archive").await?.subscribe("devices/pump-1/news").await?;
+    connect_persistent(fleet, "other").await?.publish_acknowledged("devices/pump-1/news", "queued").await
+}
+
+async fn expect_queued(fleet: &ProcessFleet) -> Result<()> {
+    let mut client = connect_persistent(fleet, "archive").await?;
+    ensure!(client.is_session_present(), "the session is lost");
+    ensure!(client.next_message().await?.payload == "queued");
+    Ok(())
+}
+
+/// Stops every node and then starts the current binaries, so that only stored data carries over.
+async fn restart(fleet: &ProcessFleet) -> Result<()> {
+    fleet.broker_process(0).terminate(TIMEOUT).await?;
+    fleet.broker_process(0).replace_binary(binary("revoq-broker")?).await;
+    for n in 0..fleet.replicas() {
+        fleet.replica_process(n).terminate(TIMEOUT).await?;
+        fleet.replica_process(n).replace_binary(binary("revoq-control")?).await;
+    }
+    for n in 0..fleet.replicas() {
+        fleet.start_replica(n).await?;
+    }
+    fleet.start_broker(0).await?;
+    fleet.wait_ready().await
+}
+
+/// Upgrades the cluster, compares every list with the release's output, and checks which devices can connect.
+async fn upgrade_without_loss(
+    release: &UnpackedRelease,
+    fleet: &ProcessFleet,
+    commands: &[Commands],
+) -> Result<()> {
+    let mut lists = Vec::new();
+    for line in commands.iter().flat_map(|commands| commands.lists) {
+        let arguments = [words(line), words("--output json")].concat();
+        let then: Value = serde_json::from_str(&release.revoqctl_ok(fleet, &arguments).await?)?;
+        ensure!(then["items"][0].is_object(), "{line}: {then}");
+        lists.push((arguments, then));
+    }
+    restart(fleet).await?;
+    for (arguments, then) in lists {
+        let now: Value = serde_json::from_str(&fleet.revoqctl_ok(&arguments).await?)?;
+        ensure!(contains_all(&now["items"], &then["items"]), "{arguments:?}: expected {then:#}\ngot {now:#}");
+    }
+    fleet.revoqctl_ok(&["audit", "verify"]).await?;
+    expect_admission(fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_the_first_release_opens_without_loss_and_can_switch_to_replicated_sessions() -> Result<()>
+{
+    let release = UnpackedRelease::find(FIRST)?;
+    let fleet = start_released(&release, current(3)).await?;
+    populate(&release, &fleet, &[SINCE_FIRST]).await?;
+    upgrade_without_loss(&release, &fleet, &[SINCE_FIRST]).await?;
+
+    enqueue(&fleet).await?;
+    fleet.upgrade_broker(0).await?;
+    let is_present = connect_persistent(&fleet, "archive").await?.is_session_present();
+    ensure!(!is_present, "the upgrade switched to replicated sessions");
+    fleet.wait_feature("durable-revocation").await?;
+    fleet.revoqctl_ok(&words("setting set sessions replicated --wait")).await?;
+    enqueue(&fleet).await?;
+    restart(&fleet).await?;
+    expect_queued(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_the_second_release_opens_without_loss_and_is_migrated() -> Result<()> {
+    let (release, commands) = (UnpackedRelease::find(SECOND)?, [SINCE_FIRST, SINCE_SECOND]);
+    let fleet = start_released(&release, current(3)).await?;
+    let run = async |line: &str| release.revoqctl_ok(&fleet, &words(line)).await;
+    populate(&release, &fleet, &commands).await?;
+    enqueue(&fleet).await?;
+    let root = ExternalAuthority::root("Root")?;
+    let middle = root.intermediate("Middle")?;
+    std::fs::write(fleet.directory().join("root.pem"), root.pem())?;
+    std::fs::write(fleet.directory().join("middle.pem"), middle.pem())?;
+    run("authority trust root --certificate root.pem").await?;
+    run("authority trust middle --certificate middle.pem --registration on-first-use").await?;
+    let factory = middle.leaf("factory-1", 1)?;
+    let connect = || async {
+        Ok(MqttTestClient::connect(fleet.broker(0), fleet.tls(Some(&factory))?, Version::V5, "factory-1")
+            .await?
+            .ok())
+    };
+    until("the certificate is registered", TIMEOUT, connect).await?;
+    // The broker node reports a first use later, which changes the list of certificates.
+    until("both certificates are activated", TIMEOUT, || async {
+        Ok((run("audit list --all --output json").await?.matches("\"activate\"").count() >= 2).then_some(()))
+    })
+    .await?;
+
+    upgrade_without_loss(&release, &fleet, &commands).await?;
+    expect_queued(&fleet).await?;
+    fleet.wait_feature("durable-revocation").await?;
+    let client = connect().await?.context("the device was refused")?;
+    // Only the migrated index lists the certificate under the root.
+    fleet.revoqctl_ok(&words("certificate suspend --authority root --issued-before now --wait")).await?;
+    client.ended().await.map(drop)
+}
+
+#[test]
+fn the_layouts_that_revoq_local_has_stored_keep_their_addresses() -> Result<()> {
+    // The first release has no console.
+    for console in ["", "console = '127.0.0.1:5'"] {
+        let directory = tempfile::tempdir()?;
+        let stored = format!(
+            "[[replicas]]\ngrpc = '127.0.0.1:1'\nhttp = '127.0.0.1:2'\n{console}\n\
+             [[brokers]]\ntls = '127.0.0.1:3'\nhttp = '127.0.0.1:4'\n"
+        );
+        std::fs::write(directory.path().join("local.toml"), stored)?;
+        let layout = Layout::load_or_draw(directory.path(), Ports::Free, 1, 1, false)?;
+        let (replica, broker) = (&layout.replicas[0], &layout.brokers[0]);
+        ensure!(
+            [replica.grpc, replica.http, broker.tls, broker.http].map(|address| address.port())
+                == [1, 2, 3, 4]
+        );
+        ensure!(replica.console.is_some_and(|address| console.is_empty() || address.port() == 5));
+    }
+    Ok(())
+}

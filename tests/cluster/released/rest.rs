@@ -1,0 +1,110 @@
+//! Every REST route of the second release responds as it did: with the same status and at least the same fields.
+
+use anyhow::{Context, Result, ensure};
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::process::{OutputFollower, run_with};
+use revoq_tests::released::{SECOND, UnpackedRelease};
+use revoq_tests::{ProcessFleet, TestClusterHost};
+use serde_json::Value;
+
+use super::commands::words;
+use super::{TIMEOUT, current, start_released};
+
+/// One call per line: the method, the route below `/api/v1` with its query, and the body.
+///
+/// `{id}` is the first item of the latest list, and `{pem}` is a new self-signed certificate.
+const CALLS: &str = include_str!("calls.txt");
+const PARAMETERS: [(&str, &str); 4] =
+    [("{name}", "example"), ("{username}", "example"), ("{key}", "stale_grace"), ("{revision}", "1")];
+
+struct RestClient {
+    fleet: ProcessFleet,
+    origin: String,
+    token: String,
+    id: String,
+}
+
+impl RestClient {
+    async fn new(release: &UnpackedRelease, fleet: ProcessFleet) -> Result<RestClient> {
+        let token = release.revoqctl_ok(&fleet, &words("access create test --role administrator")).await?;
+        let link = release.revoqctl_ok(&fleet, &["console"]).await?;
+        let origin = format!("http://{}", link.split('/').nth(2).context("`console` printed no link")?);
+        Ok(RestClient { fleet, origin, token: token.trim().to_owned(), id: String::new() })
+    }
+
+    /// Makes a call that must succeed, and returns the status and body. An event stream has no body here.
+    async fn call(&mut self, line: &str) -> Result<(u16, Value)> {
+        let pem = Value::from(ExternalAuthority::root("Example")?.pem()).to_string();
+        let parameters = PARAMETERS.into_iter().chain([("{id}", &*self.id), ("{pem}", &*pem)]);
+        let line = parameters.fold(line.to_owned(), |line, (name, value)| line.replace(name, value));
+        let parts: Vec<_> = line.splitn(3, ' ').collect();
+        // Without a certificate, the replica listens only on the loopback address of its host.
+        let mut curl = self.fleet.hosts().command(TestClusterHost::Replica(0), "curl");
+        curl.args(words("--silent --show-error --fail-with-body --noproxy * --dump-header -"));
+        curl.args(["--oauth2-bearer", &self.token, "--request", parts[0]]);
+        curl.arg(format!("{}/api/v1{}", self.origin, parts[1]));
+        if let Some(body) = parts.get(2) {
+            curl.args(["--header", "Content-Type: application/json", "--data", body]);
+        }
+        if line.starts_with("GET /messages") {
+            let mut stream = OutputFollower::start(&mut curl)?;
+            stream.wait_for_line("200 OK", TIMEOUT).await?;
+            stream.wait_for_line("text/event-stream", TIMEOUT).await?;
+            return Ok((200, Value::Null));
+        }
+        let done = run_with(&mut curl).await?;
+        ensure!(done.code == 0, "{line}: {done:?}");
+        let (head, body) = done.out.split_once("\r\n\r\n").context("the response has no body")?;
+        let body: Value = serde_json::from_str(body)?;
+        if let Some(id) = body["items"][0]["id"].as_str() {
+            id.clone_into(&mut self.id);
+        }
+        Ok((head.split(' ').nth(1).context("the response has no status")?.parse()?, body))
+    }
+}
+
+/// Returns whether `now` has every field of `then`, with the same type. Whether a value is null and how long
+/// a list is can depend on timing.
+fn has_fields(now: &Value, then: &Value) -> bool {
+    match (now, then) {
+        (Value::Object(now), Value::Object(then)) => {
+            then.iter().all(|(key, then)| now.get(key).is_some_and(|now| has_fields(now, then)))
+        }
+        (Value::Array(now), Value::Array(then)) => {
+            now.is_empty() || then.iter().all(|then| now.iter().any(|now| has_fields(now, then)))
+        }
+        _ => now.is_null() || then.is_null() || std::mem::discriminant(now) == std::mem::discriminant(then),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_released_route_responds_as_it_did() -> Result<()> {
+    let (release, mut config) = (UnpackedRelease::find(SECOND)?, current(1));
+    config.settings.extend([("sessions", "replicated"), ("message_access", "allow")]);
+    config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
+    let mut old = RestClient::new(&release, start_released(&release, config.clone()).await?).await?;
+    let mut new = RestClient::new(&release, ProcessFleet::start(config).await?).await?;
+    let live = async |fleet: &ProcessFleet| fleet.connect(0, &fleet.issue("live").await?, "live").await;
+    let _sessions = (live(&old.fleet).await?, live(&new.fleet).await?);
+
+    let (then, now) = (old.call("GET /openapi.json").await?.1, new.call("GET /openapi.json").await?.1);
+    for (path, methods) in then["paths"].as_object().context("the release describes no paths")? {
+        for method in methods.as_object().context("a path has no methods")?.keys() {
+            ensure!(now["paths"][path][method].is_object(), "{method} {path} is no longer described");
+            let route = [&*method.to_uppercase(), path.trim_start_matches("/api/v1")];
+            let is_called = CALLS.lines().any(|line| line.split([' ', '?']).take(2).eq(route));
+            ensure!(is_called, "add {method} {path} to calls.txt");
+        }
+    }
+    for line in CALLS.lines() {
+        let (status_then, then) = old.call(line).await.context("calling the release")?;
+        let (status, now) = new.call(line).await?;
+        ensure!(
+            status == status_then
+                && has_fields(&now, &then)
+                && now["items"][0].is_null() == then["items"][0].is_null(),
+            "{line}: expected {status_then} {then:#}\ngot {status} {now:#}"
+        );
+    }
+    Ok(())
+}
