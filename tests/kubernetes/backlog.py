@@ -40,7 +40,7 @@ def connect(client: mqtt.Client, args: argparse.Namespace) -> bool:
     # The server certificate names the Service, and this connects to its IP address.
     client.tls_insecure_set(True)
     client.reconnect_delay_set(1, 5)
-    client.connect_async(args.address, 8883)
+    client.connect_async(args.address, args.port)
     client.loop_start()
     return bool(take(accepted, "the connection is accepted"))
 
@@ -89,6 +89,7 @@ def receive(client: mqtt.Client, args: argparse.Namespace) -> None:
 def main() -> None:
     actions = {"subscribe": subscribe, "publish": publish, "receive": receive}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--port", type=int, default=8883)
     parser.add_argument("address")
     parser.add_argument("root", metavar="ROOT.pem")
     parser.add_argument("certificate", metavar="CERTIFICATE.pem")

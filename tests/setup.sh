@@ -1,0 +1,40 @@
+# Sourced after deploy/setup.sh by test scripts: installs tools below target/, and reports skipped tests.
+# shellcheck shell=bash
+
+# Debian leaves sbin out of a non-root user's PATH.
+export PATH=$PWD/target/nextest/bin:$PATH:/usr/sbin:/sbin
+
+# skip TEXT…: reports what does not run, and why. tests/run repeats it in its summary.
+skip() {
+  say "skipped: $*"
+  [ -z "${REVOQ_SKIPPED:-}" ] || printf '%s\n' "$*" >>"$REVOQ_SKIPPED"
+}
+
+# python_environment NAME REQUIREMENT…: creates the virtual environment target/python/NAME, unless it is up to date.
+# It has no pip of its own and no bytecode, which would take most of the time.
+python_environment() {
+  local directory=target/python/$1
+  shift
+  if [ -x "$directory/bin/python" ] && [ "$(cat "$directory/installed" 2>/dev/null)" = "$*" ]; then return; fi
+  python3 -c 'import pip' 2>/dev/null || packages python3-pip
+  say "installing $* into $directory"
+  python3 -m venv --clear --without-pip "$directory"
+  python3 -m pip --python "$directory/bin/python" install --quiet --disable-pip-version-check --no-compile --use-pep517 "$@"
+  echo "$*" >"$directory/installed"
+}
+
+# conda_package NAME PACKAGE: installs a package of conda-forge into target/NAME. Fails if micromamba is missing.
+conda_package() {
+  command -v micromamba >/dev/null || return
+  say "installing $2 into target/$1"
+  rm -rf "target/$1"
+  micromamba create --quiet --yes --prefix "$PWD/target/$1" --override-channels --channel conda-forge "$2" >/dev/null
+}
+
+# Installs the earlier releases, and returns whether they are available. A failed build is an error.
+has_releases() {
+  local status=0
+  tests/install-releases || status=$?
+  [[ $status = [03] ]] || die "tests/install-releases failed"
+  return "$status"
+}
