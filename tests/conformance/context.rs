@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -16,7 +15,6 @@ use revoq_tests::{FleetConfig, ProcessFleet};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use tokio::time::sleep;
 
 /// Returns the name of a transport, for use in topics and client identifiers.
 pub(crate) fn label(transport: ListenerKind) -> &'static str {
@@ -29,9 +27,6 @@ pub(crate) fn label(transport: ListenerKind) -> &'static str {
     }
 }
 
-/// Time for a node to record a closed connection in the message log. The next connection, on another node,
-/// starts from that state.
-const DISCONNECT_COMMIT_DELAY: Duration = Duration::from_millis(500);
 /// The Response Information that the broker returns on request.
 pub(crate) const RESPONSE_INFORMATION: &str = "answers/";
 /// The listeners in addition to TLS.
@@ -98,6 +93,11 @@ impl ConformanceCluster {
         plan.settings.extend(settings);
         let fleet = ProcessFleet::start(plan).await?;
         fleet.wait_linked().await?;
+        // A client that moves to another node relies on the message log to order its connections.
+        if brokers > 1 && !std::env::var("REVOQ_SESSIONS").is_ok_and(|mode| mode == "node") {
+            fleet.wait_feature("session-ordering").await?;
+            fleet.wait_message_log().await?;
+        }
         let device = fleet.issue("conformance").await?;
         let tls = fleet.tls(Some(&device.leaf))?;
         // The password belongs to the same device as the TLS client certificate.
@@ -171,9 +171,6 @@ impl TestCaseContext {
         let next =
             self.round_robin.as_ref().map(|next| next.fetch_add(1, Ordering::Relaxed) % fleet.brokers());
         let node = next.unwrap_or(self.node);
-        if next.is_some() {
-            sleep(DISCONNECT_COMMIT_DELAY).await;
-        }
         let stream = open(self.transport, fleet.broker_at(node, self.transport), tls.clone()).await;
         let stream = stream.with_context(|| format!("connecting over {}", label(self.transport)))?;
         let raw = RawMqttClient::new(stream, version);
