@@ -6,8 +6,9 @@ use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Auth, Authentication, ClientId, Connect, Packet, QoS, ReasonCode, Version, Will};
 use revoq_tests::raw::RawMqttClient;
 
-use crate::context::{STANDARD_VERSIONS, TestCaseContext, VERSIONS, message};
+use crate::context::{STANDARD_VERSIONS, TestCaseContext, VERSIONS, message, message_at};
 use crate::malformed::{expect_disconnect, expect_rejected};
+use crate::timers::before_expiry;
 use crate::wire::{connect, connect_as, frame, no_properties, properties, publish, subscribe, text};
 
 crate::cases!(
@@ -352,26 +353,26 @@ async fn an_idle_client_exceeds_the_keepalive(context: TestCaseContext) -> Resul
 }
 
 async fn check_keepalive_timeout(context: &TestCaseContext, version: Version) -> Result<()> {
-    let topic = context.topic("will");
-    let mut watcher = context.subscriber(version, &topic, QoS::AtMostOnce).await?;
-    let connect = Connect { keepalive_s: 2, will: Some(will(&topic)), ..context.connect(version) };
-    let (mut client, ack) = context.join(&connect).await?;
-    // Without Server Keep Alive, the client's value applies.
-    ensure!(ack.properties.server_keepalive_s.is_none(), "{ack:?}");
-    // Any packet resets the keep-alive timer.
-    for bytes in [vec![0xC0, 0], publish(version, "nobody", "x"), vec![0xC0, 0]] {
-        tokio::time::sleep(Duration::from_millis(1_200)).await;
-        client.send(bytes).await?;
-    }
-    client.expect([0xD0, 0]).await?;
-    client.expect([0xD0, 0]).await?;
-    let idle_since = Instant::now();
+    let ((client, mut watcher, idle_since), keepalive) = before_expiry(|keepalive_s| async move {
+        let topic = context.topic("will");
+        let watcher = context.subscriber(version, &topic, QoS::AtMostOnce).await?;
+        let connect = Connect { keepalive_s, will: Some(will(&topic)), ..context.connect(version) };
+        let (mut client, ack) = context.join(&connect).await?;
+        // Without Server Keep Alive, the client's value applies.
+        ensure!(ack.properties.server_keepalive_s.is_none(), "{ack:?}");
+        // Any packet resets the keep-alive timer.
+        tokio::time::sleep(Duration::from_millis(700)).await;
+        let idle_since = Instant::now();
+        client.publish(message_at(&context.topic("nobody"), "x", QoS::AtLeastOnce)).await?;
+        Ok((client, watcher, idle_since))
+    })
+    .await?;
     client.disconnected(ReasonCode::KeepAliveTimeout).await?;
     let after = idle_since.elapsed();
     // The will is published, as if the network had failed.
     watcher.take("gone").await?;
-    let right = Duration::from_millis(2_800)..Duration::from_secs(8);
-    ensure!(right.contains(&after), "closed after {after:?}");
+    // The session scenario `end.txt` checks the exact time.
+    ensure!(after + Duration::from_millis(200) > keepalive * 3 / 2, "closed after {after:?}");
     Ok(())
 }
 

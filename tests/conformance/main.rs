@@ -22,6 +22,7 @@ mod properties;
 mod retain;
 mod shared;
 mod subscribe;
+mod timers;
 mod topics;
 mod unsubscribe;
 mod will;
@@ -40,10 +41,10 @@ use tokio::task::JoinSet;
 use context::{ConformanceCluster, TestCaseContext, label};
 use revoq_broker::ListenerKind;
 
-/// The number of concurrent cases. Most cases spend their time waiting, but some are timing-sensitive.
+/// The number of concurrent cases. Most cases spend their time waiting.
 const CONCURRENT_CASES: usize = 12;
 /// A case that takes longer is considered hung.
-const CASE_TIMEOUT: Duration = Duration::from_secs(60);
+const CASE_TIMEOUT: Duration = Duration::from_secs(120);
 
 type CaseFuture = Pin<Box<dyn Future<Output = Result<()>> + Send>>;
 

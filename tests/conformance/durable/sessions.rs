@@ -8,6 +8,7 @@ use revoq_mqtt::{
 };
 use tokio::time::sleep;
 
+use super::wills::with_will;
 use super::{LONG_EXPIRY_S, disconnect_normally, join, offline_session, persistent_connect};
 use crate::context::{STANDARD_VERSIONS, TestCaseContext, message_at};
 use crate::wire::{frame, properties};
@@ -100,7 +101,10 @@ async fn the_requested_expiry_is_granted(context: TestCaseContext) -> Result<()>
 
 async fn an_offline_session_expires(context: TestCaseContext) -> Result<()> {
     let topic = context.topic("t");
-    let mut connect = persistent_connect(&context, V5);
+    // The will is published when the session expires.
+    let will_topic = context.topic("will");
+    let mut watcher = context.subscriber(V5, &will_topic, QoS::AtLeastOnce).await?;
+    let mut connect = with_will(persistent_connect(&context, V5), &will_topic, LONG_EXPIRY_S)?;
     connect.properties.session_expiry_s = Some(1);
     let mut raw = join(&context, &connect, false).await?;
     raw.subscribe_at(&topic, QoS::AtLeastOnce).await?;
@@ -110,7 +114,7 @@ async fn an_offline_session_expires(context: TestCaseContext) -> Result<()> {
     publisher.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
     raw.take("x").await?;
     raw.drop_connection().await;
-    sleep(Duration::from_millis(3_000)).await;
+    watcher.take("gone").await?;
     let mut raw = join(&context, &connect, false).await?;
     publisher.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
     raw.expect_quiet().await

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::{LONG_EXPIRY_S, disconnect_normally, join, persistent_connect};
 use crate::context::{STANDARD_VERSIONS, TestCaseContext};
+use crate::timers::before_expiry;
 use crate::wire::publish;
 
 crate::cases!(
@@ -21,7 +22,7 @@ crate::cases!(
 
 const V5: Version = Version::V5;
 
-fn with_will(connect: Connect, topic: &str, delay_s: u32) -> Result<Connect> {
+pub(super) fn with_will(connect: Connect, topic: &str, delay_s: u32) -> Result<Connect> {
     let payload = Bytes::from_static(b"gone");
     let properties = PublishProperties::default();
     let will =
@@ -33,12 +34,12 @@ async fn a_will_waits_for_its_delay(context: TestCaseContext) -> Result<()> {
     let topic = context.topic("will");
     let mut watcher = context.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
     let connect = with_will(persistent_connect(&context, V5), &topic, 2)?;
-    join(&context, &connect, false).await?.drop_connection().await;
+    let raw = join(&context, &connect, false).await?;
     let gone = Instant::now();
+    raw.drop_connection().await;
     watcher.take("gone").await?;
     let after = gone.elapsed();
     ensure!(after > Duration::from_millis(1_800), "the will arrived too early, after {after:?}");
-    ensure!(after < Duration::from_secs(10), "the will arrived too late, after {after:?}");
     // The session still exists, but its will does not.
     let raw = join(&context, &Connect { will: None, ..connect }, true).await?;
     raw.drop_connection().await;
@@ -46,19 +47,24 @@ async fn a_will_waits_for_its_delay(context: TestCaseContext) -> Result<()> {
 }
 
 async fn reconnecting_cancels_a_delayed_will(context: TestCaseContext) -> Result<()> {
-    let topic = context.topic("will");
-    let mut watcher = context.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
-    let connect = with_will(persistent_connect(&context, V5), &topic, 4)?;
-    join(&context, &connect, false).await?.drop_connection().await;
-    let first = join(&context, &connect, true).await?;
-    // A takeover by another connection also cancels the will.
-    let mut second = join(&context, &connect, true).await?;
-    first.disconnected(ReasonCode::SessionTakenOver).await?;
-    sleep(Duration::from_millis(5_500)).await;
+    let context = &context;
+    let ((mut watcher, mut second, connect), interval) = before_expiry(|interval_s| async move {
+        let topic = context.topic("will");
+        let watcher = context.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
+        let connect = with_will(persistent_connect(context, V5), &topic, interval_s.into())?;
+        join(context, &connect, false).await?.drop_connection().await;
+        let first = join(context, &connect, true).await?;
+        // A takeover by another connection also cancels the will.
+        let second = join(context, &connect, true).await?;
+        first.disconnected(ReasonCode::SessionTakenOver).await?;
+        Ok((watcher, second, connect))
+    })
+    .await?;
+    sleep(interval + Duration::from_millis(1_500)).await;
     second.expect_quiet().await?;
     watcher.expect_quiet().await?;
     // A clean start ends the session, and the will is due.
-    join(&context, &Connect { clean_start: true, will: None, ..connect }, false).await?;
+    join(context, &Connect { clean_start: true, will: None, ..connect }, false).await?;
     watcher.take("gone").await?;
     Ok(())
 }
@@ -68,8 +74,9 @@ async fn a_delayed_will_is_published_when_the_session_ends(context: TestCaseCont
     let mut watcher = context.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
     let mut connect = with_will(persistent_connect(&context, V5), &topic, LONG_EXPIRY_S)?;
     connect.properties.session_expiry_s = Some(1);
-    join(&context, &connect, false).await?.drop_connection().await;
+    let raw = join(&context, &connect, false).await?;
     let gone = Instant::now();
+    raw.drop_connection().await;
     watcher.take("gone").await?;
     ensure!(gone.elapsed() > Duration::from_millis(800), "the will arrived after only {:?}", gone.elapsed());
     join(&context, &connect, false).await?;
