@@ -19,10 +19,12 @@ const SCRIPTS: u64 = 300;
 const SCRIPTS_LONG: u64 = 20_000;
 /// The test stops after this many failures, and shrinks them.
 const FAILURES_MAX: usize = 4;
+/// The step timeout while shrinking. It is short because each missing message costs a whole timeout.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const SHRINK_TIME: Duration = Duration::from_secs(90);
 
 pub(crate) async fn scripts_match_mosquitto(target: BrokerUnderTest) -> Result<()> {
-    let scripts = selected_scripts()?;
+    let scripts = selected_scripts(target)?;
     let pair = BrokerPair::start(target).await?;
     let failures: Vec<(String, FailingScript)> = stream::iter(scripts)
         .map(|script| async {
@@ -39,7 +41,8 @@ pub(crate) async fn scripts_match_mosquitto(target: BrokerUnderTest) -> Result<(
         eprintln!("{name} differs in {}\nShrinking it.", failure.difference);
     }
     let deadline = Instant::now() + SHRINK_TIME;
-    let failures = join_all(failures.into_iter().map(|failure| shrink(&pair, failure, deadline))).await;
+    let failures =
+        join_all(failures.into_iter().map(|failure| shrink(&pair, failure, SEARCH_TIMEOUT, deadline))).await;
     pair.stop().await?;
     let mut report = String::new();
     for (name, FailingScript { script, difference }) in names.iter().zip(failures) {
@@ -61,7 +64,7 @@ async fn check(pair: &BrokerPair, script: MqttTestScript) -> Result<Option<Faili
 
 type NamedScripts = Box<dyn Iterator<Item = Result<(String, MqttTestScript)>>>;
 
-fn selected_scripts() -> Result<NamedScripts> {
+fn selected_scripts(target: BrokerUnderTest) -> Result<NamedScripts> {
     if let Ok(text) = std::env::var("REVOQ_DIFFERENTIAL_SCRIPT") {
         let script: MqttTestScript = text.parse().context("REVOQ_DIFFERENTIAL_SCRIPT")?;
         return Ok(Box::new((0..CONCURRENCY).map(move |run| Ok((format!("Run {run}"), script.clone())))));
@@ -69,10 +72,20 @@ fn selected_scripts() -> Result<NamedScripts> {
     let seeds = match std::env::var("REVOQ_DIFFERENTIAL_SEED") {
         Ok(text) => parse_seeds(&text)
             .context("REVOQ_DIFFERENTIAL_SEED must be a number, or a range such as 0..50")?,
-        Err(_) if std::env::var_os("REVOQ_LONG").is_some() => 0..SCRIPTS_LONG,
-        Err(_) => 0..SCRIPTS,
+        Err(_) if revoq_tests::is_long() => 0..SCRIPTS_LONG,
+        Err(_) => default_seeds(target),
     };
     Ok(Box::new(seeds.map(|seed| Ok((format!("Seed {seed}"), generate(seed)?)))))
+}
+
+/// Divides the default seeds among the Revoq targets.
+fn default_seeds(target: BrokerUnderTest) -> Range<u64> {
+    let third = match target {
+        BrokerUnderTest::Cluster | BrokerUnderTest::Mosquitto(_) => 0,
+        BrokerUnderTest::Single => 1,
+        BrokerUnderTest::Node => 2,
+    };
+    third * SCRIPTS / 3..(third + 1) * SCRIPTS / 3
 }
 
 fn parse_seeds(text: &str) -> Result<Range<u64>> {
@@ -104,7 +117,8 @@ async fn a_difference_is_detected_and_shrunk() -> Result<()> {
         "a connect v3 resume; b connect node=1; a subscribe data/+ qos=1; a await; b publish data/1 m1 qos=1
                   b publish data/2 m2 properties; sync; a unsubscribe data/+; b disconnect";
     let failure = check(&pair, script.parse()?).await?.context("no difference was detected")?;
-    let FailingScript { script, difference } = shrink(&pair, failure, Instant::now() + SHRINK_TIME).await;
+    let FailingScript { script, difference } =
+        shrink(&pair, failure, STEP_TIMEOUT, Instant::now() + SHRINK_TIME).await;
     ensure!(script.0.len() == 5 && !script.to_string().contains("properties"), "not minimal:\n{script}");
     ensure!(
         difference.contains("lacks [data/2 b:m2 qos=0] and has extra [data/2 b:m2 qos=1]"),

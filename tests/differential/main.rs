@@ -4,7 +4,7 @@
 //!
 //! | Variable | Effect |
 //! |---|---|
-//! | `REVOQ_LONG` | Generates 20,000 scripts instead of 300 |
+//! | `REVOQ_LONG` | Generates 20,000 scripts per target instead of 100, and doubles the runs of each fixed sequence |
 //! | `REVOQ_DIFFERENTIAL_SEED` | Runs the script of one seed, or of a range such as `0..50` |
 //! | `REVOQ_DIFFERENTIAL_SCRIPT` | Runs this script repeatedly, instead of generated ones |
 //! | `REVOQ_DIFFERENTIAL_TARGET` | Replaces the target of the selected tests: `mosquitto`, `node`, `single` or `cluster` |

@@ -14,7 +14,7 @@ use crate::transcript::ScriptRunTranscript;
 /// A step that takes longer than this has failed, even on an overloaded machine.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of scripts that run at once.
-pub(crate) const CONCURRENCY: usize = 24;
+pub(crate) const CONCURRENCY: usize = 12;
 
 pub(crate) struct BrokerPair {
     reference: RunningBroker,

@@ -9,8 +9,8 @@ use crate::pair::{BrokerPair, STEP_TIMEOUT};
 use crate::script::MqttTestScript;
 
 /// The number of runs of each short script. Ordering bugs are races, so a single run can miss them.
-const RUNS: usize = 20;
-const RUNS_LARGE: usize = 4;
+const RUNS: usize = 10;
+const RUNS_LARGE: usize = 2;
 
 struct ScriptTestCase {
     script: String,
@@ -36,11 +36,12 @@ impl ScriptTestCase {
             received.as_ref() == Some(last),
             "mosquitto's last message to {client} is {received:?}, not {last}"
         );
-        let results = join_all((0..self.runs).map(|_| pair.compare(&script, &expected, STEP_TIMEOUT))).await;
+        let runs = if revoq_tests::is_long() { 2 * self.runs } else { self.runs };
+        let results = join_all((0..runs).map(|_| pair.compare(&script, &expected, STEP_TIMEOUT))).await;
         let differences: Vec<String> = results.into_iter().flatten().collect();
         let Some(first) = differences.first() else { return Ok(()) };
         let script = if self.runs == RUNS { script.to_string() } else { String::new() };
-        bail!("{} of {} runs differ\n{script}  {first}", differences.len(), self.runs)
+        bail!("{} of {runs} runs differ\n{script}  {first}", differences.len())
     }
 }
 

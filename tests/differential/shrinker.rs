@@ -8,9 +8,6 @@ use crate::determinism;
 use crate::pair::{BrokerPair, STEP_TIMEOUT};
 use crate::script::{MqttTestScript, ScriptStep};
 
-/// The step timeout during the search. It is short because each missing message costs a whole timeout. The
-/// result is confirmed with [`STEP_TIMEOUT`].
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of runs of each candidate. A race does not fail every time.
 const ATTEMPTS: usize = 3;
 const CONFIRMATION_ATTEMPTS: usize = 12;
@@ -23,7 +20,14 @@ pub(crate) struct FailingScript {
 }
 
 /// Returns the smallest failing script found before the deadline, which may be the original.
-pub(crate) async fn shrink(pair: &BrokerPair, original: FailingScript, deadline: Instant) -> FailingScript {
+///
+/// The search uses `step_timeout`, and the result is confirmed with [`STEP_TIMEOUT`].
+pub(crate) async fn shrink(
+    pair: &BrokerPair,
+    original: FailingScript,
+    step_timeout: Duration,
+    deadline: Instant,
+) -> FailingScript {
     let mut script = original.script.clone();
     'search: loop {
         for batch in candidates(&script).chunks(BATCH) {
@@ -31,8 +35,7 @@ pub(crate) async fn shrink(pair: &BrokerPair, original: FailingScript, deadline:
                 break 'search;
             }
             let results =
-                join_all(batch.iter().map(|candidate| fails(pair, candidate, ATTEMPTS, SEARCH_TIMEOUT)))
-                    .await;
+                join_all(batch.iter().map(|candidate| fails(pair, candidate, ATTEMPTS, step_timeout))).await;
             if let Some(index) = results.iter().position(Option::is_some) {
                 script = batch[index].clone();
                 continue 'search;

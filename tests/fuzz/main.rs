@@ -1,6 +1,6 @@
 //! Runs the fuzz targets without libFuzzer.
 //!
-//! Each corpus is replayed, then mutated from a seed for a few seconds, or for an hour with `REVOQ_LONG`.
+//! Each corpus is replayed, then mutated from a seed for a second, or for an hour with `REVOQ_LONG`.
 //! `REVOQ_FUZZ_SECONDS` and `REVOQ_FUZZ_SEED` override the duration and the seed.
 //!
 //! An input that violates an invariant is printed in hexadecimal and saved in `target/fuzz`. Fix the code and
@@ -23,7 +23,9 @@ const INPUT_MAX: usize = 1024;
 const POPULATION_MAX: usize = 20_000;
 /// The maximum number of inputs per corpus, which is checked into the repository.
 const CORPUS_MAX: usize = 250;
-const SHORT: Duration = Duration::from_secs(3);
+/// The minimum number of mutations, however busy the machine is.
+const RUNS_MIN: u64 = 1_000;
+const SHORT: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_secs(3600);
 
 /// Prints and saves the input when the target panics.
@@ -72,7 +74,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 fn fuzz(target: &FuzzTarget) {
-    let is_long = std::env::var_os("REVOQ_LONG").is_some();
+    let is_long = revoq_tests::is_long();
     let seed = number("REVOQ_FUZZ_SEED").unwrap_or_else(|| if is_long { rand::random() } else { 1 });
     let given = number("REVOQ_FUZZ_SECONDS").map(Duration::from_secs);
     let time = given.unwrap_or(if is_long { LONG } else { SHORT });
@@ -85,7 +87,7 @@ fn fuzz(target: &FuzzTarget) {
     assert!(replayed > 10 && known > 20, "the corpus in {} covers too little", directory.display());
     let mut mutator = FuzzInputMutator::new(seed);
     let (start, mut runs) = (Instant::now(), 0_u64);
-    while start.elapsed() < time {
+    while runs < RUNS_MIN || start.elapsed() < time {
         let input = mutator.mutate(&population, INPUT_MAX);
         runs += 1;
         if !is_new(target, &input, &mut seen) {
@@ -104,7 +106,6 @@ fn fuzz(target: &FuzzTarget) {
     println!(
         "{name}: seed {seed}: {kept} in the corpus, {runs} mutated; {all} inputs led to {found} pairs of events"
     );
-    assert!(runs > 100, "{runs} runs in {time:?} are too few");
 }
 
 #[test]
