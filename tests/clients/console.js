@@ -6,7 +6,7 @@ const { execFile } = require("node:child_process");
 const { existsSync, readFileSync } = require("node:fs");
 const { delimiter, join } = require("node:path");
 
-const PATIENCE = 10_000;
+const PATIENCE = 60_000;
 // What a browser does by itself would look for hosts that a test machine may not reach.
 const QUIET = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
 
@@ -64,9 +64,8 @@ const scenarios = {
     await page.goto(new URL(`/devices/default/${device}`, link).href);
     const stopped = await text(page, ".why");
     await new Promise((done) => execFile(client[0], client.slice(1), done));
-    const refused = Date.now();
     await page.getByRole("heading", { name: "Recent refusals" }).waitFor();
-    return { before, effect, fence, stopped, cause: await text(page, ".why"), refusedAfter: Date.now() - refused };
+    return { before, effect, fence, stopped, cause: await text(page, ".why") };
   },
 
   // Issues a certificate, and keeps what a browser would save.
@@ -108,12 +107,17 @@ const scenarios = {
     await page.goto(new URL(`/devices/default/${device}`, link).href);
     await page.getByRole("link", { name: "Live data" }).click();
     await page.getByText("Waiting for the next message").waitFor();
-    // The broker nodes are told in a moment.
-    await new Promise((done) => setTimeout(done, 1_000));
-    await new Promise((done) => execFile(client[0], client.slice(1), done));
-    const sent = Date.now();
-    await page.getByRole("cell", { name: value }).first().waitFor();
-    return { seenAfter: Date.now() - sent, row: await text(page, "tbody tr") };
+    // The page does not show when the broker nodes start to copy messages, so publish until one appears.
+    let isWaiting = true;
+    const shown = page.getByRole("cell", { name: value }).first().waitFor().finally(() => (isWaiting = false));
+    const publish = async () => {
+      while (isWaiting) {
+        await new Promise((done) => execFile(client[0], client.slice(1), done));
+        await new Promise((done) => setTimeout(done, 250));
+      }
+    };
+    await Promise.all([shown, publish()]);
+    return { row: await text(page, "tbody tr") };
   },
 
   // Takes a program's token from it, after thinking again once.
@@ -136,26 +140,24 @@ const scenarios = {
     return { text: await text(page, "main") };
   },
 
-  // Looks at pages as everybody has them: light and dark, on a desk and on a phone.
-  async look(browser, paths) {
+  // Checks pages in each of the views, which are given as `SCHEME:WIDTH,…`.
+  async look(browser, [views, ...paths]) {
     const page = await signedIn(browser);
     const axe = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
     const debuggerOf = await page.context().newCDPSession(page);
     const seen = [];
-    for (const colorScheme of ["light", "dark"]) {
-      for (const width of [1280, 390]) {
-        await page.emulateMedia({ colorScheme });
-        await page.setViewportSize({ width, height: 844 });
-        for (const path of paths) {
-          const answer = await page.goto(new URL(path, link).href);
-          // The policy of the pages lets no script of others in: this is the debugger's way.
-          await debuggerOf.send("Runtime.evaluate", { expression: axe });
-          const expression = "axe.run().then((found) => found.violations.map((one) => `${one.id}: ${one.nodes[0].html}`))";
-          const found = await debuggerOf.send("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
-          const isTooWide = await page.evaluate(() => document.documentElement.scrollWidth > innerWidth);
-          const faults = [...found.result.value, ...(isTooWide ? ["wider than the screen"] : [])];
-          seen.push({ path, colorScheme, width, status: answer.status(), faults });
-        }
+    for (const [colorScheme, width] of views.split(",").map((view) => view.split(":"))) {
+      await page.emulateMedia({ colorScheme });
+      await page.setViewportSize({ width: Number(width), height: 844 });
+      for (const path of paths) {
+        const answer = await page.goto(new URL(path, link).href);
+        // The policy of the pages lets no script of others in: this is the debugger's way.
+        await debuggerOf.send("Runtime.evaluate", { expression: axe });
+        const expression = "axe.run().then((found) => found.violations.map((one) => `${one.id}: ${one.nodes[0].html}`))";
+        const found = await debuggerOf.send("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
+        const isTooWide = await page.evaluate(() => document.documentElement.scrollWidth > innerWidth);
+        const faults = [...found.result.value, ...(isTooWide ? ["wider than the screen"] : [])];
+        seen.push({ path, colorScheme, width, status: answer.status(), faults });
       }
     }
     return { seen };

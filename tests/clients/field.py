@@ -3,7 +3,7 @@
 It publishes before it connects, and on CONNACK sends three SUBSCRIBE packets at once; a user name comes without a password.
 
 usage: field.py PORT CA [--cert FILE --key FILE] [--version 31|311|5] [--id ID] [--username NAME] [--keepalive S]
-                [--will TOPIC TEXT] [--silent-after S] [--seconds S]
+                [--will TOPIC TEXT] [--silent-after-pings N] [--seconds S]
 """
 
 import argparse
@@ -43,8 +43,8 @@ parser.add_argument("--id", default="")
 parser.add_argument("--username")
 parser.add_argument("--keepalive", type=int, default=60)
 parser.add_argument("--will", nargs=2)
-parser.add_argument("--silent-after", type=float)
-parser.add_argument("--seconds", type=float, default=10)
+parser.add_argument("--silent-after-pings", type=int)
+parser.add_argument("--seconds", type=float, default=300)
 options = parser.parse_args()
 
 protocol = {"31": mqtt.MQTTv31, "311": mqtt.MQTTv311, "5": mqtt.MQTTv5}[options.version]
@@ -66,10 +66,26 @@ if options.will:
     client.will_set(options.will[0], options.will[1], qos=1)
 
 client.publish("v1/devices/me/attributes/request/1", json.dumps({"clientKeys": "model"}), qos=1)
+# The number of answered pings on the current connection.
+pings = 0
+
+
+def count_pings(client, data, level, text):
+    global pings
+    if text.startswith("Sending CONNECT"):
+        pings = 0
+    elif text.startswith("Received PINGRESP"):
+        pings += 1
+
+
+client.on_log = count_pings
 client.connect("localhost", options.port, keepalive=options.keepalive)
 client.loop_start()
-if options.silent_after is not None:
-    time.sleep(options.silent_after)
+while not client.is_connected():
+    time.sleep(0.05)
+if options.silent_after_pings is not None:
+    while pings < options.silent_after_pings:
+        time.sleep(0.05)
     client.loop_stop()
     say("silent")
     time.sleep(options.seconds)

@@ -31,7 +31,7 @@ try:
     client.connect("localhost", port, 60)
     say("plaintext sent")
     # The broker's answer is a closed socket; the library notices at its next turn.
-    for _ in range(20):
+    for _ in range(600):
         if client.loop(timeout=0.1) != mqtt.MQTT_ERR_SUCCESS:
             say("plaintext closed")
             break

@@ -44,17 +44,7 @@ async fn each_qos_delivers_everything_once_and_in_order() -> Result<()> {
     }
     for (paho, version) in [("1.6.1", "3"), ("1.6.1", "5"), ("2.1.0", "3"), ("2.1.0", "5")] {
         let mut command = paho_client(&lab, None, paho, version)?;
-        command.args([
-            "--subscribe",
-            "paho/#",
-            "--publish",
-            "paho/2",
-            "hello",
-            "--qos",
-            "2",
-            "--seconds",
-            "15",
-        ]);
+        command.args(["--subscribe", "paho/#", "--publish", "paho/2", "hello", "--qos", "2"]);
         let mut process = OutputFollower::start(&mut command)?;
         process
             .wait_for_line("\"published\"", OUTPUT_TIMEOUT)
@@ -113,7 +103,7 @@ async fn later_subscribers_receive_retained_messages() -> Result<()> {
     publish(&["-t", "site/2", "-n"]).await?;
     for version in ["mqttv31", "mqttv311", "mqttv5"] {
         let mut subscriber = mosquitto("mosquitto_sub", &lab, None, version)?;
-        subscriber.args(["-i", "sub", "-q", "1", "-t", "site/#", "-C", "2", "-W", "20", "-F", "%r %t %p"]);
+        subscriber.args(["-i", "sub", "-q", "1", "-t", "site/#", "-C", "2", "-W", "60", "-F", "%r %t %p"]);
         let done = run_with(&mut subscriber).await?;
         ensure!(done.out == "1 site/1 one\n1 site/3 three\n", "{version}: {done:?}");
     }
@@ -129,14 +119,7 @@ async fn paho_clients_share_a_subscription() -> Result<()> {
     let mut members = Vec::new();
     for (paho, version) in [("1.6.1", "3"), ("1.6.1", "5"), ("2.1.0", "3"), ("2.1.0", "5")] {
         let mut command = paho_client(&lab, None, paho, version)?;
-        command.args([
-            "--id",
-            &format!("{paho}-{version}"),
-            "--subscribe",
-            "$share/crew/jobs/+",
-            "--seconds",
-            "60",
-        ]);
+        command.args(["--id", &format!("{paho}-{version}"), "--subscribe", "$share/crew/jobs/+"]);
         let mut member = OutputFollower::start(&mut command)?;
         member.wait_for_line("\"subscribed\"", OUTPUT_TIMEOUT).await?;
         members.push(member);
@@ -181,7 +164,8 @@ async fn the_will_of_a_killed_client_is_published() -> Result<()> {
             .context(version)?;
     }
     for (paho, version) in [("1.6.1", "31"), ("1.6.1", "5"), ("2.1.0", "311"), ("2.1.0", "5")] {
-        for (end, heard) in [("killed", true), ("disconnects", false)] {
+        // The second will is a marker, which an unwanted first will would precede.
+        for (end, heard) in [("disconnects", false), ("killed", true)] {
             let topic = format!("wills/{paho}-{version}-{end}");
             let mut command = Command::new(revoq_tests::process::python(paho)?);
             command
@@ -189,7 +173,7 @@ async fn the_will_of_a_killed_client_is_published() -> Result<()> {
                 .arg(lab.broker(0).port().to_string())
                 .arg(write_root_certificate(&lab)?);
             command.args(["--id", "mortal", "--version", version, "--will", &topic, "gone"]);
-            command.args(["--seconds", if heard { "60" } else { "0.5" }]);
+            command.args(["--seconds", if heard { "300" } else { "0.5" }]);
             let mut client = OutputFollower::start(&mut command)?;
             client.wait_for_line("\"connected\", \"code\": 0", OUTPUT_TIMEOUT).await?;
             if heard {

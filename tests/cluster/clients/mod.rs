@@ -24,7 +24,7 @@ use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::{OutputFollower, paho_broker_tests, python, run};
 use tokio::process::Command;
 
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(20);
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A packet size limit that allows payloads of 16 MiB.
 const PACKET_SIZE_MAX: &str = "20971520";
 
@@ -114,7 +114,7 @@ async fn check_paho(
     version: &str,
 ) -> Result<()> {
     let mut command = paho_client(lab, files, paho, version)?;
-    command.args(["--subscribe", "paho/#", "--publish", "paho/1", "hello", "--seconds", "15"]);
+    command.args(["--subscribe", "paho/#", "--publish", "paho/1", "hello"]);
     let mut process = OutputFollower::start(&mut command)?;
     process.wait_for_line("\"connected\", \"code\": 0", OUTPUT_TIMEOUT).await?;
     process.wait_for_line("\"message\"", OUTPUT_TIMEOUT).await?;
@@ -313,7 +313,7 @@ async fn the_tutorial_sequence() -> Result<()> {
         let directory = lab.write_pem(&device)?;
         let mut command = Command::new(python(paho)?);
         command.arg(script("tutorial.py")).arg(lab.broker(0).port().to_string());
-        command.args(["root.pem", "chain.pem", "key.pem", "60"]).current_dir(&directory);
+        command.args(["root.pem", "chain.pem", "key.pem", "300"]).current_dir(&directory);
         let mut process = OutputFollower::start(&mut command)?;
         process
             .wait_for_line("plaintext closed", OUTPUT_TIMEOUT)

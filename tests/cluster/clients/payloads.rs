@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_tests::process::{python, run_with};
-use revoq_tests::{FleetConfig, ProcessFleet};
+use revoq_tests::{FleetConfig, ProcessFleet, is_long};
 use tokio::process::Command;
 
 use super::{PACKET_SIZE_MAX, script};
@@ -50,18 +50,20 @@ async fn check_paho_payloads(
     version: &str,
 ) -> Result<()> {
     let address = fleet.broker_at(0, kind);
+    // paho masks WebSocket frames byte by byte in Python, which takes seconds for the largest payload.
+    let sizes = if kind == ListenerKind::Tls || is_long() { &SIZES[..] } else { &SIZES[..3] };
     let mut command = Command::new(python(paho)?);
     command.arg(script("payloads.py")).args([address.ip().to_string(), address.port().to_string()]);
     command
         .arg(write_root_certificate(fleet)?)
         .args(["--version", version])
-        .args(SIZES.map(|size| size.to_string()));
+        .args(sizes.iter().map(usize::to_string));
     if kind == ListenerKind::SecureWebSocket {
         command.args(["--websockets", "/mqtt"]);
     }
     let done = run_with(&mut command).await?;
     ensure!(done.code == 0, "{done:?}");
-    ensure!(done.out.lines().filter(|line| *line == "same").count() == SIZES.len() * 3, "{done:?}");
+    ensure!(done.out.lines().filter(|line| *line == "same").count() == sizes.len() * 3, "{done:?}");
     Ok(())
 }
 

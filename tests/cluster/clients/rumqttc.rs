@@ -1,7 +1,6 @@
 //! rumqttc over plain TCP. Its TLS transports would require a second cryptography library.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
@@ -143,8 +142,7 @@ macro_rules! hears_itself {
         let address: SocketAddr = $address;
         let all = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
         let host = address.ip().to_string();
-        let mut options = MqttOptions::new(stringify!($library), host, address.port());
-        options.set_keep_alive(Duration::from_secs(5));
+        let options = MqttOptions::new(stringify!($library), host, address.port());
         let (client, mut events) = AsyncClient::new(options, 4 * MESSAGES);
         client.subscribe("rumqttc/+", QoS::ExactlyOnce).await?;
         for number in 0..MESSAGES {
