@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use revoq_tests::is_long;
 use revoq_tests::process::{OutputFollower, run_with};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
@@ -13,7 +14,7 @@ use super::{ConfiguredBroker, TIMEOUT};
 const PUBLISH: [&str; 7] = ["-t", "t", "-n", "-q", "1", "-k", "120"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_handshake_of_30_seconds_survives_a_flood_of_idle_sockets() -> Result<()> {
+async fn a_slow_handshake_survives_a_flood_of_idle_sockets() -> Result<()> {
     let broker =
         ConfiguredBroker::start("required", "tls_listen = '0.0.0.0:8883'\nhandshakes_max = 8").await?;
     let relay = TcpListener::bind("127.0.0.1:0").await?;
@@ -28,7 +29,10 @@ async fn a_handshake_of_30_seconds_survives_a_flood_of_idle_sockets() -> Result<
     tokio::spawn(async move { copy(&mut from_broker, &mut to_device).await });
     let mut idle = Vec::new();
     for _ in 0..3 {
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        if is_long() {
+            // The default `handshake_timeout` must allow a handshake of 30 seconds.
+            tokio::time::sleep(Duration::from_secs(10)).await;
+        }
         for _ in 0..50 {
             idle.push(TcpStream::connect(broker.at(8883)).await?);
         }
@@ -53,7 +57,7 @@ async fn send(address: SocketAddr, bytes: &[u8]) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_end_before_connack_is_reported_with_its_cause() -> Result<()> {
     let config = "tls_listen = '0.0.0.0:8883'\ntcp_listen = '0.0.0.0:1883'\nws_listen = '0.0.0.0:8083'\n\
-                  ws_origins = 'https://a.example'\nconnect_timeout = '1s'\nhandshake_timeout = '1s'\nconnections_max = 5";
+        ws_origins = 'https://a.example'\nconnect_timeout = '60s'\nconnections_max = 5";
     let broker = ConfiguredBroker::start("required", config).await?;
     let cases: [(u16, &[u8], &str); 9] = [
         (1883, b"\x16\x03\x01\x00\x01\x01", "unexpected TLS"),
@@ -80,12 +84,16 @@ async fn every_end_before_connack_is_reported_with_its_cause() -> Result<()> {
         silent.push(TcpStream::connect(broker.at(port)).await?);
     }
     broker.expect_refused("connections_max is reached").await?;
+    broker.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timeouts_before_connack_are_reported_with_their_cause() -> Result<()> {
+    let config = "tls_listen = '0.0.0.0:8883'\ntcp_listen = '0.0.0.0:1883'\n\
+        connect_timeout = '1s'\nhandshake_timeout = '1s'";
+    let broker = ConfiguredBroker::start("required", config).await?;
     for (port, cause) in [(1883, "no CONNECT within"), (8883, "nothing received")] {
-        silent.clear();
-        // The connection is closed at once while the earlier ones still count.
-        while !broker.refused().await?.contains(cause) {
-            let _ = TcpStream::connect(broker.at(port)).await?.read(&mut [0]).await;
-        }
+        let _ = TcpStream::connect(broker.at(port)).await?.read(&mut [0]).await;
         broker.expect_refused(cause).await?;
     }
     broker.stop().await

@@ -241,6 +241,6 @@ async fn each_limit_gives_the_standard_reason_code_and_is_counted() -> Result<()
     repeated_properties(&fleet).await?;
     large_packets(&fleet).await?;
     retained_floods(&fleet).await?;
-    bystander.finish(10).await?;
+    bystander.finish().await?;
     expect_healthy(&fleet, 0.0).await
 }

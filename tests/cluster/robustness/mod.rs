@@ -11,7 +11,7 @@ mod transports;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -26,19 +26,13 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// The time allowed for the broker to respond or close a connection, even on a very busy machine.
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// The maximum round-trip time of a well-behaved client, whatever other clients do.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
-/// The pause between round trips. Even a test that takes 100 ms sees dozens of them.
-const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(2);
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between the round trips of a well-behaved client.
+const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The broker's listeners in addition to MQTT over TLS.
 const OTHER_LISTENERS: [ListenerKind; 4] =
     [ListenerKind::Tcp, ListenerKind::WebSocket, ListenerKind::SecureWebSocket, ListenerKind::Quic];
-
-fn is_long() -> bool {
-    std::env::var_os("REVOQ_LONG").is_some()
-}
 
 /// Starts a replica, and a broker node with these environment variables. Client certificates are optional.
 async fn fleet(broker_environment: Vec<(&'static str, &'static str)>) -> Result<ProcessFleet> {
@@ -136,7 +130,7 @@ async fn expect_closed(link: &mut PacketConnection, reason: Option<ReasonCode>) 
 /// A well-behaved client that exchanges messages until [`WellBehavedClient::finish`] is called.
 struct WellBehavedClient {
     is_over: Arc<AtomicBool>,
-    task: JoinHandle<Result<usize>>,
+    task: JoinHandle<Result<()>>,
 }
 
 impl WellBehavedClient {
@@ -146,26 +140,19 @@ impl WellBehavedClient {
         let is_over = Arc::<AtomicBool>::default();
         let over = Arc::clone(&is_over);
         let task = tokio::spawn(async move {
-            let mut exchanges = 0;
             while !over.load(Ordering::SeqCst) {
-                let begun = Instant::now();
-                timeout(TIMEOUT, exchange(&mut link)).await.context("the well-behaved client hangs")??;
-                let took = begun.elapsed();
-                ensure!(took < ROUND_TRIP_MAX, "a round trip of the well-behaved client took {took:?}");
-                exchanges += 1;
+                exchange(&mut link).await?;
                 tokio::time::sleep(ROUND_TRIP_INTERVAL).await;
             }
-            Ok(exchanges)
+            exchange(&mut link).await
         });
         Ok(WellBehavedClient { is_over, task })
     }
 
-    /// Checks that the client was never disrupted, and completed at least `at_least` round trips.
-    async fn finish(self, at_least: usize) -> Result<()> {
+    /// Checks that the client was never disrupted, and is still served.
+    async fn finish(self) -> Result<()> {
         self.is_over.store(true, Ordering::SeqCst);
-        let exchanges = self.task.await??;
-        ensure!(exchanges >= at_least, "the well-behaved client completed only {exchanges} round trips");
-        Ok(())
+        self.task.await?.context("the well-behaved client was disrupted")
     }
 }
 

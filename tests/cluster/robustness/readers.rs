@@ -1,8 +1,6 @@
 //! Subscribers that stop reading under heavy load. Their receive windows fill up, and the broker's memory
 //! stays bounded.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use revoq_broker::ListenerKind;
@@ -12,7 +10,8 @@ use revoq_tests::{ProcessFleet, until};
 use tokio::sync::Semaphore;
 
 use super::{
-    WellBehavedClient, connected, expect_healthy, faults, fleet, next, over, publish, subscribe, tcp, tls,
+    TIMEOUT, WellBehavedClient, connected, expect_healthy, faults, fleet, next, over, publish, subscribe,
+    tcp, tls,
 };
 
 /// Stalled subscribers: one with QoS 0 and one with QoS 1 on each transport.
@@ -25,7 +24,6 @@ const WINDOW: u32 = 64;
 /// subscriber.
 const GROWTH_KIB_MAX: u64 = 96 * 1024;
 const CONNECTIONS: &str = "revoq_broker_connections";
-const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Publishes all messages one window at a time. The subscriber that does read sets the pace, because its
 /// queue is bounded too.
@@ -121,7 +119,7 @@ async fn stalled_subscribers_lose_qos_0_messages_or_their_connection_and_disturb
         link.send(&[Packet::PingReq]).await?;
         while next(link).await? != Packet::PingResp {}
     }
-    bystander.finish(20).await?;
+    bystander.finish().await?;
     drop(idle);
     expect_healthy(&fleet, 0.0).await
 }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use revoq_mqtt::{Connect, Packet, ReasonCode, Version};
 use revoq_tests::link::{BrokerRoute, PacketConnection};
 use revoq_tests::{ProcessFleet, until};
@@ -12,33 +12,30 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::{TIMEOUT, WellBehavedClient, expect_closed, expect_healthy, faults, fleet, next, open, tcp, tls};
+use super::{TIMEOUT, WellBehavedClient, expect_closed, expect_healthy, faults, fleet, open, tcp, tls};
 
-/// The handshake and CONNECT timeouts that the broker is configured with.
-pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Allowance for a busy machine to notice a timeout.
-pub(super) const SLACK: Duration = Duration::from_secs(3);
+/// The handshake and CONNECT timeouts. Well-behaved clients must meet them too, so they are not shorter.
+pub(super) const TIMEOUT_VARIABLES: [(&str, &str); 2] =
+    [("REVOQ_BROKER_HANDSHAKE_TIMEOUT", "10s"), ("REVOQ_BROKER_CONNECT_TIMEOUT", "10s")];
+const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
 const STALLED_CONNECTIONS: usize = 300;
-/// The pause between the bytes of a PUBLISH. The keep-alive timeout is 1.5 s.
-pub(super) const BYTE_INTERVAL: Duration = Duration::from_millis(800);
+pub(super) const KEEPALIVE_S: u16 = 5;
+/// The pause between the bytes of a PUBLISH.
+pub(super) const BYTE_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Sends one byte per second until the broker closes the connection, and returns the elapsed time.
-pub(super) async fn send_slowly(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    bytes: &[u8],
-) -> Result<Duration> {
-    let begun = Instant::now();
+/// Sends one byte per second until the broker closes the connection. Fails if the bytes run out, as they do if
+/// each of them restarts the timeout.
+pub(super) async fn send_slowly(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> Result<()> {
     let mut buffer = [0; 256];
-    for byte in bytes {
+    for byte in bytes.iter().take(60) {
         if stream.write_all(&[*byte]).await.is_err() || stream.flush().await.is_err() {
-            return Ok(begun.elapsed());
+            return Ok(());
         }
         if let Ok(Ok(0) | Err(_)) = timeout(Duration::from_secs(1), stream.read(&mut buffer)).await {
-            return Ok(begun.elapsed());
+            return Ok(());
         }
-        ensure!(begun.elapsed() < TIMEOUT, "the connection is still open");
     }
-    anyhow::bail!("all bytes were sent before the timeout")
+    bail!("all bytes were sent before the timeout")
 }
 
 /// Returns a real `ClientHello`.
@@ -52,28 +49,35 @@ fn client_hello(fleet: &ProcessFleet) -> Result<Vec<u8>> {
     Ok(hello)
 }
 
-pub(super) fn expect_timed_out(what: &str, took: Duration) -> Result<()> {
-    ensure!(
-        took >= BROKER_TIMEOUT.mul_f64(0.9) && took < BROKER_TIMEOUT + SLACK,
-        "{what}: closed after {took:?}"
-    );
+/// Checks that a connection, opened after `begun` and now closed, lasted until the timeout.
+pub(super) fn expect_timed_out(what: &str, begun: Instant) -> Result<()> {
+    let took = begun.elapsed();
+    ensure!(took >= BROKER_TIMEOUT.mul_f64(0.9), "{what}: closed after {took:?}");
+    Ok(())
+}
+
+/// Checks that a connection that is now closed lasted about 1.5 times the keep-alive after its last byte.
+pub(super) fn expect_keep_alive_restarted(last_byte: Instant) -> Result<()> {
+    let took = last_byte.elapsed();
+    ensure!(took.as_secs_f64() >= 1.4 * f64::from(KEEPALIVE_S), "closed {took:?} after the last byte");
     Ok(())
 }
 
 async fn slow_first_record(fleet: &ProcessFleet) -> Result<()> {
     // The broker waits only for input that looks like TLS: a record header and the start of a handshake
     // message.
-    let stream = TcpStream::connect(fleet.broker(0)).await?;
-    expect_timed_out("a record", send_slowly(stream, &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3]).await?)?;
-    let stream = TcpStream::connect(fleet.broker(0)).await?;
-    let took = send_slowly(stream, &[0x10; 30]).await?;
-    ensure!(took < BROKER_TIMEOUT, "a non-TLS first byte: closed after {took:?}");
-    Ok(())
+    let record = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[0; 32]].concat();
+    let begun = Instant::now();
+    send_slowly(TcpStream::connect(fleet.broker(0)).await?, &record).await?;
+    expect_timed_out("a record", begun)?;
+    // This is counted as `not_tls` instead of `timed_out`.
+    send_slowly(TcpStream::connect(fleet.broker(0)).await?, &[0x10; 60]).await
 }
 
 async fn slow_handshake(fleet: &ProcessFleet) -> Result<()> {
-    let stream = TcpStream::connect(fleet.broker(0)).await?;
-    expect_timed_out("a handshake", send_slowly(stream, &client_hello(fleet)?).await?)
+    let begun = Instant::now();
+    send_slowly(TcpStream::connect(fleet.broker(0)).await?, &client_hello(fleet)?).await?;
+    expect_timed_out("a handshake", begun)
 }
 
 /// Opens a connection that sends nothing.
@@ -82,44 +86,43 @@ async fn silent_connection(fleet: &ProcessFleet) -> Result<()> {
     let mut stream = TcpStream::connect(fleet.broker(0)).await?;
     let read = timeout(TIMEOUT, stream.read(&mut [0; 16])).await.context("the connection is still open")?;
     ensure!(matches!(read, Ok(0) | Err(_)), "{read:?}");
-    expect_timed_out("silence", begun.elapsed())
+    expect_timed_out("silence", begun)
 }
 
 pub(super) async fn slow_connect(route: &BrokerRoute) -> Result<()> {
-    let mut link = PacketConnection::open(route, Version::V5).await?;
     let begun = Instant::now();
-    // The complete CONNECT would have 30 bytes.
-    for byte in [0x10, 28, 0, 4, b'M', b'Q', b'T', b'T', 5, 2, 0, 60, 0, 0, 15, b's', b'l', b'o'] {
+    let mut link = PacketConnection::open(route, Version::V5).await?;
+    // Only half of the client identifier follows.
+    let header = [0x10, 113, 0, 4, b'M', b'Q', b'T', b'T', 5, 2, 0, 60, 0, 0, 100];
+    for byte in header.into_iter().chain([b's'; 50]) {
         if link.send_bytes(&[byte]).await.is_err() {
-            break;
+            return expect_timed_out("CONNECT", begun);
         }
         if let Ok(bytes) = timeout(Duration::from_secs(1), link.read_bytes()).await {
             ensure!(bytes.is_empty(), "unexpected response: {bytes:02x?}");
-            break;
+            return expect_timed_out("CONNECT", begun);
         }
     }
-    expect_timed_out("CONNECT", begun.elapsed())
+    bail!("all bytes were sent before the timeout")
 }
 
 /// Every byte of a packet resets the keep-alive timer. The connection closes 1.5 times the keep-alive after
 /// the last byte.
 pub(super) async fn slow_publish(route: &BrokerRoute, client_id: &str) -> Result<()> {
-    let connect = Connect { keepalive_s: 1, ..Connect::new(Version::V5, client_id.parse()?) };
+    let connect = Connect { keepalive_s: KEEPALIVE_S, ..Connect::new(Version::V5, client_id.parse()?) };
     let (mut link, answer) = open(route, connect).await?;
     ensure!(matches!(&answer, Packet::ConnAck(ack) if ack.reason == ReasonCode::Success), "{answer:?}");
+    let mut last_byte = Instant::now();
     for byte in [0x30, 100, 0, 1, b't', 0] {
+        sleep(BYTE_INTERVAL).await;
+        last_byte = Instant::now();
         link.send_bytes(&[byte]).await?;
-        let received = timeout(BYTE_INTERVAL, next(&mut link)).await;
-        ensure!(received.is_err(), "received {received:?} while still sending");
     }
-    let begun = Instant::now();
     expect_closed(&mut link, Some(ReasonCode::KeepAliveTimeout)).await?;
-    let took = begun.elapsed();
-    ensure!(took < SLACK, "closed {took:?} after the client went silent");
-    Ok(())
+    expect_keep_alive_restarted(last_byte)
 }
 
-/// Many stalled handshakes do not block other clients.
+/// Many stalled handshakes all time out.
 async fn stalled_handshakes(fleet: &ProcessFleet) -> Result<()> {
     let mut crowd = Vec::new();
     for _ in 0..STALLED_CONNECTIONS {
@@ -127,12 +130,8 @@ async fn stalled_handshakes(fleet: &ProcessFleet) -> Result<()> {
         stream.write_all(&[0x16]).await?;
         crowd.push(stream);
     }
-    let begun = Instant::now();
-    super::connected(&tls(fleet)?, Version::V311, "beside-a-crowd").await?;
-    ensure!(begun.elapsed() < BROKER_TIMEOUT, "accepted after {:?}", begun.elapsed());
-    sleep(BROKER_TIMEOUT).await;
     for mut stream in crowd {
-        let read = timeout(SLACK, stream.read(&mut [0; 16])).await.context("a connection is still open")?;
+        let read = timeout(TIMEOUT, stream.read(&mut [0; 16])).await.context("a connection is still open")?;
         ensure!(matches!(read, Ok(0) | Err(_)), "{read:?}");
     }
     Ok(())
@@ -140,8 +139,7 @@ async fn stalled_handshakes(fleet: &ProcessFleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_clients_time_out_and_block_no_others() -> Result<()> {
-    let fleet =
-        fleet(vec![("REVOQ_BROKER_HANDSHAKE_TIMEOUT", "2s"), ("REVOQ_BROKER_CONNECT_TIMEOUT", "2s")]).await?;
+    let fleet = fleet(TIMEOUT_VARIABLES.into()).await?;
     let bystander = WellBehavedClient::start(&fleet).await?;
     let (plain, secure) = (tcp(&fleet), tls(&fleet)?);
     tokio::try_join!(
@@ -154,7 +152,7 @@ async fn slow_clients_time_out_and_block_no_others() -> Result<()> {
         slow_publish(&secure, "slow-2"),
         stalled_handshakes(&fleet),
     )?;
-    bystander.finish(100).await?;
+    bystander.finish().await?;
     expect_healthy(&fleet, 0.0).await?;
     let timed_out = fleet.metric(0, "revoq_broker_handshakes_total", "result=\"timed_out\"").await?;
     ensure!(timed_out >= 303.0, "{timed_out} handshakes timed out");

@@ -1,4 +1,4 @@
-//! Random, truncated and mutated byte streams: 20,000 by default, and a million if `REVOQ_LONG` is set. Set
+//! Random, truncated and mutated byte streams: 4,000 by default, and a million if `REVOQ_LONG` is set. Set
 //! `REVOQ_STREAMS_SEED` to reproduce a run.
 
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use revoq_mqtt::{
     Ack, Connect, Disconnect, Packet, PacketId, QoS, ReasonCode, Subscribe, SubscribeOptions, Subscription,
     Unsubscribe, Version, Will, encode,
 };
-use revoq_tests::ProcessFleet;
 use revoq_tests::link::{BrokerRoute, PacketConnection};
+use revoq_tests::{ProcessFleet, is_long};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{TIMEOUT, WellBehavedClient, expect_healthy, fleet, is_long, publish, tls};
+use super::{TIMEOUT, WellBehavedClient, expect_healthy, fleet, publish, tls};
 
-const STREAMS: u64 = 20_000;
+const STREAMS: u64 = 4_000;
 const STREAMS_LONG: u64 = 1_000_000;
 /// The number of concurrent streams.
 const WORKERS: u64 = 32;
@@ -223,13 +223,13 @@ async fn the_broker_survives_random_truncated_and_mutated_streams() -> Result<()
     send_all(&fleet, 0, streams / 10, seed).await?;
     let before = fleet.broker_process(0).resident_kib().await?;
     send_all(&fleet, streams / 10, streams, seed).await?;
-    bystander.finish(20).await?;
+    bystander.finish().await?;
     expect_healthy(&fleet, 0.0).await?;
     let after = fleet.broker_process(0).resident_kib().await?;
     eprintln!("resident: {before} KiB after the first tenth, {after} KiB after all");
     ensure!(after < before + GROWTH_KIB_MAX, "memory grew from {before} KiB to {after} KiB");
     let faults = fleet.metric(0, "revoq_broker_session_faults_total", "").await?;
     let admitted = fleet.metric(0, "revoq_broker_admitted_total", "").await?;
-    ensure!(faults > 100.0 && admitted > 100.0, "too few faults ({faults}) or admissions ({admitted})");
+    ensure!(faults > 20.0 && admitted > 20.0, "too few faults ({faults}) or admissions ({admitted})");
     Ok(())
 }

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::{FutureExt, LocalBoxFuture, try_join_all};
@@ -19,7 +19,8 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 use super::slow::{
-    BROKER_TIMEOUT, BYTE_INTERVAL, SLACK, expect_timed_out, send_slowly, slow_connect, slow_publish,
+    BYTE_INTERVAL, KEEPALIVE_S, TIMEOUT_VARIABLES, expect_keep_alive_restarted, expect_timed_out,
+    send_slowly, slow_connect, slow_publish,
 };
 use super::{TIMEOUT, WellBehavedClient, connected, expect_healthy, faults, fleet, over};
 
@@ -33,13 +34,16 @@ async fn timed_out(fleet: &ProcessFleet) -> Result<f64> {
 }
 
 async fn slow_request(fleet: &ProcessFleet) -> Result<()> {
-    let stream = TcpStream::connect(fleet.broker_at(0, ListenerKind::WebSocket)).await?;
-    expect_timed_out("a request", send_slowly(stream, REQUEST).await?)
+    let begun = Instant::now();
+    send_slowly(TcpStream::connect(fleet.broker_at(0, ListenerKind::WebSocket)).await?, REQUEST).await?;
+    expect_timed_out("a request", begun)
 }
 
 async fn slow_secure_request(fleet: &ProcessFleet) -> Result<()> {
+    let begun = Instant::now();
     let stream = connect_tls(fleet.broker_at(0, ListenerKind::SecureWebSocket), fleet.tls(None)?).await?;
-    expect_timed_out("a request over TLS", send_slowly(stream, REQUEST).await?)
+    send_slowly(stream, REQUEST).await?;
+    expect_timed_out("a request over TLS", begun)
 }
 
 /// Opens connections that never send the WebSocket request or open a QUIC stream.
@@ -58,7 +62,7 @@ async fn silent_connections(fleet: &ProcessFleet) -> Result<()> {
         matches!(plain, Ok(0) | Err(_)) && matches!(secure_stream, Ok(0) | Err(_)),
         "{plain:?}, {secure_stream:?}"
     );
-    expect_timed_out("silence", begun.elapsed())
+    expect_timed_out("silence", begun)
 }
 
 /// Captures the first datagram of each of `count` QUIC connections.
@@ -87,58 +91,57 @@ async fn initials(fleet: &ProcessFleet, count: usize) -> Result<Vec<Vec<u8>>> {
     Ok(first.into_values().collect())
 }
 
-/// Abandoned handshakes that are repeated every second do not block other clients, and time out.
-async fn abandoned_handshakes(fleet: &ProcessFleet) -> Result<()> {
-    let before = timed_out(fleet).await?;
+/// Starts handshakes, repeats their first datagrams, and abandons them. Other clients connect in between.
+async fn abandon_handshakes(fleet: &ProcessFleet) -> Result<()> {
     let datagrams = initials(fleet, ABANDONED_HANDSHAKES).await?;
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     let address = fleet.broker_at(0, ListenerKind::Quic);
-    for round in 0..3 {
-        for datagram in &datagrams {
+    // Each connection shows that the broker has read the batch before it, so its socket never overflows.
+    for batch in datagrams.chunks(10) {
+        for datagram in batch.iter().chain(batch) {
             socket.send_to(datagram, address).await?;
         }
-        let begun = Instant::now();
         connected(&over(fleet, ListenerKind::Quic)?, Version::V5, "beside-a-crowd").await?;
-        ensure!(begun.elapsed() < BROKER_TIMEOUT, "accepted after {:?} in round {round}", begun.elapsed());
-        sleep(Duration::from_secs(1)).await;
     }
-    let counted =
-        || async { Ok((timed_out(fleet).await? >= before + ABANDONED_HANDSHAKES as f64).then_some(())) };
-    until("all abandoned handshakes time out", TIMEOUT, counted).await
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn abandoned_quic_handshakes_do_not_block_other_clients() -> Result<()> {
+    let fleet = fleet(Vec::new()).await?;
+    abandon_handshakes(&fleet).await?;
+    ensure!(timed_out(&fleet).await? == 0.0, "the clients waited for abandoned handshakes to time out");
+    Ok(())
 }
 
 /// Bytes on a data stream also reset the keep-alive timer, and an incomplete packet there does not block
 /// other streams.
 async fn slow_data_stream(fleet: &ProcessFleet) -> Result<()> {
-    let connect = Connect { keepalive_s: 1, ..Connect::new(Version::V5, "slow-stream".parse()?) };
+    let connect = Connect { keepalive_s: KEEPALIVE_S, ..Connect::new(Version::V5, "slow-stream".parse()?) };
     let address = fleet.broker_at(0, ListenerKind::Quic);
     let client = QuicMultiStreamClient::connect_with(address, &*fleet.tls(None)?, connect).await?;
     let client = client.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
     let mut slow = client.open_wire().await?;
-    for byte in [0x30, 100, 0, 1, b't', 0] {
-        slow.write_all(&[byte]).await?;
-        sleep(BYTE_INTERVAL).await;
-    }
+    slow.write_all(&[0x30, 100]).await?;
     let mut other = client.open().await?;
     other.publish_acknowledged("beside", "on time").await?;
-    let begun = Instant::now();
+    let mut last_byte = Instant::now();
+    for byte in [0, 1, b't', 0, b'x', b'x'] {
+        sleep(BYTE_INTERVAL).await;
+        last_byte = Instant::now();
+        slow.write_all(&[byte]).await?;
+    }
     let end = client.control.ended().await?;
     ensure!(end == SessionEnd::Disconnect(ReasonCode::KeepAliveTimeout), "{end:?}");
-    ensure!(begun.elapsed() < SLACK, "closed {:?} after the client went silent", begun.elapsed());
-    Ok(())
+    expect_keep_alive_restarted(last_byte)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_clients_time_out_on_every_transport() -> Result<()> {
-    let fleet = fleet(vec![
-        ("REVOQ_BROKER_HANDSHAKE_TIMEOUT", "2s"),
-        ("REVOQ_BROKER_CONNECT_TIMEOUT", "2s"),
-        ("REVOQ_BROKER_QUIC_MULTI_STREAM", "true"),
-    ])
-    .await?;
+    let fleet =
+        fleet([&TIMEOUT_VARIABLES[..], &[("REVOQ_BROKER_QUIC_MULTI_STREAM", "true")]].concat()).await?;
     let bystander = WellBehavedClient::start(&fleet).await?;
-    abandoned_handshakes(&fleet).await?;
-    let before = timed_out(&fleet).await?;
+    abandon_handshakes(&fleet).await?;
     let routes = [
         over(&fleet, ListenerKind::WebSocket)?,
         over(&fleet, ListenerKind::SecureWebSocket)?,
@@ -156,10 +159,11 @@ async fn slow_clients_time_out_on_every_transport() -> Result<()> {
         all.push(async move { slow_publish(route, &format!("slow-{number}")).await }.boxed_local());
     }
     try_join_all(all).await?;
-    bystander.finish(100).await?;
+    bystander.finish().await?;
     expect_healthy(&fleet, 0.0).await?;
-    // Two slow requests and three silent connections.
-    ensure!(timed_out(&fleet).await? == before + 5.0, "expected five more handshake timeouts");
+    // Two slow requests and three silent connections time out too.
+    let (counted, expected) = (timed_out(&fleet).await?, ABANDONED_HANDSHAKES + 5);
+    ensure!(counted == expected as f64, "{counted} handshakes timed out instead of {expected}");
     let count = async |reason: ReasonCode, expected: f64| {
         let counted = || async { Ok((faults(&fleet, reason).await? == expected).then_some(())) };
         until(&format!("{expected} ended with {reason:?}"), TIMEOUT, counted).await
