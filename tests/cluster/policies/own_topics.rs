@@ -1,12 +1,11 @@
 //! The guarantee of `policy apply own-topics`: no MQTT feature lets a device read or write another device's
 //! topics.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, PublishProperties, QoS, ReasonCode, Topic, TopicAlias, Version, Will};
+use revoq_tests::mqtt::RESPONSE_TIMEOUT;
 use revoq_tests::raw::RawMqttClient;
-use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, until};
 
 use super::{client, connect, message, publish, subscribe};
 
@@ -135,17 +134,23 @@ async fn no_device_writes_to_the_topics_of_another() -> Result<()> {
             forge_by_alias(&mut thief).await?;
         }
     }
-    // Wait until the delayed wills are due.
-    tokio::time::sleep(Duration::from_millis(1_600)).await;
+    // The pump's own delayed will is due after the forged ones.
+    let mut marker = with_will(Version::V5, "marker", 1)?;
+    marker.will = marker.will.map(|will| Will { retain: false, payload: "marker".into(), ..will });
+    client(&fixture.lab, 1, &fixture.pump, marker).await?.drop_connection().await;
+    service.take("marker").await?;
     let mut pump = client(&fixture.lab, 1, &fixture.pump, connect(Version::V5, "pump")?).await?;
     publish(&mut pump, message("devices/pump/secret", "true", QoS::AtLeastOnce, false)?).await?;
     service.take("true").await?;
     let mut late = client(&fixture.lab, 1, &fixture.service, connect(Version::V5, "late")?).await?;
     subscribe(&mut late, "#", QoS::AtLeastOnce).await?;
     late.expect_quiet().await?;
-    let denied = fixture.lab.metric(1, "revoq_broker_policy_denials_total", "publish").await?;
     // Two wills and nine messages for each of three versions, and two messages with a topic alias.
-    ensure!(denied == 35.0, "{denied} were denied");
+    until("35 denials are counted", RESPONSE_TIMEOUT, || async {
+        let denied = fixture.lab.metric(1, "revoq_broker_policy_denials_total", "publish").await?;
+        Ok((denied == 35.0).then_some(()))
+    })
+    .await?;
     fixture.lab.cluster.shutdown().await;
     Ok(())
 }

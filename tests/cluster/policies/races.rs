@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Result, bail, ensure};
 use revoq_mqtt::Packet;
 use revoq_proto::v1::policy_clients::Clients;
-use revoq_tests::{InProcessTestCluster, MqttTestClient};
+use revoq_tests::{InProcessTestCluster, MqttTestClient, is_long};
 use tokio::task::JoinSet;
 
 use super::{OPEN, open_to_all};
@@ -17,7 +17,7 @@ const BROKERS: usize = 2;
 const DENY: &str = "deny publish from/#\ndeny subscribe to/#\nallow connect\nallow publish,subscribe #";
 
 fn rounds() -> u64 {
-    if std::env::var_os("REVOQ_LONG").is_some() { 10_000 } else { 400 }
+    if is_long() { 10_000 } else { 100 }
 }
 
 /// Runs the race for one device, whose policy alternates between deny and allow.

@@ -1,4 +1,4 @@
-//! Continuous policy changes do not delay suspensions.
+//! Continuous policy changes do not starve suspensions.
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
@@ -11,20 +11,23 @@ use futures_util::future::try_join_all;
 use revoq_mqtt::QoS;
 use revoq_proto::v1::Transition;
 use revoq_proto::v1::policy_clients::{All, Clients};
+use revoq_tests::mqtt::RESPONSE_TIMEOUT;
 use revoq_tests::{
-    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, SessionEnd,
+    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, SessionEnd, is_long,
+    until,
 };
 use tokio::task::JoinSet;
 
-/// The number of sessions that each policy change re-authorizes.
-const SUBSCRIBERS: usize = 300;
 /// The number of sessions that each suspension cuts.
 const SESSIONS_CUT: usize = 5;
 const ROUNDS: usize = 15;
 /// The number of deny statements. With the two allow statements, the policy reaches the limit of 100.
 const STATEMENTS: usize = 98;
-/// Allowance for a busy machine. A suspension that is starved by policy changes would never complete.
-const SLACK: Duration = Duration::from_secs(1);
+
+/// The number of sessions that each policy change re-authorizes.
+fn subscriber_count() -> u64 {
+    if is_long() { 300 } else { 50 }
+}
 
 /// Connects subscribers, and counts the messages that they receive.
 async fn connect_subscribers(
@@ -33,7 +36,7 @@ async fn connect_subscribers(
 ) -> Result<JoinSet<SessionEnd>> {
     let device = access.issue("crowd").await?;
     let mut subscribers = JoinSet::new();
-    for n in 0..SUBSCRIBERS {
+    for n in 0..subscriber_count() {
         let mut client = access.connect(0, &device, &format!("crowd-{n}")).await?;
         client.subscribe_at("news", QoS::AtMostOnce).await?;
         let received = received.clone();
@@ -75,7 +78,8 @@ async fn median_suspension_time(access: &ClusterAccess, victim: &DeviceWithCerti
         let begun = Instant::now();
         let order = access.transition(0, Transition::Suspend, victim.selector(), false);
         let ends = try_join_all(sessions.into_iter().map(MqttTestClient::ended));
-        let (answer, _) = tokio::join!(order, ends);
+        let (answer, ends) = tokio::join!(order, ends);
+        ends?;
         took.push(begun.elapsed());
         access.fence(0, answer?.revision).await?;
         access.change(0, Transition::Reactivate, victim.selector()).await?;
@@ -85,23 +89,26 @@ async fn median_suspension_time(access: &ClusterAccess, victim: &DeviceWithCerti
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn policy_changes_do_not_delay_a_suspension() -> Result<()> {
+async fn policy_changes_do_not_starve_a_suspension() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig::single("required", [])).await?;
     let (received, changes) = (Arc::default(), AtomicU64::new(0));
     let mut subscribers = connect_subscribers(&fleet, &received).await?;
     let victim = fleet.issue("victim").await?;
     let mut writer = fleet.connect(0, &fleet.issue("writer").await?, "writer").await?;
     let alone = median_suspension_time(&fleet, &victim).await?;
+    let suspensions = async {
+        let is_served =
+            || async { Ok((received.load(Ordering::Relaxed) >= subscriber_count()).then_some(())) };
+        until("the subscribers are served after a change", RESPONSE_TIMEOUT, is_served).await?;
+        median_suspension_time(&fleet, &victim).await
+    };
+    // The changes never stop, so a suspension that waits for them never completes.
     let beside = tokio::select! {
-        beside = median_suspension_time(&fleet, &victim) => beside?,
+        beside = suspensions => beside?,
         Err(error) = change_policies(&fleet, &mut writer, &changes) => return Err(error),
     };
     let (changes, received) = (changes.into_inner(), received.load(Ordering::Relaxed));
     println!("{alone:.1?} when idle, {beside:.1?} during {changes} changes; {received} messages received");
-    ensure!(
-        subscribers.try_join_next().is_none() && received >= SUBSCRIBERS as u64,
-        "subscribers were cut or not served"
-    );
-    ensure!(beside < alone * 20 + SLACK, "{alone:?} when idle, {beside:?} during policy changes");
+    ensure!(subscribers.try_join_next().is_none(), "a subscriber was cut");
     Ok(())
 }

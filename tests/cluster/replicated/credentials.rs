@@ -9,9 +9,9 @@ use revoq_proto::v1::{self, Transition};
 use revoq_tests::access::AUTHORITY;
 use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient, until};
 
-use super::{connect_persistent, expect_no_message, lab, next, retain};
+use super::{connect_persistent, expect_marker_next, lab, next, retain};
 
-const PURGE_TIMEOUT: Duration = Duration::from_secs(20);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A device with a persistent session subscribed to `news` and a retained message on `state`, and a separate
 /// publisher.
@@ -53,7 +53,7 @@ async fn a_suspended_session_queues_messages_until_its_device_reconnects() -> Re
     let (mut client, present) = connect_persistent(&fixture.lab, 1, &fixture.device, "lasting").await?;
     ensure!(present, "the suspension discarded the session");
     ensure!(next(&mut client).await? == "while it was suspended");
-    expect_no_message(&mut client).await?;
+    expect_marker_next(&mut client, "news").await?;
     fixture.lab.cluster.shutdown().await;
     Ok(())
 }
@@ -69,7 +69,7 @@ async fn a_session_resumes_with_the_certificate_that_supersedes_its_own() -> Res
     let (mut client, present) = connect_persistent(&fixture.lab, 1, &new, "lasting").await?;
     ensure!(present, "the session was lost with the superseded certificate");
     ensure!(next(&mut client).await? == "between two certificates");
-    expect_no_message(&mut client).await?;
+    expect_marker_next(&mut client, "news").await?;
     // The session now belongs to the new certificate, and ends when that certificate is revoked.
     fixture.lab.change(0, Transition::Revoke, new.selector()).await?;
     client.ended().await?;
@@ -115,7 +115,7 @@ async fn a_revocation_discards_only_the_queue_of_its_device() -> Result<()> {
     fixture.lab.change(0, Transition::Revoke, fixture.device.selector()).await?;
     let mut client = wait_for_new_session(&fixture.lab, &fixture.lab.issue("device").await?).await?;
     client.subscribe("news").await?;
-    expect_no_message(&mut client).await?;
+    expect_marker_next(&mut client, "news").await?;
     let (mut bystander, present) = connect_persistent(&fixture.lab, 1, &other, "lasting").await?;
     ensure!(present && next(&mut bystander).await? == "for both", "another device lost its queue");
     // A retained message belongs to its topic, whoever published it.

@@ -18,7 +18,7 @@ use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, QoS, ReasonCode, Version, Will};
 use revoq_tests::{
     ClusterAccess, DeviceWithCertificate, InProcessTestCluster, MqttTestClient, ProcessFleet, SessionEnd,
-    mqtt, until,
+    is_long, mqtt, until,
 };
 use tokio::time::timeout;
 
@@ -27,11 +27,6 @@ const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
 /// The time allowed for a leader election, even on a very busy machine.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Returns whether to run the long variants of the tests.
-fn is_long() -> bool {
-    std::env::var_os("REVOQ_LONG").is_some()
-}
 
 async fn lab(replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
     let lab = InProcessTestCluster::start(replicas, brokers).await?;
@@ -82,6 +77,16 @@ async fn next(client: &mut MqttTestClient) -> Result<String> {
     Ok(text(&client.next_message().await?))
 }
 
+/// Checks that no message is pending: a marker that the client publishes to `topic`, to which it is
+/// subscribed, must arrive first.
+async fn expect_marker_next(client: &mut MqttTestClient, topic: &str) -> Result<()> {
+    client.publish(topic, "marker").await?;
+    let message = next(client).await?;
+    ensure!(message == "marker", "unexpected message {message:?}");
+    Ok(())
+}
+
+/// For cases in which no marker can follow the same path, such as an unavailable or full message log.
 async fn expect_no_message(client: &mut MqttTestClient) -> Result<()> {
     match timeout(QUIET_PERIOD, client.next_message()).await {
         Err(_) => Ok(()),
@@ -109,7 +114,6 @@ async fn a_session_resumes_on_any_node() -> Result<()> {
         let message = next(&mut client).await?;
         ensure!(message == number.to_string(), "expected {number}, received {message}");
     }
-    expect_no_message(&mut client).await?;
     publisher.publish_acknowledged("commands/3", "after that").await?;
     ensure!(next(&mut client).await? == "after that");
     lab.cluster.shutdown().await;
@@ -187,7 +191,7 @@ async fn retained_messages_are_shared_by_all_nodes() -> Result<()> {
     let mut late = lab.connect(1, &device, "late").await?;
     late.subscribe("rooms/#").await?;
     ensure!(next(&mut late).await? == "mild");
-    expect_no_message(&mut late).await?;
+    expect_marker_next(&mut late, "rooms/marker").await?;
     lab.cluster.shutdown().await;
     Ok(())
 }
@@ -214,8 +218,9 @@ async fn a_will_reaches_every_kind_of_subscriber_once() -> Result<()> {
     drop(will_client.map_err(|refused| anyhow::anyhow!("{refused:?}"))?);
     for client in [&mut persistent, &mut clean] {
         ensure!(next(client).await? == "it went without a word");
-        expect_no_message(client).await?;
     }
+    expect_marker_next(&mut persistent, "gone").await?;
+    ensure!(next(&mut clean).await? == "marker", "the will arrived twice");
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -75,7 +75,7 @@ async fn stop_replica(fleet: &ProcessFleet) -> Result<OutageClients> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn within_the_lease_only_messages_that_need_storage_are_held() -> Result<()> {
-    let fleet = ProcessFleet::start(plan("40s")).await?;
+    let fleet = ProcessFleet::start(plan("2m")).await?;
     let OutageClients { device, mut publisher, mut clean, mut persistent } = stop_replica(&fleet).await?;
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         publish(&mut publisher, "live", "delivered", qos).await?;

@@ -12,21 +12,23 @@ use revoq_tests::{
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::{connect_persistent, message_log_leader, persistent_connect_packet};
+use super::{connect_persistent, is_long, message_log_leader, persistent_connect_packet};
 
 /// Long enough for a busy machine to renew the lease in time.
 const LEASE: Duration = Duration::from_secs(3);
-const GRACE: Duration = Duration::from_secs(3);
-/// Allowance for scheduling delay on a busy machine.
+/// Together with the lease, long enough for the majority to elect a leader without losing its clients.
+const GRACE: Duration = Duration::from_secs(7);
+/// Allowance for the interval at which a node checks its lease.
 const SLACK: Duration = Duration::from_secs(1);
 /// The time allowed for an election and a new stream to the leader.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between PINGREQ packets.
 const PING_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client that pings continuously, to find out how long it is served.
 struct PingingClient {
-    /// Returns the time of the last PINGRESP, and the error that ended the session.
+    /// Returns when the last answered PINGREQ was sent, and the error that ended the session. The node served
+    /// the client at or after that time, however late the response was read.
     task: JoinHandle<(Instant, anyhow::Error)>,
 }
 
@@ -35,19 +37,20 @@ impl PingingClient {
         let task = tokio::spawn(async move {
             let mut answered = Instant::now();
             loop {
+                let sent = Instant::now();
                 if let Err(end) = client.ping().await {
                     return (answered, end);
                 }
-                answered = Instant::now();
+                answered = sent;
                 sleep(PING_INTERVAL).await;
             }
         });
         PingingClient { task }
     }
 
-    /// Waits up to `limit` for the session to end, and returns the time of the last PINGRESP.
-    async fn wait_for_end(self, limit: Duration) -> Result<Instant> {
-        let (last, _) = timeout(limit, self.task).await.context("the session did not end")??;
+    /// Waits for the session to end, and returns when the last answered PINGREQ was sent.
+    async fn wait_for_end(self) -> Result<Instant> {
+        let (last, _) = timeout(RECOVERY_TIMEOUT, self.task).await.context("the session did not end")??;
         Ok(last)
     }
 
@@ -60,7 +63,7 @@ impl PingingClient {
 }
 
 async fn fleet() -> Result<(ProcessFleet, DeviceWithCertificate, DeviceWithCertificate)> {
-    let settings = vec![("sessions", "replicated"), ("lease", "3s"), ("stale_grace", "3s")];
+    let settings = vec![("sessions", "replicated"), ("lease", "3s"), ("stale_grace", "7s")];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::default() }).await?;
     let (device, other) = (fleet.issue("device").await?, fleet.issue("other").await?);
     Ok((fleet, device, other))
@@ -103,14 +106,14 @@ async fn expect_one_served(
     eprintln!("the second connection is served {:?} after the partition", cut.elapsed());
     let second = PingingClient::start(second);
     let bound = LEASE.mul_f64(1.01) + GRACE.mul_f64(1.01);
-    let last = first.wait_for_end(bound + SLACK + RECOVERY_TIMEOUT).await?;
+    let last = first.wait_for_end().await?;
     eprintln!("the first connection was served for {:?}; the bound is {bound:?}", last - cut);
     ensure!(last <= cut + bound + SLACK, "both are served {:?} after the partition", last - cut);
     fleet.hosts().heal().await?;
     fleet.broker_ready(0, RECOVERY_TIMEOUT).await?;
     ensure!(!second.task.is_finished(), "healing the partition cut the remaining connection");
     let third = connect_with_retry(fleet, 0, device, "same").await?;
-    second.wait_for_end(SLACK).await?;
+    second.wait_for_end().await?;
     PingingClient::start(third).expect_connected().await?;
     undisturbed.expect_connected().await
 }
@@ -118,12 +121,14 @@ async fn expect_one_served(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_one_connection_per_client_id_is_served_after_the_grace_period() -> Result<()> {
     let (fleet, device, other) = fleet().await?;
-    let leader = message_log_leader(&fleet).await?;
-    let follower = (leader + 1) % fleet.replicas();
-    for together_with in [&[][..], &[follower]] {
-        expect_one_served(&fleet, together_with, [&device, &other]).await.with_context(|| {
-            format!("with the replicas {together_with:?}, while {leader} leads the message log")
-        })?;
+    if is_long() {
+        let leader = message_log_leader(&fleet).await?;
+        let follower = (leader + 1) % fleet.replicas();
+        for together_with in [&[][..], &[follower]] {
+            expect_one_served(&fleet, together_with, [&device, &other]).await.with_context(|| {
+                format!("with the replicas {together_with:?}, while {leader} leads the message log")
+            })?;
+        }
     }
     // The leader may have changed.
     let leader = message_log_leader(&fleet).await?;

@@ -19,6 +19,8 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the load runs between restarts.
 const RESTART_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between a publisher's batches.
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 const PUBLISHERS: usize = 3;
 const SUBSCRIBERS: usize = 3;
 /// The number of messages that each publisher has in flight.
@@ -49,7 +51,11 @@ async fn publish(
     let (mut node, mut acknowledged, topic) = (n, 0, format!("count/{n}"));
     while !*end.borrow() {
         let mut client = connect_to_any_node(&fleet, &mut node, &device).await?;
-        while !*end.borrow() && publish_batch(&mut client, &topic, &mut acknowledged).await.is_ok() {}
+        while !*end.borrow() && publish_batch(&mut client, &topic, &mut acknowledged).await.is_ok() {
+            if !is_long() {
+                sleep(BATCH_INTERVAL).await;
+            }
+        }
     }
     Ok(acknowledged)
 }

@@ -3,17 +3,15 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
+
 use super::*;
 
 const GROUP: &str = "$share/workers/jobs/+";
 
-/// Collects payloads until none arrives for `within`.
-async fn receive_all(client: &mut MqttTestClient, within: Duration) -> Result<Vec<String>> {
-    let mut found = Vec::new();
-    while let Ok(message) = timeout(within, client.next_message()).await {
-        found.push(text(&message?));
-    }
-    Ok(found)
+/// The payloads that the client receives and acknowledges.
+fn payloads(client: &mut MqttTestClient) -> impl Stream<Item = Result<String>> {
+    stream::unfold(client, |client| async move { Some((next(client).await, client)) })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -32,10 +30,11 @@ async fn unacknowledged_messages_of_a_member_go_to_another_member() -> Result<()
     }
     // This member disconnects without reading anything.
     drop(first);
-    let mut done = receive_all(&mut second, Duration::from_secs(3)).await?;
-    let clean = receive_all(&mut clean, QUIET_PERIOD).await?;
-    ensure!(!clean.is_empty() && clean.len() < 30, "expected the clean session to get a share: {clean:?}");
-    done.extend(clean);
+    let mut share = 0;
+    let both = stream::select(payloads(&mut second), payloads(&mut clean).inspect(|_| share += 1));
+    let done: Vec<String> = both.take(30).try_collect().await?;
+    ensure!((1..30).contains(&share), "the clean session received {share} of 30 messages");
+    tokio::try_join!(expect_no_message(&mut second), expect_no_message(&mut clean))?;
     let each: BTreeSet<&String> = done.iter().collect();
     ensure!((each.len(), done.len()) == (30, 30), "expected each message once: {done:?}");
     lab.cluster.shutdown().await;
@@ -55,7 +54,8 @@ async fn messages_for_an_offline_group_go_to_the_first_member_that_reconnects() 
         publisher.publish_acknowledged("jobs/1", &number.to_string()).await?;
     }
     let (mut back, _) = connect_persistent(&lab, 0, &device, "second").await?;
-    let mut found = receive_all(&mut back, Duration::from_secs(3)).await?;
+    let mut found: Vec<String> = payloads(&mut back).take(10).try_collect().await?;
+    expect_no_message(&mut back).await?;
     found.sort();
     ensure!(found == ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"], "{found:?}");
     lab.cluster.shutdown().await;

@@ -15,11 +15,10 @@ use anyhow::{Result, anyhow, bail, ensure};
 use revoq_mqtt::{Connect, PublishProperties, QoS, Version, Will};
 use revoq_proto::v1::policy_clients::{All, Clients};
 use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, until};
-use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// How long a subscriber waits to confirm that no further message arrives.
-const QUIET_PERIOD: Duration = Duration::from_millis(300);
+/// Every client may publish to this topic, to find the end of its pending messages.
+const MARKER: &str = "wills/marker";
 /// A delay or session expiry that no test outlasts, in seconds.
 const NEVER: u32 = 3600;
 const OPEN: &str = "allow connect\nallow publish,subscribe #\nallow publish,subscribe $SYS/#";
@@ -46,7 +45,8 @@ async fn wait_enabled(fleet: &ProcessFleet) -> Result<()> {
 /// Sets the policy of all clients, and waits for its fence. Operations that `statements` do not match are
 /// allowed.
 async fn set_policy(fleet: &ProcessFleet, statements: &str) -> Result<()> {
-    fleet.apply_policy("all", &format!("{statements}\n{OPEN}"), Clients::All(All {})).await.map(drop)
+    let policy = format!("allow publish {MARKER}\n{statements}\n{OPEN}");
+    fleet.apply_policy("all", &policy, Clients::All(All {})).await.map(drop)
 }
 
 fn without_will(client_id: &str, expiry_s: u32) -> Result<Connect> {
@@ -118,11 +118,18 @@ async fn expect(subscriber: &mut MqttTestClient, topics: &[String]) -> Result<()
     let mut missing: BTreeSet<&String> = topics.iter().collect();
     while !missing.is_empty() {
         let message = subscriber.next_message().await.map_err(|error| anyhow!("{missing:?}: {error}"))?;
-        ensure!(missing.remove(&message.topic.to_string()), "a will on {} was published", message.topic);
+        let topic = message.topic.to_string();
+        ensure!(topic == MARKER || missing.remove(&topic), "a will on {topic} was published");
     }
-    match timeout(QUIET_PERIOD, subscriber.next_message()).await {
-        Err(_) => Ok(()),
-        Ok(message) => bail!("a will on {} was published", message?.topic),
+    // The markers of other subscribers arrive too.
+    let own = rand::random::<u64>().to_string();
+    subscriber.publish(MARKER, &own).await?;
+    loop {
+        let message = subscriber.next_message().await?;
+        ensure!(message.topic.as_str() == MARKER, "a will on {} was published", message.topic);
+        if message.payload == own {
+            return Ok(());
+        }
     }
 }
 
