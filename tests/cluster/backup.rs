@@ -10,7 +10,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, Version};
 use revoq_tests::process::ProcessOutput;
 use revoq_tests::{
-    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, fleet, mqtt, until,
+    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, fleet, is_long, mqtt,
+    until,
 };
 use tempfile::TempDir;
 
@@ -123,10 +124,6 @@ async fn restore(fleet: &ProcessFleet, backup: &Path) -> Result<String> {
     })
     .await?;
     Ok(context)
-}
-
-fn is_long() -> bool {
-    std::env::var_os("REVOQ_LONG").is_some()
 }
 
 async fn is_accepted(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> bool {

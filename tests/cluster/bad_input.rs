@@ -216,7 +216,7 @@ async fn an_expired_administrator_gets_an_explanatory_error() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 0).await?;
     let (certificate, key) = administrator(&lab, "short", v1::Role::Auditor, 2_000).await?;
     let channel = lab.channel_as(0, &certificate, &key)?;
-    let expired = revoq_tests::until("the expiry", std::time::Duration::from_secs(20), || async {
+    let expired = revoq_tests::until("the expiry", std::time::Duration::from_secs(60), || async {
         let result =
             v1::settings_client::SettingsClient::new(channel.clone()).list(v1::ListSettingsRequest {}).await;
         Ok(result.err())

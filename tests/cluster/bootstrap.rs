@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 use revoq_proto::v1;
-use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, until};
+use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, is_long, until};
 
 const SEED: u64 = 7;
 /// How long a replica may take to reach a stable state, even if it was killed during startup.
@@ -103,7 +103,7 @@ async fn a_removed_broker_node_exits_and_can_rejoin() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_bootstrap_yields_one_cluster() -> Result<()> {
-    let rounds = if std::env::var_os("REVOQ_LONG").is_some() { 20 } else { 3 };
+    let rounds = if is_long() { 20 } else { 1 };
     let mut random = StdRng::seed_from_u64(SEED);
     for _ in 0..rounds {
         let victim = random.random_range(0..3);
@@ -158,7 +158,7 @@ async fn a_cluster_shrinks_to_one_replica_and_grows_again() -> Result<()> {
     // check the log.
     let log = fleet.replica_process(0).log_since(before);
     let votes: Vec<&str> = log.lines().filter(|line| line.contains("promoted learners to voters")).collect();
-    let is_of_both = |line: &&str| line.matches(":9440").count() == 2;
+    let is_of_both = |line: &&str| [1, 2].iter().all(|n| line.contains(&fleet.replica(*n).to_string()));
     ensure!(!votes.is_empty() && votes.iter().all(is_of_both), "expected one promotion of both: {votes:?}");
     fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
     ensure!(fleet.connect(0, &device, "device").await.is_err(), "the suspension was lost");

@@ -9,7 +9,7 @@ use revoq_tests::external::ExternalAuthority;
 use revoq_tests::{ConnectRejection, InProcessTestCluster, LeafCertificate, MqttTestClient, until};
 use serde_json::Value;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn connect(
     lab: &InProcessTestCluster,

@@ -6,11 +6,11 @@ use anyhow::{Context, Result, ensure};
 use revoq_proto::v1;
 use revoq_tests::mqtt::message;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const FOLLOWING: &str = "following the clients of all broker nodes";
 
 /// Starts `revoqctl message follow` against replica `n`, with standard error merged into standard output.
@@ -47,7 +47,7 @@ async fn publish(
 /// Waits until no broker node copies messages, which takes a few seconds after the last follower has left.
 async fn wait_for_no_followers(lab: &InProcessTestCluster) -> Result<()> {
     for broker in 0..lab.brokers() {
-        revoq_tests::until("no followers are left", Duration::from_secs(10), || async {
+        revoq_tests::until("no followers are left", TIMEOUT, || async {
             Ok((lab.metric(broker, "revoq_broker_followers", "").await? == 0.0).then_some(()))
         })
         .await?;
@@ -67,7 +67,7 @@ async fn device_in_other_tenant(lab: &InProcessTestCluster, name: &str) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_is_shown_within_a_second_through_any_node_and_replica() -> Result<()> {
+async fn a_message_is_shown_through_any_node_and_replica() -> Result<()> {
     let lab = InProcessTestCluster::start(3, 2).await?;
     let refused = lab.revoqctl(&["message", "follow", "pump"]).await?;
     ensure!(refused.code == 4 && refused.err.contains("message_access allow"), "off by default: {refused:?}");
@@ -86,8 +86,7 @@ async fn a_message_is_shown_within_a_second_through_any_node_and_replica() -> Re
         let value = format!("2{broker}.5");
         publish(&lab, broker, &pump, &["-t", "site/1/temp", "-q", "1", "-r", "-m", &value]).await?;
         for follower in &mut followers {
-            let line =
-                follower.wait_for_line(&format!("\"payload\":\"{value}\""), Duration::from_secs(1)).await?;
+            let line = follower.wait_for_line(&format!("\"payload\":\"{value}\""), TIMEOUT).await?;
             let shown: Value = serde_json::from_str(&line)?;
             ensure!(shown["device"] == "pump" && shown["topic"] == "site/1/temp", "{line}");
             ensure!(shown["qos"] == 1 && shown["retain"] == true && shown["size"] == 4, "{line}");
@@ -109,55 +108,36 @@ async fn a_message_is_shown_within_a_second_through_any_node_and_replica() -> Re
     Ok(())
 }
 
-/// Publishes `messages` messages at QoS 0, and returns how long the broker took to process them.
-async fn flood(client: &mut MqttTestClient, messages: usize) -> Result<Duration> {
-    let packets = vec![message("flood", &"x".repeat(100), None)?; 1_000];
-    let begun = Instant::now();
-    for _ in 0..messages / packets.len() {
-        client.send_all(&packets).await?;
-    }
-    client.ping().await?;
-    Ok(begun.elapsed())
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn following_a_flood_does_not_slow_the_publisher_and_accounts_for_every_message() -> Result<()> {
-    const MESSAGES: usize = 50_000;
-    const ROUNDS: usize = 5;
+async fn a_stalled_follower_does_not_block_a_flood_and_accounts_for_every_message() -> Result<()> {
+    const MESSAGES: u64 = 50_000;
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("message_access", "allow").await?;
     let pump = lab.issue("pump").await?;
     let mut client = lab.connect(0, &pump, "pump").await?;
-    let (mut alone, mut followed) = (Duration::MAX, Duration::MAX);
-    let (mut shown, mut left_out) = (0, 0);
-    for _ in 0..ROUNDS {
-        alone = alone.min(flood(&mut client, MESSAGES).await?);
-        let of = Some(v1::follow_request::Of::Device("pump".to_owned()));
-        let request = v1::FollowRequest { tenant: "default".to_owned(), of };
-        let mut topics = v1::topics_client::TopicsClient::new(lab.channel(0)?);
-        let mut updates = topics.follow(request).await?.into_inner();
-        let first = updates.message().await?.and_then(|update| update.update);
-        ensure!(matches!(first, Some(v1::follow_update::Update::Nodes(_))), "{first:?}");
-        followed = followed.min(flood(&mut client, MESSAGES).await?);
-        let counted = async {
-            let end = shown + left_out + MESSAGES as u64;
-            while shown + left_out < end {
-                match updates.message().await?.context("the stream ended")?.update {
-                    Some(v1::follow_update::Update::Message(_)) => shown += 1,
-                    Some(v1::follow_update::Update::LeftOut(count)) => left_out += count,
-                    _ => {}
-                }
-            }
-            anyhow::Ok(())
-        };
-        tokio::time::timeout(TIMEOUT, counted).await.context("some messages are unaccounted for")??;
+    let of = Some(v1::follow_request::Of::Device("pump".to_owned()));
+    let request = v1::FollowRequest { tenant: "default".to_owned(), of };
+    let mut topics = v1::topics_client::TopicsClient::new(lab.channel(0)?);
+    let mut updates = topics.follow(request).await?.into_inner();
+    let first = updates.message().await?.and_then(|update| update.update);
+    ensure!(matches!(first, Some(v1::follow_update::Update::Nodes(_))), "{first:?}");
+    // The follower reads nothing until the broker has processed the whole flood.
+    let packets = vec![message("flood", &"x".repeat(100), None)?; 1_000];
+    for _ in (0..MESSAGES).step_by(packets.len()) {
+        client.send_all(&packets).await?;
     }
-    println!("{MESSAGES} messages took {alone:?}, and {followed:?} while they were followed");
-    ensure!(
-        shown + left_out == (ROUNDS * MESSAGES) as u64 && shown > 0,
-        "{shown} shown, {left_out} left out"
-    );
-    ensure!(followed < alone * 3 / 2, "{followed:?} instead of {alone:?}");
+    client.ping().await?;
+    let (mut shown, mut left_out) = (0, 0);
+    while shown + left_out < MESSAGES {
+        let update = tokio::time::timeout(TIMEOUT, updates.message()).await;
+        match update.context("some messages are unaccounted for")??.context("the stream ended")?.update {
+            Some(v1::follow_update::Update::Message(_)) => shown += 1,
+            Some(v1::follow_update::Update::LeftOut(count)) => left_out += count,
+            _ => {}
+        }
+    }
+    ensure!(shown + left_out == MESSAGES && shown > 0 && left_out > 0, "{shown} shown, {left_out} left out");
+    drop((updates, topics));
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -16,9 +16,7 @@ use tokio::time::{sleep, timeout};
 
 /// The number of data streams per client.
 const STREAMS: usize = 4;
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// How long to wait for messages that were in flight at the time of a cut.
-const QUIET_PERIOD: Duration = Duration::from_millis(700);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn fleet(brokers: usize) -> Result<ProcessFleet> {
     ProcessFleet::start(FleetConfig {
@@ -185,15 +183,16 @@ async fn nothing_passes_on_any_stream_after_the_fence() -> Result<()> {
     let fence = fleet.change(0, Transition::Suspend, victim.selector()).await?;
     ensure!(sessions_cut(&fence) == 1, "{fence:#?}");
     count_received(&mut witness).await?;
-    sleep(QUIET_PERIOD).await;
-    let late = count_received(&mut witness).await?;
-    ensure!(late == 0, "{late} messages passed after the fence");
     let end = client.control.ended().await?;
     ensure!(end == SessionEnd::Disconnect(ReasonCode::AdministrativeAction), "{end:?}");
     for publisher in publishers {
         let end = publisher.await??;
         ensure!(end == SessionEnd::Silent, "{end:?}");
     }
+    // Once the node has closed the streams, no message is left in flight.
+    wait_for_open_streams(&fleet, 0, 0).await?;
+    let late = count_received(&mut witness).await?;
+    ensure!(late == 0, "{late} messages passed after the fence");
     Ok(())
 }
 

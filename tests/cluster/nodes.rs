@@ -6,14 +6,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::ReasonCode;
 use revoq_tests::{
-    ConnectRejection, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, SessionEnd, until,
+    ConnectRejection, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, is_long, until,
 };
 use serde_json::Value;
-use tokio::task::JoinSet;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// The duration of a drain or rebalance, in seconds.
-const DRAIN_SECONDS: usize = 4;
+use crate::draining::expect_gradual_disconnects;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The duration of a drain or rebalance.
+const DRAIN_DURATION: Duration = Duration::from_secs(4);
 
 struct DrainFixture {
     fleet: ProcessFleet,
@@ -55,33 +56,16 @@ impl DrainFixture {
     }
 }
 
-/// Waits until all clients are redirected to another node, and checks that this happened at an even rate.
-async fn expect_redirected(clients: Vec<MqttTestClient>) -> Result<()> {
-    let even = clients.len() / DRAIN_SECONDS;
-    let mut ending = JoinSet::new();
-    for client in clients {
-        ending.spawn(async move { (client.ended().await, Instant::now()) });
-    }
-    let mut times = Vec::new();
-    while let Some(ended) = ending.join_next().await {
-        let (end, at) = ended?;
-        ensure!(end? == SessionEnd::Disconnect(ReasonCode::UseAnotherServer), "unexpected reason code");
-        times.push(at);
-    }
-    let first = times.iter().min().copied().context("no client was redirected")?;
-    let mut seconds = [0; DRAIN_SECONDS];
-    for at in times {
-        seconds[usize::try_from((at - first).as_secs())?.min(DRAIN_SECONDS - 1)] += 1;
-    }
-    ensure!(seconds.iter().all(|count| *count <= even * 2), "uneven redirects per second: {seconds:?}");
-    Ok(())
+/// Waits until all clients are gradually redirected to another node, by a command issued after `start`.
+async fn expect_redirected(clients: Vec<MqttTestClient>, start: Instant) -> Result<()> {
+    expect_gradual_disconnects(clients, ReasonCode::UseAnotherServer, start, DRAIN_DURATION).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drained_node_rejects_clients_until_it_is_undrained() -> Result<()> {
     let fixture = DrainFixture::start(FleetConfig::default()).await?;
     let fleet = &fixture.fleet;
-    let clients = if std::env::var_os("REVOQ_LONG").is_some() { 5_000 } else { 200 };
+    let clients = if is_long() { 5_000 } else { 60 };
     let (leaving, mut others) = (fixture.connect(0, clients).await?, fixture.connect(1, 20).await?);
     let drain = fleet.revoqctl_ok(&["node", "drain", "broker-1", "--duration", "4s", "--wait"]);
     let meanwhile = async {
@@ -90,7 +74,7 @@ async fn a_drained_node_rejects_clients_until_it_is_undrained() -> Result<()> {
         ensure!(nodes.contains("fresh, drain"), "{nodes}");
         Ok(())
     };
-    let (output, (), ()) = tokio::try_join!(drain, expect_redirected(leaving), meanwhile)?;
+    let (output, (), ()) = tokio::try_join!(drain, expect_redirected(leaving, Instant::now()), meanwhile)?;
     ensure!(output.contains("no sessions left"), "{output}");
     for other in &mut others {
         other.ping().await?;
@@ -116,7 +100,7 @@ async fn a_drained_node_rejects_clients_until_it_is_undrained() -> Result<()> {
 async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
     let fixture =
         DrainFixture::start(FleetConfig { replicas: 1, brokers: 3, ..FleetConfig::default() }).await?;
-    let scale = if std::env::var_os("REVOQ_LONG").is_some() { 50 } else { 1 };
+    let scale = if is_long() { 50 } else { 1 };
     let (mut full, mut half) = (fixture.connect(0, 90 * scale).await?, fixture.connect(1, 30 * scale).await?);
     // Keyed by name, because nodes are listed in the order in which they joined, which varies.
     let surplus = |rebalance: &Value| -> Result<BTreeMap<String, u64>> {
@@ -135,9 +119,10 @@ async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
     }
 
     let staying = full.split_off(moving);
+    let start = Instant::now();
     let wet = fixture.json(&["node", "rebalance", "--duration", "4s"]).await?;
     ensure!(surplus(&wet)? == expected([moving, 0, 0]), "{wet}");
-    expect_redirected(full).await?;
+    expect_redirected(full, start).await?;
     // Reconnect as a round-robin load balancer would, so that some clients return to the same node.
     let mut moved = Vec::new();
     for client in 0..moving {

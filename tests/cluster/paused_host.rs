@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use revoq_tests::{InProcessTestCluster, until};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const TEN_MINUTES_MS: i64 = 600_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

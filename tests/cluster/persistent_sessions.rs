@@ -9,7 +9,7 @@ use revoq_tests::process::{OutputFollower, run_with};
 use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient};
 use tokio::process::Command;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Connects with a persistent session. Returns the client and the Session Present flag.
 pub(super) async fn connect_persistent(
@@ -92,7 +92,7 @@ async fn mosquitto_receives_messages_queued_while_it_was_offline() -> Result<()>
             ensure!(done.code == 0, "{version}: {done:?}");
         }
         let mut second = Command::new("mosquitto_sub");
-        second.args(&persistent).args(["-C", "2", "-W", "20"]);
+        second.args(&persistent).args(["-C", "2", "-W", "60"]);
         let done = run_with(&mut second).await?;
         ensure!(done.out == "1\n2\n", "{version}: {done:?}");
         // Connecting with a clean session discards the persistent session.

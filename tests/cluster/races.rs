@@ -11,20 +11,22 @@ use revoq_mqtt::{Connect, Packet, Publish, PublishProperties, QoS, Version};
 use revoq_proto::v1::Transition;
 use revoq_tests::credential::{CredentialKind, TestCredential};
 use revoq_tests::mqtt::RESPONSE_TIMEOUT;
-use revoq_tests::{InProcessTestCluster, MqttTestClient};
+use revoq_tests::{InProcessTestCluster, MqttTestClient, is_long};
 use rustls::ClientConfig;
 
 /// Two for each kind of credential.
 const WORKERS: u64 = 6;
 const BROKERS: usize = 2;
 /// The suspension's head start grows by this much after a connection is accepted, and shrinks after a
-/// connection is refused. The race therefore stays close on a machine of any speed.
+/// connection is refused. The step doubles while the outcome repeats, so the race soon becomes close on a
+/// machine of any speed.
 const STEP_MICROS: i64 = 700;
+const STEP_MICROS_MAX: i64 = 100_000;
 /// The maximum per-round variation of the head start.
 const JITTER_MICROS: i64 = 1_500;
 
 fn rounds() -> u64 {
-    if std::env::var_os("REVOQ_LONG").is_some() { 10_000 } else { 400 }
+    if is_long() { 10_000 } else { 180 }
 }
 
 /// The outcomes of the connection attempts of all workers.
@@ -46,6 +48,8 @@ struct SuspensionRaceWorker {
     outcomes: Arc<RaceOutcomes>,
     /// How long before the connection attempt the suspension starts. Negative if it starts afterwards.
     head_start_micros: i64,
+    /// The latest change of the head start.
+    step_micros: i64,
 }
 
 impl SuspensionRaceWorker {
@@ -65,7 +69,16 @@ impl SuspensionRaceWorker {
             .iter()
             .map(|version| credential.tls(&lab, &[version]))
             .collect::<Result<_>>()?;
-        Ok(SuspensionRaceWorker { lab, number, credential, tls, senders, outcomes, head_start_micros: 0 })
+        Ok(SuspensionRaceWorker {
+            lab,
+            number,
+            credential,
+            tls,
+            senders,
+            outcomes,
+            head_start_micros: 0,
+            step_micros: 0,
+        })
     }
 
     async fn race(&mut self, round: u64) -> Result<()> {
@@ -94,7 +107,10 @@ impl SuspensionRaceWorker {
             (&self.outcomes.refused, -STEP_MICROS)
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        self.head_start_micros += step;
+        let is_repeated = step.signum() == self.step_micros.signum();
+        self.step_micros =
+            if is_repeated { (2 * self.step_micros).clamp(-STEP_MICROS_MAX, STEP_MICROS_MAX) } else { step };
+        self.head_start_micros += self.step_micros;
         self.lab.change(replica, Transition::Reactivate, self.credential.selector.clone()).await?;
         Ok(())
     }

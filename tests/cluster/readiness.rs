@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, until};
 
-const READINESS_TIMEOUT: Duration = Duration::from_secs(20);
+const READINESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A follower's last vote does not prove that the leader is alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,14 +36,14 @@ async fn a_leader_without_followers_is_not_ready() -> Result<()> {
     let others: Vec<TestClusterHost> =
         (0..fleet.replicas()).filter(|n| *n != leader).map(TestClusterHost::Replica).collect();
     fleet.hosts().partition(&[TestClusterHost::Replica(leader)], &others).await?;
-    let is = |ready: bool| {
+    let is = |n: usize, ready: bool| {
         let fleet = &fleet;
-        move || async move { Ok((fleet.replica_ready(leader).await == ready).then_some(())) }
+        move || async move { Ok((fleet.replica_ready(n).await == ready).then_some(())) }
     };
-    until("the old leader is not ready", READINESS_TIMEOUT, is(false)).await?;
-    for n in 0..fleet.replicas() {
-        ensure!(n == leader || fleet.replica_ready(n).await, "replica {n} is not ready");
+    until("the old leader is not ready", READINESS_TIMEOUT, is(leader, false)).await?;
+    for n in (0..fleet.replicas()).filter(|n| *n != leader) {
+        until("the other replicas are ready", READINESS_TIMEOUT, is(n, true)).await?;
     }
     fleet.hosts().heal().await?;
-    until("readiness returns", READINESS_TIMEOUT, is(true)).await
+    until("readiness returns", READINESS_TIMEOUT, is(leader, true)).await
 }

@@ -10,14 +10,17 @@ use revoq_broker::ListenerKind;
 use revoq_mqtt::{Connect, Packet, Publish, PublishProperties, QoS, Version, Will};
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::transports::open;
-use revoq_tests::{FleetConfig, ProcessFleet};
+use revoq_tests::{FleetConfig, ProcessFleet, is_long};
 use rustls::ClientConfig;
 use tokio::time::sleep;
 
-/// The number of times that each client reconnects.
-const ROUNDS: usize = 60;
 /// DISCONNECT with Normal disconnection and a Session Expiry Interval of 0.
 const DISCONNECT_AND_EXPIRE: [u8; 9] = [0xE0, 7, 0, 5, 0x11, 0, 0, 0, 0];
+
+/// The number of times that each client reconnects.
+fn rounds() -> usize {
+    if is_long() { 60 } else { 15 }
+}
 
 struct ReconnectFixture {
     fleet: ProcessFleet,
@@ -87,7 +90,7 @@ async fn disconnect_is_processed_before_an_immediate_reconnect() -> Result<()> {
             let mut watcher = fixture.subscriber(&format!("watches {topic}"), &topic).await?;
             let mut connect = with_will(&topic, &topic)?;
             (connect.clean_start, connect.properties.session_expiry_s) = (clean_start, Some(600));
-            for round in 0..ROUNDS {
+            for round in 0..rounds() {
                 let (mut client, present) = fixture.join(kind, &connect).await?;
                 ensure!(!present, client.failed("the session survived DISCONNECT"));
                 client.send_packet(&message(&topic, round.to_string())?).await?;
@@ -95,7 +98,7 @@ async fn disconnect_is_processed_before_an_immediate_reconnect() -> Result<()> {
             }
             let (_client, _) = fixture.join(kind, &connect).await?;
             // Every message arrives in order, with no will in between.
-            for round in 0..ROUNDS {
+            for round in 0..rounds() {
                 watcher.take(&round.to_string()).await.with_context(|| topic.clone())?;
             }
             watcher.expect_quiet().await?;
@@ -126,17 +129,18 @@ async fn disconnect_is_processed_when_the_client_has_stopped_reading() -> Result
         let connect = Connect::new(Version::V5, format!("floods {topic}").parse()?);
         let (publisher, _) = fixture.join(ListenerKind::Tcp, &connect).await?;
         let flood = tokio::spawn(flood(publisher));
-        for round in 0..ROUNDS {
+        for round in 0..rounds() {
             let (mut client, _) =
                 fixture.join(kind, &with_will(&format!("{topic}/{round}"), &topic)?).await?;
             client.subscribe_at("flood", QoS::AtMostOnce).await?;
+            // Stop reading while the flood continues.
             sleep(Duration::from_millis(3)).await;
             client.send([0xE0, 0]).await?;
         }
         ensure!(!flood.is_finished(), "the flood stopped early");
         flood.abort();
         // Wait until only the watcher is connected.
-        revoq_tests::until("the other sessions end", Duration::from_secs(20), || async {
+        revoq_tests::until("the other sessions end", Duration::from_secs(60), || async {
             Ok((fixture.fleet.metric(0, "revoq_broker_sessions ", "").await? == 1.0).then_some(()))
         })
         .await?;

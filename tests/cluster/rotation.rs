@@ -9,7 +9,7 @@ use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, SessionEnd, until
 
 use super::persistent_sessions::connect_persistent;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn wait_for_offline_sessions(lab: &InProcessTestCluster, expected: f64) -> Result<()> {
     until(&format!("{expected} offline sessions"), TIMEOUT, || async {

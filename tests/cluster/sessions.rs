@@ -42,7 +42,7 @@ async fn sessions_are_listed_and_disconnected_on_every_node_without_a_denial() -
 
 async fn http(address: std::net::SocketAddr, path: &str) -> Result<(String, String)> {
     let url = format!("http://{address}{path}");
-    let done = run("curl", ["-s", "--max-time", "10", "-w", "\n%{http_code}", &url]).await?;
+    let done = run("curl", ["-s", "--max-time", "60", "-w", "\n%{http_code}", &url]).await?;
     let (body, code) = done.out.rsplit_once('\n').unwrap_or_default();
     Ok((code.to_owned(), body.to_owned()))
 }
@@ -50,7 +50,6 @@ async fn http(address: std::net::SocketAddr, path: &str) -> Result<(String, Stri
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_is_ready_only_while_its_view_is_fresh() -> Result<()> {
     let mut lab = InProcessTestCluster::start(1, 1).await?;
-    lab.set("lease", "1s").await?;
     lab.set("stale_grace", "1s").await?;
     let device = lab.issue("device").await?;
     let client = lab.connect(0, &device, "device").await?;
@@ -63,7 +62,7 @@ async fn a_broker_is_ready_only_while_its_view_is_fresh() -> Result<()> {
     lab.cluster.stop_replica(0).await;
     revoq_tests::until(
         "the node becomes unready after its lease",
-        std::time::Duration::from_secs(20),
+        std::time::Duration::from_secs(60),
         || async { Ok((http(address, "/readyz").await?.0 == "503").then_some(())) },
     )
     .await?;

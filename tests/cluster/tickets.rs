@@ -14,7 +14,7 @@ use revoq_tests::process::run;
 use revoq_tests::{ConnectRejection, InProcessTestCluster, MqttTestClient, mqtt, until};
 use rustls::{ClientConfig, HandshakeKind, SupportedProtocolVersion};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Connects to a broker node, and stores a session ticket in `tls`.
 async fn take_ticket(
@@ -135,7 +135,8 @@ async fn ticket_keys_are_rotated_and_shared_between_nodes() -> Result<()> {
         let lab = &lab;
         async move {
             let ticket = ticket.context("no ticket is left")?;
-            tokio::time::sleep(Duration::from_millis(250)).await;
+            // Poll slowly, because each attempt uses up a ticket.
+            tokio::time::sleep(Duration::from_secs(1)).await;
             Ok((!take_ticket(lab, broker, &ticket).await?.is_resumed()).then_some(()))
         }
     })

@@ -35,29 +35,42 @@ async fn set_username(lab: &InProcessTestCluster, tenant: &str, username: &str) 
     lab.revoqctl(&[&of[..], &["--password-file", "password"]].concat()).await
 }
 
+/// Creates a token that expires after `seconds`, and logs in with it on both broker nodes.
+async fn expiring_sessions(
+    lab: &InProcessTestCluster,
+    token: &str,
+    seconds: u64,
+) -> Result<[MqttTestClient; 2]> {
+    std::fs::write(lab.directory().join("token"), format!("{token}\n"))?;
+    let until = format!("{seconds}s");
+    let created =
+        lab.revoqctl_ok(&["token", "create", "meter", "--until", &until, "--token-file", "token"]).await?;
+    ensure!(created.contains("of device meter") && !created.contains(token), "{created}");
+    Ok([session(lab, 0, token).await?, session(lab, 1, token).await?])
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_end_when_their_token_expires() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 2).await?;
     lab.set("client_certificate", "off").await?;
     lab.create_token("meter", "lasting-token").await?;
-    std::fs::write(lab.directory().join("token"), "short-token\n")?;
-    // Long enough to connect on a busy machine.
-    let end_ms = now_ms()? + 12_000;
-    let created =
-        lab.revoqctl_ok(&["token", "create", "meter", "--until", "12s", "--token-file", "token"]).await?;
-    ensure!(created.contains("of device meter") && !created.contains("short-token"), "{created}");
     let mut lasting = session(&lab, 0, "lasting-token").await?;
-    let mut short = [session(&lab, 0, "short-token").await?, session(&lab, 1, "short-token").await?];
-    for client in &mut short {
-        client.ping().await?;
-    }
+    let mut seconds = 3;
+    let (token, end_ms, short) = loop {
+        let (token, end_ms) = (format!("short-token-{seconds}"), now_ms()? + seconds * 1_000);
+        match expiring_sessions(&lab, &token, seconds).await {
+            // The token expired before the clients could connect.
+            Err(_) if now_ms()? >= end_ms => seconds *= 2,
+            sessions => break (token, end_ms, sessions?),
+        }
+    };
     for client in short {
         let end = client.ended().await?;
         ensure!(end == SessionEnd::Disconnect(ReasonCode::NotAuthorized), "{end:?}");
         ensure!(now_ms()? >= end_ms, "the session ended before the token expired");
     }
     for broker in 0..2 {
-        let again = log_in(&lab, broker, "short-token").await?.map(drop);
+        let again = log_in(&lab, broker, &token).await?.map(drop);
         ensure!(matches!(again, Err(ConnectRejection::ConnAck(ReasonCode::NotAuthorized))), "{again:?}");
     }
     lasting.ping().await?;

@@ -46,7 +46,7 @@ async fn bring_to(
             attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))?.ping().await?;
             return revoq_tests::until(
                 "the first use is recorded",
-                std::time::Duration::from_secs(20),
+                std::time::Duration::from_secs(60),
                 || async { Ok((credential.state(lab).await? == Ok(State::Active)).then_some(())) },
             )
             .await;

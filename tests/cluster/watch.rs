@@ -115,7 +115,7 @@ async fn a_watch_misses_nothing_when_its_replica_stops_before_the_first_event() 
     // The command prints nothing on startup, so use the replica's metrics to detect the watch.
     let calls = format!("http://{}/metrics", lab.cluster.layout().replicas[0].http);
     revoq_tests::until("the watch has started", TIMEOUT, || async {
-        let done = revoq_tests::process::run("curl", ["-sSf", "--max-time", "10", &calls]).await?;
+        let done = revoq_tests::process::run("curl", ["-sSf", "--max-time", "60", &calls]).await?;
         Ok(done.out.contains(r#"service="revoq.v1.Credentials",method="Watch"} 1"#).then_some(()))
     })
     .await?;

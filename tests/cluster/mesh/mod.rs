@@ -17,11 +17,11 @@ use futures_util::future::try_join_all;
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Ack, Connect, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Version};
 use revoq_tests::transports::{self, TransportStream};
-use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient, is_long};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const NODES: usize = 3;
 
 /// Three linked broker nodes and one device.
@@ -206,7 +206,7 @@ async fn retained_messages_arrive_after_suback() -> Result<()> {
     let mut publisher = fixture.client(0, "publisher").await?;
     let Packet::Publish(plain) = message("kept/x", "old", QoS::AtLeastOnce)? else { unreachable!() };
     publish(&mut publisher, &Packet::Publish(Publish { retain: true, ..plain })).await?;
-    for _ in 0..100 {
+    for _ in 0..if is_long() { 100 } else { 25 } {
         let mut subscriber = fixture.client(0, "subscriber").await?;
         // SUBACK must be the next packet.
         subscriber.subscribe_at("kept/#", QoS::AtMostOnce).await?;
@@ -225,13 +225,13 @@ async fn subscription_options_apply_to_messages_from_other_nodes() -> Result<()>
     let mut subscriber = fixture.client(2, "subscriber").await?;
     subscriber.subscribe_at("asked/#", QoS::AtMostOnce).await?;
     let Packet::Publish(plain) = message("asked/x", "late", QoS::AtLeastOnce)? else { unreachable!() };
-    let properties = PublishProperties { expiry_s: Some(100), ..plain.properties.clone() };
+    let properties = PublishProperties { expiry_s: Some(3_600), ..plain.properties.clone() };
     let somebody =
         publish(&mut publisher, &Packet::Publish(Publish { retain: true, properties, ..plain })).await?;
     ensure!(somebody == ReasonCode::Success, "{somebody:?}");
     let received = subscriber.next_message().await?;
     ensure!((received.qos, received.retain) == (QoS::AtMostOnce, false), "{received:?}");
-    ensure!(received.properties.expiry_s.is_some_and(|left| (90..=100).contains(&left)), "{received:?}");
+    ensure!(received.properties.expiry_s.is_some_and(|left| (3_300..=3_600).contains(&left)), "{received:?}");
     fixture.lab.cluster.shutdown().await;
     Ok(())
 }

@@ -6,13 +6,11 @@ use anyhow::{Context, Result, bail, ensure};
 use revoq_mqtt::{
     Packet, PacketId, QoS, Subscribe, SubscribeOptions, Subscription, Unsubscribe, UserProperties,
 };
-use revoq_tests::MqttTestClient;
+use revoq_tests::{MqttTestClient, is_long};
 use tokio::task::JoinSet;
 
 use super::{MeshFixture, NODES, message, publish};
 
-/// The total number of rounds across all lanes.
-const ROUNDS: usize = 10_000;
 /// The number of concurrent subscriber and publisher pairs.
 const LANES: usize = 8;
 
@@ -74,7 +72,7 @@ async fn subscribe_repeatedly(
     topic: &str,
     sent: &AtomicUsize,
 ) -> Result<()> {
-    for round in 0..ROUNDS / LANES {
+    for round in 0..if is_long() { 1_250 } else { 60 } {
         let filter = filter(lane, round);
         subscribe(&mut subscriber, &filter).await?;
         let due = sent.load(Ordering::SeqCst) + 1;

@@ -15,7 +15,7 @@ use revoq_mqtt::Version;
 use revoq_proto::{pem, v1};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::ProcessOutput;
-use revoq_tests::{ClusterAccess, LeafCertificate, MqttTestClient};
+use revoq_tests::{ClusterAccess, LeafCertificate, MqttTestClient, is_long};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -94,8 +94,4 @@ async fn register_many(
 fn with_issuer(mut leaf: LeafCertificate, issuer: &ExternalAuthority) -> LeafCertificate {
     leaf.chain.push(issuer.chain[0].clone());
     leaf
-}
-
-fn is_long() -> bool {
-    std::env::var_os("REVOQ_LONG").is_some()
 }
