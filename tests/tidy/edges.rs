@@ -19,7 +19,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("revoq-credentials", &["revoq-mqtt", "revoq-rows"]),
     ("revoq-message-log", &["revoq-credentials", "revoq-lease", "revoq-message", "revoq-mqtt", "revoq-rows"]),
     ("revoq-lease", &["revoq-credentials"]),
-    ("revoq-process", &[]),
+    ("revoq-process", &["revoq-proto"]),
     ("revoq-proto", &["revoq-credentials"]),
     ("revoq-consensus", &["revoq-proto", "revoq-rows"]),
     ("revoq-pki", &["revoq-credentials", "revoq-proto", "revoq-rows"]),
@@ -219,29 +219,34 @@ fn sans_io_crates_use_no_io_libraries() {
 }
 
 /// Uses `cargo tree`, because `cargo metadata` also lists optional dependencies that are disabled.
-#[test]
-fn aws_lc_rs_is_used_and_no_banned_library_is() {
+fn packages_in_graph(selection: &[&str]) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
-        .args([
-            "tree",
-            "--locked",
-            "--workspace",
-            "--edges",
-            "normal,build,dev",
-            "--prefix",
-            "none",
-            "--format",
-            "{p}",
-        ])
+        .args(["tree", "--locked", "--prefix", "none", "--format", "{p}"])
+        .args(selection)
         .current_dir(super::root())
         .output()
         .expect("cargo lists the graph");
     assert!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).expect("names are UTF-8");
-    let packages: BTreeSet<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();
+    text.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+}
+
+/// Selects only `revoq-web`, because the rest of the workspace enables the feature `grpc`.
+#[test]
+fn web_depends_on_neither_tonic_nor_the_replica() {
+    let packages = packages_in_graph(&["--package", "revoq-web", "--edges", "normal"]);
+    assert!(packages.contains("revoq-api"), "the graph was not read: {packages:?}");
+    for banned in ["tonic", "revoq-replica"] {
+        assert!(!packages.contains(banned), "see cargo tree -p revoq-web -e normal -i {banned}");
+    }
+}
+
+#[test]
+fn aws_lc_rs_is_used_and_no_banned_library_is() {
+    let packages = packages_in_graph(&["--workspace", "--edges", "normal,build,dev"]);
     assert!(packages.contains("aws-lc-rs"), "the graph was not read: {packages:?}");
     for banned in BANNED {
-        assert!(!packages.contains(banned), "{banned} is in the graph: cargo tree -i {banned}");
+        assert!(!packages.contains(*banned), "{banned} is in the graph: cargo tree -i {banned}");
     }
 }
 

@@ -107,13 +107,15 @@ fn the_simulation_is_sans_io() {
 
 /// Administrative operations must be independent of the API that invokes them. gRPC is only one of several.
 #[test]
-fn operations_use_no_protobuf_types() {
+fn operations_use_no_transport_types() {
     let operations = super::root().join("control-plane/operations/src/admin");
     let files: Vec<PathBuf> =
         tracked(&[".rs"]).into_iter().filter(|path| path.starts_with(&operations)).collect();
     assert!(files.len() > 20, "{files:?}");
     for path in files {
-        assert!(!read(&path).contains("v1::"), "{}: protobuf types belong in `handlers`", path.display());
+        for name in ["tonic::Request", "tonic::Response", "tonic::metadata", "Request<", "axum"] {
+            assert!(!read(&path).contains(name), "{}: {name} belongs in a transport", path.display());
+        }
     }
 }
 

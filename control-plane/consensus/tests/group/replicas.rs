@@ -187,7 +187,7 @@ async fn a_graceful_shutdown_transfers_leadership() -> Result<()> {
     let root = tempfile::tempdir()?;
     // With these timeouts, an ordinary election would take longer than the test waits.
     let slow = |node| {
-        let (min, max) = (2 * crate::common::TIMEOUT, 3 * crate::common::TIMEOUT);
+        let (min, max) = (2 * TIMEOUT, 3 * TIMEOUT);
         Config { election_min: min, election_max: max, ..config(node) }
     };
     let mut replicas = crate::common::cluster_with(root.path(), 3, slow).await?;
