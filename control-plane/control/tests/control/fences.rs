@@ -187,7 +187,23 @@ async fn fence_on_any_replica_lists_every_broker() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_broker_is_fenced_by_timeout_and_departing_broker_immediately() -> Result<()> {
+async fn departing_broker_is_fenced_without_a_timeout() -> Result<()> {
+    let mut replicas = TestCluster::start(3).await?;
+    let follower = replicas.follower().await?;
+    // This grace period outlasts the test, so only the farewell can complete the fence.
+    set(&replicas, 0, "stale_grace", "1h").await?;
+    let leaving = FakeBroker::start(&replicas, follower, "leaving").await?;
+    leaving.mute.store(true, Ordering::SeqCst);
+    leaving.to_replica.send(broker_message(Message::Farewell(Farewell {}))).await?;
+    let revision = set(&replicas, 0, "cut_deadline", "1s").await?;
+    let update = completed(fence(&replicas, follower, revision).await?).await?;
+    ensure!(state(&update, &leaving)? == FenceState::Fenced, "{update:?}");
+    replicas.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn silent_broker_is_fenced_by_timeout() -> Result<()> {
     let mut replicas = TestCluster::start(3).await?;
     let follower = replicas.follower().await?;
     set(&replicas, 0, "stale_grace", "400ms").await?;
@@ -201,15 +217,6 @@ async fn silent_broker_is_fenced_by_timeout_and_departing_broker_immediately() -
     let update = completed(fence(&replicas, follower, revision).await?).await?;
     ensure!(state(&update, &silent)? == FenceState::Fenced, "{update:?}");
     ensure!(state(&update, &lively)? == FenceState::Confirmed, "{update:?}");
-
-    // This grace period outlasts the test, so only the farewell can complete the fence.
-    set(&replicas, 0, "stale_grace", "1h").await?;
-    let leaving = FakeBroker::start(&replicas, follower, "leaving").await?;
-    leaving.mute.store(true, Ordering::SeqCst);
-    leaving.to_replica.send(broker_message(Message::Farewell(Farewell {}))).await?;
-    let revision = set(&replicas, 0, "cut_deadline", "3s").await?;
-    let update = completed(fence(&replicas, follower, revision).await?).await?;
-    ensure!(state(&update, &leaving)? == FenceState::Fenced, "{update:?}");
 
     set(&replicas, 0, "stale_grace", "never").await?;
     let unbounded = FakeBroker::start(&replicas, follower, "unbounded").await?;
