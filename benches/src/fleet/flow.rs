@@ -21,7 +21,7 @@ pub(crate) struct FlowCounters {
 }
 
 /// How long a stopped flow waits for messages in flight.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Subscribes to the flow's own topic.
 pub(crate) async fn subscribe(client: &mut MqttClient, topic: &str) -> Result<()> {

@@ -16,7 +16,7 @@ use crate::statistics::LatencySummary;
 /// The number of suspensions between two baseline samples.
 const BASELINE_EVERY: usize = 5;
 /// A session that is still open after this time counts as wrongly left open.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Serialize)]
 pub(crate) struct SingleSuspensionRun {

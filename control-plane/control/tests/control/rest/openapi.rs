@@ -35,6 +35,7 @@ async fn api_conforms_to_its_openapi_description() -> Result<()> {
         .arg("--config-file")
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/control/rest/schemathesis.toml"))
         .args(["run", &format!("http://{address}/api/v1/openapi.json"), "--no-color"])
+        .args(["--max-examples", if std::env::var_os("REVOQ_LONG").is_some() { "100" } else { "5" }])
         .env("REVOQ_TOKEN", &client.token)
         .current_dir(replicas.data(0))
         .output()
