@@ -50,7 +50,7 @@ build_packages() {
 }
 
 # rocksdb: points cargo at a RocksDB that is compiled once a machine, from the sources that Cargo.lock names, and shared by all
-# clones and profiles. Where it is missing, it is compiled in the background: `deploy/rustc-after-rocksdb` lets cargo compile
+# clones and profiles. Where it is missing, it is compiled in the background: `deploy/rustc-wrapper` lets cargo compile
 # everything else meanwhile. Without this function `cargo build` works too, and compiles RocksDB in each `target/`.
 rocksdb() {
   [ "$(uname -s)" = Linux ] || return 0
@@ -63,12 +63,20 @@ rocksdb() {
   say "compiling RocksDB $version into $folder, once for this machine, beside everything else"
   mkdir -p "$folder"
   compile_rocksdb "$folder" >"$folder/log" 2>&1 &
-  if [ -n "${RUSTC_WRAPPER:-}" ]; then
+  if [[ -n ${RUSTC_WRAPPER:-} && $RUSTC_WRAPPER != */deploy/rustc-wrapper ]]; then
     # There is room for one wrapper only, and the user has one.
     wait $! || die "RocksDB does not compile; see $folder/log"
   else
-    export REVOQ_ROCKSDB_PID=$! RUSTC_WRAPPER=$PWD/deploy/rustc-after-rocksdb
+    export REVOQ_ROCKSDB_PID=$! RUSTC_WRAPPER=$PWD/deploy/rustc-wrapper
   fi
+}
+
+# dev_environment: configures cargo for the tests and the local cluster.
+dev_environment() {
+  rocksdb
+  [ -z "${ROCKSDB_LIB_DIR:-}" ] || export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/deploy/rustc-wrapper}
+  # Seeds AWS-LC from the operating system. Sampling CPU jitter delays every process, and the tests start thousands.
+  export AWS_LC_SYS_NO_JITTER_ENTROPY=1
 }
 
 # source_of CRATE: the folder into which cargo unpacked it.
