@@ -318,6 +318,11 @@ async fn labels_are_set_and_removed_and_a_repeated_key_is_rejected() -> Result<(
             json_response(curl.args(["-H", "content-type: application/json", "-d", body])).await?;
         ensure!(code == expected, "{body}: {response}");
     }
+    let body = r#"{"name": "fan", "labels": {"site": "a", "site": "b"}}"#;
+    let mut curl = client.curl(0, "/api/v1/devices")?;
+    let (code, response) =
+        json_response(curl.args(["-H", "content-type: application/json", "-d", body])).await?;
+    ensure!(code == 400, "{response}");
     let (_, devices) = client.get(0, "/api/v1/devices").await?;
     ensure!(devices["items"][0]["labels"] == json!({"kind": "pump", "site": "Hall 3"}), "{devices}");
     replicas.stop().await;
