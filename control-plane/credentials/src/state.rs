@@ -67,8 +67,8 @@ pub enum RevocationReason {
     Superseded,
     CessationOfOperation,
     CertificateHold,
-    PrivilegeWithdrawn,
-    AaCompromise,
+    PrivilegeWithdrawn = 9,
+    AaCompromise = 10,
 }
 
 numbered!(RevocationReason, "revocation reason" {

@@ -13,7 +13,8 @@ const RULE: &str = "at most 63 characters, none of them `/`, `=` or invisible";
 text!(
     /// The value of a device's label; may be empty.
     ///
-    /// Parsing trims white space and normalizes to NFC, as for a [`DeviceName`](crate::DeviceName).
+    /// Parsing trims white space and normalizes to NFC, as for a [`DeviceName`](crate::DeviceName). It also
+    /// replaces no-break and other typographic spaces with U+0020.
     LabelValue
 );
 
@@ -31,7 +32,8 @@ impl FromStr for LabelValue {
     type Err = NameError;
 
     fn from_str(value: &str) -> Result<LabelValue, NameError> {
-        let text: String = value.trim().nfc().collect();
+        let is_space = |character: char| character.is_whitespace() && !is_invisible(character);
+        let text: String = value.trim().replace(is_space, " ").nfc().collect();
         if !is_valid(&text) {
             return Err(NameError::new("label value", &visible(value), RULE));
         }
@@ -51,4 +53,18 @@ fn is_valid(text: &str) -> bool {
     text.chars().count() <= LabelValue::LENGTH_MAX
         && !text.contains(['/', '='])
         && !text.contains(is_invisible)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn typographic_spaces_equal_a_space() {
+        let expected: LabelValue = "Hall 3".parse().expect("a valid value");
+        for text in ["Hall\u{a0}3", "Hall\u{2009}3", "Hall\u{3000}3"] {
+            assert_eq!(text.parse::<LabelValue>().expect("a valid value"), expected);
+        }
+        assert!("Hall\n3".parse::<LabelValue>().is_err());
+    }
 }
