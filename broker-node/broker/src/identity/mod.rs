@@ -60,7 +60,9 @@ async fn request_join_token(config: &Config, secret: &Secret) -> Result<JoinToke
     let tls = secret.tls(Sharers::Brokers)?;
     let channel = ControlChannel::new(&config.control_plane, &tls, Options::default())?;
     let proof = secret.proof();
-    let response = retry_until_final(|| {
+    // The TLS keys are derived from the secret, so a wrong secret appears as a certificate error.
+    let hint = "a certificate error means that join_secret differs from the replicas' broker_secret";
+    let response = retry_until_final(Some(hint), || {
         channel.call(Persistence::CHANGE, |channel| {
             let request = v1::InviteRequest { proof: proof.clone().into() };
             async move { JoiningClient::new(channel).invite(request).await }
@@ -157,7 +159,7 @@ async fn join(
 }
 
 async fn send_join(channel: &ControlChannel, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
-    retry_until_final(|| {
+    retry_until_final(None, || {
         channel.call(Persistence::CHANGE, |channel| {
             let mut client = v1::node_client::NodeClient::new(channel);
             let request = request.clone();
@@ -168,7 +170,7 @@ async fn send_join(channel: &ControlChannel, request: &v1::JoinRequest) -> Resul
 }
 
 /// Repeats an idempotent request until it succeeds or is rejected.
-async fn retry_until_final<T, F>(mut send: impl FnMut() -> F) -> Result<T, Error>
+async fn retry_until_final<T, F>(hint: Option<&str>, mut send: impl FnMut() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
@@ -177,7 +179,7 @@ where
         match send().await {
             Ok(response) => return Ok(response.into_inner()),
             Err(status) if is_final(&status) => return Err(Error::Join(status.message().to_owned())),
-            Err(status) => tracing::warn!(reason = status.message(), "cannot join yet"),
+            Err(status) => tracing::warn!(reason = status.message(), hint, "cannot join yet"),
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(BACKOFF_MAX);

@@ -39,7 +39,7 @@ impl AdminOperations {
         let set = labels("set", &request.set)?;
         let permit = self.access.permit_in(caller, AdminAction::SetLabels, &tenant)?;
         if set.is_empty() && remove.is_empty() {
-            return Err(Error::invalid("set", "", "name a label to set or to remove"));
+            return Err(Error::invalid("set", "{}", "name a label to set or to remove"));
         }
         if remove.len() > LABELS_PER_DEVICE_MAX {
             let remedy = format!("name at most {LABELS_PER_DEVICE_MAX} keys");

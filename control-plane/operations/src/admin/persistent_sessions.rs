@@ -108,8 +108,11 @@ impl AdminOperations {
         let tenant = parse("tenant", &request.tenant)?;
         let permit = self.access.permit_in(caller, AdminAction::PurgeSession, &tenant)?;
         let session = self.persistent_session(permit, &request, request.session).await?;
-        let missing =
-            || Error::NotFound { what: "persistent session of client", value: request.client_id.clone() };
+        let what = match request.device.is_empty() {
+            true => "persistent session without a `device`, of client",
+            false => "persistent session of client",
+        };
+        let missing = || Error::NotFound { what, value: request.client_id.clone() };
         let session = session.ok_or_else(missing)?;
         if is_connected(&session) && !request.disconnect {
             return Err(in_use(&session));
@@ -204,7 +207,7 @@ fn is_connected(session: &v1::KeptSession) -> bool {
 fn in_use(session: &v1::KeptSession) -> Error {
     let node = if is_connected(session) { &session.node_name } else { "a broker node" };
     Error::Precondition(format!(
-        "client {} is connected to {node} and is using the session: add --disconnect to disconnect it",
+        "client {} is connected to {node} and is using the session: add --disconnect (REST: disconnect=true)",
         revoq_api::shortened(&session.client_id)
     ))
 }
