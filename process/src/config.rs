@@ -61,6 +61,20 @@ impl<C> Loader<C> {
         format!("{}{}", self.prefix, key.name.replace('.', "_").to_uppercase())
     }
 
+    /// Warns of variables that have the prefix but no key. They are not errors, because Kubernetes defines such
+    /// variables for a Service that is named like the binary.
+    pub fn warn_of_unknown_variables(&self) {
+        let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        for name in names.filter(|name| self.is_unknown(name)) {
+            tracing::warn!("ignoring the unknown environment variable {name}; check its spelling");
+        }
+    }
+
+    fn is_unknown(&self, variable: &str) -> bool {
+        variable.strip_prefix(self.prefix).is_some_and(|name| !["CONFIG", "LOG"].contains(&name))
+            && self.keys().all(|key| self.variable(key) != variable)
+    }
+
     /// Applies the `table` that was [`read`] from `path`. Unknown keys are errors.
     pub fn apply_file(&self, config: &mut C, path: &Path, table: &Table) -> Result<(), Error> {
         let mut entries = table.iter().filter(|(name, _)| Some(name.as_str()) != self.table_array);
@@ -157,5 +171,19 @@ impl Error {
         let ellipsis = value.chars().nth(VALUE_SHOWN_MAX).map(|_| '…');
         let value = value.chars().take(VALUE_SHOWN_MAX).chain(ellipsis).collect();
         Error::Value { origin: origin.to_owned(), key: key.to_owned(), value, problem }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_misspelled_variables_are_unknown() {
+        const KEY: Key<()> = Key { name: "timings.drain", help: "", secret: false, set: |(), _| Ok(()) };
+        const LOADER: Loader<()> =
+            Loader { prefix: "APP_", keys: &[&[KEY]], table_array: None, plain_values_only: false };
+        let names = ["APP_TIMING_DRAIN", "APP_TIMINGS_DRAIN", "APP_LOG", "APP_CONFIG", "PATH"];
+        assert_eq!(names.map(|name| LOADER.is_unknown(name)), [true, false, false, false, false]);
     }
 }

@@ -10,8 +10,9 @@ pub const DEFAULT_FILTER: &str = "info";
 
 /// Prepended to every filter. It silences openraft, which logs routine events (such as a request during
 /// shutdown) as errors; `revoq-consensus` logs the faults that need attention. A filter that names the
-/// `openraft` target overrides this default.
-const BASE_FILTER: &str = "openraft=off";
+/// `openraft` target overrides this default. Other errors are logged unless the filter sets a level, because a
+/// misspelled level is a valid target.
+const BASE_FILTER: &str = "error,openraft=off";
 
 /// The target of the control plane's process, and those of the crates that it consists of.
 const CONTROL_TARGET: &str = "revoq_control";
@@ -31,13 +32,19 @@ pub struct Error(ParseError);
 /// # Panics
 /// Panics if it is called twice.
 pub fn init(filter: &str) -> Result<(), Error> {
-    let filter = if filter.is_empty() { DEFAULT_FILTER } else { filter };
-    let filter =
-        EnvFilter::try_new(format!("{BASE_FILTER}{},{filter}", control_directives(filter))).map_err(Error)?;
+    let filter = parse(filter)?;
     let has_color =
         stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).with_ansi(has_color).init();
     Ok(())
+}
+
+fn parse(filter: &str) -> Result<EnvFilter, Error> {
+    let filter = if filter.is_empty() { DEFAULT_FILTER } else { filter };
+    let directives =
+        filter.split(',').map(|part| if part.eq_ignore_ascii_case("warning") { "warn" } else { part });
+    let filter = directives.collect::<Vec<_>>().join(",");
+    EnvFilter::try_new(format!("{BASE_FILTER}{},{filter}", control_directives(&filter))).map_err(Error)
 }
 
 /// Repeats the directives for `revoq_control` for each part of the control plane. Each starts with a comma.
@@ -50,6 +57,15 @@ fn control_directives(filter: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_misspelled_level_does_not_hide_errors() {
+        for (filter, level) in [("WARNING", "warn"), ("verbose", "error"), ("", "info"), ("off", "off")] {
+            let parsed = parse(filter).expect("the filter is valid").to_string();
+            let levels: Vec<_> = parsed.split(',').filter(|directive| !directive.contains('=')).collect();
+            assert_eq!(levels, [level], "{parsed}");
+        }
+    }
 
     #[test]
     fn the_level_of_revoq_control_applies_to_all_of_the_control_plane() {

@@ -19,6 +19,7 @@ where
 {
     let matches = command().try_get_matches_from(arguments)?;
     let mut config = apply_sources(&matches, Limits::default())?;
+    LOADER.warn_of_unknown_variables();
     if config.limits_by_memory
         && let Some(memory) = revoq_proto::memory::available()
     {

@@ -57,6 +57,7 @@ const fn secret(name: &'static str, set: Setter<Config>) -> Key<Config> {
 
 /// Applies the file, environment and flags to the defaults, and validates the result.
 pub(super) fn load(args: &Args, environment: impl Fn(&str) -> Option<OsString>) -> Result<Config, Error> {
+    LOADER.warn_of_unknown_variables();
     let mut config = Config::new(String::new(), PathBuf::new());
     if let Some(path) = &args.config {
         read_file(&mut config, path)?;
