@@ -9,6 +9,7 @@ use revoq_tests::scram::set_password;
 use revoq_tests::until;
 use rustls_pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
@@ -163,9 +164,12 @@ async fn a_disagreement_about_the_proxy_protocol_is_named() -> Result<()> {
     broker.stop().await
 }
 
+/// `inter` is also the timeout of a check, so it is long, and each check runs once at the start.
 const HEALTH_CHECKS: &str = "
+global
+    max-spread-checks 1ms
 backend checks
-    default-server check inter 100ms
+    default-server check inter 1h
     server tcp 10.0.0.11:8884
     server proxied 10.0.0.11:8883 check-send-proxy
     server unproxied 10.0.0.11:8883
@@ -174,15 +178,29 @@ backend checks
     server plain 10.0.0.11:1883
 backend hello
     option ssl-hello-chk
-    server hello 10.0.0.11:8884 check inter 100ms
+    server hello 10.0.0.11:8884 check inter 1h
 backend http
     option httpchk GET /
-    server http 10.0.0.11:8083 check inter 100ms
+    server http 10.0.0.11:8083 check inter 1h
 ";
 const TLS_12_CHECK: &str = "
 backend old
-    server old 10.0.0.11:8884 check inter 100ms check-ssl verify none ssl-max-ver TLSv1.2
+    server old 10.0.0.11:8884 check inter 1h check-ssl verify none ssl-max-ver TLSv1.2
 ";
+
+/// Counts the servers of `backends` that have responded to a check, according to the proxy's statistics.
+async fn completed_checks(socket: &std::path::Path, backends: &str) -> Result<usize> {
+    let Ok(mut stream) = tokio::net::UnixStream::connect(socket).await else { return Ok(0) };
+    let mut table = String::new();
+    stream.write_all(b"show stat\n").await?;
+    stream.read_to_string(&mut table).await?;
+    let is_complete = |row: &&str| {
+        let mut fields = row.split(',');
+        fields.next().is_some_and(|name| backends.contains(&format!("backend {name}\n")))
+            && fields.any(|status| ["L4OK", "L6OK", "L7OK", "L7STS"].contains(&status))
+    };
+    Ok(table.lines().filter(is_complete).count())
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_checks_are_not_reported() -> Result<()> {
@@ -191,17 +209,27 @@ async fn health_checks_are_not_reported() -> Result<()> {
     for client_certificate in ["required", "optional", "off"] {
         let broker = ConfiguredBroker::start(client_certificate, &config).await?;
         let old = if client_certificate == "required" { "" } else { TLS_12_CHECK };
-        let _proxy = Proxy::haproxy(&broker, &format!("{}{HEALTH_CHECKS}{old}", block("frontend")?)).await?;
+        let (backends, directory) = (format!("{HEALTH_CHECKS}{old}"), tempfile::tempdir()?);
+        let socket = directory.path().join("stats");
+        let stats = format!("global\n    stats socket {}\n", socket.display());
+        let _proxy = Proxy::haproxy(&broker, &format!("{}{backends}{stats}", block("frontend")?)).await?;
+        until("every check completes", TIMEOUT, || async {
+            Ok((completed_checks(&socket, &backends).await? == backends.matches(" server ").count())
+                .then_some(()))
+        })
+        .await?;
         let count = |metrics: &str, result: &str| {
             let series = format!("revoq_broker_handshakes_total{{result=\"{result}\"}} ");
             metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse::<u64>().ok())
         };
-        let metrics = until("many checks", TIMEOUT, || async {
+        let metrics = until("the broker counts the checks", TIMEOUT, || async {
             let (_, metrics) = broker.page("/metrics").await?;
-            Ok((count(&metrics, "no_websocket") > Some(20)).then_some(metrics))
+            Ok(["no_websocket", "health_check"]
+                .iter()
+                .all(|result| count(&metrics, result) > Some(0))
+                .then_some(metrics))
         })
         .await?;
-        ensure!(count(&metrics, "health_check") > Some(0), "{metrics}");
         for result in ["failed", "timed_out", "no_proxy_header"] {
             ensure!(count(&metrics, result) == Some(0), "{result}: {}", broker.log());
         }
