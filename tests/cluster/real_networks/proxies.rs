@@ -8,7 +8,6 @@ use revoq_tests::process::{OutputFollower, run_with};
 use revoq_tests::scram::set_password;
 use revoq_tests::until;
 use rustls_pki_types::ServerName;
-use tokio::io::AsyncWriteExt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::Command;
