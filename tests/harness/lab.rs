@@ -17,6 +17,13 @@ const LISTENERS: [ListenerKind; 4] =
 /// The topic pattern that carries the token of a client without other credentials, on the extra listeners.
 const TOPIC_TOKEN: &str = "kp1/+/+/{token}/#";
 
+/// The heartbeat interval is also its timeout. With the default, a leader on an overloaded machine cannot
+/// confirm its quorum, and rejects reads.
+const CONTROL_CONFIG: &str = "
+web_listen = '127.0.0.1:0'
+timings = { heartbeat = '500ms', election_min = '1s', election_max = '2s' }
+";
+
 /// A cluster with one authority, `factory`, in the tenant `default`. Dereferences to [`ClusterAccess`].
 pub struct InProcessTestCluster {
     /// The replicas and brokers.
@@ -72,7 +79,7 @@ impl InProcessTestCluster {
         let optional = Listener { topic_token, ..Listener::new(ListenerKind::Tls, free) };
         listeners.extend([Listener { topic_token_required: true, ..optional.clone() }, optional]);
         let control = directory.path().join("control.toml");
-        std::fs::write(&control, "web_listen = '127.0.0.1:0'")?;
+        std::fs::write(&control, CONTROL_CONFIG)?;
         let config_files = ConfigFiles { control: Some(control), ..ConfigFiles::default() };
         let options =
             Options { data, replicas, brokers, ports: Ports::Free, tcp: false, listeners, config_files };
