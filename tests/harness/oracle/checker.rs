@@ -299,11 +299,21 @@ impl DeliveryChecker<'_> {
     }
 
     /// Checks that one connection receives a message no more often than it was routed, regardless of faults.
+    ///
+    /// A takeover that does not wait for a silent node redelivers QoS 1 messages under new packet identifiers. If
+    /// that node reports the old ones later, both must be resent ([MQTT-4.4.0-1]), and count as one receipt.
     fn check_once_per_connection(&self, client: usize, record: &ClientHistory, violations: &mut Vec<String>) {
         let connection =
             |receipt: &ReceivedMessage| record.connections.partition_point(|of| of.since <= receipt.at);
         let mut came: BTreeMap<(usize, MessageKey), usize> = BTreeMap::new();
+        let mut resent: BTreeMap<(usize, MessageKey), BTreeSet<Option<u16>>> = BTreeMap::new();
         for receipt in record.receipts.iter().filter(|receipt| !self.is_extra(record, receipt)) {
+            if receipt.dup && receipt.qos == QoS::AtLeastOnce {
+                let packet_ids = resent.entry((connection(receipt), receipt.key)).or_default();
+                if packet_ids.insert(receipt.packet_id) && packet_ids.len() > 1 {
+                    continue;
+                }
+            }
             let sent = &self.ledger.sent[receipt.key];
             let times = came.entry((connection(receipt), receipt.key)).or_default();
             *times += 1;
@@ -475,7 +485,15 @@ mod tests {
 
     fn receive(ledger: &mut DeliveryLedger, key: MessageKey, qos: QoS, dup: bool) {
         let at = ledger.tick();
-        ledger.records[0].receipts.push(ReceivedMessage { key, at, qos, dup, epoch: 0, is_complete: true });
+        ledger.records[0].receipts.push(ReceivedMessage {
+            key,
+            at,
+            qos,
+            dup,
+            packet_id: None,
+            epoch: 0,
+            is_complete: true,
+        });
     }
 
     fn verdict(qos: QoS, receipts: &[(MessageKey, bool)]) -> Vec<String> {
@@ -564,6 +582,7 @@ mod tests {
     fn two_nodes() -> DeliveryLedger {
         let mut ledger = ledger(ONE);
         ledger.records[0].receipts.extend((0..3).map(|key| ReceivedMessage {
+            packet_id: None,
             key,
             at: 0,
             qos: ONE,
@@ -604,6 +623,21 @@ mod tests {
         ] {
             let wrong = replicated(qos, receipts);
             assert!(wrong.iter().any(|line| line.contains(expected)), "{expected}: {wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_message_is_resent_once_for_each_of_its_packet_identifiers() {
+        for (packet_ids, violations) in [([7, 8], 0), ([7, 7], 1)] {
+            let mut ledger = DeliveryLedger { is_replicated: true, ..ledger(ONE) };
+            (0..3).for_each(|key| receive(&mut ledger, key, ONE, false));
+            ledger.leaves(0);
+            ledger.connects(0);
+            for packet_id in packet_ids {
+                receive(&mut ledger, 0, ONE, true);
+                ledger.records[0].receipts.last_mut().expect("just received").packet_id = Some(packet_id);
+            }
+            assert_eq!(find_violations(&ledger).len(), violations, "{packet_ids:?}");
         }
     }
 

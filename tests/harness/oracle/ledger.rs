@@ -108,6 +108,7 @@ pub(super) struct ReceivedMessage {
     pub(super) at: LogicalTime,
     pub(super) qos: QoS,
     pub(super) dup: bool,
+    pub(super) packet_id: Option<u16>,
     pub(super) epoch: u32,
     /// Whether the client completed its side of the exchange, so that no redelivery is due.
     pub(super) is_complete: bool,
@@ -159,7 +160,8 @@ impl DeliveryLedger {
         let record = &mut self.records[client];
         let is_complete = publish.qos == QoS::AtMostOnce;
         let (qos, dup, epoch) = (publish.qos, publish.dup, record.epoch);
-        record.receipts.push(ReceivedMessage { key, at, qos, dup, epoch, is_complete });
+        let packet_id = publish.packet_id.map(revoq_mqtt::PacketId::get);
+        record.receipts.push(ReceivedMessage { key, at, qos, dup, packet_id, epoch, is_complete });
         record.receipts.len() - 1
     }
 
