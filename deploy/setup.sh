@@ -114,7 +114,7 @@ compile_rocksdb() (
 
 # build ARGUMENT…: cargo build; says every half minute how far it is.
 build() {
-  say "building (about ten minutes the first time, on two cores)"
+  say "building (up to about 20 minutes the first time, on two cores)"
   CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 cargo build --locked "$@" 2>&1 | progress
 }
 
