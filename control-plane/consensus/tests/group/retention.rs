@@ -14,8 +14,10 @@ use tokio::net::{TcpListener, TcpStream};
 
 const LOG_BYTES_MAX: u64 = 1_000_000;
 
+/// Returns a configuration with almost no change rows. They would make the state grow with every command, and
+/// the leader retains up to half the size of the state for a lagging replica.
 fn by_bytes(node: u64) -> Config {
-    Config { log_bytes_max: Some(LOG_BYTES_MAX), ..config(node) }
+    Config { changes_kept: 1, log_bytes_max: Some(LOG_BYTES_MAX), ..config(node) }
 }
 
 /// Submits `bytes` of commands through the leader, and returns the peak size of its log.
@@ -39,7 +41,9 @@ async fn flood(leader: &TestReplica, bytes: usize) -> Result<u64> {
         }
         Ok::<_, revoq_consensus::Error>(peak)
     });
-    Ok(peak.await?)
+    let peak = peak.await?;
+    println!("the log peaked at {peak} of {bytes} bytes");
+    Ok(peak)
 }
 
 #[tokio::test]
@@ -112,11 +116,10 @@ async fn a_slow_replica_gets_a_snapshot_and_does_not_block_purging() -> Result<(
     wait_for_convergence(&replicas).await
 }
 
-/// Returns a configuration with almost no change rows, so that the state holds each value once, and with
-/// election timeouts long enough for a busy machine.
+/// Returns a configuration with election timeouts long enough for a busy machine.
 fn steady(node: u64) -> Config {
     let (election_min, election_max) = (Duration::from_secs(10), Duration::from_secs(15));
-    Config { changes_kept: 1, election_min, election_max, ..by_bytes(node) }
+    Config { election_min, election_max, ..by_bytes(node) }
 }
 
 /// Starts a single replica whose state is sixteen times as large as its log limit.
