@@ -131,6 +131,26 @@ async fn is_accepted(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> bo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_serving_broker_keeps_its_denials_until_the_replay() -> Result<()> {
+    let settings = vec![("stale_grace", "1h"), ("stale_new", "serve")];
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..single_replica_plan() }).await?;
+    let revoked = fleet.issue("revoked").await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    succeed(&fleet, "device revoke revoked --yes --wait").await?;
+    destroy_all_replicas(&fleet).await?;
+    let offset = fleet.broker_process(0).log_length();
+    restore(&fleet, &fleet.directory().join("state.backup")).await?;
+    let log = until("the broker reaches the restored replica", RESTORE_TIMEOUT, || async {
+        let log = fleet.broker_process(0).log_since(offset);
+        Ok((log.contains("audit replay") || log.contains("received a snapshot")).then_some(log))
+    })
+    .await?;
+    ensure!(!is_accepted(&fleet, &revoked).await, "the revoked device is accepted");
+    ensure!(!log.contains("received a snapshot"), "{log}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_rejects_revoked_devices() -> Result<()> {
     let fleet =
         ProcessFleet::start(FleetConfig { has_static_peers: true, brokers: 1, ..FleetConfig::default() })
@@ -158,6 +178,10 @@ async fn a_restored_cluster_rejects_revoked_devices() -> Result<()> {
     .await?;
     let status = fleet.revoqctl_ok(&["--context", &context, "cluster", "status"]).await?;
     ensure!(status.contains("revoqctl audit replay"), "the status lacks the next step: {status}");
+    until("the lease of the lost cluster expires", RESTORE_TIMEOUT, || async {
+        Ok((!fleet.readiness(0).await?.0).then_some(()))
+    })
+    .await?;
     ensure!(!fleet.replica_ready(0).await && !is_accepted(&fleet, &valid).await, "the cluster opened early");
     let early = fleet.revoqctl(&["device", "create", "early"]).await?;
     ensure!(early.code != 0, "administrators must be rejected until the audit log is replayed");

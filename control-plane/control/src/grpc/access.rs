@@ -49,7 +49,15 @@ impl GrpcAccess {
             Ok(_) => self.metrics.call(path),
             Err(refused) => self.refused(path, peer, refused),
         }
-        decision
+        let caller = decision?;
+        // Until the replay, a snapshot would remove later denials from a broker node that may still be serving.
+        if path == "/revoq.v1.Node/Watch" {
+            let reader = self.state.stale_read()?;
+            if query::restored(&reader).map_err(Error::from)?.is_some() {
+                return Err(Status::unavailable(AWAITS_REPLAY));
+            }
+        }
+        Ok(caller)
     }
 
     fn identify(
