@@ -1,6 +1,9 @@
 //! A broker node's side of its stream to the leader.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use revoq_lease::MonotonicTime;
 
 use crate::wire::{self, FRAME_BYTES, NodeToLeader};
 use crate::{LogCommand, Position};
@@ -9,6 +12,21 @@ use crate::{LogCommand, Position};
 const COMMANDS_MAX: usize = 4096;
 /// The maximum total size of unanswered commands, in bytes. A single command is always accepted.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The maximum number of commands per frame. The leader does not split a frame, and an entry has a limited
+/// number of positions.
+const FRAME_COMMANDS_MAX: u64 = 500;
+
+/// The number of concurrent commands that one message can cause: at QoS 2, one each for its publisher and its
+/// subscriber. Up to this load, commands are not held back for batching.
+pub(crate) const LONE_COMMANDS_MAX: u64 = 2;
+/// A batch with this many commands does not wait for more.
+pub(crate) const FLUSH_COMMANDS: u64 = 256;
+/// A batch with this many bytes does not wait for more.
+pub(crate) const FLUSH_BYTES: usize = 64 * 1024;
+/// The interval between small frames under load. Each frame costs a system call and a wake-up on both sides.
+const FRAME_INTERVAL: Duration = Duration::from_millis(2);
+/// How long deferrable commands wait for a frame that is needed anyway.
+const DEFERRAL_MAX: Duration = Duration::from_millis(4);
 
 /// The maximum size of a command, in bytes: a payload of 16 MiB, with room for its topic and properties.
 pub const COMMAND_BYTES_MAX: usize = 17 * 1024 * 1024;
@@ -20,11 +38,19 @@ pub const PLACEHOLDER_COMMAND: &[u8] = &[0xf6];
 
 /// The outgoing commands of one process. They are sent to the current leader in order, and resent until they
 /// are answered.
+///
+/// To batch by load, call [`CommandQueue::poll_frame`] until it returns `None`, and again at
+/// [`CommandQueue::next_timeout`], which any other method may move.
 #[derive(Debug, Default)]
 pub struct CommandQueue {
-    /// Unanswered commands with their sequence numbers. Responses can arrive out of order.
-    unanswered: VecDeque<(u64, Vec<u8>)>,
+    /// Unanswered commands, by sequence number. Responses can arrive out of order.
+    unanswered: VecDeque<QueuedCommand>,
     bytes: usize,
+    /// The number of unanswered commands that are not deferrable.
+    awaited: u64,
+    unsent: UnsentOutput,
+    /// The earliest time for a small frame under load.
+    next_frame_at: MonotonicTime,
     last: u64,
     /// The highest sequence number sent on the current stream.
     sent: u64,
@@ -35,6 +61,34 @@ pub struct CommandQueue {
     /// The size of the largest command that the current stream accepts, once its replica has stated it.
     command_bytes_max: Option<usize>,
     is_open: bool,
+}
+
+#[derive(Debug)]
+struct QueuedCommand {
+    number: u64,
+    bytes: Vec<u8>,
+    is_deferrable: bool,
+}
+
+/// The output that has accumulated since everything was last sent.
+#[derive(Debug, Default)]
+struct UnsentOutput {
+    commands: u64,
+    bytes: usize,
+    /// Whether it includes anything other than deferrable commands.
+    is_awaited: bool,
+    /// Whether earlier commands may have to be sent too.
+    has_backlog: bool,
+    /// When deferrable commands are due. Set by the first poll that finds them.
+    deadline: Option<MonotonicTime>,
+}
+
+impl LogCommand<'_> {
+    /// Whether no client waits for the command, so that it can share a frame and an entry with later commands.
+    #[must_use]
+    pub fn is_deferrable(&self) -> bool {
+        matches!(self, LogCommand::Progress { .. })
+    }
 }
 
 /// The result of [`CommandQueue::handle_response`].
@@ -55,18 +109,27 @@ impl CommandQueue {
         }
         let mut bytes = Vec::new();
         command.encode(&mut bytes);
-        Some(self.push(bytes))
+        Some(self.enqueue(bytes, command.is_deferrable()))
     }
 
     /// Enqueues an encoded command, even if [`CommandQueue::has_room`] is false, and returns its sequence
     /// number.
     pub fn push(&mut self, command: Vec<u8>) -> u64 {
+        self.enqueue(command, false)
+    }
+
+    /// Like [`CommandQueue::push`], for a command that may be [deferrable](LogCommand::is_deferrable).
+    pub fn enqueue(&mut self, command: Vec<u8>, is_deferrable: bool) -> u64 {
         // A replica could not read a frame this large. The command would be resent forever, and would block
         // all later commands.
         let command = if command.len() > COMMAND_BYTES_MAX { PLACEHOLDER_COMMAND.to_vec() } else { command };
         self.bytes += command.len();
         self.last += 1;
-        self.unanswered.push_back((self.last, command));
+        self.awaited += u64::from(!is_deferrable);
+        self.unsent.commands += 1;
+        self.unsent.bytes += command.len();
+        self.unsent.is_awaited |= !is_deferrable;
+        self.unanswered.push_back(QueuedCommand { number: self.last, bytes: command, is_deferrable });
         self.last
     }
 
@@ -84,13 +147,14 @@ impl CommandQueue {
 
     /// Records the response to a command.
     pub fn handle_response(&mut self, number: u64) -> FirstOrDuplicate {
-        let Ok(at) = self.unanswered.binary_search_by_key(&number, |(number, _)| *number) else {
+        let Ok(at) = self.unanswered.binary_search_by_key(&number, |command| command.number) else {
             return FirstOrDuplicate::Duplicate;
         };
         self.last_answered = self.last_answered.max(number);
         // This is almost always the oldest command.
-        if let Some((_, bytes)) = self.unanswered.remove(at) {
-            self.bytes -= bytes.len();
+        if let Some(command) = self.unanswered.remove(at) {
+            self.bytes -= command.bytes.len();
+            self.awaited -= u64::from(!command.is_deferrable);
         }
         FirstOrDuplicate::First
     }
@@ -105,6 +169,7 @@ impl CommandQueue {
     /// Starts a new stream and requests the `wanted` filters on it. All unanswered commands are resent.
     pub fn open(&mut self, wanted: Vec<Position>) {
         (self.sent, self.is_open, self.command_bytes_max) = (0, true, None);
+        self.unsent = UnsentOutput { has_backlog: true, ..UnsentOutput::default() };
         self.items.clear();
         self.send_item(&NodeToLeader::StartDelivery(wanted));
     }
@@ -113,6 +178,7 @@ impl CommandQueue {
     /// stops at the first command that exceeds [`COMMAND_BYTES_PORTABLE`].
     pub fn set_command_bytes_max(&mut self, bytes: usize) {
         self.command_bytes_max = Some(bytes);
+        self.unsent.has_backlog = true;
     }
 
     /// Records that the stream has ended.
@@ -123,6 +189,7 @@ impl CommandQueue {
     /// Resends the unanswered commands, starting at sequence number `from`.
     pub fn resend(&mut self, from: u64) {
         self.sent = self.sent.min(from.saturating_sub(1));
+        self.unsent.has_backlog = true;
     }
 
     /// Sends an item other than a command. It is not resent on the next stream.
@@ -130,6 +197,7 @@ impl CommandQueue {
         if !self.is_open {
             return;
         }
+        self.unsent.is_awaited = true;
         if self.items.back().is_none_or(|frame| frame.len() >= FRAME_BYTES) {
             self.items.push_back(Vec::new());
         }
@@ -138,7 +206,35 @@ impl CommandQueue {
         }
     }
 
-    /// Returns the next frame to send on the open stream.
+    /// When [`CommandQueue::poll_frame`] is due, which may be in the past. `None` if there is nothing to send.
+    #[must_use]
+    pub fn next_timeout(&self) -> Option<MonotonicTime> {
+        let UnsentOutput { commands, bytes, is_awaited, has_backlog, deadline } = self.unsent;
+        if !self.is_open {
+            None
+        } else if has_backlog || commands >= FLUSH_COMMANDS || bytes >= FLUSH_BYTES {
+            Some(MonotonicTime::ZERO)
+        } else if is_awaited {
+            Some(if self.awaited > LONE_COMMANDS_MAX { self.next_frame_at } else { MonotonicTime::ZERO })
+        } else {
+            (commands > 0).then_some(deadline.unwrap_or_default())
+        }
+    }
+
+    /// Returns the next frame if it is due. Each stream may measure `now` from a different origin.
+    pub fn poll_frame(&mut self, now: MonotonicTime) -> Option<Vec<u8>> {
+        if self.unsent.commands > 0 {
+            self.unsent.deadline.get_or_insert(now + DEFERRAL_MAX);
+        }
+        if self.next_timeout()? > now {
+            return None;
+        }
+        let frame = self.take_frame()?;
+        self.next_frame_at = now + FRAME_INTERVAL;
+        Some(frame)
+    }
+
+    /// Returns the next frame to send on the open stream, whether or not it is due.
     pub fn take_frame(&mut self) -> Option<Vec<u8>> {
         if !self.is_open {
             return None;
@@ -146,11 +242,13 @@ impl CommandQueue {
         let mut frame = self.items.pop_front().unwrap_or_default();
         if !self.items.is_empty() {
             // A command must not overtake an earlier item.
+            self.unsent.has_backlog = true;
             return Some(frame);
         }
-        let begin = self.unanswered.partition_point(|(number, _)| *number <= self.sent);
-        let (mut commands, mut first, mut count) = (Vec::new(), 0, 0);
-        for (number, bytes) in self.unanswered.range(begin..) {
+        let begin = self.unanswered.partition_point(|command| command.number <= self.sent);
+        let mut commands = Vec::with_capacity(self.unsent.bytes.min(FRAME_BYTES));
+        let (mut first, mut count, mut deferrable, mut has_more) = (0, 0, 0, false);
+        for QueuedCommand { number, bytes, is_deferrable } in self.unanswered.range(begin..) {
             let bytes = match self.command_bytes_max {
                 None if bytes.len() > COMMAND_BYTES_PORTABLE => break,
                 Some(max) if bytes.len() > max => PLACEHOLDER_COMMAND,
@@ -158,7 +256,9 @@ impl CommandQueue {
             };
             // Sequence numbers in a frame must be consecutive, but an answered command can leave a gap.
             let follows = count == 0 || *number == first + count;
-            if count > 0 && (!follows || commands.len() + bytes.len() > FRAME_BYTES) {
+            let fits = count < FRAME_COMMANDS_MAX && commands.len() + bytes.len() <= FRAME_BYTES;
+            if count > 0 && !(follows && fits) {
+                has_more = true;
                 break;
             }
             if count == 0 {
@@ -166,9 +266,16 @@ impl CommandQueue {
             }
             commands.extend_from_slice(bytes);
             (count, self.sent) = (count + 1, *number);
+            deferrable += u64::from(*is_deferrable);
+        }
+        if has_more {
+            self.unsent.has_backlog = true;
+        } else {
+            self.unsent = UnsentOutput::default();
         }
         if count > 0 {
-            wire::put(&NodeToLeader::Commands { first, count, commands: &commands }, &mut frame);
+            let deferrable = (deferrable > 0).then_some(deferrable);
+            wire::put(&NodeToLeader::Commands { first, count, commands: &commands, deferrable }, &mut frame);
         }
         (!frame.is_empty()).then_some(frame)
     }
@@ -228,5 +335,13 @@ mod tests {
         let frames: Vec<_> = std::iter::from_fn(|| queue.take_frame()).collect();
         assert!(frames.iter().all(|frame| frame.len() < 2 * FRAME_BYTES));
         assert!(frames.last().expect("a frame").ends_with(&[7; 10]));
+    }
+
+    #[test]
+    fn a_frame_holds_no_more_commands_than_an_entry_can_apply() {
+        let mut queue = CommandQueue::default();
+        queue.open(Vec::new());
+        (0..=FRAME_COMMANDS_MAX).for_each(|_| _ = queue.push(vec![7]));
+        assert_eq!(sent(&mut queue), [500, 1]);
     }
 }

@@ -22,6 +22,9 @@ pub enum NodeToLeader<'b> {
         /// The commands.
         #[cbor(b(2), with = "minicbor::bytes")]
         commands: &'b [u8],
+        /// The number of those commands that no client waits for. Absent in release 0.2.0.
+        #[n(3)]
+        deferrable: Option<u64>,
     },
     /// Requests the new messages of these filters' queues, for sessions connected to this node.
     #[n(1)]
@@ -191,5 +194,27 @@ impl<'b> FrameDecoder<'b> {
             self.decoder.skip()?;
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// [`NodeToLeader`] in release 0.2.0.
+    #[derive(Debug, PartialEq, Encode, Decode)]
+    enum Released {
+        #[n(0)]
+        Commands(#[n(0)] u64, #[n(1)] u64, #[cbor(n(2), with = "minicbor::bytes")] Vec<u8>),
+    }
+
+    #[test]
+    fn commands_are_compatible_with_the_previous_release() {
+        let current = |deferrable| NodeToLeader::Commands { first: 5, count: 1, commands: &[7], deferrable };
+        let released = Released::Commands(5, 1, vec![7]);
+        let frame = revoq_rows::encode(&released);
+        assert_eq!(FrameDecoder::new(&frame).take().expect("an item"), Some(current(None)));
+        let frame = revoq_rows::encode(&current(Some(1)));
+        assert_eq!(FrameDecoder::new(&frame).take().expect("an item"), Some(released));
     }
 }

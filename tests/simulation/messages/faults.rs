@@ -5,7 +5,7 @@ use super::fault::InjectedFault;
 use super::world::run;
 
 /// Only seeds below this limit are tried.
-const SEEDS_MAX: u64 = 2_000;
+const SEEDS_MAX: u64 = 10_000;
 
 /// Returns the names of the invariants that a fault may violate.
 fn expected_violations(fault: InjectedFault) -> &'static [&'static str] {

@@ -1,13 +1,23 @@
 //! Batches commands into log entries.
+//!
+//! The fixed cost of an entry on the replicas equals the cost of many commands, so entries grow with the load:
+//!
+//! | queued commands | submitted |
+//! |---|---|
+//! | a full entry | at once, even while other entries are in flight |
+//! | a large batch | when no entry is in flight |
+//! | any that a client waits for | as above, after an interval that grows with the size of the previous entry |
+//! | only deferrable ones | with the next entry, or after [`DEFERRAL_MAX`] |
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use revoq_lease::MonotonicTime;
 
+use crate::command_queue::{FLUSH_BYTES, FLUSH_COMMANDS, LONE_COMMANDS_MAX};
 use crate::entry::{CommandBatch, MessageLogEntry, TenantLimits};
 use crate::process::Process;
-use crate::{LogCommand, Outcome};
+use crate::{LogCommand, Outcome, wire};
 
 /// The maximum number of entries in flight.
 const IN_FLIGHT_MAX: usize = 4;
@@ -17,23 +27,31 @@ const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
 const COMMANDS_MAX: u64 = 1000;
 /// The maximum size of an entry in bytes, unless a single frame is larger.
 const ENTRY_BYTES: usize = 512 * 1024;
-/// The minimum interval between entries. An entry also waits until the entries in flight have completed. Many
-/// small entries cost more than they save.
-const ENTRY_INTERVAL_MIN: Duration = Duration::from_millis(5);
-/// An entry with this many commands is submitted without waiting.
-const FLUSH_COMMANDS: u64 = 256;
-/// An entry with this many bytes is submitted without waiting.
-const FLUSH_BYTES: usize = 64 * 1024;
+/// Room for the encoded header of an entry or a batch, in bytes.
+const HEADER_BYTES: usize = 64;
+/// The interval after an entry, for each of its commands that a client waited for.
+const INTERVAL_PER_COMMAND: Duration = Duration::from_millis(1);
+/// The longest interval between two entries while a client waits.
+const INTERVAL_MAX: Duration = Duration::from_millis(5);
+/// One in this many entries is followed by [`INTERVAL_MAX`] whatever its size. Evenly spaced commands from many
+/// clients look like those of a lone client until an interval lets them accumulate.
+const PROBE_PERIOD: u64 = 256;
+/// How long deferrable commands wait for an entry that is needed anyway.
+const DEFERRAL_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(super) struct EntryBatcher {
     waiting: VecDeque<QueuedBatch>,
     commands: u64,
+    /// The number of queued commands that are not deferrable.
+    awaited: u64,
     bytes: usize,
     /// The sizes of the submitted entries whose outcome is not yet known, in order.
     in_flight: VecDeque<usize>,
     /// The earliest time at which an entry below the size thresholds may be submitted.
     next_at: MonotonicTime,
+    /// The number of entries submitted.
+    entries: u64,
     /// The leader's own unapplied commands, by sequence number. Some take several steps.
     own: BTreeMap<u64, Vec<u8>>,
     last_own: u64,
@@ -44,6 +62,9 @@ struct QueuedBatch {
     from: Option<Process>,
     first: u64,
     count: u64,
+    awaited: u64,
+    /// When the batch needs an entry even if no client waits for it.
+    deadline: MonotonicTime,
     commands: Vec<u8>,
 }
 
@@ -54,16 +75,34 @@ impl EntryBatcher {
         EntryBatcher {
             waiting: VecDeque::new(),
             commands: 0,
+            awaited: 0,
             bytes: 0,
             in_flight: VecDeque::new(),
             next_at: MonotonicTime::ZERO,
+            entries: 0,
             own: BTreeMap::new(),
             last_own: term << 32,
         }
     }
 
-    pub(super) fn push(&mut self, from: Process, first: u64, count: u64, commands: &[u8]) {
-        self.add(QueuedBatch { from: Some(from), first, count, commands: commands.to_vec() });
+    /// Enqueues `count` commands of a broker node, of which `deferrable` have no client waiting for them.
+    pub(super) fn push(
+        &mut self,
+        now: MonotonicTime,
+        from: Process,
+        first: u64,
+        (count, deferrable): (u64, u64),
+        commands: &[u8],
+    ) {
+        let (awaited, deadline) = (count.saturating_sub(deferrable), now + DEFERRAL_MAX);
+        self.add(QueuedBatch {
+            from: Some(from),
+            first,
+            count,
+            awaited,
+            deadline,
+            commands: commands.to_vec(),
+        });
     }
 
     /// Enqueues one of the leader's own commands, and returns its sequence number.
@@ -77,11 +116,13 @@ impl EntryBatcher {
     fn step(&mut self, commands: Vec<u8>) {
         self.last_own += 1;
         self.own.insert(self.last_own, commands.clone());
-        self.add(QueuedBatch { from: None, first: self.last_own, count: 1, commands });
+        let (first, deadline) = (self.last_own, MonotonicTime::ZERO);
+        self.add(QueuedBatch { from: None, first, count: 1, awaited: 1, deadline, commands });
     }
 
     fn add(&mut self, waiting: QueuedBatch) {
         self.commands += waiting.count;
+        self.awaited += waiting.awaited;
         self.bytes += waiting.commands.len();
         self.waiting.push_back(waiting);
     }
@@ -104,6 +145,7 @@ impl EntryBatcher {
     pub(super) fn drop_commands_of(&mut self, process: &Process) {
         self.waiting.retain(|waiting| waiting.from.as_ref() != Some(process));
         self.commands = self.waiting.iter().map(|waiting| waiting.count).sum();
+        self.awaited = self.waiting.iter().map(|waiting| waiting.awaited).sum();
         self.bytes = self.waiting.iter().map(|waiting| waiting.commands.len()).sum();
     }
 
@@ -125,7 +167,29 @@ impl EntryBatcher {
     /// When the next entry is due regardless of its size. `None` if no commands are queued, or if an entry is
     /// in flight.
     pub(super) fn next_timeout(&self) -> Option<MonotonicTime> {
-        (self.in_flight.is_empty() && !self.waiting.is_empty()).then_some(self.next_at)
+        let oldest = self.waiting.front().filter(|_| self.in_flight.is_empty())?;
+        Some(if self.awaited > 0 { self.next_at } else { oldest.deadline })
+    }
+
+    fn is_due(&self, now: MonotonicTime) -> bool {
+        if self.in_flight.is_empty() {
+            let is_large = self.commands >= FLUSH_COMMANDS || self.bytes >= FLUSH_BYTES;
+            return is_large || self.next_timeout().is_some_and(|due| due <= now);
+        }
+        (self.commands >= COMMANDS_MAX || self.bytes >= ENTRY_BYTES)
+            && self.in_flight.len() < IN_FLIGHT_MAX
+            && self.in_flight.iter().sum::<usize>() < IN_FLIGHT_BYTES_MAX
+    }
+
+    /// The interval after an entry with this many commands that are not deferrable.
+    fn interval(&self, awaited: u64) -> Duration {
+        if self.entries.is_multiple_of(PROBE_PERIOD) {
+            INTERVAL_MAX
+        } else if awaited <= LONE_COMMANDS_MAX {
+            Duration::ZERO
+        } else {
+            INTERVAL_MAX.min(INTERVAL_PER_COMMAND * u32::try_from(awaited).unwrap_or(u32::MAX))
+        }
     }
 
     pub(super) fn next_entry(
@@ -134,14 +198,9 @@ impl EntryBatcher {
         time: u64,
         limits: TenantLimits,
     ) -> Option<Vec<u8>> {
-        let is_full_enough = self.commands >= FLUSH_COMMANDS || self.bytes >= FLUSH_BYTES;
-        let may_wait = !self.in_flight.is_empty() || now < self.next_at;
-        let is_saturated = self.in_flight.len() >= IN_FLIGHT_MAX
-            || self.in_flight.iter().sum::<usize>() >= IN_FLIGHT_BYTES_MAX;
-        if self.waiting.is_empty() || is_saturated || (may_wait && !is_full_enough) {
+        if !self.is_due(now) {
             return None;
         }
-        self.next_at = now + ENTRY_INTERVAL_MIN;
         let (mut packed, mut commands, mut bytes, mut steps) = (Vec::new(), 0, 0, 0);
         while let Some(next) = self.waiting.front() {
             let fits = commands + next.count <= COMMANDS_MAX && bytes + next.commands.len() <= ENTRY_BYTES;
@@ -155,13 +214,19 @@ impl EntryBatcher {
             packed.extend(self.waiting.pop_front());
         }
         (self.commands, self.bytes) = (self.commands - commands, self.bytes - bytes);
+        let awaited: u64 = packed.iter().map(|batch: &QueuedBatch| batch.awaited).sum();
+        self.awaited -= awaited;
+        self.entries += 1;
+        self.next_at = now + self.interval(awaited);
         self.in_flight.push_back(bytes);
         let batches = packed.iter().map(|QueuedBatch { from, first, commands, .. }| CommandBatch {
             from: *from,
             first: *first,
             commands,
         });
-        Some(MessageLogEntry { time, limits, batches: batches.collect() }.encode())
+        let mut entry = Vec::with_capacity(bytes + HEADER_BYTES * (packed.len() + 1));
+        wire::put(&MessageLogEntry { time, limits, batches: batches.collect() }, &mut entry);
+        Some(entry)
     }
 }
 
@@ -177,34 +242,32 @@ mod tests {
         sessions: 1,
     };
     const FROM: Process = Process { node: 1, incarnation: [1; 16] };
+    const NOW: MonotonicTime = MonotonicTime::ZERO;
 
     #[test]
     fn entries_in_flight_are_limited_in_bytes() {
         let mut batcher = EntryBatcher::new(1);
-        (1..=2).for_each(|first| batcher.push(FROM, first, 1, &vec![0; IN_FLIGHT_BYTES_MAX]));
-        assert!(batcher.next_entry(ENTRY_INTERVAL_MIN, 0, LIMITS).is_some());
-        assert!(batcher.next_entry(ENTRY_INTERVAL_MIN, 0, LIMITS).is_none());
+        (1..=2).for_each(|first| batcher.push(NOW, FROM, first, (1, 0), &vec![0; IN_FLIGHT_BYTES_MAX]));
+        assert!(batcher.next_entry(NOW, 0, LIMITS).is_some());
+        assert!(batcher.next_entry(NOW, 0, LIMITS).is_none());
         batcher.entry_completed();
-        assert!(batcher.next_entry(ENTRY_INTERVAL_MIN, 0, LIMITS).is_some());
+        assert!(batcher.next_entry(NOW, 0, LIMITS).is_some());
     }
 
     #[test]
-    fn small_entries_are_spaced_by_the_minimum_interval() {
-        let (mut batcher, start) = (EntryBatcher::new(1), Duration::from_secs(1));
-        let is_submitted = |batcher: &mut EntryBatcher, now| batcher.next_entry(now, 0, LIMITS).is_some();
-        batcher.push(FROM, 1, 1, &[0]);
-        assert!(is_submitted(&mut batcher, start), "an idle leader submits at once");
-        batcher.push(FROM, 2, 1, &[0]);
-        assert!(!is_submitted(&mut batcher, start + ENTRY_INTERVAL_MIN), "the previous entry is in flight");
+    fn only_a_full_entry_joins_those_in_flight() {
+        let mut batcher = EntryBatcher::new(1);
+        let is_submitted = |batcher: &mut EntryBatcher, count| {
+            batcher.push(NOW, FROM, 1, (count, 0), &[0]);
+            batcher.next_entry(NOW, 0, LIMITS).is_some()
+        };
+        assert!(is_submitted(&mut batcher, 100), "an idle leader submits at once");
+        assert!(!is_submitted(&mut batcher, COMMANDS_MAX - 1));
         assert_eq!(batcher.next_timeout(), None, "no timeout while an entry is in flight");
-        batcher.entry_completed();
-        assert!(!is_submitted(&mut batcher, start), "the minimum interval has not passed");
-        assert_eq!(batcher.next_timeout(), Some(start + ENTRY_INTERVAL_MIN));
-        batcher.push(FROM, 3, FLUSH_COMMANDS, &[0]);
-        assert!(is_submitted(&mut batcher, start), "a large batch is submitted at once");
-        batcher.entry_completed();
-        assert_eq!(batcher.next_timeout(), None, "no commands are queued");
-        batcher.push(FROM, 3 + FLUSH_COMMANDS, 1, &[0]);
-        assert!(is_submitted(&mut batcher, start + ENTRY_INTERVAL_MIN));
+        assert!(is_submitted(&mut batcher, 1));
+        (0..2).for_each(|_| batcher.entry_completed());
+        assert!(!is_submitted(&mut batcher, FLUSH_COMMANDS - 1));
+        assert_eq!(batcher.next_timeout(), Some(INTERVAL_MAX));
+        assert!(is_submitted(&mut batcher, 1), "a large batch does not wait for the interval");
     }
 }

@@ -7,9 +7,7 @@
 //!       └── responses, messages, interest ◀── LogLeader ◀─────────────┘ effects
 //! ```
 //!
-//! Commands are packed as received, without being decoded. The next entry fills while the previous one is in
-//! flight, and for a few milliseconds after the previous entry was submitted. Batching pays off because the
-//! fixed cost of an entry on the replicas equals the cost of many commands.
+//! Commands are packed as received, without being decoded. The `batcher` module decides when an entry is due.
 
 mod batcher;
 mod handovers;
@@ -215,8 +213,8 @@ impl LogLeader {
         let mut items = FrameDecoder::new(frame);
         while let Some(item) = items.take::<NodeToLeader<'_>>()? {
             match item {
-                NodeToLeader::Commands { first, count, commands } => {
-                    self.batcher.push(process, first, count, commands);
+                NodeToLeader::Commands { first, count, commands, deferrable } => {
+                    self.batcher.push(self.now, process, first, (count, deferrable.unwrap_or(0)), commands);
                 }
                 NodeToLeader::StartDelivery(filters) => self.start_delivery(node, &filters),
                 NodeToLeader::StopDelivery(filters) => self.stop_delivery(node, &filters),

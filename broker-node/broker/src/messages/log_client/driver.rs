@@ -1,9 +1,9 @@
 //! Opens, reads and reopens the stream to the leader of the message log.
 
 use std::collections::{HashSet, VecDeque};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use revoq_mqtt::PACKET_SIZE_MAX;
 use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::messages_client::MessagesClient;
 use revoq_routing::InterestNotice;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -49,13 +49,32 @@ pub(super) fn client(replica: Channel) -> MessagesClient<Channel> {
 struct OutgoingLogFrames {
     log_client: Arc<LogClient>,
     stream: u64,
+    /// The origin of this stream's times.
+    started: Instant,
+    /// Fires when the commands that are held back for batching are due.
+    timer: Pin<Box<Sleep>>,
+}
+
+impl OutgoingLogFrames {
+    fn begin(log_client: Arc<LogClient>) -> OutgoingLogFrames {
+        let (stream, started) = (log_client.begin_stream(), Instant::now());
+        OutgoingLogFrames { log_client, stream, started, timer: Box::pin(sleep_until(started)) }
+    }
 }
 
 impl Stream for OutgoingLogFrames {
     type Item = MessagesFrame;
 
-    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MessagesFrame>> {
-        self.log_client.state.lock().poll_frame(cx, self.stream)
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MessagesFrame>> {
+        loop {
+            let mut state = self.log_client.state.lock();
+            let frame = state.poll_frame(cx, self.stream, self.started.elapsed());
+            let Some(due) = state.poll_at.filter(|_| frame.is_pending()) else { return frame };
+            drop(state);
+            let due = self.started + due;
+            self.timer.as_mut().reset(due);
+            ready!(self.timer.as_mut().poll(cx));
+        }
     }
 }
 
@@ -192,9 +211,8 @@ impl<'a> LogStreamReader<'a> {
     }
 
     async fn try_read_stream(&mut self, replica: Channel) -> Result<std::convert::Infallible, Status> {
-        let stream = self.log_client.begin_stream();
         let mut client = client(replica);
-        let opening = client.serve(OutgoingLogFrames { log_client: self.log_client.clone(), stream });
+        let opening = client.serve(OutgoingLogFrames::begin(self.log_client.clone()));
         let opened = timeout(OPEN_TIMEOUT, opening).await;
         let opened =
             opened.map_err(|_| Status::unavailable("the replica did not open the stream in time"))??;
@@ -207,7 +225,7 @@ impl<'a> LogStreamReader<'a> {
         self.log_client.offline_groups.lock().clear();
         self.log_client.state.lock().open(advertised_max.unwrap_or(COMMAND_BYTES_PORTABLE));
         self.last_frame_at = Instant::now();
-        let mut renew_at = self.last_frame_at;
+        let mut renewal = pin!(sleep_until(self.last_frame_at));
         loop {
             tokio::select! {
                 biased;
@@ -216,11 +234,11 @@ impl<'a> LogStreamReader<'a> {
                     self.last_frame_at = Instant::now();
                     self.handle_frame(&frame.items)?;
                 }
-                () = sleep_until(renew_at) => {
+                () = &mut renewal => {
                     let lease = self.log_client.view.load().settings().lease;
                     self.check_liveness(lease)?;
                     self.renew();
-                    renew_at = Instant::now() + lease / RENEWALS_PER_LEASE;
+                    renewal.as_mut().reset(Instant::now() + lease / RENEWALS_PER_LEASE);
                 }
             }
         }

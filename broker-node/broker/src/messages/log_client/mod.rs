@@ -59,7 +59,7 @@ use pages::PageRequestBatcher;
 pub(crate) use queue_reader::QueueReader;
 use queues::QueueReaderIndex;
 pub(crate) use reads::RestoredSubscription;
-use state::{CommandWaiter, LogClientState, LogGeneration, LogResponseAction};
+use state::{CommandWaiter, EncodedCommand, LogClientState, LogGeneration, LogResponseAction};
 pub(super) use storage::ReplicatedStorage;
 
 /// The longest that a stopping node waits for the log to record its clients as offline. After that, the log
@@ -189,8 +189,7 @@ impl LogClient {
         command: &LogCommand<'_>,
         waiter: Option<CommandWaiter>,
     ) -> LogGeneration {
-        let mut bytes = Vec::new();
-        command.encode(&mut bytes);
+        let command = EncodedCommand::new(command);
         let mut state = self.state.lock();
         let current = state.generation();
         if generation.is_some_and(|generation| generation != current) {
@@ -198,9 +197,8 @@ impl LogClient {
             self.complete(waiter, LogCommandResult::LOG_REPLACED);
             return current;
         }
-        state.submit(bytes, waiter);
+        state.submit(command, waiter);
         self.is_full.store(!state.has_room(), Ordering::Relaxed);
-        state.wake();
         current
     }
 

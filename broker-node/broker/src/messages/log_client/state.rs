@@ -7,8 +7,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use revoq_lease::MonotonicTime;
 use revoq_message_log::{
-    CommandQueue, FirstOrDuplicate, NodeToLeader, Outcome, PLACEHOLDER_COMMAND, Position,
+    CommandQueue, FirstOrDuplicate, LogCommand, NodeToLeader, Outcome, PLACEHOLDER_COMMAND, Position,
 };
 use revoq_mqtt::TopicFilter;
 use revoq_proto::v1::MessagesFrame;
@@ -18,6 +19,9 @@ use super::LogCommandResult;
 use super::queue_reader::QueueReader;
 use crate::access::ConnectionEntry;
 
+/// The initial capacity for an encoded command apart from its message, in bytes.
+const COMMAND_CAPACITY: usize = 96;
+
 /// The client-side state of the protocol with the log.
 #[derive(Default)]
 pub(super) struct LogClientState {
@@ -26,7 +30,7 @@ pub(super) struct LogClientState {
     generation: LogGeneration,
     commands: CommandQueue,
     /// Commands that do not fit in `commands` yet.
-    overflow: VecDeque<(Vec<u8>, Option<CommandWaiter>)>,
+    overflow: VecDeque<(EncodedCommand, Option<CommandWaiter>)>,
     /// Indexed by command number.
     waiters: HashMap<u64, CommandWaiter>,
     /// Client ids held by local connections, by the position of the claim.
@@ -41,6 +45,8 @@ pub(super) struct LogClientState {
     /// This process's incarnation, sent in the first frame of a stream.
     greeting: Bytes,
     waker: Option<Waker>,
+    /// When the stream polls again without being woken.
+    pub(super) poll_at: Option<MonotonicTime>,
     /// Dropped when a stream opens.
     until_open: Vec<oneshot::Sender<()>>,
     /// Dropped when there is room for more commands.
@@ -50,6 +56,21 @@ pub(super) struct LogClientState {
 /// Counts the times that the log was replaced. Positions from one generation mean nothing in the next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogGeneration(u32);
+
+/// A command that was encoded before the state is locked.
+pub(super) struct EncodedCommand {
+    bytes: Vec<u8>,
+    is_deferrable: bool,
+}
+
+impl EncodedCommand {
+    pub(super) fn new(command: &LogCommand<'_>) -> EncodedCommand {
+        let message = if let LogCommand::Publish(publish) = command { publish.message.len() } else { 0 };
+        let mut bytes = Vec::with_capacity(COMMAND_CAPACITY + message);
+        command.encode(&mut bytes);
+        EncodedCommand { bytes, is_deferrable: command.is_deferrable() }
+    }
+}
 
 /// A caller waiting for a response.
 pub(super) struct CommandWaiter {
@@ -67,7 +88,7 @@ pub(super) enum LogResponseAction {
 }
 
 impl LogClientState {
-    pub(super) fn submit(&mut self, command: Vec<u8>, waiter: Option<CommandWaiter>) {
+    pub(super) fn submit(&mut self, command: EncodedCommand, waiter: Option<CommandWaiter>) {
         self.overflow.push_back((command, waiter));
         self.drain_overflow();
     }
@@ -116,14 +137,15 @@ impl LogClientState {
 
     fn drain_overflow(&mut self) {
         while self.commands.has_room()
-            && let Some((bytes, waiter)) = self.overflow.pop_front()
+            && let Some((command, waiter)) = self.overflow.pop_front()
         {
-            let number = self.commands.push(bytes);
+            let number = self.commands.enqueue(command.bytes, command.is_deferrable);
             self.waiters.extend(waiter.map(|waiter| (number, waiter)));
         }
         if self.has_room() {
             self.until_room.clear();
         }
+        self.wake_if_due_sooner();
     }
 
     /// Whether every command has had its response.
@@ -205,22 +227,34 @@ impl LogClientState {
 
     pub(super) fn send(&mut self, item: &NodeToLeader<'_>) {
         self.commands.send_item(item);
-        self.wake();
+        self.wake_if_due_sooner();
     }
 
-    /// Wakes the stream because there is something to send.
-    pub(super) fn wake(&mut self) {
+    /// Wakes the stream if a frame is due before it would poll anyway.
+    fn wake_if_due_sooner(&mut self) {
+        if self.commands.next_timeout().is_some_and(|due| self.poll_at.is_none_or(|at| due < at)) {
+            self.wake();
+        }
+    }
+
+    fn wake(&mut self) {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
     }
 
-    /// Polls for the next outgoing frame of a stream.
-    pub(super) fn poll_frame(&mut self, cx: &Context<'_>, stream: u64) -> Poll<Option<MessagesFrame>> {
+    /// Polls for the next outgoing frame of a stream. If it is pending, the caller must also poll at `poll_at`.
+    pub(super) fn poll_frame(
+        &mut self,
+        cx: &Context<'_>,
+        stream: u64,
+        now: MonotonicTime,
+    ) -> Poll<Option<MessagesFrame>> {
         if self.stream != stream {
             return Poll::Ready(None);
         }
-        let Some(items) = self.commands.take_frame() else {
+        let Some(items) = self.commands.poll_frame(now) else {
+            self.poll_at = self.commands.next_timeout();
             self.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
@@ -249,5 +283,24 @@ impl LogClientState {
         if generation == self.generation {
             self.claims.remove(&claim);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_that_makes_room_for_a_waiting_command_wakes_the_stream() {
+        let (mut state, cx) = (LogClientState::default(), Context::from_waker(Waker::noop()));
+        let stream = state.begin_stream();
+        while state.overflow.is_empty() {
+            state.submit(EncodedCommand::new(&LogCommand::ConfirmWill(Position::START)), None);
+        }
+        while state.poll_frame(&cx, stream, Duration::ZERO).is_ready() {}
+        assert!(state.waker.is_some());
+        state.handle_response(1, &LogCommandResult { position: Position::START, outcome: Outcome::Done });
+        assert!(state.waker.is_none());
+        assert!(state.poll_frame(&cx, stream, Duration::from_secs(1)).is_ready());
     }
 }

@@ -19,9 +19,13 @@ use crate::messages::storage::{LocalStorage, SessionStorage, StoredSubscription}
 use crate::messages::sys_stats::SYS;
 use crate::messages::{ExchangeUpdate, PendingPublish, PublisherIdentity, StorageResponse, TenantRouter};
 
-/// How often delivery progress is reported to the log, in milliseconds. Unreported messages are redelivered
-/// if this node crashes.
-const REPORT_INTERVAL_MS: u64 = 200;
+/// The longest time until delivery progress is reported to the log, in milliseconds. Unreported messages are
+/// redelivered if this node crashes. The report may wait another 25 ms for a frame and an entry.
+const REPORT_INTERVAL_MS: u64 = 175;
+/// Reports are due at multiples of this time, so that many sessions share a wake-up and a frame.
+const REPORT_ALIGNMENT_MS: u64 = 25;
+/// This many finished messages are reported at once. Applying a larger report would delay other commands.
+const REPORT_MESSAGES: usize = 1000;
 /// The maximum number of stored messages handed to the session when they cannot be sent immediately. At QoS
 /// 2, each one needs a request to the log.
 const UNFINISHED_MAX: usize = 64;
@@ -237,11 +241,11 @@ impl SessionStorage for ReplicatedStorage {
         if self.report_at.is_none()
             && (delivered > 0 || !completed.is_empty() || retained.has_checkpoints() || reader.has_dropped())
         {
-            self.report_at = Some(now + REPORT_INTERVAL_MS);
+            self.report_at = Some(now + (REPORT_INTERVAL_MS - now.0 % REPORT_ALIGNMENT_MS));
         }
         self.progress.finished.extend(finished);
         self.progress.completed.extend(completed);
-        if self.report_at.is_some_and(|at| at <= now) {
+        if self.report_at.is_some_and(|at| at <= now) || self.progress.finished.len() >= REPORT_MESSAGES {
             self.report_progress(retained);
         }
         delivered

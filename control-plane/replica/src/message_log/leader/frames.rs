@@ -38,8 +38,10 @@ fn limit_to(frame: &[u8], bytes_max: usize) -> Result<Cow<'_, [u8]>, Error> {
     let (mut items, mut fitting) = (FrameDecoder::new(frame), Vec::new());
     while let Some(item) = items.take::<NodeToLeader<'_>>()? {
         let item = match item {
-            NodeToLeader::Commands { first, count: 1, commands } if commands.len() > bytes_max => {
-                NodeToLeader::Commands { first, count: 1, commands: PLACEHOLDER_COMMAND }
+            NodeToLeader::Commands { first, count: 1, commands, deferrable }
+                if commands.len() > bytes_max =>
+            {
+                NodeToLeader::Commands { first, count: 1, commands: PLACEHOLDER_COMMAND, deferrable }
             }
             NodeToLeader::Commands { commands, .. } if commands.len() > bytes_max => {
                 return Err(Error::message("more commands than an entry can hold"));
@@ -58,7 +60,7 @@ mod tests {
     const LIMIT: usize = 1000;
 
     fn frame(commands: &[u8], count: u64) -> Vec<u8> {
-        revoq_rows::encode(&NodeToLeader::Commands { first: 1, count, commands })
+        revoq_rows::encode(&NodeToLeader::Commands { first: 1, count, commands, deferrable: None })
     }
 
     #[test]
