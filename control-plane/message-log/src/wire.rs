@@ -164,7 +164,7 @@ pub enum LeaderToNode<'b> {
 
 /// Appends an item to a frame.
 pub(crate) fn put<T: Encode<()>>(item: &T, frame: &mut Vec<u8>) {
-    minicbor::encode(item, frame).expect("writing to memory does not fail");
+    revoq_rows::encode_into(item, frame);
 }
 
 /// A decoder for the items of a frame. It skips items from a later release.

@@ -17,7 +17,7 @@ use revoq_lease::MonotonicTime;
 use crate::command_queue::{FLUSH_BYTES, FLUSH_COMMANDS, LONE_COMMANDS_MAX};
 use crate::entry::{CommandBatch, MessageLogEntry, TenantLimits};
 use crate::process::Process;
-use crate::{LogCommand, Outcome, wire};
+use crate::{LogCommand, Outcome};
 
 /// The maximum number of entries in flight.
 const IN_FLIGHT_MAX: usize = 4;
@@ -27,8 +27,6 @@ const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
 const COMMANDS_MAX: u64 = 1000;
 /// The maximum size of an entry in bytes, unless a single frame is larger.
 const ENTRY_BYTES: usize = 512 * 1024;
-/// Room for the encoded header of an entry or a batch, in bytes.
-const HEADER_BYTES: usize = 64;
 /// The interval after an entry, for each of its commands that a client waited for.
 const INTERVAL_PER_COMMAND: Duration = Duration::from_millis(1);
 /// The longest interval between two entries while a client waits.
@@ -224,9 +222,7 @@ impl EntryBatcher {
             first: *first,
             commands,
         });
-        let mut entry = Vec::with_capacity(bytes + HEADER_BYTES * (packed.len() + 1));
-        wire::put(&MessageLogEntry { time, limits, batches: batches.collect() }, &mut entry);
-        Some(entry)
+        Some(MessageLogEntry { time, limits, batches: batches.collect() }.encode())
     }
 }
 

@@ -430,9 +430,9 @@ impl LogLeader {
     /// Asks one node to publish a will, which that node forwards to all others. The node is the one that is
     /// waiting for the will, or else the one that is most likely to be alive.
     fn dispatch_will(&mut self, claimant: Option<u64>, tenant: &str, position: Position, message: &[u8]) {
-        let best =
-            self.streams.iter_mut().max_by_key(|(node, stream)| (Some(**node) == claimant, stream.heard));
-        if let Some((_, stream)) = best {
+        let last_heard = || self.streams.iter().max_by_key(|(_, stream)| stream.heard).map(|(node, _)| *node);
+        let node = claimant.filter(|node| self.streams.contains_key(node)).or_else(last_heard);
+        if let Some(stream) = node.and_then(|node| self.streams.get_mut(&node)) {
             stream.send(&LeaderToNode::Will { tenant, position, message });
             stream.wills.insert(position);
         }
@@ -462,7 +462,8 @@ impl LogLeader {
 
     fn notify(&mut self, index: u64, item: &LeaderToNode<'_>) {
         self.interest = index;
-        self.streams.values_mut().for_each(|stream| stream.notify(index, item));
+        let item = revoq_rows::encode(item);
+        self.streams.values_mut().for_each(|stream| stream.notify(index, &item));
     }
 
     /// Sends a message once to each node, however many of its sessions subscribe to it.
@@ -602,6 +603,12 @@ impl LogLeader {
     pub fn take_frame(&mut self, node: u64) -> Option<Vec<u8>> {
         let applied = self.applied;
         self.streams.get_mut(&node)?.take_frame(applied)
+    }
+
+    /// Whether [`LogLeader::take_frame`] has a frame for a node.
+    #[must_use]
+    pub fn has_frame(&self, node: u64) -> bool {
+        self.streams.get(&node).is_some_and(NodeStream::has_frame)
     }
 
     /// Returns the nodes for which [`LogLeader::take_frame`] has a frame.

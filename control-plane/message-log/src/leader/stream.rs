@@ -66,15 +66,11 @@ impl NodeStream {
         }
     }
 
-    /// Sends an interest change, or holds it until the initial announcement is complete.
-    pub(super) fn notify(&mut self, index: u64, item: &LeaderToNode<'_>) {
+    /// Sends an encoded interest change, or holds it until the initial announcement is complete.
+    pub(super) fn notify(&mut self, index: u64, item: &[u8]) {
         match &mut self.unannounced {
-            Some(later) => {
-                let mut bytes = Vec::new();
-                wire::put(item, &mut bytes);
-                later.push((index, bytes));
-            }
-            None => self.send(item),
+            Some(later) => later.push((index, item.to_vec())),
+            None => self.append(|frame| frame.extend_from_slice(item)),
         }
     }
 

@@ -322,6 +322,7 @@ impl<'a> LogStreamReader<'a> {
                 LeaderToNode::Members { tenant, filter, members, present } => {
                     interest.extend(log_group_notice(tenant, filter, members, present));
                     self.log_client.offline_groups.lock().set(tenant, filter, members > 0 && present == 0);
+                    self.log_client.groups_changed.notify_one();
                 }
             }
         }

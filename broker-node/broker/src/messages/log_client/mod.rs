@@ -89,6 +89,8 @@ pub(crate) struct LogClient {
     reads: Semaphore,
     outage: Mutex<Option<LogOutage>>,
     offline_groups: Mutex<OfflineGroups>,
+    /// Notified when `offline_groups` may have gained a group.
+    groups_changed: Notify,
     /// Tasks that submit a command once earlier messages have reached the other nodes.
     pub(super) deferred: TaskTracker,
     /// How long the interest table remains valid.
@@ -140,6 +142,7 @@ impl LogClient {
             reads: Semaphore::new(READS_MAX),
             outage: Mutex::default(),
             offline_groups: Mutex::default(),
+            groups_changed: Notify::new(),
             deferred: TaskTracker::new(),
             freshness: LeaseFreshness::default(),
             epoch,

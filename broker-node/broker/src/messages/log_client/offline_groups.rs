@@ -81,6 +81,9 @@ impl LogClient {
     /// Serves the groups for which this node is responsible. Never returns.
     pub(super) async fn serve_offline_groups(self: &Arc<LogClient>) {
         loop {
+            while self.offline_groups.lock().0.is_empty() {
+                self.groups_changed.notified().await;
+            }
             sleep(CHECK_INTERVAL).await;
             let now = Instant::now();
             for (key, group) in &mut self.offline_groups.lock().0 {

@@ -1,10 +1,13 @@
 //! Driver: runs the leader's state machine from this replica's election until it loses the leadership.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesOrdered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use revoq_lease::LeadershipProof;
 use revoq_message_log::leader::{LeaderAction, LogLeader};
 use revoq_message_log::query::{DropCounts, TenantUsage};
@@ -47,8 +50,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a background task.
 enum LeaderTaskResult {
-    /// A proposed entry was applied, or its outcome is unknown.
-    EntryCompleted(Result<(), Error>),
     LeadershipConfirmed(Option<LeadershipProof>),
     /// The node on this stream was sent the subscriptions of persistent sessions.
     Announced {
@@ -86,6 +87,8 @@ pub(super) struct LeaderDriver {
     urgent_commands: mpsc::Receiver<LeaderCommand>,
     /// Notified when a will becomes pending.
     will_fired: Arc<Notify>,
+    /// Each resolves when its entry is applied, or fails if the outcome is unknown.
+    in_flight: FuturesOrdered<BoxFuture<'static, Result<(), Error>>>,
     tasks: JoinSet<LeaderTaskResult>,
     announcing: Arc<Semaphore>,
     drops: DroppedMessageLogger,
@@ -148,6 +151,7 @@ impl LeaderDriver {
             own_commands,
             urgent_commands,
             will_fired,
+            in_flight: FuturesOrdered::new(),
             tasks,
             announcing: Arc::new(Semaphore::new(CONCURRENT_ANNOUNCEMENTS_MAX)),
             drops: DroppedMessageLogger::default(),
@@ -163,11 +167,23 @@ impl LeaderDriver {
     pub(super) async fn run(&mut self, stream_events: &mut StreamEventReceiver) -> Result<(), Error> {
         let (term, mut leadership) = (self.term, self.context.group.leadership());
         let (mut checks, mut sweeps) = (every(CHECK_INTERVAL), every(SWEEP_INTERVAL));
+        let mut deposed = pin!(leadership.wait_for(|now| !now.is_leader || now.term != term).map(|_| ()));
+        let (mut timer, mut timer_at) = (pin!(sleep(Duration::ZERO)), None);
         loop {
             self.drain(&stream_events.room).await?;
-            let timeout = self.leader.next_timeout().map(|at| at.saturating_sub(moment()));
+            let due = self.leader.next_timeout();
+            if std::mem::replace(&mut timer_at, due) != due
+                && let Some(due) = due
+            {
+                timer.as_mut().reset(Instant::now() + due.saturating_sub(moment()));
+            }
             tokio::select! {
-                _ = leadership.wait_for(|now| !now.is_leader || now.term != term) => return Ok(()),
+                () = &mut deposed => return Ok(()),
+                Some(completed) = self.in_flight.next() => {
+                    // Nodes resend lost commands on their new streams.
+                    completed?;
+                    self.leader.handle_entry_completed();
+                }
                 published = self.published.recv() => match published {
                     Some(published) => self.handle_applied_effects(&published),
                     None => return Err(Error::Unavailable("a snapshot replaced the state".to_owned())),
@@ -175,6 +191,7 @@ impl LeaderDriver {
                 Some(result) = self.tasks.join_next() => self.handle_task_result(result)?,
                 Some(event) = stream_events.events.recv(), if self.leader.backlog() <= BACKLOG_MAX => {
                     self.handle_stream_event(event)?;
+                    self.handle_queued_stream_events(stream_events)?;
                 }
                 Some(command) = self.own_commands.1.recv(), if self.leader.own_commands_pending() < OWN_COMMANDS_MAX => {
                     self.leader.command(&command.to_log_command());
@@ -184,7 +201,8 @@ impl LeaderDriver {
                     self.leader.command(&command.to_log_command());
                 }
                 () = stream_events.room.notified() => {}
-                () = sleep(timeout.unwrap_or_default()), if timeout.is_some() => {
+                () = &mut timer, if due.is_some() => {
+                    timer_at = None;
                     self.leader.handle_timeout(moment());
                 }
                 _ = checks.tick() => self.start_check()?,
@@ -195,13 +213,15 @@ impl LeaderDriver {
 
     /// Executes the outputs of the state machine.
     async fn drain(&mut self, room: &Arc<Notify>) -> Result<(), Error> {
+        // A timer would round a deadline that has passed up to the next millisecond.
+        if self.leader.next_timeout().is_some_and(|due| due <= moment()) {
+            self.leader.handle_timeout(moment());
+        }
         while let Some(entry) =
             self.leader.next_entry(self.context.cluster.state.clock.stamp().0, PRE_QUOTA_LIMITS)
         {
             let completion = self.context.group.submit(entry.into()).await?;
-            self.tasks.spawn(async {
-                LeaderTaskResult::EntryCompleted(completion.await.map(drop).map_err(Error::from))
-            });
+            self.in_flight.push_back(async { completion.await.map(drop).map_err(Error::from) }.boxed());
         }
         while let Some(output) = self.leader.poll() {
             match output {
@@ -306,11 +326,6 @@ impl LeaderDriver {
 
     fn handle_task_result(&mut self, result: Result<LeaderTaskResult, JoinError>) -> Result<(), Error> {
         match result.map_err(|error| Error::Unavailable(error.to_string()))? {
-            LeaderTaskResult::EntryCompleted(completed) => {
-                // Nodes resend lost commands on their new streams.
-                completed?;
-                self.leader.handle_entry_completed();
-            }
             LeaderTaskResult::LeadershipConfirmed(proof) => self.leader.handle_proof(moment(), proof),
             LeaderTaskResult::Announced { node, stream, outcome } => {
                 if let Err(error) = outcome {
@@ -340,6 +355,18 @@ impl LeaderDriver {
         if check.is_due && self.leader.own_commands_pending() <= OWN_COMMANDS_MAX {
             self.leader.command(&LogCommand::Tick);
         }
+    }
+
+    /// Handles the events that have already arrived, so that their commands share an entry.
+    fn handle_queued_stream_events(&mut self, receiver: &mut StreamEventReceiver) -> Result<(), Error> {
+        for _ in 0..receiver.events.len() {
+            if self.leader.backlog() <= BACKLOG_MAX
+                && let Ok(event) = receiver.events.try_recv()
+            {
+                self.handle_stream_event(event)?;
+            }
+        }
+        Ok(())
     }
 
     fn handle_stream_event(&mut self, event: BrokerStreamEvent) -> Result<(), Error> {
@@ -403,7 +430,7 @@ impl Drop for LeaderDriver {
 impl BrokerStreamState {
     /// Sends frames until the stream's buffer is full.
     fn send(&mut self, leader: &mut LogLeader, node: u64) {
-        loop {
+        while self.filters.is_some() || leader.has_frame(node) {
             let Ok(room) = self.link.frames.try_reserve() else {
                 self.full_since.get_or_insert_with(Instant::now);
                 return;
@@ -418,6 +445,9 @@ impl BrokerStreamState {
                 leader.announce_groups(node, shared.iter().map(|(tenant, shared)| (&**tenant, shared)));
                 let filters = filters.iter().map(|(tenant, filter)| (&**tenant, &**filter));
                 leader.announce(node, index, filters, is_last);
+                if is_last {
+                    self.filters = None;
+                }
             }
             match leader.take_frame(node) {
                 Some(frame) => room.send(frame),

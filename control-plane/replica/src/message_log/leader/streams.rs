@@ -78,7 +78,10 @@ impl OutboundFrames {
     /// Returns the next frame, and finally the status that ended the stream.
     async fn next(&mut self) -> Option<Result<MessagesFrame, Status>> {
         if let Some(items) = self.frames.recv().await {
-            self.room.notify_one();
+            // The driver waits only if the buffer was full.
+            if self.frames.capacity() <= 1 {
+                self.room.notify_one();
+            }
             return Some(Ok(MessagesFrame { items: items.into(), ..MessagesFrame::default() }));
         }
         let ended = self.ended.take()?.await;
