@@ -70,9 +70,11 @@ pub struct LogLeader {
     applied: u64,
     /// The index of the last entry that changed the interest of persistent sessions.
     interest: u64,
-    /// Subscription responses that are held until every node knows the filter, each with the index of the
-    /// interest change.
-    fenced: VecDeque<(u64, CommandResponse)>,
+    /// The applied index at the election.
+    elected_at: u64,
+    /// Subscription responses that are held until every node knows the filter, by the index that the nodes
+    /// must acknowledge.
+    fenced: BTreeMap<u64, Vec<CommandResponse>>,
     handovers: PendingHandovers,
     /// The connection taken over by the command whose response comes next.
     taken_over: Option<(Process, Position)>,
@@ -129,7 +131,8 @@ impl LogLeader {
             wanted_by: HashMap::new(),
             applied,
             interest: applied,
-            fenced: VecDeque::new(),
+            elected_at: applied,
+            fenced: BTreeMap::new(),
             handovers: PendingHandovers::default(),
             taken_over: None,
             handover: None,
@@ -182,7 +185,10 @@ impl LogLeader {
         let Some(stream) = self.streams.remove(&node) else { return };
         self.silent.insert(stream.process, now);
         self.batcher.drop_commands_of(&stream.process);
-        self.fenced.retain(|(_, response)| response.to != stream.process);
+        self.fenced.retain(|_, responses| {
+            responses.retain(|response| response.to != stream.process);
+            !responses.is_empty()
+        });
         self.handovers.close(&stream.process);
         self.wanted_by.retain(|_, nodes| {
             nodes.retain(|other| *other != node);
@@ -494,14 +500,18 @@ impl LogLeader {
             let earlier = self.handovers.hold(client, claim, response);
             return earlier.iter().for_each(|earlier| self.send_response(earlier));
         }
-        let Outcome::Subscribed { filter: Some(filter), .. } = response.outcome else {
+        let Outcome::Subscribed { filter: Some(filter), is_new, since } = response.outcome else {
             return self.send_response(&response);
         };
         let nodes = self.wanted_by.entry(filter).or_default();
         if !nodes.contains(&response.to.node) {
             nodes.push(response.to.node);
         }
-        self.fenced.push_back((self.interest, response));
+        // The filter of a repeated subscription was announced by the time of the original. The clients of a
+        // dead node must not wait for that node to acknowledge later changes.
+        let index =
+            if is_new { self.interest } else { since.index().max(self.elected_at).min(self.interest) };
+        self.fenced.entry(index).or_default().push(response);
     }
 
     fn send_response(&mut self, response: &CommandResponse) {
@@ -522,11 +532,10 @@ impl LogLeader {
                 self.ending_takeovers = self.batcher.push_own(&LogCommand::EndTakeovers(expired));
             }
         }
-        while let Some((interest, _)) = self.fenced.front() {
-            if self.leases.pending_nodes(self.now, *interest).nodes > 0 {
-                return;
-            }
-            if let Some((_, response)) = self.fenced.pop_front() {
+        while let Some(first) = self.fenced.first_entry()
+            && self.leases.pending_nodes(self.now, *first.key()).nodes == 0
+        {
+            for response in first.remove() {
                 self.send_response(&response);
             }
         }
@@ -619,7 +628,7 @@ impl LogLeader {
     /// When [`handle_timeout`](LogLeader::handle_timeout) is due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<MonotonicTime> {
-        let interest = self.fenced.front().map(|(interest, _)| *interest);
+        let interest = self.fenced.keys().next().copied();
         let fence = interest.and_then(|interest| self.leases.pending_nodes(self.now, interest).next);
         let takeover =
             self.handovers.next_timeout().filter(|_| !self.batcher.is_pending(self.ending_takeovers));
