@@ -173,6 +173,8 @@ pub(crate) struct LimitCounters {
     pub(crate) retained_order: Counter,
     /// The times that reading from a client was paused, because too many packets wait for storage.
     pub(crate) pending_packets: Counter,
+    /// Connections that waited, because too many claims of client IDs were unanswered.
+    pub(crate) pending_claims: Counter,
 }
 
 /// A family of counters with one label.
@@ -400,6 +402,7 @@ impl LimitCounters {
             log_message_size: limits.of("log_message_size"),
             retained_order: limits.of("retained_order"),
             pending_packets: limits.of("pending_packets"),
+            pending_claims: limits.of("pending_claims"),
         }
     }
 }

@@ -514,3 +514,28 @@ async fn reading_pauses_while_too_many_packets_are_pending_and_then_resumes() {
     replica.block_commits(false);
     broker.until("the remaining packets", |node| node.metrics.published.get() == 1_500).await;
 }
+
+#[tokio::test]
+async fn unanswered_claims_leave_room_for_other_commands() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    broker.tcp_with("one", PERSISTENT).await;
+    replica.block_commits(true);
+    let mut clients = Vec::new();
+    for number in 0..150 {
+        // A CONNECT of 60,022 bytes, whose will has a payload of 60,000 bytes.
+        let mut connect = vec![0x10, 0xf6, 0xd4, 3, 0, 4, b'M', b'Q', b'T', b'T', 5, 6, 0, 60, 0, 0, 3];
+        connect.extend(format!("{number:03}").bytes());
+        connect.extend([0, 0, 1, b'w', 0xea, 0x60]);
+        connect.resize(connect.len() + 60_000, 0);
+        let mut client = broker.socket().await;
+        client.send(&connect).await;
+        clients.push(client);
+    }
+    broker.until("waiting claims", |node| node.metrics.limits.pending_claims.get() >= 80).await;
+    assert!(broker.node.log_client.has_room());
+    replica.block_commits(false);
+    for client in &mut clients {
+        assert_eq!(client.receive().await.expect("CONNACK").1[1], 0);
+    }
+}

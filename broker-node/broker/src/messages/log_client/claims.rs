@@ -11,13 +11,19 @@ use revoq_message_log::{
     Will, WillAuthorization,
 };
 use revoq_session::SessionState;
-use tokio::sync::oneshot;
+use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::outage::OUTAGE_TOLERANCE_DIVISOR;
 use super::reads::{RestoredSession, RestoredSubscription};
 use super::{CommandWaiter, LogClient, LogCommandResult, LogGeneration, LogResponseAction, QueueReader};
 use crate::access::{ConnectionEntry, DisconnectCause};
+
+/// The maximum total size of unanswered claims, in bytes. The leader holds a claim until this node has confirmed
+/// the client's will, so claims may fill only half of the command queue. A full queue would never drain.
+pub(super) const PENDING_BYTES_MAX: u32 = 4 * 1024 * 1024;
+/// The size charged for a claim apart from its client id and will. It limits the number of claims likewise.
+const CLAIM_BYTES: usize = 2048;
 
 /// A client's request to claim its id.
 #[derive(Clone)]
@@ -134,11 +140,16 @@ impl LogClient {
         request: &ClaimRequest,
         until: Option<Instant>,
     ) -> oneshot::Receiver<Result<SessionClaim, ClaimError>> {
-        let (sender, receiver) = oneshot::channel();
+        let (mut sender, receiver) = oneshot::channel();
         let (log_client, claimant, request) = (self.clone(), entry.clone(), request.clone());
         // In a separate task, so that the client id is released immediately if the caller has stopped
         // waiting.
         tokio::spawn(async move {
+            // Abandoned claims must not accumulate during an outage.
+            let room = tokio::select! {
+                room = log_client.reserve_claim(&claimant, &request) => room,
+                () = sender.closed() => return,
+            };
             let until_open = log_client.state.lock().until_open();
             if let Some(until_open) = until_open {
                 // The sender is dropped when the stream opens.
@@ -149,7 +160,9 @@ impl LogClient {
                 return;
             }
             let (generation, result) = log_client.submit_claim(&claimant, &request, until);
-            if let Ok(result) = result.await {
+            let result = result.await;
+            drop(room);
+            if let Ok(result) = result {
                 let _ = sender.send(SessionClaim::new(
                     log_client,
                     claimant,
@@ -159,6 +172,22 @@ impl LogClient {
             }
         });
         receiver
+    }
+
+    /// Waits until a claim fits within [`PENDING_BYTES_MAX`].
+    async fn reserve_claim(
+        &self,
+        entry: &ConnectionEntry,
+        request: &ClaimRequest,
+    ) -> Option<SemaphorePermit<'_>> {
+        let will = request.will.as_ref().map_or(0, |(will, _)| will.size());
+        let bytes = CLAIM_BYTES + entry.client_id.as_bytes().len() + will;
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(PENDING_BYTES_MAX);
+        if self.claim_bytes.available_permits() < bytes as usize {
+            self.metrics.limits.pending_claims.inc();
+        }
+        // The semaphore is never closed.
+        self.claim_bytes.acquire_many(bytes).await.ok()
     }
 
     /// Reclaims client ids on a new stream. `valid_claims` lists the claims up to `until` that the log still

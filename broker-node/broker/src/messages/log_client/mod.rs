@@ -87,6 +87,8 @@ pub(crate) struct LogClient {
     pages: PageRequestBatcher,
     /// Limits the concurrent reads other than those of `pages`.
     reads: Semaphore,
+    /// The free part of [`claims::PENDING_BYTES_MAX`].
+    claim_bytes: Semaphore,
     outage: Mutex<Option<LogOutage>>,
     offline_groups: Mutex<OfflineGroups>,
     /// Notified when `offline_groups` may have gained a group.
@@ -140,6 +142,7 @@ impl LogClient {
             needed: Notify::new(),
             pages: PageRequestBatcher::new(),
             reads: Semaphore::new(READS_MAX),
+            claim_bytes: Semaphore::new(claims::PENDING_BYTES_MAX as usize),
             outage: Mutex::default(),
             offline_groups: Mutex::default(),
             groups_changed: Notify::new(),
