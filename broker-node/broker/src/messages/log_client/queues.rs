@@ -1,7 +1,7 @@
 //! Maps the message log's queues to the connected sessions that read them. The leader sends each message to
 //! this node once, with the numbers of its queues.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,7 +19,8 @@ const QUEUES_PER_ITEM_MAX: usize = 4096;
 /// The local readers of each queue.
 #[derive(Default)]
 pub(super) struct QueueReaderIndex {
-    readers: HashMap<Position, Vec<Arc<QueueReader>>>,
+    /// Keyed by queue and the address of the reader. Every session of the node may read the same queue.
+    readers: BTreeMap<(Position, usize), Arc<QueueReader>>,
     /// Indexed by session number.
     sessions: HashMap<Position, Arc<QueueReader>>,
     /// The outstanding requests for queues. The leader responds in order.
@@ -60,20 +61,22 @@ impl QueueReaderIndex {
 
     /// Adds a reader. Returns `true` if it is the queue's only one.
     fn add(&mut self, queue: Position, reader: &Arc<QueueReader>) -> bool {
-        let readers = self.readers.entry(queue).or_default();
-        if !readers.iter().any(|other| Arc::ptr_eq(other, reader)) {
-            readers.push(reader.clone());
-        }
-        readers.len() == 1
+        self.readers.insert((queue, Arc::as_ptr(reader).addr()), reader.clone());
+        self.readers_of(queue).nth(1).is_none()
     }
 
     fn remove(&mut self, queue: Position, reader: &Arc<QueueReader>) {
-        let Some(readers) = self.readers.get_mut(&queue) else { return };
-        readers.retain(|other| !Arc::ptr_eq(other, reader));
-        if readers.is_empty() {
-            self.readers.remove(&queue);
+        if self.readers.remove(&(queue, Arc::as_ptr(reader).addr())).is_some() && !self.has_readers(queue) {
             self.unused.push(queue);
         }
+    }
+
+    fn readers_of(&self, queue: Position) -> impl Iterator<Item = &Arc<QueueReader>> {
+        self.readers.range((queue, 0)..=(queue, usize::MAX)).map(|(_, reader)| reader)
+    }
+
+    fn has_readers(&self, queue: Position) -> bool {
+        self.readers_of(queue).next().is_some()
     }
 }
 
@@ -142,7 +145,7 @@ impl LogClient {
                 queue.into_iter().for_each(|queue| _ = queues.add(queue, reader));
                 before.into_iter().for_each(|before| queues.remove(before, reader));
             }
-            (None, Some(queue)) if !queues.readers.contains_key(&queue) => queues.unused.push(queue),
+            (None, Some(queue)) if !queues.has_readers(queue) => queues.unused.push(queue),
             (None, _) => {}
         }
         self.release_unused_queues(&mut queues);
@@ -165,7 +168,7 @@ impl LogClient {
             return;
         }
         let mut unused = std::mem::take(&mut queues.unused);
-        unused.retain(|queue| !queues.readers.contains_key(queue));
+        unused.retain(|queue| !queues.has_readers(*queue));
         for part in unused.chunks(QUEUES_PER_ITEM_MAX) {
             self.state.lock().send(&NodeToLeader::StopDelivery(part.to_vec()));
         }
@@ -178,7 +181,8 @@ impl LogClient {
         // The stream opens with a request of its own, which is left empty.
         queues.requests.push_back(PendingQueuePushRequest::Part);
         queues.sessions.values().for_each(|reader| reader.pause_pushes());
-        let wanted: Vec<_> = queues.readers.keys().copied().collect();
+        let mut wanted: Vec<_> = queues.readers.keys().map(|(queue, _)| *queue).collect();
+        wanted.dedup();
         let mut state = self.state.lock();
         let stream = state.begin_stream();
         queues.request_queues(&mut state, &wanted, PendingQueuePushRequest::All);
@@ -203,7 +207,7 @@ impl LogClient {
         let stored = StoredMessageRef { position, publisher, queues, message, is_retained: false };
         let mut all = self.queues.lock();
         all.last_seen = all.last_seen.max(position);
-        for reader in queues.iter().filter_map(|queue| all.readers.get(queue)).flatten() {
+        for reader in queues.iter().flat_map(|queue| all.readers_of(*queue)) {
             reader.offer(&stored);
         }
     }
@@ -224,7 +228,7 @@ impl LogClient {
     pub(super) fn mark_missed_in(&self, queues: &[Position], position: Position) {
         let mut all = self.queues.lock();
         all.last_seen = all.last_seen.max(position);
-        for reader in queues.iter().filter_map(|queue| all.readers.get(queue)).flatten() {
+        for reader in queues.iter().flat_map(|queue| all.readers_of(*queue)) {
             reader.mark_missed(position);
         }
     }
