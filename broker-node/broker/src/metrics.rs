@@ -175,6 +175,8 @@ pub(crate) struct LimitCounters {
     pub(crate) pending_packets: Counter,
     /// Connections that waited, because too many claims of client IDs were unanswered.
     pub(crate) pending_claims: Counter,
+    /// The times that a persistent session had no room for a pushed message, and began to read pages.
+    pub(crate) queue_buffer: Counter,
 }
 
 /// A family of counters with one label.
@@ -403,6 +405,7 @@ impl LimitCounters {
             retained_order: limits.of("retained_order"),
             pending_packets: limits.of("pending_packets"),
             pending_claims: limits.of("pending_claims"),
+            queue_buffer: limits.of("queue_buffer"),
         }
     }
 }

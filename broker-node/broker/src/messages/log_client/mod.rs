@@ -16,6 +16,7 @@
 //! - [`QueueReader`] reads the messages of a locally connected session from the log.
 //! - [`ReplicatedStorage`] combines the two into the storage of a connection's session.
 
+mod bursts;
 mod claims;
 mod driver;
 mod offline_groups;
@@ -51,6 +52,7 @@ use super::{ClusterEpoch, NodeMessageRouter, TenantRouter};
 use crate::access::DisconnectCause;
 use crate::clock;
 use crate::metrics::Metrics;
+use bursts::BurstBudget;
 pub(crate) use claims::{ClaimError, ClaimRequest, ResumedSession, SessionClaim, WillReport};
 use offline_groups::OfflineGroups;
 use outage::LogOutage;
@@ -89,6 +91,7 @@ pub(crate) struct LogClient {
     reads: Semaphore,
     /// The free part of [`claims::PENDING_BYTES_MAX`].
     claim_bytes: Semaphore,
+    bursts: BurstBudget,
     outage: Mutex<Option<LogOutage>>,
     offline_groups: Mutex<OfflineGroups>,
     /// Notified when `offline_groups` may have gained a group.
@@ -142,6 +145,7 @@ impl LogClient {
             needed: Notify::new(),
             pages: PageRequestBatcher::new(),
             reads: Semaphore::new(READS_MAX),
+            bursts: BurstBudget::new(metrics.limits.queue_buffer.clone()),
             claim_bytes: Semaphore::new(claims::PENDING_BYTES_MAX as usize),
             outage: Mutex::default(),
             offline_groups: Mutex::default(),

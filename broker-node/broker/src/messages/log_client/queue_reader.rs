@@ -9,13 +9,8 @@ use revoq_message_log::{DeliveryCursor, Position};
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_ordering::SnapshotProgress;
 
+use super::bursts::{BufferAllowance, BurstBudget};
 use crate::access::ConnectionEntry;
-
-/// The maximum number of messages buffered for a session. The session reads further messages from the log
-/// once it has room.
-const BUFFERED_MAX: usize = 256;
-/// The corresponding limit in bytes.
-const BUFFERED_BYTES_MAX: usize = 1024 * 1024;
 
 /// Reads the queues of one connected session.
 pub(crate) struct QueueReader {
@@ -41,6 +36,7 @@ struct QueueReaderState {
     /// Deliveries to pass to the session, in order.
     buffered: VecDeque<Delivery>,
     bytes: usize,
+    allowance: BufferAllowance,
     /// Messages that have been read from the log but not completed.
     unfinished: BTreeSet<u64>,
     /// Messages that were sent on an earlier connection. Pages read from the log may still contain them, even
@@ -127,10 +123,10 @@ impl QueueReader {
     }
 
     /// Offers a newly stored message. The session may already have it through another queue.
-    pub(super) fn offer(&self, stored: &StoredMessageRef<'_>) {
+    pub(super) fn offer(&self, stored: &StoredMessageRef<'_>, bursts: &BurstBudget) {
         let mut state = self.state.lock();
-        let has_room = state.buffered.len() < BUFFERED_MAX && state.bytes < BUFFERED_BYTES_MAX;
-        let has_room = has_room && state.accepts_pushes && state.subscribing == 0;
+        let is_live = state.accepts_pushes && state.subscribing == 0 && state.cursor.next_page().is_none();
+        let has_room = is_live && state.make_room(stored.position, bursts);
         if state.cursor.take(stored.position, has_room) {
             let was_empty = state.buffered.is_empty();
             state.enqueue(stored, self.session);
@@ -210,6 +206,7 @@ impl QueueReader {
         let mut state = self.state.lock();
         let delivery = state.buffered.pop_front_if(|delivery| accepts(delivery))?;
         state.bytes -= delivery.message().size();
+        state.release_room();
         Some(delivery)
     }
 
@@ -220,6 +217,7 @@ impl QueueReader {
         let (allowed, denied): (VecDeque<_>, VecDeque<_>) = all.into_iter().partition(is_authorized);
         state.bytes = allowed.iter().map(|delivery| delivery.message().size()).sum();
         state.buffered = allowed;
+        state.release_room();
         state.dropped.extend(denied.iter().filter_map(Delivery::position));
     }
 
@@ -251,6 +249,7 @@ impl QueueReaderState {
             queues: BTreeMap::new(),
             buffered: VecDeque::new(),
             bytes: 0,
+            allowance: BufferAllowance::default(),
             unfinished: sent.iter().copied().collect(),
             sent: sent.into_iter().collect(),
             dropped: Vec::new(),
@@ -262,6 +261,19 @@ impl QueueReaderState {
     fn floor(&self) -> Position {
         let before_first = self.unfinished.first().map(|first| Position(first.saturating_sub(1)));
         before_first.map_or(self.read_until, |before| before.min(self.read_until))
+    }
+
+    /// Returns whether the message at this position may be buffered.
+    fn make_room(&mut self, position: Position, bursts: &BurstBudget) -> bool {
+        let oldest = self.buffered.front().and_then(Delivery::position).map_or(position, Position);
+        let lag = position.index().saturating_sub(oldest.index());
+        self.allowance.grow((self.buffered.len(), self.bytes), lag, bursts)
+    }
+
+    fn release_room(&mut self) {
+        if self.allowance.shrink((self.buffered.len(), self.bytes)) {
+            self.buffered.shrink_to_fit();
+        }
     }
 
     /// Queues a single delivery, however many of the client's filters match.

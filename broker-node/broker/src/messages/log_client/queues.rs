@@ -208,7 +208,7 @@ impl LogClient {
         let mut all = self.queues.lock();
         all.last_seen = all.last_seen.max(position);
         for reader in queues.iter().flat_map(|queue| all.readers_of(*queue)) {
-            reader.offer(&stored);
+            reader.offer(&stored, &self.bursts);
         }
     }
 

@@ -33,7 +33,7 @@ const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of messages per page.
-const PAGE_MESSAGES: u32 = 100;
+const PAGE_MESSAGES: u32 = 256;
 /// The maximum page size in bytes.
 const PAGE_BYTES: u32 = 256 * 1024;
 /// The maximum number of retained messages in a subscription's first page.
