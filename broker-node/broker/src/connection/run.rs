@@ -189,7 +189,8 @@ impl MqttConnection {
         let Some(client) = &mut self.accepted else { return false };
         let read = client.subscriptions.poll_storage(cx, &mut self.session);
         client.subscriptions.collect_progress(&mut self.session, clock::tick(now));
-        delivered || read
+        // If the log has made room since this round skipped reading, nothing else wakes the task.
+        delivered || read || (self.was_backpressured && !self.is_backpressured())
     }
 
     /// Passes retained and queued messages to the session while it has room. Writing makes room, and nothing

@@ -539,3 +539,24 @@ async fn unanswered_claims_leave_room_for_other_commands() {
         assert_eq!(client.receive().await.expect("CONNACK").1[1], 0);
     }
 }
+
+#[tokio::test]
+async fn a_client_that_only_receives_is_read_during_log_backpressure() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let (mut backend, _) = broker.tcp_with("backend", PERSISTENT).await;
+    backend.subscribe("t").await;
+    let mut publishers = Vec::new();
+    for name in ["one", "two", "three", "four", "five"] {
+        publishers.push(broker.tcp(name).await);
+    }
+    expect_marker(&mut publishers[0], "t", &mut backend).await;
+    replica.block_commits(true);
+    for publisher in &mut publishers {
+        for _ in 0..1_000 {
+            publisher.publish_retained("a", b"1").await;
+        }
+    }
+    broker.until("backpressure from the log", |node| !node.log_client.has_room()).await;
+    backend.ping().await;
+}

@@ -1,5 +1,6 @@
 //! Storage in the message log, for `sessions = replicated`.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::task::Context;
 
@@ -35,6 +36,9 @@ pub(in crate::messages) struct ReplicatedStorage {
     claim: SessionClaim,
     /// Resolves when the log has capacity again.
     room: Option<oneshot::Receiver<()>>,
+    /// Whether the client has only received since a delivery at which the log had capacity. Such a client is
+    /// read even while the log is full, or publishers would keep its acknowledgements from being read.
+    is_only_receiving: Cell<bool>,
     /// The pending read of the next page of queued messages.
     page: Option<BoxFuture<'static, ()>>,
     /// The number of queued messages that the session holds and has not finished.
@@ -52,6 +56,7 @@ impl ReplicatedStorage {
         ReplicatedStorage {
             claim,
             room: None,
+            is_only_receiving: Cell::new(false),
             page: None,
             unfinished: 0,
             progress: DeliveryProgress::default(),
@@ -115,6 +120,7 @@ impl SessionStorage for ReplicatedStorage {
         message: Arc<Message>,
         token: Option<PublishAckToken>,
     ) -> PendingPublish {
+        self.is_only_receiving.set(false);
         self.claim.submit(publisher, message, token)
     }
 
@@ -138,7 +144,7 @@ impl SessionStorage for ReplicatedStorage {
     }
 
     fn has_room(&self) -> bool {
-        self.claim.log_client().has_room()
+        self.is_only_receiving.get() || self.claim.log_client().has_room()
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> bool {
@@ -165,6 +171,7 @@ impl SessionStorage for ReplicatedStorage {
         terms: SubscriptionParameters,
         is_new: bool,
     ) -> Option<BoxFuture<'static, StoredSubscription>> {
+        self.is_only_receiving.set(false);
         let stored = move |response: Result<LogCommandResult, _>| {
             let LogCommandResult { position, outcome } = response.unwrap_or(LogCommandResult::LOG_REPLACED);
             match outcome {
@@ -180,6 +187,7 @@ impl SessionStorage for ReplicatedStorage {
     }
 
     fn unsubscribe(&self, filter: &TopicFilter) -> Option<StorageResponse> {
+        self.is_only_receiving.set(false);
         Some(self.claim.unsubscribe(filter)?.map(|response| response.is_ok()).boxed())
     }
 
@@ -213,6 +221,9 @@ impl SessionStorage for ReplicatedStorage {
         }) {
             self.unfinished += 1;
             session.handle_delivery(now, &delivery);
+        }
+        if self.unfinished > before && self.has_room() {
+            self.is_only_receiving.set(true);
         }
         self.unfinished > before
     }
@@ -268,10 +279,12 @@ impl SessionStorage for ReplicatedStorage {
                 self.record_sending(exchanges, session, retained)
             }
             ExchangeUpdate::Received(packet_ids) => is_done(self.claim.record_received(packet_ids)),
-            ExchangeUpdate::Released(packet_ids) => self
-                .claim
-                .release_packet_ids(packet_ids)
-                .map_or_else(|| std::future::ready(true).boxed(), is_done),
+            ExchangeUpdate::Released(packet_ids) => {
+                self.is_only_receiving.set(false);
+                self.claim
+                    .release_packet_ids(packet_ids)
+                    .map_or_else(|| std::future::ready(true).boxed(), is_done)
+            }
         }
     }
 
