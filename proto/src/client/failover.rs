@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, ConnectError, Status};
 
-use super::{Options, Tls, endpoint};
+use super::{MESSAGE_LOG_FRAME_SIZE, Options, Tls, endpoint};
 use crate::Error;
 
 /// The initial pause between rounds over all replicas. An election lasts a few such pauses.
@@ -33,7 +33,14 @@ pub struct ControlChannel {
 #[derive(Clone)]
 struct ReplicaChannel {
     address: String,
+    endpoint: Endpoint,
     channel: Channel,
+}
+
+impl ReplicaChannel {
+    fn new(address: &str, endpoint: Endpoint) -> ReplicaChannel {
+        ReplicaChannel { address: address.to_owned(), channel: endpoint.connect_lazy(), endpoint }
+    }
 }
 
 /// The retry policy of [`ControlChannel::call`].
@@ -114,14 +121,23 @@ impl ControlChannel {
             .iter()
             .map(|address| {
                 let address = address.as_ref();
-                let channel = endpoint(address, tls, options)?.connect_lazy();
-                Ok(ReplicaChannel { address: address.to_owned(), channel })
+                Ok(ReplicaChannel::new(address, endpoint(address, tls, options)?))
             })
             .collect::<Result<Arc<[ReplicaChannel]>, Error>>()?;
         if replicas.is_empty() {
             return Err(Error::NoEndpoint);
         }
         Ok(ControlChannel { replicas, preferred: Arc::default() })
+    }
+
+    /// Returns channels to the same replicas, with separate connections that must carry only traffic of the
+    /// message log. Must be called within a tokio runtime.
+    #[must_use]
+    pub fn for_message_log(&self) -> ControlChannel {
+        let replicas = self.replicas.iter().map(|ReplicaChannel { address, endpoint, .. }| {
+            ReplicaChannel::new(address, endpoint.clone().max_frame_size(MESSAGE_LOG_FRAME_SIZE))
+        });
+        ControlChannel { replicas: replicas.collect(), preferred: Arc::default() }
     }
 
     /// Reorders the replicas according to `seed`, such as a node ID.

@@ -15,6 +15,10 @@ use crate::Error;
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 
+/// The HTTP/2 `SETTINGS_MAX_FRAME_SIZE` of connections that carry only traffic of the message log. A replica
+/// recognizes them by this value, and serves them on the message log's threads.
+pub const MESSAGE_LOG_FRAME_SIZE: u32 = 256 * 1024;
+
 /// Connection timeouts. The defaults detect a dead replica within the lease (5 s).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
