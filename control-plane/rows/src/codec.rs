@@ -1,14 +1,39 @@
 //! Row encoding: CBOR with numbered fields, so that later releases can add fields.
 
+use std::convert::Infallible;
+
 use minicbor::decode::Error;
 use minicbor::{Decode, Encode};
 
 use crate::ReadError;
 
+/// The initial capacity of an encoded value, in bytes.
+const SMALL_VALUE_BYTES: usize = 64;
+
 /// Encodes a value. This cannot fail, because the output is a `Vec`.
-#[expect(clippy::missing_panics_doc, reason = "writing to memory does not fail")]
 pub fn encode<T: Encode<()>>(value: &T) -> Vec<u8> {
-    minicbor::to_vec(value).expect("writing to memory does not fail")
+    let mut out = Vec::with_capacity(SMALL_VALUE_BYTES);
+    encode_into(value, &mut out);
+    out
+}
+
+/// Appends an encoded value to `out`.
+#[expect(clippy::missing_panics_doc, reason = "writing to memory does not fail")]
+pub fn encode_into<T: Encode<()>>(value: &T, out: &mut Vec<u8>) {
+    minicbor::encode(value, InlineWriter(out)).expect("writing to memory does not fail");
+}
+
+/// The encoder writes a few bytes at a time, and minicbor's own writer for `Vec` is not marked for inlining.
+struct InlineWriter<'a>(&'a mut Vec<u8>);
+
+impl minicbor::encode::Write for InlineWriter<'_> {
+    type Error = Infallible;
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
 }
 
 /// Decodes a value that occupies all of `bytes`.

@@ -8,9 +8,9 @@ mod codec;
 mod memory;
 mod pending;
 
-pub use codec::{decode, decode_row, encode};
+pub use codec::{decode, decode_row, encode, encode_into};
 pub use memory::MemoryStore;
-pub use pending::WriteBuffer;
+pub use pending::{WriteBuffer, scan_with_changes};
 
 /// Key-value pairs in key order.
 pub type Rows = Vec<(Vec<u8>, Vec<u8>)>;
@@ -19,6 +19,15 @@ pub type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 pub trait Reader {
     /// Returns the value stored under `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError>;
+
+    /// Calls `visit` with the value stored under `key`, if there is one. A store overrides this to avoid the
+    /// copy that [`Reader::get`] makes. `visit` must not read from the store.
+    fn visit(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) -> Result<(), ReadError> {
+        if let Some(value) = self.get(key)? {
+            visit(&value);
+        }
+        Ok(())
+    }
 
     /// Returns up to `limit` rows with `from <= key < to`, in key order.
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError>;

@@ -43,14 +43,6 @@ impl WriteBuffer {
         self.rows.insert(key, BufferedChange::Put(value));
     }
 
-    /// Like [`WriteBuffer::put`], but copies the value, into the memory of a pending value if there is one.
-    pub fn put_copy(&mut self, key: Vec<u8>, value: &[u8]) {
-        match self.rows.entry(key).or_insert(BufferedChange::Delete) {
-            BufferedChange::Put(pending) => value.clone_into(pending),
-            change => *change = BufferedChange::Put(value.to_vec()),
-        }
-    }
-
     /// Deletes a key.
     pub fn delete(&mut self, key: Vec<u8>) {
         self.rows.insert(key, BufferedChange::Delete);
@@ -87,17 +79,9 @@ impl WriteBuffer {
     /// # Errors
     /// Fails if reading from `store` fails.
     pub fn get(&self, key: &[u8], store: &dyn Reader) -> Result<Option<Vec<u8>>, ReadError> {
-        Ok(self.get_borrowed(key, store)?.map(Cow::into_owned))
-    }
-
-    /// Like [`WriteBuffer::get`], but does not copy a pending value.
-    ///
-    /// # Errors
-    /// Fails if reading from `store` fails.
-    pub fn get_borrowed(&self, key: &[u8], store: &dyn Reader) -> Result<Option<Cow<'_, [u8]>>, ReadError> {
         match self.rows.get(key) {
-            Some(change) => Ok(change.value().map(Cow::from)),
-            None => Ok(store.get(key)?.map(Cow::from)),
+            Some(change) => Ok(change.value().cloned()),
+            None => store.get(key),
         }
     }
 
@@ -110,20 +94,8 @@ impl WriteBuffer {
             return Ok(Vec::new());
         }
         let changes = self.rows.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)));
-        // Each change hides at most one stored row, so one extra row per change is enough.
-        let stored = store.scan(from, to, limit.saturating_add(changes.clone().count()))?;
-        let mut changes = changes.peekable();
-        if changes.peek().is_none() {
-            return Ok(stored);
-        }
-        let mut rows: BTreeMap<_, _> = stored.into_iter().collect();
-        for (key, change) in changes {
-            match change.value() {
-                Some(value) => rows.insert(key.clone(), value.clone()),
-                None => rows.remove(key),
-            };
-        }
-        Ok(rows.into_iter().take(limit).collect())
+        let changes = changes.map(|(key, change)| (key.as_slice(), change.value().map(Cow::from)));
+        scan_with_changes(store, (from, to), limit, changes)
     }
 
     /// Returns the writes in key order.
@@ -134,6 +106,36 @@ impl WriteBuffer {
             BufferedChange::DeleteOnce => Write::DeleteOnce(key),
         })
     }
+}
+
+/// Returns up to `limit` rows in `from..to` as if `changes` had been applied to `store`. `changes` must yield
+/// each changed key of that range in order, with its value, or with `None` if it is deleted.
+///
+/// # Errors
+/// Fails if reading from `store` fails.
+pub fn scan_with_changes<'c>(
+    store: &dyn Reader,
+    (from, to): (&[u8], &[u8]),
+    limit: usize,
+    mut changes: impl Iterator<Item = (&'c [u8], Option<Cow<'c, [u8]>>)>,
+) -> Result<Rows, ReadError> {
+    // The result ends no later than with the first `limit` puts.
+    let (mut changed, mut puts) = (Vec::new(), Rows::new());
+    while puts.len() < limit
+        && let Some((key, value)) = changes.next()
+    {
+        changed.push(key);
+        puts.extend(value.map(|value| (key.to_vec(), value.into_owned())));
+    }
+    // Each deletion hides at most one stored row.
+    let mut rows = store.scan(from, to, limit.saturating_add(changed.len() - puts.len()))?;
+    if !changed.is_empty() {
+        rows.retain(|(key, _)| changed.binary_search(&key.as_slice()).is_err());
+        rows.append(&mut puts);
+        rows.sort();
+        rows.truncate(limit);
+    }
+    Ok(rows)
 }
 
 #[cfg(test)]
