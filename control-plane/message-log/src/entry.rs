@@ -58,14 +58,18 @@ impl MessageLogEntry<'_> {
     /// Encodes the entry for the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        revoq_rows::encode(self)
+        // More than the fields of an entry or a batch need, so that the commands are copied only once.
+        const HEADER_BYTES: usize = 80;
+        let batches: usize = self.batches.iter().map(|batch| HEADER_BYTES + batch.commands.len()).sum();
+        let mut out = Vec::with_capacity(HEADER_BYTES + batches);
+        revoq_rows::encode_into(self, &mut out);
+        out
     }
 }
 
 impl LogCommand<'_> {
     /// Appends the command to a [batch](CommandBatch::commands).
-    #[expect(clippy::missing_panics_doc, reason = "writing to memory does not fail")]
     pub fn encode(&self, out: &mut Vec<u8>) {
-        minicbor::encode(self, out).expect("writing to memory does not fail");
+        revoq_rows::encode_into(self, out);
     }
 }

@@ -46,11 +46,17 @@ use crate::{Position, Process};
 /// The length of an encoded timestamp, in bytes.
 const TIME_LEN: usize = 8;
 
+#[inline]
 fn of_tenant(tenant: &str, table: u8, rest: &[&[u8]]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(tenant.len() + 2 + rest.iter().map(|part| part.len()).sum::<usize>());
+    let mut key = table_with_capacity(tenant, table, rest.iter().map(|part| part.len()).sum());
+    rest.iter().for_each(|part| key.extend_from_slice(part));
+    key
+}
+
+fn table_with_capacity(tenant: &str, table: u8, rest_len: usize) -> Vec<u8> {
+    let mut key = Vec::with_capacity(tenant.len() + 2 + rest_len);
     key.extend_from_slice(tenant.as_bytes());
     key.extend_from_slice(&[0, table]);
-    rest.iter().for_each(|part| key.extend_from_slice(part));
     key
 }
 
@@ -146,6 +152,11 @@ pub(crate) fn filter(tenant: &str, filter: &str) -> Vec<u8> {
 /// The prefix of a tenant's filters.
 pub(crate) fn filters(tenant: &str) -> Vec<u8> {
     of_tenant(tenant, b'F', &[])
+}
+
+/// Like [`filters`], with the capacity to append a filter of `len` bytes.
+pub(crate) fn filters_with_capacity(tenant: &str, len: usize) -> Vec<u8> {
+    table_with_capacity(tenant, b'F', len)
 }
 
 pub(crate) fn subscriber(tenant: &str, filter: Position, session: Position) -> Vec<u8> {

@@ -26,6 +26,8 @@ mod effect;
 mod entry;
 mod keys;
 pub mod leader;
+mod members;
+mod overlay;
 mod position;
 mod process;
 pub mod query;

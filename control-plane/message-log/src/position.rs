@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-use minicbor::{Decode, Encode};
+use minicbor::{CborLen, Decode, Encode};
 
 /// The number of positions in one entry.
 pub const POSITIONS_PER_ENTRY: u64 = 4096;
 
 /// The unique position of a command in the message log. Positions order messages, and identify sessions,
 /// claims and filters.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, CborLen)]
 #[cbor(transparent)]
 pub struct Position(#[n(0)] pub u64);
 

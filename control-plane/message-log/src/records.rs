@@ -1,6 +1,7 @@
 //! The rows of the replicated state.
 
-use minicbor::{Decode, Encode};
+use minicbor::{CborLen, Decode, Encode};
+use revoq_rows::{ReadError, decode_row};
 
 use crate::command::{ClientKey, Fingerprint, InFlightMessage};
 use crate::{Position, Process};
@@ -139,6 +140,16 @@ pub(crate) struct DeliveryProgressRow {
     pub(crate) copies: Option<Vec<(Position, u64)>>,
 }
 
+impl DeliveryProgressRow {
+    /// Decodes only the claim, because the lists that follow it may be long.
+    pub(crate) fn decode_claim(key: &[u8], bytes: &[u8]) -> Result<Position, ReadError> {
+        let mut decoder = minicbor::Decoder::new(bytes);
+        let claim = decoder.array().and_then(|_| decoder.decode());
+        // Decoding the whole row gives an error that names the key.
+        claim.or_else(|_| decode_row(key, bytes).map(|row: DeliveryProgressRow| row.claim))
+    }
+}
+
 /// Whether a persistent session consumes its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum ConsumerActivity {
@@ -269,7 +280,7 @@ pub(crate) struct RejectedPublishesRow {
 }
 
 /// A queued message.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, CborLen)]
 pub(crate) struct MessageRow<'b> {
     /// The persistent session that published it, or [`Position::START`].
     #[n(0)]
@@ -289,7 +300,7 @@ pub(crate) struct MessageRow<'b> {
 }
 
 /// A message's membership in the queue of a filter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, CborLen)]
 pub(crate) struct QueueMembership {
     /// The number of the filter.
     #[n(0)]
@@ -301,7 +312,7 @@ pub(crate) struct QueueMembership {
 }
 
 /// The retained message of a topic.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, CborLen)]
 pub(crate) struct RetainedRow<'b> {
     /// The position of the message in the log.
     #[n(0)]
@@ -369,7 +380,7 @@ mod tests {
             session.offline_since = offline_since;
             let row = revoq_rows::encode(&session);
             assert_eq!(row[0], 0x80 + fields, "the length of the CBOR array");
-            assert_eq!(revoq_rows::decode_row(b"S", &row), Ok(session.clone()));
+            assert_eq!(decode_row(b"S", &row), Ok(session.clone()));
         }
     }
 }

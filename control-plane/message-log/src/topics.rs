@@ -18,13 +18,14 @@ pub(crate) fn shape(filter: &str) -> String {
 
 /// A topic, split into levels for lookup.
 pub(crate) struct TopicLevels<'a> {
-    levels: Vec<&'a str>,
+    levels: Vec<&'a [u8]>,
     is_reserved: bool,
 }
 
 impl<'a> TopicLevels<'a> {
     pub(crate) fn of(topic: &'a Topic) -> TopicLevels<'a> {
-        TopicLevels { levels: topic.as_str().split('/').collect(), is_reserved: topic.is_reserved() }
+        let levels = topic.as_bytes().split(|byte| *byte == b'/').collect();
+        TopicLevels { levels, is_reserved: topic.is_reserved() }
     }
 
     /// Whether a filter of this shape can match the topic.
@@ -46,7 +47,7 @@ impl<'a> TopicLevels<'a> {
             match letter {
                 // `#` also matches zero levels.
                 b'+' | b'#' => out.push(letter),
-                _ => out.extend_from_slice(self.levels[index].as_bytes()),
+                _ => out.extend_from_slice(self.levels[index]),
             }
         }
     }

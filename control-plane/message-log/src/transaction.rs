@@ -1,15 +1,17 @@
-//! The changes of the entry being applied, as an overlay on the stored rows.
+//! The state of the entry being applied: its rows, positions, budgets and effects.
 
 use std::collections::BTreeMap;
 
-use minicbor::{Decode, Encode};
+use minicbor::{CborLen, Decode, Encode};
 use revoq_credentials::settings::quota::QuotaSettings;
-use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer, decode_row};
+use revoq_rows::{ReadError, Reader, Rows, Write, decode_row, encode_into};
 
 use crate::entry::{MessageLogEntry, TenantLimits};
 use crate::keys;
+use crate::members::ConnectedMemberCache;
+use crate::overlay::RowOverlay;
 use crate::quota::TenantUsage;
-use crate::records::{ConsumerActivity, FilterShapesRow};
+use crate::records::{ConsumerActivity, FilterShapesRow, QueueRow};
 use crate::{ClusterQuotas, Effect, POSITIONS_PER_ENTRY, Position, TenantQuota, UpgradeRule};
 
 /// The message bytes that an entry may copy before further copying is left to later entries.
@@ -36,8 +38,8 @@ impl EvictionBudget {
 }
 
 pub(crate) struct LogEntryTransaction<'a> {
-    reader: &'a dyn Reader,
-    pending: WriteBuffer,
+    pending: RowOverlay<'a>,
+    members: ConnectedMemberCache,
     /// A reusable encoding buffer, so that each row needs only one allocation.
     buffer: Vec<u8>,
     index: u64,
@@ -53,12 +55,16 @@ pub(crate) struct LogEntryTransaction<'a> {
     copied_bytes: usize,
     pub(crate) effects: Vec<Effect>,
     /// A per-tenant cache of the rows that almost every command reads. They are written with the other rows.
-    tenants: BTreeMap<String, CachedTenant>,
+    tenants: Vec<CachedTenant>,
+    /// The index in `tenants` of each name, and the index that was used last.
+    tenant_indexes: BTreeMap<String, usize>,
+    last_tenant: usize,
 }
 
 /// The cached rows of a tenant. See [`LogEntryTransaction::tenants`].
 #[derive(Default)]
 pub(crate) struct CachedTenant {
+    name: String,
     pub(crate) usage: TenantUsage,
     pub(crate) shapes: FilterShapesRow,
     has_new_shapes: bool,
@@ -77,8 +83,8 @@ impl<'a> LogEntryTransaction<'a> {
     ) -> Result<LogEntryTransaction<'a>, ReadError> {
         let quotas = crate::query::quotas(reader)?;
         Ok(LogEntryTransaction {
-            reader,
-            pending: WriteBuffer::default(),
+            pending: RowOverlay::new(reader),
+            members: ConnectedMemberCache::default(),
             buffer: Vec::new(),
             index,
             next_offset: 0,
@@ -89,7 +95,9 @@ impl<'a> LogEntryTransaction<'a> {
             eviction_budget: EvictionBudget::FULL,
             copied_bytes: 0,
             effects: Vec::new(),
-            tenants: BTreeMap::new(),
+            tenants: Vec::new(),
+            tenant_indexes: BTreeMap::new(),
+            last_tenant: 0,
         })
     }
 
@@ -121,11 +129,35 @@ impl<'a> LogEntryTransaction<'a> {
     }
 
     pub(crate) fn row<T: for<'b> Decode<'b, ()>>(&self, key: &[u8]) -> Result<Option<T>, ReadError> {
-        self.pending.get_borrowed(key, self.reader)?.map(|bytes| decode_row(key, &bytes)).transpose()
+        self.read(key, |bytes| decode_row(key, bytes))
+    }
+
+    /// See [`RowOverlay::read`].
+    pub(crate) fn read<T>(
+        &self,
+        key: &[u8],
+        parse: impl FnMut(&[u8]) -> Result<T, ReadError>,
+    ) -> Result<Option<T>, ReadError> {
+        self.pending.read(key, parse)
+    }
+
+    /// Like [`Self::row`], but does not decode a row that [`Self::put_queue`] has written.
+    pub(crate) fn queue(&self, key: &[u8]) -> Result<Option<QueueRow>, ReadError> {
+        self.pending.queue(key)
     }
 
     pub(crate) fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
-        Ok(self.get(key)?.is_some())
+        Ok(self.read(key, |_| Ok(()))?.is_some())
+    }
+
+    /// See [`ConnectedMemberCache::first`].
+    pub(crate) fn first_connected_member(
+        &mut self,
+        group: (&str, u64),
+        from: Position,
+        present: u32,
+    ) -> Result<Option<Position>, ReadError> {
+        self.members.first(&self.pending, group, from, present)
     }
 
     pub(crate) fn is_enabled(&self, rule: UpgradeRule) -> Result<bool, ReadError> {
@@ -134,8 +166,20 @@ impl<'a> LogEntryTransaction<'a> {
 
     pub(crate) fn put<T: Encode<()>>(&mut self, key: Vec<u8>, value: &T) {
         self.buffer.clear();
-        minicbor::encode(value, &mut self.buffer).expect("writing to memory does not fail");
-        self.pending.put_copy(key, &self.buffer);
+        encode_into(value, &mut self.buffer);
+        self.pending.put(key, self.buffer.clone());
+    }
+
+    /// Like [`Self::put`], but copies a payload only once.
+    pub(crate) fn put_large<T: Encode<()> + CborLen<()>>(&mut self, key: Vec<u8>, value: &T) {
+        let mut bytes = Vec::with_capacity(minicbor::len(value));
+        encode_into(value, &mut bytes);
+        self.pending.put(key, bytes);
+    }
+
+    /// Like [`Self::put`], but encodes only the row's last value in this entry.
+    pub(crate) fn put_queue(&mut self, key: Vec<u8>, row: QueueRow) {
+        self.pending.put_queue(key, row);
     }
 
     /// Writes a row that is not encoded as CBOR.
@@ -158,12 +202,32 @@ impl<'a> LogEntryTransaction<'a> {
     }
 
     fn tenant(&mut self, name: &str) -> Result<&mut CachedTenant, ReadError> {
-        if !self.tenants.contains_key(name) {
-            let usage = self.row(&keys::tenant_usage(name))?.unwrap_or_default();
-            let shapes = self.row(&keys::shapes(name))?.unwrap_or_default();
-            self.tenants.insert(name.to_owned(), CachedTenant { usage, shapes, ..CachedTenant::default() });
+        if self.tenants.get(self.last_tenant).is_none_or(|last| last.name != name) {
+            self.last_tenant = self.load_tenant(name)?;
         }
-        Ok(self.tenants.get_mut(name).expect("the tenant was just cached"))
+        Ok(&mut self.tenants[self.last_tenant])
+    }
+
+    /// Returns a tenant's index in the cache. The usage row of every cached tenant is written, even if it has
+    /// not changed, so loading a tenant affects the state digest.
+    fn load_tenant(&mut self, name: &str) -> Result<usize, ReadError> {
+        if let Some(index) = self.tenant_indexes.get(name) {
+            return Ok(*index);
+        }
+        let usage = self.row(&keys::tenant_usage(name))?.unwrap_or_default();
+        let shapes = self.row(&keys::shapes(name))?.unwrap_or_default();
+        self.tenant_indexes.insert(name.to_owned(), self.tenants.len());
+        self.tenants.push(CachedTenant { name: name.to_owned(), usage, shapes, ..CachedTenant::default() });
+        Ok(self.tenants.len() - 1)
+    }
+
+    /// Whether a tenant has retained messages. Unlike [`Self::usage`], this causes no write.
+    pub(crate) fn has_retained(&self, tenant: &str) -> Result<bool, ReadError> {
+        let usage = match self.tenant_indexes.get(tenant) {
+            Some(index) => self.tenants[*index].usage,
+            None => self.row(&keys::tenant_usage(tenant))?.unwrap_or_default(),
+        };
+        Ok(usage.retained > 0)
     }
 
     /// Returns a tenant's usage counters. The caller must update them with every row that they count.
@@ -181,8 +245,8 @@ impl<'a> LogEntryTransaction<'a> {
     }
 
     pub(crate) fn set_quota_settings(&mut self, tenant: &str, settings: QuotaSettings) {
-        if let Some(cached) = self.tenants.get_mut(tenant) {
-            cached.settings = Some(settings);
+        if let Some(index) = self.tenant_indexes.get(tenant) {
+            self.tenants[*index].settings = Some(settings);
         }
         if settings == QuotaSettings::default() {
             self.delete(keys::quota_settings(tenant));
@@ -264,7 +328,8 @@ impl<'a> LogEntryTransaction<'a> {
     }
 
     pub(crate) fn finish(mut self) -> (Vec<Write>, Vec<Effect>) {
-        for (name, tenant) in std::mem::take(&mut self.tenants) {
+        for (name, index) in std::mem::take(&mut self.tenant_indexes) {
+            let tenant = std::mem::take(&mut self.tenants[index]);
             self.put(keys::tenant_usage(&name), &tenant.usage);
             if tenant.has_new_shapes {
                 self.put(keys::shapes(&name), &tenant.shapes);
@@ -277,16 +342,16 @@ impl<'a> LogEntryTransaction<'a> {
         if let Some(quotas) = self.quotas.filter(|_| self.quotas != self.stored_quotas) {
             self.put(keys::quotas(), &quotas);
         }
-        (self.pending.into_writes().collect(), self.effects)
+        (self.pending.into_writes(), self.effects)
     }
 }
 
 impl Reader for LogEntryTransaction<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.pending.get(key, self.reader)
+        self.pending.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        self.pending.scan(from, to, limit, self.reader)
+        self.pending.scan(from, to, limit)
     }
 }

@@ -112,7 +112,7 @@ pub(super) fn leave(
     (group, number): GroupMember,
 ) -> Result<(), ReadError> {
     let member = keys::member(tenant, group, number);
-    let Some(queue) = transaction.row::<QueueRow>(&member)? else { return Ok(()) };
+    let Some(queue) = transaction.queue(&member)? else { return Ok(()) };
     let Some(mut row) = transaction.row::<SharedSubscriptionRow>(&keys::group(tenant, group))? else {
         return Ok(());
     };
@@ -173,7 +173,7 @@ pub(super) fn remove_message(
     transaction: &mut LogEntryTransaction<'_>,
     &RemoveSharedCommand { tenant, group, queue, message }: &RemoveSharedCommand<'_>,
 ) -> Result<Outcome, ReadError> {
-    let Some(member) = transaction.row::<QueueRow>(&keys::member(tenant, group, queue))? else {
+    let Some(member) = transaction.queue(&keys::member(tenant, group, queue))? else {
         return Ok(Outcome::Unknown);
     };
     if !transaction.is_enabled(UpgradeRule::Ordering)?
@@ -201,7 +201,7 @@ pub(super) fn choose(
 
 /// Returns a shared subscription and the queue of the member whose turn it is.
 pub(super) fn next_member(
-    transaction: &LogEntryTransaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     group: u64,
 ) -> Result<Option<(SharedSubscriptionRow, QueueRow)>, ReadError> {
@@ -209,38 +209,42 @@ pub(super) fn next_member(
     let Some(row) = row.filter(|row| row.members > 0) else { return Ok(None) };
     let after = row.last.0 + 1;
     for range in [(after, u64::MAX), (0, after)] {
-        if let Some(queue) = first_member(transaction, (tenant, group), row.present > 0, range)? {
+        if let Some(queue) = first_member(transaction, (tenant, group), row.present, range)? {
             return Ok(Some((row, queue)));
         }
     }
     Ok(None)
 }
 
-/// Returns the first member in a range of queue numbers. Former members keep their rows until a connected
-/// member has taken their messages.
+/// Returns the first member in a range of queue numbers, among the `present` connected members if there are
+/// any. Former members keep their rows until a connected member has taken their messages.
 fn first_member(
-    transaction: &LogEntryTransaction<'_>,
+    transaction: &mut LogEntryTransaction<'_>,
     (tenant, group): (&str, u64),
-    is_connected: bool,
+    present: u32,
     (mut from, to): (u64, u64),
 ) -> Result<Option<QueueRow>, ReadError> {
-    let table = if is_connected { keys::connected_member } else { keys::member };
-    let most = if is_connected { 1 } else { STEP_ROWS };
+    let key = |number| keys::member(tenant, group, Position(number));
+    let most = if present > 0 { 1 } else { STEP_ROWS };
     loop {
-        let rows = transaction.scan(
-            &table(tenant, group, Position(from)),
-            &table(tenant, group, Position(to)),
-            most,
-        )?;
-        for (found, _) in &rows {
-            let number = keys::last_number(found)?;
-            let queue = transaction.row::<QueueRow>(&keys::member(tenant, group, number))?;
+        let (connected, all): (Option<Position>, Vec<Position>);
+        let numbers = if present > 0 {
+            let first = transaction.first_connected_member((tenant, group), Position(from), present)?;
+            connected = first.filter(|number| number.0 < to);
+            connected.as_slice()
+        } else {
+            let rows = transaction.scan(&key(from), &key(to), most)?;
+            all = rows.iter().map(|(key, _)| keys::last_number(key)).collect::<Result<_, _>>()?;
+            all.as_slice()
+        };
+        for number in numbers {
+            let queue = transaction.queue(&key(number.0))?;
             if let Some(queue) = queue.filter(|queue| queue.subscribers > 0) {
                 return Ok(Some(queue));
             }
             from = number.0 + 1;
         }
-        if rows.len() < most || from == to || !transaction.is_enabled(UpgradeRule::SearchAllMembers)? {
+        if numbers.len() < most || from == to || !transaction.is_enabled(UpgradeRule::SearchAllMembers)? {
             return Ok(None);
         }
     }

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use minicbor::Decoder;
 use revoq_rows::{ReadError, Write};
 
-use crate::command::{FETCHED_MAX, GROUPS_MAX, SharedPublishCommand, WILLS_MAX};
+use crate::command::{FETCHED_MAX, GROUPS_MAX, Session, WILLS_MAX};
 use crate::entry::{CommandBatch, MessageLogEntry};
 use crate::keys;
 use crate::process::Process;
@@ -90,7 +90,7 @@ fn apply_node_batch(
         return Ok(());
     };
     let mut decoder = Decoder::new(batch.commands);
-    let (mut number, mut rejected) = (batch.first, Vec::new());
+    let (mut number, mut rejected, mut verified) = (batch.first, Vec::new(), None);
     let rejected_before = (number <= node.last).then(|| rejections::of(transaction, to)).transpose()?;
     let was_rejected = |number| rejected_before.as_ref().is_some_and(|before| before.may_contain(number));
     while decoder.position() < batch.commands.len() {
@@ -110,7 +110,7 @@ fn apply_node_batch(
             None => (origin.position, Outcome::Unknown),
             Some(LogCommand::Publish(_)) if was_rejected(number) => (origin.position, Outcome::Full),
             Some(command) if number <= node.last => recover_outcome(transaction, entry, origin, command)?,
-            Some(command) => (origin.position, perform(transaction, entry, origin, command)?),
+            Some(command) => (origin.position, perform(transaction, entry, origin, command, &mut verified)?),
         };
         if number > node.last && outcome == Outcome::Full && matches!(command, Some(LogCommand::Publish(_))) {
             rejected.push(number);
@@ -166,12 +166,17 @@ fn apply_leader_batch(
     Ok(())
 }
 
-fn perform(
+/// Applies a new command of a broker node. For `verified`, see [`publishing::publish`].
+fn perform<'b>(
     transaction: &mut LogEntryTransaction<'_>,
     entry: &Bytes,
     origin: CommandOrigin,
-    command: &LogCommand<'_>,
+    command: &LogCommand<'b>,
+    verified: &mut Option<Session<'b>>,
 ) -> Result<Outcome, ReadError> {
+    if !matches!(command, LogCommand::Publish(_)) {
+        *verified = None;
+    }
     let position = origin.position;
     match command {
         LogCommand::Claim(claim) => claims::claim(transaction, origin, claim),
@@ -183,7 +188,7 @@ fn perform(
         LogCommand::Unsubscribe { session, filter } => {
             subscriptions::unsubscribe(transaction, session, filter)
         }
-        LogCommand::Publish(publish) => publishing::publish(transaction, entry, position, publish),
+        LogCommand::Publish(publish) => publishing::publish(transaction, entry, position, publish, verified),
         LogCommand::ReleasePacketId { session, packet_id } => {
             progress::release_packet_id(transaction, session, *packet_id)
         }
@@ -192,17 +197,7 @@ fn perform(
         LogCommand::Progress { session, floor, finished, completed } => {
             progress::advance(transaction, session, *floor, finished, completed)
         }
-        LogCommand::PublishShared(SharedPublishCommand { tenant, message, groups }) => {
-            let message = entry.slice_ref(message);
-            publishing::share(
-                transaction,
-                tenant,
-                Position::START,
-                &message,
-                groups,
-                QueueRejectionHandling::BestEffort,
-            )
-        }
+        LogCommand::PublishShared(publish) => publishing::publish_shared(transaction, entry, publish),
         LogCommand::ConfirmWill(will) => wills::confirm(transaction, *will),
         LogCommand::CopyInFlight(copy) => copies::store(transaction, copy),
         LogCommand::RemoveShared(remove) => groups::remove_message(transaction, remove),

@@ -1,5 +1,7 @@
 //! The delivery progress and in-flight messages of persistent sessions.
 
+use std::borrow::Cow;
+
 use revoq_rows::ReadError;
 
 use super::{copies, queues};
@@ -9,16 +11,16 @@ use crate::records::{ConsumerActivity, DeliveryProgressRow, QueueMembership};
 use crate::transaction::LogEntryTransaction;
 use crate::{Outcome, Position};
 
-/// Returns the progress of a session, if the session is persistent and this claim is still current.
-pub(super) fn current(
+/// Whether the session is persistent and this claim is still current.
+pub(super) fn is_current(
     transaction: &LogEntryTransaction<'_>,
     session: &Session<'_>,
-) -> Result<Option<DeliveryProgressRow>, ReadError> {
-    let row = transaction.row::<DeliveryProgressRow>(&keys::progress(session.tenant, session.number))?;
-    Ok(row.filter(|row| row.claim == session.claim))
+) -> Result<bool, ReadError> {
+    let key = keys::progress(session.tenant, session.number);
+    Ok(transaction.read(&key, |bytes| DeliveryProgressRow::decode_claim(&key, bytes))? == Some(session.claim))
 }
 
-/// Like [`current`], but also for the final report of the connection that was just taken over.
+/// Returns the progress of a session, if this claim is current or its connection was just taken over.
 pub(super) fn reported_by(
     transaction: &LogEntryTransaction<'_>,
     session: &Session<'_>,
@@ -82,7 +84,7 @@ pub(super) fn release_packet_id(
     session: &Session<'_>,
     packet_id: u16,
 ) -> Result<Outcome, ReadError> {
-    if current(transaction, session)?.is_none() {
+    if !is_current(transaction, session)? {
         return Ok(Outcome::TakenOver);
     }
     transaction.delete(keys::received(session.tenant, session.number, packet_id));
@@ -134,11 +136,16 @@ pub(super) fn advance(
     change(transaction, session, true, |transaction, row| {
         let resent = possibly_resent(row);
         let is_over = |position: &Position| resent.iter().all(|known| known.message != Some(*position));
-        let finished: Vec<Position> = finished.iter().copied().filter(is_over).collect();
+        let mut finished = Cow::from(finished);
+        if !resent.is_empty() {
+            finished.to_mut().retain(is_over);
+        }
+        let mut sorted = if row.exchanges.is_empty() { Vec::new() } else { finished.to_vec() };
+        sorted.sort_unstable();
         row.exchanges.retain(|exchange| {
             resent.contains(exchange)
                 || !completed.contains(&exchange.packet_id)
-                    && exchange.message.is_none_or(|message| !finished.contains(&message))
+                    && exchange.message.is_none_or(|message| sorted.binary_search(&message).is_err())
         });
         finish(transaction, session, row, floor, &finished)
     })

@@ -7,7 +7,7 @@ use revoq_mqtt::{QoS, Topic};
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
 use super::{QueueRejectionHandling, groups, handovers, progress, queues, quotas};
-use crate::command::{GROUPS_MAX, PublishCommand, Session};
+use crate::command::{GROUPS_MAX, PublishCommand, Session, SharedPublishCommand};
 use crate::keys;
 use crate::quota::cost;
 use crate::records::{MessageRow, QueueMembership, QueueRow, RetainedRow, SessionRow, WillRow};
@@ -15,11 +15,14 @@ use crate::topics::TopicLevels;
 use crate::transaction::LogEntryTransaction;
 use crate::{Client, Effect, Outcome, Position, UpgradeRule};
 
-pub(super) fn publish(
+/// `verified` is a session whose claim is known to be current. A publish changes no claim, so consecutive
+/// publishes of one session need only one check.
+pub(super) fn publish<'b>(
     transaction: &mut LogEntryTransaction<'_>,
     entry: &Bytes,
     position: Position,
-    publish: &PublishCommand<'_>,
+    publish: &PublishCommand<'b>,
+    verified: &mut Option<Session<'b>>,
 ) -> Result<Outcome, ReadError> {
     let PublishCommand { tenant, session, packet_id, message, groups, claimant } = publish;
     if !keys::is_tenant(tenant) || session.is_some_and(|session| session.tenant != *tenant) {
@@ -34,7 +37,9 @@ pub(super) fn publish(
     let Some(session) = session else {
         return store_and_share(transaction, tenant, (position, Position::START), &message, groups);
     };
-    if progress::current(transaction, session)?.is_none() {
+    if *verified == Some(*session) || progress::is_current(transaction, session)? {
+        *verified = Some(*session);
+    } else {
         if !handovers::is_in_progress(transaction, tenant, session.claim)? {
             return Ok(Outcome::TakenOver);
         }
@@ -86,6 +91,8 @@ fn store_and_share(
     if member_rejects(transaction, tenant, groups, message.len())? {
         return Ok(Outcome::Full);
     }
+    let Some(parsed) = parse(message) else { return Ok(Outcome::Unknown) };
+    let message = (message, &parsed);
     match store(transaction, tenant, (position, publisher), message, QueueRejectionHandling::AllOrNone)? {
         Outcome::Published(is_wanted) if !groups.is_empty() => {
             let shared =
@@ -123,21 +130,35 @@ fn member_rejects(
     Ok(false)
 }
 
+/// Decodes a message without copying it. Returns `None` if it is invalid.
+pub(super) fn parse(message: &Bytes) -> Option<Message> {
+    Message::decode(&mut message.clone(), ClockEpoch(0)).ok()
+}
+
+/// See [`LogCommand::PublishShared`](crate::LogCommand::PublishShared).
+pub(super) fn publish_shared(
+    transaction: &mut LogEntryTransaction<'_>,
+    entry: &Bytes,
+    SharedPublishCommand { tenant, message, groups }: &SharedPublishCommand<'_>,
+) -> Result<Outcome, ReadError> {
+    let (message, admission) = (entry.slice_ref(message), QueueRejectionHandling::BestEffort);
+    let Some(parsed) = parse(&message) else { return Ok(Outcome::Unknown) };
+    share(transaction, tenant, Position::START, (&message, &parsed), groups, admission)
+}
+
 /// Stores a message once for each of these shared subscriptions, for one of its members.
-pub(super) fn share(
+fn share(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     publisher: Position,
-    message: &Bytes,
+    (message, parsed): (&Bytes, &Message),
     groups: &[u64],
     admission: QueueRejectionHandling,
 ) -> Result<Outcome, ReadError> {
-    let parsed = Message::decode(&mut message.clone(), ClockEpoch(0));
-    let Some(parsed) = parsed.ok().filter(|parsed| parsed.qos() > QoS::AtMostOnce && keys::is_tenant(tenant))
-    else {
+    if parsed.qos() == QoS::AtMostOnce || !keys::is_tenant(tenant) {
         return Ok(Outcome::Unknown);
-    };
-    let (mut outcome, expires) = (Outcome::Published(false), expires(transaction, &parsed));
+    }
+    let (mut outcome, expires) = (Outcome::Published(false), expires(transaction, parsed));
     for group in groups.iter().take(GROUPS_MAX) {
         let Some(member) = groups::choose(transaction, tenant, *group)? else { continue };
         let position = transaction.advance();
@@ -169,29 +190,26 @@ pub(super) fn store(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     (position, publisher): (Position, Position),
-    message: &Bytes,
+    (message, parsed): (&Bytes, &Message),
     admission: QueueRejectionHandling,
 ) -> Result<Outcome, ReadError> {
-    let Ok(parsed) = Message::decode(&mut message.clone(), ClockEpoch(0)) else {
-        return Ok(Outcome::Unknown);
-    };
     let mut wanted = match parsed.qos() {
         QoS::AtMostOnce => Vec::new(),
         _ => matching(transaction, tenant, parsed.topic())?,
     };
     if admission == QueueRejectionHandling::AllOrNone
         && (quotas::rejects(transaction, tenant, &mut wanted, cost(message.len()))?
-            || lacks_disk_to_retain(transaction, tenant, &parsed, message.len())?)
+            || lacks_disk_to_retain(transaction, tenant, parsed, message.len())?)
     {
         return Ok(Outcome::Full);
     }
     if parsed.retain() {
-        retain(transaction, tenant, position, &parsed, message)?;
+        retain(transaction, tenant, position, parsed, message)?;
     }
     if wanted.is_empty() {
         return Ok(Outcome::Published(false));
     }
-    let expires = expires(transaction, &parsed);
+    let expires = expires(transaction, parsed);
     enqueue_message(transaction, tenant, (position, publisher), wanted, (message, expires), admission)
 }
 
@@ -247,7 +265,7 @@ fn put(
     if let Some(expires) = row.expires {
         transaction.mark(keys::timer(expires, &key));
     }
-    transaction.put(key, row);
+    transaction.put_large(key, row);
     transaction.charge_disk(cost(row.message.len()));
     let usage = transaction.usage(tenant)?;
     (usage.queued, usage.queued_bytes) = (usage.queued + 1, usage.queued_bytes + row.message.len() as u64);
@@ -310,7 +328,7 @@ fn enqueue(
         if row.count - row.before > transaction.limits.queue_messages {
             queues::make_room(transaction, tenant, &mut row)?;
         }
-        transaction.put(key, &row);
+        transaction.put_queue(key, row);
     }
     Ok(queued)
 }
@@ -321,18 +339,19 @@ fn matching(
     tenant: &str,
     topic: &Topic,
 ) -> Result<Vec<(Vec<u8>, QueueRow)>, ReadError> {
+    let (shapes, mut matching) = (transaction.shapes(tenant)?.len(), Vec::new());
+    if shapes == 0 {
+        return Ok(matching);
+    }
     let levels = TopicLevels::of(topic);
-    let shapes = transaction.shapes(tenant)?.iter().filter(|(shape, _)| levels.fit(shape));
-    let key = |(shape, _): &(String, u64)| {
-        let mut key = keys::filters(tenant);
-        key.reserve(topic.len() + shape.len());
+    for index in 0..shapes {
+        let (shape, _) = &transaction.shapes(tenant)?[index];
+        if !levels.fit(shape) {
+            continue;
+        }
+        let mut key = keys::filters_with_capacity(tenant, topic.len() + shape.len());
         levels.put_filter(shape, &mut key);
-        key
-    };
-    let keys: Vec<_> = shapes.map(key).collect();
-    let mut matching = Vec::new();
-    for key in keys {
-        if let Some(row) = transaction.row::<QueueRow>(&key)? {
+        if let Some(row) = transaction.queue(&key)? {
             matching.push((key, row));
         }
     }
@@ -380,7 +399,7 @@ fn retain(
     if let Some(expires) = expires {
         transaction.mark(keys::timer(expires, &key));
     }
-    transaction.put(key, &RetainedRow { position, message, expires });
+    transaction.put_large(key, &RetainedRow { position, message, expires });
     Ok(())
 }
 
@@ -413,17 +432,18 @@ fn may_retain(
 /// Deletes a retained message along with its timer and its share of the counters. Returns its length, or 0 if
 /// there is none.
 fn remove(transaction: &mut LogEntryTransaction<'_>, tenant: &str, key: &[u8]) -> Result<usize, ReadError> {
-    let Some(row) = transaction.get(key)? else { return Ok(0) };
-    let RetainedRow { message, expires, .. } = decode_row(key, &row)?;
+    let summary = transaction.read(key, |bytes| {
+        decode_row(key, bytes).map(|row: RetainedRow<'_>| (row.message.len(), row.expires))
+    })?;
+    let Some((len, expires)) = summary else { return Ok(0) };
     let usage = transaction.usage(tenant)?;
-    (usage.retained, usage.retained_bytes) =
-        (usage.retained - 1, usage.retained_bytes - message.len() as u64);
+    (usage.retained, usage.retained_bytes) = (usage.retained - 1, usage.retained_bytes - len as u64);
     if let Some(expires) = expires {
         transaction.delete(keys::timer(expires, key));
     }
     transaction.delete(key.to_vec());
-    transaction.release_disk(cost(message.len()));
-    Ok(message.len())
+    transaction.release_disk(cost(len));
+    Ok(len)
 }
 
 /// Deletes the retained message of a topic, unless it was published after `until`.

@@ -31,8 +31,9 @@ pub(super) fn remove(
     is_selected: impl Fn(&QueueMembership) -> bool,
 ) -> Result<(bool, usize), ReadError> {
     let key = keys::message(tenant, position);
-    let Some(bytes) = transaction.get(&key)? else { return Ok((true, 0)) };
-    let MessageRow { filters, message, expires, .. } = decode_row(&key, &bytes)?;
+    let Some(MessageSummary { filters, len, expires }) = summary(transaction, &key)? else {
+        return Ok((true, 0));
+    };
     let mut left = 0;
     for queued in &filters {
         let row = keys::queued(tenant, queued.filter, position);
@@ -47,16 +48,30 @@ pub(super) fn remove(
         }
     }
     if left > 0 {
-        return Ok((false, message.len()));
+        return Ok((false, len));
     }
     if let Some(expires) = expires {
         transaction.delete(keys::timer(expires, &key));
     }
     transaction.delete_once(key);
     let usage = transaction.usage(tenant)?;
-    (usage.queued, usage.queued_bytes) = (usage.queued - 1, usage.queued_bytes - message.len() as u64);
-    transaction.release_disk(quota::cost(message.len()));
-    Ok((true, message.len()))
+    (usage.queued, usage.queued_bytes) = (usage.queued - 1, usage.queued_bytes - len as u64);
+    transaction.release_disk(quota::cost(len));
+    Ok((true, len))
+}
+
+/// A [`MessageRow`] without its payload.
+struct MessageSummary {
+    filters: Vec<QueueMembership>,
+    len: usize,
+    expires: Option<u64>,
+}
+
+fn summary(transaction: &LogEntryTransaction<'_>, key: &[u8]) -> Result<Option<MessageSummary>, ReadError> {
+    transaction.read(key, |bytes| {
+        let MessageRow { filters, message, expires, .. } = decode_row(key, bytes)?;
+        Ok(MessageSummary { filters, len: message.len(), expires })
+    })
 }
 
 /// Deletes a queued message that has expired.
@@ -77,8 +92,7 @@ pub(super) fn cancel_expiry(
     position: Position,
 ) -> Result<(), ReadError> {
     let key = keys::message(tenant, position);
-    let Some(bytes) = transaction.get(&key)? else { return Ok(()) };
-    if let Some(expires) = decode_row::<MessageRow<'_>>(&key, &bytes)?.expires {
+    if let Some(expires) = summary(transaction, &key)?.and_then(|summary| summary.expires) {
         transaction.delete(keys::timer(expires, &key));
     }
     Ok(())

@@ -121,8 +121,8 @@ pub(super) fn enqueue(
         }
         let entry = row.push(cost, transaction.time);
         transaction.put(keys::queued(tenant, row.number, position), &entry);
-        transaction.put(key, &row);
         queued.push(QueueMembership { filter: row.number, only: row.only });
+        transaction.put_queue(key, row);
     }
     Ok(queued)
 }
@@ -192,7 +192,7 @@ pub(super) fn evict(
     let mut budget = EvictionBudget::FULL;
     for queue in queues.iter().take(EVICTED_QUEUES_MAX) {
         let Some(key) = keys::of_queue(tenant, &queue.0) else { return Ok(Outcome::Unknown) };
-        let Some(mut row) = transaction.row::<QueueRow>(&key)? else { continue };
+        let Some(mut row) = transaction.queue(&key)? else { continue };
         // The settings or the usage may have changed since the leader selected the queue.
         let quota =
             transaction.quota(tenant)?.filter(|quota| quota.overflow == QueueOverflowPolicy::DropOldest);

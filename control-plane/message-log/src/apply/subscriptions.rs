@@ -24,7 +24,7 @@ pub(super) fn subscribe(
 ) -> Result<Outcome, ReadError> {
     let SubscribeCommand { session, filter, terms, .. } = subscribe;
     let Some(is_queued) = is_queued(subscribe) else { return Ok(Outcome::Unknown) };
-    if progress::current(transaction, session)?.is_none() {
+    if !progress::is_current(transaction, session)? {
         return Ok(Outcome::TakenOver);
     }
     let key = keys::subscription(session.tenant, session.number, filter);
@@ -110,6 +110,7 @@ fn has_retained_to_read(
     if !terms.options.retain_handling.sends(is_new)
         || filter.is_shared()
         || terms.options.qos == QoS::AtMostOnce
+        || !transaction.has_retained(subscribe.session.tenant)?
     {
         return Ok(false);
     }
@@ -125,7 +126,7 @@ fn join(
     filter: &str,
 ) -> Result<Option<QueueRow>, ReadError> {
     let key = keys::filter(session.tenant, filter);
-    let row = match transaction.row::<QueueRow>(&key)? {
+    let row = match transaction.queue(&key)? {
         Some(row) => QueueRow { subscribers: row.subscribers + 1, only: None, ..row },
         None => {
             let (shape, shapes) = (shape(filter), transaction.shapes(session.tenant)?);
@@ -149,7 +150,7 @@ pub(super) fn recover_outcome(
     subscribe: &SubscribeCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let SubscribeCommand { session, filter, .. } = subscribe;
-    if progress::current(transaction, session)?.is_none() {
+    if !progress::is_current(transaction, session)? {
         return Ok(Outcome::TakenOver);
     }
     let row = transaction.row(&keys::subscription(session.tenant, session.number, filter))?;
@@ -165,7 +166,7 @@ pub(super) fn unsubscribe(
     session: &Session<'_>,
     filter: &str,
 ) -> Result<Outcome, ReadError> {
-    if progress::current(transaction, session)?.is_none() {
+    if !progress::is_current(transaction, session)? {
         return Ok(Outcome::TakenOver);
     }
     let key = keys::subscription(session.tenant, session.number, filter);
@@ -211,7 +212,7 @@ fn leave(
     }
     transaction.delete(keys::subscriber(tenant, number, session));
     let key = keys::filter(tenant, filter);
-    let Some(row) = transaction.row::<QueueRow>(&key)? else { return Ok(()) };
+    let Some(row) = transaction.queue(&key)? else { return Ok(()) };
     if row.subscribers > 1 {
         let left = row.subscribers - 1;
         let last = if left == 1 {
@@ -267,7 +268,7 @@ pub(super) fn fetch(
         advance_cursor(transaction, session, &RetainedCursor { filter, next: *next })?;
         return Ok(Outcome::Done);
     }
-    if progress::current(transaction, session)?.is_none() {
+    if !progress::is_current(transaction, session)? {
         return Ok(Outcome::TakenOver);
     }
     let key = keys::subscription(session.tenant, session.number, filter);

@@ -108,13 +108,10 @@ pub(super) fn publish(
     let mut message = BytesMut::new();
     will.received_at(MonotonicMillis(transaction.time)).encode(ClockEpoch(0), &mut message);
     let (position, message) = (transaction.advance(), message.freeze());
-    publishing::store(
-        transaction,
-        tenant,
-        (position, Position::START),
-        &message,
-        QueueRejectionHandling::BestEffort,
-    )?;
+    if let Some(parsed) = publishing::parse(&message) {
+        let admission = QueueRejectionHandling::BestEffort;
+        publishing::store(transaction, tenant, (position, Position::START), (&message, &parsed), admission)?;
+    }
     client.into_iter().try_for_each(|client| handovers::begin_step(transaction, client, position))?;
     let (author, is_ordered) =
         (client.map(|client| ClientKey(client.to_vec())), transaction.is_enabled(UpgradeRule::Ordering)?);

@@ -11,6 +11,8 @@ use crate::records::{DeliveryProgressRow, MessageRow, SubscriptionRow};
 
 /// The size in bytes at which [`scan_page`] stops.
 const SCAN_BYTES: usize = 1024 * 1024;
+/// The number of rows to read at a time, if they may be large.
+pub(super) const ROWS_PER_SCAN: usize = 8;
 
 /// A page of queued messages for a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,7 +117,6 @@ pub(super) fn scan_page(
     to: &[u8],
     limit: usize,
 ) -> Result<Rows, ReadError> {
-    const ROWS_PER_SCAN: usize = 8;
     let (mut from, mut rows, mut bytes) = (from.to_vec(), Rows::new(), 0);
     loop {
         let found = reader.scan(&from, to, ROWS_PER_SCAN)?;

@@ -2,7 +2,7 @@
 
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
-use super::pages::scan_page;
+use super::pages::ROWS_PER_SCAN;
 use super::{SessionResumeState, Subscription, each_with_prefix, row};
 use crate::records::{DeliveryProgressRow, SubscriptionRow};
 use crate::{Position, keys};
@@ -69,10 +69,8 @@ pub fn subscriptions(
     loop {
         let after = found.last().map_or(after, |last| last.filter.as_str());
         let from = [&below[..], after.as_bytes(), &[0]].concat();
-        let rows = scan_page(reader, &from, &to, usize::MAX)?;
-        if rows.is_empty() {
-            return Ok((found, false));
-        }
+        let rows = reader.scan(&from, &to, ROWS_PER_SCAN)?;
+        let is_last = rows.len() < ROWS_PER_SCAN;
         for (key, row) in rows {
             let SubscriptionRow { terms, filter: number, reads_after, .. } = decode_row(&key, &row)?;
             let filter = String::from_utf8_lossy(&key[below.len()..]).into_owned();
@@ -81,6 +79,9 @@ pub fn subscriptions(
             if bytes >= bytes_max {
                 return Ok((found, true));
             }
+        }
+        if is_last {
+            return Ok((found, false));
         }
     }
 }
