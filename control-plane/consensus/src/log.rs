@@ -13,6 +13,7 @@ use rocksdb::{Range, WriteBatch};
 use crate::Error;
 use crate::config::APPEND_BYTES_MAX;
 use crate::gaps::first_gap;
+use crate::log_cache::LogCache;
 use crate::log_size::LogSize;
 use crate::reader::{upper_bound, walk};
 use crate::store::{GroupStore, state_meta};
@@ -29,6 +30,7 @@ pub(crate) struct LogStore {
     /// A cache of the stored vote, which openraft reads around every read of entries.
     vote: Arc<RwLock<Option<Vote>>>,
     log_size: Arc<LogSize>,
+    cache: Arc<RwLock<LogCache>>,
 }
 
 /// Number of segments in which the size of an existing log is estimated at startup.
@@ -37,7 +39,7 @@ const ESTIMATE_SEGMENTS: u64 = 64;
 impl LogStore {
     pub(crate) fn open(store: Arc<GroupStore>) -> Result<Self, Error> {
         let vote = Arc::new(RwLock::new(store.meta(VOTE)?));
-        let log = Self { store, vote, log_size: Arc::default() };
+        let log = Self { store, vote, log_size: Arc::default(), cache: Arc::default() };
         if let Some(reason) = log.find_damage()? {
             return Err(log.store.shared.database.damaged(reason));
         }
@@ -102,20 +104,26 @@ impl LogStore {
     fn add(&self, entries: impl IntoIterator<Item = LogEntry>) -> io::Result<()> {
         let family = self.store.log_family()?;
         let mut batch = WriteBatch::default();
-        let mut sizes = Vec::new();
+        let mut added = Vec::new();
         for entry in entries {
             let row = encode(&entry)?;
             batch.put_cf(&family, key(entry.log_id.index), &row);
-            sizes.push((entry.log_id.index, row.len() as u64));
+            added.push((entry, row.len()));
         }
         self.write(batch)?;
-        sizes.into_iter().for_each(|(index, bytes)| self.log_size.append(index, bytes));
+        for (entry, bytes) in added {
+            self.log_size.append(entry.log_id.index, bytes as u64);
+            self.cache.write().append(entry, bytes);
+        }
         Ok(())
     }
 
     /// Reads the entries `from..to` in one atomic read. Stops at `bytes_max`, but always returns the first
     /// entry.
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
+        if let Some(entries) = self.cache.read().read(from, to, bytes_max) {
+            return Ok(entries);
+        }
         let family = self.store.log_family()?;
         let mut entries = Vec::new();
         if to == from + 1 {
@@ -165,6 +173,7 @@ impl LogStore {
     }
 
     fn remove(&self, batch: &mut WriteBatch, from: u64, to: u64) -> io::Result<()> {
+        self.cache.write().clear();
         batch.delete_range_cf(&self.store.log_family()?, key(from), key(to));
         Ok(())
     }
