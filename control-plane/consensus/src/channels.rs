@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use revoq_proto::v1::RaftCall;
 use revoq_proto::v1::raft_call::Kind;
 use revoq_proto::v1::raft_client::RaftClient;
+use tokio::runtime::Handle;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
@@ -57,21 +58,29 @@ pub(crate) struct ReplicaChannels {
     pub(crate) group: u32,
     dial: Arc<dyn Dial>,
     features: Arc<Features>,
+    /// The group's runtime. A channel runs where it was created, which must not depend on its first user.
+    runtime: Handle,
     open: Mutex<HashMap<(String, TrafficClass), RaftClient<Channel>>>,
 }
 
 impl ReplicaChannels {
     pub(crate) fn new(group: u32, dial: Arc<dyn Dial>, features: Arc<Features>) -> Self {
-        Self { group, dial, features, open: Mutex::new(HashMap::new()) }
+        Self { group, dial, features, runtime: Handle::current(), open: Mutex::new(HashMap::new()) }
     }
 
-    pub(crate) fn client(&self, address: &str, class: TrafficClass) -> Result<RaftClient<Channel>, Error> {
+    pub(crate) fn client(
+        &self,
+        address: &str,
+        class: TrafficClass,
+    ) -> Result<RaftClient<Channel>, CallError> {
         let mut open = self.open.lock();
         let key = (address.to_owned(), class);
         if let Some(client) = open.get(&key) {
             return Ok(client.clone());
         }
-        let client = RaftClient::new(self.dial.channel(address)?)
+        let _runtime = self.runtime.enter();
+        let channel = self.dial.channel(address).map_err(|e| CallError::Unsent(e.to_string()))?;
+        let client = RaftClient::new(channel)
             .max_decoding_message_size(MESSAGE_SIZE_MAX)
             .max_encoding_message_size(MESSAGE_SIZE_MAX);
         open.insert(key, client.clone());
@@ -95,14 +104,24 @@ impl ReplicaChannels {
         payload: Vec<u8>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        let mut client = self.client(address, class).map_err(|e| CallError::Unsent(e.to_string()))?;
+        let reply = self.send(address, class, self.request(node, kind, payload));
+        tokio::time::timeout(timeout, reply).await.unwrap_or(Err(CallError::Timeout(timeout)))
+    }
+
+    /// Addresses a request to the replica `node` of this group.
+    pub(crate) fn request(&self, node: u64, kind: Kind, payload: Vec<u8>) -> RaftCall {
         let (group, kind, payload) = (self.group, kind.into(), payload.into());
-        let call = self.features.guard(RaftCall { group, kind, payload, node, ..RaftCall::default() });
-        match tokio::time::timeout(timeout, client.call(call)).await {
-            Ok(Ok(reply)) => Ok(reply.into_inner().payload),
-            Ok(Err(status)) => Err(CallError::from(status)),
-            Err(_) => Err(CallError::Timeout(timeout)),
-        }
+        self.features.guard(RaftCall { group, kind, payload, node, ..RaftCall::default() })
+    }
+
+    /// Like [`ReplicaChannels::call`], without a timeout.
+    pub(crate) async fn send(
+        &self,
+        address: &str,
+        class: TrafficClass,
+        call: RaftCall,
+    ) -> Result<Bytes, CallError> {
+        Ok(self.client(address, class)?.call(call).await?.into_inner().payload)
     }
 }
 

@@ -43,8 +43,8 @@ pub struct Config {
     pub node: u64,
     /// The group id, which distinguishes groups that share a store.
     pub group: u32,
-    /// The leader's heartbeat interval. openraft checks its timers every 13/64 of this interval, so each
-    /// timer may fire late by up to a fifth of the interval.
+    /// The leader's heartbeat interval. openraft checks the election timer every 13/64 of this interval, so
+    /// that timer may fire late by up to a fifth of the interval.
     pub heartbeat: Duration,
     /// The minimum election timeout. A follower first waits `election_max` for a silent leader, and then
     /// waits at least this timeout before it starts an election.
@@ -52,6 +52,9 @@ pub struct Config {
     /// The maximum election timeout. A dead leader is replaced within twice this time, unless the vote is
     /// split.
     pub election_max: Duration,
+    /// How long the leader waits for another entry to carry a new commit index to a follower, before it sends
+    /// the index alone. [`crate::Group::wait_applied`] on the follower ends the wait.
+    pub commit_notice_delay: Duration,
     /// The interval between comparisons of the replicas' state digests.
     pub compare: Duration,
     /// The log is compacted after this many entries, and a compaction retains at most this many entries.
@@ -79,6 +82,7 @@ impl Config {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(300),
             election_max: Duration::from_millis(600),
+            commit_notice_delay: Duration::ZERO,
             compare: Duration::from_secs(1),
             snapshot_logs: 20_000,
             log_bytes_max: None,

@@ -6,14 +6,17 @@
 //!
 //! ```text
 //!   propose ─▶ leader: log append ─┬─▶ flusher thread (one fdatasync for all groups) ─┐
-//!                                  └─▶ Raft.Call append ─▶ followers: append, flush ──┴─▶ commit
+//!                                  └─▶ Raft.Append ──────▶ followers: append, flush ──┴─▶ commit
 //!                                                                                          │
 //!       response ◀── publish ◀── one batch: rows, change rows, applied, digest ◀── Machine::apply
 //! ```
 //!
 //! The state is written without RocksDB's write-ahead log. After a crash it reverts to its last flush, and
 //! the Raft log is replayed from there. The Raft log is therefore never purged beyond the flushed state.
+//! With [`Budget::write_back`], rows are also held back in memory before they are written to RocksDB.
 
+mod append_stream;
+mod blocking;
 mod channels;
 mod config;
 mod digest;
@@ -22,7 +25,9 @@ mod features;
 mod force_recover;
 mod gaps;
 mod group;
+mod handoff;
 mod log;
+mod log_cache;
 mod log_size;
 mod machine;
 mod network;
@@ -47,6 +52,6 @@ pub use group::{Group, Leadership, Member, Progress, Proof, Proposed, Status};
 pub use machine::{Applied, Machine};
 pub use reader::StateReader;
 pub use seed::Beginning;
-pub use service::{HostedGroup, RaftService, service};
+pub use service::{CallerCheck, HostedGroup, RaftService, service};
 pub use snapshot::TransferCounts;
-pub use store::{Budget, DiskUsage, Store};
+pub use store::{Budget, DiskUsage, Store, WriteBackUsage};

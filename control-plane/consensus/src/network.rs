@@ -1,27 +1,29 @@
 //! openraft's network interface, implemented on the `Raft` gRPC service.
-use std::future::Future;
+use std::future::{Future, ready};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use revoq_proto::v1::raft_call::Kind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::sleep;
-use tokio_stream::StreamExt as _;
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tracing::{info, warn};
 
+use crate::append_stream::AppendStream;
 use crate::channels::{CallError, ReplicaChannels, TrafficClass};
 use crate::config::{APPEND_RATE_MIN, APPEND_TIMEOUT};
 use crate::log_size::LogSize;
@@ -32,9 +34,12 @@ use crate::types::{TypeConfig, Vote, decode, encode};
 /// The delay before another snapshot is sent to a replica that had no space for the last one.
 const REFUSAL_DELAY: Duration = Duration::from_secs(10);
 
+type AppendResults<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+
 /// Creates the per-peer clients for openraft.
 pub(crate) struct NetworkFactory {
     pub(crate) node: u64,
+    pub(crate) commit_notice_delay: Duration,
     pub(crate) channels: Arc<ReplicaChannels>,
     pub(crate) store: Arc<GroupStore>,
     pub(crate) log_size: Arc<LogSize>,
@@ -48,6 +53,8 @@ impl NetworkFactory {
             target,
             address: node.addr.clone(),
             class,
+            appends: AppendStream::new(Arc::clone(&self.channels), node.addr.clone(), target, class),
+            commit_notice_delay: self.commit_notice_delay,
             channels: Arc::clone(&self.channels),
             store: Arc::clone(&self.store),
             log_size: Arc::clone(&self.log_size),
@@ -78,6 +85,8 @@ pub(crate) struct PeerClient {
     target: u64,
     address: String,
     class: TrafficClass,
+    appends: AppendStream,
+    commit_notice_delay: Duration,
     channels: Arc<ReplicaChannels>,
     store: Arc<GroupStore>,
     log_size: Arc<LogSize>,
@@ -93,10 +102,30 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<Resp, RPCError<TypeConfig>> {
         let payload = encode(request).map_err(|e| NetworkError::new(&e))?;
-        let timeout = timeout + Duration::from_millis(payload.len() as u64 * 1000 / APPEND_RATE_MIN);
         let response =
             self.channels.call(&self.address, self.target, self.class, kind, payload, timeout).await;
         response.map_err(|e| self.rpc_error(&e, action)).and_then(|bytes| parse(&bytes))
+    }
+
+    /// Returns the next request to send. A request without entries is held back, because the request after it
+    /// carries the same information. The input of a heartbeat or a probe ends at once, so neither is delayed.
+    async fn next_request(
+        &mut self,
+        input: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
+    ) -> Option<AppendEntriesRequest<TypeConfig>> {
+        let mut request = input.next().await?;
+        let deadline = Instant::now() + self.commit_notice_delay;
+        while request.entries.is_empty() && !self.commit_notice_delay.is_zero() {
+            let later = tokio::select! {
+                biased;
+                later = input.next() => later,
+                () = self.appends.commit_requested() => None,
+                () = sleep_until(deadline) => None,
+            };
+            let Some(later) = later else { break };
+            request = later;
+        }
+        Some(request)
     }
 
     fn rpc_error(&self, error: &CallError, action: RPCTypes) -> RPCError<TypeConfig> {
@@ -174,8 +203,37 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let reason = "the entries are about to be purged, so the replica needs a snapshot";
             return Err(NetworkError::new(&io::Error::other(reason)).into());
         }
-        let timeout = option.hard_ttl().max(APPEND_TIMEOUT);
-        self.call(Kind::Append, RPCTypes::AppendEntries, &rpc, timeout).await
+        let payload = encode(&rpc).map_err(|e| NetworkError::new(&e))?;
+        drop(rpc);
+        let transfer = Duration::from_millis(payload.len() as u64 * 1000 / APPEND_RATE_MIN);
+        let timeout = option.hard_ttl().max(APPEND_TIMEOUT) + transfer;
+        let response = tokio::time::timeout(timeout, self.appends.send(payload)).await;
+        let response = response.unwrap_or(Err(CallError::Timeout(timeout)));
+        parse(&response.map_err(|e| self.rpc_error(&e, RPCTypes::AppendEntries))?)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendResults<'s>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        // No request is read while another is in flight. openraft would count it as acknowledged by the
+        // earlier response, and could confirm its leadership falsely.
+        let results = stream::unfold(Some((self, input.fuse(), option)), |state| async move {
+            let (peer, mut input, option) = state?;
+            let request = peer.next_request(&mut input).await?;
+            let previous = request.prev_log_id;
+            let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+            let response = peer.append_entries(request, option.clone()).await;
+            let result = response.map(|response| response.into_stream_result(previous, last));
+            let is_accepted = matches!(result, Ok(Ok(matching)) if matching == last);
+            Some((result, is_accepted.then_some((peer, input, option))))
+        });
+        let results: AppendResults<'s> = Box::pin(results);
+        Box::pin(ready(Ok(results)))
     }
 
     async fn vote(

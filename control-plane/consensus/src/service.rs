@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use revoq_proto::v1::raft_call::Kind;
 use revoq_proto::v1::raft_server::{Raft, RaftServer};
 use revoq_proto::v1::{RaftCall, RaftReply, RaftSnapshotChunk};
+use tokio::sync::watch;
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -40,27 +42,96 @@ pub fn service(groups: impl IntoIterator<Item = HostedGroup>) -> RaftServer<Raft
         .max_encoding_message_size(MESSAGE_SIZE_MAX)
 }
 
+/// Checks that a caller is still authorized. If the host adds it to the extensions of a `Raft.Append` request, it
+/// runs before each call of that stream, which can outlast the caller's membership.
+#[derive(Clone)]
+pub struct CallerCheck(pub Arc<dyn Fn() -> Result<(), Status> + Send + Sync>);
+
 /// Dispatches each request to the group that it names.
+#[derive(Clone)]
 pub struct RaftService {
     groups: HashMap<u32, Arc<dyn GroupEndpoint>>,
 }
 
 impl RaftService {
-    fn group(&self, group: u32) -> Result<&dyn GroupEndpoint, Status> {
-        let found = self.groups.get(&group).map(|endpoint| &**endpoint);
+    fn group(&self, group: u32) -> Result<&Arc<dyn GroupEndpoint>, Status> {
+        let found = self.groups.get(&group);
         found.ok_or_else(|| Status::not_found(format!("this replica does not host group {group}")))
+    }
+
+    /// Checks the recipient and the features of a call, and returns its group and kind.
+    fn admit(&self, call: &RaftCall) -> Result<(&Arc<dyn GroupEndpoint>, Kind), Status> {
+        let group = self.group(call.group)?;
+        if call.node != ANY_NODE {
+            group.check_target(call.node)?;
+        }
+        Ok((group, group.features().admit(call)?))
+    }
+}
+
+/// The follower's end of `Raft.Append`.
+struct IncomingAppends {
+    service: RaftService,
+    calls: Streaming<RaftCall>,
+    caller: Option<CallerCheck>,
+    /// The group of the last call.
+    group: Option<Arc<dyn GroupEndpoint>>,
+    /// The commit index of the last call, while the leader may be holding back a later one.
+    committed: Option<u64>,
+}
+
+impl IncomingAppends {
+    /// Returns the payload of the next reply, or `None` at the end of the stream.
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let call = match &self.group {
+            None => self.calls.message().await?,
+            Some(group) => {
+                let (mut stop_reason, mut awaited) = group.watches();
+                let committed = self.committed;
+                tokio::select! {
+                    biased;
+                    call = self.calls.message() => call?,
+                    // An open stream would delay the server's shutdown.
+                    _ = stop_reason.wait_for(Option::is_some) => None,
+                    _ = awaited.wait_for(|index| Some(*index) > committed), if committed.is_some() => {
+                        self.committed = None;
+                        return Ok(Some(Bytes::new()));
+                    }
+                }
+            }
+        };
+        let Some(call) = call else { return Ok(None) };
+        self.caller.as_ref().map_or(Ok(()), |CallerCheck(check)| check())?;
+        let (group, Kind::Append) = self.service.admit(&call)? else {
+            return Err(Status::invalid_argument("Raft.Append accepts only KIND_APPEND; use Raft.Call"));
+        };
+        let request: AppendEntriesRequest<TypeConfig> = decode_request(&call.payload)?;
+        drop(call);
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        self.committed =
+            (last > request.leader_commit).then(|| request.leader_commit.map_or(0, |id| id.index));
+        self.group.insert(Arc::clone(group)).append(request).await.map(Some)
     }
 }
 
 #[tonic::async_trait]
 impl Raft for RaftService {
+    type AppendStream = BoxStream<'static, Result<RaftReply, Status>>;
+
+    async fn append(
+        &self,
+        request: Request<Streaming<RaftCall>>,
+    ) -> Result<Response<Self::AppendStream>, Status> {
+        let (caller, calls) = (request.extensions().get().cloned(), request.into_inner());
+        let appends = IncomingAppends { service: self.clone(), calls, caller, group: None, committed: None };
+        Ok(Response::new(Box::pin(stream::try_unfold(appends, |mut appends| async move {
+            Ok(appends.next().await?.map(|payload| (RaftReply { payload }, appends)))
+        }))))
+    }
+
     async fn call(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
         let call = request.into_inner();
-        let group = self.group(call.group)?;
-        if call.node != ANY_NODE {
-            group.check_target(call.node)?;
-        }
-        let kind = group.features().admit(&call)?;
+        let (group, kind) = self.admit(&call)?;
         let payload = group.call(kind, call.payload).await?;
         Ok(Response::new(RaftReply { payload }))
     }
@@ -87,6 +158,9 @@ trait GroupEndpoint: Send + Sync {
     /// A replacement replica can have its predecessor's address, but does not have the predecessor's log. If
     /// it responded in the predecessor's name, the leader would see a log that went backwards.
     fn check_target(&self, node: u64) -> Result<(), Status>;
+    /// Returns watches of the reason why the group stopped, and of the highest index that a reader waits for.
+    fn watches(&self) -> (watch::Receiver<Option<Error>>, watch::Receiver<u64>);
+    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, Status>;
     async fn call(&self, kind: Kind, payload: Bytes) -> Result<Bytes, Status>;
     async fn snapshot(&self, header: &[u8], chunks: Streaming<RaftSnapshotChunk>) -> Result<Bytes, Status>;
 }
@@ -107,13 +181,28 @@ impl<M: Machine> GroupEndpoint for Group<M> {
         (node == own).then_some(()).ok_or_else(other)
     }
 
+    fn watches(&self) -> (watch::Receiver<Option<Error>>, watch::Receiver<u64>) {
+        (self.inner.stop_reason.subscribe(), self.inner.awaited.subscribe())
+    }
+
+    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, Status> {
+        if !request.entries.is_empty() && !self.wait_for_log_space().await {
+            return Err(Status::unavailable("this replica is still applying earlier entries"));
+        }
+        let response = self.raft().append_entries(request).await.map_err(stopped)?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            *self.inner.last_append.lock() = Instant::now();
+        }
+        encode(&response).map(Bytes::from).map_err(internal)
+    }
+
     async fn call(&self, kind: Kind, payload: Bytes) -> Result<Bytes, Status> {
         let raft = self.raft();
         let reply = match kind {
             Kind::Append => {
                 let request = decode_request(&payload)?;
                 drop(payload);
-                encode(&self.append(request).await?)
+                return self.append(request).await;
             }
             Kind::Vote => encode(&raft.vote(decode_request(&payload)?).await.map_err(stopped)?),
             Kind::PreVote => encode(&raft.pre_vote(decode_request(&payload)?).await.map_err(stopped)?),
@@ -155,20 +244,6 @@ impl<M: Machine> GroupEndpoint for Group<M> {
 }
 
 impl<M: Machine> Group<M> {
-    async fn append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
-        if !request.entries.is_empty() && !self.wait_for_log_space().await {
-            return Err(Status::unavailable("this replica is still applying earlier entries"));
-        }
-        let response = self.raft().append_entries(request).await.map_err(stopped)?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            *self.inner.last_append.lock() = Instant::now();
-        }
-        Ok(response)
-    }
-
     /// Records why a snapshot was not received, and returns the status for the sender.
     fn snapshot_failed(&self, error: io::Error) -> Status {
         if error.kind() == io::ErrorKind::QuotaExceeded {

@@ -54,6 +54,7 @@ const INTERNAL: &[&str] = &[
     "Peer.RecoverMessages",
     "Peer.Sessions",
     "Peer.Tap",
+    "Raft.Append",
     "Raft.Call",
     "Raft.Snapshot",
 ];

@@ -5,6 +5,7 @@ pub(crate) mod forward;
 mod membership;
 pub(crate) mod shutdown;
 mod submit;
+mod timers;
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -35,10 +36,13 @@ use crate::types::TypeConfig;
 use compaction::run_compaction;
 use compare::run_comparison;
 use shutdown::{check_not_diverged, supervise};
+use timers::run_timers;
 
 /// The minimum time without contact before [`Progress::leader`] becomes `None`, so that a brief stall is not
 /// reported as an outage.
 const LEADER_SILENCE_MIN: Duration = Duration::from_secs(3);
+/// See [`Group::keep_current`].
+const KEEP_CURRENT_ENTRIES: u64 = 4;
 
 /// One replica of a Raft group. Clones refer to the same replica.
 pub struct Group<M: Machine> {
@@ -67,6 +71,8 @@ pub(crate) struct GroupInner<M: Machine> {
     closing: watch::Sender<bool>,
     /// When the last append request from a leader arrived.
     pub(crate) last_append: Mutex<Instant>,
+    /// The highest index that a reader has waited for, if the group delays commit notices.
+    pub(crate) awaited: watch::Sender<u64>,
 }
 
 /// The result of a committed command.
@@ -194,6 +200,7 @@ impl<M: Machine> Group<M> {
         let (had_vote, log_size) = (log.read_vote().await?.is_some(), Arc::clone(log.log_size()));
         let network = NetworkFactory {
             node: config.node,
+            commit_notice_delay: config.commit_notice_delay,
             channels: Arc::clone(&channels),
             store: rows,
             log_size: Arc::clone(&log_size),
@@ -224,6 +231,7 @@ impl<M: Machine> Group<M> {
             differing,
             closing,
             last_append,
+            awaited: watch::channel(0).0,
         };
         let group = Self { inner: Arc::new(inner) };
         group.spawn_tasks(fault);
@@ -233,6 +241,7 @@ impl<M: Machine> Group<M> {
 
     fn spawn_tasks(&self, fault: watch::Receiver<Option<Error>>) {
         tokio::spawn(supervise(Arc::downgrade(&self.inner), fault));
+        self.spawn_until_closed(run_timers(Arc::downgrade(&self.inner)));
         self.spawn_until_closed(run_comparison(Arc::downgrade(&self.inner), self.config().compare));
         let (log_size, interval) = (Arc::clone(&self.inner.log_size), self.compaction_interval());
         self.spawn_until_closed(run_compaction(Arc::downgrade(&self.inner), log_size, interval));
@@ -263,16 +272,6 @@ impl<M: Machine> Group<M> {
             self.raft().trigger().elect(false).await?;
         }
         Ok(())
-    }
-
-    /// Disables openraft's timer while this replica is the leader and only member, since it has no heartbeats
-    /// to send.
-    pub(crate) fn tick_unless_alone(&self) {
-        let metrics = self.raft().metrics();
-        let now = metrics.borrow_watched();
-        let mut members = now.membership_config.membership().nodes();
-        let alone = now.state == ServerState::Leader && members.all(|(node, _)| *node == self.config().node);
-        self.raft().runtime_config().tick(!alone);
     }
 
     /// Bootstraps a new group whose only member is this replica, reachable at `address`.
@@ -318,13 +317,33 @@ impl<M: Machine> Group<M> {
     /// [`Error::Late`] if that takes longer than `max_wait`.
     pub async fn wait_applied(&self, index: u64, max_wait: Duration) -> Result<(), Error> {
         let mut applied = self.shared_state().applied();
+        if *applied.borrow() < index {
+            self.request_commit_notices(index);
+        }
         let reached = timeout(max_wait, applied.wait_for(|applied| *applied >= index)).await;
         match reached {
             Ok(Ok(_)) => Ok(()),
             _ => {
+                // The log may never reach this index.
+                self.inner.awaited.send_replace(0);
                 self.running()?;
                 Err(Error::Late { index, applied: self.shared_state().state_meta().index() })
             }
+        }
+    }
+
+    /// Suspends [`Config::commit_notice_delay`] for this replica's next few entries. A reader that polls until it
+    /// has caught up with the leader would otherwise always be one entry behind.
+    pub fn keep_current(&self) {
+        let applied = *self.applied().borrow();
+        self.request_commit_notices(applied + KEEP_CURRENT_ENTRIES);
+    }
+
+    fn request_commit_notices(&self, until: u64) {
+        if !self.config().commit_notice_delay.is_zero() {
+            self.inner
+                .awaited
+                .send_if_modified(|awaited| std::mem::replace(awaited, until.max(*awaited)) < until);
         }
     }
 

@@ -3,10 +3,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::common::{
-    TIMEOUT, TestReplica, cluster, config, eventually, leader, lock, propose, wait_for_convergence,
+    PlaintextDialer, TIMEOUT, TestReplica, cluster, config, eventually, leader, lock, propose,
+    wait_for_convergence,
 };
 use anyhow::{Context as _, Result, ensure};
-use revoq_consensus::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, Error};
+use revoq_consensus::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, Dial as _, Error};
+use revoq_proto::v1::raft_client::RaftClient;
+use revoq_proto::v1::raft_server::{Raft, RaftServer};
+use revoq_proto::v1::{RaftCall, RaftReply, RaftSnapshotChunk};
+use tonic::transport::server::TcpIncoming;
+use tonic::transport::{Channel, Server};
+use tonic::{Request, Response, Status, Streaming};
 
 #[tokio::test]
 async fn any_replica_accepts_commands_and_all_converge() -> Result<()> {
@@ -289,6 +296,81 @@ async fn the_largest_command_is_replicated_without_an_election() -> Result<()> {
         ensure!(replica.group.status().term == term);
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_delayed_commit_notice_arrives_with_the_next_entry_or_on_demand() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let replicas =
+        crate::common::cluster_with(root.path(), 2, |node| without_heartbeats(node, 10 * TIMEOUT)).await?;
+    let follower = &replicas[1].group;
+    for _ in 0..10 {
+        let first = propose(&replicas[0], "k=1").await?.index;
+        let second = propose(&replicas[0], "k=2").await?.index;
+        eventually("the first entry is applied", async || Ok(follower.status().applied >= first)).await?;
+        follower.wait_applied(second, TIMEOUT).await?;
+    }
+    let last = propose(&replicas[0], "k=3").await?.index;
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    ensure!(follower.status().applied < last, "nobody has requested the commit index");
+    follower.keep_current();
+    wait_for_convergence(&replicas).await
+}
+
+#[tokio::test]
+async fn a_commit_notice_is_sent_after_its_delay() -> Result<()> {
+    for delay in [Duration::ZERO, Duration::from_millis(20)] {
+        let root = tempfile::tempdir()?;
+        let replicas =
+            crate::common::cluster_with(root.path(), 2, |node| without_heartbeats(node, delay)).await?;
+        propose(&replicas[0], "k=1").await?;
+        wait_for_convergence(&replicas).await?;
+    }
+    Ok(())
+}
+
+/// Heartbeats would carry the commit index too.
+fn without_heartbeats(node: u64, commit_notice_delay: Duration) -> Config {
+    let (heartbeat, election_min, election_max) = (10 * TIMEOUT, 20 * TIMEOUT, 30 * TIMEOUT);
+    Config { heartbeat, election_min, election_max, commit_notice_delay, ..config(node) }
+}
+
+/// A proxy that has no `Raft.Append`, like a replica of release 0.2.0.
+struct WithoutStreams(RaftClient<Channel>);
+
+#[tonic::async_trait]
+impl Raft for WithoutStreams {
+    type AppendStream = Streaming<RaftReply>;
+
+    async fn call(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
+        Ok(Response::new(self.0.clone().call(request.into_inner()).await?.into_inner()))
+    }
+
+    async fn append(&self, _: Request<Streaming<RaftCall>>) -> Result<Response<Self::AppendStream>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn snapshot(
+        &self,
+        _: Request<Streaming<RaftSnapshotChunk>>,
+    ) -> Result<Response<RaftReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+}
+
+#[tokio::test]
+async fn a_replica_without_streams_gets_entries_and_immediate_commit_notices() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let config = |node| without_heartbeats(node, 10 * TIMEOUT);
+    let mut replicas = crate::common::cluster_with(root.path(), 1, config).await?;
+    replicas.push(TestReplica::start(config(2), &root.path().join("2"), None).await?);
+    let proxy = WithoutStreams(RaftClient::new(PlaintextDialer.channel(&replicas[1].address)?));
+    let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?.with_nodelay(Some(true));
+    let address = incoming.local_addr()?.to_string();
+    tokio::spawn(Server::builder().add_service(RaftServer::new(proxy)).serve_with_incoming(incoming));
+    replicas[0].run(|group| async move { group.add_replica(2, &address).await }).await?;
+    propose(&replicas[0], "k=1").await?;
+    wait_for_convergence(&replicas).await
 }
 
 fn copy_files(from: &std::path::Path, to: &std::path::Path) -> Result<()> {

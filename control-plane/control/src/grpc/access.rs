@@ -2,9 +2,11 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
+use revoq_consensus::CallerCheck;
 use revoq_credentials::{NodeKind, TenantName, query};
 use revoq_operations::{AccessControl, OperationMetrics, check_tenant_active};
 use revoq_pki::PeerCertificate;
@@ -25,6 +27,8 @@ use tower::{Layer, Service};
 use super::identity::{administrator, node, replica};
 use super::requirement::{CallerRequirement, requirement};
 use crate::listener::PeerInfo;
+
+const RAFT_APPEND: &str = "/revoq.v1.Raft/Append";
 
 /// Authenticates and authorizes each gRPC call, before its message is read.
 pub(crate) struct GrpcAccess {
@@ -58,6 +62,20 @@ impl GrpcAccess {
             }
         }
         Ok(caller)
+    }
+
+    /// Returns a check that identifies a replica again whenever the result may have changed.
+    fn replica_check(self: Arc<Self>, peer: Arc<PeerCertificate>) -> CallerCheck {
+        let (applied, checked) = (self.state.group.applied(), AtomicU64::new(u64::MAX));
+        CallerCheck(Arc::new(move || {
+            let revision = *applied.borrow();
+            if revision != checked.load(Ordering::Relaxed) || peer.not_after < self.state.clock.now() {
+                self.identify(CallerRequirement::Replica, Some(&peer))
+                    .inspect_err(|refused| self.refused(RAFT_APPEND, Some(&peer), refused))?;
+                checked.store(revision, Ordering::Relaxed);
+            }
+            Ok(())
+        }))
     }
 
     fn identify(
@@ -232,6 +250,9 @@ where
             Ok(caller) => {
                 let scope = caller.scope().and_then(|tenant| HeaderValue::from_str(tenant.as_str()).ok());
                 request.extensions_mut().insert(caller);
+                if let Some(peer) = peer.filter(|_| request.uri().path() == RAFT_APPEND) {
+                    request.extensions_mut().insert(Arc::clone(&self.access).replica_check(peer));
+                }
                 let response = self.inner.call(request);
                 Box::pin(async move {
                     let mut response = response.await?;

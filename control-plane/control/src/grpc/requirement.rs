@@ -25,7 +25,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Founding", Anyone, &["Meet", "Admit", "Resize"]),
     ("revoq.v1.Joining", Anyone, &["Invite"]),
     ("revoq.v1.Backups", Anyone, &["TakeBySecret", "AuditBySecret"]),
-    ("revoq.v1.Raft", Replica, &["Call", "Snapshot"]),
+    ("revoq.v1.Raft", Replica, &["Call", "Append", "Snapshot"]),
     ("revoq.v1.Peer", Replica, &["Liaise", "Fence", "Sessions", "RecoverMessages", "Tap", "Publish"]),
     ("revoq.v1.Peer", Replica, &["Progress", "Brokers", "Features", "Clock", "Disk"]),
     ("grpc.health.v1.Health", Anyone, &["Check", "List", "Watch"]),

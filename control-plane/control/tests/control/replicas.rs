@@ -14,6 +14,7 @@ use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::v1::raft_client::RaftClient;
 use revoq_proto::v1::selector::Selector;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 fn by_id(id: &str) -> v1::Selector {
@@ -129,6 +130,15 @@ async fn joining_requires_a_valid_token_and_removal_ends_membership() -> Result<
     let wrong = replicas.join(4, broker).await.err().context("a broker token must be rejected")?;
     ensure!(wrong.to_string().contains("join token"), "{wrong}");
 
+    let read = |name: &str| std::fs::read_to_string(replicas.data(2).join(name));
+    let identity = Identity {
+        certificates_pem: read("certificate.pem")?,
+        key_pem: read("key.pem")?,
+        authority_pem: read("authority.pem")?,
+    };
+    let mut raft = RaftClient::new(replicas.channel_as(0, &Tls::Mutual(identity))?);
+    let (calls, unsent) = tokio::sync::mpsc::channel(1);
+    let mut replies = raft.append(ReceiverStream::new(unsent)).await?.into_inner();
     let node = third.status().node;
     cluster.remove_node(v1::RemoveNodeRequest { node }).await?;
     until("two replicas remain", async || {
@@ -138,13 +148,6 @@ async fn joining_requires_a_valid_token_and_removal_ends_membership() -> Result<
     .await?;
     third.shutdown().await;
     // The removed replica's certificate has not expired, but no longer grants access.
-    let read = |name: &str| std::fs::read_to_string(replicas.data(2).join(name));
-    let identity = Identity {
-        certificates_pem: read("certificate.pem")?,
-        key_pem: read("key.pem")?,
-        authority_pem: read("authority.pem")?,
-    };
-    let mut raft = RaftClient::new(replicas.channel_as(0, &Tls::Mutual(identity))?);
     let call = v1::RaftCall {
         group: 0,
         kind: v1::raft_call::Kind::Vote.into(),
@@ -152,6 +155,9 @@ async fn joining_requires_a_valid_token_and_removal_ends_membership() -> Result<
         ..Default::default()
     };
     expect_error(raft.call(call).await, Code::Unauthenticated, &["replica-2", "no longer"])?;
+    // The same holds on a stream that was opened before the removal.
+    calls.send(v1::RaftCall::default()).await?;
+    expect_error(replies.message().await, Code::Unauthenticated, &["replica-2", "no longer"])?;
     let unknown = v1::RemoveNodeRequest { node: 77 };
     expect_error(cluster.remove_node(unknown).await, Code::NotFound, &["77"])?;
     create_authority(&replicas, 1, "after").await.context("two replicas must still commit")?;

@@ -28,6 +28,7 @@ use revoq_credentials::{NodeKind, query};
 use revoq_proto::v1;
 use revoq_proto::v1::raft_server::RaftServer;
 use revoq_rows::Reader as _;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::warn;
@@ -49,6 +50,8 @@ use workers::MessageLogRuntime;
 
 /// How long shutdown waits for the last call to release the store.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Only the leader acts on applied entries, so a follower need not learn of each commit at once.
+const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(25);
 
 /// Hosts the message log's Raft group on this replica.
 pub struct MessageLogHost {
@@ -95,8 +98,12 @@ impl MessageLogHost {
         dial: Arc<dyn Dial>,
         credentials: Group<CredentialStateMachine>,
     ) -> MessageLogHost {
-        let config =
-            Config { group: MESSAGES_GROUP, command_size_max: revoq_consensus::COMMAND_SIZE_MAX, ..config };
+        let config = Config {
+            group: MESSAGES_GROUP,
+            command_size_max: revoq_consensus::COMMAND_SIZE_MAX,
+            commit_notice_delay: COMMIT_NOTICE_DELAY,
+            ..config
+        };
         let recovery =
             watch::channel((data.is_forced_recovery_pending() && Store::is_in(data.messages())).then_some(0))
                 .0;
@@ -118,6 +125,13 @@ impl MessageLogHost {
         }
     }
 
+    /// Returns the log's runtime if the log is open, and a future that completes when that answer changes.
+    pub fn runtime(&self) -> (Option<Handle>, impl Future<Output = ()> + Send + use<>) {
+        let mut hosting = self.hosting.subscribe();
+        let runtime = self.hosted().map(|hosted| hosted.workers.handle().clone());
+        (runtime, async move { hosting.changed().await.unwrap_or_default() })
+    }
+
     /// The group, whether or not it may serve.
     pub fn group(&self) -> Option<Group<MessageLog>> {
         self.hosted().map(|hosted| hosted.group.clone())
@@ -137,7 +151,7 @@ impl MessageLogHost {
         self.hosted().map(|hosted| hosted.group.status())
     }
 
-    /// The group, if it may serve broker nodes.
+    /// The group, if it may serve broker nodes. A follower stays current while it is being called.
     ///
     /// # Errors
     /// The cluster has no message log, or it is still being bootstrapped.
@@ -150,6 +164,7 @@ impl MessageLogHost {
             }
             hosted.is_bootstrapped.store(true, Ordering::Relaxed);
         }
+        hosted.group.keep_current();
         Ok(hosted.group.clone())
     }
 
