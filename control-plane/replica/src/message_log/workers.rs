@@ -2,12 +2,15 @@
 //! which must not delay credential changes.
 
 use std::io;
+use std::thread::available_parallelism;
 
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// One thread applies entries while the other communicates with the other replicas.
-const THREADS: usize = 2;
+/// Workers wake each other several times per entry, so only a large machine has more than one. A single worker
+/// is replaced by another thread while it applies a slow entry.
+const CPUS_PER_WORKER: usize = 4;
+const WORKERS_MAX: usize = 4;
 
 /// A runtime that can be shut down and dropped from within another runtime.
 pub(super) struct MessageLogRuntime {
@@ -17,8 +20,10 @@ pub(super) struct MessageLogRuntime {
 
 impl MessageLogRuntime {
     pub(super) fn start() -> io::Result<MessageLogRuntime> {
+        let workers =
+            available_parallelism().map_or(1, |cpus| cpus.get() / CPUS_PER_WORKER).clamp(1, WORKERS_MAX);
         let mut builder = Builder::new_multi_thread();
-        let runtime = builder.worker_threads(THREADS).thread_name("messages").enable_all().build()?;
+        let runtime = builder.worker_threads(workers).thread_name("messages").enable_all().build()?;
         Ok(MessageLogRuntime { handle: runtime.handle().clone(), runtime: Mutex::new(Some(runtime)) })
     }
 
