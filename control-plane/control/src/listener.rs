@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -11,7 +12,7 @@ use revoq_pki::PeerCertificate;
 use revoq_proto::open_files;
 use revoq_proto::open_files::Peer;
 use revoq_replica::counts::LimitKind;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
@@ -29,6 +30,9 @@ use crate::metrics::{HandshakeOutcome, Metrics};
 const READY_MAX: usize = 64;
 /// The pause after a failed accept, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// The read buffer of a connection of the message log. Without it, rustls reads as little as 4 KiB at a time.
+const BULK_READ_BYTES: usize = 64 * 1024;
 
 /// The TCP user timeout. Keepalive pings detect a dead peer sooner. Without the timeout and the pings, a dead
 /// peer's streams could stay open for 15 minutes.
@@ -121,7 +125,7 @@ impl TlsListener {
             // Both options are best effort. Without them, a socket is only slower or stays open longer.
             let _ = stream.set_nodelay(true);
             let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX);
-            let outcome = match timeout(limit, tls.accept(stream)).await {
+            let outcome = match timeout(limit, tls.accept(BufReader::with_capacity(0, stream))).await {
                 Ok(Ok(stream)) => {
                     // Fails only at shutdown, when the server no longer accepts connections.
                     let _ = ready.send(Ok(TlsConnection::new(stream, peer, permit, cut))).await;
@@ -146,7 +150,11 @@ pub(crate) struct PeerInfo {
 
 /// A connection after its handshake.
 pub(crate) struct TlsConnection {
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<BufReader<TcpStream>>,
+    /// Bytes that were peeked at but not yet read.
+    peeked: Vec<u8>,
+    /// Completes `cut`. Also cancelled on drop.
+    abort: CancellationToken,
     info: PeerInfo,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
     _permit: OwnedSemaphorePermit,
@@ -154,7 +162,7 @@ pub(crate) struct TlsConnection {
 
 impl TlsConnection {
     fn new(
-        stream: TlsStream<TcpStream>,
+        stream: TlsStream<BufReader<TcpStream>>,
         peer: SocketAddr,
         permit: OwnedSemaphorePermit,
         cut: CancellationToken,
@@ -162,8 +170,51 @@ impl TlsConnection {
         let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let certificate = leaf.and_then(|leaf| PeerCertificate::read(leaf)).map(Arc::new);
         debug!(%peer, name = certificate.as_ref().map_or("anonymous", |c| c.name.as_str()), "connected");
-        let cut = Box::pin(cut.cancelled_owned());
-        TlsConnection { stream, info: PeerInfo { certificate }, cut, _permit: permit }
+        let (abort, cut) = (cut.clone(), Box::pin(cut.cancelled_owned()));
+        TlsConnection {
+            stream,
+            peeked: Vec::new(),
+            abort,
+            info: PeerInfo { certificate },
+            cut,
+            _permit: permit,
+        }
+    }
+
+    /// Waits for the next `count` bytes, and returns them without consuming them.
+    pub(crate) async fn peek(&mut self, count: usize) -> io::Result<&[u8]> {
+        while self.peeked.len() < count {
+            if self.stream.read_buf(&mut self.peeked).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(&self.peeked[..count])
+    }
+
+    /// Aborts the connection when `event` completes or the current runtime stops.
+    pub(crate) fn abort_after(&self, event: impl Future<Output = ()> + Send + 'static) {
+        let (abort, guard) = (self.abort.clone(), self.abort.clone().drop_guard());
+        tokio::spawn(async move {
+            abort.run_until_cancelled(event).await;
+            drop(guard);
+        });
+    }
+
+    /// Registers the socket with the current runtime, and gives it a read buffer. Call it at most once. The
+    /// connection remains usable after an error.
+    pub(crate) fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        let socket = self.stream.get_mut().0;
+        // The duplicate is only a placeholder, because its descriptor may be a reserved one.
+        let duplicate = TcpStream::from_std(socket.get_ref().as_fd().try_clone_to_owned()?.into())?;
+        let original = std::mem::replace(socket.get_mut(), duplicate).into_std()?;
+        *socket = BufReader::with_capacity(BULK_READ_BYTES, TcpStream::from_std(original)?);
+        Ok(())
+    }
+}
+
+impl Drop for TlsConnection {
+    fn drop(&mut self) {
+        self.abort.cancel();
     }
 }
 
@@ -184,6 +235,11 @@ impl AsyncRead for TlsConnection {
         // The server waits for open streams at shutdown, and the streams of this API may never end.
         if self.cut.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        if !self.peeked.is_empty() {
+            let count = self.peeked.len().min(buffer.remaining());
+            buffer.put_slice(self.peeked.drain(..count).as_slice());
+            return Poll::Ready(Ok(()));
         }
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }

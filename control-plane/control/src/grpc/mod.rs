@@ -6,13 +6,18 @@ mod backups;
 mod identity;
 mod join_tokens;
 mod node;
+mod placement;
 mod requirement;
 
+use std::future::ready;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{TryStreamExt as _, stream};
 use revoq_api::Api;
 use revoq_operations::NodeOperations;
+use revoq_proto::client::MESSAGE_LOG_FRAME_SIZE;
 use revoq_proto::secret::Secret;
 use revoq_proto::v1::backups_server::BackupsServer;
 use revoq_proto::v1::founding_server::FoundingServer;
@@ -21,11 +26,12 @@ use revoq_proto::v1::node_server::NodeServer;
 use revoq_proto::v1::peer_server::PeerServer;
 use revoq_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_MAX};
 use revoq_replica::Error;
-use revoq_replica::message_log::{MessagesService, RaftRouter};
+use revoq_replica::message_log::{MessageLogHost, MessagesService, RaftRouter};
 use revoq_replica::peer_service::PeerService;
 use revoq_replica::plane::ControlPlane;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tracing::error;
 
@@ -103,19 +109,42 @@ pub(crate) fn serve(
         }
         None => routes,
     };
-    let router = Server::builder()
+    Ok(tokio::spawn(serve_routes(routes, services.access, Arc::clone(messages), listener, shutdown)))
+}
+
+async fn serve_routes(
+    routes: Routes,
+    access: Arc<GrpcAccess>,
+    messages: Arc<MessageLogHost>,
+    listener: TlsListener,
+    shutdown: CancellationToken,
+) {
+    let routes = routes.prepare();
+    let server = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(STREAMS_MAX)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .layer(AccessLayer { access: services.access })
-        .add_routes(routes);
-    let incoming = listener.incoming(shutdown.clone());
-    Ok(tokio::spawn(async move {
-        let served = router.serve_with_incoming_shutdown(incoming, shutdown.cancelled_owned()).await;
-        if let Err(error) = served {
-            error!(%error, "the gRPC server failed");
-        }
-    }))
+        .layer(AccessLayer { access });
+    let router = server.clone().add_routes(routes.clone());
+    let bulk = server.max_frame_size(MESSAGE_LOG_FRAME_SIZE);
+    let serve_one = move |connection| async move {
+        // This returns once it has spawned the connection's task.
+        let incoming = stream::iter([io::Result::Ok(connection)]);
+        log_failure(bulk.serve_with_incoming(routes, incoming).await);
+    };
+    let incoming = listener
+        .incoming(shutdown.clone())
+        .map_ok(move |connection| placement::place(connection, Arc::clone(&messages), serve_one.clone()))
+        // The listener limits the number of connections.
+        .try_buffer_unordered(usize::MAX)
+        .try_filter_map(|connection| ready(Ok(connection)));
+    log_failure(router.serve_with_incoming_shutdown(incoming, shutdown.cancelled_owned()).await);
+}
+
+fn log_failure(served: Result<(), tonic::transport::Error>) {
+    if let Err(error) = served {
+        error!(%error, "the gRPC server failed");
+    }
 }

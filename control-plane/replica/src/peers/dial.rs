@@ -1,7 +1,7 @@
 //! Connections between replicas.
 
 use revoq_consensus::{Dial, Error};
-use revoq_proto::client::{Identity, Options, Tls, endpoint};
+use revoq_proto::client::{Identity, MESSAGE_LOG_FRAME_SIZE, Options, Tls, endpoint};
 use tonic::codegen::http::Uri;
 use tonic::transport::Channel;
 
@@ -16,7 +16,7 @@ impl MutualTlsDialer {
         MutualTlsDialer { tls: Tls::Mutual(identity), origin: None }
     }
 
-    /// Returns a dialer whose requests name `host` as their authority, regardless of the address.
+    /// Returns a dialer for the message log, whose requests name `host` as their authority.
     pub(crate) fn to_host(&self, host: &str) -> MutualTlsDialer {
         let origin = Uri::builder().scheme("https").authority(host).path_and_query("/").build();
         MutualTlsDialer { tls: self.tls.clone(), origin: Some(origin.expect("a valid host name")) }
@@ -31,7 +31,7 @@ impl Dial for MutualTlsDialer {
         };
         let endpoint = endpoint(address, &self.tls, Options::default()).map_err(wrong)?;
         let endpoint = match &self.origin {
-            Some(origin) => endpoint.origin(origin.clone()),
+            Some(origin) => endpoint.origin(origin.clone()).max_frame_size(MESSAGE_LOG_FRAME_SIZE),
             None => endpoint,
         };
         Ok(endpoint.connect_lazy())

@@ -10,6 +10,7 @@ use revoq_consensus::Dial;
 use revoq_proto::GRPC_MESSAGE_MAX;
 use revoq_proto::v1::PeerRecoverMessagesRequest;
 use revoq_proto::v1::peer_client::PeerClient;
+use tokio::runtime::Handle;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
@@ -24,12 +25,14 @@ const CHANNELS_MAX: usize = 64;
 /// Clients for the other replicas, with one lazily opened connection each.
 pub struct PeerClients {
     dial: Arc<dyn Dial>,
+    /// Runs the connections, even those that a task of the message log uses first.
+    runtime: Handle,
     channels: Mutex<HashMap<String, PeerClient<Channel>>>,
 }
 
 impl PeerClients {
     pub fn new(dial: Arc<dyn Dial>) -> PeerClients {
-        PeerClients { dial, channels: Mutex::default() }
+        PeerClients { dial, runtime: Handle::current(), channels: Mutex::default() }
     }
 
     /// Makes the replica at `address` the only member of the message log, in a term after `term`.
@@ -42,6 +45,7 @@ impl PeerClients {
         if let Some(client) = channels.get(address) {
             return Ok(client.clone());
         }
+        let _runtime = self.runtime.enter();
         let channel = self.dial.channel(address).map_err(|error| Status::unavailable(error.to_string()))?;
         let client = PeerClient::new(channel)
             .max_decoding_message_size(GRPC_MESSAGE_MAX)

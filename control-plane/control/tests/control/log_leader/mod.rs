@@ -10,7 +10,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use broker::{FakeLogClient, channels, claim, message, payload};
 use revoq_credentials::{NodeId, Operation};
 use revoq_message_log::{ClaimCommand, Client, Fingerprint, LogCommand, PublishCommand, Session, query};
-use revoq_proto::client::{Options, endpoint};
+use revoq_proto::client::{ControlChannel, Options, endpoint};
 use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::credentials_client::CredentialsClient;
@@ -19,6 +19,8 @@ use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::tenants_client::TenantsClient;
 use tonic::Code;
 use tonic::transport::Channel;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
 
 /// Bootstraps the message log on the first replica.
 async fn bootstrap_log(replicas: &TestCluster) -> Result<()> {
@@ -49,6 +51,23 @@ async fn queued_payloads(channel: &Channel, session: Session<'_>, at_least: u64)
         after = page.until;
     }
     Ok(messages)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connection_for_the_log_is_replaced_when_the_log_opens() -> Result<()> {
+    let mut replicas = TestCluster::start(1).await?;
+    let tls = replicas.join_broker("b1").await?;
+    let control = ControlChannel::new(&[replicas.get(0).address().to_string()], &tls, Options::default())?;
+    let channel = control.for_message_log().current().1;
+    let mut early =
+        HealthClient::new(channel.clone()).watch(HealthCheckRequest::default()).await?.into_inner();
+    bootstrap_log(&replicas).await?;
+    until("the connection is closed", async || Ok(early.message().await.err())).await?;
+    FakeLogClient::new(vec![channel.clone()], 1).claim(claim("c", &[], None)).await?;
+    let refused = CertificatesClient::new(channel).list(v1::ListCertificatesRequest::default()).await;
+    expect_error(refused, Code::PermissionDenied, &["Certificates.List"])?;
+    replicas.stop().await;
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
