@@ -137,7 +137,7 @@ impl LogClient {
     pub(crate) fn new(parts: LogClientDependencies) -> LogClient {
         let LogClientDependencies { channel, node, epoch, mesh, router, view, metrics } = parts;
         LogClient {
-            leader: channel.clone().in_order_of(node),
+            leader: channel.for_message_log().in_order_of(node),
             replicas: channel,
             queues: Mutex::default(),
             state: Mutex::default(),
