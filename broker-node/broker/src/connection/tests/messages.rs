@@ -249,3 +249,15 @@ async fn repeated_queue_overflows_are_logged_once() {
         assert!(log.contains(name) && log.contains("\"slow\""), "{log}");
     }
 }
+
+#[tokio::test]
+async fn a_node_serves_no_clients_while_the_mesh_has_no_room_for_it() {
+    let broker = broker();
+    let mut early = broker.tcp("early").await;
+    broker.node.access.set_awaits_mesh(true);
+    early.expect_disconnect(0x9c).await;
+    assert_eq!(broker.socket().await.connect("late").await, 0x88);
+    assert!(broker.node.not_ready_reason().is_some_and(|why| why.contains("mesh_nodes_max of 255")));
+    broker.node.access.set_awaits_mesh(false);
+    broker.tcp("late").await.ping().await;
+}
