@@ -136,7 +136,7 @@ impl View {
         deny_if(secret.not_after.is_some_and(|not_after| now > not_after), RejectionCause::TokenExpired)
     }
 
-    fn certificate_denial(&self, principal: &Principal) -> Option<&Denial> {
+    fn certificate_denial(&self, principal: &Principal) -> Option<Denial> {
         principal.certificate().into_iter().chain(principal.twin()).find_map(|one| self.denied(&one))
     }
 

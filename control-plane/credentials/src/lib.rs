@@ -23,6 +23,7 @@ mod authority_path;
 pub mod cluster_time;
 mod codec;
 pub mod command;
+mod denied_set;
 mod device_credential;
 pub mod duration;
 pub mod event;
@@ -94,4 +95,4 @@ pub use settings::{
 pub use sign_in::{ConsoleSignIn, SignInStep};
 pub use state::{IllegalTransition, RevocationReason, State, Status, Transition};
 pub use token::{Token, TokenText};
-pub use view::{AffectedPrincipals, View};
+pub use view::{AffectedPrincipals, View, ViewBuilder};

@@ -1,6 +1,6 @@
 //! The view: a broker's read model of the credentials at a revision.
 //!
-//! A broker node builds a view with [`from_snapshot`](View::from_snapshot), then passes each [`Event`] to
+//! A broker node builds a view from a snapshot with a [`ViewBuilder`], then passes each [`Event`] to
 //! [`apply`](View::apply), which returns the principals whose verdict may have changed. Clones share their
 //! maps, so a broker node can publish a clone after each event and read it without a lock. The view has no
 //! clock: `now` is an argument.
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::authority_path::AuthorityHierarchy;
+use crate::denied_set::{DeniedSet, DeniedSetBuilder};
 use crate::event::{Change, Denial, Event, Peer};
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
 use crate::names::{NodeName, TenantName};
@@ -64,7 +65,7 @@ pub struct View {
     tenants: OrdMap<TenantName, State>,
     /// Has entries only for tenants that have had an authority or a revoked serial number.
     hierarchies: OrdMap<TenantName, Arc<AuthorityHierarchy>>,
-    denied: OrdMap<Fingerprint, Denial>,
+    denied: DeniedSet,
     /// Credentials that expired before this time may be missing from `denied`.
     horizon: Millis,
     settings: Settings,
@@ -84,11 +85,11 @@ impl View {
 
     /// Builds a view from the changes of a snapshot.
     pub fn from_snapshot(revision: Revision, changes: impl Iterator<Item = Change>) -> View {
-        let mut view = View { revision, ..View::default() };
+        let mut view = ViewBuilder::new(&View::new());
         for change in changes {
-            view.change(&change);
+            view.push(&change);
         }
-        view
+        view.finish(revision)
     }
 
     /// The current revision.
@@ -119,7 +120,7 @@ impl View {
     pub(crate) fn change(&mut self, change: &Change) -> Option<AffectedPrincipals> {
         match change {
             Change::Denied(denial) => {
-                self.denied.insert(denial.fingerprint, *denial);
+                self.denied.insert(*denial);
                 Some(AffectedPrincipals::Credential(denial.fingerprint))
             }
             Change::Allowed(fingerprint) => {
@@ -260,13 +261,41 @@ impl View {
     }
 
     /// The denial of a credential, caused by its own state or its device's.
-    pub fn denied(&self, fingerprint: &Fingerprint) -> Option<&Denial> {
+    pub fn denied(&self, fingerprint: &Fingerprint) -> Option<Denial> {
         self.denied.get(fingerprint)
     }
 
     /// The size of the denied set.
     pub fn denied_len(&self) -> usize {
         self.denied.len()
+    }
+}
+
+/// Builds a view while its snapshot arrives, so that the changes need not be buffered.
+#[derive(Debug)]
+pub struct ViewBuilder {
+    view: View,
+    denied: DeniedSetBuilder,
+}
+
+impl ViewBuilder {
+    /// Starts an empty view, which will share the memory of unchanged denials with `previous`.
+    pub fn new(previous: &View) -> ViewBuilder {
+        ViewBuilder { view: View::new(), denied: DeniedSetBuilder::new(previous.denied.clone()) }
+    }
+
+    /// Applies the next change of the snapshot.
+    pub fn push(&mut self, change: &Change) {
+        match change {
+            Change::Denied(denial) => self.denied.insert(*denial),
+            Change::Allowed(fingerprint) => self.denied.remove(fingerprint),
+            other => _ = self.view.change(other),
+        }
+    }
+
+    /// Returns the view, at the revision of the snapshot.
+    pub fn finish(self, revision: Revision) -> View {
+        View { revision, denied: self.denied.finish(), ..self.view }
     }
 }
 
