@@ -11,6 +11,9 @@ use revoq_rows::{ReadError, Reader};
 /// The maximum number of page-sized batches that are scanned to fill one page. A filter that matches few rows
 /// then causes many short calls rather than a single long call.
 const SCAN_BATCHES_MAX: usize = count!(20, model: 2);
+/// The maximum number of rows that are scanned for a page of any size. Each row of an index costs a random
+/// read.
+const SCAN_ROWS_MAX: usize = 2 * PAGE_SIZE_MAX;
 
 /// One page of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +72,7 @@ pub(super) fn list<T>(
         from = from.max(successor(after));
     }
     let mut items = Vec::new();
-    for _ in 0..SCAN_BATCHES_MAX {
+    for _ in 0..SCAN_BATCHES_MAX.min(SCAN_ROWS_MAX / size) {
         let rows = reader.scan(&from, &to, size)?;
         let exhausted = rows.len() < size;
         for (key, bytes) in rows {

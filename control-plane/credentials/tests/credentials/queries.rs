@@ -1,8 +1,10 @@
 //! Paginated lists, lookups and effective certificate states.
 
+use std::cell::Cell;
+
 use revoq_credentials::query::{self, CertificateFilter, Page, PageToken};
 use revoq_credentials::*;
-use revoq_rows::Write;
+use revoq_rows::{ReadError, Reader, Rows, Write};
 
 use crate::support::*;
 
@@ -149,4 +151,46 @@ fn a_damaged_row_is_a_read_error_that_names_it() {
     assert!(error.contains("row tedefault\\x00 cannot be decoded"), "{error}");
     let command = Command::new("a", START, Operation::CreateTenant { name: TenantName::default() });
     assert!(apply(&plane.store, Revision(9), &command).is_err(), "nothing is applied");
+}
+
+/// Counts the rows that are read.
+struct CountingReader<'a>(&'a dyn Reader, Cell<usize>);
+
+impl Reader for CountingReader<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        self.1.set(self.1.get() + 1);
+        self.0.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
+        self.0.scan(from, to, limit).inspect(|rows| self.1.set(self.1.get() + rows.len()))
+    }
+}
+
+#[test]
+fn the_rows_read_for_a_page_do_not_depend_on_the_fleet() {
+    let (mut plane, tenant) = (TestControlPlane::new(), TenantName::default());
+    for number in 0..3_000 {
+        let new = certificate("default", &format!("d{number}"), number, Some("ca"), START);
+        plane.run_unchecked(Operation::AddCertificate { certificate: Box::new(new) }).expect("adds");
+    }
+    let reader = CountingReader(&plane.store, Cell::new(0));
+    let any = CertificateFilter::default;
+    for (filter, size, expected) in [
+        (any(), 1_000, (1_000, true, 3_000)),
+        (CertificateFilter { state: Some(State::Revoked), ..any() }, 100, (0, true, 4_000)),
+        (CertificateFilter { state: Some(State::Revoked), ..any() }, 1_000, (0, true, 4_000)),
+        (CertificateFilter { device: Some(name("d7")), ..any() }, 1_000, (1, false, 3)),
+        (CertificateFilter { authority: Some(name("other")), ..any() }, 1_000, (0, false, 0)),
+    ] {
+        let page = query::list_certificates(&reader, &tenant, &filter, size, None).expect("reads");
+        assert_eq!((page.items.len(), page.next.is_some(), reader.1.take()), expected, "{filter:?}");
+    }
+    query::list_devices(&reader, &tenant, None, 100, None).expect("reads");
+    assert_eq!(reader.1.take(), 100);
+    query::devices_named(&reader, &tenant, "d", 50).expect("reads");
+    assert_eq!(reader.1.take(), 50);
+    query::list_devices(&reader, &tenant, Some((&name("site"), &name("north"))), 100, None).expect("reads");
+    query::devices_named(&reader, &tenant, "absent", 50).expect("reads");
+    assert_eq!(reader.1.take(), 0);
 }

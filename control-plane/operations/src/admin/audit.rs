@@ -17,7 +17,7 @@ use crate::access::AccessTarget;
 /// The number of entries per read in a filtered search.
 const SCAN_BATCH_SIZE: usize = 1_000;
 /// The maximum number of reads per search. The next call continues from there.
-const SCAN_BATCHES_MAX: usize = 50;
+const SCAN_BATCHES_MAX: usize = 10;
 
 /// The maximum number of entries returned for one command.
 const ENTRIES_PER_COMMAND_MAX: usize = 20;
@@ -215,4 +215,37 @@ fn page(
 ) -> v1::ListAuditResponse {
     let tenant = tenant.map(ToString::to_string).unwrap_or_default();
     v1::ListAuditResponse { entries: entries.iter().map(Into::into).collect(), revision, last, until, tenant }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use revoq_credentials::{Command, Millis, Operation, apply};
+    use revoq_rows::MemoryStore;
+
+    use super::*;
+
+    #[test]
+    fn a_search_without_matches_stops_after_ten_thousand_entries_and_can_continue() -> Result<(), ReadError> {
+        let mut store = MemoryStore::new();
+        // The cluster is not initialized, so each command writes only the entry of its refusal.
+        let command =
+            Command::new("test", Millis(1), Operation::CreateTenant { name: TenantName::default() });
+        for revision in 1..=10_500 {
+            let applied = apply(&store, Revision(revision), &command)?;
+            store.commit(&applied.writes);
+        }
+        let examined = Cell::new(0);
+        let reject = |_| {
+            examined.set(examined.get() + 1);
+            None
+        };
+        assert_eq!((latest_entries(&store, 10_501, 50, reject)?.1, examined.take()), (501, 10_000));
+        assert_eq!((latest_entries(&store, 501, 50, reject)?.1, examined.take()), (0, 500));
+        let other = "other".parse().expect("a name");
+        assert_eq!(entries_of_tenant(&store, 0, 100, &other)?, (Vec::new(), 10_000));
+        assert_eq!(entries_of_tenant(&store, 10_000, 100, &other)?, (Vec::new(), 10_500));
+        Ok(())
+    }
 }

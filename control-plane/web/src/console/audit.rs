@@ -35,7 +35,10 @@ pub(super) async fn page(
             label { "Actor, action or subject" input name="text" value=(text) maxlength="256"; }
             button { "Show" }
         }
-        @if found.entries.is_empty() { (parts::empty("No matching entries.", "")) }
+        @if found.entries.is_empty() && found.until > 1 {
+            (parts::empty("No matching entries so far. Select Older to continue the search.", ""))
+        }
+        @else if found.entries.is_empty() { (parts::empty("No matching entries.", "")) }
         @else { (entries(shown)) }
         @if found.until > 1 { p { a href=(link::with("/audit", &[("text", &text), ("before", &older)])) { "Older" } } }
         p { a href="/audit/verify" { "Verify the log" } }

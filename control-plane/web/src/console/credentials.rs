@@ -78,7 +78,7 @@ fn state_filter(name: &str) -> Result<Option<State>, ApiError> {
     }
 }
 
-/// Renders a page of certificates, newest first.
+/// Renders a page of certificates, oldest first.
 async fn certificates(
     browser: &ConsoleSession,
     tenant: &str,
@@ -105,7 +105,10 @@ async fn certificates(
     let heads = ["Device", "Certificate", "State", "Last used", "Valid until", "Change"];
     let values = [("tenant", tenant), ("state", wanted.state.as_str())];
     Ok(html! {
-        @if all.is_empty() { (parts::empty("No certificates found. To issue one:", "revoqctl certificate issue DEVICE")) }
+        @if all.is_empty() && !found.next_page_token.is_empty() {
+            (parts::empty("No matching certificates so far. Select More to continue the search.", ""))
+        }
+        @else if all.is_empty() { (parts::empty("No certificates found. To issue one:", "revoqctl certificate issue DEVICE")) }
         @else { (parts::table("Certificates", heads, rows)) }
         (parts::more("/credentials", &values, &found.next_page_token))
     })
