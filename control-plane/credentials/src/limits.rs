@@ -48,6 +48,9 @@ pub const PATTERN_BYTES_MAX: usize = 1_024;
 pub const TEMPLATE_BYTES_MAX: usize = 256;
 /// The maximum number of broker nodes and replicas combined.
 pub const NODES_MAX: u64 = count!(10_000, model: 3);
+/// The maximum number of broker nodes in the mesh. The leader and the broker nodes enforce it. `apply` must
+/// not, because earlier releases do not.
+pub const MESH_NODES_MAX: usize = 255;
 /// The maximum number of replicas in a resize request. Far above any practical cluster size.
 pub const REPLICAS_MAX: usize = count!(31, model: 3);
 /// The maximum number of broker node names with a drain request.

@@ -38,6 +38,7 @@ impl AdminOperations {
         if permit.tenant().is_none() {
             warnings.extend(warnings::of_tenants(&reader, has_policies)?);
         }
+        warnings.extend(warnings::of_full_mesh(&brokers));
         warnings.extend(warnings::of_drained(&reader)?);
         warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
         warnings.extend(self.state.clock_warnings());

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use revoq_credentials::limits::PAGE_SIZE_MAX;
+use revoq_credentials::limits::{MESH_NODES_MAX, PAGE_SIZE_MAX};
 use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
     AnonymousClientPolicy, Authority, AuthorityView, ClientCertificateMode, Drained, Policy,
     RevocationReason, Settings, State, TenantName, Transition, plan, query,
 };
+use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
 
 /// The maximum number of tenants, authorities or drained nodes that the warnings name.
@@ -136,6 +137,20 @@ pub(super) fn of_drained(reader: &dyn Reader) -> Result<Vec<String>, ReadError> 
     Ok(gone.take(NAMES_MAX).map(text).collect())
 }
 
+/// Warns about running broker nodes for which the mesh has no room.
+pub(super) fn of_full_mesh(brokers: &[v1::NodeStatus]) -> Option<String> {
+    let (mut outside, members): (Vec<_>, Vec<_>) = brokers.iter().partition(|node| node.address.is_empty());
+    outside.extend(members.get(MESH_NODES_MAX..)?);
+    outside.retain(|node| node.status == "fresh");
+    (!outside.is_empty()).then(|| {
+        format!(
+            "the limit mesh_nodes_max of {MESH_NODES_MAX} broker nodes is reached, so the mesh has no room for \
+             {}: run fewer, larger broker nodes",
+            format_truncated_list(outside.iter().map(|node| &node.name))
+        )
+    })
+}
+
 /// Warns about tenants with no policy in force. If `has_policies` is `false`, that is every tenant, so only
 /// the first few are read.
 pub(super) fn of_tenants(reader: &dyn Reader, has_policies: bool) -> Result<Option<String>, ReadError> {
@@ -184,6 +199,23 @@ fn format_unrestricted_tenants(names: &[TenantName], count: u64) -> Option<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nodes_outside_a_full_mesh_are_named() {
+        let warning = |members: usize, all: usize| {
+            let node = |number| v1::NodeStatus {
+                name: format!("b{number}"),
+                address: if number <= members { "host:1".to_owned() } else { String::new() },
+                status: "fresh".to_owned(),
+                ..Default::default()
+            };
+            of_full_mesh(&(1..=all).map(node).collect::<Vec<_>>())
+        };
+        assert_eq!([warning(0, 1_000), warning(254, 255), warning(255, 255)], [None, None, None]);
+        for members in [255, 256] {
+            assert!(warning(members, 256).expect("a warning").contains("no room for b256:"));
+        }
+    }
 
     #[test]
     fn settings_that_accept_unauthenticated_clients_cause_a_warning() {
