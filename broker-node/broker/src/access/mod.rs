@@ -39,6 +39,9 @@ pub(crate) use replaced_passwords::ScramClient;
 pub(crate) use rights::{ClientRights, RightsUpdate};
 pub(crate) use usage::CredentialUsageTracker;
 
+/// The message that explains why a node beyond the mesh's limit rejects clients.
+const MESH_FULL: &str = "the limit mesh_nodes_max of 255 broker nodes is reached: this node accepts no clients until another stops";
+
 /// The view and its lease, by which clients are authorized, and the registry of their connections.
 pub(crate) struct AccessControl {
     /// Only the watch driver replaces the view, and always before it sweeps the registry.
@@ -59,6 +62,8 @@ pub(crate) struct AccessControl {
     is_leaving: AtomicBool,
     /// The cluster removed this node.
     is_removed: AtomicBool,
+    /// The mesh has no room for this node, so its clients would miss the messages of other nodes.
+    awaits_mesh: AtomicBool,
     /// The number of times that any tenant's policies or any device's labels have changed.
     policy_changes: AtomicU64,
 }
@@ -84,6 +89,7 @@ impl AccessControl {
             stopping: CancellationToken::new(),
             is_leaving: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
+            awaits_mesh: AtomicBool::new(false),
             policy_changes: AtomicU64::new(0),
         }
     }
@@ -92,6 +98,7 @@ impl AccessControl {
     pub(crate) fn accepts_new_clients(&self, now: ClockReading) -> bool {
         if self.stopping.is_cancelled()
             || self.is_removed.load(Ordering::SeqCst)
+            || self.awaits_mesh()
             || self.commands.is_drained()
         {
             return false;
@@ -129,7 +136,7 @@ impl AccessControl {
                 Some("the view is stale: the lease expired, and the grace period is running")
             }
             LeaseState::Lapsed => Some("the view is stale: grace period expired, all sessions are closed"),
-            LeaseState::Fresh => None,
+            LeaseState::Fresh => self.awaits_mesh().then_some(MESH_FULL),
         }
     }
 
@@ -203,6 +210,22 @@ impl AccessControl {
         let sessions = swept.sessions;
         self.finish(swept);
         sessions
+    }
+
+    pub(crate) fn awaits_mesh(&self) -> bool {
+        self.awaits_mesh.load(Ordering::SeqCst)
+    }
+
+    /// Starts or stops waiting for room in the mesh. Waiting closes all sessions and rejects new clients.
+    pub(crate) fn set_awaits_mesh(&self, is_waiting: bool) {
+        match (self.awaits_mesh.swap(is_waiting, Ordering::SeqCst), is_waiting) {
+            (false, true) => {
+                let sessions = self.shut_all(DisconnectCause::Moved);
+                tracing::error!(sessions, "{MESH_FULL}");
+            }
+            (true, false) => tracing::info!("this node has joined the mesh"),
+            _ => {}
+        }
     }
 
     /// Marks the node as not ready. It still accepts new clients.

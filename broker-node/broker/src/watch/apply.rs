@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use prost::Message as _;
-use revoq_credentials::{AffectedPrincipals, Change, Event, Revision, View};
+use revoq_credentials::{AffectedPrincipals, Change, Event, Revision, View, ViewBuilder};
 use revoq_proto::{NO_LINK_TO_MAX, v1};
 use v1::broker_message::Cut;
 
 use super::{Sweep, WatchContext};
 use crate::access::ConnectionSweepResult;
 use crate::clock::since_boot;
+use crate::messages::mesh;
 
 /// The result of applying a batch of events or a snapshot. The gates are shut, but the connections are not
 /// yet closed.
@@ -52,15 +53,38 @@ pub(super) fn events(context: &WatchContext, events: &[Event], received: Instant
     applied
 }
 
+/// The part of a snapshot that has arrived. It has no effect until the snapshot is complete.
+pub(super) struct PartialSnapshot {
+    view: ViewBuilder,
+    label_changes: Vec<Change>,
+    changes: usize,
+}
+
+impl PartialSnapshot {
+    pub(super) fn new(context: &WatchContext) -> PartialSnapshot {
+        let view = ViewBuilder::new(&context.access.view.load());
+        PartialSnapshot { view, label_changes: Vec::new(), changes: 0 }
+    }
+
+    pub(super) fn push(&mut self, change: Change) {
+        self.changes += 1;
+        self.view.push(&change);
+        if matches!(change, Change::Labels(_)) {
+            self.label_changes.push(change);
+        }
+    }
+}
+
 /// Replaces the view with a snapshot, and re-evaluates every session.
 pub(super) fn snapshot(
     context: &WatchContext,
     revision: Revision,
-    changes: Vec<Change>,
+    snapshot: PartialSnapshot,
     received: Instant,
 ) -> AppliedChanges {
-    context.access.record_label_changes(&changes);
-    let view = View::from_snapshot(revision, changes.into_iter());
+    tracing::info!(revision = revision.0, changes = snapshot.changes, "received a snapshot");
+    context.access.record_label_changes(&snapshot.label_changes);
+    let view = snapshot.view.finish(revision);
     let affected = view.affected_by_snapshot();
     context.publish(view);
     let mut applied = AppliedChanges::new(revision);
@@ -84,7 +108,10 @@ impl WatchContext {
         self.access.publish(view);
         self.sessions.prepare();
         if let Some(gateway) = &self.gateway {
-            gateway.update(&self.access.view.load());
+            let view = self.access.view.load();
+            let is_waiting = mesh::must_wait(&view, self.node, self.access.awaits_mesh());
+            self.access.set_awaits_mesh(is_waiting);
+            gateway.update(&view, is_waiting);
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use revoq_credentials::{Change, Event, Revision, features};
+use revoq_credentials::{Event, Revision, features};
 use revoq_lease::PauseDetector;
 use revoq_proto::{GRPC_MESSAGE_MAX, v1};
 use tokio::sync::mpsc;
@@ -14,7 +14,7 @@ use tonic::{Code, Status, Streaming};
 use v1::broker_message::{Ack, Farewell, Hello, Message as Outbound, Renew, Usage};
 use v1::control_message::{Grant, Message as Inbound, SnapshotChunk};
 
-use super::apply::{self, AppliedChanges};
+use super::apply::{self, AppliedChanges, PartialSnapshot};
 use super::{WatchDriver, messages, sessions};
 use crate::clock::{self, ClockReading, duration_millis};
 
@@ -51,8 +51,7 @@ struct WatchStream<'a> {
     /// The sequence number of this process's last renewal, on any stream.
     sequence: &'a mut u64,
     pauses: &'a mut PauseDetector,
-    /// The chunks received so far of an incomplete snapshot.
-    snapshot: Option<Vec<Change>>,
+    snapshot: Option<PartialSnapshot>,
     taps: messages::RequestedTaps,
     last_received: Instant,
     /// When the last renewal was sent, and when the next is due.
@@ -260,19 +259,15 @@ impl WatchStream<'_> {
 
     async fn handle_snapshot(&mut self, chunk: SnapshotChunk, received: Instant) -> Result<(), Status> {
         if chunk.first {
-            self.snapshot = Some(Vec::new());
+            self.snapshot = Some(PartialSnapshot::new(&self.driver.context));
         }
-        let changes =
+        let snapshot =
             self.snapshot.as_mut().ok_or_else(|| decode_error("a snapshot without its first chunk"))?;
         for change in chunk.changes {
-            changes.push(change.try_into().map_err(|error| decode_error(&format!("snapshot: {error}")))?);
+            snapshot.push(change.try_into().map_err(|error| decode_error(&format!("snapshot: {error}")))?);
         }
-        if !chunk.last {
-            return Ok(());
-        }
-        let changes = self.snapshot.take().unwrap_or_default();
-        tracing::info!(revision = chunk.revision, changes = changes.len(), "received a snapshot");
-        let applied = apply::snapshot(&self.driver.context, Revision(chunk.revision), changes, received);
+        let Some(snapshot) = self.snapshot.take_if(|_| chunk.last) else { return Ok(()) };
+        let applied = apply::snapshot(&self.driver.context, Revision(chunk.revision), snapshot, received);
         self.acknowledge(applied).await
     }
 

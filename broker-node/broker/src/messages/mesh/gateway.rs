@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 use super::driver::{OutgoingMeshFrames, read_stream};
 use super::peer::MeshPeer;
 use super::tls::MeshCredentials;
-use super::{Mesh, MeshInboundHandler};
+use super::{Mesh, MeshInboundHandler, capacity};
 use crate::config::with_port;
 use crate::error::Error;
 
@@ -103,10 +103,11 @@ impl MeshGateway {
         self.links.mesh.unlinked_peers()
     }
 
-    /// Updates the set of peers from a view, and connects to the new peers that have a lower id.
-    pub(crate) fn update(&self, view: &View) {
+    /// Updates the set of peers from a view, and connects to the new peers that have a lower id. A node that
+    /// is waiting for room in the mesh has no peers.
+    pub(crate) fn update(&self, view: &View, is_waiting: bool) {
         let links = &self.links;
-        let mut others = view.peers().filter(|peer| peer.node != links.node);
+        let mut others = capacity::members(view).filter(|peer| !is_waiting && peer.node != links.node);
         for peer in links.mesh.update(&*links.inbound, &mut others) {
             if peer.listed.node < links.node {
                 let (links, stop) = (links.clone(), links.stop.clone());

@@ -9,6 +9,7 @@
 //! - [`Mesh`] tells the router which nodes want a message and which must learn of a subscription.
 //! - [`gateway`] connects and accepts, and [`driver`] reads the streams.
 
+mod capacity;
 mod driver;
 mod gateway;
 mod link;
@@ -22,7 +23,7 @@ mod tests;
 mod tls;
 mod wire;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -47,6 +48,7 @@ use tonic::Status;
 use crate::clock;
 use crate::messages::ClusterEpoch;
 use crate::metrics::Metrics;
+pub(crate) use capacity::must_wait;
 pub(crate) use gateway::{MeshGateway, MeshGatewayDependencies};
 use link::InterestAnnouncement;
 use log_interest::LOG_SLOT;
@@ -540,17 +542,17 @@ impl Mesh {
         listed: &mut dyn Iterator<Item = &PeerRecord>,
     ) -> Vec<Arc<MeshPeer>> {
         let (mut all, mut new) = (Vec::clone(&self.peers.load()), Vec::new());
-        let listed: Vec<&PeerRecord> = listed.collect();
+        let mut listed: BTreeMap<NodeId, &PeerRecord> = listed.map(|one| (one.node, one)).collect();
         let mut gone = Vec::new();
         for peer in &mut all {
-            if peer.as_ref().is_some_and(|peer| !listed.contains(&&peer.listed)) {
+            let Some(known) = peer else { continue };
+            if listed.get(&known.listed.node) == Some(&&known.listed) {
+                listed.remove(&known.listed.node);
+            } else {
                 gone.extend(peer.take());
             }
         }
-        for one in listed {
-            if all.iter().flatten().any(|peer| peer.listed == *one) {
-                continue;
-            }
+        for one in listed.into_values() {
             let Some(slot) = free_slot(&mut all) else {
                 tracing::error!(name = %one.name, "cannot link to a broker node: the limit is 254 peers");
                 break;

@@ -1,6 +1,7 @@
 //! Simulates two nodes, without sockets, over a link that can break at any moment.
 
 mod groups;
+mod limit;
 mod wire;
 
 use std::collections::VecDeque;
