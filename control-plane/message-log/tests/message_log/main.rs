@@ -1,12 +1,15 @@
 //! Black-box tests of the message log: commands go in, and rows, responses and effects come out.
 
+mod batching;
 mod checks;
 mod claims;
 mod copies;
+mod costs;
 mod discards;
 mod entries;
 mod exchanges;
 mod expiry;
+mod fences;
 mod groups;
 mod handovers;
 mod harness;
@@ -19,7 +22,9 @@ mod progress;
 mod publishing;
 mod quotas;
 mod random;
+mod recording;
 mod retained;
+mod stability;
 mod subscriptions;
 mod wills;
 mod write_history;
