@@ -38,7 +38,8 @@ pub trait Machine: Send + Sync + 'static {
 pub struct Applied<E> {
     /// The changes to the rows.
     pub writes: Vec<Write>,
-    /// The row that [`crate::Group::changes`] returns for this index.
+    /// The row that [`crate::Group::changes`] returns for this index. Must be `None` in a store with
+    /// [`Budget::write_back`](crate::Budget::write_back).
     pub change: Option<Vec<u8>>,
     /// The response to the proposer.
     pub response: Vec<u8>,

@@ -1,17 +1,73 @@
-//! The reader that a machine sees while it applies a batch.
+//! The readers that a machine sees while it applies an entry.
 use std::cell::RefCell;
 use std::collections::HashMap;
 
 use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
 use rocksdb::ReadOptions;
 
-use crate::reader::scan_rows;
-use crate::store::{ColumnFamilyHandle, Db, row_key};
+use crate::handoff;
+use crate::reader::{collect_rows, each_stored_row};
+use crate::store::{ColumnFamilyHandle, Db, DirtyRows, GroupStore, ReadCache, RowVisitor, row_key};
 
 /// Sizes are recorded only for values of at least this many bytes.
 const LARGE_VALUE_BYTES: usize = 256;
 
-/// Overlays pending writes on the stored rows.
+/// Reads a write-back store: first the dirty rows, then the cache, and only then RocksDB.
+pub(crate) struct WriteBackReader<'a> {
+    pub(crate) store: &'a GroupStore,
+    pub(crate) dirty: DirtyRows,
+    pub(crate) cache: RefCell<&'a mut ReadCache>,
+    pub(crate) sizes: RefCell<&'a mut StoredValueSizes>,
+}
+
+impl Reader for WriteBackReader<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        let mut found = None;
+        self.visit(key, &mut |value| found = Some(value.to_vec()))?;
+        Ok(found)
+    }
+
+    fn visit(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) -> Result<(), ReadError> {
+        handoff::count_read();
+        if let Some(value) = self.dirty.get(key) {
+            value.into_iter().for_each(visit);
+            return Ok(());
+        }
+        let mut visit_stored = |value: Option<&[u8]>| {
+            if let Some(value) = value {
+                self.sizes.borrow_mut().record(key, value);
+                visit(value);
+            }
+        };
+        let mut cache = self.cache.borrow_mut();
+        if let Some(value) = cache.get(key) {
+            visit_stored(value);
+            return Ok(());
+        }
+        let read = self.store.with_stored_row(key, |value| {
+            cache.insert(key, value);
+            visit_stored(value);
+        });
+        read.map_err(|error| ReadError(error.to_string()))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
+        handoff::checkpoint();
+        let read = |from: &[u8], visit: &mut RowVisitor<'_>| {
+            self.store.with_state(|db, family| each_stored_row(db, family, (from, to), visit))
+        };
+        let stored =
+            |visit: &mut RowVisitor<'_>| self.cache.borrow_mut().scan((from, to), &self.dirty, read, visit);
+        let rows =
+            collect_rows((from, to), limit, |visit| self.dirty.merge((from, Some(to)), stored, visit))?;
+        for (key, value) in &rows {
+            self.sizes.borrow_mut().record(key, value);
+        }
+        Ok(rows)
+    }
+}
+
+/// Reads a write-through store: overlays the batch's pending writes on the stored rows.
 pub(crate) struct OverlayReader<'a> {
     pub(crate) pending: &'a WriteBuffer,
     pub(crate) stored: StoredRowReader<'a>,
@@ -19,10 +75,12 @@ pub(crate) struct OverlayReader<'a> {
 
 impl Reader for OverlayReader<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        handoff::count_read();
         self.pending.get(key, &self.stored)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
+        handoff::checkpoint();
         self.pending.scan(from, to, limit, &self.stored)
     }
 }
@@ -56,8 +114,9 @@ impl Reader for StoredRowReader<'_> {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        let rows =
-            scan_rows(self.db, self.family, from, to, limit).map_err(|error| ReadError(error.to_string()))?;
+        let rows = collect_rows((from, to), limit, |visit| {
+            each_stored_row(self.db, self.family, (from, to), visit)
+        })?;
         for (key, value) in &rows {
             self.sizes.borrow_mut().record(key, value);
         }

@@ -8,8 +8,8 @@ use self_cell::self_cell;
 
 use crate::digest::Digest;
 use crate::store::{
-    ColumnFamilyHandle, Db, GroupStore, ROW, RocksDbHandle, StateMachineMetadata, change_key, row_key,
-    state_meta_key,
+    ColumnFamilyHandle, Db, GroupStore, PinnedState, ROW, RocksDbHandle, RowVisitor, StateMachineMetadata,
+    change_key, row_key, state_meta_key,
 };
 use crate::types::{decode, io_error};
 
@@ -19,6 +19,8 @@ type Row = (Vec<u8>, Vec<u8>);
 /// request.
 pub struct StateReader {
     snapshot: OwnedRocksDbSnapshot,
+    /// The applied changes that `snapshot` may lack.
+    buffered: Option<Arc<PinnedState>>,
     state_meta: StateMachineMetadata,
 }
 
@@ -35,17 +37,35 @@ struct BorrowedRocksDbSnapshot<'a> {
     family: ColumnFamilyHandle<'a>,
 }
 
-impl StateReader {
-    pub(crate) fn new(store: &GroupStore) -> io::Result<Self> {
-        let snapshot = store.with_state_name(|name| {
-            OwnedRocksDbSnapshot::try_new(Arc::clone(&store.shared.database), |database| {
+impl OwnedRocksDbSnapshot {
+    fn of(store: &GroupStore) -> io::Result<Self> {
+        store.with_state_name(|name| {
+            Self::try_new(Arc::clone(&store.shared.database), |database| {
                 let missing = || io::Error::other(format!("column family {name} is missing"));
                 let family = database.db.cf_handle(name).ok_or_else(missing)?;
-                Ok::<_, io::Error>(BorrowedRocksDbSnapshot { snapshot: database.db.snapshot(), family })
+                Ok(BorrowedRocksDbSnapshot { snapshot: database.db.snapshot(), family })
             })
-        })?;
-        let mut reader = Self { snapshot, state_meta: StateMachineMetadata::default() };
-        if let Some(row) = reader.raw(state_meta_key())? {
+        })
+    }
+}
+
+impl StateReader {
+    pub(crate) fn new(store: &GroupStore) -> io::Result<Self> {
+        let (buffered, snapshot) = store.pin(|| OwnedRocksDbSnapshot::of(store));
+        Self::from_parts(snapshot?, buffered)
+    }
+
+    /// Flushes the write-back buffer, and returns a state that is entirely in RocksDB.
+    pub(crate) fn flushed(store: &GroupStore) -> io::Result<Self> {
+        store.write_back().flush()?;
+        Self::from_parts(OwnedRocksDbSnapshot::of(store)?, None)
+    }
+
+    fn from_parts(snapshot: OwnedRocksDbSnapshot, buffered: Option<Arc<PinnedState>>) -> io::Result<Self> {
+        let mut reader = Self { snapshot, buffered, state_meta: StateMachineMetadata::default() };
+        if let Some(buffered) = &reader.buffered {
+            reader.state_meta = buffered.dirty.state_meta.clone();
+        } else if let Some(row) = reader.raw(state_meta_key())? {
             reader.state_meta = decode(&row)?;
         }
         Ok(reader)
@@ -85,17 +105,33 @@ impl StateReader {
     /// # Errors
     /// Fails if `visit` fails or the store cannot be read.
     pub fn each_row(&self, mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>) -> io::Result<()> {
-        self.each_uncached(&[ROW], &[ROW + 1], |key, value| visit(&key[1..], value))
+        let stored = |visit: &mut RowVisitor<'_>| {
+            self.each_uncached(&[ROW], &[ROW + 1], |key, value| visit(&key[1..], value))
+        };
+        self.merge((&[], None), stored, &mut visit)
     }
 
     /// Like [`StateReader::each_row`], but with raw keys starting at `from`, and including change rows and
-    /// metadata.
+    /// metadata. The reader must come from [`StateReader::flushed`].
     pub(crate) fn each_raw(
         &self,
         from: &[u8],
         visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>,
     ) -> io::Result<()> {
+        assert!(self.buffered.is_none(), "raw rows are read only from a flushed state");
         self.each_uncached(from, &[u8::MAX], visit)
+    }
+
+    fn merge(
+        &self,
+        range: (&[u8], Option<&[u8]>),
+        stored: impl FnOnce(&mut RowVisitor<'_>) -> io::Result<()>,
+        visit: &mut RowVisitor<'_>,
+    ) -> io::Result<()> {
+        match &self.buffered {
+            Some(buffered) => buffered.dirty.rows.merge(range, stored, visit),
+            None => stored(visit),
+        }
     }
 
     fn raw(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
@@ -139,36 +175,46 @@ impl StateReader {
 
 impl Reader for StateReader {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        if let Some(value) = self.buffered.as_ref().and_then(|buffered| buffered.dirty.rows.get(key)) {
+            return Ok(value.map(<[u8]>::to_vec));
+        }
         self.raw(&row_key(key)).map_err(|e| ReadError(e.to_string()))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, ReadError> {
-        let mut rows = Vec::new();
-        self.each(&row_key(from), &row_key(to), |key, value| Ok(take_row(&mut rows, key, value, limit)))
-            .map_err(|e| ReadError(e.to_string()))?;
-        Ok(rows)
+        let stored = |visit: &mut RowVisitor<'_>| {
+            self.each(&row_key(from), &row_key(to), |key, value| visit(&key[1..], value))
+        };
+        collect_rows((from, to), limit, |visit| self.merge((from, Some(to)), stored, visit))
     }
 }
 
-/// Reads up to `limit` current rows of the machine in `from..to`.
-pub(crate) fn scan_rows(
+/// Visits the rows of the machine in `from..to` that RocksDB has now.
+pub(crate) fn each_stored_row(
     db: &Db,
     family: &ColumnFamilyHandle<'_>,
-    from: &[u8],
-    to: &[u8],
-    limit: usize,
-) -> io::Result<Vec<Row>> {
-    let mut rows = Vec::new();
+    (from, to): (&[u8], &[u8]),
+    visit: &mut RowVisitor<'_>,
+) -> io::Result<()> {
     let iterator = db.raw_iterator_cf_opt(family, upper_bound(&row_key(to)));
-    walk(iterator, &row_key(from), |key, value| Ok(take_row(&mut rows, key, value, limit)))?;
-    Ok(rows)
+    walk(iterator, &row_key(from), |key, value| visit(&key[1..], value))
 }
 
-fn take_row(rows: &mut Vec<Row>, key: &[u8], value: &[u8], limit: usize) -> bool {
-    if rows.len() < limit {
-        rows.push((key[1..].to_vec(), value.to_vec()));
+/// Returns the first `limit` rows that `scan` visits in `from..to`.
+pub(crate) fn collect_rows(
+    (from, to): (&[u8], &[u8]),
+    limit: usize,
+    scan: impl FnOnce(&mut RowVisitor<'_>) -> io::Result<()>,
+) -> Result<Vec<Row>, ReadError> {
+    let mut rows = Vec::new();
+    if from < to && limit > 0 {
+        scan(&mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            Ok(rows.len() < limit)
+        })
+        .map_err(|error| ReadError(error.to_string()))?;
     }
-    rows.len() < limit
+    Ok(rows)
 }
 
 /// Calls `visit` for each row starting at `from`, until it returns false.

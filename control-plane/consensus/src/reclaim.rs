@@ -1,4 +1,4 @@
-//! Frees the disk space of deleted rows.
+//! Frees the memory of buffered rows and the disk space of deleted rows.
 //!
 //! RocksDB compacts when enough new data has been written. Deletions are small, so the rows of a drained
 //! queue would stay on disk indefinitely. This task compacts when enough data has been deleted.
@@ -14,14 +14,23 @@ use crate::state::SharedMachineState;
 
 /// The minimum time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// While entries keep arriving, the write-back buffer is flushed at one in this many checks. Less frequent
+/// flushes would write fewer short-lived rows, but each would delay the next entry for longer.
+const CHECKS_PER_FLUSH: u32 = 3;
 
 /// Checks for reclaimable space at startup and whenever entries have been applied, until the state is
 /// dropped. An idle replica is not woken.
 pub(crate) async fn run_reclaim(state: Weak<SharedMachineState>, mut applied: watch::Receiver<u64>) {
     applied.mark_changed();
+    let mut checks = 0;
     while applied.changed().await.is_ok() {
         sleep(INTERVAL).await;
         let Some(state) = state.upgrade() else { return };
+        // If nothing was applied meanwhile, this may be the last check.
+        checks = if applied.has_changed().unwrap_or(false) { (checks + 1) % CHECKS_PER_FLUSH } else { 0 };
+        if checks == 0 {
+            state.flush_buffer().await;
+        }
         if state.freed_bytes() >= state.store.shared.tuning.file_bytes() {
             let store = Arc::clone(&state.store);
             if let Ok(Err(error)) = spawn_blocking(move || reclaim_if_due(&state)).await {
@@ -45,5 +54,6 @@ fn reclaim_if_due(state: &SharedMachineState) -> io::Result<()> {
         return Ok(());
     }
     state.reset_freed_bytes();
+    store.write_back().flush()?;
     store.compact_state()
 }

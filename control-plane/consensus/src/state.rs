@@ -1,5 +1,6 @@
 //! openraft's state machine interface, implemented on RocksDB. Entries are applied in batches.
 
+use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,16 +11,17 @@ use futures_util::{Stream, TryStreamExt as _, stream};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftLogStorage as _, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
-use revoq_rows::{Write, WriteBuffer};
+use revoq_rows::{Reader, Write, WriteBuffer};
 use rocksdb::WriteBatch;
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 
+use crate::blocking::blocking_if_heavy;
 use crate::config::BATCH_BYTES_MAX;
 use crate::digest::{self, Digest, RecentDigests};
+use crate::handoff;
 use crate::log::LogStore;
-use crate::machine::Machine;
-use crate::overlay::{OverlayReader, StoredRowReader, StoredValueSizes};
+use crate::machine::{Applied, Machine};
+use crate::overlay::{OverlayReader, StoredRowReader, StoredValueSizes, WriteBackReader};
 use crate::reader::StateReader;
 use crate::snapshot::{Snapshot, SnapshotData, SnapshotTransfers, StateSnapshotBuilder};
 use crate::store::{
@@ -30,8 +32,6 @@ use crate::types::{LogEntry, LogId, Membership, OpaquePayload, SnapshotMeta, Typ
 
 /// Up to this many change rows are deleted individually, because range deletions slow down readers.
 const POINT_DELETES_MAX: u64 = 4096;
-/// Processing more bytes than this takes long enough to delay heartbeats.
-const HEAVY_BYTES: usize = 2 * 1024 * 1024;
 /// The store is checked for congestion each time this many bytes have been applied.
 const CONGESTION_CHECK_BYTES: usize = 256 * 1024;
 const CONGESTION_POLL: Duration = Duration::from_millis(5);
@@ -83,6 +83,16 @@ impl SharedMachineState {
 
     pub(crate) fn reset_freed_bytes(&self) {
         self.freed.store(0, Ordering::Relaxed);
+    }
+
+    /// Writes the write-back buffer to RocksDB. A failure is reported as a fault of the store.
+    pub(crate) async fn flush_buffer(&self) {
+        let store = Arc::clone(&self.store);
+        if store.is_dirty()
+            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.write_back().flush()).await
+        {
+            self.store.shared.database.report(format!("buffered rows cannot be written: {error}"));
+        }
     }
 
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
@@ -184,51 +194,100 @@ impl<M: Machine> StateMachine<M> {
         SnapshotMeta { last_log_id: self.state_meta.applied, last_membership: self.membership.clone() }
     }
 
-    /// Applies one entry on top of the pending ones.
+    fn is_write_back(&self) -> bool {
+        self.shared_state.store.shared.tuning.budget.write_back
+    }
+
+    /// Applies one entry on top of the earlier ones, and returns its response.
     fn apply_entry(&mut self, entry: LogEntry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
-        let index = entry.log_id.index;
-        let response = match entry.payload {
-            EntryPayload::Normal(command) => {
-                blocking_if_heavy(command.0.len(), || self.apply_command(index, &command, work))?
+        let bytes = if let EntryPayload::Normal(command) = &entry.payload { command.0.len() } else { 0 };
+        blocking_if_heavy(bytes, || {
+            if self.is_write_back() {
+                self.apply_to_buffer(entry, work)
+            } else {
+                self.apply_to_batch(entry, work)
             }
-            EntryPayload::Membership(members) => {
-                self.membership = Membership::new(Some(entry.log_id), members);
-                work.membership_changed = true;
-                self.state_meta.digest = digest::advance(&self.state_meta.digest, index, &[], None);
-                Bytes::new()
-            }
-            EntryPayload::Blank => {
-                self.state_meta.digest = digest::advance(&self.state_meta.digest, index, &[], None);
-                Bytes::new()
-            }
-        };
-        self.state_meta.applied = Some(entry.log_id);
-        work.digests.push((index, self.state_meta.digest));
+        })
+    }
+
+    /// Adds the entry's writes to the batch, which [`StateMachine::commit`] writes to RocksDB.
+    fn apply_to_batch(&mut self, entry: LogEntry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
+        let applied = self.shared_state.store.with_state(|db, family| {
+            let stored = StoredRowReader::new(db, family, &mut work.sizes);
+            self.evaluate(&entry, &OverlayReader { pending: &work.pending, stored })
+        })?;
+        let (writes, response) = self.record(entry, applied, work);
+        work.pending.extend(writes);
         Ok(response)
     }
 
-    fn apply_command(
+    /// Adds the entry's writes to the write-back buffer.
+    fn apply_to_buffer(&mut self, entry: LogEntry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
+        let store = Arc::clone(&self.shared_state.store);
+        let mut buffer = store.write_back();
+        let (dirty, sizes) = (buffer.rows(), RefCell::new(&mut work.sizes));
+        let cache = RefCell::new(&mut *buffer.cache);
+        let applied = self.evaluate(&entry, &WriteBackReader { store: &store, dirty, cache, sizes })?;
+        if applied.change.is_some() {
+            return Err(io::Error::other(
+                "the machine returned a change row, which needs a write-through store",
+            ));
+        }
+        let (writes, response) = self.record(entry, applied, work);
+        self.raise_changes_floor();
+        let membership = std::mem::take(&mut work.membership_changed).then_some(&self.membership);
+        let freed =
+            buffer.commit(writes, &self.state_meta, membership, |write| work.sizes.freed_by(write))?;
+        self.shared_state.freed.fetch_add(freed as u64, Ordering::Relaxed);
+        Ok(response)
+    }
+
+    fn evaluate(&self, entry: &LogEntry, reader: &dyn Reader) -> io::Result<Applied<M::Event>> {
+        let EntryPayload::Normal(command) = &entry.payload else {
+            return Ok(Applied { writes: Vec::new(), change: None, response: Vec::new(), event: None });
+        };
+        self.machine
+            .apply(reader, entry.log_id.index, &command.0)
+            .map_err(|e| io::Error::other(e.to_string()))
+    }
+
+    /// Records an evaluated entry in the metadata and the batch. Returns its writes and its response.
+    fn record(
         &mut self,
-        index: u64,
-        command: &OpaquePayload,
+        entry: LogEntry,
+        applied: Applied<M::Event>,
         work: &mut ApplyBatch<M::Event>,
-    ) -> io::Result<Bytes> {
-        let applied = self.shared_state.store.with_state(|db, family| {
-            let stored = StoredRowReader::new(db, family, &mut work.sizes);
-            let reader = OverlayReader { pending: &work.pending, stored };
-            self.machine.apply(&reader, index, &command.0).map_err(|e| io::Error::other(e.to_string()))
-        })?;
+    ) -> (Vec<Write>, Bytes) {
+        handoff::checkpoint();
+        let index = entry.log_id.index;
+        match entry.payload {
+            EntryPayload::Normal(command) => work.bytes += command.0.len(),
+            EntryPayload::Membership(members) => {
+                self.membership = Membership::new(Some(entry.log_id), members);
+                work.membership_changed = true;
+            }
+            EntryPayload::Blank => {}
+        }
+        self.state_meta.applied = Some(entry.log_id);
         self.state_meta.digest =
             digest::advance(&self.state_meta.digest, index, &applied.writes, applied.change.as_deref());
         let written = applied.writes.iter().map(|write| match write {
             Write::Put(key, value) => key.len() + value.len(),
             Write::Delete(key) | Write::DeleteOnce(key) => key.len(),
         });
-        work.bytes += command.0.len() + applied.change.as_ref().map_or(0, Vec::len) + written.sum::<usize>();
-        work.pending.extend(applied.writes);
+        work.bytes += applied.change.as_ref().map_or(0, Vec::len) + written.sum::<usize>();
+        work.digests.push((index, self.state_meta.digest));
         work.changes.extend(applied.change.map(|row| (index, row)));
         work.events.extend(applied.event.map(|event| (index, event)));
-        Ok(applied.response.into())
+        (applied.writes, applied.response.into())
+    }
+
+    /// Raises the floor of the change rows, and returns the range from the old floor to the new one.
+    fn raise_changes_floor(&mut self) -> std::ops::Range<u64> {
+        let floor = self.state_meta.index().saturating_sub(self.shared_state.changes_kept);
+        let pruned = self.state_meta.changes_floor..floor.max(self.state_meta.changes_floor);
+        self.state_meta.changes_floor = pruned.end;
+        pruned
     }
 
     /// Commits the batch, and then waits while the store is congested.
@@ -237,7 +296,7 @@ impl<M: Machine> StateMachine<M> {
     /// the responses, which slows down the proposers.
     async fn commit_and_pace(&mut self, work: &mut ApplyBatch<M::Event>) -> io::Result<()> {
         self.unchecked_bytes += work.bytes;
-        blocking_if_heavy(work.bytes, || self.commit(work))?;
+        self.commit(work)?;
         if self.unchecked_bytes >= CONGESTION_CHECK_BYTES {
             self.unchecked_bytes = 0;
             let store = &self.shared_state.store;
@@ -250,13 +309,15 @@ impl<M: Machine> StateMachine<M> {
         Ok(())
     }
 
-    /// Writes the pending entries in one batch, then publishes their events and sends their responses.
+    /// Writes any pending rows in one batch, then publishes the events and sends the responses.
     fn commit(&mut self, work: &mut ApplyBatch<M::Event>) -> io::Result<()> {
         let work = std::mem::take(work);
-        let floor = self.state_meta.index().saturating_sub(self.shared_state.changes_kept);
-        let pruned = self.state_meta.changes_floor..floor.max(self.state_meta.changes_floor);
-        self.state_meta.changes_floor = pruned.end;
-        self.write(work.pending, &work.sizes, &work.changes, pruned, work.membership_changed)?;
+        if !self.is_write_back() {
+            let pruned = self.raise_changes_floor();
+            blocking_if_heavy(work.bytes, || {
+                self.write(work.pending, &work.sizes, &work.changes, pruned, work.membership_changed)
+            })?;
+        }
         self.shared_state.advanced(self.state_meta.clone(), work.digests);
         if self.shared_state.live.load(Ordering::Acquire) {
             self.machine.publish(self.state_meta.index(), work.events);
@@ -304,16 +365,6 @@ impl<M: Machine> StateMachine<M> {
     }
 }
 
-/// Runs `work`, which processes `bytes` of data. Above [`HEAVY_BYTES`], it uses `block_in_place` so that
-/// other tasks keep running.
-fn blocking_if_heavy<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    if bytes > HEAVY_BYTES && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
-        tokio::task::block_in_place(work)
-    } else {
-        work()
-    }
-}
-
 impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = StateSnapshotBuilder;
@@ -326,18 +377,22 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut work = ApplyBatch::default();
-        let mut has_pending = false;
-        while let Some((entry, responder)) = entries.try_next().await? {
-            let response = self.apply_entry(entry, &mut work)?;
-            work.responses.extend(responder.map(|responder| (responder, response)));
-            has_pending = true;
-            if work.bytes > BATCH_BYTES_MAX {
-                self.commit_and_pace(&mut work).await?;
-                has_pending = false;
+        handoff::if_slow(async {
+            let mut work = ApplyBatch::default();
+            let mut has_pending = false;
+            while let Some((entry, responder)) = entries.try_next().await? {
+                let response = self.apply_entry(entry, &mut work)?;
+                handoff::checkpoint();
+                work.responses.extend(responder.map(|responder| (responder, response)));
+                has_pending = true;
+                if work.bytes > BATCH_BYTES_MAX {
+                    self.commit_and_pace(&mut work).await?;
+                    has_pending = false;
+                }
             }
-        }
-        if has_pending { self.commit_and_pace(&mut work).await } else { Ok(()) }
+            if has_pending { self.commit_and_pace(&mut work).await } else { Ok(()) }
+        })
+        .await
     }
 
     async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
@@ -365,7 +420,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
         }
         // The current state is more useful than that of the last compaction, and a RocksDB snapshot of it is
         // cheap.
-        let reader = StateReader::new(&self.shared_state.store)?;
+        let reader = StateReader::flushed(&self.shared_state.store)?;
         Ok(Some(Snapshot { meta: self.meta(), snapshot: SnapshotData::Local(reader) }))
     }
 }

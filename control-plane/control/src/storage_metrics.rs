@@ -1,4 +1,4 @@
-//! Metrics of the Raft logs, the snapshot transfers and the memory limit.
+//! Metrics of the Raft logs, the snapshot transfers, the write-back buffer and the memory limit.
 
 use std::sync::atomic::Ordering;
 
@@ -6,7 +6,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use revoq_consensus::{Group, Machine};
+use revoq_consensus::{Group, Machine, WriteBackUsage};
 use revoq_replica::plane::ControlPlane;
 
 type MetricLabels<const N: usize> = [(&'static str, &'static str); N];
@@ -18,6 +18,9 @@ pub(crate) struct StorageMetrics {
     log_bytes: Family<MetricLabels<1>, Gauge>,
     snapshots: Family<MetricLabels<2>, Counter>,
     snapshot_bytes: Family<MetricLabels<2>, Counter>,
+    write_back_bytes: Family<MetricLabels<1>, Gauge>,
+    write_back_flushes: Counter,
+    write_back_rows: Counter,
 }
 
 impl StorageMetrics {
@@ -27,6 +30,9 @@ impl StorageMetrics {
         registry.register("raft_log_bytes", "Size of the Raft log", this.log_bytes.clone());
         registry.register("raft_snapshots", "Snapshot transfers", this.snapshots.clone());
         registry.register("raft_snapshot_bytes", "Snapshot bytes transferred", this.snapshot_bytes.clone());
+        registry.register("write_back_bytes", "Message log rows in memory", this.write_back_bytes.clone());
+        registry.register("write_back_flushes", "Write-back flushes", this.write_back_flushes.clone());
+        registry.register("write_back_rows", "Rows flushed to RocksDB", this.write_back_rows.clone());
         this
     }
 
@@ -35,7 +41,20 @@ impl StorageMetrics {
         self.update_group("credentials", &plane.state.group);
         if let Some(group) = plane.messages.group() {
             self.update_group("messages", &group);
+            self.update_write_back(group.write_back_usage());
         }
+    }
+
+    fn update_write_back(&self, usage: WriteBackUsage) {
+        for (kind, bytes) in
+            [("dirty", usage.dirty_bytes), ("pinned", usage.pinned_bytes), ("cached", usage.cached_bytes)]
+        {
+            self.write_back_bytes
+                .get_or_create(&[("kind", kind)])
+                .set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        }
+        self.write_back_flushes.inner().fetch_max(usage.flushes, Ordering::Relaxed);
+        self.write_back_rows.inner().fetch_max(usage.flushed_rows, Ordering::Relaxed);
     }
 
     fn update_group<M: Machine>(&self, name: &'static str, group: &Group<M>) {

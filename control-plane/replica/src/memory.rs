@@ -46,11 +46,11 @@ impl MemoryBudget {
     }
 
     pub fn credential_store(self) -> Budget {
-        Budget { memory: self.share(8), may_use_reserve: true }
+        Budget { memory: self.share(8), may_use_reserve: true, write_back: false }
     }
 
     pub(crate) fn message_store(self) -> Budget {
-        Budget { memory: self.share(4), may_use_reserve: false }
+        Budget { memory: self.share(4), may_use_reserve: false, write_back: true }
     }
 
     fn share(self, divisor: usize) -> usize {

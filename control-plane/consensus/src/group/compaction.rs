@@ -16,6 +16,7 @@ use super::{Group, GroupInner};
 use crate::config::APPEND_TIMEOUT;
 use crate::log_size::{LogBytesAndEntries, LogSize};
 use crate::machine::Machine;
+use crate::store::WriteBackUsage;
 use crate::types::TypeConfig;
 
 /// How long to wait for a compaction before requesting another.
@@ -53,6 +54,12 @@ pub(crate) async fn run_compaction<M: Machine>(
 }
 
 impl<M: Machine> Group<M> {
+    /// Returns the state of the write-back buffer, which each compaction flushes.
+    #[must_use]
+    pub fn write_back_usage(&self) -> WriteBackUsage {
+        self.shared_state().store.write_back_usage()
+    }
+
     /// Returns how much the log grows between compactions.
     pub(crate) fn compaction_interval(&self) -> LogBytesAndEntries {
         let by_disk = || self.shared_state().store.shared.tuning.log_bytes();

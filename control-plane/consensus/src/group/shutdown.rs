@@ -63,6 +63,10 @@ impl<M: Machine> Group<M> {
         if let Err(error) = self.raft().shutdown().await {
             tracing::error!(%error, group, "the Raft task did not shut down cleanly");
         }
+        // This spares the next start a replay. After a fault, the disk is left alone.
+        if matches!(reason, Error::Stopped(_)) {
+            self.shared_state().flush_buffer().await;
+        }
         if let Err(error) = self.persist_divergence(&reason).await {
             tracing::warn!(%error, group, "cannot record the divergence; a restart will check it again");
         }
@@ -102,7 +106,9 @@ pub(crate) async fn supervise<M: Machine>(
     group: Weak<GroupInner<M>>,
     mut fault: watch::Receiver<Option<Error>>,
 ) {
-    let Some(mut metrics) = Group::upgrade(&group).map(|group| group.raft().metrics()) else { return };
+    // Both watches close when openraft's task exits, but only the first changes with every entry.
+    let watches = Group::upgrade(&group).map(|group| (group.raft().metrics(), group.raft().server_metrics()));
+    let Some((metrics, mut server_metrics)) = watches else { return };
     let mut task_exited = false;
     loop {
         // openraft's task reports a fatal state before an orderly exit. If the task ends without reporting
@@ -111,13 +117,12 @@ pub(crate) async fn supervise<M: Machine>(
         let fatal = fatal.or(task_exited.then_some(Fatal::Panicked));
         let known = fault.borrow_and_update().clone();
         let Some(group) = Group::upgrade(&group) else { return };
-        group.tick_unless_alone();
         if let Some(reason) = known.or_else(|| fatal.map(|fatal| group.reason(&fatal))) {
             return group.stop(reason).await;
         }
         drop(group);
         tokio::select! {
-            changed = metrics.changed() => task_exited = changed.is_err(),
+            changed = server_metrics.changed() => task_exited = changed.is_err(),
             changed = fault.changed() => if changed.is_err() { return },
         }
     }

@@ -24,7 +24,7 @@ pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
 /// The contents of a snapshot.
 pub(crate) enum SnapshotData {
-    /// A point-in-time reader of the local state, not yet exported.
+    /// The local state from [`StateReader::flushed`], not yet exported.
     Local(StateReader),
     /// Files received from another replica.
     Files(SnapshotFiles),
@@ -50,7 +50,7 @@ impl SnapshotData {
         let reader = match self {
             Self::Files(files) => return Ok(files),
             Self::Local(reader) => reader,
-            Self::Compacted(store) => StateReader::new(&store)?,
+            Self::Compacted(store) => StateReader::flushed(&store)?,
         };
         let dir = shared.scratch()?;
         let mut paths = Vec::new();

@@ -82,7 +82,7 @@ fn send_chunks(
 ) -> io::Result<()> {
     let reader = match data {
         SnapshotData::Local(reader) => reader,
-        SnapshotData::Compacted(_) | SnapshotData::Files(_) => StateReader::new(store)?,
+        SnapshotData::Compacted(_) | SnapshotData::Files(_) => StateReader::flushed(store)?,
     };
     let send = |chunk| sender.blocking_send(chunk).is_ok();
     let mut overall = Sha256::new();

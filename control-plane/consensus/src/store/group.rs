@@ -12,6 +12,7 @@ use parking_lot::RwLock;
 use rocksdb::{IngestExternalFileOptions, WriteBatch};
 use serde::{Deserialize, Serialize};
 
+use super::write_back::WriteBackBuffer;
 use super::{ColumnFamilyHandle, Db, StoreResources};
 use crate::Error;
 use crate::digest::Digest;
@@ -47,7 +48,9 @@ pub(crate) struct GroupStore {
     log: String,
     meta: String,
     group: u32,
-    generation: RwLock<u64>,
+    /// The current generation, and the name of its family.
+    generation: RwLock<(u64, String)>,
+    pub(super) buffer: WriteBackBuffer,
     /// The index up to which the state has been flushed and survives a crash.
     flushed: AtomicU64,
 }
@@ -57,9 +60,10 @@ impl GroupStore {
         let (log, meta) = (format!("log.{group}"), format!("meta.{group}"));
         shared.ensure(&log)?;
         shared.ensure(&meta)?;
-        let store = Self { shared, log, meta, group, generation: RwLock::new(0), flushed: AtomicU64::new(0) };
+        let (generation, buffer) = (RwLock::default(), WriteBackBuffer::new(&shared.tuning));
+        let store = Self { shared, log, meta, group, generation, buffer, flushed: AtomicU64::new(0) };
         let generation = store.meta(GENERATION)?.unwrap_or(0);
-        *store.generation.write() = generation;
+        *store.generation.write() = (generation, store.family_name(generation));
         store.shared.ensure(&store.family_name(generation))?;
         store.drop_other_generations(generation)?;
         store.shared.database.record_manifest()?;
@@ -96,15 +100,20 @@ impl GroupStore {
         &self,
         work: impl FnOnce(&Db, &ColumnFamilyHandle<'_>) -> io::Result<R>,
     ) -> io::Result<R> {
-        let generation = self.generation.read();
-        let family = self.family(&self.family_name(*generation))?;
-        work(self.db(), &family)
+        self.with_state_name(|name| work(self.db(), &self.family(name)?))
     }
 
     /// Runs `work` with the name of the current state family, which cannot be replaced in the meantime.
     pub(crate) fn with_state_name<R>(&self, work: impl FnOnce(&str) -> R) -> R {
-        let generation = self.generation.read();
-        work(&self.family_name(*generation))
+        work(&self.generation.read().1)
+    }
+
+    /// Calls `work` with the value that RocksDB has for the machine's row `key`.
+    pub(crate) fn with_stored_row(&self, key: &[u8], work: impl FnOnce(Option<&[u8]>)) -> io::Result<()> {
+        self.with_state(|db, family| {
+            work(db.get_pinned_cf(family, row_key(key)).map_err(io_error)?.as_deref());
+            Ok(())
+        })
     }
 
     /// Reads a row of `meta`.
@@ -118,6 +127,7 @@ impl GroupStore {
         if self.flushed.load(Ordering::Acquire) >= index {
             return Ok(());
         }
+        self.write_back().flush()?;
         self.with_state(|db, family| {
             let reached = state_meta(db, family)?.index();
             db.flush_cf(family).map_err(io_error)?;
@@ -132,7 +142,9 @@ impl GroupStore {
         expected: &SnapshotMeta,
         files: &[PathBuf],
     ) -> io::Result<StateMachineMetadata> {
-        let old = *self.generation.read();
+        // No entry is applied during an installation, so the buffer stays empty.
+        self.write_back().reset()?;
+        let old = self.generation.read().0;
         let (new, name) = (old + 1, self.family_name(old + 1));
         self.drop_other_generations(old).map_err(io::Error::other)?;
         self.shared.ensure(&name).map_err(io::Error::other)?;
@@ -148,7 +160,7 @@ impl GroupStore {
         }
         let mut generation = self.generation.write();
         self.write_meta(GENERATION, &new)?;
-        *generation = new;
+        *generation = (new, name);
         self.flushed.store(state_meta.index(), Ordering::Release);
         drop(generation);
         self.drop_other_generations(new).map_err(io::Error::other)?;

@@ -11,6 +11,7 @@ mod recovery;
 mod space;
 mod tail;
 mod watermark;
+mod write_back;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -34,6 +35,8 @@ pub(crate) use group::{
 use maintenance::MaintenanceThread;
 pub use options::Budget;
 pub(crate) use options::{StoreTuning, without_wal};
+pub use write_back::WriteBackUsage;
+pub(crate) use write_back::{DirtyRows, PinnedState, ReadCache, RowVisitor};
 
 pub(crate) type Db = DBWithThreadMode<MultiThreaded>;
 pub(crate) type ColumnFamilyHandle<'a> = Arc<BoundColumnFamily<'a>>;

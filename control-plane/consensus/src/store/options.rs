@@ -24,11 +24,21 @@ pub struct Budget {
     pub memory: usize,
     /// Whether a received snapshot may use the [reserve](DiskUsage::reserve) of the disk.
     pub may_use_reserve: bool,
+    /// Whether applied rows stay in memory for a few seconds, so that short-lived rows never reach RocksDB.
+    /// Durability and the stored format are the same. The store's machines must not return change rows.
+    pub write_back: bool,
+}
+
+impl Budget {
+    /// Returns the size of the write-back buffer's read cache, which is taken from the block cache's half.
+    pub(super) fn read_cache_bytes(self) -> usize {
+        if self.write_back { self.memory / 32 } else { 0 }
+    }
 }
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { memory: 256 * MIB, may_use_reserve: true }
+        Self { memory: 256 * MIB, may_use_reserve: true, write_back: false }
     }
 }
 
@@ -45,7 +55,7 @@ impl StoreTuning {
     pub(super) fn new(budget: Budget, disk: DiskUsage) -> Self {
         let workspace = usize::try_from(disk.reserve()).unwrap_or(usize::MAX).min(WORKSPACE_MAX);
         let mut cache = LruCacheOptions::default();
-        cache.set_capacity((budget.memory / 2).min(CACHE_BYTES_MAX));
+        cache.set_capacity((budget.memory / 2 - budget.read_cache_bytes()).min(CACHE_BYTES_MAX));
         // A block holds at least one whole row, so only a large cache shard can hold a large message.
         cache.set_num_shard_bits(2);
         Self { budget, workspace, cache: Cache::new_lru_cache_opts(&cache) }
@@ -67,8 +77,8 @@ impl StoreTuning {
     }
 
     /// Returns the size of one write buffer. Together, the log and state buffers take up to 3/8 of the memory
-    /// budget.
-    fn buffer_bytes(&self) -> usize {
+    /// budget, and the versions of the write-back buffer up to 1/8.
+    pub(super) fn buffer_bytes(&self) -> usize {
         (self.budget.memory / 16).clamp(MIB, self.workspace / 32)
     }
 

@@ -8,3 +8,4 @@ mod membership;
 mod replicas;
 mod retention;
 mod seeded;
+mod write_back;

@@ -1,5 +1,7 @@
 //! In-process replicas. Each has its own runtime, store and loopback port, so that it can be killed
 //! independently.
+pub(crate) mod script;
+
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -20,7 +22,7 @@ use tonic::transport::{Channel, Endpoint, Server};
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A key-value machine. Commands have the form `key=value`, and the response is the previous value. A key
-/// without a value is deleted.
+/// without a value is deleted. A command can also be a [`script::Script`].
 #[derive(Default)]
 pub(crate) struct KvMachine {
     pub(crate) published: Mutex<Vec<(u64, Vec<u8>)>>,
@@ -39,6 +41,15 @@ impl Machine for KvMachine {
         self.applied.fetch_add(1, Ordering::Relaxed);
         while self.paused.load(Ordering::Relaxed) {
             tokio::task::block_in_place(|| std::thread::sleep(Duration::from_millis(10)));
+        }
+        if let Some(script) = script::Script::decode(command) {
+            let response = script.read(reader)?;
+            return Ok(Applied {
+                writes: script.writes(),
+                change: None,
+                event: Some(response.clone()),
+                response,
+            });
         }
         let at = command.iter().position(|byte| *byte == b'=').unwrap_or(command.len());
         let (key, mut value) = (command[..at].to_vec(), command[at..].to_vec());

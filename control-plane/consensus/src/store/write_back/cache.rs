@@ -1,0 +1,151 @@
+//! A cache of the machine's reads from RocksDB. It describes the stored rows, which dirty rows may hide.
+use std::collections::HashMap;
+use std::io;
+
+use lru::LruCache;
+use revoq_rows::Rows;
+
+use super::rows::{DirtyRows, RowVisitor};
+
+/// The memory that a cached item takes in addition to its keys and values.
+const ITEM_OVERHEAD_BYTES: usize = 128;
+/// The size of the largest row or scan result that is cached.
+const ITEM_BYTES_MAX: usize = 4096;
+/// Scan results take up to one part in this many of the cache.
+const SCAN_SHARE: usize = 8;
+
+/// Caches rows, the absence of rows, and the first rows of ranges.
+pub(crate) struct ReadCache {
+    rows: LruCache<Vec<u8>, Option<Vec<u8>>>,
+    row_bytes: usize,
+    /// By the start of the range. Valid until the next flush.
+    scans: HashMap<Vec<u8>, ScannedRange>,
+    scan_bytes: usize,
+    bytes_max: usize,
+}
+
+/// The known part of a range.
+struct ScannedRange {
+    /// Every stored row before `until`, except rows that were hidden by a dirty row. Those stay hidden until
+    /// the next flush, so a scan that is repeated after deleting its results does not read them again.
+    rows: Rows,
+    until: Vec<u8>,
+}
+
+impl ScannedRange {
+    fn bytes(&self, from: &[u8]) -> usize {
+        let rows = self.rows.iter().map(|(key, value)| item_bytes(key, Some(value)));
+        item_bytes(from, Some(&self.until)) + rows.sum::<usize>()
+    }
+
+    /// Visits the rows before `to`, and extends the known part with the rows that it had to read.
+    fn scan(
+        &mut self,
+        to: &[u8],
+        dirty: &DirtyRows,
+        read: impl FnOnce(&[u8], &mut RowVisitor<'_>) -> io::Result<()>,
+        visit: &mut RowVisitor<'_>,
+    ) -> io::Result<()> {
+        self.rows.retain(|(key, _)| dirty.get(key).is_none());
+        for (key, value) in &self.rows {
+            if key.as_slice() >= to || !visit(key, value)? {
+                return Ok(());
+            }
+        }
+        if self.until.as_slice() >= to {
+            return Ok(());
+        }
+        let (start, mut bytes) = (self.until.clone(), self.bytes(&[]));
+        let (mut is_full, mut wants_more) = (false, true);
+        read(&start, &mut |key, value| {
+            if !is_full && dirty.get(key).is_none() {
+                bytes += item_bytes(key, Some(value));
+                is_full = bytes > ITEM_BYTES_MAX;
+                self.rows.extend((!is_full).then(|| (key.to_vec(), value.to_vec())));
+            }
+            if !is_full {
+                self.until = [key, &[0]].concat();
+            }
+            wants_more = visit(key, value)?;
+            Ok(wants_more)
+        })?;
+        if wants_more && !is_full {
+            self.until = to.to_vec();
+        }
+        Ok(())
+    }
+}
+
+impl ReadCache {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { rows: LruCache::unbounded(), row_bytes: 0, scans: HashMap::new(), scan_bytes: 0, bytes_max }
+    }
+
+    /// Returns the memory in use.
+    pub(super) fn bytes(&self) -> usize {
+        self.row_bytes + self.scan_bytes
+    }
+
+    /// Returns `None` if the row is not cached, and `Some(None)` if RocksDB does not have it.
+    pub(crate) fn get(&mut self, key: &[u8]) -> Option<Option<&[u8]>> {
+        self.rows.get(key).map(Option::as_deref)
+    }
+
+    /// Records what RocksDB has for a key that is not cached.
+    pub(crate) fn insert(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let bytes = item_bytes(key, value);
+        if bytes > ITEM_BYTES_MAX {
+            return;
+        }
+        self.row_bytes += bytes;
+        self.rows.put(key.to_vec(), value.map(<[u8]>::to_vec));
+        while self.row_bytes > self.bytes_max - self.bytes_max / SCAN_SHARE
+            && let Some((key, value)) = self.rows.pop_lru()
+        {
+            self.row_bytes -= item_bytes(&key, value.as_deref());
+        }
+    }
+
+    /// Records that a row is being flushed. A row that the machine has not read is not added.
+    pub(super) fn update(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let Some(earlier) = self.rows.pop(key) else { return };
+        self.row_bytes -= item_bytes(key, earlier.as_deref());
+        if value.is_some() {
+            self.insert(key, value);
+        }
+    }
+
+    /// Visits the stored rows in `from..to`, but may skip those that `dirty` hides. `read` must visit the rows
+    /// in RocksDB from its first argument up to `to`.
+    pub(crate) fn scan(
+        &mut self,
+        (from, to): (&[u8], &[u8]),
+        dirty: &DirtyRows,
+        read: impl FnOnce(&[u8], &mut RowVisitor<'_>) -> io::Result<()>,
+        visit: &mut RowVisitor<'_>,
+    ) -> io::Result<()> {
+        let known = self.scans.remove_entry(from).inspect(|(_, range)| self.scan_bytes -= range.bytes(from));
+        let (from, mut range) = known
+            .unwrap_or_else(|| (from.to_vec(), ScannedRange { rows: Rows::new(), until: from.to_vec() }));
+        range.scan(to, dirty, read, visit)?;
+        self.scan_bytes += range.bytes(&from);
+        self.scans.insert(from, range);
+        if self.scan_bytes > self.bytes_max / SCAN_SHARE {
+            self.clear_scans();
+        }
+        Ok(())
+    }
+
+    pub(super) fn clear_scans(&mut self) {
+        self.scans.clear();
+        self.scan_bytes = 0;
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self::new(self.bytes_max);
+    }
+}
+
+fn item_bytes(key: &[u8], value: Option<&[u8]>) -> usize {
+    ITEM_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len)
+}
