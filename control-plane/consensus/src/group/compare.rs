@@ -25,6 +25,28 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of consecutive undecided rounds before the mismatch is reported. A lagging replica may still break
 /// the tie.
 const UNDECIDED_ROUNDS_MAX: u32 = 3;
+/// Number of rounds that are skipped after all voters have agreed, unless another entry is applied.
+const IDLE_ROUNDS_MAX: u32 = 9;
+
+/// Decides which rounds an idle replica skips.
+#[derive(Default)]
+struct IdleRounds {
+    /// The last index at which every voter had this replica's digest.
+    agreed: u64,
+    left: u32,
+}
+
+impl IdleRounds {
+    fn after_agreement(agreed: u64) -> Self {
+        Self { agreed, left: IDLE_ROUNDS_MAX }
+    }
+
+    fn skips(&mut self, applied: u64) -> bool {
+        let skips = applied == self.agreed && self.left > 0;
+        self.left -= u32::from(skips);
+        skips
+    }
+}
 
 /// The result of comparing the voters' digests at one index.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,12 +65,15 @@ enum DigestVerdict {
 pub(crate) async fn run_comparison<M: Machine>(group: Weak<GroupInner<M>>, every: Duration) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut undecided_rounds = 0;
+    let (mut undecided_rounds, mut idle) = (0, IdleRounds::default());
     loop {
         ticks.tick().await;
         let Some(group) = Group::upgrade(&group).filter(|group| group.running().is_ok()) else { return };
+        if idle.skips(group.shared_state().state_meta().index()) {
+            continue;
+        }
         // There is nothing to compare if no other replica responds.
-        let Some((index, verdict)) = group.compare().await else { continue };
+        let Some((index, verdict)) = group.compare(&mut idle).await else { continue };
         undecided_rounds =
             if matches!(verdict, DigestVerdict::Undecided(_)) { undecided_rounds + 1 } else { 0 };
         group.handle_verdict(index, verdict, undecided_rounds).await;
@@ -58,7 +83,7 @@ pub(crate) async fn run_comparison<M: Machine>(group: Weak<GroupInner<M>>, every
 impl<M: Machine> Group<M> {
     /// Requests the voters' digests. If a digest differs, requests every voter's digest again at the index of
     /// the mismatch.
-    async fn compare(&self) -> Option<(u64, DigestVerdict)> {
+    async fn compare(&self, idle: &mut IdleRounds) -> Option<(u64, DigestVerdict)> {
         let (own, shared_state) = (self.config().node, self.shared_state());
         let members = self.status().members;
         let voters: BTreeSet<u64> =
@@ -71,6 +96,9 @@ impl<M: Machine> Group<M> {
         let Some(at) = responses.values().filter(|response| differs(response)).map(|(at, _)| *at).min()
         else {
             let last = responses.values().map(|(at, _)| *at).max()?;
+            if responses.values().filter(|(at, _)| *at == last).count() == others.len() {
+                *idle = IdleRounds::after_agreement(last);
+            }
             return Some((last, DigestVerdict::Same));
         };
         let mine = shared_state.digest_at(at)?;
@@ -163,6 +191,15 @@ mod tests {
 
     fn verdict(own: u8, known: &[(u64, u8)], quorum: usize) -> DigestVerdict {
         evaluate(&[own; 32], &known.iter().map(|(node, digest)| (*node, [*digest; 32])).collect(), quorum)
+    }
+
+    #[test]
+    fn a_few_rounds_are_skipped_while_nothing_is_applied() {
+        assert!(!IdleRounds::default().skips(0));
+        assert!(!IdleRounds::after_agreement(5).skips(6));
+        let mut idle = IdleRounds::after_agreement(5);
+        assert!((0..IDLE_ROUNDS_MAX).all(|_| idle.skips(5)));
+        assert!(!idle.skips(5));
     }
 
     #[test]
