@@ -1,7 +1,7 @@
 //! `revoq-bench`: the load generator.
 //!
 //! It starts its own cluster on loopback, with real TLS, real fsync and clients in separate processes, and
-//! prints a table and one line of JSON.
+//! prints a table and one line of JSON. Only `cluster` and `cleanup` use an existing cluster.
 
 mod client;
 mod clock;
@@ -14,13 +14,18 @@ mod machine;
 mod mesh;
 mod messages;
 mod node;
+mod persistent;
 mod process;
+mod remote;
 mod replica;
 mod revoke;
+mod scale;
 mod servers;
 mod sessions;
 mod start;
 mod statistics;
+mod storm;
+mod suite;
 mod traffic;
 mod usage;
 mod watch;
@@ -32,7 +37,7 @@ use clap::{Parser, Subcommand};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Measures Revoq on this machine.
+/// Measures Revoq on this machine, or loads an existing cluster.
 #[derive(Parser)]
 #[command(name = "revoq-bench", version)]
 struct BenchArguments {
@@ -55,14 +60,26 @@ enum BenchCommand {
     Mesh(mesh::MeshArguments),
     /// Measure the cost of replicated persistent sessions.
     Sessions(sessions::SessionsArguments),
+    /// Measure the cost of messages to persistent sessions, compared with another release and other servers.
+    Persistent(persistent::PersistentArguments),
+    /// Measure how the cost per delivery and per connect grows with the number of broker nodes.
+    Scale(scale::ScaleArguments),
+    /// Kill a broker node, and measure the time until its clients are served again and suspensions meanwhile.
+    Storm(storm::StormArguments),
     /// Measure the cost of handshakes and idle connections for a broker node and for other servers.
     Connections(connections::ConnectionsArguments),
     /// Measure the cost of storing a message on the replicas.
     Consensus(consensus::ConsensusArguments),
+    /// Measure connects, delivery and revocation on an existing cluster, in a temporary tenant.
+    Cluster(remote::ClusterArguments),
+    /// Merge the results of several `cluster` workers into one report.
+    Report(remote::ReportArguments),
+    /// List or delete the tenants that killed `cluster` workers left behind.
+    Cleanup(remote::CleanupArguments),
     /// Internal: a process of clients that `revoke` starts.
     #[command(hide = true)]
     Fleet,
-    /// Internal: a process of clients that `messages`, `mesh`, `sessions` and `connections` start.
+    /// Internal: a process of clients for the benchmarks of messages and connections.
     #[command(hide = true)]
     Load,
     /// Internal: a replica.
@@ -89,8 +106,14 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Messages(arguments) => Box::pin(messages::run(&arguments)).await,
         BenchCommand::Mesh(arguments) => Box::pin(mesh::run(&arguments)).await,
         BenchCommand::Sessions(arguments) => Box::pin(sessions::run(&arguments)).await,
+        BenchCommand::Persistent(arguments) => Box::pin(persistent::run(&arguments)).await,
+        BenchCommand::Scale(arguments) => Box::pin(scale::run(&arguments)).await,
+        BenchCommand::Storm(arguments) => Box::pin(storm::run(&arguments)).await,
         BenchCommand::Connections(arguments) => Box::pin(connections::run(&arguments)).await,
         BenchCommand::Consensus(arguments) => consensus::run(&arguments).await,
+        BenchCommand::Cluster(arguments) => Box::pin(remote::run(&arguments)).await,
+        BenchCommand::Report(arguments) => remote::merge(&arguments),
+        BenchCommand::Cleanup(arguments) => Box::pin(remote::cleanup(&arguments)).await,
         BenchCommand::Load => load::worker().await,
         BenchCommand::Fleet => fleet::worker().await,
         BenchCommand::Replica => Box::pin(replica::worker()).await,

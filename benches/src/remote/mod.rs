@@ -1,0 +1,121 @@
+//! Load tests of an existing cluster: the commands `cluster`, `report` and `cleanup`.
+//!
+//! One process is one *worker*, with a tenant of its own. Workers share only a start time. Both ends of every
+//! measured interval are in the same worker, so no latency depends on two clocks.
+
+mod arguments;
+mod client;
+mod control;
+mod histogram;
+mod html;
+mod ledger;
+mod pair;
+mod plot;
+mod progress;
+mod report;
+mod results;
+mod revocation;
+mod state;
+mod summary;
+mod tenant;
+mod worker;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use revoq_admin::view::Timestamp;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+pub(crate) use arguments::{CleanupArguments, ClusterArguments, ReportArguments};
+use client::Brokers;
+use control::ControlPlane;
+use progress::note;
+use tenant::BenchTenant;
+
+/// Runs one worker, and deletes its tenant however the run ends.
+pub(crate) async fn run(arguments: &ClusterArguments) -> Result<()> {
+    arguments.check()?;
+    let control = ControlPlane::new(&arguments.control)?;
+    let brokers = Brokers::resolve(arguments, &control.bundle().authority).await?;
+    note(format_args!("contacting the control plane at {}", control.bundle().endpoints.join(", ")));
+    let nodes = control.nodes().await?;
+
+    let mut signals = StopSignals::install()?;
+    let tenant = BenchTenant::random(control);
+    note(format_args!("creating the tenant {}", tenant.name()));
+    // Not interruptible: a request that is still in flight could create the tenant after the cleanup.
+    let result = match tenant.create().await {
+        Ok(()) => signals.interrupt(worker::run(arguments, &tenant, brokers, nodes)).await,
+        Err(error) => Err(error),
+    };
+    let deleted = signals.interrupt(tenant.delete()).await.with_context(|| {
+        let (name, flags) = (tenant.name(), &arguments.control);
+        format!("the tenant {name} may remain; delete it with `revoq-bench cleanup {flags} {name}`")
+    });
+    match (result.and_then(|result| report::publish(&[result], &arguments.output)), deleted) {
+        (Err(run), Err(cleanup)) => bail!("{run:#}\n{cleanup:#}"),
+        (run, cleanup) => run.and(cleanup),
+    }
+}
+
+/// Merges the results of several workers.
+pub(crate) fn merge(arguments: &ReportArguments) -> Result<()> {
+    arguments.output.check()?;
+    let workers = report::read(&arguments.files)?;
+    let expected = arguments.workers.unwrap_or(workers.len());
+    ensure!(
+        workers.len() == expected,
+        "--workers is {expected}, but the files hold the results of {}: check each worker's log for an error",
+        workers.len()
+    );
+    report::publish(&workers, &arguments.output)
+}
+
+/// Deletes the named tenants of killed workers, or lists the candidates.
+pub(crate) async fn cleanup(arguments: &CleanupArguments) -> Result<()> {
+    let control = ControlPlane::new(&arguments.control)?;
+    let mut existing = control.tenants().await?;
+    existing.retain(|tenant| tenant::is_bench_name(&tenant.name));
+    if arguments.tenants.is_empty() {
+        for tenant in &existing {
+            note(format_args!("{}  created {}", tenant.name, Timestamp::from(tenant.created_ms)));
+        }
+        note(match existing.len() {
+            0 => "there are no load test tenants",
+            _ => "nothing was deleted: name the tenants whose workers are no longer running",
+        });
+    }
+    for name in &arguments.tenants {
+        ensure!(
+            existing.iter().any(|tenant| tenant.name == *name),
+            "{name} is not a load test tenant of this cluster, so nothing was deleted: omit the names to list \
+             those tenants"
+        );
+    }
+    for name in &arguments.tenants {
+        BenchTenant::named(control.clone(), name.clone()).delete().await?;
+    }
+    Ok(())
+}
+
+/// SIGINT and SIGTERM, which no longer end the process once this is installed.
+struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl StopSignals {
+    fn install() -> Result<StopSignals> {
+        Ok(StopSignals {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    /// Runs `work` until it finishes or the next signal arrives.
+    async fn interrupt<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::select! {
+            result = work => result,
+            _ = self.interrupt.recv() => Err(anyhow!("interrupted by SIGINT")),
+            _ = self.terminate.recv() => Err(anyhow!("interrupted by SIGTERM")),
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! The state that a worker's tasks share.
+
+use anyhow::Result;
+use parking_lot::Mutex;
+use tokio::sync::SetOnce;
+use tokio::time::Instant;
+
+use super::arguments::Workload;
+use super::client::{Brokers, Client};
+use super::results::{Interval, Measurements};
+use super::tenant::Device;
+
+pub(super) struct RunState {
+    pub(super) workload: Workload,
+    pub(super) brokers: Brokers,
+    /// The start of the warm-up. It is set once all clients are connected, and can be in the future.
+    pub(super) start: SetOnce<Instant>,
+    pub(super) measurements: Mutex<Measurements>,
+}
+
+impl RunState {
+    /// Connects a device, and records how long that took.
+    pub(super) async fn connect(&self, broker: usize, device: &Device) -> Result<Client> {
+        let (client, latency) = self.brokers.connect(broker, device).await?;
+        self.measurements.lock().record(Interval::Connect, latency);
+        Ok(client)
+    }
+}
