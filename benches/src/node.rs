@@ -7,7 +7,6 @@ use revoq_broker::{Broker, Config};
 use serde::{Deserialize, Serialize};
 
 use crate::process::{ParentRequestReader, WorkerProcess, respond};
-use crate::usage::ResourceUsage;
 
 /// The parameters of a broker node.
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,8 +44,8 @@ impl BrokerProcess {
         }
     }
 
-    pub(crate) fn usage(&self) -> Result<ResourceUsage> {
-        ResourceUsage::of(self.0.id())
+    pub(crate) fn process(&self) -> u32 {
+        self.0.id()
     }
 
     /// Shuts the node down gracefully.
@@ -65,6 +64,7 @@ pub(crate) async fn worker() -> Result<()> {
         control_plane: job.replicas,
         join_token: Some(job.token),
         tls_listen: vec!["127.0.0.1:0".parse().expect("an address")],
+        mesh_listen: Some(([127, 0, 0, 1], 0).into()),
         http_listen: Some(job.http),
         tls_names: vec!["localhost".to_owned()],
         ..Config::default()

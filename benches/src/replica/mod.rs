@@ -1,7 +1,6 @@
 //! Replicas in separate processes.
 
 mod cluster;
-mod fill;
 mod work;
 
 use std::net::SocketAddr;
@@ -14,10 +13,9 @@ use crate::process::WorkerProcess;
 use crate::usage::ResourceUsage;
 
 pub(crate) use cluster::{ChangeRetention, ReplicaCluster};
-pub(crate) use fill::fingerprint;
 pub(crate) use work::worker;
 
-/// The authority of the certificates that [`StateGenerationRequest`] creates, in the tenant `default`.
+/// The authority of generated certificates, in the tenant `default`.
 pub(crate) const AUTHORITY: &str = "factory";
 pub(crate) const TENANT: &str = "default";
 
@@ -47,27 +45,8 @@ enum ReplicaRequest {
     Leads,
     /// Report when the replica began to apply each of these revisions.
     AppliedAt(Vec<u64>),
-    /// Add certificates and deny some of them.
-    Fill(StateGenerationRequest),
     /// Shut down gracefully.
     Stop,
-}
-
-/// The size of the state to generate.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct StateGenerationRequest {
-    pub(crate) certificates: usize,
-    /// How many of the certificates to deny.
-    pub(crate) denied: usize,
-}
-
-/// How long it took to generate the state.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct StateGenerationTimings {
-    pub(crate) added_s: f64,
-    pub(crate) denied_s: f64,
-    /// The revision of the last suspension.
-    pub(crate) revision: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -79,7 +58,6 @@ enum ReplicaResponse {
     Leads(bool),
     /// `CLOCK_BOOTTIME` in nanoseconds, or `None` if the time is no longer recorded.
     AppliedAt(Vec<Option<u64>>),
-    Filled(StateGenerationTimings),
     Failed(String),
 }
 
@@ -135,13 +113,6 @@ impl ReplicaProcess {
         match self.process.request(&ReplicaRequest::AppliedAt(revisions)).await? {
             ReplicaResponse::AppliedAt(moments) => Ok(moments),
             other => bail!("expected timestamps, got {other:?}"),
-        }
-    }
-
-    pub(crate) async fn fill(&mut self, fill: StateGenerationRequest) -> Result<StateGenerationTimings> {
-        match self.process.request(&ReplicaRequest::Fill(fill)).await? {
-            ReplicaResponse::Filled(filled) => Ok(filled),
-            other => bail!("generating the certificates failed: {other:?}"),
         }
     }
 

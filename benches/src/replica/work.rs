@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use revoq_control::{Config, Join, NodeKind};
 
-use super::fill::fill;
 use super::{ReplicaParameters, ReplicaRequest, ReplicaResponse};
 use crate::process::{ParentRequestReader, respond};
 
@@ -35,6 +34,7 @@ pub(crate) async fn worker() -> Result<()> {
 fn config(job: ReplicaParameters) -> Config {
     let mut config = Config::new(job.name, job.data);
     config.listen = job.listen;
+    config.web_listen = Some(([127, 0, 0, 1], 0).into());
     config.join = job.join.map(|(token, endpoint)| Join { token, endpoints: vec![endpoint] });
     config.limits.changes_kept = job.changes_kept;
     config.limits.changes_in_memory = job.changes_in_memory;
@@ -55,7 +55,6 @@ async fn execute(replica: &revoq_control::Replica, request: ReplicaRequest) -> R
             let moment = |revision| replica.applied_at(revision).map(nanoseconds);
             ReplicaResponse::AppliedAt(revisions.into_iter().map(moment).collect())
         }
-        ReplicaRequest::Fill(wanted) => ReplicaResponse::Filled(fill(replica, wanted).await?),
         ReplicaRequest::Stop => unreachable!("the request loop handles Stop"),
     })
 }
