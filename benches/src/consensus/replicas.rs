@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use revoq_consensus::{Config, Dial, Error, Group, Store, service, tune_endpoint};
+use revoq_consensus::{Budget, Config, Dial, Error, Group, Store, service, tune_endpoint};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tonic::transport::server::TcpIncoming;
@@ -43,7 +43,8 @@ impl InProcessReplicas {
                 .thread_name(format!("replica-{node}"))
                 .enable_all()
                 .build()?;
-            let store = Store::open(directory.join(node.to_string()))?;
+            let budget = Budget { write_back: true, ..Budget::default() };
+            let store = Store::open_with(directory.join(node.to_string()), budget)?;
             let starting = runtime.spawn(start(node, store.clone(), reads));
             let (group, address) = starting.await??;
             match replicas.running.first() {
