@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use bytes::BytesMut;
-use revoq_mqtt::{Connect, Packet, Peek, ReasonCode, Version, decode, encode, peek};
+use revoq_mqtt::{ConnAck, Connect, Packet, Peek, ReasonCode, Version, decode, encode, peek};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,15 +28,26 @@ impl MqttClient {
         client_id: &str,
     ) -> Result<MqttClient> {
         let tcp = TcpStream::connect(address).await?;
+        let connect = Connect { keepalive_s: 0, ..Connect::new(Version::V5, client_id.parse()?) };
+        let opened = MqttClient::open(tcp, tls, connect).await;
+        Ok(opened.with_context(|| format!("connecting {client_id}"))?.0)
+    }
+
+    /// Performs the TLS handshake, sends `connect`, and waits for a successful CONNACK.
+    pub(crate) async fn open(
+        tcp: TcpStream,
+        tls: Arc<ClientConfig>,
+        connect: Connect,
+    ) -> Result<(MqttClient, ConnAck)> {
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from("localhost").expect("a valid server name");
         let stream = TlsConnector::from(tls).connect(name, tcp).await?;
         let mut client = MqttClient { stream, buffer: BytesMut::new() };
-        let connect = Connect { keepalive_s: 0, ..Connect::new(Version::V5, client_id.parse()?) };
         client.send(&Packet::Connect(Box::new(connect))).await?;
         match client.read().await? {
-            Some(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success => Ok(client),
-            other => bail!("the connection of {client_id} was rejected: {other:?}"),
+            Some(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success => Ok((client, ack)),
+            Some(Packet::ConnAck(ack)) => bail!("the connection was rejected: {:?}", ack.reason),
+            other => bail!("expected CONNACK, got {other:?}"),
         }
     }
 

@@ -16,13 +16,13 @@ pub(crate) async fn until_ready(http: SocketAddr) -> Result<()> {
     while Instant::now() < end {
         // Connections are refused until the process has bound the port.
         if let Ok(response) = get(http, "/readyz").await
-            && response.starts_with("HTTP/1.1 200")
+            && response.split(' ').nth(1) == Some("200")
         {
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("the broker was not ready within {READY_TIMEOUT:?}")
+    bail!("the server at {http} was not ready within {READY_TIMEOUT:?}")
 }
 
 /// Waits until a metric is at least `least`.
@@ -44,9 +44,11 @@ pub(crate) async fn metric(http: SocketAddr, name: &str) -> Result<f64> {
     Ok(row.trim().parse()?)
 }
 
-async fn get(http: SocketAddr, path: &str) -> Result<String> {
+/// Returns the whole response, including its headers.
+pub(crate) async fn get(http: SocketAddr, path: &str) -> Result<String> {
     let mut stream = TcpStream::connect(http).await?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    // HTTP/1.0 has no chunked encoding.
+    let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;

@@ -1,5 +1,6 @@
 //! A description of the machine that runs the benchmark.
 
+use anyhow::{Result, ensure};
 use serde::Serialize;
 
 /// Hardware, kernel and build profile, printed with every result.
@@ -30,6 +31,18 @@ impl MachineInfo {
             profile: if cfg!(debug_assertions) { "dev" } else { "release" },
         }
     }
+}
+
+/// Raises the limit on open files, which child processes inherit. Fails if it is too low for `connections` in
+/// one process; the error tells the user to lower `flags`.
+pub(crate) fn raise_file_limit(connections: usize, flags: &str) -> Result<()> {
+    let (needed, limit) = ((connections as u64).saturating_add(500), revoq_proto::open_files::raise_limit());
+    ensure!(
+        limit >= needed,
+        "{connections} connections need {needed} file descriptors, but ulimit -Hn is {limit}; \
+         raise the limit, or lower {flags}"
+    );
+    Ok(())
 }
 
 impl std::fmt::Display for MachineInfo {

@@ -1,6 +1,11 @@
 //! The resource usage of a process, read from `/proc`.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Instant;
+
 use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
 
 /// Cumulative CPU time and current memory usage.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,9 +26,104 @@ impl ResourceUsage {
         let (stat, status) = (read("stat")?, read("status")?);
         Ok(ResourceUsage {
             cpu_us: ticks_us(&stat).context("utime and stime")?,
-            memory: memory(&status).context("RssAnon")?,
+            memory: number_after("RssAnon:", &status).context("RssAnon")? * 1_024,
         })
     }
+}
+
+/// The counters of several processes at the start of an interval.
+pub(crate) struct UsageMeter {
+    processes: Vec<(u32, ProcessCounters)>,
+    loopback_bytes: u64,
+    started: Instant,
+}
+
+/// The resources that several processes used during an interval.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct IntervalUsage {
+    /// In the order given to [`UsageMeter::start`].
+    pub(crate) processes: Vec<ProcessUsage>,
+    /// All traffic on the loopback interface, including packet headers and other programs' traffic.
+    pub(crate) loopback_bytes: u64,
+    pub(crate) seconds: f64,
+}
+
+/// The resources that one process used during an interval.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ProcessUsage {
+    pub(crate) cpu_us: f64,
+    /// Bytes written to disk, in whole pages. 0 if the kernel has no I/O accounting.
+    pub(crate) disk_bytes: u64,
+    /// Private resident memory at the end.
+    pub(crate) memory_bytes: u64,
+}
+
+impl UsageMeter {
+    pub(crate) fn start(processes: &[u32]) -> Result<UsageMeter> {
+        let processes = processes.iter().map(|id| Ok((*id, ProcessCounters::read(*id)?)));
+        let processes = processes.collect::<Result<_>>()?;
+        Ok(UsageMeter { processes, loopback_bytes: loopback_bytes()?, started: Instant::now() })
+    }
+
+    /// Returns the usage since the start. Fails if a process has exited.
+    pub(crate) fn read(&self) -> Result<IntervalUsage> {
+        let processes =
+            self.processes.iter().map(|(id, before)| Ok(ProcessCounters::read(*id)?.since(before)));
+        Ok(IntervalUsage {
+            processes: processes.collect::<Result<_>>()?,
+            loopback_bytes: loopback_bytes()?.saturating_sub(self.loopback_bytes),
+            seconds: self.started.elapsed().as_secs_f64(),
+        })
+    }
+}
+
+impl IntervalUsage {
+    pub(crate) fn cpu_us(&self) -> f64 {
+        self.processes.iter().map(|process| process.cpu_us).sum()
+    }
+}
+
+struct ProcessCounters {
+    threads_ns: BTreeMap<PathBuf, u64>,
+    total: ResourceUsage,
+    disk_bytes: u64,
+}
+
+impl ProcessCounters {
+    fn read(process: u32) -> Result<ProcessCounters> {
+        let io = std::fs::read_to_string(format!("/proc/{process}/io")).unwrap_or_default();
+        Ok(ProcessCounters {
+            total: ResourceUsage::of(process).with_context(|| format!("process {process} has exited"))?,
+            threads_ns: threads_ns(process)?,
+            disk_bytes: number_after("write_bytes:", &io).unwrap_or_default(),
+        })
+    }
+
+    /// Subtracts thread by thread, so that a thread that has exited does not take its earlier CPU time out of
+    /// the result. Only the coarse total includes what such a thread used during the interval.
+    fn since(&self, before: &ProcessCounters) -> ProcessUsage {
+        let earlier = |thread| before.threads_ns.get(thread).copied().unwrap_or_default();
+        let live_ns: u64 =
+            self.threads_ns.iter().map(|(thread, ns)| ns.saturating_sub(earlier(thread))).sum();
+        // User and system time are each rounded to a tick.
+        let rounding_us = 2 * 1_000_000 / rustix::param::clock_ticks_per_second();
+        let at_least_us = self.total.cpu_us.saturating_sub(before.total.cpu_us + rounding_us);
+        ProcessUsage {
+            cpu_us: (live_ns as f64 / 1e3).max(at_least_us as f64),
+            disk_bytes: self.disk_bytes.saturating_sub(before.disk_bytes),
+            memory_bytes: self.total.memory,
+        }
+    }
+}
+
+fn loopback_bytes() -> Result<u64> {
+    let interfaces = std::fs::read_to_string("/proc/net/dev").context("reading /proc/net/dev")?;
+    number_after("lo:", &interfaces).context("/proc/net/dev has no loopback interface")
+}
+
+fn number_after(label: &str, text: &str) -> Option<u64> {
+    let rest = text.lines().find_map(|line| line.trim_start().strip_prefix(label))?;
+    rest.split_whitespace().next()?.parse().ok()
 }
 
 /// Returns the CPU time of a running process and its children, in microseconds.
@@ -31,7 +131,11 @@ impl ResourceUsage {
 /// This reads `schedstat`, because `stat` has a resolution of 10 ms. Threads that have exited are not
 /// counted, so servers are measured between two points while they are running.
 pub(crate) fn cpu_us(process: u32) -> Result<f64> {
-    let mut nanoseconds = 0;
+    Ok(threads_ns(process)?.values().sum::<u64>() as f64 / 1e3)
+}
+
+fn threads_ns(process: u32) -> Result<BTreeMap<PathBuf, u64>> {
+    let mut threads = BTreeMap::new();
     let mut processes = vec![process.to_string()];
     while let Some(process) = processes.pop() {
         let directory = format!("/proc/{process}/task");
@@ -40,12 +144,13 @@ pub(crate) fn cpu_us(process: u32) -> Result<f64> {
             // The thread may have exited since it was listed.
             let Ok(used) = std::fs::read_to_string(thread.join("schedstat")) else { continue };
             let used = used.split(' ').next().and_then(|used| used.parse::<u64>().ok());
-            nanoseconds += used.with_context(|| format!("reading {}", thread.display()))?;
+            let used = used.with_context(|| format!("reading {}", thread.display()))?;
             let children = std::fs::read_to_string(thread.join("children")).unwrap_or_default();
             processes.extend(children.split_whitespace().map(str::to_owned));
+            threads.insert(thread, used);
         }
     }
-    Ok(nanoseconds as f64 / 1e3)
+    Ok(threads)
 }
 
 /// Sums fields 14 and 15 of proc(5). They follow the process name, which may contain any character.
@@ -53,11 +158,6 @@ fn ticks_us(stat: &str) -> Option<u64> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks: u64 = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
     Some(ticks * 1_000_000 / rustix::param::clock_ticks_per_second())
-}
-
-fn memory(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
-    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1_024)
 }
 
 #[cfg(test)]
@@ -74,6 +174,19 @@ mod tests {
         }
         let after = ResourceUsage::of(std::process::id()).expect("readable");
         assert!(after.memory > before.memory + (30 << 20), "{before:?} {after:?} {sum}");
+    }
+
+    #[test]
+    fn exited_threads_neither_reduce_nor_escape_the_cpu_time() {
+        let counters = |cpu_us, threads: &[(&str, u64)]| ProcessCounters {
+            threads_ns: threads.iter().map(|(name, us)| (PathBuf::from(name), us * 1_000)).collect(),
+            total: ResourceUsage { cpu_us, memory: 0 },
+            disk_bytes: 0,
+        };
+        let before = counters(1_000_000, &[("main", 100_000), ("exits", 900_000)]);
+        let live = [("main", 100_500), ("new", 200)];
+        assert_eq!(counters(1_000_000, &live).since(&before).cpu_us, 700.0);
+        assert!(counters(2_000_000, &live).since(&before).cpu_us > 900_000.0);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::load::{HandshakesJob, IdleConnectionsJob, LoadProcess};
-use crate::machine::MachineInfo;
+use crate::machine::{MachineInfo, raise_file_limit};
 use crate::servers::{ComparedServers, LOGIN, ServerKind, ServerProcess, TcpOrTls};
 use crate::statistics::MedianAndRange;
 
@@ -68,7 +68,7 @@ struct ConnectionsRun {
 pub(crate) async fn run(arguments: &ConnectionsArguments) -> Result<()> {
     ensure!(arguments.runs > 0, "--runs must be at least 1");
     ensure!(arguments.threads > 0, "--threads must be at least 1");
-    raise_file_limit(arguments.connections.max(arguments.handshakes))?;
+    raise_file_limit(arguments.connections.max(arguments.handshakes), "--connections and --handshakes")?;
     let machine = MachineInfo::read();
     println!("{machine}");
     println!(
@@ -161,20 +161,6 @@ async fn idle(arguments: &ConnectionsArguments, server: &ServerProcess) -> Resul
     let kib = (server.memory_kib()? - before) / arguments.connections as f64;
     load.stop().await?;
     Ok(kib)
-}
-
-/// Raises the file descriptor limit, which the servers inherit.
-fn raise_file_limit(connections: usize) -> Result<()> {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    let needed = connections as u64 + 500;
-    ensure!(
-        maximum.is_none_or(|maximum| maximum >= needed),
-        "{connections} connections need {needed} file descriptors, but ulimit -Hn is {maximum:?}; \
-         raise the limit, or lower --connections and --handshakes"
-    );
-    Ok(())
 }
 
 fn print(servers: &ComparedServers, runs: &[ConnectionsRun]) {

@@ -23,7 +23,7 @@ pub(crate) struct FlowCounters {
 /// How long a stopped flow waits for messages in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Subscribes to the flow's own topic.
+/// Subscribes at QoS 1 and waits for a successful SUBACK.
 pub(crate) async fn subscribe(client: &mut MqttClient, topic: &str) -> Result<()> {
     let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
     let subscribe = Subscribe {

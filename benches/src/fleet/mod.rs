@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use flow::subscribe;
 pub(crate) use process::FleetProcess;
 pub(crate) use work::worker;
 

@@ -1,7 +1,7 @@
 //! A TCP or TLS connection that is blocking during setup and non-blocking afterwards.
 
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,10 @@ const KEEPALIVE_S: u16 = 60_000;
 /// A complete DISCONNECT packet.
 const DISCONNECT: [u8; 2] = [(PacketType::Disconnect as u8) << 4, 0];
 const SETUP_BUFFER_BYTES: usize = 8 * 1024;
+/// Connections per source address, well below the number of ephemeral ports.
+const PER_ADDRESS: usize = 4_000;
+/// The number of clients that connect at once while a job is set up.
+pub(crate) const CONNECTS_IN_FLIGHT: usize = 32;
 
 /// A connection to a server.
 pub(super) struct LoadConnection {
@@ -212,6 +216,33 @@ impl AsFd for LoadConnection {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
     }
+}
+
+/// Returns the source address of connection `n`, for jobs that need more ports than one address has.
+pub(crate) fn loopback_source(n: usize) -> Result<IpAddr> {
+    let host = u8::try_from(2 + n / PER_ADDRESS).context("too many connections")?;
+    Ok(IpAddr::V4(Ipv4Addr::new(127, 0, 0, host)))
+}
+
+/// Connects `count` clients to `targets` in turn, and returns them in order. `prepare` receives each client's
+/// index and its new connection.
+pub(super) fn open_spread(
+    targets: &[ServerTarget],
+    name: &str,
+    count: usize,
+    prepare: impl Fn(usize, &mut LoadConnection) -> Result<()> + Sync,
+) -> Result<Vec<LoadConnection>> {
+    let configs = targets.iter().map(|target| target.tls.as_ref().map(|own| tls(own, false)).transpose());
+    let configs = configs.collect::<Result<Vec<_>>>()?;
+    let threads = CONNECTS_IN_FLIGHT.min(count);
+    let groups = open_in_parallel(threads, count, |_, n| {
+        let (server, client_id) = (n % targets.len(), format!("{name}-{n}"));
+        LoadConnection::open(&targets[server], configs[server].as_ref(), None, &client_id)
+            .and_then(|mut link| prepare(n, &mut link).map(|()| link))
+            .context(client_id)
+    })?;
+    let mut groups: Vec<_> = groups.into_iter().map(Vec::into_iter).collect();
+    Ok((0..count).filter_map(|n| groups[n % threads].next()).collect())
 }
 
 /// Opens `count` connections on `threads` threads and returns them grouped by thread. `open` receives the

@@ -11,13 +11,13 @@ use rustix::fd::OwnedFd;
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
 use super::clients::{LoadPublisher, LoadSubscriber, read_stamp};
-use super::connection::{LoadConnection, tls};
+use super::connection::{LoadConnection, open_spread};
 use super::order::SequenceTracker;
 use super::wire::frame;
-use super::{DeliveryCounts, DeliveryResults, MessagesJob, ServerTarget, TrafficShape};
+use super::{DeliveryCounts, DeliveryResults, MessagesJob, TrafficShape};
 use crate::clock::now_ns;
 use crate::statistics::LatencySummary;
-use crate::usage::cpu_us;
+use crate::usage::UsageMeter;
 
 const READ_BUFFER_BYTES: usize = 128 * 1024;
 /// The longest time that one iteration waits for events.
@@ -41,6 +41,7 @@ struct LoadEventLoop<'a> {
     /// For each link, whether the socket's send buffer is full.
     blocked: Vec<bool>,
     publishers: Vec<LoadPublisher>,
+    /// The members of a shared subscription count as one subscriber.
     subscribers: Vec<LoadSubscriber>,
     latency: Histogram<u64>,
     deliveries: u64,
@@ -60,54 +61,49 @@ struct PublishPacer {
 pub(super) fn run(job: &MessagesJob) -> Result<DeliveryResults> {
     let mut event_loop = LoadEventLoop::open(job)?;
     event_loop.run_for(job.warm)?;
-    let servers = || job.processes.iter().map(|process| cpu_us(*process)).sum::<Result<f64>>();
-    let cpu = || Ok::<_, anyhow::Error>((servers()?, cpu_us(std::process::id())?));
+    if job.is_drained {
+        event_loop.drain()?;
+    }
     event_loop.latency.reset();
-    let (before, deliveries, begun) = (cpu()?, event_loop.deliveries, now_ns());
+    let (servers, clients) = (UsageMeter::start(&job.processes)?, UsageMeter::start(&[std::process::id()])?);
+    let (deliveries, begun) = (event_loop.deliveries, now_ns());
+    if let Some(pace) = event_loop.pace.as_mut().filter(|_| job.is_drained) {
+        // Resume with one message due, instead of a burst of all that became due meanwhile.
+        pace.begun = begun.saturating_sub((pace.done + 1) * pace.every_ns);
+    }
     event_loop.run_for(job.measured)?;
-    let (after, latency) = (cpu()?, LatencySummary::of_histogram(&event_loop.latency));
+    if job.is_drained {
+        event_loop.drain()?;
+    }
     let (deliveries, ended) = (event_loop.deliveries - deliveries, now_ns());
+    let (usage, clients_cpu_us) = (servers.read()?, clients.read()?.cpu_us());
+    let latency = LatencySummary::of_histogram(&event_loop.latency);
     event_loop.drain()?;
     Ok(DeliveryResults {
         deliveries,
         seconds: (ended - begun) as f64 / 1e9,
-        server_cpu_us: after.0 - before.0,
-        clients_cpu_us: after.1 - before.1,
+        server_cpu_us: usage.cpu_us(),
+        clients_cpu_us,
         latency,
         counts: event_loop.counts(),
+        usage,
     })
 }
 
 impl<'a> LoadEventLoop<'a> {
     fn open(job: &'a MessagesJob) -> Result<LoadEventLoop<'a>> {
         let qos = QoS::try_from(job.qos).map_err(|fault| anyhow::anyhow!("QoS {}: {fault:?}", job.qos))?;
-        let (publishers, subscribers) = match job.shape {
-            TrafficShape::FanOut => (1, job.clients),
-            TrafficShape::FanIn => (job.clients, 1),
-            TrafficShape::Pairs => (job.clients, job.clients),
-        };
+        let (publishers, subscribers) = job.shape.publishers_and_subscribers(job.clients);
         let topic = |n: usize| format!("{}/{n}", job.name);
-        let side = |target: &'a ServerTarget| {
-            let config = target.tls.as_ref().map(|credentials| tls(credentials, false)).transpose()?;
-            Ok::<_, anyhow::Error>(move |name: String| {
-                LoadConnection::open(target, config.as_ref(), None, &name).with_context(|| name)
-            })
+        let filter = |n| match job.shape {
+            TrafficShape::FanOut => topic(0),
+            TrafficShape::FanIn if job.shared.is_some() => format!("$share/backend/{}/+", job.name),
+            TrafficShape::FanIn => format!("{}/+", job.name),
+            TrafficShape::Pairs => topic(n),
         };
-        let (open_publisher, open_subscriber) = (side(&job.from)?, side(&job.to)?);
-        let mut links = Vec::new();
-        for n in 0..publishers {
-            links.push(open_publisher(format!("{}-from-{n}", job.name))?);
-        }
-        for n in 0..subscribers {
-            let mut link = open_subscriber(format!("{}-to-{n}", job.name))?;
-            let filter = match job.shape {
-                TrafficShape::FanOut => topic(0),
-                TrafficShape::FanIn => format!("{}/+", job.name),
-                TrafficShape::Pairs => topic(n),
-            };
-            link.subscribe(&filter, qos)?;
-            links.push(link);
-        }
+        let mut links = open_spread(&job.from, &format!("{}-from", job.name), publishers, |_, _| Ok(()))?;
+        let (name, count) = (format!("{}-to", job.name), job.shared.unwrap_or(subscribers));
+        links.extend(open_spread(&job.to, &name, count, |n, link| link.subscribe(&filter(n), qos))?);
         let subscribers = (0..subscribers).map(|n| match job.shape {
             TrafficShape::FanOut => LoadSubscriber::new(0, 1),
             TrafficShape::FanIn => LoadSubscriber::new(0, job.clients),
@@ -160,11 +156,13 @@ impl<'a> LoadEventLoop<'a> {
 
     fn run_for(&mut self, time: Duration) -> Result<()> {
         let end = now_ns() + u64::try_from(time.as_nanos())?;
-        while now_ns() < end {
+        loop {
             self.publish();
             self.poll_once()?;
+            if now_ns() >= end {
+                return Ok(());
+            }
         }
-        Ok(())
     }
 
     /// Waits for the messages in flight without publishing more.
@@ -239,6 +237,7 @@ impl<'a> LoadEventLoop<'a> {
                 None => self.publishers[n].receive(&frame, link.output())?,
                 Some(subscriber) => {
                     if let Some(stamp) = read_stamp(&frame)? {
+                        let subscriber = if self.job.shared.is_some() { 0 } else { subscriber };
                         self.subscribers[subscriber].receive(stamp)?;
                         self.deliveries += 1;
                         self.latency.record(self.last_input_ns.saturating_sub(stamp.sent_ns).max(1))?;
@@ -253,13 +252,10 @@ impl<'a> LoadEventLoop<'a> {
 
     /// Returns how many of a publisher's messages all its subscribers have received or stopped waiting for.
     fn seen(&self, publisher: usize) -> u64 {
+        let seen =
+            if self.job.shared.is_some() { SequenceTracker::seen_unordered } else { SequenceTracker::seen };
         let audience = &self.subscribers[self.audience(publisher)];
-        audience
-            .iter()
-            .filter_map(|one| one.stream_from(publisher))
-            .map(SequenceTracker::seen)
-            .min()
-            .unwrap_or_default()
+        audience.iter().filter_map(|one| one.stream_from(publisher)).map(seen).min().unwrap_or_default()
     }
 
     /// Returns the indexes of a publisher's subscribers.
@@ -320,6 +316,10 @@ impl<'a> LoadEventLoop<'a> {
             for stream in self.subscribers[self.audience(n)].iter().filter_map(|one| one.stream_from(n)) {
                 counts.add(stream.counts(publisher.sent));
             }
+        }
+        if self.job.shared.is_some() {
+            // MQTT defines no order between the members.
+            counts.reordered = 0;
         }
         counts
     }

@@ -5,6 +5,7 @@
 
 mod clients;
 mod connection;
+mod connects;
 mod counts;
 mod event_loop;
 mod handshakes;
@@ -14,7 +15,7 @@ pub(crate) mod retained;
 mod wire;
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
@@ -23,9 +24,12 @@ use serde::{Deserialize, Serialize};
 use crate::fleet::ClientCertificate;
 use crate::process::{ParentRequestReader, WorkerProcess, respond};
 use crate::statistics::LatencySummary;
+use crate::usage::IntervalUsage;
 
-pub(crate) use connection::tls;
+pub(crate) use connection::{CONNECTS_IN_FLIGHT, loopback_source, tls};
 pub(crate) use counts::DeliveryCounts;
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A server's address and the parameters for connecting to it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,18 +65,30 @@ pub(crate) enum TrafficShape {
     Pairs,
 }
 
-/// A job that sends messages through one server, or from one server to another.
+impl TrafficShape {
+    pub(crate) fn publishers_and_subscribers(self, clients: usize) -> (usize, usize) {
+        match self {
+            TrafficShape::FanOut => (1, clients),
+            TrafficShape::FanIn => (clients, 1),
+            TrafficShape::Pairs => (clients, clients),
+        }
+    }
+}
+
+/// A job that sends messages from publishers to subscribers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MessagesJob {
-    /// The server that publishers connect to.
-    pub(crate) from: ServerTarget,
-    /// The server that subscribers connect to.
-    pub(crate) to: ServerTarget,
+    /// The servers that publishers connect to, in turn.
+    pub(crate) from: Vec<ServerTarget>,
+    /// The servers that subscribers connect to, in turn.
+    pub(crate) to: Vec<ServerTarget>,
     /// The IDs of the server processes whose CPU time is measured.
     pub(crate) processes: Vec<u32>,
     /// The prefix of client identifiers and topics.
     pub(crate) name: String,
     pub(crate) shape: TrafficShape,
+    /// For fan-in: replaces the subscriber by a shared subscription with this many members.
+    pub(crate) shared: Option<usize>,
     pub(crate) qos: u8,
     /// The number of subscribers (fan-out), publishers (fan-in) or pairs.
     pub(crate) clients: usize,
@@ -84,6 +100,9 @@ pub(crate) struct MessagesJob {
     pub(crate) rate: Option<u32>,
     pub(crate) warm: Duration,
     pub(crate) measured: Duration,
+    /// Whether the measured interval starts and ends with no message in flight. It then holds the work for
+    /// exactly the counted deliveries, even if it is not much longer than their latency.
+    pub(crate) is_drained: bool,
 }
 
 /// The results of a [`MessagesJob`].
@@ -100,6 +119,21 @@ pub(crate) struct DeliveryResults {
     pub(crate) latency: LatencySummary,
     /// Counters for the whole job, including warm-up and drain.
     pub(crate) counts: DeliveryCounts,
+    /// The usage of each server process during the measured interval.
+    pub(crate) usage: IntervalUsage,
+}
+
+/// A job that measures connecting clients to a cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ConnectsJob {
+    /// The servers that clients connect to, in turn.
+    pub(crate) targets: Vec<ServerTarget>,
+    /// The IDs of the server processes whose usage is measured.
+    pub(crate) processes: Vec<u32>,
+    pub(crate) name: String,
+    pub(crate) count: usize,
+    /// Whether each client also subscribes to a topic of its own.
+    pub(crate) subscribes: bool,
 }
 
 /// A job that opens connections, sequentially on each of several threads, and then closes them.
@@ -137,6 +171,7 @@ pub(crate) struct IdleConnectionsJob {
 #[derive(Debug, Serialize, Deserialize)]
 enum LoadJob {
     Messages(MessagesJob),
+    Connects(ConnectsJob),
     Handshakes(HandshakesJob),
     Idle(IdleConnectionsJob),
 }
@@ -144,6 +179,7 @@ enum LoadJob {
 #[derive(Debug, Serialize, Deserialize)]
 enum LoadResponse {
     Delivered(Box<DeliveryResults>),
+    Connected(IntervalUsage),
     Shaken(HandshakeResults),
     Open,
     Failed(String),
@@ -159,6 +195,29 @@ impl LoadProcess {
             LoadResponse::Delivered(delivered) => Ok(*delivered),
             LoadResponse::Failed(why) => bail!(why),
             other => bail!("unexpected response from the load process: {other:?}"),
+        }
+    }
+
+    /// Opens connections and returns the servers' usage meanwhile.
+    pub(crate) async fn connects(job: ConnectsJob) -> Result<IntervalUsage> {
+        match LoadProcess::submit(LoadJob::Connects(job)).await?.1 {
+            LoadResponse::Connected(usage) => Ok(usage),
+            LoadResponse::Failed(why) => bail!(why),
+            other => bail!("unexpected response from the load process: {other:?}"),
+        }
+    }
+
+    /// Waits until a server accepts a client. Fails with the last rejection after `timeout`.
+    pub(crate) async fn until_accepted(target: &ServerTarget, timeout: Duration) -> Result<()> {
+        let end = Instant::now() + timeout;
+        loop {
+            let name = format!("probe-{}", target.address.port());
+            let probe = IdleConnectionsJob { target: target.clone(), name, count: 1, threads: 1 };
+            match LoadProcess::idle(probe).await {
+                Ok(load) => return load.stop().await,
+                Err(error) if Instant::now() > end => return Err(error).context("no client was accepted"),
+                Err(_) => tokio::time::sleep(PROBE_INTERVAL).await,
+            }
         }
     }
 
@@ -209,6 +268,7 @@ pub(crate) async fn worker() -> Result<()> {
 fn execute(job: LoadJob) -> Result<(LoadResponse, Vec<connection::LoadConnection>)> {
     Ok(match job {
         LoadJob::Messages(job) => (LoadResponse::Delivered(Box::new(event_loop::run(&job)?)), Vec::new()),
+        LoadJob::Connects(job) => (LoadResponse::Connected(connects::run(&job)?), Vec::new()),
         LoadJob::Handshakes(job) => (LoadResponse::Shaken(handshakes::run(&job)?), Vec::new()),
         LoadJob::Idle(job) => (LoadResponse::Open, idle::run(&job)?),
     })

@@ -10,6 +10,8 @@ pub(super) struct SequenceTracker {
     /// Every lower sequence number has arrived or is in `missing`.
     next: u64,
     missing: BTreeSet<u64>,
+    /// Lower sequence numbers are no longer awaited.
+    written_off: u64,
     delivered: u64,
     duplicated: u64,
     reordered: u64,
@@ -35,10 +37,16 @@ impl SequenceTracker {
         self.next
     }
 
+    /// Like [`SequenceTracker::seen`], but a message that was overtaken is still in flight.
+    pub(super) fn seen_unordered(&self) -> u64 {
+        self.next - self.missing.range(self.written_off..).count() as u64
+    }
+
     /// Stops waiting for sequence numbers below `sent`.
     pub(super) fn write_off(&mut self, sent: u64) {
         self.missing.extend(self.next..sent);
         self.next = self.next.max(sent);
+        self.written_off = sent;
     }
 
     /// Returns the counters, given that `sent` messages were sent.
@@ -80,6 +88,17 @@ mod tests {
     fn late_messages_count_as_reordered_and_repeats_as_duplicates() {
         assert_eq!(counts(3, &[0, 2, 1]), (3, 0, 0, 1));
         assert_eq!(counts(3, &[0, 1, 1, 2, 0]), (3, 0, 2, 0));
+    }
+
+    #[test]
+    fn overtaken_message_is_in_flight_until_it_arrives_or_is_written_off() {
+        let mut stream = SequenceTracker::default();
+        stream.record(2);
+        assert_eq!(stream.seen_unordered(), 1);
+        stream.record(0);
+        assert_eq!(stream.seen_unordered(), 2);
+        stream.write_off(4);
+        assert_eq!(stream.seen_unordered(), 4);
     }
 
     #[test]

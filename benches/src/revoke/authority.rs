@@ -6,9 +6,10 @@ use anyhow::{Result, bail};
 use serde::Serialize;
 
 use super::baseline::{BaselineSamples, LatencyBaseline};
-use super::fixture::{IssuedCertificate, RevokeFixture, SuspensionTimestamps, authority};
+use super::fixture::{RevokeFixture, SuspensionTimestamps, authority};
 use super::{RevokeArguments, SessionCutCounts, node_rows, row};
 use crate::fleet::{ClientFleetJob, ClientFleetReport, FleetProcess};
+use crate::servers::IssuedCertificate;
 use crate::statistics::LatencySummary;
 
 /// Certificates of the authority that is not suspended.

@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 
 use super::RevokeArguments;
 use crate::clock::now_ns;
-use crate::fleet::ClientCertificate;
+use crate::servers::{IssuedCertificate, issue_certificate};
 
 const TENANT: &str = "default";
 
@@ -25,12 +25,6 @@ pub(crate) struct RevokeFixture {
     pub(crate) channel: Channel,
     pub(crate) leader: usize,
     _directory: TempDir,
-}
-
-/// A certificate and the fingerprint by which it is suspended.
-pub(crate) struct IssuedCertificate {
-    pub(crate) leaf: ClientCertificate,
-    pub(crate) fingerprint: Vec<u8>,
 }
 
 /// The timestamps of one suspension, by [`now_ns`].
@@ -85,24 +79,10 @@ impl RevokeFixture {
             ..Default::default()
         };
         v1::authorities_client::AuthoritiesClient::new(self.channel.clone()).create(request).await?;
-        let mut client = v1::certificates_client::CertificatesClient::new(self.channel.clone());
         let mut issued = Vec::with_capacity(certificates);
         for n in 0..certificates {
-            let request = v1::IssueCertificateRequest {
-                tenant: TENANT.into(),
-                device: format!("{authority}-{n}"),
-                authority: authority.into(),
-                ..Default::default()
-            };
-            let response = client.issue(request).await?.into_inner();
-            // Only the leaf is needed, because brokers know the authority.
-            let chain = vec![response.chain.first().context("the response has no chain")?.to_vec()];
-            let fingerprint =
-                response.certificate.context("the response has no certificate")?.fingerprint.to_vec();
-            issued.push(IssuedCertificate {
-                leaf: ClientCertificate { chain, key: response.private_key.to_vec() },
-                fingerprint,
-            });
+            issued
+                .push(issue_certificate(self.channel.clone(), authority, format!("{authority}-{n}")).await?);
         }
         Ok(issued)
     }

@@ -5,8 +5,10 @@
 mod certificates;
 mod cluster;
 mod mosquitto;
+mod nats;
 mod release;
 mod revoq;
+mod roles;
 mod rumqttd;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -26,8 +28,10 @@ use crate::machine::MachineInfo;
 use crate::usage::ResourceUsage;
 pub(crate) use certificates::BenchAuthority;
 pub(crate) use cluster::{BrokerCluster, ClusterSize};
-pub(crate) use release::ReleaseCluster;
-pub(crate) use revoq::{ControlPlaneFixture, LOGIN};
+pub(crate) use nats::NatsCluster;
+pub(crate) use release::{ReleaseCluster, broker_binary};
+pub(crate) use revoq::{ControlPlaneFixture, IssuedCertificate, LOGIN, issue_certificate};
+pub(crate) use roles::{ByRole, ProcessRoles};
 
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -1,10 +1,11 @@
-//! Runs a cluster from the `revoq-control` and `revoq-broker` binaries of another release. Its broker nodes
-//! could not join a newer control plane.
+//! Runs a cluster from the `revoq-control` and `revoq-broker` binaries of any release.
 
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::context::Bundle;
 use revoq_proto::{pem, v1};
@@ -12,18 +13,34 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tonic::transport::Channel;
 
-use super::revoq::{credentials, start_node};
-use super::{ClusterSize, ServerProcess, free_addresses};
-use crate::http::{until_metric, until_ready};
+use super::revoq::{DEVICE, credentials, start_node};
+use super::{ClusterSize, POLL_INTERVAL, ProcessRoles, ServerProcess, TcpOrTls, free_addresses};
+use crate::clock::{now_ns, within};
+use crate::http::{metric, until_metric, until_ready};
+use crate::load::{LoadProcess, ServerTarget};
 use crate::replica::{AUTHORITY, TENANT};
+use crate::statistics::LatencySummary;
 
 const TOKEN_TTL_MS: u64 = 600_000;
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const BASELINE_SAMPLES: usize = 100;
 
 /// Replicas and broker nodes with default settings, killed on drop.
 pub(crate) struct ReleaseCluster {
     pub(crate) nodes: Vec<ServerProcess>,
-    replicas: Vec<Child>,
-    directory: TempDir,
+    /// The first administrator's connection to the replica that bootstrapped the cluster.
+    pub(crate) channel: Channel,
+    /// The certificate of the cluster authority, in DER.
+    pub(crate) root: Vec<u8>,
+    replicas: Vec<ReleaseReplica>,
+    _directory: TempDir,
+}
+
+struct ReleaseReplica {
+    process: Child,
+    grpc: String,
+    http: SocketAddr,
 }
 
 impl ReleaseCluster {
@@ -34,19 +51,18 @@ impl ReleaseCluster {
         worker_threads: Option<usize>,
     ) -> Result<ReleaseCluster> {
         let control = broker.with_file_name("revoq-control");
-        let mut cluster =
-            ReleaseCluster { nodes: Vec::new(), replicas: Vec::new(), directory: TempDir::new()? };
-        let mut replicas = vec![cluster.start_replica(&mut Command::new(&control)).await?];
-        let bundle = Bundle::parse(&std::fs::read_to_string(
-            cluster.directory.path().join("replica-0/administrator.toml"),
-        )?)?;
+        let directory = TempDir::new()?;
+        let mut replicas = vec![ReleaseReplica::start(&mut Command::new(&control), &directory, 0).await?];
+        let bundle =
+            Bundle::parse(&std::fs::read_to_string(directory.path().join("replica-0/administrator.toml"))?)?;
+        let options = Options { keep_alive_timeout: RESPONSE_TIMEOUT, ..Options::default() };
         let channel =
-            endpoint(&replicas[0], &Tls::Mutual(bundle.identity()), Options::default())?.connect().await?;
-        for _ in 1..size.replicas {
+            endpoint(&replicas[0].grpc, &Tls::Mutual(bundle.identity()), options)?.connect().await?;
+        for n in 1..size.replicas {
             let mut command = Command::new(&control);
-            command.args(["--join-endpoints", &replicas[0]]);
+            command.args(["--join-endpoints", &replicas[0].grpc]);
             command.env("REVOQ_CONTROL_JOIN_TOKEN", join_token(&channel, v1::NodeKind::Replica).await?);
-            replicas.push(cluster.start_replica(&mut command).await?);
+            replicas.push(ReleaseReplica::start(&mut command, &directory, n).await?);
         }
         let authority = v1::CreateAuthorityRequest {
             tenant: TENANT.into(),
@@ -55,53 +71,144 @@ impl ReleaseCluster {
         };
         v1::authorities_client::AuthoritiesClient::new(channel.clone()).create(authority).await?;
         let root = pem::decode_all("authority", pem::CERTIFICATE, &bundle.authority)?.pop();
-        let credentials = credentials(channel.clone(), root.context("the bundle has no authority")?).await?;
-        let mut metrics = Vec::new();
+        let root = root.context("the bundle has no authority")?;
+        let credentials = credentials(channel.clone(), root.clone()).await?;
+        let addresses: Vec<String> = replicas.iter().map(|replica| replica.grpc.clone()).collect();
+        let (mut nodes, mut metrics) = (Vec::new(), Vec::new());
         for n in 1..=size.nodes {
             let (name, join) =
-                (format!("broker-{n}"), (&replicas[..], join_token(&channel, v1::NodeKind::Broker).await?));
+                (format!("broker-{n}"), (&addresses[..], join_token(&channel, v1::NodeKind::Broker).await?));
             let (node, address) =
                 start_node(broker, &name, join, credentials.clone(), worker_threads).await?;
-            cluster.nodes.push(node);
+            nodes.push(node);
             metrics.push(address);
         }
         for address in metrics.into_iter().filter(|_| size.nodes > 1) {
             until_metric(address, "revoq_broker_mesh_links", (size.nodes - 1) as f64).await?;
         }
-        Ok(cluster)
+        Ok(ReleaseCluster { nodes, channel, root, replicas, _directory: directory })
     }
 
-    /// Starts a replica, waits until it is ready, and returns its gRPC address.
-    async fn start_replica(&mut self, command: &mut Command) -> Result<String> {
-        let ([grpc, http], name) = (free_addresses()?, format!("replica-{}", self.replicas.len()));
-        command.args(["--name", &name, "--log", "warn", "--data"]).arg(self.directory.path().join(&name));
-        command.args(["--listen", &grpc.to_string(), "--http-listen", &http.to_string()]);
-        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn();
-        self.replicas
-            .push(process.with_context(|| format!("starting {}", command.as_std().get_program().display()))?);
-        until_ready(http).await?;
-        Ok(grpc.to_string())
+    /// Starts a cluster, and waits until every replica has the message log and every node uses it.
+    pub(crate) async fn start_with_message_log(broker: &Path, size: ClusterSize) -> Result<ReleaseCluster> {
+        within(START_TIMEOUT, "starting the cluster", async {
+            let cluster = ReleaseCluster::start(broker, size, None).await?;
+            for replica in &cluster.replicas {
+                until_metric(replica.http, "revoq_control_messages_applied", 1.0).await?;
+            }
+            let leader = cluster.replicas[cluster.message_log_leader().await?].http;
+            until_metric(leader, "revoq_control_messages_streams", size.nodes as f64).await?;
+            for target in cluster.targets(TcpOrTls::Tcp) {
+                LoadProcess::until_accepted(&ServerTarget { is_kept: true, ..target }, RESPONSE_TIMEOUT)
+                    .await?;
+            }
+            Ok(cluster)
+        })
+        .await
+    }
+
+    pub(crate) fn targets(&self, transport: TcpOrTls) -> Vec<ServerTarget> {
+        self.nodes.iter().map(|node| node.target(transport)).collect()
+    }
+
+    /// Returns the current role of each of [`ReleaseCluster::processes`].
+    pub(crate) async fn roles(&self) -> Result<ProcessRoles> {
+        Ok(ProcessRoles { replicas: self.replicas.len(), leader: self.message_log_leader().await? })
+    }
+
+    async fn message_log_leader(&self) -> Result<usize> {
+        within(RESPONSE_TIMEOUT, "finding the message log's leader", async {
+            loop {
+                for (n, replica) in self.replicas.iter().enumerate() {
+                    if metric(replica.http, "revoq_control_messages_leader").await? > 0.0 {
+                        return Ok(n);
+                    }
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        })
+        .await
+    }
+
+    /// Measures one commit plus one gRPC round trip. Removing a label that a device does not have commits an
+    /// entry that changes no row. Returns `None` if the release cannot change labels.
+    pub(crate) async fn commit_latency(&self) -> Result<Option<LatencySummary>> {
+        let mut devices = v1::devices_client::DevicesClient::new(self.channel.clone());
+        let mut samples = Vec::new();
+        for _ in 0..BASELINE_SAMPLES {
+            let request = v1::SetLabelsRequest {
+                tenant: TENANT.into(),
+                name: DEVICE.into(),
+                set: Vec::new(),
+                remove: vec!["absent".into()],
+            };
+            let started = now_ns();
+            match devices.set_labels(request).await {
+                Ok(_) => samples.push(now_ns() - started),
+                Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(None),
+                Err(status) => return Err(status).context("measuring the baseline"),
+            }
+        }
+        Ok(Some(LatencySummary::of(samples)))
     }
 
     pub(crate) fn version(&self) -> &str {
         &self.nodes[0].version
     }
 
-    /// Returns the IDs of all processes.
+    /// Returns the IDs of all processes, replicas first.
     pub(crate) fn processes(&self) -> Vec<u32> {
-        self.replicas.iter().filter_map(Child::id).chain(self.nodes.iter().map(|node| node.id)).collect()
+        let replicas = self.replicas.iter().filter_map(|replica| replica.process.id());
+        replicas.chain(self.nodes.iter().map(|node| node.id)).collect()
     }
 
     /// Kills all processes and waits for them to exit.
     pub(crate) async fn stop(self) -> Result<()> {
-        for node in self.nodes {
-            node.stop().await?;
-        }
-        for mut replica in self.replicas {
-            replica.kill().await?;
+        let replicas = self.replicas.into_iter().map(|replica| replica.process);
+        let mut processes: Vec<Child> =
+            self.nodes.into_iter().map(|node| node.process).chain(replicas).collect();
+        // Kill all before waiting, or the survivors would log the failures of the others.
+        processes.iter_mut().try_for_each(Child::start_kill)?;
+        for process in &mut processes {
+            process.wait().await?;
         }
         Ok(())
     }
+}
+
+impl ReleaseReplica {
+    /// Starts replica `n` and waits until it is ready.
+    async fn start(command: &mut Command, directory: &TempDir, n: usize) -> Result<ReleaseReplica> {
+        let ([grpc, http], name) = (free_addresses()?, format!("replica-{n}"));
+        command.args(["--name", &name, "--log", "warn", "--data"]).arg(directory.path().join(&name));
+        command.args(["--listen", &grpc.to_string(), "--http-listen", &http.to_string()]);
+        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn();
+        let mut process =
+            process.with_context(|| format!("starting {}", command.as_std().get_program().display()))?;
+        tokio::select! {
+            ready = until_ready(http) => ready?,
+            status = process.wait() => bail!("{name} exited: {}", status?),
+        }
+        Ok(ReleaseReplica { process, grpc: grpc.to_string(), http })
+    }
+}
+
+/// Returns the path of `revoq-broker` in `directory`, by default that of this binary. Fails unless
+/// `revoq-control` is there too.
+pub(crate) fn broker_binary(directory: Option<&Path>) -> Result<PathBuf> {
+    let broker = match directory {
+        Some(directory) => directory.join("revoq-broker"),
+        None => std::env::current_exe()?.with_file_name("revoq-broker"),
+    };
+    for binary in [&broker, &broker.with_file_name("revoq-control")] {
+        ensure!(
+            binary.is_file(),
+            "{} is missing; name a directory with revoq-broker and revoq-control, or run \
+             cargo build --release -p revoq-broker -p revoq-control --bins",
+            binary.display()
+        );
+    }
+    Ok(broker)
 }
 
 async fn join_token(channel: &Channel, kind: v1::NodeKind) -> Result<String> {

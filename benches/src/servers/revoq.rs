@@ -17,6 +17,8 @@ use crate::replica::{AUTHORITY, ChangeRetention, ReplicaCluster, TENANT};
 
 /// The username and password that devices may send in addition to their certificate.
 pub(crate) const LOGIN: (&str, &str) = ("device", "pencil");
+/// The device that TLS clients authenticate as.
+pub(super) const DEVICE: &str = "device";
 /// The SCRAM iteration count of the password.
 const ITERATIONS: u32 = 4_096;
 
@@ -93,6 +95,8 @@ pub(super) async fn start_node(
         .args(["--tcp-listen", &tcp.to_string(), "--tls-listen", &tls.to_string()])
         .args(["--http-listen", &http.to_string(), "--tls-names", "localhost"])
         .env("REVOQ_BROKER_JOIN_TOKEN", token)
+        // Not a flag, which a release without a mesh would reject.
+        .env("REVOQ_BROKER_MESH_LISTEN", "127.0.0.1:0")
         .env("REVOQ_BROKER_LOG", "warn");
     if let Some(threads) = worker_threads {
         command.args(["--worker-threads", &threads.to_string()]);
@@ -112,24 +116,41 @@ async fn set(channel: Channel, key: &str, value: &str) -> Result<()> {
 /// Allows plain TCP clients, issues a certificate for TLS clients, and sets a password for its device.
 pub(super) async fn credentials(channel: Channel, root: Vec<u8>) -> Result<ClientTlsCredentials> {
     set(channel.clone(), "client_certificate", "optional").await?;
-    let request = v1::IssueCertificateRequest {
-        tenant: TENANT.into(),
-        device: "device".into(),
-        authority: AUTHORITY.into(),
-        ..Default::default()
-    };
-    let mut certificates = v1::certificates_client::CertificatesClient::new(channel.clone());
-    let issued = certificates.issue(request).await?.into_inner();
+    let leaf = issue_certificate(channel.clone(), AUTHORITY, DEVICE.into()).await?.leaf;
     let (username, password) = LOGIN;
     let request = v1::SetPasswordRequest {
         tenant: TENANT.into(),
         username: username.into(),
-        device: "device".into(),
+        device: DEVICE.into(),
         verifier: Some((&revoq_admin::scram::verifier(password, ITERATIONS)?).into()),
         client_id: String::new(),
     };
     v1::passwords_client::PasswordsClient::new(channel).set(request).await?;
+    Ok(ClientTlsCredentials { root, leaf })
+}
+
+/// A certificate and the fingerprint by which it is suspended.
+pub(crate) struct IssuedCertificate {
+    pub(crate) leaf: ClientCertificate,
+    pub(crate) fingerprint: Vec<u8>,
+}
+
+pub(crate) async fn issue_certificate(
+    channel: Channel,
+    authority: &str,
+    device: String,
+) -> Result<IssuedCertificate> {
+    let request = v1::IssueCertificateRequest {
+        tenant: TENANT.into(),
+        device,
+        authority: authority.into(),
+        ..Default::default()
+    };
+    let issued = v1::certificates_client::CertificatesClient::new(channel).issue(request).await?.into_inner();
     // Only the leaf is needed, because brokers know the authority.
     let chain = vec![issued.chain.first().context("the response has no chain")?.to_vec()];
-    Ok(ClientTlsCredentials { root, leaf: ClientCertificate { chain, key: issued.private_key.to_vec() } })
+    Ok(IssuedCertificate {
+        leaf: ClientCertificate { chain, key: issued.private_key.to_vec() },
+        fingerprint: issued.certificate.context("the response has no certificate")?.fingerprint.to_vec(),
+    })
 }

@@ -1,13 +1,13 @@
 //! A cluster that stores sessions in the message log.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use revoq_proto::client::{Options, Tls, endpoint};
 
 use super::SessionsArguments;
 use super::log_client::LogClient;
-use crate::load::{IdleConnectionsJob, LoadProcess, ServerTarget};
+use crate::load::{LoadProcess, ServerTarget};
 use crate::servers::{BrokerCluster, ClusterSize, ControlPlaneFixture, TcpOrTls};
 use crate::watchers::JoinClient;
 
@@ -28,7 +28,7 @@ impl SessionsFixture {
         site.control_plane.set("sessions", "replicated").await?;
         let fixture = SessionsFixture { cluster: site };
         for node in 0..NODES {
-            fixture.wait_until_serving(node).await?;
+            LoadProcess::until_accepted(&fixture.persistent_target(node), READY_TIMEOUT).await?;
         }
         Ok(fixture)
     }
@@ -68,23 +68,5 @@ impl SessionsFixture {
             }
         }
         Err(refused.context("the cluster has no replicas")?)
-    }
-
-    /// Waits until a node accepts clients.
-    async fn wait_until_serving(&self, node: usize) -> Result<()> {
-        let end = Instant::now() + READY_TIMEOUT;
-        loop {
-            let probe = IdleConnectionsJob {
-                target: self.persistent_target(node),
-                name: format!("probe-{node}"),
-                count: 1,
-                threads: 1,
-            };
-            match LoadProcess::idle(probe).await {
-                Ok(load) => return load.stop().await,
-                Err(error) if Instant::now() > end => return Err(error).context("no client was accepted"),
-                Err(_) => {}
-            }
-        }
     }
 }

@@ -56,11 +56,12 @@ async fn measure(
     round: usize,
 ) -> Result<PubSubPairResults> {
     let job = |name: &str, rate| MessagesJob {
-        from: route.from.clone(),
-        to: route.to.clone(),
+        from: vec![route.from.clone()],
+        to: vec![route.to.clone()],
         processes: route.processes.clone(),
         name: format!("{name}-{round}"),
         shape: TrafficShape::Pairs,
+        shared: None,
         qos: 1,
         clients: arguments.pairs,
         payload: arguments.payload,
@@ -68,6 +69,7 @@ async fn measure(
         rate,
         warm: Duration::from_millis(arguments.warm_ms),
         measured: Duration::from_secs_f64(arguments.seconds),
+        is_drained: false,
     };
     let saturated = LoadProcess::messages(job("saturated", None)).await?;
     let messages_per_s = saturated.deliveries as f64 / saturated.seconds;

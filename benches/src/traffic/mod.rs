@@ -105,11 +105,12 @@ impl TrafficOptions {
     ) -> Result<TrafficRun<S>> {
         let publishers = if cell.shape == TrafficShape::FanIn { self.clients } else { 1 };
         let job = MessagesJob {
-            from: route.from,
-            to: route.to,
+            from: vec![route.from],
+            to: vec![route.to],
             processes: route.processes,
             name: format!("bench-{round}-{}", cell.name()),
             shape: cell.shape,
+            shared: None,
             qos: cell.qos,
             clients: self.clients,
             payload: self.payload,
@@ -117,6 +118,7 @@ impl TrafficOptions {
             rate: (cell.pressure == LoadMode::Rate).then_some(self.rate),
             warm: Duration::from_millis(self.warm_ms),
             measured: Duration::from_secs_f64(self.seconds),
+            is_drained: false,
         };
         let delivered = LoadProcess::messages(job).await?;
         let deliveries = delivered.deliveries.max(1) as f64;
