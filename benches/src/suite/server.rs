@@ -1,0 +1,99 @@
+//! One interface to the servers that a suite compares.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+
+use crate::load::ServerTarget;
+use crate::servers::{
+    ClusterSize, ComparedServers, NatsCluster, ProcessRoles, ReleaseCluster, ServerKind, TcpOrTls,
+};
+
+/// A server to start.
+pub(crate) enum ServerPlan {
+    /// A `revoq-broker` binary and the `revoq-control` in its directory.
+    Revoq(PathBuf, ClusterSize),
+    Mosquitto,
+    Nats,
+}
+
+/// A running server, killed on drop.
+pub(super) enum RunningServer {
+    Revoq(ReleaseCluster),
+    Mosquitto(ComparedServers),
+    Nats(NatsCluster),
+}
+
+impl ServerPlan {
+    /// Returns the server with its version and durability settings, or installation instructions.
+    pub(super) async fn start(&self) -> Result<Result<(RunningServer, String), String>> {
+        Ok(match self {
+            ServerPlan::Revoq(broker, size) => {
+                let cluster = ReleaseCluster::start_with_message_log(broker, *size).await?;
+                let (version, path, ClusterSize { replicas, nodes }) =
+                    (cluster.version(), broker.display(), size);
+                let description = format!(
+                    "{version} ({path}), {replicas} replica(s), {nodes} broker node(s); default settings, \
+                     so a quorum syncs each persistent message before PUBACK"
+                );
+                Ok((RunningServer::Revoq(cluster), description))
+            }
+            ServerPlan::Mosquitto => {
+                let mut servers = ComparedServers::start(&[ServerKind::Mosquitto], None).await?;
+                if let Some((_, remedy)) = servers.missing.pop() {
+                    return Ok(Err(remedy));
+                }
+                let description = format!("{}; in memory, not replicated", servers.running[0].version);
+                Ok((RunningServer::Mosquitto(servers), description))
+            }
+            ServerPlan::Nats => NatsCluster::start().await?.map(|cluster| {
+                let description = cluster.description.clone();
+                (RunningServer::Nats(cluster), description)
+            }),
+        })
+    }
+}
+
+impl RunningServer {
+    /// Returns one target per node that serves clients.
+    pub(super) fn targets(&self, transport: TcpOrTls, is_kept: bool) -> Result<Vec<ServerTarget>> {
+        let targets = match self {
+            RunningServer::Revoq(cluster) => cluster.targets(transport),
+            RunningServer::Mosquitto(servers) => vec![servers.running[0].target(transport)],
+            RunningServer::Nats(cluster) => {
+                ensure!(transport == TcpOrTls::Tcp, "nats-server is configured without TLS");
+                cluster.targets.clone()
+            }
+        };
+        Ok(targets.into_iter().map(|target| ServerTarget { is_kept, ..target }).collect())
+    }
+
+    pub(super) fn processes(&self) -> Result<Vec<u32>> {
+        Ok(match self {
+            RunningServer::Revoq(cluster) => cluster.processes(),
+            _ => self.targets(TcpOrTls::Tcp, false)?.iter().map(|target| target.process).collect(),
+        })
+    }
+
+    /// Returns `None` if all processes have the same role.
+    pub(super) async fn roles(&self) -> Result<Option<ProcessRoles>> {
+        match self {
+            RunningServer::Revoq(cluster) => cluster.roles().await.map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Whether the offline sessions that a workload leaves behind cost no CPU time. nats-server keeps running
+    /// a Raft group for each of their subscriptions.
+    pub(super) fn is_reusable(&self) -> bool {
+        !matches!(self, RunningServer::Nats(_))
+    }
+
+    pub(super) async fn stop(self) -> Result<()> {
+        match self {
+            RunningServer::Revoq(cluster) => cluster.stop().await,
+            RunningServer::Mosquitto(servers) => servers.stop().await,
+            RunningServer::Nats(cluster) => cluster.stop().await,
+        }
+    }
+}
