@@ -164,3 +164,58 @@ async fn every_compared_server_delivers_all_retained_messages() -> Result<()> {
     ensure!(servers == ["revoq", "beside", "mosquitto-persistent"], "{runs:?}");
     Ok(())
 }
+
+fn words(text: &str) -> Vec<&str> {
+    text.split(' ').collect()
+}
+
+#[tokio::test]
+async fn every_persistent_workload_is_delivered_and_attributed_to_roles() -> Result<()> {
+    let runs = bench("persistent", &words("--servers revoq --window 2 --warm-ms 0 --seconds 0.05")).await?;
+    ensure!(runs.len() == 8 && runs[0]["workload"] == "idle", "{runs:?}");
+    ensure!(runs[1]["baseline"]["p50_us"].as_f64() > Some(0.0), "{:#}", runs[1]);
+    for role in ["brokers", "leader", "followers"] {
+        ensure!(runs[4]["cpu_us_by_role"][role].as_f64() > Some(0.0), "{:#}", runs[4]);
+    }
+    arrived_once_and_in_order(&runs[1..].iter().collect::<Vec<_>>())
+}
+
+#[tokio::test]
+async fn a_server_that_fails_is_reported_and_the_next_is_measured() -> Result<()> {
+    let broken = tempfile::tempdir()?;
+    for name in ["revoq-broker", "revoq-control"] {
+        std::os::unix::fs::symlink("/bin/false", broken.path().join(name))?;
+    }
+    let mut arguments = words("persistent --servers mosquitto --workloads single --runs 1 --warm-ms 0");
+    arguments.extend(["--seconds", "0.05", "--beside", broken.path().to_str().context("the path is UTF-8")?]);
+    let done = run(binary("revoq-bench")?, arguments).await?;
+    ensure!(done.code == 1 && done.out.contains("FAILED: beside"), "{done:?}");
+    let line: Value = serde_json::from_str(done.out.lines().last().context("a line of JSON")?)?;
+    arrived_once_and_in_order(&[&line["runs"][0]])
+}
+
+#[tokio::test]
+async fn deliveries_and_connects_are_measured_for_each_number_of_nodes() -> Result<()> {
+    let arguments = words("--brokers 1,3 --replicas 1 --pairs 9 --connects 9 --warm-ms 0 --seconds 0.05");
+    let runs = bench("scale", &arguments).await?;
+    let of = |unit: &str| runs.iter().filter(|run| run["unit"] == unit).collect::<Vec<_>>();
+    ensure!(of("delivery").len() == 2 * 4 && of("connect").len() == 2 * 2, "{runs:?}");
+    ensure!(of("connect").iter().all(|run| run["cpu_us"].as_f64() > Some(0.0)), "{runs:?}");
+    arrived_once_and_in_order(&of("delivery"))
+}
+
+#[tokio::test]
+async fn a_reconnect_storm_resumes_every_session_and_delivers_every_will() -> Result<()> {
+    let runs = bench("storm", &words("--sessions 40 --suspensions 3 --replicas 1")).await?;
+    let run = runs.first().context("one run")?;
+    ensure!(run["all_served_s"].is_f64() && run["resumed"] == 40 && run["wills"] == 40, "{run:#}");
+    ensure!(run["suspensions"]["cut"]["count"].as_u64() > Some(0), "{run:#}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_storm_beyond_the_open_file_limit_is_refused() -> Result<()> {
+    let done = run(binary("revoq-bench")?, words("storm --sessions 4000000000")).await?;
+    ensure!(done.code == 1 && done.err.contains("raise the limit, or lower --sessions"), "{done:?}");
+    Ok(())
+}
