@@ -125,7 +125,8 @@ impl TlsListener {
             // Both options are best effort. Without them, a socket is only slower or stays open longer.
             let _ = stream.set_nodelay(true);
             let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX);
-            let outcome = match timeout(limit, tls.accept(BufReader::with_capacity(0, stream))).await {
+            // Every read bypasses a buffer of one byte, so the buffer can be replaced later.
+            let outcome = match timeout(limit, tls.accept(BufReader::with_capacity(1, stream))).await {
                 Ok(Ok(stream)) => {
                     // Fails only at shutdown, when the server no longer accepts connections.
                     let _ = ready.send(Ok(TlsConnection::new(stream, peer, permit, cut))).await;
