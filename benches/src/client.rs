@@ -55,7 +55,7 @@ impl MqttClient {
         let mut out = BytesMut::new();
         encode(packet, Version::V5, &mut out)?;
         self.stream.write_all(&out).await?;
-        Ok(())
+        Ok(self.stream.flush().await?)
     }
 
     /// Reads the next packet. Returns `None` at the end of the stream.
