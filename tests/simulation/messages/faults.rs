@@ -17,9 +17,12 @@ fn expected_violations(fault: InjectedFault) -> &'static [&'static str] {
         InjectedFault::PubrelBeforeCommit | InjectedFault::PublishBeforeIdCommit => &["exactly_once"],
         InjectedFault::ReadTooEarly => &["exactly_once", "acknowledged", "queue_accounting", "retained"],
         // A message that is never delivered is never removed from its queue either.
-        InjectedFault::SubscribedWithoutReading
-        | InjectedFault::FollowedTooSoon
-        | InjectedFault::StoppedWhileSubscribing => &["acknowledged", "ordered", "queue_accounting"],
+        InjectedFault::SubscribedWithoutReading => {
+            &["acknowledged", "ordered", "queue_accounting", "retained"]
+        }
+        InjectedFault::FollowedTooSoon | InjectedFault::StoppedWhileSubscribing => {
+            &["acknowledged", "ordered", "queue_accounting"]
+        }
         InjectedFault::PageBackwards => &["ordered"],
         InjectedFault::TakeoversMissed => &["takeover"],
         InjectedFault::CommandsRenumbered => &["applied_once"],
@@ -41,11 +44,14 @@ fn expected_violations(fault: InjectedFault) -> &'static [&'static str] {
 fn first_seed(fault: InjectedFault) -> u64 {
     match fault {
         InjectedFault::LeadsTooEarly => 1_370,
-        InjectedFault::TableWithoutLease => 830,
-        InjectedFault::DetachBeforeFlush => 390,
-        InjectedFault::SubscribedWithoutReading => 200,
+        InjectedFault::TableWithoutLease => 1_355,
+        InjectedFault::DetachBeforeFlush => 1_070,
+        InjectedFault::StoppedWhileSubscribing => 780,
+        InjectedFault::SubscribedWithoutReading => 720,
         InjectedFault::FollowedTooSoon => 115,
         InjectedFault::PubrelBeforeCommit => 75,
+        // With an earlier seed, `apply` releases the leftover row again and overflows before any check runs.
+        InjectedFault::DeletionSkipped => 10,
         _ => 0,
     }
 }
