@@ -85,6 +85,8 @@ async fn two_workers_are_merged(user: &User) -> Result<()> {
     let html = std::fs::read_to_string(user.directory.join("report.html"))?;
     ensure!(html.matches("<svg").count() == 5 && html.contains("latency (ms)"), "{html}");
     ensure!(!["NaN", "src=", "href="].iter().any(|text| html.contains(text)), "{html}");
+    fails(user.bench("report a.json --html ./a.json")?, "also an input").await?;
+    fails(user.worker("--broker localhost,localhost,localhost")?, "--pairs must be at least 5").await?;
     fails(user.bench("report a.json --workers 2")?, "--workers is 2").await?;
     fails(user.bench("report a.json clean.json")?, "workloads differ").await
 }

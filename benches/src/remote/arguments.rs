@@ -38,6 +38,11 @@ pub(crate) struct ClusterArguments {
 impl ClusterArguments {
     /// Rejects a run that cannot succeed, before it changes the cluster.
     pub(super) fn check(&self) -> Result<()> {
+        let brokers = self.brokers.len();
+        ensure!(
+            self.workload.pairs as usize >= brokers,
+            "--pairs must be at least {brokers} to use every --broker"
+        );
         let needed = u64::from(self.workload.clients()) + DESCRIPTOR_RESERVE;
         let limit = revoq_proto::open_files::raise_limit();
         ensure!(
@@ -45,7 +50,7 @@ impl ClusterArguments {
             "this run needs {needed} open files, but the limit is {limit}: raise the hard limit, or use more \
              workers with fewer --pairs"
         );
-        self.output.check()
+        self.output.check(self.ca.as_slice())
     }
 
     /// The time left until `--start-at`.
@@ -144,9 +149,12 @@ pub(super) struct OutputArguments {
 }
 
 impl OutputArguments {
-    pub(super) fn check(&self) -> Result<()> {
+    pub(super) fn check(&self, inputs: &[PathBuf]) -> Result<()> {
         ensure!(self.json.is_none() || self.json != self.html, "--json and --html must be different files");
         for path in self.json.iter().chain(&self.html) {
+            let mut inputs = inputs.iter().filter_map(|input| input.canonicalize().ok());
+            let is_input = path.canonicalize().is_ok_and(|path| inputs.any(|input| input == path));
+            ensure!(!is_input, "{} is also an input: name another output file", path.display());
             ensure!(
                 !path.is_dir() && Path::new(".").join(path).parent().is_some_and(Path::is_dir),
                 "cannot write {}: name a file in an existing directory",

@@ -53,11 +53,14 @@ impl Brokers {
         };
         let mut roots = RootCertStore::empty();
         for certificate in certificates {
-            roots.add(certificate.into()).context("reading a CA certificate")?;
+            roots.add(certificate.into()).context("--ca must hold CA certificates, in PEM or DER")?;
         }
         let mut listeners = Vec::new();
         for given in &arguments.brokers {
-            revoq_proto::client::check_address(given).context("--broker")?;
+            ensure!(
+                revoq_proto::client::check_address(given).is_ok(),
+                "--broker {given:?}: expected HOST:PORT, such as mqtt.example.com:8883"
+            );
             let (host, _) = given.rsplit_once(':').expect("the address was checked");
             let name = arguments.server_name.as_deref().unwrap_or(host.trim_matches(['[', ']']));
             let server_name = ServerName::try_from(name.to_owned())

@@ -60,7 +60,8 @@ fn latency_table(summary: &Summary<'_>) -> Markup {
         }
         p {
             "Message latencies exclude the warm-up. They count from the time that a message was due, so they "
-            "include any wait for the worker's timer, its CPU or the broker's flow control."
+            "include any wait for the worker's timer, its CPU or the broker's flow control. "
+            "The plots over time include the warm-up, and end with the drain, when no more messages are due."
         }
     }
 }

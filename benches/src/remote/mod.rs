@@ -58,7 +58,7 @@ pub(crate) async fn run(arguments: &ClusterArguments) -> Result<()> {
 
 /// Merges the results of several workers.
 pub(crate) fn merge(arguments: &ReportArguments) -> Result<()> {
-    arguments.output.check()?;
+    arguments.output.check(&arguments.files)?;
     let workers = report::read(&arguments.files)?;
     let expected = arguments.workers.unwrap_or(workers.len());
     ensure!(
@@ -86,8 +86,8 @@ pub(crate) async fn cleanup(arguments: &CleanupArguments) -> Result<()> {
     for name in &arguments.tenants {
         ensure!(
             existing.iter().any(|tenant| tenant.name == *name),
-            "{name} is not a load test tenant of this cluster, so nothing was deleted: omit the names to list \
-             those tenants"
+            "{name} is not a load test tenant or no longer exists, so nothing was deleted: omit the names to \
+             list those tenants"
         );
     }
     for name in &arguments.tenants {

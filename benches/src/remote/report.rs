@@ -64,8 +64,10 @@ pub(super) fn read(files: &[PathBuf]) -> Result<Vec<WorkerResult>> {
 
 fn collect(text: &str, workers: &mut Vec<WorkerResult>) -> Result<()> {
     let before = workers.len();
+    // A JSON tool may have reordered the keys of a file.
+    let is_one_document = serde_json::from_str::<StoredDocument>(text).is_ok();
     for (position, _) in text.match_indices(MARKER) {
-        let start = text[..position].rfind('{').unwrap_or(position);
+        let start = if is_one_document { 0 } else { text[..position].rfind('{').unwrap_or(position) };
         let document = StoredDocument::deserialize(&mut serde_json::Deserializer::from_str(&text[start..]))
             .with_context(|| {
             let line = text[..start].matches('\n').count() + 1;
@@ -116,7 +118,8 @@ mod tests {
         let (a, b) = (document("a"), document("b").replace('{', "{\n  "));
         let mut workers = Vec::new();
         collect(&format!("[pod/a] measuring\r\n[pod/a] {a}\r\nError: {{\n{b}"), &mut workers)?;
-        assert_eq!(workers.len(), 2);
+        collect(&document("c").replacen('{', r#"{"first":{},"#, 1), &mut workers)?;
+        assert_eq!(workers.len(), 3);
         Ok(())
     }
 

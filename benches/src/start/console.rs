@@ -35,6 +35,7 @@ impl ConsoleClient {
         );
         let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
         stream.write_all(request.as_bytes()).await?;
+        stream.flush().await?;
         stream.read_to_string(&mut response).await?;
         let status = response.lines().next().unwrap_or_default();
         ensure!(matches!(status.split(' ').nth(1), Some("200" | "303")), "{method} {path}: {status}");
