@@ -18,7 +18,7 @@ use crate::load::{ClientTlsCredentials, tls};
 use crate::replica::AUTHORITY;
 use crate::servers::{ByRole, ReleaseCluster, TcpOrTls, issue_certificate};
 use crate::statistics::LatencySummary;
-use crate::usage::UsageMeter;
+use crate::usage::{ResourceUsage, UsageMeter};
 
 const ISSUES_IN_FLIGHT: usize = 64;
 /// How long wills may take to arrive after the last session is served.
@@ -49,14 +49,15 @@ pub(super) async fn measure(arguments: &StormArguments, mut cluster: ReleaseClus
     let (mut fleet, targets) = prepare(arguments, &cluster).await?;
     let (victim, sessions) = (cluster.nodes.pop().context("no broker node")?, arguments.sessions);
     let roles = cluster.roles().await?;
-    let (servers, clients) =
-        (UsageMeter::start(&cluster.processes())?, UsageMeter::start(&[std::process::id()])?);
+    // A `UsageMeter` of this process would include its children, the servers.
+    let own_cpu_us = || ResourceUsage::of(std::process::id()).map(|usage| usage.cpu_us as f64);
+    let (servers, clients) = (UsageMeter::start(&cluster.processes())?, own_cpu_us()?);
     let killed_ns = now_ns();
     // Sends SIGKILL without waiting, because the storm begins while the kernel is still closing the sockets.
     drop(victim);
     let storm = async {
         fleet.wait_for(sessions, "served", arguments.timeout(), |progress| progress.served_ns.len()).await?;
-        anyhow::Ok((servers.read()?, clients.read()?))
+        anyhow::Ok((servers.read()?, own_cpu_us()? - clients))
     };
     let every = Duration::from_millis(arguments.suspend_every_ms.into());
     let (usage, suspensions) = targets.suspend_during(storm, &cluster.channel, every).await;
@@ -72,7 +73,7 @@ pub(super) async fn measure(arguments: &StormArguments, mut cluster: ReleaseClus
     fleet.progress.retries.iter().for_each(|(cause, count)| println!("  {count} retries after: {cause}"));
     let (cpu_us, memory_mib) =
         (roles.sum(&servers, |process| process.cpu_us / sessions as f64), roles.memory_mib(&servers));
-    let clients_cpu_us = clients.cpu_us() / sessions as f64;
+    let clients_cpu_us = clients / sessions as f64;
     println!("  CPU µs per session: {cpu_us:.0}, clients {clients_cpu_us:.0}; memory MiB: {memory_mib:.0}");
     if is_complete {
         fleet.wait_for(sessions, "wills", WILLS_TIMEOUT, |progress| progress.wills.len()).await?;
