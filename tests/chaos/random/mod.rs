@@ -49,6 +49,11 @@ fn random(seed: u64, worker: u32) -> SmallRng {
 /// Spawns all workers, numbered from 1.
 async fn spawn_workers(workload: &Arc<ChaosWorkload>, seed: u64) -> Result<JoinSet<()>> {
     let mut workers = JoinSet::new();
+    // Before the load starts, because these requests are not retried.
+    for broker in 0..BROKERS {
+        let device = workload.fleet.issue(&format!("observer-{broker}")).await?;
+        workers.spawn(devices::observe(Arc::clone(workload), broker, device));
+    }
     let mut process = 0;
     let mut next = || {
         process += 1;
@@ -70,10 +75,6 @@ async fn spawn_workers(workload: &Arc<ChaosWorkload>, seed: u64) -> Result<JoinS
     for _ in 0..DEVICES {
         let (process, random) = next();
         workers.spawn(devices::run_device(Arc::clone(workload), process, random));
-    }
-    for broker in 0..BROKERS {
-        let device = workload.fleet.issue(&format!("observer-{broker}")).await?;
-        workers.spawn(devices::observe(Arc::clone(workload), broker, device));
     }
     Ok(workers)
 }

@@ -10,16 +10,16 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use rand::RngExt as _;
 use rustix::net::sockopt::set_socket_linger;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::{ListenerAddresses, PacketLossMap, TOTAL_LOSS, TestClusterHost};
@@ -64,6 +64,7 @@ struct ProxyState {
     faults: watch::Sender<PacketLossMap>,
     /// The host of every process started so far.
     processes: std::sync::Mutex<Vec<(u32, TestClusterHost)>>,
+    sockets: std::sync::Mutex<SocketTable>,
 }
 
 impl Drop for LoopbackProxies {
@@ -106,13 +107,16 @@ impl LoopbackProxies {
 impl ProxyState {
     /// Relays one connection until it closes.
     async fn relay(
-        &self,
+        self: Arc<Self>,
         client: TcpStream,
         ends: (SocketAddr, SocketAddr),
         server: SocketAddr,
         host: TestClusterHost,
     ) {
-        let from = self.owner(ends).unwrap_or(TestClusterHost::Test);
+        // On this runtime, a burst of lookups would stall every other relay, and so partition the cluster.
+        let state = Arc::clone(&self);
+        let from =
+            spawn_blocking(move || state.owner(ends)).await.ok().flatten().unwrap_or(TestClusterHost::Test);
         for way in [(from, host), (host, from)] {
             self.open(way).await;
         }
@@ -171,24 +175,39 @@ impl ProxyState {
     /// Finds the host whose process owns the socket from the first address to the second. Returns `None` for
     /// the test's own sockets.
     fn owner(&self, ends: (SocketAddr, SocketAddr)) -> Option<TestClusterHost> {
-        let inode = (0..SOCKET_TABLE_READS).find_map(|_| inode(ends).ok())?;
+        let inode = (0..SOCKET_TABLE_READS).find_map(|_| {
+            let since = Instant::now();
+            self.sockets.lock().expect("not poisoned").inode(ends, since)
+        })?;
         let link = format!("socket:[{inode}]");
         let processes = self.processes.lock().expect("not poisoned").clone();
         processes.into_iter().find(|(pid, _)| owns_socket(*pid, &link)).map(|(_, host)| host)
     }
 }
 
-/// The inode of the socket connected from `local` to `remote`. Several sockets may share `local`.
-fn inode((local, remote): (SocketAddr, SocketAddr)) -> Result<String> {
-    let (local_port, remote_port) = (format!(":{:04X}", local.port()), format!(":{:04X}", remote.port()));
-    let table = std::fs::read_to_string("/proc/net/tcp")?;
-    let mut rows = table.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>());
-    // Columns: number, local address, remote address, ..., inode (0 if no process owns the socket).
-    let is_it = |row: &Vec<&str>| {
-        row.len() > 9 && row[1].ends_with(&local_port) && row[2].ends_with(&remote_port) && row[9] != "0"
-    };
-    let row = rows.find(is_it).with_context(|| format!("{local} to {remote} is not in /proc/net/tcp"))?;
-    Ok(row[9].to_owned())
+/// A copy of `/proc/net/tcp`. Reading it is slow, so connections that arrive together share one copy.
+#[derive(Default)]
+struct SocketTable {
+    read_at: Option<Instant>,
+    text: String,
+}
+
+impl SocketTable {
+    /// The inode of the socket connected from `local` to `remote`, in a copy read after `since`. Several
+    /// sockets may share `local`.
+    fn inode(&mut self, (local, remote): (SocketAddr, SocketAddr), since: Instant) -> Option<String> {
+        if self.read_at < Some(since) {
+            let read_at = Some(Instant::now());
+            *self = SocketTable { read_at, text: std::fs::read_to_string("/proc/net/tcp").ok()? };
+        }
+        let (local_port, remote_port) = (format!(":{:04X}", local.port()), format!(":{:04X}", remote.port()));
+        let rows = self.text.lines().filter(|row| row.contains(&local_port));
+        // Columns: number, local address, remote address, ..., inode (0 if no process owns the socket).
+        let is_it = |row: &Vec<&str>| {
+            row.len() > 9 && row[1].ends_with(&local_port) && row[2].ends_with(&remote_port) && row[9] != "0"
+        };
+        Some(rows.map(|row| row.split_whitespace().collect::<Vec<_>>()).find(is_it)?[9].to_owned())
+    }
 }
 
 fn owns_socket(pid: u32, link: &str) -> bool {
