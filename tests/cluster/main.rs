@@ -17,6 +17,7 @@ mod isolation;
 mod issuing;
 mod key_types;
 mod leaf_certificates;
+mod lifecycle;
 mod load;
 mod local;
 mod login;

@@ -1,0 +1,1 @@
+//! The certificate lifecycle: revocation lists, renewal, bulk changes, expiry and rotation.
