@@ -94,6 +94,7 @@ const OUTERMOST: &[&str] = &["revoq-benches", "revoq-simulation", "revoq-tests"]
 /// Libraries that only the listed crates, and those in [`OUTERMOST`], may use.
 const RESTRICTED_LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["revoq-consensus"]),
+    ("reqwest", &["revoq-replica"]),
     ("rocksdb", &["revoq-consensus"]),
     ("rustls", &["revoq-broker", "revoq-control"]),
     ("tokio-rustls", &["revoq-broker", "revoq-control"]),
