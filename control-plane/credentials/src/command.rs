@@ -110,6 +110,18 @@ pub struct NewCertificate {
     pub taken: Option<Taken>,
 }
 
+impl NewCertificate {
+    /// The action name for adding this certificate. See [`Operation::action`].
+    fn action(&self) -> &'static str {
+        match self {
+            NewCertificate { taken: Some(Taken { needs_approval: true, .. }), .. } => "register.on-approval",
+            NewCertificate { taken: Some(_), .. } => "register.on-first-use",
+            NewCertificate { authority: Some(_), registration: None, .. } => "issue",
+            _ => "register",
+        }
+    }
+}
+
 /// A password to set. `apply` sets its state, fingerprint, usage times and revision.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "as in `Password`")]
@@ -658,14 +670,7 @@ impl Operation {
             Operation::CreateAuthority { .. } => "authority.create",
             Operation::CreateDevice { .. } => "device.create",
             Operation::SetLabels { .. } => "device.label",
-            Operation::AddCertificate { certificate } => match &**certificate {
-                NewCertificate { taken: Some(Taken { needs_approval: true, .. }), .. } => {
-                    "register.on-approval"
-                }
-                NewCertificate { taken: Some(_), .. } => "register.on-first-use",
-                NewCertificate { authority: Some(_), registration: None, .. } => "issue",
-                _ => "register",
-            },
+            Operation::AddCertificate { certificate } => certificate.action(),
             Operation::Transition { transition: Transition::Suspend, .. } => "suspend",
             Operation::Transition { transition: Transition::Reactivate, .. } => "reactivate",
             Operation::Transition { transition: Transition::Revoke(_), .. }

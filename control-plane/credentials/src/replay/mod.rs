@@ -19,7 +19,7 @@ const COMMENT: &str = "from the lost cluster's audit log";
 
 /// Actions that are not replayed, because they concern only the lost cluster's nodes and sessions, or follow
 /// from other actions.
-const SKIPPED_ACTIONS: [&str; 22] = [
+const SKIPPED_ACTIONS: &[&str] = &[
     "activate",
     "authority.link",
     "cluster.resize",
