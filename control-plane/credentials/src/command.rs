@@ -59,7 +59,11 @@ impl Command {
 
     /// The features that a replica needs to apply the command.
     pub fn features(&self) -> impl Iterator<Item = Feature> + use<> {
-        self.operation.features().chain(self.idempotency.map(|_| Feature::Access))
+        let batched: std::collections::BTreeSet<Feature> = match &self.operation {
+            Operation::Batch { operations, .. } => operations.iter().flat_map(Operation::features).collect(),
+            _ => Default::default(),
+        };
+        self.operation.features().chain(batched).chain(self.idempotency.map(|_| Feature::Access))
     }
 
     /// Encodes the command as a log entry.
@@ -630,6 +634,16 @@ pub enum Operation {
         #[n(1)]
         step: NodeFenceStep,
     },
+    /// Applies several operations atomically. Each has its own audit entry.
+    #[n(140)]
+    Batch {
+        /// The tenant that the operations concern, for the audit entry of a refusal.
+        #[n(0)]
+        tenant: TenantName,
+        /// At most [`BULK_ENTRIES_MAX`](crate::limits::BULK_ENTRIES_MAX) operations.
+        #[n(1)]
+        operations: Vec<Operation>,
+    },
     /// Sets and removes labels of a device. Its other labels stay.
     #[n(51)]
     SetLabels {
@@ -670,6 +684,7 @@ impl Operation {
             Operation::CreateAuthority { .. } => "authority.create",
             Operation::CreateDevice { .. } => "device.create",
             Operation::SetLabels { .. } => "device.label",
+            Operation::Batch { operations, .. } => operations.last().map_or("batch", Operation::action),
             Operation::AddCertificate { certificate } => certificate.action(),
             Operation::Transition { transition: Transition::Suspend, .. } => "suspend",
             Operation::Transition { transition: Transition::Reactivate, .. } => "reactivate",
@@ -737,6 +752,7 @@ impl Operation {
             }
             Operation::Transition { selector, .. } => selector.to_string(),
             Operation::RevokeSerial { serial, .. } => serial.to_string(),
+            Operation::Batch { tenant, .. } => format!("certificates of tenant {tenant}"),
             Operation::SetSetting { key, .. } => format!("setting {key}"),
             Operation::SetQuota { tenant, key, .. } => quota::subject(tenant.as_ref(), key),
             Operation::WithholdPayloads { .. } => format!("setting {MESSAGE_ACCESS}"),
@@ -850,6 +866,7 @@ impl Operation {
             | Operation::SetAttachment { .. }
             | Operation::DeletePolicy { .. } => Some(Feature::Policies),
             Operation::SetLabels { .. } => Some(Feature::DeviceLabels),
+            Operation::Batch { .. } => Some(Feature::Batches),
             Operation::Transition { selector: Selector::DeviceTokens { .. }, .. } => {
                 Some(Feature::DeviceTokens)
             }

@@ -74,6 +74,8 @@ features! {
     DeviceLabels = "device-labels",
     /// A selector can name the tokens of a device.
     DeviceTokens = "device-tokens",
+    /// One command can register or revoke many certificates.
+    Batches = "batches",
 }
 
 /// The names of all supported features, as announced to other nodes.

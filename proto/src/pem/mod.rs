@@ -94,6 +94,24 @@ pub fn decode(what: &str, text: &str) -> Result<Vec<Block>, Error> {
     armor::blocks(text).iter().map(|block| decode_block(what, text, block)).collect()
 }
 
+/// Decodes each block on its own, and returns it with the number of its first line. Lines must end in `\n`.
+/// The error for a damaged block describes the damage.
+#[must_use]
+pub fn decode_each(text: &str) -> Vec<(usize, Result<Block, String>)> {
+    let (mut line, mut counted) = (1, 0);
+    let decode = |RawPemBlock { label, start, body }| {
+        line += text.get(counted..start).unwrap_or_default().matches('\n').count();
+        counted = counted.max(start);
+        let block = match body.map(|body| BASE64.decode(armor::base64(body))) {
+            Some(Ok(der)) => Ok(Block { label, der }),
+            Some(Err(error)) => Err(format!("the PEM block {label} is not base64: {error}")),
+            None => Err(format!("the PEM block {label} is truncated: it needs a BEGIN and an END line")),
+        };
+        (line, block)
+    };
+    armor::blocks(text).into_iter().map(decode).collect()
+}
+
 /// Decodes all blocks with this label, and ignores the others. The result is never empty.
 ///
 /// # Errors

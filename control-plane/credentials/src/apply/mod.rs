@@ -15,6 +15,7 @@
 
 mod administrators;
 mod audit_entries;
+mod batch;
 mod certificates;
 mod compromised;
 mod denials;
@@ -47,6 +48,7 @@ use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::outcome::{Error, Outcome, Refusal};
 use crate::query;
 use crate::transaction::{AuditEntryDraft, CommandTransaction};
+pub use batch::BatchDryRun;
 use revoq_rows::{ReadError, Reader, Write};
 
 /// The effects of a command.
@@ -119,7 +121,10 @@ fn perform(transaction: &mut CommandTransaction<'_>, command: &Command) -> Resul
     if command.idempotency.is_some() {
         idempotency::make_room(transaction)?;
     }
-    let mut done = dispatch(transaction, &command.operation)?;
+    let mut done = match &command.operation {
+        Operation::Batch { operations, .. } => batch::apply(transaction, command, operations)?,
+        operation => dispatch(transaction, operation)?,
+    };
     if is_about_credentials(&command.operation) {
         denials::prune(transaction, PRUNE_MAX)?;
         done.announce |= !transaction.changes.is_empty();
@@ -191,6 +196,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         SignIn { step } => sign_ins::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),
+        Batch { .. } => Err(batch::nested()),
         FinishLinking { tenant, authority } => Ok(links::finish(txn, tenant, authority)),
         RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
         RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),

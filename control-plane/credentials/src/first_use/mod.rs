@@ -103,13 +103,18 @@ impl FirstUse {
     pub fn describe(&self, leaf: &[u8]) -> Result<(DeviceName, Labels), NotTaken> {
         let fields = Fields::of(leaf)?;
         let name = self.device.fill(&fields).map_err(NotTaken::Field)?.parse()?;
+        Ok((name, self.labels_of(&fields)?))
+    }
+
+    /// Derives only the labels, as in [`FirstUse::describe`].
+    pub fn labels_of(&self, fields: &Fields) -> Result<Labels, NameError> {
         let mut labels = Labels::new();
         for (key, template) in &self.labels {
-            if let Ok(value) = template.fill(&fields) {
+            if let Ok(value) = template.fill(fields) {
                 labels.insert(key.clone(), value.parse()?);
             }
         }
-        Ok((name, labels))
+        Ok(labels)
     }
 }
 

@@ -70,7 +70,7 @@ pub fn missing_links(
     links_of(reader, &all_authorities(reader)?, &certificate)
 }
 
-fn links_of(
+pub(super) fn links_of(
     reader: &dyn Reader,
     index: &AuthorityIndex,
     certificate: &Certificate,

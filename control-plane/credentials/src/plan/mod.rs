@@ -18,7 +18,7 @@ pub use links::{
 };
 pub use overlaps::{CrossTenantOverlap, crosses_tenants, overlaps};
 pub use precautions::{incomplete_certificates, precautions};
-pub use registration::{CertificatePlacement, place_certificate, revoked_predecessor};
+pub use registration::{CertificatePlacement, CertificatePlacer, place_certificate, revoked_predecessor};
 pub use serials::{SerialIssuer, serial_issuers};
 
 use crate::authority_path::{AuthorityIndex, PathCertificate};

@@ -1,9 +1,11 @@
 //! Locates a certificate in the CA hierarchy before it is registered.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap, hash_map::Entry};
 
-use crate::authority_path::{AuthorityIndex, CertificateChain, PathCertificate, PathDenial};
-use crate::ids::Revision;
+use crate::authority_path::{
+    AuthorityHierarchy, AuthorityIndex, CertificateChain, PathCertificate, PathDenial,
+};
+use crate::ids::{Fingerprint, Revision};
 use crate::limits::COMPANIONS_MAX;
 use crate::names::{AuthorityName, TenantName};
 use crate::outcome::{Error, Refusal};
@@ -15,6 +17,7 @@ use revoq_rows::{ReadError, Reader};
 
 use super::all_authorities;
 use super::intermediates::KnownIntermediates;
+use super::links::{MissingAuthorityLink, links_of};
 
 /// The position of a leaf among the authorities.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,37 +42,136 @@ pub fn place_certificate(
     der: &[u8],
     given: &[Vec<u8>],
 ) -> Result<CertificatePlacement, Error> {
-    x509::parse(der).map_err(Refusal::from)?;
-    let leaf =
-        PathCertificate::new(der).ok_or_else(|| Refusal::invalid("certificate", "DER", "give X.509"))?;
-    let index = all_authorities(reader)?;
-    let offered = distinct(der, given.iter());
-    let issuers = offered.iter().chain([&leaf]).map(|one| one.outline().issuer).collect();
-    let known = KnownIntermediates::find(reader, issuers, |subject| index.issuers_of(subject))?;
-    let completed = distinct(der, given.iter().chain(known.of(Some(tenant))));
-    let mut above = index.above(&leaf, &completed, Some(tenant));
-    if above.intermediates.len() > COMPANIONS_MAX {
-        // Intermediates from earlier registrations must not make this registration exceed a limit.
-        above = index.above(&leaf, &offered, Some(tenant));
+    CertificatePlacer::new(reader, tenant)?.place(reader, der, given)
+}
+
+/// Locates many leaves of one tenant. It loads the authorities once, and verifies each intermediate once.
+pub struct CertificatePlacer {
+    tenant: TenantName,
+    index: AuthorityIndex,
+    hierarchy: AuthorityHierarchy,
+    /// By the leaf's issuer and the certificates that were supplied with it.
+    candidates: HashMap<(Fingerprint, Vec<Vec<u8>>), IntermediateCandidates>,
+    /// Whether an authority of another tenant is above one of the leaves.
+    has_overlap: bool,
+}
+
+/// The intermediates that may be on a leaf's path.
+struct IntermediateCandidates {
+    /// Those supplied with the leaf.
+    offered: Vec<PathCertificate>,
+    /// With those of the tenant's earlier registrations.
+    completed: Vec<PathCertificate>,
+    /// With those of every tenant's earlier registrations.
+    all: Vec<PathCertificate>,
+    is_truncated: bool,
+}
+
+impl IntermediateCandidates {
+    fn find(
+        reader: &dyn Reader,
+        index: &AuthorityIndex,
+        tenant: &TenantName,
+        leaf: &PathCertificate,
+        given: &[Vec<u8>],
+    ) -> Result<IntermediateCandidates, ReadError> {
+        let offered = distinct(leaf.der(), given.iter());
+        let issuers = offered.iter().chain([leaf]).map(|one| one.outline().issuer).collect();
+        let known = KnownIntermediates::find(reader, issuers, |subject| index.issuers_of(subject))?;
+        let [completed, all] =
+            [Some(tenant), None].map(|of| distinct(leaf.der(), given.iter().chain(known.of(of))));
+        Ok(IntermediateCandidates { offered, completed, all, is_truncated: known.is_truncated })
     }
-    let mut registration = Registration::default();
-    for certificate in above.intermediates {
-        let parsed = x509::parse(certificate.der()).map_err(Refusal::from)?;
-        let is_trusted = above.authorities.iter().any(|node| node.has_subject_of(certificate));
-        let outline = certificate.outline();
-        if !outline.may_sign_certificates && !outline.is_self_issued() && !is_trusted {
-            let subject = format!("the intermediate certificate {}", parsed.subject_text);
-            let remedy = "have it issued again with keyCertSign";
-            return Err(Refusal::precondition(subject, "has a key usage without keyCertSign", remedy).into());
+}
+
+impl CertificatePlacer {
+    /// Loads the authorities.
+    pub fn new(reader: &dyn Reader, tenant: &TenantName) -> Result<CertificatePlacer, ReadError> {
+        let (index, hierarchy) = (all_authorities(reader)?, hierarchy(reader, tenant)?);
+        Ok(CertificatePlacer {
+            tenant: tenant.clone(),
+            index,
+            hierarchy,
+            candidates: HashMap::new(),
+            has_overlap: false,
+        })
+    }
+
+    /// The links that the leaves lack once they are registered: to authorities of other tenants, and to
+    /// authorities that were trusted in the meantime.
+    pub fn missing_links(
+        &self,
+        reader: &dyn Reader,
+        leaves: &[Fingerprint],
+    ) -> Result<Vec<MissingAuthorityLink>, ReadError> {
+        let (index, mut links) = (all_authorities(reader)?, Vec::new());
+        if self.has_overlap || index.nodes() != self.index.nodes() {
+            for fingerprint in leaves {
+                if let Some(certificate) = query::row_by_fingerprint(reader, fingerprint)? {
+                    links.extend(links_of(reader, &index, &certificate)?);
+                }
+            }
         }
-        registration.companions.push(Companion { issuer: parsed.issuer, der: certificate.der().to_vec() });
+        links.sort_by_cached_key(|link| (link.tenant.clone(), link.authority.clone()));
+        Ok(links)
     }
-    registration.authorities = above.authorities.iter().map(|node| node.authority.name.clone()).collect();
-    check_path(reader, tenant, query::chain(der, registration.clone()))?;
-    let authority = (!registration.authorities.is_empty()).then(|| registration.authorities.remove(0));
-    let all = distinct(der, given.iter().chain(known.of(None)));
-    let crosses_tenants = known.is_truncated || is_claimed_elsewhere(&index, tenant, &leaf, &all);
-    Ok(CertificatePlacement { authority, registration, crosses_tenants })
+
+    /// See [`place_certificate`]. `reader` must be the one given to [`CertificatePlacer::new`].
+    pub fn place(
+        &mut self,
+        reader: &dyn Reader,
+        der: &[u8],
+        given: &[Vec<u8>],
+    ) -> Result<CertificatePlacement, Error> {
+        const CACHED_MAX: usize = 16;
+        let is_ca = x509::parse(der).map_err(Refusal::from)?.is_ca;
+        let leaf =
+            PathCertificate::new(der).ok_or_else(|| Refusal::invalid("certificate", "DER", "give X.509"))?;
+        let (tenant, index) = (&self.tenant, &self.index);
+        if self.candidates.len() >= CACHED_MAX {
+            self.candidates.clear();
+        }
+        // The candidates exclude the leaf, so a leaf that may be among them does not share them.
+        let is_candidate = is_ca || leaf.outline().is_self_issued() || given.iter().any(|one| one == der);
+        let key = if is_candidate { Fingerprint::of(der) } else { leaf.outline().issuer };
+        let IntermediateCandidates { offered, completed, all, is_truncated } =
+            match self.candidates.entry((key, given.to_vec())) {
+                Entry::Occupied(cached) => cached.into_mut(),
+                Entry::Vacant(entry) => {
+                    entry.insert(IntermediateCandidates::find(reader, index, tenant, &leaf, given)?)
+                }
+            };
+        let mut above = index.above(&leaf, completed, Some(tenant));
+        if above.intermediates.len() > COMPANIONS_MAX {
+            // Intermediates from earlier registrations must not make this registration exceed a limit.
+            above = index.above(&leaf, offered, Some(tenant));
+        }
+        let mut registration = Registration::default();
+        for certificate in above.intermediates {
+            let parsed = x509::parse(certificate.der()).map_err(Refusal::from)?;
+            let is_trusted = above.authorities.iter().any(|node| node.has_subject_of(certificate));
+            let outline = certificate.outline();
+            if !outline.may_sign_certificates && !outline.is_self_issued() && !is_trusted {
+                let subject = format!("the intermediate certificate {}", parsed.subject_text);
+                let remedy = "have it issued again with keyCertSign";
+                return Err(
+                    Refusal::precondition(subject, "has a key usage without keyCertSign", remedy).into()
+                );
+            }
+            registration
+                .companions
+                .push(Companion { issuer: parsed.issuer, der: certificate.der().to_vec() });
+        }
+        registration.authorities = above.authorities.iter().map(|node| node.authority.name.clone()).collect();
+        check_path(&self.hierarchy, tenant, query::chain(der, registration.clone()))?;
+        let authority = (!registration.authorities.is_empty()).then(|| registration.authorities.remove(0));
+        let mut foreign = index.above(&leaf, all, None).authorities;
+        foreign.retain(|node| node.authority.tenant != *tenant);
+        self.has_overlap |= !foreign.is_empty();
+        let crosses_tenants = *is_truncated
+            || foreign.iter().any(|node| node.authority.signs || node.authority.first_use.is_some());
+        Ok(CertificatePlacement { authority, registration, crosses_tenants })
+    }
 }
 
 /// The well-formed DER certificates other than the leaf, each once.
@@ -78,16 +180,25 @@ fn distinct<'a>(leaf: &[u8], all: impl Iterator<Item = &'a Vec<u8>>) -> Vec<Path
     all.filter(|der| *der != leaf && seen.insert(*der)).filter_map(|der| PathCertificate::new(der)).collect()
 }
 
-/// Refuses a path that is denied. A deleted authority denies only certificates that were registered before
-/// its deletion. If it had been revoked, it also denies new registrations.
-fn check_path(reader: &dyn Reader, tenant: &TenantName, chain: CertificateChain) -> Result<(), Error> {
-    const NOW: Revision = Revision(u64::MAX - 1);
+/// The hierarchy for new registrations. A deleted authority denies only certificates that were registered
+/// before its deletion. If it had been revoked, it also denies new registrations.
+fn hierarchy(reader: &dyn Reader, tenant: &TenantName) -> Result<AuthorityHierarchy, ReadError> {
     let mut admissions = AdmissionEvaluator::new(reader)?;
     admissions.load_tenant(tenant)?;
     let mut hierarchy = admissions.view().hierarchy(tenant).cloned().unwrap_or_default();
     for authority in query::revoked_and_deleted(reader, tenant)? {
         hierarchy.set_authority(AuthorityView { changed: Some(Revision(u64::MAX)), ..(&authority).into() });
     }
+    Ok(hierarchy)
+}
+
+/// Refuses a path that is denied.
+fn check_path(
+    hierarchy: &AuthorityHierarchy,
+    tenant: &TenantName,
+    chain: CertificateChain,
+) -> Result<(), Error> {
+    const NOW: Revision = Revision(u64::MAX - 1);
     let problem = match hierarchy.denial(tenant, None, Some(&CertificateChain { registered: NOW, ..chain })) {
         None => return Ok(()),
         Some(PathDenial::Serial(revoked)) => format!("has the revoked {revoked}"),
@@ -108,14 +219,4 @@ pub fn revoked_predecessor(
     let is_same =
         |old: &Authority| PathCertificate::new(&old.der).is_some_and(|old| old.has_subject_of(&new));
     Ok(query::revoked_and_deleted(reader, &authority.tenant)?.into_iter().find(is_same).map(|old| old.name))
-}
-
-fn is_claimed_elsewhere(
-    index: &AuthorityIndex,
-    tenant: &TenantName,
-    leaf: &PathCertificate,
-    offered: &[PathCertificate],
-) -> bool {
-    let mut above = index.above(leaf, offered, None).authorities.into_iter().map(|node| &node.authority);
-    above.any(|authority| authority.tenant != *tenant && (authority.signs || authority.first_use.is_some()))
 }
