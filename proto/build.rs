@@ -2,9 +2,21 @@
 use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files =
-        ["types", "topics", "node", "mesh", "messages", "replica", "admin", "nodes", "bulk", "backup"]
-            .map(|f| format!("revoq/v1/{f}.proto"));
+    let files = [
+        "types",
+        "topics",
+        "node",
+        "mesh",
+        "messages",
+        "replica",
+        "admin",
+        "nodes",
+        "bulk",
+        "expiry",
+        "audit_retention",
+        "backup",
+    ]
+    .map(|f| format!("revoq/v1/{f}.proto"));
     let set = protox::compile(files, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&set))?;

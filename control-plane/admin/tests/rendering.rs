@@ -191,6 +191,7 @@ fn cluster(output: &mut RenderedOutput) {
             ..Default::default()
         }],
         safe_to_stop: false,
+        expiry: Vec::new(),
         unsafe_to_stop_because: vec!["the message log has no leader".to_owned()],
     });
     output.one("cluster status", &status);

@@ -15,13 +15,21 @@
 use sha2::{Digest, Sha256};
 
 use crate::names::TenantName;
-use crate::records::AuditEntry;
+use crate::records::{AuditEntry, AuditHead};
 
 /// The domain separator for entry hashes.
 const DOMAIN: &[u8] = b"revoq-audit-1\n";
 
 /// The `previous_hash` of the first entry.
 pub const GENESIS: [u8; 32] = [0; 32];
+
+/// The action of an entry that records a pruning.
+pub const PRUNE_ACTION: &str = "audit.prune";
+
+/// The detail of the entry that records a pruning up to and including `last`. The text is frozen.
+pub fn prune_detail(last: AuditHead) -> String {
+    format!("up to entry {}, hash {}", last.number, hex::encode(last.hash))
+}
 
 /// A break in the hash chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

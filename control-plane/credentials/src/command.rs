@@ -6,6 +6,7 @@ use std::fmt;
 use minicbor::{Decode, Encode};
 
 use crate::authority_path::RevokedSerial;
+use crate::expiry::ExpiryCommand;
 use crate::features::Feature;
 use crate::first_use::{FirstUse, Taken};
 use crate::idempotency::IdempotentRequest;
@@ -624,6 +625,16 @@ pub enum Operation {
         #[n(0)]
         name: String,
     },
+    /// Indexes certificates by expiry time, or replaces the certificate of a replica or administrator.
+    #[n(150)]
+    Expiry(#[n(0)] ExpiryCommand),
+    /// Deletes up to [`AUDIT_PRUNE_MAX`](crate::limits::AUDIT_PRUNE_MAX) of the oldest audit entries.
+    #[n(151)]
+    PruneAudit {
+        /// The last entry that may be deleted.
+        #[n(0)]
+        until: u64,
+    },
     /// Changes whether a broker node is fenced.
     #[n(50)]
     FenceNode {
@@ -731,6 +742,8 @@ impl Operation {
             Operation::SignIn { step: SignInStep::End { .. } } => "console.sign-out",
             Operation::KeepFences { .. } => "fences.keep",
             Operation::UseFeature { .. } => "feature.use",
+            Operation::Expiry(command) => command.action(),
+            Operation::PruneAudit { .. } => crate::audit::PRUNE_ACTION,
             Operation::FenceNode { step, .. } => step.action(),
         }
     }
@@ -793,6 +806,8 @@ impl Operation {
             }
             Operation::SignIn { .. } => "console".to_owned(),
             Operation::KeepFences { .. } => "fences".to_owned(),
+            Operation::Expiry(command) => command.subject(),
+            Operation::PruneAudit { .. } => "audit log".to_owned(),
             Operation::UseFeature { name } => format!("feature {name}"),
             Operation::Recall { certificate } => {
                 let RecalledCertificate { id, tenant, device, .. } = &**certificate;
@@ -808,6 +823,7 @@ impl Operation {
             Operation::CreateAuthority { authority } => authority.sealed_key.is_none(),
             Operation::SetFirstUse { .. }
             | Operation::CreateTenant { .. }
+            | Operation::Expiry(ExpiryCommand::ReissueAdministrator(_))
             | Operation::CreateDevice { .. }
             | Operation::SetLabels { .. }
             | Operation::AddCertificate { .. }
@@ -872,6 +888,8 @@ impl Operation {
             }
             Operation::FoundMessages { .. } => Some(Feature::Messages),
             Operation::Resize { .. } => Some(Feature::Resize),
+            Operation::Expiry(command) => Some(command.feature()),
+            Operation::PruneAudit { .. } => Some(Feature::AuditRetention),
             Operation::FenceNode { .. } => Some(Feature::NodeFencing),
             Operation::SetDrain { .. } | Operation::Rebalance { .. } => Some(Feature::Drain),
             Operation::Restore { .. } | Operation::Recall { .. } | Operation::NoteReplay { .. } => {

@@ -74,6 +74,12 @@ features! {
     DeviceLabels = "device-labels",
     /// A selector can name the tokens of a device.
     DeviceTokens = "device-tokens",
+    /// Device certificates are indexed by expiry time.
+    ExpiryIndex = "expiry-index",
+    /// The certificates of replicas and administrators can be replaced.
+    CertificateReissue = "certificate-reissue",
+    /// The oldest audit entries can be pruned.
+    AuditRetention = "audit-retention",
     /// One command can register or revoke many certificates.
     Batches = "batches",
 }

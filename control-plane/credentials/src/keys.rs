@@ -29,6 +29,8 @@
 //! | `cd` | tenant, device, id | –; this index and the next two omit deleted certificates |
 //! | `ca` | tenant, authority (empty: registered leaf), time of issue, id | – |
 //! | `cn` | tenant, time of issue, id | – |
+//! | `ex` | tenant, notAfter, id | –; omits deleted certificates |
+//! | `ei` | | the key in `ce` up to which `ex` is complete |
 //! | `pw` | tenant, username | [`Password`](crate::Password) |
 //! | `pf` | fingerprint | tenant and username of a password |
 //! | `pd` | tenant, device, username | username |
@@ -66,6 +68,7 @@
 //! | `nt` | tenant | counts of a tenant |
 //! | `na` | tenant, authority | certificates of an authority |
 //! | `ah` | | number and hash of the last audit entry |
+//! | `ap` | | number and hash of the last audit entry that was pruned |
 //! | `an` | number | [`AuditEntry`](crate::AuditEntry) |
 
 use sha2::{Digest, Sha256};
@@ -283,6 +286,17 @@ pub(crate) fn of_authority(tenant: &TenantName, authority: Option<&AuthorityName
 /// Certificates of a tenant; time of issue and id follow.
 pub(crate) fn of_tenant(tenant: &TenantName) -> Vec<u8> {
     RowKeyBuilder::of(b"cn").text(tenant).end()
+}
+
+pub(crate) const EXPIRING: [u8; 2] = *b"ex";
+
+/// Certificates of a tenant by expiry time; the id follows.
+pub(crate) fn expiring(tenant: &TenantName, not_after: Millis) -> Vec<u8> {
+    RowKeyBuilder::of(&EXPIRING).text(tenant).number(not_after.0).end()
+}
+
+pub(crate) fn expiry_index_progress() -> Vec<u8> {
+    table(*b"ei")
 }
 
 /// Appends the time of issue to an index prefix.
@@ -548,6 +562,10 @@ pub(crate) fn authority_count(tenant: &TenantName, name: &AuthorityName) -> Vec<
 
 pub(crate) fn audit_head() -> Vec<u8> {
     table(*b"ah")
+}
+
+pub(crate) fn audit_pruned() -> Vec<u8> {
+    table(*b"ap")
 }
 
 pub(crate) const AUDIT: [u8; 2] = *b"an";

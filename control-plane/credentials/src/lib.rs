@@ -27,6 +27,7 @@ mod denied_set;
 mod device_credential;
 pub mod duration;
 pub mod event;
+pub mod expiry;
 mod external_authorities;
 pub mod features;
 mod first_use;

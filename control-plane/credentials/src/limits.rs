@@ -99,6 +99,8 @@ pub const AUTHORITIES_WITH_DELETED_MAX: usize = count!(1_000, model: 3);
 pub const REVOKED_SERIALS_PER_TENANT_MAX: u64 = count!(10_000, model: 2);
 /// The maximum number of rows that one repair command examines.
 pub const REPAIR_MAX: usize = count!(1_000, model: 2);
+/// The maximum number of audit entries that one command prunes.
+pub const AUDIT_PRUNE_MAX: u64 = count!(1_000, model: 2);
 /// The maximum number of entries in one bulk request, and of operations in one batch.
 pub const BULK_ENTRIES_MAX: usize = 1_000;
 /// The maximum number of fingerprints in one usage report.

@@ -11,6 +11,7 @@
 //! [`v1::TicketKeys`](crate::v1::TicketKeys).
 mod error;
 mod event;
+mod expiry;
 mod first_use;
 pub mod policies;
 mod records;

@@ -98,8 +98,7 @@ fn delete(
         )
         .into());
     }
-    let qualified = keys::administrator_within(name, administrator.tenant.as_ref());
-    let key = if transaction.exists(&qualified)? { qualified } else { keys::administrator(name) };
+    let key = row_key(transaction, administrator)?;
     transaction.delete(key);
     transaction.delete(keys::administrator_fingerprint(&administrator.fingerprint));
     transaction.count(|counts| counts.administrators -= 1)?;
@@ -107,6 +106,15 @@ fn delete(
     let subject = format!("administrator {}", administrator.full_name());
     transaction.audit(subject).before(before);
     Ok(OperationResult::one())
+}
+
+/// The key under which an existing administrator is stored.
+pub(super) fn row_key(
+    transaction: &CommandTransaction<'_>,
+    administrator: &Administrator,
+) -> Result<Vec<u8>, Error> {
+    let qualified = keys::administrator_within(&administrator.name, administrator.tenant.as_ref());
+    Ok(if transaction.exists(&qualified)? { qualified } else { keys::administrator(&administrator.name) })
 }
 
 /// Whether an administrator has full access to the cluster, including from the command line.

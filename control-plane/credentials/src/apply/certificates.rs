@@ -18,7 +18,8 @@ use crate::x509::normal_form;
 use revoq_rows::ReadError;
 
 use super::{
-    OperationResult, check_length, check_limit, compromised, denials, first_use, incomplete, links, tenants,
+    OperationResult, check_length, check_limit, compromised, denials, expiry, first_use, incomplete, links,
+    tenants,
 };
 
 pub(super) fn add(
@@ -270,6 +271,7 @@ fn link(
     for key in serial_keys(certificate).into_iter().chain(live_keys(certificate)) {
         transaction.put_index_entry(key);
     }
+    expiry::index(transaction, certificate)?;
     count(transaction, certificate, |count| count + 1)
 }
 
@@ -366,6 +368,7 @@ fn unlink(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -
         transaction.delete(key);
     }
     incomplete::unindex(transaction, certificate)?;
+    expiry::unindex(transaction, certificate)?;
     let is_registered = links::remove(transaction, certificate)? || certificate.authority.is_none();
     if is_registered {
         remove_rows(transaction, certificate);

@@ -15,11 +15,13 @@
 
 mod administrators;
 mod audit_entries;
+mod audit_retention;
 mod batch;
 mod certificates;
 mod compromised;
 mod denials;
 mod drain;
+mod expiry;
 mod first_use;
 mod idempotency;
 mod incomplete;
@@ -196,6 +198,8 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         SignIn { step } => sign_ins::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),
+        Expiry(command) => expiry::apply(txn, command),
+        PruneAudit { until } => audit_retention::prune(txn, *until),
         Batch { .. } => Err(batch::nested()),
         FinishLinking { tenant, authority } => Ok(links::finish(txn, tenant, authority)),
         RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),

@@ -1,8 +1,10 @@
 //! Certificate queries.
 
+use std::ops::RangeInclusive;
+
 use crate::device_credential::DeviceCredential;
 use crate::features::Feature;
-use crate::ids::{CertificateId, Fingerprint, Serial};
+use crate::ids::{CertificateId, Fingerprint, Millis, Serial};
 use crate::keys;
 use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, PAGE_SIZE_MAX};
 use crate::names::{AuthorityName, DeviceName, TenantName};
@@ -13,7 +15,7 @@ use crate::x509::{normal_form, reversed};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::page::{self, Page, PageToken};
-use super::{is_in_use, registration, restored, row};
+use super::{expiry, is_in_use, registration, restored, row};
 
 /// Filters a list of certificates. Deleted certificates are never listed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,6 +26,8 @@ pub struct CertificateFilter {
     pub authority: Option<AuthorityName>,
     /// Only certificates whose own state is this.
     pub state: Option<State>,
+    /// Only certificates that expire in this period.
+    pub expires: Option<RangeInclusive<Millis>>,
 }
 
 /// The states that determine the verdict on a certificate.
@@ -98,7 +102,13 @@ pub fn list_certificates(
         CertificateFilter { authority: Some(authority), .. } => keys::of_authority(tenant, Some(authority)),
         _ => keys::of_tenant(tenant),
     };
-    page::list(reader, prefix, size, token, |key, _| {
+    // A list that began before the expiry index was complete continues without it.
+    let may_use_index = filter.device.is_none() && token.is_none_or(|token| token.is_in(keys::EXPIRING));
+    let range = match &filter.expires {
+        Some(period) if may_use_index && expiry::is_indexed(reader)? => expiry::index_range(tenant, period),
+        _ => revoq_rows::prefix(prefix),
+    };
+    page::list_range(reader, range, size, token, |key, _| {
         let certificate = row_by_id(reader, &id_from_index_key(key)?)?;
         let wanted = match &filter.authority {
             Some(name) if certificate.authority.as_ref() != Some(name) => {
@@ -107,6 +117,8 @@ pub fn list_certificates(
             _ => true,
         };
         let wanted = wanted && filter.state.is_none_or(|state| state == certificate.status.state);
+        let wanted =
+            wanted && filter.expires.as_ref().is_none_or(|period| period.contains(&certificate.not_after));
         wanted.then(|| with_der(reader, certificate)).transpose()
     })
 }

@@ -6,6 +6,7 @@
 
 mod admissions;
 mod certificates;
+pub mod expiry;
 mod kept_fences;
 mod page;
 mod passwords;
@@ -446,9 +447,15 @@ pub fn audit_head(reader: &dyn Reader) -> Result<Option<AuditHead>, ReadError> {
     row(reader, &keys::audit_head())
 }
 
-/// The audit entries with a number above `after`, at most `limit`.
+/// The number and hash of the last pruned audit entry; 0 and the genesis hash if none was pruned.
+pub fn audit_pruned(reader: &dyn Reader) -> Result<AuditHead, ReadError> {
+    Ok(row(reader, &keys::audit_pruned())?.unwrap_or(AuditHead { number: 0, hash: crate::audit::GENESIS }))
+}
+
+/// The audit entries with a number above `after`, at most `limit`. Pruned entries are skipped.
 pub fn audit(reader: &dyn Reader, after: u64, limit: usize) -> Result<Vec<AuditEntry>, ReadError> {
-    let from = keys::audit(after.saturating_add(1));
+    // A scan from a pruned entry would step over every tombstone in the store.
+    let from = keys::audit(after.max(audit_pruned(reader)?.number).saturating_add(1));
     let (_, to) = revoq_rows::prefix(keys::table(keys::AUDIT));
     let rows = reader.scan(&from, &to, limit.min(PAGE_SIZE_MAX))?;
     rows.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()

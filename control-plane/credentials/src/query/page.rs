@@ -38,6 +38,13 @@ impl<T> Page<T> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageToken(Vec<u8>);
 
+impl PageToken {
+    /// Whether the token continues a list of this table.
+    pub(super) fn is_in(&self, table: [u8; 2]) -> bool {
+        self.0.starts_with(&table)
+    }
+}
+
 impl fmt::Display for PageToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(&self.0))
@@ -64,10 +71,20 @@ pub(super) fn list<T>(
     prefix: Vec<u8>,
     size: usize,
     token: Option<&PageToken>,
+    item: impl FnMut(&[u8], &[u8]) -> Result<Option<T>, ReadError>,
+) -> Result<Page<T>, ReadError> {
+    list_range(reader, revoq_rows::prefix(prefix), size, token, item)
+}
+
+/// Like [`list`], for a half-open range of keys.
+pub(super) fn list_range<T>(
+    reader: &dyn Reader,
+    (mut from, to): (Vec<u8>, Vec<u8>),
+    size: usize,
+    token: Option<&PageToken>,
     mut item: impl FnMut(&[u8], &[u8]) -> Result<Option<T>, ReadError>,
 ) -> Result<Page<T>, ReadError> {
     let size = size.clamp(1, PAGE_SIZE_MAX);
-    let (mut from, to) = revoq_rows::prefix(prefix);
     if let Some(PageToken(after)) = token {
         from = from.max(successor(after));
     }

@@ -8,6 +8,7 @@
 mod entry_text;
 
 use crate::command::Operation;
+use crate::expiry::ExpiryCommand;
 use crate::ids::Fingerprint;
 use crate::records::AuditEntry;
 use crate::selector::Selector;
@@ -21,6 +22,7 @@ const COMMENT: &str = "from the lost cluster's audit log";
 /// from other actions.
 const SKIPPED_ACTIONS: &[&str] = &[
     "activate",
+    "audit.prune",
     "authority.link",
     "cluster.resize",
     "console.link",
@@ -32,6 +34,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "node.drain",
     "node.join",
     "node.rebalance",
+    "node.renew",
     "node.undrain",
     "repair",
     "replay",
@@ -120,6 +123,7 @@ fn agrees(entry: &AuditEntry, operation: &Operation) -> bool {
         }
         Operation::CreateAuthority { authority } => Some(Fingerprint::of(&authority.der)),
         Operation::AddAdministrator { administrator }
+        | Operation::Expiry(ExpiryCommand::ReissueAdministrator(administrator))
         | Operation::AddAdministratorWithin { administrator } => Some(administrator.fingerprint),
         _ => None,
     };

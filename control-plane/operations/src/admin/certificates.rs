@@ -163,6 +163,7 @@ impl AdminOperations {
             device: parse_optional("device", &request.device)?,
             authority: parse_optional("authority", &request.authority)?,
             state: optional_state(request.state)?,
+            expires: None,
         };
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
         let reader = self.read_in(caller, AdminAction::ListCertificates, &tenant).await?;

@@ -65,6 +65,7 @@ impl AdminOperations {
             groups: survey.groups().map(group_status).collect(),
             safe_to_stop: risks.is_empty(),
             unsafe_to_stop_because: risks,
+            expiry: Vec::new(),
         })
     }
 
