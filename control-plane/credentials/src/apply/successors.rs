@@ -1,0 +1,139 @@
+//! Links certificates to their successors, and passes denials along these links.
+//!
+//! A chain of successors can be as long as a device's limit of certificates. Each function here walks it in a
+//! loop, and in such an order that the nested calls of [`follow`] find nothing left to do.
+
+use std::collections::BTreeSet;
+
+use crate::event::{Change, Denial};
+use crate::ids::CertificateId;
+use crate::keys;
+use crate::query::{self, row_by_id};
+use crate::records::Certificate;
+use crate::renewal::{Succession, succession, successors};
+use crate::state::{RevocationReason, State, Status, Transition};
+use crate::transaction::CommandTransaction;
+use revoq_rows::{ReadError, Reader};
+
+use super::{certificates, transitions};
+
+/// Records a successor, which inherits any denial of its predecessor.
+pub(super) fn link(
+    transaction: &mut CommandTransaction<'_>,
+    predecessor: &Certificate,
+    successor: CertificateId,
+) -> Result<(), ReadError> {
+    let mut all = successors(transaction, &predecessor.id)?;
+    all.push(successor);
+    transaction.put(keys::successors(&predecessor.id), &all);
+    transaction
+        .put(keys::succession(&successor), &Succession { predecessor: predecessor.id, is_held: false });
+    update_denial(transaction, predecessor)
+}
+
+/// Returns `above`, or a suspension if a predecessor of the certificate is suspended and that is more severe.
+pub(super) fn with_hold(reader: &dyn Reader, id: &CertificateId, above: Status) -> Result<Status, ReadError> {
+    Ok(if !above.state.is_denied() && is_held(reader, id)? { Status::SUSPENDED_UNUSED } else { above })
+}
+
+/// Applies a certificate's status to its successors. `listed` is its status according to revocation lists.
+pub(super) fn follow(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+    listed: Option<Status>,
+) -> Result<(), ReadError> {
+    let Certificate { id, status, .. } = certificate;
+    let is_deleted = status.state == State::Deleted;
+    if transaction.exists(&keys::successors(id))? {
+        let mut holds = is_held(transaction, id)?;
+        for Status { state, reason, .. } in listed.into_iter().chain([*status]) {
+            holds |= state == State::Suspended && !is_deleted;
+            if state >= State::Revoked && reason != Some(RevocationReason::Superseded) {
+                revoke(transaction, *id, reason.unwrap_or_default())?;
+            }
+        }
+        hold(transaction, *id, holds)?;
+    }
+    if is_deleted { unlink(transaction, id) } else { Ok(()) }
+}
+
+/// The number of credentials, successors included, whose denial these changes concern.
+pub(super) fn count_affected(changes: &[Change]) -> u64 {
+    let fingerprints = changes.iter().filter_map(|change| match change {
+        Change::Denied(Denial { fingerprint, .. }) | Change::Allowed(fingerprint) => Some(fingerprint),
+        _ => None,
+    });
+    fingerprints.collect::<BTreeSet<_>>().len() as u64
+}
+
+fn is_held(reader: &dyn Reader, id: &CertificateId) -> Result<bool, ReadError> {
+    Ok(succession(reader, id)?.is_some_and(|succession| succession.is_held))
+}
+
+/// Revokes all direct and indirect successors, the latest first.
+fn revoke(
+    transaction: &mut CommandTransaction<'_>,
+    id: CertificateId,
+    reason: RevocationReason,
+) -> Result<(), ReadError> {
+    let (mut unvisited, mut revoked) = (successors(transaction, &id)?, Vec::new());
+    while let Some(id) = unvisited.pop() {
+        let successor = row_by_id(transaction, &id)?;
+        if let Ok(status) = transitions::next(transaction, successor.status, Transition::Revoke(reason))? {
+            unvisited.extend(successors(transaction, &id)?);
+            revoked.push((successor, status));
+        }
+    }
+    for (successor, status) in revoked.into_iter().rev() {
+        let device = query::device_status(transaction, &successor.tenant, &successor.device)?;
+        certificates::set_status(transaction, successor, status, device)?;
+    }
+    Ok(())
+}
+
+/// Places or lifts the hold on all direct and indirect successors.
+fn hold(transaction: &mut CommandTransaction<'_>, id: CertificateId, holds: bool) -> Result<(), ReadError> {
+    let (mut unvisited, mut changed) = (vec![(id, holds)], Vec::new());
+    while let Some((predecessor, holds)) = unvisited.pop() {
+        for id in successors(transaction, &predecessor)? {
+            if is_held(transaction, &id)? != holds {
+                transaction.put(keys::succession(&id), &Succession { predecessor, is_held: holds });
+                let successor = row_by_id(transaction, &id)?;
+                unvisited.push((id, holds || successor.status.state == State::Suspended));
+                changed.push(successor);
+            }
+        }
+    }
+    changed.iter().try_for_each(|successor| update_denial(transaction, successor))
+}
+
+fn update_denial(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
+    certificates::deny(transaction, certificate, device).map(drop)
+}
+
+/// Removes a deleted certificate from its chain. Its predecessor takes over its successors.
+fn unlink(transaction: &mut CommandTransaction<'_>, id: &CertificateId) -> Result<(), ReadError> {
+    let (own, orphans) = (succession(transaction, id)?, successors(transaction, id)?);
+    if !orphans.is_empty() {
+        transaction.delete(keys::successors(id));
+    }
+    let Some(own) = own else {
+        orphans.iter().for_each(|orphan| transaction.delete(keys::succession(orphan)));
+        return Ok(());
+    };
+    transaction.delete(keys::succession(id));
+    orphans.iter().for_each(|orphan| transaction.put(keys::succession(orphan), &own));
+    let mut remaining = successors(transaction, &own.predecessor)?;
+    remaining.retain(|sibling| sibling != id);
+    remaining.extend(orphans);
+    if remaining.is_empty() {
+        transaction.delete(keys::successors(&own.predecessor));
+    } else {
+        transaction.put(keys::successors(&own.predecessor), &remaining);
+    }
+    Ok(())
+}
