@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "bulk",
         "expiry",
         "audit_retention",
+        "renewal",
         "backup",
     ]
     .map(|f| format!("revoq/v1/{f}.proto"));

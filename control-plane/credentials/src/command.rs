@@ -23,6 +23,7 @@ use crate::records::{
     Administrator, AuditHead, Authority, Cluster, JoinToken, Node, NodeKind, Registration, SealedTicketKeys,
     Seat,
 };
+use crate::renewal::RenewalCommand;
 use crate::restored::{RecalledCertificate, ReplayProgress};
 use crate::selector::Selector;
 use crate::settings::{self, MESSAGE_ACCESS, MessageAccess, quota};
@@ -671,6 +672,13 @@ pub enum Operation {
         #[n(3)]
         remove: Vec<LabelKey>,
     },
+    /// Configures or performs renewal and enrolment by devices.
+    #[n(130)]
+    Renewal {
+        /// The command.
+        #[n(0)]
+        command: RenewalCommand,
+    },
 }
 
 impl Operation {
@@ -742,6 +750,7 @@ impl Operation {
             Operation::SignIn { step: SignInStep::End { .. } } => "console.sign-out",
             Operation::KeepFences { .. } => "fences.keep",
             Operation::UseFeature { .. } => "feature.use",
+            Operation::Renewal { command } => command.action(),
             Operation::Expiry(command) => command.action(),
             Operation::PruneAudit { .. } => crate::audit::PRUNE_ACTION,
             Operation::FenceNode { step, .. } => step.action(),
@@ -809,6 +818,7 @@ impl Operation {
             Operation::Expiry(command) => command.subject(),
             Operation::PruneAudit { .. } => "audit log".to_owned(),
             Operation::UseFeature { name } => format!("feature {name}"),
+            Operation::Renewal { command } => command.subject(),
             Operation::Recall { certificate } => {
                 let RecalledCertificate { id, tenant, device, .. } = &**certificate;
                 format!("certificate {id} of device {tenant}/{device}")
@@ -888,6 +898,7 @@ impl Operation {
             }
             Operation::FoundMessages { .. } => Some(Feature::Messages),
             Operation::Resize { .. } => Some(Feature::Resize),
+            Operation::Renewal { .. } => Some(Feature::Renewal),
             Operation::Expiry(command) => Some(command.feature()),
             Operation::PruneAudit { .. } => Some(Feature::AuditRetention),
             Operation::FenceNode { .. } => Some(Feature::NodeFencing),

@@ -36,6 +36,12 @@
 //! | `pd` | tenant, device, username | username |
 //! | `to` | fingerprint | [`Token`](crate::Token) |
 //! | `td` | tenant, device, fingerprint | – |
+//! | `yp` | tenant | [`RenewalPolicy`](crate::renewal::RenewalPolicy) |
+//! | `yd` | tenant, device | [`EnrolmentToken`](crate::renewal::EnrolmentToken) |
+//! | `yt` | fingerprint | tenant and device of an enrolment token |
+//! | `yr` | id | [`Succession`](crate::renewal::Succession) |
+//! | `ys` | id | the ids of the certificate's successors |
+//! | `ya` | tenant, authority | –; another authority has renewed a certificate below this one |
 //! | `po` | tenant, policy | [`Policy`](crate::Policy) |
 //! | `px` | tenant, attachment, policy | attachment and name of the policy |
 //! | `np` | tenant | the number of attachments |
@@ -572,4 +578,36 @@ pub(crate) const AUDIT: [u8; 2] = *b"an";
 
 pub(crate) fn audit(number: u64) -> Vec<u8> {
     RowKeyBuilder::of(&AUDIT).number(number).end()
+}
+
+pub(crate) fn renewal_policy(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(b"yp").text(tenant).end()
+}
+
+pub(crate) const ENROLMENT_TOKENS: [u8; 2] = *b"yd";
+
+pub(crate) fn enrolment_tokens(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&ENROLMENT_TOKENS).text(tenant).end()
+}
+
+pub(crate) fn enrolment_token(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {
+    RowKeyBuilder(enrolment_tokens(tenant)).text(device).end()
+}
+
+pub(crate) const ENROLMENT_FINGERPRINTS: [u8; 2] = *b"yt";
+
+pub(crate) fn enrolment_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(&ENROLMENT_FINGERPRINTS).bytes(&fingerprint.0).end()
+}
+
+pub(crate) fn succession(id: &CertificateId) -> Vec<u8> {
+    RowKeyBuilder::of(b"yr").bytes(&id.0).end()
+}
+
+pub(crate) fn successors(id: &CertificateId) -> Vec<u8> {
+    RowKeyBuilder::of(b"ys").bytes(&id.0).end()
+}
+
+pub(crate) fn renewed_elsewhere(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
+    RowKeyBuilder::of(b"ya").text(tenant).text(authority).end()
 }

@@ -47,6 +47,7 @@ pub mod policy;
 mod principal;
 pub mod query;
 pub mod records;
+pub mod renewal;
 pub mod replay;
 mod restored;
 pub mod selector;

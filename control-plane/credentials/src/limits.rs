@@ -14,6 +14,10 @@ pub const TENANTS_MAX: u64 = count!(10_000, model: 3);
 pub const AUTHORITIES_PER_TENANT_MAX: u64 = count!(100, model: 3);
 /// The maximum number of certificates per device, excluding deleted ones. The number of devices is unlimited.
 pub const CERTIFICATES_PER_DEVICE_MAX: u32 = count!(1_000, model: 3);
+/// The maximum number of valid successors of a certificate. The first that connects supersedes the others.
+pub const UNUSED_SUCCESSORS_MAX: u64 = count!(10, model: 2);
+/// The maximum size of a certificate signing request, including any text encoding.
+pub const CSR_BYTES_MAX: usize = 16_384;
 /// The maximum number of passwords per device, excluding deleted ones.
 pub const PASSWORDS_PER_DEVICE_MAX: usize = count!(100, model: 2);
 /// The maximum number of tokens per device, excluding deleted ones.

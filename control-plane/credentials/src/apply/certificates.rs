@@ -19,7 +19,7 @@ use revoq_rows::ReadError;
 
 use super::{
     OperationResult, check_length, check_limit, compromised, denials, expiry, first_use, incomplete, links,
-    tenants,
+    successors, tenants,
 };
 
 pub(super) fn add(
@@ -344,6 +344,8 @@ pub(super) fn deny(
         compromised::record_key(transaction, &certificate.tenant, &der)?;
     }
     let above = links::inherited_status(transaction, certificate, device)?;
+    let above = successors::with_hold(transaction, &certificate.id, above)?;
+    successors::follow(transaction, certificate, None)?;
     denials::set(transaction, fingerprint, denials::denial(fingerprint, status, above, not_after))
 }
 

@@ -21,6 +21,7 @@ mod certificates;
 mod compromised;
 mod denials;
 mod drain;
+mod enrolment_tokens;
 mod expiry;
 mod first_use;
 mod idempotency;
@@ -32,11 +33,13 @@ mod node_fences;
 mod nodes;
 mod passwords;
 mod policies;
+mod renewals;
 mod repair;
 mod restore;
 mod serials;
 mod settings;
 mod sign_ins;
+mod successors;
 mod tenants;
 mod tokens;
 mod transitions;
@@ -198,6 +201,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         SignIn { step } => sign_ins::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),
+        Renewal { command } => renewals::apply(txn, command),
         Expiry(command) => expiry::apply(txn, command),
         PruneAudit { until } => audit_retention::prune(txn, *until),
         Batch { .. } => Err(batch::nested()),

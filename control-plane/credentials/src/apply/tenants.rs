@@ -16,7 +16,9 @@ use crate::state::{State, Status};
 use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader};
 
-use super::{OperationResult, check_length, check_limit, compromised, first_use, links, policies};
+use super::{
+    OperationResult, check_length, check_limit, compromised, enrolment_tokens, first_use, links, policies,
+};
 
 const NAMES_ARE_NOT_USED_TWICE: &str = "it was deleted, and names are not used twice; give another name";
 
@@ -167,6 +169,7 @@ pub(super) fn remove_device(
 ) -> Result<(), ReadError> {
     let Device { tenant, name, labels, .. } = device;
     policies::detach_all_from_device(transaction, tenant, name)?;
+    enrolment_tokens::remove(transaction, tenant, name)?;
     transaction.delete(keys::device(tenant, name));
     for (key, value) in labels {
         transaction.delete(keys::label(tenant, key, value, name));

@@ -16,7 +16,8 @@ use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
 use super::{
-    OperationResult, certificates, check_length, compromised, links, passwords, policies, tenants, tokens,
+    OperationResult, certificates, check_length, compromised, enrolment_tokens, links, passwords, policies,
+    successors, tenants, tokens,
 };
 
 pub(super) fn change(
@@ -53,12 +54,18 @@ pub(super) fn detail(transition: Transition, done: &OperationResult, comment: &s
 }
 
 /// The status after a transition. A key may turn out to be compromised after it was revoked for another
-/// reason.
-fn next(
+/// reason. A superseded certificate can be revoked for any other reason, which reaches its successors.
+pub(super) fn next(
     transaction: &CommandTransaction<'_>,
     status: Status,
     transition: Transition,
 ) -> Result<Result<Status, IllegalTransition>, ReadError> {
+    if (status.state, status.reason) == (State::Revoked, Some(RevocationReason::Superseded))
+        && matches!(transition, Transition::Revoke(reason) if reason != RevocationReason::Superseded)
+        && transaction.uses(Feature::Renewal)?
+    {
+        return Ok(Status::ACTIVE.apply(transition));
+    }
     Ok(match status.escalate(transition) {
         Some(raised) if transaction.uses(Feature::DurableRevocation)? => Ok(raised),
         _ => status.apply(transition),
@@ -254,6 +261,7 @@ fn change_credentials(
         found.len() > 1 || matches!(selector, Selector::Label { .. } | Selector::IssuedBefore { .. });
     let mut done = OperationResult::default();
     let mut draft = AuditEntryDraft { subject: selector.to_string(), ..AuditEntryDraft::default() };
+    let first_change = transaction.changes.len();
     for credential in found {
         match next(transaction, credential.status(), transition)? {
             Err(error) if !several => {
@@ -278,6 +286,8 @@ fn change_credentials(
             }
         }
     }
+    enrolment_tokens::remove_selected(transaction, selector, transition)?;
+    done.changed = done.changed.max(successors::count_affected(&transaction.changes[first_change..]));
     done.announce = done.changed > 0;
     Ok((done, draft))
 }

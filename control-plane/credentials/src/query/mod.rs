@@ -12,6 +12,7 @@ mod page;
 mod passwords;
 mod policies;
 mod quotas;
+pub(crate) mod renewals;
 mod select;
 mod sign_ins;
 mod snapshot;

@@ -28,6 +28,8 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "console.link",
     "console.sign-in",
     "console.sign-out",
+    "enrolment-token.create",
+    "enrolment-token.delete",
     "initialize",
     "messages.found",
     "node.address",
@@ -90,6 +92,7 @@ pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
         Operation::FenceNode { node, step: crate::NodeFenceStep::Remove } => {
             Some(revoq_rows::encode(&Operation::RemoveNode { node: *node }))
         }
+        Operation::Renewal { command } => command.record().as_ref().map(revoq_rows::encode),
         _ => operation.is_replayable().then(|| revoq_rows::encode(operation)),
     }
 }
@@ -110,6 +113,7 @@ fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {
             Operation::SetQuota { tenant, key, value, before: None }
         }
         Operation::WithholdPayloads { .. } => Operation::WithholdPayloads { before: None },
+        Operation::Renewal { command } => command.replayed(entry)?,
         other => other,
     })
 }

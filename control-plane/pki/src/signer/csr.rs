@@ -1,5 +1,6 @@
 //! Strict parsing and signature verification of certificate signing requests (PKCS#10, RFC 2986).
 
+pub(crate) use revoq_credentials::limits::CSR_BYTES_MAX;
 use revoq_credentials::x509::value_text;
 use revoq_proto::pem;
 use x509_parser::certification_request::X509CertificationRequest;
@@ -8,9 +9,6 @@ use x509_parser::prelude::FromDer;
 
 use super::{NAMES_MAX, PublicKey, SubjectAltName};
 use crate::error::Error;
-
-/// The maximum size of a request in bytes, including any PEM encoding.
-pub(crate) const CSR_BYTES_MAX: usize = 16 * 1_024;
 
 const FIELD: &str = "csr";
 const OPENSSL_HINT: &str = "create one with `openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256`";

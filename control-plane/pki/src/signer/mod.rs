@@ -10,6 +10,7 @@ pub mod device;
 mod key;
 mod lint;
 mod profile;
+pub mod renewal;
 mod san;
 
 use std::sync::Arc;
