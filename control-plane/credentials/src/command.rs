@@ -26,6 +26,7 @@ use crate::records::{
 use crate::renewal::RenewalCommand;
 use crate::restored::{RecalledCertificate, ReplayProgress};
 use crate::selector::Selector;
+use crate::settings::control::{self, ControlSettingChange};
 use crate::settings::{self, MESSAGE_ACCESS, MessageAccess, quota};
 use crate::sign_in::SignInStep;
 use crate::state::Transition;
@@ -280,6 +281,9 @@ pub enum Operation {
         #[n(0)]
         before: Option<String>,
     },
+    /// Changes a setting that only replicas read.
+    #[n(110)]
+    SetControlSetting(#[n(0)] ControlSettingChange),
     /// Changes a [quota setting](crate::settings::quota).
     #[n(49)]
     SetQuota {
@@ -687,6 +691,9 @@ impl Operation {
         if key == MESSAGE_ACCESS && value == Some(MessageAccess::Withhold.to_string()) {
             return Operation::WithholdPayloads { before };
         }
+        if control::definition(&key).is_some() {
+            return Operation::SetControlSetting(ControlSettingChange { key, value, before });
+        }
         if quota::definition(&key).is_some() {
             return Operation::SetQuota { tenant: None, key, value, before };
         }
@@ -711,7 +718,7 @@ impl Operation {
             | Operation::RevokeSerial { .. } => "revoke",
             Operation::Transition { transition: Transition::Delete, .. } => "delete",
             Operation::SetSetting { .. } | Operation::WithholdPayloads { .. } => "setting.set",
-            Operation::SetQuota { .. } => "setting.set",
+            Operation::SetQuota { .. } | Operation::SetControlSetting(_) => "setting.set",
             Operation::RecordUsage { .. } => "activate",
             Operation::CreateJoinToken { .. } => "token.create",
             Operation::JoinNode { .. } => "node.join",
@@ -777,6 +784,7 @@ impl Operation {
             Operation::Batch { tenant, .. } => format!("certificates of tenant {tenant}"),
             Operation::SetSetting { key, .. } => format!("setting {key}"),
             Operation::SetQuota { tenant, key, .. } => quota::subject(tenant.as_ref(), key),
+            Operation::SetControlSetting(change) => change.subject(),
             Operation::WithholdPayloads { .. } => format!("setting {MESSAGE_ACCESS}"),
             Operation::RecordUsage { used, .. } => format!("{} credentials", used.len()),
             Operation::CreateJoinToken { token } => format!("join token for a {}", token.kind),
@@ -843,6 +851,7 @@ impl Operation {
             | Operation::RevokeSerial { .. }
             | Operation::SetSetting { .. }
             | Operation::SetQuota { .. }
+            | Operation::SetControlSetting(_)
             | Operation::WithholdPayloads { .. }
             | Operation::AddAdministrator { .. }
             | Operation::AddAdministratorWithin { .. }
@@ -882,6 +891,7 @@ impl Operation {
             }
             Operation::SetSetting { key, .. } => settings::feature(key),
             Operation::SetQuota { .. } => Some(Feature::Quotas),
+            Operation::SetControlSetting(change) => change.feature(),
             Operation::WithholdPayloads { .. } => Some(Feature::WithheldPayloads),
             Operation::AddToken { .. } | Operation::Transition { selector: Selector::Token(_), .. } => {
                 Some(Feature::Login)

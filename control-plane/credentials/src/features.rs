@@ -74,6 +74,8 @@ features! {
     DeviceLabels = "device-labels",
     /// A selector can name the tokens of a device.
     DeviceTokens = "device-tokens",
+    /// The setting `outbound_allow`.
+    OutboundHttp = "outbound-http",
     /// Devices can renew their certificates and enrol with a token. Denials pass to successors.
     Renewal = "renewal",
     /// Device certificates are indexed by expiry time.

@@ -52,6 +52,7 @@
 //! | `dh` | | the pruning horizon |
 //! | `rp` | | progress of the migration to format 3 |
 //! | `se` | key | value |
+//! | `so` | key | the value of a [`ControlSetting`](crate::settings::control::ControlSetting) |
 //! | `qu` | tenant (empty: the cluster) | [`QuotaSettings`](crate::settings::quota::QuotaSettings) |
 //! | `fe` | feature | the revision since which the feature is in use |
 //! | `no` | node | [`Node`](crate::Node) |
@@ -447,6 +448,10 @@ pub(crate) fn repair() -> Vec<u8> {
 
 pub(crate) fn setting(key: &str) -> Vec<u8> {
     RowKeyBuilder::of(b"se").text(key).end()
+}
+
+pub(crate) fn control_setting(key: &str) -> Vec<u8> {
+    RowKeyBuilder::of(b"so").text(key).end()
 }
 
 pub(crate) const QUOTAS: [u8; 2] = *b"qu";

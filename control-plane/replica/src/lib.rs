@@ -23,6 +23,7 @@ mod error;
 pub mod fence;
 pub mod memory;
 pub mod message_log;
+pub mod outbound;
 pub mod peer_service;
 pub mod peers;
 pub mod plane;

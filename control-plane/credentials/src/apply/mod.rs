@@ -156,6 +156,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
             settings::set_quota(txn, tenant.as_ref(), key, value.as_deref(), before.as_deref())
         }
         WithholdPayloads { before } => settings::withhold_payloads(txn, before.as_deref()),
+        SetControlSetting(change) => settings::set_control(txn, change),
         RecordUsage { used, time } => usage::record(txn, used, *time),
         CreateJoinToken { token } => nodes::create_token(txn, token),
         JoinNode { token, node } => nodes::join(txn, token, node),

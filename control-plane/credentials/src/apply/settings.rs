@@ -7,6 +7,7 @@ use crate::names::TenantName;
 use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::records::SealedTicketKeys;
+use crate::settings::control::{self, ControlSettingChange};
 use crate::settings::quota::{self, QuotaSettings};
 use crate::settings::{MESSAGE_ACCESS, MessageAccess, SettingError, definitions};
 use crate::transaction::CommandTransaction;
@@ -107,6 +108,24 @@ pub(super) fn set_quota(
     }
     transaction.audit(subject).before(before).after(after);
     Ok(OperationResult::one_if(new != old))
+}
+
+/// Changes a setting that only replicas read.
+pub(super) fn set_control(
+    transaction: &mut CommandTransaction<'_>,
+    change: &ControlSettingChange,
+) -> Result<OperationResult, Error> {
+    let definition = query::expect_found(control::definition(&change.key), "setting", change.key.as_str())?;
+    let before = query::control_setting(transaction, definition)?;
+    let after = change.value.as_deref().unwrap_or(definition.default).to_owned();
+    check_length("setting", after.len(), control::VALUE_BYTES_MAX)?;
+    if change.before.as_ref().is_some_and(|expected| *expected != before) {
+        return Err(Refusal::precondition(change.subject(), "has changed meanwhile", "read it again").into());
+    }
+    transaction.put(keys::control_setting(definition.key), &after);
+    let changed = before != after;
+    transaction.audit(change.subject()).before(before).after(after);
+    Ok(OperationResult::one_if(changed))
 }
 
 fn is_default_unset(key: &str) -> bool {

@@ -38,6 +38,7 @@ use crate::records::{
     Registration, SealedTicketKeys, Seat, Tenant,
 };
 use crate::restored::RestoreState;
+use crate::settings::control::ControlSetting;
 use crate::settings::{self, Settings};
 use crate::state::{State, Status};
 pub use admissions::AdmissionEvaluator;
@@ -460,4 +461,9 @@ pub fn audit(reader: &dyn Reader, after: u64, limit: usize) -> Result<Vec<AuditE
     let (_, to) = revoq_rows::prefix(keys::table(keys::AUDIT));
     let rows = reader.scan(&from, &to, limit.min(PAGE_SIZE_MAX))?;
     rows.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
+}
+
+/// The value of a setting that only replicas read.
+pub fn control_setting(reader: &dyn Reader, setting: &ControlSetting) -> Result<String, ReadError> {
+    Ok(row(reader, &keys::control_setting(setting.key))?.unwrap_or_else(|| setting.default.to_owned()))
 }

@@ -12,6 +12,7 @@ use crate::expiry::ExpiryCommand;
 use crate::ids::Fingerprint;
 use crate::records::AuditEntry;
 use crate::selector::Selector;
+use crate::settings::control::ControlSettingChange;
 use crate::state::Transition;
 pub(crate) use entry_text::{denied as denial_from_text, operation as operation_from_text};
 
@@ -113,6 +114,9 @@ fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {
             Operation::SetQuota { tenant, key, value, before: None }
         }
         Operation::WithholdPayloads { .. } => Operation::WithholdPayloads { before: None },
+        Operation::SetControlSetting(change) => {
+            Operation::SetControlSetting(ControlSettingChange { before: None, ..change })
+        }
         Operation::Renewal { command } => command.replayed(entry)?,
         other => other,
     })

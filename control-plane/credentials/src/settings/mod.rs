@@ -1,5 +1,6 @@
 //! Replicated settings: a typed registry. Each has a key, a default, a parser and a range.
 
+pub mod control;
 pub mod quota;
 mod values;
 

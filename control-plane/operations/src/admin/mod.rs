@@ -13,6 +13,7 @@ mod client_request;
 mod clock;
 mod cluster;
 mod conflicts;
+mod control_settings;
 mod devices;
 mod discarded_sessions;
 mod dispatch;

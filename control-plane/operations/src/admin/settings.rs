@@ -1,7 +1,7 @@
 //! Replicated settings.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::settings::{SettingError, definitions, quota, to_replicated_form};
+use revoq_credentials::settings::{SettingError, control, definitions, quota};
 use revoq_credentials::{
     AnonymousClientPolicy, AppliedCommand, Change, ClientCertificateMode, Operation, Refusal, Settings, query,
 };
@@ -9,7 +9,7 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
 
-use super::{AdminOperations, warnings};
+use super::{AdminOperations, control_settings, warnings};
 use crate::access::AccessTarget;
 
 /// Returns a filter for the sessions that the `current` settings accept and the `proposed` settings reject.
@@ -33,10 +33,11 @@ fn newly_rejected_sessions(current: &Settings, proposed: &Settings) -> Option<Se
 /// Rewrites the error for an invalid setting to list all valid keys or values. The refusal from `apply` lists
 /// only those that every release supports.
 fn with_all_valid_values(error: Error, key: &str, value: Option<&str>) -> Error {
+    let quotas = quota::DEFINITIONS.iter().map(|definition| definition.key);
+    let keys: Vec<_> = quotas.chain(control::DEFINITIONS.iter().map(|definition| definition.key)).collect();
     match (error, Settings::default().set(key, value)) {
-        (Error::Refused(Refusal::Invalid { .. }), Err(mut invalid)) if quota::definition(key).is_none() => {
+        (Error::Refused(Refusal::Invalid { .. }), Err(mut invalid)) if !keys.contains(&key) => {
             if Settings::default().show(key).is_none() {
-                let keys: Vec<_> = quota::DEFINITIONS.iter().map(|definition| definition.key).collect();
                 invalid =
                     SettingError { remedy: format!("{}, {}", invalid.remedy, keys.join(", ")), ..invalid };
             }
@@ -89,6 +90,11 @@ impl AdminOperations {
         for definition in &quota::DEFINITIONS {
             add(definition.key, quotas.show(definition), definition.default, definition.description);
         }
+        // These describe the cluster's infrastructure, which a tenant must not see.
+        for definition in control::DEFINITIONS.iter().filter(|_| caller.bound_to().is_none()) {
+            let value = query::control_setting(&reader, definition)?;
+            add(definition.key, value, definition.default, definition.description);
+        }
         settings.sort_by(|one, other| one.key.cmp(&other.key));
         Ok(v1::ListSettingsResponse { settings, revision: reader.applied() })
     }
@@ -102,7 +108,7 @@ impl AdminOperations {
     ) -> Result<v1::ListSessionsResponse, Error> {
         let v1::RehearseSettingRequest { key, value, limit } = request;
         let value = Some(value).filter(|value| !value.is_empty());
-        let value = value.map(|value| to_replicated_form(&key, value));
+        let value = value.map(|value| control_settings::canonical(&key, value)).transpose()?;
         let (reach, operation) = change_of(caller, &key, value.clone(), None);
         let permit = self.access.permit_on(caller, AdminAction::RehearseSetting, reach)?;
         let reader = self.read(permit).await?;
@@ -137,7 +143,7 @@ impl AdminOperations {
     ) -> Result<v1::ChangeResponse, Error> {
         let v1::SetSettingRequest { key, value, before } = request;
         let value = Some(value).filter(|value| !value.is_empty());
-        let value = value.map(|value| to_replicated_form(&key, value));
+        let value = value.map(|value| control_settings::canonical(&key, value)).transpose()?;
         let (reach, operation) = change_of(caller, &key, value.clone(), before);
         let permit = self.access.permit_on(caller, AdminAction::SetSetting, reach)?;
         let changed = self.change(permit, operation).await;
