@@ -1,0 +1,51 @@
+//! The shared secrets that a replica accepts.
+
+use revoq_pki::AcceptedSecrets;
+use revoq_proto::secret::{Secret, Sharers};
+use revoq_proto::v1;
+use revoq_replica::Error;
+
+use super::{Config, wrong};
+
+impl Config {
+    pub(crate) fn secrets(&self, sharers: Sharers) -> Option<AcceptedSecrets> {
+        let (current, previous) = match sharers {
+            Sharers::Replicas => (&self.secret, &self.previous_secret),
+            Sharers::Brokers => (&self.broker_secret, &self.previous_broker_secret),
+        };
+        Some(AcceptedSecrets { current: current.clone()?, previous: previous.clone() })
+    }
+
+    /// Returns the secret that opens the backup to restore.
+    pub(crate) fn backup_secret(&self) -> Option<&Secret> {
+        self.restore_secret.as_ref().or(self.secret.as_ref())
+    }
+
+    pub(crate) fn secret_digests(&self) -> v1::SecretDigests {
+        let digests = |sharers| self.secrets(sharers).map(|secrets| secrets.digests()).unwrap_or_default();
+        v1::SecretDigests { replicas: digests(Sharers::Replicas), brokers: digests(Sharers::Brokers) }
+    }
+
+    pub(super) fn check_secrets(&self) -> Result<(), Error> {
+        if self.restore.is_some() && self.backup_secret().is_none() {
+            return wrong("secret", "", "required with restore; use the secret of the backed-up cluster");
+        }
+        if self.previous_secret.is_some() && self.secret.is_none() {
+            return wrong("secret", "", "required with previous_secret; set it to the new secret");
+        }
+        if self.previous_broker_secret.is_some() && self.broker_secret.is_none() {
+            return wrong(
+                "broker_secret",
+                "",
+                "required with previous_broker_secret; set it to the new secret",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Parses a secret that is set only temporarily. Empty text unsets it, because Compose passes an unset variable
+/// as an empty one.
+pub(super) fn temporary(text: &str) -> Result<Option<Secret>, String> {
+    if text.trim().is_empty() { Ok(None) } else { Secret::parse(text).map(Some) }
+}

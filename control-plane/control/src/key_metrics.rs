@@ -1,0 +1,42 @@
+//! The metrics of key and secret rotations.
+
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use revoq_credentials::query;
+use revoq_replica::cluster::Cluster;
+
+#[derive(Default)]
+pub(crate) struct KeyMetrics {
+    missing: Gauge,
+    unfinished: Gauge,
+    previous_secret: Gauge,
+}
+
+impl KeyMetrics {
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        for (name, help, gauge) in [
+            ("key_missing", "1 if this replica lacks a key-encryption key that it needs", &self.missing),
+            (
+                "key_rotation_unfinished",
+                "1 while the previous key-encryption key is in use",
+                &self.unfinished,
+            ),
+            (
+                "previous_secret_accepted",
+                "1 if this replica accepts a previous secret",
+                &self.previous_secret,
+            ),
+        ] {
+            registry.register(name, help, gauge.clone());
+        }
+    }
+
+    pub(crate) fn update(&self, cluster: &Cluster) {
+        let secrets = &cluster.secrets;
+        self.previous_secret.set(i64::from(secrets.replicas.len() > 1 || secrets.brokers.len() > 1));
+        if let Ok(Ok(keys)) = cluster.state.stale_read().map(|reader| query::sealing_keys(&reader)) {
+            self.missing.set(i64::from(!cluster.missing_keys(keys).is_empty()));
+            self.unfinished.set(i64::from(keys.previous.is_some()));
+        }
+    }
+}

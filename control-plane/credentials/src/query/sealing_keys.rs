@@ -1,0 +1,41 @@
+//! The key-encryption keys in use, and the rows that they seal.
+
+use minicbor::Decode;
+use revoq_rows::{ReadError, Reader, decode_row};
+
+use super::{page, row};
+use crate::key_rotation::{SealedTable, SealedValue, SealingKeyId, SealingKeys};
+use crate::keys;
+use crate::limits::PAGE_SIZE_MAX;
+use crate::records::Authority;
+
+/// The key-encryption keys in use.
+pub fn sealing_keys(reader: &dyn Reader) -> Result<SealingKeys, ReadError> {
+    Ok(row(reader, &keys::sealing_keys())?.unwrap_or_default())
+}
+
+/// All values that are not sealed with the current key. This reads every authority.
+pub fn values_to_reseal(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadError> {
+    outdated_values(reader, keys::AUTHORITIES, |Authority { tenant, name, sealed_key, .. }| {
+        Some(SealedValue { table: SealedTable::Authorities, tenant, name, sealed: sealed_key? })
+    })
+}
+
+fn outdated_values<T: for<'b> Decode<'b, ()>>(
+    reader: &dyn Reader,
+    table: [u8; 2],
+    value_of: impl Fn(T) -> Option<SealedValue>,
+) -> Result<Vec<SealedValue>, ReadError> {
+    let current = sealing_keys(reader)?.current;
+    let (mut values, mut token) = (Vec::new(), None);
+    loop {
+        let page = page::list(reader, keys::table(table), PAGE_SIZE_MAX, token.as_ref(), |key, bytes| {
+            Ok(value_of(decode_row(key, bytes)?).filter(|value| SealingKeyId::of(&value.sealed) != current))
+        })?;
+        values.extend(page.items);
+        token = page.next;
+        if token.is_none() {
+            return Ok(values);
+        }
+    }
+}
