@@ -210,6 +210,7 @@ mod tests {
             sealed_key: Some(vec![2]),
             first_use: None,
             changed: None,
+            issuers: None,
         };
         let mut store = MemoryStore::new();
         // These commands only check that the cluster's row exists.

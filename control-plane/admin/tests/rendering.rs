@@ -219,6 +219,7 @@ fn others(output: &mut RenderedOutput) {
     output.list("devices", vec![Device::from(device)]);
     let authority = v1::Authority {
         changed_revision: 0,
+        issuers: Vec::new(),
         tenant: "default".to_owned(),
         name: "factory".to_owned(),
         state: v1::State::Active.into(),

@@ -19,6 +19,7 @@ use crate::names::{
 use crate::node_fence::NodeFenceStep;
 use crate::password::Verifier;
 use crate::policy::{Attachment, Policy, TopicMap};
+use crate::publication::NewCrlEdition;
 use crate::records::{
     Administrator, AuditHead, Authority, Cluster, JoinToken, Node, NodeKind, Registration, SealedTicketKeys,
     Seat,
@@ -30,6 +31,7 @@ use crate::settings::control::{self, ControlSettingChange};
 use crate::settings::{self, MESSAGE_ACCESS, MessageAccess, quota};
 use crate::sign_in::SignInStep;
 use crate::state::Transition;
+use crate::subordinate::SubordinateOperation;
 
 /// The version of commands that this build proposes, and the highest that it applies.
 pub const COMMAND_VERSION: u16 = 1;
@@ -640,6 +642,12 @@ pub enum Operation {
         #[n(0)]
         until: u64,
     },
+    /// Requests, completes or renews an authority below an external CA.
+    #[n(120)]
+    Subordinate(#[n(0)] SubordinateOperation),
+    /// Assigns the number and thisUpdate of a published CRL.
+    #[n(121)]
+    PublishCrl(#[n(0)] NewCrlEdition),
     /// Changes whether a broker node is fenced.
     #[n(50)]
     FenceNode {
@@ -757,6 +765,8 @@ impl Operation {
             Operation::SignIn { step: SignInStep::End { .. } } => "console.sign-out",
             Operation::KeepFences { .. } => "fences.keep",
             Operation::UseFeature { .. } => "feature.use",
+            Operation::Subordinate(step) => step.action(),
+            Operation::PublishCrl(_) => "authority.crl",
             Operation::Renewal { command } => command.action(),
             Operation::Expiry(command) => command.action(),
             Operation::PruneAudit { .. } => crate::audit::PRUNE_ACTION,
@@ -826,6 +836,8 @@ impl Operation {
             Operation::Expiry(command) => command.subject(),
             Operation::PruneAudit { .. } => "audit log".to_owned(),
             Operation::UseFeature { name } => format!("feature {name}"),
+            Operation::Subordinate(step) => step.subject(),
+            Operation::PublishCrl(new) => format!("authority {}/{}", new.tenant, new.authority),
             Operation::Renewal { command } => command.subject(),
             Operation::Recall { certificate } => {
                 let RecalledCertificate { id, tenant, device, .. } = &**certificate;
@@ -839,6 +851,7 @@ impl Operation {
     pub(crate) fn is_replayable(&self) -> bool {
         match self {
             Operation::CreateAuthority { authority } => authority.sealed_key.is_none(),
+            Operation::Subordinate(step) => step.is_replayable(),
             Operation::SetFirstUse { .. }
             | Operation::CreateTenant { .. }
             | Operation::Expiry(ExpiryCommand::ReissueAdministrator(_))
@@ -908,6 +921,8 @@ impl Operation {
             }
             Operation::FoundMessages { .. } => Some(Feature::Messages),
             Operation::Resize { .. } => Some(Feature::Resize),
+            Operation::Subordinate(_) => Some(Feature::SubordinateAuthorities),
+            Operation::PublishCrl(_) => Some(Feature::PublishedRevocation),
             Operation::Renewal { .. } => Some(Feature::Renewal),
             Operation::Expiry(command) => Some(command.feature()),
             Operation::PruneAudit { .. } => Some(Feature::AuditRetention),

@@ -74,6 +74,10 @@ features! {
     DeviceLabels = "device-labels",
     /// A selector can name the tokens of a device.
     DeviceTokens = "device-tokens",
+    /// An issuing authority can be certified by an external CA, and is denied with any certificate above it.
+    SubordinateAuthorities = "subordinate-authorities",
+    /// Issuing authorities publish CRLs and answer OCSP, and the times of denials are recorded.
+    PublishedRevocation = "published-revocation",
     /// The setting `outbound_allow`.
     OutboundHttp = "outbound-http",
     /// Devices can renew their certificates and enrol with a token. Denials pass to successors.

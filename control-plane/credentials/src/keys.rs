@@ -8,6 +8,10 @@
 //! | `te` | tenant | [`Tenant`](crate::Tenant), including deleted ones, because names are never reused |
 //! | `au` | tenant, authority | [`Authority`](crate::Authority), including deleted ones |
 //! | `af` | fingerprint | tenant and name of an authority that is not deleted |
+//! | `aq` | tenant, authority | [`AuthorityRequest`](crate::subordinate::AuthorityRequest) |
+//! | `pc` | tenant, authority | [`CrlEdition`](crate::publication::CrlEdition) |
+//! | `pg` | | the last revision that may have changed a published status |
+//! | `pt` | a key of `dn`, `te`, `au` or `sr` | the time since which that row denies credentials |
 //! | `de` | tenant, device | [`Device`](crate::Device) |
 //! | `la` | tenant, key, value, device | – |
 //! | `lc` | | the revision at which the labels of any device last changed |
@@ -156,6 +160,28 @@ pub(crate) fn authorities(tenant: &TenantName) -> Vec<u8> {
 
 pub(crate) fn authority(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {
     RowKeyBuilder::of(&AUTHORITIES).text(tenant).text(name).end()
+}
+
+pub(crate) const AUTHORITY_REQUESTS: [u8; 2] = *b"aq";
+
+pub(crate) fn authority_requests(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&AUTHORITY_REQUESTS).text(tenant).end()
+}
+
+pub(crate) fn authority_request(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {
+    RowKeyBuilder(authority_requests(tenant)).text(name).end()
+}
+
+pub(crate) fn crl_edition(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
+    RowKeyBuilder::of(b"pc").text(tenant).text(authority).end()
+}
+
+pub(crate) fn status_changed() -> Vec<u8> {
+    table(*b"pg")
+}
+
+pub(crate) fn denied_since(row_key: &[u8]) -> Vec<u8> {
+    RowKeyBuilder::of(b"pt").bytes(row_key).end()
 }
 
 pub(crate) fn authority_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {

@@ -12,6 +12,10 @@ pub(crate) use count;
 pub const TENANTS_MAX: u64 = count!(10_000, model: 3);
 /// The maximum number of authorities per tenant, excluding deleted ones.
 pub const AUTHORITIES_PER_TENANT_MAX: u64 = count!(100, model: 3);
+/// The maximum number of authorities per tenant that await their certificate.
+pub const AUTHORITY_REQUESTS_PER_TENANT_MAX: u64 = count!(100, model: 2);
+/// The maximum number of certificates above a subordinate authority, including the root.
+pub const AUTHORITY_ISSUERS_MAX: u64 = count!(5, model: 2);
 /// The maximum number of certificates per device, excluding deleted ones. The number of devices is unlimited.
 pub const CERTIFICATES_PER_DEVICE_MAX: u32 = count!(1_000, model: 3);
 /// The maximum number of valid successors of a certificate. The first that connects supersedes the others.

@@ -9,6 +9,7 @@ use crate::first_use::FirstUse;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial};
 use crate::names::{AdministratorName, AuthorityName, DeviceName, Labels, NodeName, TenantName};
 use crate::state::{State, Status};
+use crate::subordinate::IssuerChain;
 
 /// The cluster's identity, stored in a single row.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
@@ -108,6 +109,10 @@ pub struct Authority {
     /// only the certificates that were registered before this revision.
     #[n(10)]
     pub changed: Option<Revision>,
+    /// The certificates above a [subordinate](crate::subordinate) authority. Its validity period is the one
+    /// that the whole chain shares.
+    #[n(11)]
+    pub issuers: Option<IssuerChain>,
 }
 
 impl fmt::Debug for Authority {
@@ -158,6 +163,9 @@ pub struct AuthorityView {
     /// As in [`Authority`].
     #[n(10)]
     pub changed: Option<Revision>,
+    /// As in [`Authority`].
+    #[n(11)]
+    pub issuers: Option<IssuerChain>,
 }
 
 impl From<&Authority> for AuthorityView {
@@ -174,6 +182,7 @@ impl From<&Authority> for AuthorityView {
             signs: authority.sealed_key.is_some(),
             first_use: authority.first_use.clone(),
             changed: authority.changed,
+            issuers: authority.issuers.clone(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Conversions of events and their changes.
 use prost::Message as _;
+use revoq_credentials::subordinate::IssuerChain;
 use revoq_credentials::{
     Attachment, AuthorityView, Change, Denial, Drained, Event, LabelChange, Millis, NodeId, Peer, PolicyName,
     Rebalance, Revision, RevocationReason, RevokedSerial, SealedTicketKeys, State, TenantName,
@@ -240,6 +241,7 @@ impl From<&AuthorityView> for v1::Authority {
             not_after_ms: authority.not_after.0,
             created_ms: authority.created.0,
             signs: authority.signs,
+            issuers: authority.chain().skip(1).map(to_bytes).collect(),
             first_use: authority.first_use.as_ref().map(Into::into),
             changed_revision: authority.changed.unwrap_or_default().0,
         }
@@ -260,6 +262,7 @@ impl TryFrom<v1::Authority> for AuthorityView {
             not_after: Millis(wire.not_after_ms),
             created: Millis(wire.created_ms),
             signs: wire.signs,
+            issuers: IssuerChain::new(wire.issuers.into_iter().map(Vec::from)),
             first_use: wire.first_use.map(TryInto::try_into).transpose()?,
             changed: (wire.changed_revision != 0).then_some(Revision(wire.changed_revision)),
         })
@@ -401,6 +404,7 @@ mod tests {
                     .expect("valid"),
             ),
             changed: Some(Revision(4)),
+            issuers: IssuerChain::new([vec![0x30, 1]]),
         }
     }
 

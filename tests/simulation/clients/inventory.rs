@@ -88,6 +88,7 @@ pub(crate) fn authority(tenant: &str, of: &str, now: Millis) -> Authority {
         sealed_key: Some(vec![1]),
         first_use: None,
         changed: None,
+        issuers: None,
     }
 }
 

@@ -33,12 +33,14 @@ mod node_fences;
 mod nodes;
 mod passwords;
 mod policies;
+mod publication;
 mod renewals;
 mod repair;
 mod restore;
 mod serials;
 mod settings;
 mod sign_ins;
+mod subordinates;
 mod successors;
 mod tenants;
 mod tokens;
@@ -202,6 +204,8 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         SignIn { step } => sign_ins::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),
+        Subordinate(step) => subordinates::apply(txn, step),
+        PublishCrl(new) => publication::add_edition(txn, new),
         Renewal { command } => renewals::apply(txn, command),
         Expiry(command) => expiry::apply(txn, command),
         PruneAudit { until } => audit_retention::prune(txn, *until),
@@ -260,6 +264,7 @@ fn finish(
     done: &OperationResult,
 ) -> Result<AppliedCommand, ReadError> {
     audit_entries::append(&mut transaction, command)?;
+    publication::record_changes(&mut transaction)?;
     let event = done.announce.then(|| Event {
         revision: transaction.revision,
         time: command.time,

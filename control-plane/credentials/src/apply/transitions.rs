@@ -106,6 +106,7 @@ fn change_tenant(
         }
         transaction.count(|counts| counts.tenants -= 1)?;
         policies::remove_all_of_tenant(transaction, &name)?;
+        super::subordinates::remove_requests_of_tenant(transaction, &name)?;
     }
     transaction.put(keys::tenant(&name), &tenant);
     let state = tenant.status.state;

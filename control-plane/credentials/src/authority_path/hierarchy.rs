@@ -97,8 +97,8 @@ impl AuthorityHierarchy {
         self.node(name).map(|node| &node.authority)
     }
 
-    /// The most severe denial on a certificate's path. `issuer` is the nearest authority, and is the only
-    /// authority that is checked if there is no chain.
+    /// The most severe denial on a certificate's path. `issuer` is the nearest authority. A certificate
+    /// issued here has no chain, and its path ends there unless that authority is subordinate.
     pub(crate) fn denial(
         &self,
         tenant: &TenantName,
@@ -112,9 +112,15 @@ impl AuthorityHierarchy {
                 state,
             })
         };
-        let Some(chain) = chain else {
-            return denied(issuer?, self.authority(issuer?).map_or(State::Deleted, |issuer| issuer.state));
-        };
+        let (is_issued_here, empty) = (chain.is_none(), CertificateChain::default());
+        if is_issued_here {
+            let own = self.authority(issuer?);
+            let state = own.map_or(State::Deleted, |own| own.state);
+            if state >= State::Revoked || own.is_some_and(|own| own.issuers.is_none()) {
+                return denied(issuer?, state);
+            }
+        }
+        let chain = chain.unwrap_or(&empty);
         let linked = || issuer.into_iter().chain(&chain.authorities);
         if let Some(missing) = linked().find(|name| self.node(name).is_none()) {
             return denied(missing, State::Deleted);
@@ -135,6 +141,7 @@ impl AuthorityHierarchy {
         // Signatures are verified only if a denial is found by name.
         let found = worst(IssuerMatching::Name).and_then(|_| worst(IssuerMatching::Signature));
         let is_undecided = || match chain {
+            _ if is_issued_here => false,
             CertificateChain { is_partial: true, .. } => self.has_unlisted_denial(Revision(0)),
             CertificateChain { leaf: None, registered, .. } => self.has_unlisted_denial(*registered),
             _ => false,

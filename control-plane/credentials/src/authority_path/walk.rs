@@ -10,11 +10,14 @@ pub(crate) struct AuthorityNode {
     pub(crate) authority: AuthorityView,
     /// `None` if the certificate is malformed. Such an authority is found by its name only.
     pub(crate) certificate: Option<PathCertificate>,
+    /// The certificates above a subordinate authority.
+    pub(super) issuers: Vec<PathCertificate>,
 }
 
 impl AuthorityNode {
     pub(super) fn new(authority: AuthorityView) -> AuthorityNode {
-        AuthorityNode { certificate: PathCertificate::new(&authority.der), authority }
+        let issuers = authority.chain().skip(1).filter_map(PathCertificate::new).collect();
+        AuthorityNode { certificate: PathCertificate::new(&authority.der), issuers, authority }
     }
 
     pub(super) fn subject(&self) -> Option<&Fingerprint> {
@@ -77,6 +80,7 @@ impl<'a, 'node: 'a> CertificatePathSearch<'a, 'node> {
         if !self.contains(node) {
             self.authorities.push(node);
             self.certificates.extend(&node.certificate);
+            self.certificates.extend(&node.issuers);
         }
     }
 

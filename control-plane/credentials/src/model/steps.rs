@@ -157,6 +157,7 @@ impl ModelTestRun {
             first_use: has_first_use
                 .then(|| FirstUse::new(false, Template::common_name(), [].into()).expect("a rule")),
             changed: None,
+            issuers: None,
         };
         if plan::crosses_tenants(&self.cluster.store, &authority).expect(READ_SUCCEEDS)
             && !self.is_cluster_administrator()

@@ -16,6 +16,7 @@ pub(crate) mod renewals;
 mod select;
 mod sign_ins;
 mod snapshot;
+mod subordinates;
 mod tokens;
 mod upkeep;
 
@@ -66,6 +67,7 @@ pub(crate) use select::expect_found;
 pub use select::{SelectorMatches, select};
 pub use sign_ins::{sign_in, sign_ins};
 pub use snapshot::{SnapshotCursor, snapshot};
+pub use subordinates::{authority_denial, authority_request, authority_requests};
 pub use tokens::{TokenFilter, list_tokens, token, token_by_id, tokens_of_device};
 pub(crate) use upkeep::{UpkeepRepairProgress, horizon, repair};
 pub use upkeep::{is_linked, is_migrated, needs_repair, next_to_link};

@@ -14,6 +14,7 @@ use crate::records::AuditEntry;
 use crate::selector::Selector;
 use crate::settings::control::ControlSettingChange;
 use crate::state::Transition;
+use crate::subordinate::SubordinateOperation;
 pub(crate) use entry_text::{denied as denial_from_text, operation as operation_from_text};
 
 /// The comment of replayed transitions in the audit log.
@@ -130,6 +131,7 @@ fn agrees(entry: &AuditEntry, operation: &Operation) -> bool {
             Some(Fingerprint::of(&certificate.der))
         }
         Operation::CreateAuthority { authority } => Some(Fingerprint::of(&authority.der)),
+        Operation::Subordinate(SubordinateOperation::Complete(_, _, chain)) => Some(chain.digest()),
         Operation::AddAdministrator { administrator }
         | Operation::Expiry(ExpiryCommand::ReissueAdministrator(administrator))
         | Operation::AddAdministratorWithin { administrator } => Some(administrator.fingerprint),

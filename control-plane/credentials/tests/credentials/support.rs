@@ -221,6 +221,7 @@ pub(crate) fn authority(tenant: &str, authority: &str) -> Authority {
         sealed_key: Some(vec![4]),
         first_use: None,
         changed: None,
+        issuers: None,
     }
 }
 

@@ -206,6 +206,7 @@ fn row(
         sealed_key,
         first_use: None,
         changed: None,
+        issuers: None,
     })
 }
 

@@ -109,6 +109,7 @@ impl ClusterAuthority {
             public_key: request.public_key,
             names,
             usage,
+            status_urls: None,
             not_before: not_before(request.now),
             not_after: seconds(Millis(request.now.0.saturating_add(ttl))),
         })
@@ -128,6 +129,7 @@ impl ClusterAuthority {
             public_key,
             names,
             usage: LeafKeyUsage::Server,
+            status_urls: None,
             not_before: not_before(now),
             not_after: seconds(Millis(now.0 + SERVER_TTL_MS)),
         })

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use revoq_credentials::settings::control::REVOCATION_URL;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::x509::{DeviceUri, ParsedCertificate, SUPPORTED_KEYS, X509Error};
 use revoq_credentials::{
@@ -9,9 +10,11 @@ use revoq_credentials::{
 };
 use revoq_rows::Reader;
 
+use super::authority_chain::verify_leaf;
 use super::{
     AuthoritySigner, CertificateSubject, IssuingAuthority, LeafKeyUsage, LeafProfile, NAMES_MAX, PublicKey,
-    SUBJECT_CHARACTERS_MAX, SubjectAltName, not_before, random_id, random_serial, seconds,
+    SUBJECT_CHARACTERS_MAX, StatusUrls, SubjectAltName, not_before, random_id, random_serial, sealed_key,
+    seconds,
 };
 use crate::error::Error;
 
@@ -54,12 +57,8 @@ pub fn sign(
     now: Millis,
 ) -> Result<SignedCertificate, Error> {
     let authority = authority(reader, &request.tenant, request.authority.as_ref())?;
-    let sealed_key = authority.sealed_key.as_deref().ok_or_else(|| {
-        Error::Precondition(format!(
-            "authority `{}/{}` is external, so Revoq does not hold its key; use one created by Revoq",
-            authority.tenant, authority.name
-        ))
-    })?;
+    let sealed_key = sealed_key(&authority)?;
+    let status_url = query::control_setting(reader, &REVOCATION_URL)?;
     let (not_after, ends_with_authority) = not_after(&authority, request.ttl_ms, now)?;
     let leaf = LeafProfile {
         serial: random_serial()?,
@@ -67,14 +66,35 @@ pub fn sign(
         names: names(&request)?,
         public_key: request.public_key,
         usage: LeafKeyUsage::Client,
+        status_urls: (status_url != REVOCATION_URL.default).then(|| StatusUrls::new(&status_url, &authority)),
         not_before: not_before(now).max(authority.not_before),
         not_after,
     };
     let issuing = IssuingAuthority { certificate: &authority.der, sealed_key };
     let der = signer.sign(issuing, &leaf)?;
-    let chain = vec![der.clone(), authority.der];
+    if authority.issuers.is_some() {
+        check_path(reader, &authority, &der, now)?;
+    }
+    let chain = [der.as_slice()].into_iter().chain(authority.chain()).map(<[u8]>::to_vec).collect();
     let certificate = describe(request.tenant, request.device, Some(authority.name), der)?;
     Ok(SignedCertificate { certificate, chain, ends_with_authority })
+}
+
+/// Rejects a leaf that the CAs above a subordinate authority deny or do not permit.
+fn check_path(reader: &dyn Reader, authority: &Authority, leaf: &[u8], now: Millis) -> Result<(), Error> {
+    let Authority { tenant, name, .. } = authority;
+    if let Some(denial) = query::authority_denial(reader, authority)? {
+        return Err(Error::Precondition(format!(
+            "authority `{tenant}/{name}` is {} by {denial} and cannot sign; use another authority",
+            denial.state()
+        )));
+    }
+    verify_leaf(leaf, authority.chain(), now).map_err(|problem| {
+        Error::Precondition(format!(
+            "the chain of authority `{tenant}/{name}` does not permit this certificate ({problem}); compare \
+             its alternative names with the chain's name constraints"
+        ))
+    })
 }
 
 /// Rejects the registration of a certificate whose key no device can authenticate with.
@@ -250,6 +270,7 @@ mod tests {
             sealed_key: None,
             first_use: None,
             changed: None,
+            issuers: None,
         };
         let ends = not_after(&authority, ttl_ms, NOW).map_err(|error| error.to_string())?;
         Ok((ends.0.0 - NOW.0, ends.1))
@@ -276,6 +297,7 @@ mod tests {
             names: names(&request)?,
             public_key: request.public_key,
             usage: LeafKeyUsage::Client,
+            status_urls: None,
             not_before,
             not_after,
         };

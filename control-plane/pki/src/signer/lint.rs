@@ -10,6 +10,7 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
 
+use super::asn1::subject_key_identifier;
 use super::{LeafProfile, SubjectAltName};
 use crate::error::Error;
 
@@ -100,10 +101,7 @@ fn extensions(certificate: &X509Certificate<'_>, leaf: &LeafProfile) -> Result<(
 fn issuer(certificate: &X509Certificate<'_>, authority: &X509Certificate<'_>) -> Result<(), Error> {
     ensure(authority.is_ca(), "the issuer is an authority")?;
     ensure(certificate.issuer().as_raw() == authority.subject().as_raw(), "issuer name")?;
-    let wanted = authority.extensions().iter().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
-        _ => None,
-    });
+    let wanted = subject_key_identifier(authority);
     let named = certificate.extensions().iter().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref().map(|id| id.0),
         _ => None,

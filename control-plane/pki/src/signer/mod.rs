@@ -4,21 +4,29 @@
 //! signature. Every leaf certificate is parsed again and compared with its profile before it is returned
 //! ([`lint`]).
 
+mod asn1;
+mod authority_chain;
+mod authority_request;
 mod cluster;
+mod crl;
 mod csr;
 pub mod device;
 mod key;
 mod lint;
+pub mod ocsp;
 mod profile;
 pub mod renewal;
 mod san;
+mod status_urls;
 
 use std::sync::Arc;
 
 use rcgen::{Issuer, KeyPair};
+use revoq_credentials::Authority;
 
 use crate::error::Error;
 use crate::seal::Seal;
+pub use authority_request::AuthoritySubject;
 pub use cluster::{ClusterAuthority, ClusterCertificateRequest, ClusterRole, new_cluster_authority};
 pub use csr::VerifiedCsr;
 pub use key::{GeneratedKey, PublicKey};
@@ -26,6 +34,7 @@ pub(crate) use key::{random_id, random_serial};
 pub use profile::{AuthorityProfile, BACKDATED_MS, SUBJECT_CHARACTERS_MAX, not_before, seconds};
 pub(crate) use profile::{CertificateSubject, LeafKeyUsage, LeafProfile};
 pub use san::{NAMES_MAX, SubjectAltName};
+pub(crate) use status_urls::StatusUrls;
 
 /// An authority's certificate and sealed key, as the cluster stores them.
 pub struct SealedAuthority {
@@ -67,6 +76,14 @@ impl SealedKeySigner {
     pub fn new(seal: Arc<dyn Seal>) -> SealedKeySigner {
         SealedKeySigner { seal }
     }
+
+    fn open_key(&self, sealed_key: &[u8]) -> Result<GeneratedKey, Error> {
+        GeneratedKey::from_pkcs8(&self.seal.open(sealed_key)?)
+    }
+
+    fn key_of(&self, authority: &Authority) -> Result<GeneratedKey, Error> {
+        self.open_key(sealed_key(authority)?)
+    }
 }
 
 impl AuthoritySigner for SealedKeySigner {
@@ -86,12 +103,22 @@ impl AuthoritySigner for SealedKeySigner {
     }
 
     fn sign(&self, issuing: IssuingAuthority<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error> {
-        let key = GeneratedKey::from_pkcs8(&self.seal.open(issuing.sealed_key)?)?;
+        let key = self.open_key(issuing.sealed_key)?;
         let issuer = key.issuer(issuing.certificate)?;
         let signed = leaf.params()?.signed_by(&leaf.public_key, &issuer).map_err(signing_error)?;
         lint::check(signed.der(), leaf, issuing.certificate)?;
         Ok(signed.der().to_vec())
     }
+}
+
+/// Fails for an external authority.
+pub fn sealed_key(authority: &Authority) -> Result<&[u8], Error> {
+    authority.sealed_key.as_deref().ok_or_else(|| {
+        Error::Precondition(format!(
+            "authority `{}/{}` is external, so Revoq does not hold its key; use one created by Revoq",
+            authority.tenant, authority.name
+        ))
+    })
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]

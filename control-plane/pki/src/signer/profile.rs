@@ -7,7 +7,7 @@ use rcgen::{
 use revoq_credentials::Millis;
 use time::OffsetDateTime;
 
-use super::{PublicKey, SubjectAltName, random_serial};
+use super::{PublicKey, StatusUrls, SubjectAltName, random_serial};
 use crate::error::Error;
 
 /// The maximum length of a common name or organization, in characters (X.520).
@@ -85,6 +85,7 @@ pub struct LeafProfile {
     pub public_key: PublicKey,
     pub names: Vec<SubjectAltName>,
     pub usage: LeafKeyUsage,
+    pub status_urls: Option<StatusUrls>,
     pub not_before: Millis,
     pub not_after: Millis,
 }
@@ -107,6 +108,9 @@ impl LeafProfile {
         // Sets CA:FALSE and adds the subject key identifier.
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        if let Some(urls) = &self.status_urls {
+            urls.add_to(&mut params)?;
+        }
         if self.usage.is_client() {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         }
@@ -118,7 +122,7 @@ impl LeafProfile {
     }
 }
 
-fn date(time: Millis) -> Result<OffsetDateTime, Error> {
+pub(super) fn date(time: Millis) -> Result<OffsetDateTime, Error> {
     let seconds = i64::try_from(time.0 / 1_000).unwrap_or(i64::MAX);
     OffsetDateTime::from_unix_timestamp(seconds)
         .map_err(|_| Error::Signing(format!("{} ms is outside the range of X.509 times", time.0)))

@@ -49,6 +49,7 @@ fn leaf(public_key: PublicKey) -> Result<LeafProfile, Error> {
             parse("email:pump@example.com")?,
         ],
         usage: LeafKeyUsage::Client,
+        status_urls: None,
         not_before: not_before(NOW),
         not_after: NOW.plus(DAY_MS),
     })

@@ -105,6 +105,7 @@ impl TestAuthority {
             signs,
             first_use: None,
             changed: None,
+            issuers: None,
         })
     }
 }

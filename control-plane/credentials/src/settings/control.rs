@@ -1,0 +1,74 @@
+//! Cluster settings that only replicas read.
+//!
+//! The proposer validates their values, and `apply` stores them as text. Broker nodes are not notified.
+
+use minicbor::{Decode, Encode};
+
+use crate::features::Feature;
+
+/// The maximum length of a value.
+pub const VALUE_BYTES_MAX: usize = 1_024;
+
+/// The definition of a setting.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ControlSetting {
+    /// The key.
+    pub key: &'static str,
+    /// The default value.
+    pub default: &'static str,
+    /// The feature that a replica needs to honour the setting.
+    pub feature: Feature,
+    /// A description of the setting and its values.
+    pub description: &'static str,
+}
+
+/// The allow list for outbound HTTP requests.
+pub const OUTBOUND_ALLOW: ControlSetting = ControlSetting {
+    key: "outbound_allow",
+    default: "none",
+    feature: Feature::OutboundHttp,
+    description: "The addresses from which replicas may download CRLs: none, or a comma-separated list of IP \
+                  addresses, networks, and public for all internet addresses.",
+};
+
+/// The base of the CRL and OCSP URLs in new certificates.
+pub const REVOCATION_URL: ControlSetting = ControlSetting {
+    key: "revocation_url",
+    default: "none",
+    feature: Feature::PublishedRevocation,
+    description: "The http:// URL at which other servers reach the replicas' revocation listener, or none. \
+                  New device certificates name their CRL and OCSP responder below it.",
+};
+
+/// All settings.
+pub const DEFINITIONS: &[ControlSetting] = &[OUTBOUND_ALLOW, REVOCATION_URL];
+
+/// Looks up a setting.
+pub fn definition(key: &str) -> Option<&'static ControlSetting> {
+    DEFINITIONS.iter().find(|definition| definition.key == key)
+}
+
+/// A change of a setting.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ControlSettingChange {
+    /// The key.
+    #[n(0)]
+    pub key: String,
+    /// `None` restores the default.
+    #[n(1)]
+    pub value: Option<String>,
+    /// If set, the change applies only if the setting has this value.
+    #[n(2)]
+    pub before: Option<String>,
+}
+
+impl ControlSettingChange {
+    pub(crate) fn feature(&self) -> Option<Feature> {
+        definition(&self.key).map(|definition| definition.feature)
+    }
+
+    /// This text is frozen because `apply` writes it to the audit log.
+    pub(crate) fn subject(&self) -> String {
+        format!("setting {}", self.key)
+    }
+}
