@@ -37,6 +37,12 @@ macro_rules! for_each_operation {
                 rpc RecoverMessages as RecoverMessages(RecoverMessagesRequest) -> RecoverMessagesResponse
                     [Administrator, Cluster] dry_run;
             }
+            Keys {
+                rpc Show as ShowKeys(ShowKeysRequest) -> ShowKeysResponse
+                    [Auditor, Cluster, GET "/keys"];
+                rpc Rotate as RotateKey(RotateKeyRequest) -> ChangeResponse
+                    [Administrator, Cluster, POST "/keys/rotate"];
+            }
             Nodes {
                 rpc Drain as DrainNode(DrainNodeRequest) -> DrainNodeResponse
                     [Administrator, Cluster, PUT "/nodes/{node}/drain"];

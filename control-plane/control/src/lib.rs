@@ -13,6 +13,7 @@ mod discovery;
 mod grpc;
 mod health;
 mod http;
+mod key_metrics;
 mod listener;
 mod metrics;
 #[cfg(test)]

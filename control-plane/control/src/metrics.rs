@@ -14,6 +14,7 @@ use revoq_operations::OperationMetrics;
 use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey};
 use revoq_replica::counts::ReplicaCounters;
 
+use crate::key_metrics::KeyMetrics;
 use crate::storage_metrics::StorageMetrics;
 
 /// How a handshake ended.
@@ -63,6 +64,7 @@ pub(crate) struct ReplicaGauges {
     pub(crate) messages_leader: Gauge<i64, AtomicI64>,
     pub(crate) messages_applied: Gauge<i64, AtomicI64>,
     pub(crate) clock_skew: Gauge<f64, AtomicU64>,
+    pub(crate) keys: KeyMetrics,
 }
 
 impl ReplicaGauges {
@@ -90,6 +92,7 @@ impl Metrics {
         let counts = ReplicaCounters::default();
         counts.register(&mut registry);
         let gauges = ReplicaGauges::default();
+        gauges.keys.register(&mut registry);
         for (name, help, gauge) in [
             ("leader", "1 on the leader", &gauges.leader),
             ("ready", "1 if this replica is ready", &gauges.ready),

@@ -9,10 +9,10 @@ use revoq_api::{Api, AuthenticatedCaller};
 use revoq_consensus::{Features, Group, Status, Store};
 use revoq_credentials::{NodeKind, Operation, Outcome, features, query};
 use revoq_operations::{AccessControl, AdminOperations, NodeOperations};
-use revoq_pki::KeyEncryptionKey;
+use revoq_pki::{Keyring, SecretServerKey};
 use revoq_proto::client::Identity;
 use revoq_proto::listen::again;
-use revoq_proto::secret::{ServerKey, Sharers};
+use revoq_proto::secret::Sharers;
 use revoq_replica::Error;
 use revoq_replica::clock::{Clock, millis};
 use revoq_replica::cluster::backup::restore;
@@ -145,7 +145,7 @@ impl Replica {
         address: SocketAddr,
     ) -> Result<Replica, Error> {
         let identity = data.identity()?;
-        let key = Arc::new(data.key_encryption_key()?);
+        let key = Arc::new(data.keyring()?);
         let metrics = Arc::new(Metrics::new());
         let tls = acceptor(config, &identity, &clock)?;
         let (plane, store) =
@@ -154,7 +154,7 @@ impl Replica {
         let majority = Arc::new(InitialMajority::new(data.clone(), needed));
         let access = Arc::new(AccessControl::new(&plane, metrics.operations.clone(), key.clone()));
         let (secret, console) = (config.secret.clone(), Arc::<OnceLock<String>>::default());
-        let operations = AdminOperations::new(&plane, access.clone(), key, secret.clone(), console.clone());
+        let operations = AdminOperations::new(&plane, access.clone(), key, secret, console.clone());
         let health = ReplicaHealth::new(plane.clone(), majority.clone());
         let (shutdown, cut) = (CancellationToken::new(), CancellationToken::new());
         let limited = |tcp, tls| TlsListener::new(config, (tcp, tls), cut.clone(), metrics.clone());
@@ -167,8 +167,8 @@ impl Replica {
             discovery: discovery_service(config, (&api, &nodes), &data),
             api,
             nodes,
-            secret,
-            broker_secret: config.broker_secret.clone(),
+            secret: config.secrets(Sharers::Replicas),
+            broker_secret: config.secrets(Sharers::Brokers),
             plane: plane.clone(),
             access: Arc::new(access),
             health: health.clone(),
@@ -421,7 +421,7 @@ impl Replica {
 async fn start_plane(
     config: &Config,
     (data, member): (&DataDirectory, &ReplicaMetadata),
-    (identity, key): (Identity, Arc<KeyEncryptionKey>),
+    (identity, key): (Identity, Arc<Keyring>),
     clock: ClusterClock,
     metrics: &Metrics,
 ) -> Result<(Arc<ControlPlane>, Store), Error> {
@@ -434,6 +434,7 @@ async fn start_plane(
         data: data.clone(),
         dial: MutualTlsDialer::new(identity),
         seal: key,
+        secrets: config.secret_digests(),
         clock,
         counts: metrics.counts.clone(),
         feed: EventFeed::new(config.limits.changes_in_memory, RING_BYTES_MAX.min(memory.changes())),
@@ -485,7 +486,9 @@ async fn begin(
                 join::join(join, data, &JoiningReplica::new(&config.name, &address)?, member).await?;
             Ok(StartupState { member, initialize: None, joined: true, is_restored: false })
         }
-        None if let (Some(replicas), Some(secret)) = (&config.replicas, &config.secret) => {
+        None if let (Some(replicas), Some(secret)) =
+            (&config.replicas, &config.secrets(Sharers::Replicas)) =>
+        {
             let applicant = JoiningReplica::new(&config.name, &address)?;
             let listener =
                 again(listener).map_err(|cause| Error::Listen { address: listen.to_string(), cause })?;
@@ -526,7 +529,7 @@ async fn bootstrap_cluster(
     member: impl FnOnce(u64, String) -> ReplicaMetadata,
     clock: &Clock,
 ) -> Result<StartupState, Error> {
-    if let (Some(backup), Some(secret)) = (&config.restore, &config.secret) {
+    if let (Some(backup), Some(secret)) = (&config.restore, config.backup_secret()) {
         let member = member(0, String::new());
         let restoring = Box::pin(restore(
             (config.replicas.as_ref(), MemoryBudget::of(config.limits.memory)),
@@ -574,9 +577,10 @@ fn acceptor(config: &Config, identity: &Identity, clock: &ClusterClock) -> Resul
 }
 
 /// Derives the server keys for peers that share a secret with this replica.
-fn shared_keys(config: &Config) -> Result<Vec<(Sharers, ServerKey)>, Error> {
-    let secrets = [(Sharers::Replicas, &config.secret), (Sharers::Brokers, &config.broker_secret)];
-    let known = secrets.into_iter().filter_map(|(sharers, secret)| Some((sharers, secret.as_ref()?)));
+fn shared_keys(config: &Config) -> Result<Vec<(Sharers, SecretServerKey)>, Error> {
+    let known = [Sharers::Replicas, Sharers::Brokers]
+        .into_iter()
+        .filter_map(|sharers| Some((sharers, config.secrets(sharers)?)));
     known.map(|(sharers, secret)| Ok((sharers, secret.server_key(sharers)?))).collect()
 }
 
@@ -586,7 +590,7 @@ fn discovery_service(
     (api, nodes): (&Api, &NodeOperations),
     data: &DataDirectory,
 ) -> Option<DiscoveryService> {
-    let (roster, secret) = (config.replicas.clone()?, config.secret.clone()?);
+    let (roster, secret) = (config.replicas.clone()?, config.secrets(Sharers::Replicas)?);
     let membership =
         MembershipState::Member { api: api.clone(), nodes: Box::new(nodes.clone()), data: data.clone() };
     Some(DiscoveryService { name: config.name.clone(), roster, secret, membership })

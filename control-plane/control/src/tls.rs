@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::x509;
+use revoq_pki::SecretServerKey;
 use revoq_proto::client::Identity;
 use revoq_proto::pem;
-use revoq_proto::secret::{ServerKey, Sharers};
+use revoq_proto::secret::Sharers;
 use revoq_replica::Error;
 use revoq_replica::state::cluster_clock::ClusterClock;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -25,7 +26,10 @@ use rustls::{
 /// resumed handshake skips the verifier, and the connections of this API are long-lived.
 ///
 /// Peers that share a secret use a different server name, which selects the key derived from that secret.
-pub(crate) fn server(identity: &Identity, shared: Vec<(Sharers, ServerKey)>) -> Result<ServerConfig, Error> {
+pub(crate) fn server(
+    identity: &Identity,
+    shared: Vec<(Sharers, SecretServerKey)>,
+) -> Result<ServerConfig, Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = PeerVerifier::new(&identity.authority_pem, &provider)?;
     let chain = certificates("certificate.pem", &identity.certificates_pem)?;
@@ -42,7 +46,7 @@ pub(crate) fn server(identity: &Identity, shared: Vec<(Sharers, ServerKey)>) -> 
 }
 
 /// Builds the configuration of a replica that has no cluster yet.
-pub(crate) fn before_joining(key: ServerKey) -> Result<ServerConfig, Error> {
+pub(crate) fn before_joining(key: SecretServerKey) -> Result<ServerConfig, Error> {
     let shared = vec![(Sharers::Replicas.name(), certified(key)?)];
     let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_protocol_versions(&[&TLS13])
@@ -52,9 +56,13 @@ pub(crate) fn before_joining(key: ServerKey) -> Result<ServerConfig, Error> {
     Ok(without_resumption(config))
 }
 
-fn certified(ServerKey { certificate, key }: ServerKey) -> Result<Arc<CertifiedKey>, Error> {
+fn certified(SecretServerKey { chain, key }: SecretServerKey) -> Result<Arc<CertifiedKey>, Error> {
     let key = PrivatePkcs8KeyDer::from(key.to_vec()).into();
-    let key = CertifiedKey::from_der(vec![certificate.into()], key, &aws_lc_rs::default_provider());
+    let key = CertifiedKey::from_der(
+        chain.into_iter().map(Into::into).collect(),
+        key,
+        &aws_lc_rs::default_provider(),
+    );
     Ok(Arc::new(key.map_err(tls)?))
 }
 

@@ -12,6 +12,7 @@ use crate::first_use::{FirstUse, Taken};
 use crate::idempotency::IdempotentRequest;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, TokenId};
 use crate::kept_fence::KeptFence;
+use crate::key_rotation::{self, KeyRotationStep};
 use crate::names::{
     AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, Labels, NodeName, PolicyName,
     TenantName, Username,
@@ -648,6 +649,13 @@ pub enum Operation {
     /// Assigns the number and thisUpdate of a published CRL.
     #[n(121)]
     PublishCrl(#[n(0)] NewCrlEdition),
+    /// Takes a step in the rotation of the key-encryption key.
+    #[n(160)]
+    RotateKey {
+        /// The step.
+        #[n(0)]
+        step: KeyRotationStep,
+    },
     /// Changes whether a broker node is fenced.
     #[n(50)]
     FenceNode {
@@ -738,6 +746,7 @@ impl Operation {
                 "administrator.remove"
             }
             Operation::RotateTicketKeys { .. } => "ticket-keys.rotate",
+            Operation::RotateKey { .. } => "key.rotate",
             Operation::RecordRefusal { action, .. } => action,
             Operation::SetPassword { .. } => "password.set",
             Operation::LinkCertificates { .. } | Operation::FinishLinking { .. } => "authority.link",
@@ -812,6 +821,7 @@ impl Operation {
                 format!("administrator {tenant}/{name}")
             }
             Operation::RotateTicketKeys { .. } => "ticket keys".to_owned(),
+            Operation::RotateKey { .. } => key_rotation::SUBJECT.to_owned(),
             Operation::RecordRefusal { subject, .. } => subject.clone(),
             Operation::SetPassword { password } => password.to_string(),
             Operation::AddToken { token } => token.to_string(),
@@ -921,6 +931,7 @@ impl Operation {
             }
             Operation::FoundMessages { .. } => Some(Feature::Messages),
             Operation::Resize { .. } => Some(Feature::Resize),
+            Operation::RotateKey { .. } => Some(Feature::KeyRotation),
             Operation::Subordinate(_) => Some(Feature::SubordinateAuthorities),
             Operation::PublishCrl(_) => Some(Feature::PublishedRevocation),
             Operation::Renewal { .. } => Some(Feature::Renewal),

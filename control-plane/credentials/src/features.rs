@@ -74,6 +74,8 @@ features! {
     DeviceLabels = "device-labels",
     /// A selector can name the tokens of a device.
     DeviceTokens = "device-tokens",
+    /// The key-encryption key can be rotated.
+    KeyRotation = "key-rotation",
     /// An issuing authority can be certified by an external CA, and is denied with any certificate above it.
     SubordinateAuthorities = "subordinate-authorities",
     /// Issuing authorities publish CRLs and answer OCSP, and the times of denials are recorded.

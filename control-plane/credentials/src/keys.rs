@@ -75,6 +75,7 @@
 //! | `nr` | | the number of stored outcomes |
 //! | `jt` | hash | [`JoinToken`](crate::JoinToken) |
 //! | `tk` | | ticket keys |
+//! | `kr` | | [`SealingKeys`](crate::key_rotation::SealingKeys) |
 //! | `nu` | | [`ClusterRowCounts`](crate::query::ClusterRowCounts) of the cluster |
 //! | `nt` | tenant | counts of a tenant |
 //! | `na` | tenant, authority | certificates of an authority |
@@ -144,6 +145,10 @@ pub(crate) fn table(table: [u8; 2]) -> Vec<u8> {
 
 pub(crate) fn cluster() -> Vec<u8> {
     table(*b"cl")
+}
+
+pub(crate) fn sealing_keys() -> Vec<u8> {
+    table(*b"kr")
 }
 
 pub(crate) const TENANTS: [u8; 2] = *b"te";

@@ -34,6 +34,7 @@ mod first_use;
 mod idempotency;
 pub mod ids;
 mod kept_fence;
+pub mod key_rotation;
 mod keys;
 pub mod limits;
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use revoq_credentials::key_rotation::SealingKeyId;
 use revoq_rows::ReadError;
 
 /// A key or certificate cannot be created or read.
@@ -21,6 +22,11 @@ pub enum Error {
     Read(#[from] ReadError),
     #[error("cannot decrypt sealed data with this cluster's key-encryption key")]
     Sealed,
+    #[error(
+        "this replica lacks key-encryption key {0}: start a replica that has it (see `revoqctl cluster keys`) or, \
+         if all of those are lost, restore a backup"
+    )]
+    MissingKey(SealingKeyId),
     #[error("the system's random number generator failed")]
     Randomness,
     /// A key or certificate could not be generated. This is never the caller's fault.

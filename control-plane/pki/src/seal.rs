@@ -48,12 +48,7 @@ impl KeyEncryptionKey {
     /// Computes an HMAC under a key derived for `purpose`. Only this cluster's replicas can compute it, and
     /// all get the same result.
     pub fn keyed_hash(&self, purpose: &[u8], message: &[u8]) -> [u8; 32] {
-        let hash = |key: &[u8], message: &[u8]| {
-            let mut tag = [0; 32];
-            tag.copy_from_slice(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message).as_ref());
-            tag
-        };
-        hash(Zeroizing::new(hash(self.bytes.as_ref(), purpose)).as_ref(), message)
+        hmac_sha256(Zeroizing::new(hmac_sha256(self.bytes.as_ref(), purpose)).as_ref(), message)
     }
 
     /// Returns the raw key, for the data directory or a joining replica.
@@ -88,6 +83,12 @@ impl Seal for KeyEncryptionKey {
         body.truncate(length);
         Ok(Zeroizing::new(body))
     }
+}
+
+pub(crate) fn hmac_sha256(key: &[u8], message: &[u8]) -> [u8; 32] {
+    let mut tag = [0; 32];
+    tag.copy_from_slice(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message).as_ref());
+    tag
 }
 
 #[cfg(test)]

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use revoq_consensus::{Config, Dial, Group, Store};
-use revoq_pki::Seal;
+use revoq_pki::Keyring;
+use revoq_proto::v1::SecretDigests;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::brokers::BrokerNodes;
-use crate::cluster::{Cluster, maintenance, membership, mesh, node_fencing, removal, stored_fences};
+use crate::cluster::{Cluster, keys, maintenance, membership, mesh, node_fencing, removal, stored_fences};
 use crate::counts::ReplicaCounters;
 use crate::error::{Error, STOPPED};
 use crate::fence::lease::run_leader_tasks;
@@ -32,7 +33,8 @@ pub struct ControlPlaneDependencies {
     pub store: Store,
     pub data: DataDirectory,
     pub dial: MutualTlsDialer,
-    pub seal: Arc<dyn Seal>,
+    pub seal: Arc<Keyring>,
+    pub secrets: SecretDigests,
     pub clock: ClusterClock,
     pub counts: ReplicaCounters,
     pub feed: EventFeed,
@@ -59,8 +61,18 @@ impl ControlPlane {
     /// Starts the credentials group and everything that depends on it. A replica with an empty store waits
     /// until it bootstraps a cluster or is added to one.
     pub async fn start(dependencies: ControlPlaneDependencies) -> Result<Arc<ControlPlane>, Error> {
-        let ControlPlaneDependencies { config, store, data, dial, seal, clock, counts, feed, memory } =
-            dependencies;
+        let ControlPlaneDependencies {
+            config,
+            store,
+            data,
+            dial,
+            seal,
+            secrets,
+            clock,
+            counts,
+            feed,
+            memory,
+        } = dependencies;
         let feed = Arc::new(feed);
         let to_messages = Arc::new(dial.to_host(message_log::HOST));
         let dial: Arc<dyn Dial> = Arc::new(dial);
@@ -89,6 +101,7 @@ impl ControlPlane {
             fencing: fencing.clone(),
             messages: messages.clone(),
             seal,
+            secrets,
         });
         let (removed, ended) = (CancellationToken::new(), CancellationToken::new());
         let plane = Arc::new(ControlPlane {
@@ -121,6 +134,7 @@ impl ControlPlane {
         tasks.spawn(membership::run(cluster.clone(), state.group.clone(), marks.watch_nodes(), stop()));
         tasks.spawn(message_log::run(cluster.clone(), messages.clone(), marks.watch_nodes(), stop()));
         tasks.spawn(maintenance::run(cluster.clone(), stop()));
+        tasks.spawn(keys::run(cluster.clone(), stop()));
         tasks.spawn(node_fencing::run(cluster.clone(), stop()));
         tasks.spawn(mesh::run(cluster.clone(), stop()));
         tasks.spawn(stored_fences::run(cluster.clone(), stop()));

@@ -88,6 +88,8 @@ fn cluster_wide() -> Vec<RouteTableRow> {
     let all = [
         ("GET /events", "", Value::Null),
         ("GET /backup", "", Value::Null),
+        ("GET /keys", "", Value::Null),
+        ("POST /keys/rotate", "", json!({})),
         ("POST /join-tokens", "", json!({"kind": "broker"})),
         ("PUT /replicas", "", json!({"replicas": {"control-1": "127.0.0.1:1"}})),
         ("DELETE /nodes/{node}", "2", Value::Null),

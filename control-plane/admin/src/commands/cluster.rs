@@ -10,6 +10,7 @@ use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::commands::backup::{self, BackupArgs};
+use crate::commands::keys;
 use crate::commands::resize::{self, ResizeClusterArgs};
 use crate::commands::transition::{confirm_irreversible, is_interactive};
 use crate::error::Error;
@@ -61,6 +62,10 @@ pub enum ClusterCommand {
     },
     /// Write a backup, encrypted with the replicas' secret
     Backup(BackupArgs),
+    /// Show which key-encryption keys and shared secrets each replica has, without revealing them
+    Keys,
+    /// Replace the key that encrypts the stored signing keys; all credentials keep their state
+    RotateKey,
     /// Print the cluster authority's certificate as PEM
     Root,
     /// Wait until every broker node has confirmed a revision or is fenced
@@ -169,6 +174,8 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
                 format!("{}\n{groups}{}", details(&status), rows(&status.nodes))
             })
         }
+        ClusterCommand::Keys => keys::show(app).await,
+        ClusterCommand::RotateKey => keys::rotate(app).await,
         ClusterCommand::Nodes => {
             let status = status(app).await?;
             app.output.list(&List { revision: Some(status.revision), items: status.nodes })

@@ -16,6 +16,7 @@ pub mod context;
 pub mod device;
 mod import;
 mod issue;
+mod keys;
 pub mod message;
 pub mod node;
 mod pages;

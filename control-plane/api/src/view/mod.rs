@@ -8,6 +8,7 @@ mod cluster;
 mod credentials;
 mod events;
 mod fence;
+mod keys;
 mod messages;
 mod nodes;
 mod passwords;
@@ -34,6 +35,7 @@ pub use credentials::{
 };
 pub use events::{AuditEntry, CredentialEvent};
 pub use fence::{Fence, FenceNodeProgress};
+pub use keys::{ClusterKeys, ReplicaKeys};
 pub use messages::{
     Base64, FollowedMessage, MessagePayloadView, PublishedMessage, RateLimitedMessages, UnfollowedNodes,
 };

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use revoq_process::config::{self, Key, Loader, Setter};
 use revoq_proto::secret::Secret;
 
+use super::secrets::temporary;
 use super::values::{
     cluster, count, directory, endpoints, file, host_port, hosts, node_name, size, socket, time, token,
 };
@@ -28,6 +29,11 @@ const KEYS: &[Key<Config>] = &[
     key("replicas", |c, text| Roster::parse(text).map(|replicas| c.replicas = Some(replicas))),
     secret("secret", |c, text| Secret::parse(text).map(|secret| c.secret = Some(secret))),
     secret("broker_secret", |c, text| Secret::parse(text).map(|secret| c.broker_secret = Some(secret))),
+    secret("previous_secret", |c, text| temporary(text).map(|secret| c.previous_secret = secret)),
+    secret("previous_broker_secret", |c, text| {
+        temporary(text).map(|secret| c.previous_broker_secret = secret)
+    }),
+    secret("restore_secret", |c, text| temporary(text).map(|secret| c.restore_secret = secret)),
     key("restore", |c, text| file(text).map(|path| c.restore = Some(path))),
     secret("join.token", |c, text| token(text).map(|()| c.join_mut().token = text.trim().to_owned())),
     key("join.endpoints", |c, text| endpoints(text).map(|list| c.join_mut().endpoints = list)),

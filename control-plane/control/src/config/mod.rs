@@ -2,6 +2,7 @@
 
 mod args;
 mod layers;
+mod secrets;
 mod values;
 
 use std::net::SocketAddr;
@@ -53,6 +54,12 @@ pub struct Config {
     pub secret: Option<Secret>,
     /// The secret with which broker nodes join without a token.
     pub broker_secret: Option<Secret>,
+    /// The secret that `secret` replaces. It is still accepted from callers.
+    pub previous_secret: Option<Secret>,
+    /// The secret that `broker_secret` replaces. It is still accepted from broker nodes.
+    pub previous_broker_secret: Option<Secret>,
+    /// The secret that opens the backup `restore`, if that is not `secret`. It is used for nothing else.
+    pub restore_secret: Option<Secret>,
     /// The backup to restore if this replica bootstraps the cluster.
     pub restore: Option<PathBuf>,
     /// How to join an existing cluster; read only at the first start. `None` bootstraps a new cluster.
@@ -162,6 +169,9 @@ impl Config {
             replicas: None,
             secret: None,
             broker_secret: None,
+            previous_secret: None,
+            previous_broker_secret: None,
+            restore_secret: None,
             restore: None,
             join: None,
             timings: Timings::default(),
@@ -186,9 +196,7 @@ impl Config {
             return wrong("name", &self.name, remedy);
         }
         self.check_replicas()?;
-        if self.restore.is_some() && self.secret.is_none() {
-            return wrong("secret", "", "required with restore; use the secret of the backed-up cluster");
-        }
+        self.check_secrets()?;
         if self.advertised().is_none() && self.listen.ip().is_unspecified() {
             let remedy = "set advertise to the host:port at which others reach this replica, \
                           or listen on one address";

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use revoq_proto::secret::{Secret, Sharers};
+use revoq_pki::AcceptedSecrets;
+use revoq_proto::secret::Sharers;
 use revoq_proto::v1;
 use revoq_proto::v1::founding_server::FoundingServer;
 use revoq_replica::Error;
@@ -19,7 +20,7 @@ use tonic::Status;
 use tonic::transport::Server;
 use tracing::{info, warn};
 
-use super::service::{client, meet, with_timeout};
+use super::service::{call, meet, with_timeout};
 use super::{DiscoveryService, MembershipState};
 use crate::config::Config;
 use crate::listener::TlsListener;
@@ -43,7 +44,7 @@ pub(crate) enum DiscoveryOutcome {
 struct DiscoveryClient<'a> {
     name: &'a str,
     roster: &'a Roster,
-    secret: &'a Secret,
+    secret: &'a AcceptedSecrets,
     applicant: &'a JoiningReplica,
 }
 
@@ -52,7 +53,7 @@ struct DiscoveryClient<'a> {
 /// There is no timeout, because a missing replica may start much later.
 pub(crate) async fn discover(
     config: &Config,
-    (roster, secret): (&Roster, &Secret),
+    (roster, secret): (&Roster, &AcceptedSecrets),
     listener: TcpListener,
     applicant: &JoiningReplica,
 ) -> Result<DiscoveryOutcome, Error> {
@@ -148,8 +149,11 @@ impl DiscoveryClient<'_> {
     }
 
     async fn request_admission(&self, address: &str) -> Result<v1::JoinResponse, Status> {
-        let join = Some(self.applicant.request.clone());
-        let request = v1::AdmitRequest { proof: self.secret.proof().into(), join };
-        Ok(client(address, self.secret)?.admit(with_timeout(request, ADMISSION_TIMEOUT)).await?.into_inner())
+        call(address, self.secret, |mut client, proof| async move {
+            let request =
+                v1::AdmitRequest { proof: proof.into(), join: Some(self.applicant.request.clone()) };
+            client.admit(with_timeout(request, ADMISSION_TIMEOUT)).await
+        })
+        .await
     }
 }

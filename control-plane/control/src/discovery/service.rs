@@ -1,9 +1,11 @@
 //! The discovery service, which replicas without data query.
 
+use std::error::Error as _;
 use std::time::Duration;
 
 use revoq_api::{Api, AuthenticatedCaller};
 use revoq_operations::{NodeOperations, check_proof};
+use revoq_pki::AcceptedSecrets;
 use revoq_proto::client::{Options, endpoint};
 use revoq_proto::secret::{Secret, Sharers};
 use revoq_proto::v1;
@@ -30,12 +32,12 @@ pub(crate) enum MembershipState {
 pub(crate) struct DiscoveryService {
     pub(crate) name: String,
     pub(crate) roster: Roster,
-    pub(crate) secret: Secret,
+    pub(crate) secret: AcceptedSecrets,
     pub(crate) membership: MembershipState,
 }
 
 /// Returns a client for another replica's discovery service.
-pub(super) fn client(address: &str, secret: &Secret) -> Result<FoundingClient<Channel>, Error> {
+fn client(address: &str, secret: &Secret) -> Result<FoundingClient<Channel>, Error> {
     let tls = secret.tls(Sharers::Replicas);
     let endpoint = tls.and_then(|tls| endpoint(address, &tls, Options::default()));
     Ok(FoundingClient::new(endpoint.map_err(|error| Error::Transport(error.to_string()))?.connect_lazy()))
@@ -49,9 +51,35 @@ pub(super) fn with_timeout<T>(message: T, limit: Duration) -> Request<T> {
 }
 
 /// Queries the identity of the replica at `address`.
-pub(super) async fn meet(address: &str, secret: &Secret) -> Result<v1::MeetResponse, Status> {
-    let request = with_timeout(v1::MeetRequest { proof: secret.proof().into() }, MEET_TIMEOUT);
-    Ok(client(address, secret)?.meet(request).await?.into_inner())
+pub(super) async fn meet(address: &str, secrets: &AcceptedSecrets) -> Result<v1::MeetResponse, Status> {
+    call(address, secrets, |mut client, proof| async move {
+        client.meet(with_timeout(v1::MeetRequest { proof: proof.into() }, MEET_TIMEOUT)).await
+    })
+    .await
+}
+
+/// Calls the replica at `address` with the proof of the first secret that it knows.
+pub(super) async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
+    address: &str,
+    secrets: &AcceptedSecrets,
+    send: impl Fn(FoundingClient<Channel>, Vec<u8>) -> F,
+) -> Result<T, Status> {
+    for secret in secrets.iter() {
+        match send(client(address, secret)?, secret.proof()).await {
+            Err(status) if is_certificate_error(&status) => {}
+            response => return response.map(Response::into_inner),
+        }
+    }
+    Err(Status::unavailable("its `secret` differs; give every replica the cluster's current secret"))
+}
+
+/// The server's key is derived from its secret, so a different secret fails the handshake.
+fn is_certificate_error(status: &Status) -> bool {
+    std::iter::successors(status.source(), |&error| error.source())
+        .filter_map(|error| {
+            error.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>()
+        })
+        .any(|error| matches!(error, rustls::Error::InvalidCertificate(_)))
 }
 
 impl DiscoveryService {

@@ -2,7 +2,7 @@
 
 use revoq_api::{Api, AuthenticatedCaller};
 use revoq_operations::check_proof;
-use revoq_proto::secret::Secret;
+use revoq_pki::AcceptedSecrets;
 use revoq_proto::v1;
 use revoq_proto::v1::backups_server::Backups;
 use revoq_replica::peers::caller;
@@ -17,7 +17,7 @@ type BackupStream = GrpcStream<v1::BackupPart>;
 
 pub(super) struct BackupService {
     pub(super) api: Api,
-    pub(super) secret: Option<Secret>,
+    pub(super) secret: Option<AcceptedSecrets>,
 }
 
 #[tonic::async_trait]

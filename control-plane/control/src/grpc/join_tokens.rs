@@ -1,7 +1,7 @@
 //! Issues join tokens to broker nodes that know the shared secret.
 
 use revoq_operations::{NodeOperations, check_proof};
-use revoq_proto::secret::Secret;
+use revoq_pki::AcceptedSecrets;
 use revoq_proto::v1;
 use revoq_proto::v1::joining_server::Joining;
 use tonic::{Request, Response, Status};
@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 /// The `Joining` service of a replica that is configured with the broker nodes' secret.
 pub(super) struct JoinTokenService {
     pub(super) nodes: NodeOperations,
-    pub(super) secret: Secret,
+    pub(super) secret: AcceptedSecrets,
 }
 
 #[tonic::async_trait]

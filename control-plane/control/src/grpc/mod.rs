@@ -17,15 +17,17 @@ use std::time::Duration;
 use futures_util::{TryStreamExt as _, stream};
 use revoq_api::Api;
 use revoq_operations::NodeOperations;
+use revoq_pki::AcceptedSecrets;
 use revoq_proto::client::MESSAGE_LOG_FRAME_SIZE;
-use revoq_proto::secret::Secret;
 use revoq_proto::v1::backups_server::BackupsServer;
 use revoq_proto::v1::founding_server::FoundingServer;
 use revoq_proto::v1::joining_server::JoiningServer;
 use revoq_proto::v1::node_server::NodeServer;
+use revoq_proto::v1::peer_keys_server::PeerKeysServer;
 use revoq_proto::v1::peer_server::PeerServer;
 use revoq_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_MAX};
 use revoq_replica::Error;
+use revoq_replica::cluster::keys::PeerKeysService;
 use revoq_replica::message_log::{MessageLogHost, MessagesService, RaftRouter};
 use revoq_replica::peer_service::PeerService;
 use revoq_replica::plane::ControlPlane;
@@ -57,11 +59,11 @@ pub(crate) struct GrpcServices {
     pub(crate) api: Api,
     pub(crate) nodes: NodeOperations,
     /// The replicas' secret.
-    pub(crate) secret: Option<Secret>,
+    pub(crate) secret: Option<AcceptedSecrets>,
     /// Serves replicas that are discovering their cluster.
     pub(crate) discovery: Option<DiscoveryService>,
     /// The secret with which broker nodes join.
-    pub(crate) broker_secret: Option<Secret>,
+    pub(crate) broker_secret: Option<AcceptedSecrets>,
     pub(crate) plane: Arc<ControlPlane>,
     pub(crate) access: Arc<GrpcAccess>,
     pub(crate) health: Arc<ReplicaHealth>,
@@ -93,6 +95,7 @@ pub(crate) fn serve(
     let routes = admin::routes(&services.api)
         .add_service(node)
         .add_service(peer)
+        .add_service(PeerKeysServer::new(PeerKeysService(services.plane.cluster.clone())))
         .add_service(MessagesService::server(messages, &state.counts))
         .add_service(RaftRouter::new(messages))
         .add_service(BackupsServer::new(BackupService { api: services.api, secret: services.secret }))

@@ -28,6 +28,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Raft", Replica, &["Call", "Append", "Snapshot"]),
     ("revoq.v1.Peer", Replica, &["Liaise", "Fence", "Sessions", "RecoverMessages", "Tap", "Publish"]),
     ("revoq.v1.Peer", Replica, &["Progress", "Brokers", "Features", "Clock", "Disk"]),
+    ("revoq.v1.PeerKeys", Replica, &["Store", "Fetch", "Inventory"]),
     ("grpc.health.v1.Health", Anyone, &["Check", "List", "Watch"]),
     ("grpc.reflection.v1.ServerReflection", Anyone, &["ServerReflectionInfo"]),
     ("grpc.reflection.v1alpha.ServerReflection", Anyone, &["ServerReflectionInfo"]),

@@ -27,6 +27,7 @@ mod first_use;
 mod idempotency;
 mod incomplete;
 mod kept_fences;
+mod key_rotation;
 mod labels;
 mod links;
 mod node_fences;
@@ -171,6 +172,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
             administrators::remove_within(txn, tenant.as_ref(), name)
         }
         RotateTicketKeys { keys } => settings::rotate_ticket_keys(txn, keys),
+        RotateKey { step } => key_rotation::step(txn, step),
         RecordRefusal { subject, code, detail, .. } => Ok(record_refusal(txn, subject, code, detail)),
         SetPassword { password } => passwords::set(txn, password),
         LinkCertificates { tenant, authority, certificates } => {

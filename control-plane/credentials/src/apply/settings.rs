@@ -137,6 +137,7 @@ pub(super) fn rotate_ticket_keys(
     keys: &SealedTicketKeys,
 ) -> Result<OperationResult, Error> {
     check_length("ticket keys", keys.0.len(), SEALED_BYTES_MAX)?;
+    super::key_rotation::check_sealed(transaction, &keys.0)?;
     transaction.put(keys::ticket_keys(), keys);
     transaction.changes.push(Change::TicketKeys(keys.clone()));
     transaction.audit("ticket keys".to_owned());

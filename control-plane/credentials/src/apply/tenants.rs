@@ -67,6 +67,9 @@ fn check_authority(transaction: &CommandTransaction<'_>, authority: &Authority) 
     let Authority { tenant, name, fingerprint, .. } = authority;
     check_length("authority certificate", authority.der.len(), CERTIFICATE_BYTES_MAX)?;
     check_length("sealed key", authority.sealed_key.as_ref().map_or(0, Vec::len), SEALED_BYTES_MAX)?;
+    if let Some(sealed) = &authority.sealed_key {
+        super::key_rotation::check_sealed(transaction, sealed)?;
+    }
     first_use::check_rule(authority)?;
     if *fingerprint != Fingerprint::of(&authority.der) {
         return Err(Refusal::invalid(

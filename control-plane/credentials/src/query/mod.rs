@@ -13,6 +13,7 @@ mod passwords;
 mod policies;
 mod quotas;
 pub(crate) mod renewals;
+mod sealing_keys;
 mod select;
 mod sign_ins;
 mod snapshot;
@@ -63,6 +64,7 @@ pub use policies::{
 };
 pub use quotas::{quota_settings, tenant_quota_settings};
 use revoq_rows::{ReadError, Reader, decode_row};
+pub use sealing_keys::{sealing_keys, values_to_reseal};
 pub(crate) use select::expect_found;
 pub use select::{SelectorMatches, select};
 pub use sign_ins::{sign_in, sign_ins};

@@ -10,6 +10,7 @@ mod entry_text;
 use crate::command::Operation;
 use crate::expiry::ExpiryCommand;
 use crate::ids::Fingerprint;
+use crate::key_rotation::KeyRotationStep;
 use crate::records::AuditEntry;
 use crate::selector::Selector;
 use crate::settings::control::ControlSettingChange;
@@ -90,6 +91,10 @@ pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
             let delete =
                 Operation::Transition { selector, transition: Transition::Delete, comment: String::new() };
             Some(revoq_rows::encode(&delete))
+        }
+        // An earlier backup brings back the retired key, so the restored cluster rotates it again.
+        Operation::RotateKey { .. } => {
+            Some(revoq_rows::encode(&Operation::RotateKey { step: KeyRotationStep::Begin }))
         }
         Operation::FenceNode { node, step: crate::NodeFenceStep::Remove } => {
             Some(revoq_rows::encode(&Operation::RemoveNode { node: *node }))

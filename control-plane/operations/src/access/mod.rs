@@ -9,8 +9,7 @@ use std::sync::Arc;
 
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::query;
-use revoq_pki::KeyEncryptionKey;
-use revoq_proto::secret::Secret;
+use revoq_pki::{AcceptedSecrets, Keyring};
 use revoq_replica::Error;
 use revoq_replica::cluster::Cluster;
 use revoq_replica::plane::ControlPlane;
@@ -30,7 +29,7 @@ pub struct AccessControl {
     pub(crate) metrics: OperationMetrics,
     refusals: RejectionAuditor,
     /// The key for computing the fingerprints of secrets.
-    key: Arc<KeyEncryptionKey>,
+    key: Arc<Keyring>,
 }
 
 impl AccessControl {
@@ -38,7 +37,7 @@ impl AccessControl {
     pub const REPLACEMENT_ADVICE: &str =
         "ask another administrator for a new one (`revoqctl administrator issue`)";
 
-    pub fn new(plane: &ControlPlane, metrics: OperationMetrics, key: Arc<KeyEncryptionKey>) -> AccessControl {
+    pub fn new(plane: &ControlPlane, metrics: OperationMetrics, key: Arc<Keyring>) -> AccessControl {
         let (state, cluster) = (plane.state.clone(), plane.cluster.clone());
         AccessControl { state, cluster, metrics, refusals: RejectionAuditor::default(), key }
     }
@@ -68,8 +67,8 @@ impl AccessControl {
 
 /// Rejects a caller that cannot prove knowledge of the shared secret. `sharers` names the nodes that share
 /// the secret, for the error message.
-pub fn check_proof(secret: Option<&Secret>, proof: &[u8], sharers: &str) -> Result<(), Error> {
-    if secret.is_some_and(|secret| secret.is_proven_by(proof)) {
+pub fn check_proof(secrets: Option<&AcceptedSecrets>, proof: &[u8], sharers: &str) -> Result<(), Error> {
+    if secrets.is_some_and(|secrets| secrets.iter().any(|secret| secret.is_proven_by(proof))) {
         return Ok(());
     }
     Err(Error::Forbidden(format!("the secret does not match that of the {sharers}")))

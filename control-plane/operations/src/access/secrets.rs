@@ -6,7 +6,7 @@ use std::time::Duration;
 use revoq_api::{AuthenticatedCaller, BrowserSession};
 use revoq_credentials::sign_in::USE_RESOLUTION_MS;
 use revoq_credentials::{Administrator, ConsoleSignIn, Fingerprint, Operation, Shown, SignInStep, query};
-use revoq_pki::KeyEncryptionKey;
+use revoq_pki::Keyring;
 use revoq_replica::Error;
 use revoq_replica::cluster::ACTOR;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
@@ -62,11 +62,7 @@ impl AccessControl {
 
     /// Returns the fingerprint of the secret in `text`, which has the form `SECRET.REVISION`. A lagging
     /// replica first waits for that revision.
-    async fn fingerprint(
-        &self,
-        text: &str,
-        of: fn(&KeyEncryptionKey, &str) -> Fingerprint,
-    ) -> Option<Fingerprint> {
+    async fn fingerprint(&self, text: &str, of: fn(&Keyring, &str) -> Fingerprint) -> Option<Fingerprint> {
         let (secret, revision) = text.rsplit_once('.')?;
         // The revision is untrusted. If it is not reached, the lookup simply uses the current state.
         let _ = self.state.group.wait_applied(revision.parse().ok()?, APPLY_TIMEOUT).await;
@@ -94,11 +90,11 @@ impl AccessControl {
 
 /// Returns the lookup key of an API token. It is a keyed hash, so it cannot equal the fingerprint of a
 /// certificate, which is public.
-pub(crate) fn api_token_fingerprint(key: &KeyEncryptionKey, token: &str) -> Fingerprint {
+pub(crate) fn api_token_fingerprint(key: &Keyring, token: &str) -> Fingerprint {
     Fingerprint(key.keyed_hash(b"revoq: access", token.as_bytes()))
 }
 
 /// Returns the lookup key of a browser's secret.
-pub(crate) fn browser_fingerprint(key: &KeyEncryptionKey, secret: &str) -> Fingerprint {
+pub(crate) fn browser_fingerprint(key: &Keyring, secret: &str) -> Fingerprint {
     Fingerprint(key.keyed_hash(b"revoq: console", secret.as_bytes()))
 }

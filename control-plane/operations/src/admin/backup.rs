@@ -145,6 +145,9 @@ impl AdminOperations {
                     done => done.map(drop),
                 }
             }
+            Operation::RotateKey { .. } => {
+                self.rotate_key(permit.caller(), v1::RotateKeyRequest {}).await.map(drop)
+            }
             operation => match self.change(permit, operation).await?.certificate {
                 Some(id) => self.link_certificate(permit, id).await,
                 None => Ok(()),

@@ -21,6 +21,7 @@ mod effective_state;
 mod explain;
 mod first_use;
 mod idempotency;
+mod keys;
 mod links;
 mod messages;
 mod nodes;
@@ -56,7 +57,7 @@ use revoq_credentials::settings::format_duration;
 use revoq_credentials::{
     AppliedCommand, Command, IdempotentRequest, Millis, Operation, Outcome, Refusal, Revision, TenantName,
 };
-use revoq_pki::KeyEncryptionKey;
+use revoq_pki::Keyring;
 use revoq_pki::signer::{ClusterAuthority, SealedKeySigner};
 use revoq_proto::secret::Secret;
 use revoq_proto::v1;
@@ -95,7 +96,7 @@ pub struct AdminOperations {
     ended: CancellationToken,
     pub(crate) access: Arc<AccessControl>,
     signer: SealedKeySigner,
-    pub(crate) key_encryption_key: Arc<KeyEncryptionKey>,
+    pub(crate) key_encryption_key: Arc<Keyring>,
     /// The replicas' secret, from which the key of a backup is derived.
     secret: Option<Secret>,
     /// The address of this replica's console, once it is being served.
@@ -108,7 +109,7 @@ impl AdminOperations {
     pub fn new(
         plane: &ControlPlane,
         access: Arc<AccessControl>,
-        key_encryption_key: Arc<KeyEncryptionKey>,
+        key_encryption_key: Arc<Keyring>,
         secret: Option<Secret>,
         console: Arc<OnceLock<String>>,
     ) -> AdminOperations {

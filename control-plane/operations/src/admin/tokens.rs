@@ -11,7 +11,7 @@ use revoq_credentials::query::TokenFilter;
 use revoq_credentials::{
     Fingerprint, NewToken, Operation, Selector, Token, TokenId, TokenText, Transition, Username, query,
 };
-use revoq_pki::KeyEncryptionKey;
+use revoq_pki::Keyring;
 use revoq_proto::convert::values::optional_time;
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
@@ -26,7 +26,7 @@ use crate::access::AuthorizationProof;
 const RANDOM_BYTES: usize = 24;
 
 /// Returns the fingerprint that identifies a token among the credentials.
-pub(crate) fn fingerprint(key: &KeyEncryptionKey, text: &str) -> Fingerprint {
+pub(crate) fn fingerprint(key: &Keyring, text: &str) -> Fingerprint {
     Fingerprint(key.keyed_hash(b"revoq: tokens", text.as_bytes()))
 }
 
@@ -160,12 +160,9 @@ mod tests {
         let (one, other) = (new_token()?, new_token()?);
         assert_eq!(one.as_str().len(), 32);
         assert_ne!(one, other);
-        let key = KeyEncryptionKey::generate()?;
+        let key = Keyring::generate()?;
         assert_eq!(fingerprint(&key, one.as_str()), fingerprint(&key, one.as_str()));
-        assert_ne!(
-            fingerprint(&key, one.as_str()),
-            fingerprint(&KeyEncryptionKey::generate()?, one.as_str())
-        );
+        assert_ne!(fingerprint(&key, one.as_str()), fingerprint(&Keyring::generate()?, one.as_str()));
         Ok(())
     }
 }

@@ -72,7 +72,7 @@ impl NodeOperations {
         let certificates = if request.offer.is_empty() {
             self.issue_node_certificate(&reader, &parsed)?
         } else {
-            self.open_offer(request)?
+            self.open_offer(request, &parsed.public_key)?
         };
         drop(reader);
         if request.prepare {
@@ -126,7 +126,7 @@ impl NodeOperations {
             }
             Err(Error::Refused(refusal)) => {
                 let row = query::node_by_fingerprint(&self.operations.state.read().await?, &fingerprint)?;
-                row.map(|row| row.id).ok_or(Error::Refused(refusal))
+                row.filter(|row| row.kind == parsed.kind).map(|row| row.id).ok_or(Error::Refused(refusal))
             }
             Err(error) => Err(error),
         }
@@ -149,11 +149,16 @@ impl NodeOperations {
         Ok(response)
     }
 
-    fn open_offer(&self, request: &v1::JoinRequest) -> Result<Vec<Bytes>, Error> {
+    /// Anyone with a retired keyring can forge an offer. The certificate must therefore be for the caller's key,
+    /// or the caller could pose as a replica that repeats its join, and receive the current keyring.
+    fn open_offer(&self, request: &v1::JoinRequest, key: &PublicKey) -> Result<Vec<Bytes>, Error> {
         let opened = self.offer_key(request)?.open(&request.offer).ok();
         let response = opened.and_then(|plain| v1::JoinResponse::decode(plain.as_slice()).ok());
         let remedy = "send the same request for which this cluster made the offer";
-        response.map(|response| response.certificates).ok_or_else(|| Error::invalid("offer", "…", remedy))
+        response
+            .map(|response| response.certificates)
+            .filter(|chain| chain.first().is_some_and(|leaf| key.is_certified_by(leaf)))
+            .ok_or_else(|| Error::invalid("offer", "…", remedy))
     }
 
     fn offer_key(&self, request: &v1::JoinRequest) -> Result<KeyEncryptionKey, Error> {
@@ -171,7 +176,8 @@ impl NodeOperations {
     ) -> Result<v1::JoinResponse, Error> {
         response.cluster = query::cluster(reader)?.map(|cluster| cluster.name).unwrap_or_default();
         if kind == NodeKind::Replica {
-            response.key_encryption_key = self.operations.key_encryption_key.bytes().to_vec().into();
+            let keyring = self.operations.key_encryption_key.export(query::sealing_keys(reader)?)?;
+            response.key_encryption_key = keyring.to_vec().into();
             let nodes = query::nodes(reader)?;
             let replicas = nodes.iter().filter(|node| node.kind == NodeKind::Replica);
             response.replicas = replicas.map(v1::Replica::from).collect();

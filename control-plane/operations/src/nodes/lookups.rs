@@ -7,7 +7,7 @@ use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
 use revoq_credentials::{
     Fingerprint, Password, TenantName, TokenText, UnregisteredCertificate, Username, Verifier, query,
 };
-use revoq_pki::KeyEncryptionKey;
+use revoq_pki::Keyring;
 use revoq_proto::convert::{parse, values};
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -146,7 +146,7 @@ impl NodeOperations {
 
 /// Returns a fake verifier for a username that has no password. It is the same on every call and every node,
 /// so the challenge does not reveal whether the user exists (RFC 5802 section 9).
-fn fake_verifier(key: &KeyEncryptionKey, tenant: &TenantName, username: &Username) -> v1::Verifier {
+fn fake_verifier(key: &Keyring, tenant: &TenantName, username: &Username) -> v1::Verifier {
     let named = format!("{tenant}/{username}");
     let salt = key.keyed_hash(b"revoq: salts of usernames without a password", named.as_bytes());
     v1::Verifier {
@@ -162,14 +162,14 @@ mod tests {
 
     #[test]
     fn fake_salts_are_stable_and_differ_by_user_tenant_and_key() -> Result<(), Error> {
-        let (one, other) = (KeyEncryptionKey::generate()?, KeyEncryptionKey::generate()?);
-        let of = |key: &KeyEncryptionKey, tenant: &str, username: &str| -> Result<v1::Verifier, Error> {
+        let (one, other) = (Keyring::generate()?, Keyring::generate()?);
+        let of = |key: &Keyring, tenant: &str, username: &str| -> Result<v1::Verifier, Error> {
             Ok(fake_verifier(key, &tenant.parse()?, &username.parse()?))
         };
         let first = of(&one, "default", "pump")?;
         assert_eq!((first.salt.len(), first.iterations), (SALT_BYTES_DEFAULT, ITERATIONS_DEFAULT));
         assert!(first.stored_key.is_empty() && first.server_key.is_empty());
-        let again = KeyEncryptionKey::from_bytes(one.bytes())?;
+        let again = Keyring::decode(&one.encode())?;
         assert_eq!(of(&again, "default", "pump")?, first);
         for different in
             [of(&one, "default", "valve")?, of(&one, "t1", "pump")?, of(&other, "default", "pump")?]

@@ -14,6 +14,7 @@ use super::{
     LeafProfile, PublicKey, SealedKeySigner, SubjectAltName, random_serial, signing_error,
 };
 use crate::error::Error;
+use crate::seal::Seal;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const ROOT_TTL_MS: u64 = 20 * 365 * DAY_MS;
@@ -86,6 +87,12 @@ impl ClusterAuthority {
             .ok_or_else(|| Error::corrupt("the cluster authority", "the issuing certificate is truncated"))?;
         let (issuing, sealed_key) = (issuing.to_vec(), sealed_key.to_vec());
         Ok(ClusterAuthority { signer, root: cluster.authority_der.clone(), issuing, sealed_key })
+    }
+
+    /// Returns the row's `sealed_authority_key` under another key.
+    pub fn reseal(cluster: &Cluster, old: &dyn Seal, new: &dyn Seal) -> Result<Vec<u8>, Error> {
+        let (issuing, sealed_key) = unpack(&cluster.sealed_authority_key).ok_or(Error::Sealed)?;
+        Ok(pack(issuing, &new.seal(&old.open(sealed_key)?)?))
     }
 
     /// Returns the root certificate, in DER.

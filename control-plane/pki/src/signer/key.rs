@@ -35,6 +35,12 @@ impl PublicKey {
         let algorithm = algorithm(field, spki)?;
         Ok(PublicKey { algorithm, bits: spki.subject_public_key.data.to_vec() })
     }
+
+    /// Whether a certificate, in DER, is for this key.
+    pub fn is_certified_by(&self, certificate: &[u8]) -> bool {
+        x509_parser::parse_x509_certificate(certificate)
+            .is_ok_and(|(_, parsed)| parsed.public_key().raw == self.subject_public_key_info().as_slice())
+    }
 }
 
 impl PublicKeyData for PublicKey {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rcgen::{CertificateParams, DistinguishedName, DnType};
 use revoq_credentials::features;
-use revoq_pki::KeyEncryptionKey;
+use revoq_pki::Keyring;
 use revoq_pki::signer::{GeneratedKey, signing_error};
 use revoq_proto::client::{ControlChannel, Identity, Options, Persistence, Tls};
 use revoq_proto::token::JoinToken;
@@ -57,9 +57,9 @@ impl JoiningReplica {
             key_pem: pem::encode(pem::PRIVATE_KEY, &self.key.private()),
             authority_pem: pem::encode(pem::CERTIFICATE, &response.cluster_authority),
         };
-        let key_encryption_key = KeyEncryptionKey::from_bytes(&response.key_encryption_key)
+        let keyring = Keyring::decode(&response.key_encryption_key)
             .map_err(|_| Error::Join("the response has no key-encryption key".to_owned()))?;
-        data.write_key_encryption_key(&key_encryption_key)?;
+        data.write_keyring(&keyring.encode())?;
         data.write_identity(&identity)?;
         let member = member(response.node, response.cluster);
         data.complete(&member)?;

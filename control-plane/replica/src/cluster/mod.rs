@@ -4,6 +4,7 @@ pub mod backup;
 pub mod bootstrap;
 pub mod features;
 pub mod join;
+pub mod keys;
 pub mod maintenance;
 pub mod membership;
 pub(crate) mod mesh;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 
 use revoq_consensus::Status;
 use revoq_credentials::{Command, IdempotentRequest, Operation, Outcome, Refusal, Revision, query};
-use revoq_pki::Seal;
+use revoq_pki::Keyring;
 use revoq_proto::v1;
 
 use crate::error::Error;
@@ -45,7 +46,9 @@ pub struct Cluster {
     pub state: Arc<CredentialState>,
     pub fencing: Arc<Fencing>,
     pub messages: Arc<dyn HostedGroup>,
-    pub seal: Arc<dyn Seal>,
+    pub seal: Arc<Keyring>,
+    /// The shared secrets that this replica accepts.
+    pub secrets: v1::SecretDigests,
 }
 
 impl Cluster {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use revoq_credentials::key_rotation::SealingKeyId;
 use revoq_credentials::{Operation, query};
 use revoq_pki::fresh_ticket_keys;
 use tokio::time::sleep;
@@ -34,9 +35,10 @@ impl Cluster {
         }
     }
 
-    async fn rotate_ticket_keys(&self) -> Result<(), Error> {
+    pub(super) async fn rotate_ticket_keys(&self) -> Result<(), Error> {
         let Some(old) = query::ticket_keys(&self.state.stale_read()?)? else { return Ok(()) };
-        let keys = fresh_ticket_keys(self.seal.as_ref(), Some(&old))?;
+        // With the same key, the command is refused if a key rotation has just dropped the old list.
+        let keys = fresh_ticket_keys(&self.seal.key(SealingKeyId::of(&old.0))?, Some(&old))?;
         self.propose(ACTOR, Operation::RotateTicketKeys { keys }).await??;
         Ok(())
     }

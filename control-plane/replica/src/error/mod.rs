@@ -253,6 +253,7 @@ impl From<revoq_pki::Error> for Error {
             revoq_pki::Error::Corrupt { what, detail } => Error::corrupt(what, detail),
             revoq_pki::Error::Read(error) => Error::Read(error),
             revoq_pki::Error::Sealed => Error::Sealed,
+            revoq_pki::Error::MissingKey(_) => Error::Unavailable(error.to_string()),
             revoq_pki::Error::Randomness => Error::Randomness,
             revoq_pki::Error::Signing(text) => Error::Signing(text),
         }

@@ -27,7 +27,7 @@ pub struct PeerClients {
     dial: Arc<dyn Dial>,
     /// Runs the connections, even those that a task of the message log uses first.
     runtime: Handle,
-    channels: Mutex<HashMap<String, PeerClient<Channel>>>,
+    channels: Mutex<HashMap<String, Channel>>,
 }
 
 impl PeerClients {
@@ -41,20 +41,23 @@ impl PeerClients {
     }
 
     pub fn client(&self, address: &str) -> Result<PeerClient<Channel>, Status> {
+        Ok(PeerClient::new(self.channel(address)?)
+            .max_decoding_message_size(GRPC_MESSAGE_MAX)
+            .max_encoding_message_size(GRPC_MESSAGE_MAX))
+    }
+
+    pub(crate) fn channel(&self, address: &str) -> Result<Channel, Status> {
         let mut channels = self.channels.lock();
-        if let Some(client) = channels.get(address) {
-            return Ok(client.clone());
+        if let Some(channel) = channels.get(address) {
+            return Ok(channel.clone());
         }
         let _runtime = self.runtime.enter();
         let channel = self.dial.channel(address).map_err(|error| Status::unavailable(error.to_string()))?;
-        let client = PeerClient::new(channel)
-            .max_decoding_message_size(GRPC_MESSAGE_MAX)
-            .max_encoding_message_size(GRPC_MESSAGE_MAX);
         if channels.len() >= CHANNELS_MAX {
             channels.clear();
         }
-        channels.insert(address.to_owned(), client.clone());
-        Ok(client)
+        channels.insert(address.to_owned(), channel.clone());
+        Ok(channel)
     }
 }
 

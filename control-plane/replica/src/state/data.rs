@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `node.toml` | cluster, node id, name and address; written last, so it marks the directory complete |
 //! | `authority.pem`, `certificate.pem`, `key.pem` | the replica's trust anchor and identity |
-//! | `key-encryption-key` | seals signing keys; the same on every replica |
+//! | `key-encryption-key` | the [`Keyring`], which seals signing keys; the same on every replica |
 //! | `state/` | `RocksDB`: log and state machine |
 //! | `clock.toml` | the last verified cluster time, against which the clock is checked after a restart |
 //! | `administrator.toml` | the first administrator's bundle, on the replica that bootstrapped the cluster |
@@ -26,7 +26,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use revoq_consensus::Store;
-use revoq_pki::KeyEncryptionKey;
+use revoq_pki::Keyring;
 use revoq_proto::client::Identity;
 use revoq_proto::pem;
 use serde::de::DeserializeOwned;
@@ -241,15 +241,15 @@ impl DataDirectory {
         })
     }
 
-    pub(crate) fn write_key_encryption_key(&self, key: &KeyEncryptionKey) -> Result<(), Error> {
-        self.write(KEY_ENCRYPTION_KEY, PRIVATE, key.bytes())
+    pub(crate) fn write_keyring(&self, encoded: &[u8]) -> Result<(), Error> {
+        self.write(KEY_ENCRYPTION_KEY, PRIVATE, encoded)
     }
 
-    pub fn key_encryption_key(&self) -> Result<KeyEncryptionKey, Error> {
+    pub fn keyring(&self) -> Result<Keyring, Error> {
         let path = self.path.join(KEY_ENCRYPTION_KEY);
         let bytes = Zeroizing::new(fs::read(&path).map_err(Error::file(&path))?);
-        KeyEncryptionKey::from_bytes(&bytes)
-            .map_err(|_| Error::corrupt(path.display().to_string(), "expected 32 bytes"))
+        Keyring::decode(&bytes)
+            .map_err(|_| Error::corrupt(path.display().to_string(), "copy this file from another replica"))
     }
 
     /// Writes the first administrator's bundle.
@@ -347,10 +347,10 @@ mod tests {
         let path = root.path().join("a/b");
         let data = DataDirectory::open(&path)?;
         assert_eq!(data.member()?, None);
-        let key = KeyEncryptionKey::generate()?;
+        let key = Keyring::generate()?;
         let text = |text: &str| text.to_owned();
         let identity = Identity { certificates_pem: text("c"), key_pem: text("k"), authority_pem: text("a") };
-        data.write_key_encryption_key(&key)?;
+        data.write_keyring(&key.encode())?;
         data.write_identity(&identity)?;
         data.write_administrator("bundle")?;
         data.write_root_key(b"root")?;
@@ -362,7 +362,7 @@ mod tests {
         let again = DataDirectory::open(&path)?;
         assert_eq!(again.member()?, Some(member()));
         assert_eq!(again.identity()?, identity);
-        assert_eq!(again.key_encryption_key()?.bytes(), key.bytes());
+        assert_eq!(again.keyring()?.encode(), key.encode());
         Ok(())
     }
 

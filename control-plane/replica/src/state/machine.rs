@@ -8,12 +8,13 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use revoq_api::is_broker_node;
 use revoq_consensus::{Applied, Features, Machine};
+use revoq_credentials::key_rotation::{KeyRotationStep, SealingKeyId};
 use revoq_credentials::node_fence::NODE_FENCE_ACTION;
 use revoq_credentials::{
     Change, Command, Event, Feature, Operation, Outcome, Refusal, Revision, SealedTicketKeys, apply, query,
 };
 use revoq_lease::MonotonicTime;
-use revoq_pki::{Seal, open_ticket_keys};
+use revoq_pki::{Keyring, open_ticket_keys};
 use revoq_proto::convert::event_for_broker;
 use revoq_rows::{ReadError, Reader};
 use tokio::sync::watch;
@@ -117,14 +118,14 @@ impl ChangeTracker {
 pub struct CredentialStateMachine {
     feed: Arc<EventFeed>,
     marks: Arc<ChangeTracker>,
-    seal: Arc<dyn Seal>,
+    seal: Arc<Keyring>,
     features: Arc<Features>,
 }
 
 impl CredentialStateMachine {
     /// Creates a state machine that publishes to `feed` and records the required features in `features`.
-    /// `seal` decrypts ticket keys for brokers.
-    pub fn new(feed: Arc<EventFeed>, seal: Arc<dyn Seal>, features: Arc<Features>) -> CredentialStateMachine {
+    /// `seal` decrypts ticket keys for brokers, and is told which key is current.
+    pub fn new(feed: Arc<EventFeed>, seal: Arc<Keyring>, features: Arc<Features>) -> CredentialStateMachine {
         CredentialStateMachine { feed, marks: Arc::default(), seal, features }
     }
 
@@ -155,6 +156,10 @@ impl CredentialStateMachine {
     /// Decrypts ticket keys for brokers. Returns `None` if this replica's key cannot decrypt them.
     pub fn open(&self, sealed: &SealedTicketKeys) -> Option<revoq_proto::v1::TicketKeys> {
         let opened = open_ticket_keys(self.seal.as_ref(), sealed);
+        if let Err(revoq_pki::Error::MissingKey(_)) = opened {
+            // Either the ticket keys are outdated, or `cluster::keys` will fetch the key and replace them.
+            return None;
+        }
         opened.inspect_err(|error| warn!(%error, "cannot decrypt ticket keys for the brokers")).ok()
     }
 }
@@ -176,6 +181,12 @@ impl Machine for CredentialStateMachine {
         let done = apply(reader, Revision(index), &command)?;
         for feature in command.features() {
             self.put_in_use(feature);
+        }
+        if let Operation::RotateKey { step: KeyRotationStep::Activate { ticket_keys, .. } } =
+            &command.operation
+            && done.result.is_ok()
+        {
+            self.seal.activate(SealingKeyId::of(&ticket_keys.0));
         }
         let nodes = matches!(
             command.operation,
@@ -203,6 +214,7 @@ impl Machine for CredentialStateMachine {
 
     fn restored(&self, applied: u64, state: &dyn Reader) -> Result<(), ReadError> {
         self.features.need(query::features(state)?);
+        self.seal.activate(query::sealing_keys(state)?.current);
         self.marks.nodes.send_replace(applied);
         self.marks.restored.fetch_add(1, Ordering::SeqCst);
         self.feed.restored(applied);
@@ -234,14 +246,9 @@ mod tests {
     use revoq_rows::MemoryStore;
 
     use super::*;
-    use revoq_pki::KeyEncryptionKey;
 
     fn machine() -> Result<CredentialStateMachine, crate::Error> {
-        Ok(CredentialStateMachine::new(
-            Arc::default(),
-            Arc::new(KeyEncryptionKey::generate()?),
-            Arc::default(),
-        ))
+        Ok(CredentialStateMachine::new(Arc::default(), Arc::new(Keyring::generate()?), Arc::default()))
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod events;
 mod fences;
 mod guard;
 mod issue;
+mod keys;
 mod labels;
 mod map_entries;
 mod membership;
@@ -96,6 +97,7 @@ fn routes() -> OpenApiRouter<RestState> {
         nodes: drain, undrain, rebalance, declare_dead;
         membership: create_join_token, remove_node, resize;
         events: events;
+        keys: keys, rotate_key;
         backups: backup;
     }
 }

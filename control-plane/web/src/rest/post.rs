@@ -26,8 +26,9 @@ pub(super) const IDEMPOTENCY_KEY_MAX: usize = 255;
 pub(super) fn is_idempotent(path: &str) -> bool {
     use AdminAction::{
         CreateJoinToken, DeclareNodeDead, DisconnectSessions, IssueAdministrator, Publish, Rebalance,
+        RotateKey,
     };
-    [CreateJoinToken, DeclareNodeDead, DisconnectSessions, IssueAdministrator, Publish, Rebalance]
+    [CreateJoinToken, RotateKey, DeclareNodeDead, DisconnectSessions, IssueAdministrator, Publish, Rebalance]
         .iter()
         .all(|action| action.path() != path)
 }

@@ -3,7 +3,7 @@
 //! A backup file consists of a line of text ([`Summary`](revoq_proto::backup::Summary)), a salt, and
 //! [sealed](seal) chunks, which can be decrypted only with the replicas' secret:
 //!
-//! 1. the key-encryption key;
+//! 1. the [keyring](revoq_pki::Keyring);
 //! 2. the rows of the credential state at one revision, in one or more chunks;
 //! 3. in version 2, an empty chunk followed by the rows of the message log at one index.
 //!

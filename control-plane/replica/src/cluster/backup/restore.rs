@@ -9,7 +9,7 @@ use revoq_api::AuthenticatedCaller;
 use revoq_consensus::{Beginning, StateReader, Store};
 use revoq_credentials::{Command, Millis, NodeId, Operation, Outcome, Revision, apply, features, query};
 use revoq_pki::signer::{ClusterAuthority, ClusterRole, SealedKeySigner};
-use revoq_pki::{KeyEncryptionKey, fresh_ticket_keys};
+use revoq_pki::{Keyring, fresh_ticket_keys};
 use revoq_proto::backup::Summary;
 use revoq_proto::secret::Secret;
 use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
@@ -43,10 +43,10 @@ pub async fn restore(
     let file = File::open(path).map_err(Error::file(path))?;
     let (summary, mut chunks) = BackupDecryptor::new(secret, BufReader::new(file)).map_err(unusable(path))?;
     let key = Zeroizing::new(chunks.next().map_err(unusable(path))?.unwrap_or_default());
-    let key = Arc::new(KeyEncryptionKey::from_bytes(&key)?);
+    let key = Arc::new(Keyring::decode(&key)?);
     info!(backup = %path.display(), time = %summary.header.time, messages = summary.messages.is_some(), "restoring");
     data.begin_bootstrap()?;
-    data.write_key_encryption_key(&key)?;
+    data.write_keyring(&key.encode())?;
 
     let store = Store::open_with(data.state(), memory.credential_store())?;
     let begin = |reader: &StateReader| {
@@ -113,7 +113,7 @@ impl Iterator for BackupSectionReader<'_> {
 struct RestoreBootstrapper<'a> {
     roster: Option<&'a Roster>,
     data: &'a DataDirectory,
-    key: Arc<KeyEncryptionKey>,
+    key: Arc<Keyring>,
     now: Millis,
 }
 
@@ -134,6 +134,7 @@ impl RestoreBootstrapper<'_> {
         }
         let cluster =
             query::cluster(reader)?.ok_or_else(|| Error::corrupt("the backup", "it has no cluster"))?;
+        key.activate(query::sealing_keys(reader)?.current);
         let ticket_keys = fresh_ticket_keys(key.as_ref(), None)?;
         let authority = ClusterAuthority::open(SealedKeySigner::new(key), &cluster)?;
         let replica = IssuedIdentity::new(&authority, ClusterRole::Replica, &member.name, None, now)?;

@@ -109,7 +109,8 @@ impl<R: BufRead> BackupDecryptor<R> {
     }
 }
 
-const DECRYPTION_FAILED: &str = "the file was modified, or the backup was taken with a different `secret`";
+const DECRYPTION_FAILED: &str = "the file was modified, or the backup was taken with a different `secret`; if the \
+     secret was rotated since, set `restore_secret` to the earlier one";
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 fn describe_read_error(error: std::io::Error) -> String {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use revoq_consensus::StateReader;
 use revoq_credentials::{Millis, query};
-use revoq_pki::KeyEncryptionKey;
+use revoq_pki::Keyring;
 use revoq_proto::backup::{Header, Summary};
 use revoq_proto::secret::Secret;
 use revoq_proto::v1::BackupPart;
@@ -33,12 +33,7 @@ pub struct BackupContents {
 }
 
 /// Streams a backup. Rows are read only as fast as the caller consumes the parts.
-pub fn take(
-    contents: BackupContents,
-    key: Arc<KeyEncryptionKey>,
-    secret: Secret,
-    now: Millis,
-) -> BackupStream {
+pub fn take(contents: BackupContents, key: Arc<Keyring>, secret: Secret, now: Millis) -> BackupStream {
     let (sender, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     tokio::task::spawn_blocking(move || {
         if let Err(error) = write(contents, &key, &secret, now, &sender) {
@@ -51,11 +46,12 @@ pub fn take(
 
 fn write(
     BackupContents { credentials, messages }: BackupContents,
-    key: &KeyEncryptionKey,
+    key: &Keyring,
     secret: &Secret,
     time: Millis,
     parts: &mpsc::Sender<Result<BackupPart, Status>>,
 ) -> Result<(), Error> {
+    let keyring = key.export(query::sealing_keys(&credentials)?)?;
     let header = Header {
         cluster: query::cluster(&credentials)?.map(|cluster| cluster.name).unwrap_or_default(),
         revision: credentials.applied(),
@@ -66,7 +62,7 @@ fn write(
     let (sealer, start) = BackupEncryptor::new(secret, &summary)?;
     let mut writer = BackupWriter { sealer, parts };
     writer.send(start.into(), false)?;
-    writer.chunk(key.bytes().to_vec(), false)?;
+    writer.chunk(keyring.to_vec(), false)?;
     writer.rows(&credentials, messages.is_none())?;
     // Writing the message log can take minutes, and an open reader would pin the credential state meanwhile.
     drop(credentials);

@@ -7,7 +7,7 @@ use revoq_pki::signer::{
     ClusterAuthority, ClusterCertificateRequest, ClusterRole, GeneratedKey, SealedKeySigner,
     new_cluster_authority,
 };
-use revoq_pki::{KeyEncryptionKey, fresh_ticket_keys};
+use revoq_pki::{Keyring, fresh_ticket_keys};
 use revoq_proto::client::Identity;
 use revoq_proto::context::Bundle;
 use revoq_proto::pem;
@@ -38,8 +38,8 @@ pub fn create_cluster(
     now: Millis,
 ) -> Result<NewCluster, Error> {
     data.begin_bootstrap()?;
-    let key_encryption_key = Arc::new(KeyEncryptionKey::generate()?);
-    let signer = SealedKeySigner::new(key_encryption_key.clone());
+    let keyring = Arc::new(Keyring::generate()?);
+    let signer = SealedKeySigner::new(keyring.clone());
     let name = name.unwrap_or(CLUSTER).to_owned();
     let created = new_cluster_authority(&signer, &name, now)?;
     let authority = ClusterAuthority::open(signer, &created.cluster)?;
@@ -49,7 +49,7 @@ pub fn create_cluster(
     let first = ClusterRole::Administrator(Role::Administrator);
     let administrator =
         IssuedIdentity::new(&authority, first, ADMINISTRATOR, Some(ADMINISTRATOR_TTL_MS), now)?;
-    data.write_key_encryption_key(&key_encryption_key)?;
+    data.write_keyring(&keyring.encode())?;
     data.write_root_key(&created.root_key)?;
     data.write_identity(&replica.identity(&authority))?;
     let endpoints = roster.map(Roster::addresses);
@@ -66,7 +66,7 @@ pub fn create_cluster(
             tenant: None,
             shows: None,
         },
-        ticket_keys: fresh_ticket_keys(key_encryption_key.as_ref(), None)?,
+        ticket_keys: fresh_ticket_keys(keyring.as_ref(), None)?,
         cluster: created.cluster,
     };
     Ok(NewCluster { member, initialize })

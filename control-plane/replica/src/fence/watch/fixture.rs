@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use revoq_consensus::{Dial, Leadership, Machine as _};
 use revoq_credentials::{Change, Event, Millis, NodeId, Revision, SealedTicketKeys, Settings};
 use revoq_lease::{BrokerNodeRow, LeadershipProof, MonotonicTime};
-use revoq_pki::KeyEncryptionKey;
+use revoq_pki::Keyring;
 use revoq_proto::v1;
 use revoq_proto::v1::broker_message::{Ack, Cut, Hello, Message, Renew};
 use revoq_proto::v1::control_message::Message as ToBroker;
@@ -152,7 +152,7 @@ impl TestReplica {
     /// Creates a fixture that takes its snapshots from `state`.
     pub(crate) fn of_state(state: Option<fn() -> MemoryStore>) -> TestReplica {
         let feed = Arc::new(EventFeed::new(8, 1_000_000));
-        let seal = Arc::new(KeyEncryptionKey::generate().expect("randomness"));
+        let seal = Arc::new(Keyring::generate().expect("randomness"));
         let machine = Arc::new(CredentialStateMachine::new(Arc::clone(&feed), seal, Arc::default()));
         let backend = Arc::new(TestBackend {
             machine: Arc::clone(&machine),
