@@ -39,6 +39,7 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("http", &["node"]),
+    ("expiry", &["transport"]),
     ("drain", &["access", "config"]),
     (
         "broker",
@@ -46,6 +47,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "config",
             "drain",
             "error",
+            "expiry",
             "http",
             "identity",
             "listeners",

@@ -142,7 +142,7 @@ impl RowGenerator {
                 b"an" => self.audit.push_back((key, value)),
                 // Buffering the DER would double the memory, so `with_der` generates it again.
                 b"cx" => self.tables.entry(table).or_default().push(&key, &n.to_ne_bytes()),
-                b"ca" | b"cd" | b"ce" | b"cf" | b"ci" | b"cn" | b"ct" | b"de" | b"dn" | b"dx" => {
+                b"ca" | b"cd" | b"ce" | b"cf" | b"ci" | b"cn" | b"ct" | b"de" | b"dn" | b"dx" | b"ex" => {
                     self.tables.entry(table).or_default().push(&key, &value);
                 }
                 _ => self.shared.commit(&[Write::Put(key, value)]),

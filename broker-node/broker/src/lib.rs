@@ -23,6 +23,7 @@ mod config;
 mod connection;
 mod drain;
 mod error;
+mod expiry;
 mod http;
 mod identity;
 mod listeners;

@@ -80,6 +80,7 @@ impl TopLevelCommand {
                 | TopLevelCommand::Console
                 | TopLevelCommand::Tenant(_)
                 | TopLevelCommand::Audit(audit::AuditCommand::Verify(_) | audit::AuditCommand::Replay(_))
+                | TopLevelCommand::Audit(audit::AuditCommand::Export { .. } | audit::AuditCommand::Prune(_))
                 | TopLevelCommand::Watch(_)
                 | TopLevelCommand::Completion(_)
         ) || matches!(self, TopLevelCommand::Setting(setting) if !setting.applies_to_tenants())

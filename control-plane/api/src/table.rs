@@ -194,6 +194,17 @@ macro_rules! for_each_operation {
                 rpc List as ListAudit(ListAuditRequest) -> ListAuditResponse
                     [Auditor, Visible(tenant), GET "/audit"];
             }
+            AuditRetention {
+                rpc Prune as PruneAudit(PruneAuditRequest) -> PruneAuditResponse
+                    [Administrator, Cluster, POST "/audit/prune"] dry_run;
+            }
+            Expiry {
+                rpc List as ListExpiring(ListExpiringRequest) -> ListCertificatesResponse
+                    [Auditor, Tenant(list), GET "/certificates"];
+                rpc ReissueAdministrator as ReissueAdministrator(ReissueAdministratorRequest)
+                    -> IssueAdministratorResponse
+                    [Administrator, Visible, POST "/administrators/{name}/reissue"];
+            }
             Backups {
                 rpc Replay as Replay(ReplayRequest) -> ReplayResponse
                     [Administrator, Cluster];

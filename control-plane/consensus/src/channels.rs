@@ -29,6 +29,11 @@ pub trait Dial: Send + Sync + 'static {
     /// # Errors
     /// Fails if the address is invalid.
     fn channel(&self, address: &str) -> Result<Channel, Error>;
+
+    /// Returns a number that changes when earlier channels must be replaced, such as after a certificate renewal.
+    fn generation(&self) -> u64 {
+        0
+    }
 }
 
 /// Configures an endpoint for replica traffic: no delay for small messages, and keepalives to detect dead
@@ -60,7 +65,7 @@ pub(crate) struct ReplicaChannels {
     features: Arc<Features>,
     /// The group's runtime. A channel runs where it was created, which must not depend on its first user.
     runtime: Handle,
-    open: Mutex<HashMap<(String, TrafficClass), RaftClient<Channel>>>,
+    open: Mutex<HashMap<(String, TrafficClass, u64), RaftClient<Channel>>>,
 }
 
 impl ReplicaChannels {
@@ -74,7 +79,8 @@ impl ReplicaChannels {
         class: TrafficClass,
     ) -> Result<RaftClient<Channel>, CallError> {
         let mut open = self.open.lock();
-        let key = (address.to_owned(), class);
+        let generation = self.dial.generation();
+        let key = (address.to_owned(), class, generation);
         if let Some(client) = open.get(&key) {
             return Ok(client.clone());
         }
@@ -83,6 +89,7 @@ impl ReplicaChannels {
         let client = RaftClient::new(channel)
             .max_decoding_message_size(MESSAGE_SIZE_MAX)
             .max_encoding_message_size(MESSAGE_SIZE_MAX);
+        open.retain(|(.., created_in), _| *created_in == generation);
         open.insert(key, client.clone());
         Ok(client)
     }

@@ -138,6 +138,12 @@ async fn metrics(State(pages): State<HttpState>) -> impl IntoResponse {
     gauges.leader.set(i64::from(status.leader == Some(status.node)));
     gauges.ready.set(i64::from(pages.health.probe(false).is_none()));
     gauges.term.set(count(status.term));
+    gauges.expiry.update(&pages.plane.expiry);
+    if let Ok(reader) = pages.plane.state.stale_read()
+        && let (Ok(Some(last)), Ok(pruned)) = (query::audit_head(&reader), query::audit_pruned(&reader))
+    {
+        gauges.audit_entries.set(count(last.number - pruned.number));
+    }
     gauges.applied.set(count(status.applied));
     gauges.committed.set(count(status.committed));
     gauges.members.set(i64::try_from(status.members.len()).unwrap_or(i64::MAX));

@@ -10,6 +10,7 @@
 mod catch_up;
 mod config;
 mod discovery;
+mod expiry_metrics;
 mod grpc;
 mod health;
 mod http;

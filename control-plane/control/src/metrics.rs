@@ -14,6 +14,7 @@ use revoq_operations::OperationMetrics;
 use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey};
 use revoq_replica::counts::ReplicaCounters;
 
+use crate::expiry_metrics::ExpiryMetrics;
 use crate::key_metrics::KeyMetrics;
 use crate::storage_metrics::StorageMetrics;
 
@@ -64,6 +65,8 @@ pub(crate) struct ReplicaGauges {
     pub(crate) messages_leader: Gauge<i64, AtomicI64>,
     pub(crate) messages_applied: Gauge<i64, AtomicI64>,
     pub(crate) clock_skew: Gauge<f64, AtomicU64>,
+    pub(crate) audit_entries: Gauge<i64, AtomicI64>,
+    pub(crate) expiry: ExpiryMetrics,
     pub(crate) keys: KeyMetrics,
 }
 
@@ -92,6 +95,7 @@ impl Metrics {
         let counts = ReplicaCounters::default();
         counts.register(&mut registry);
         let gauges = ReplicaGauges::default();
+        gauges.expiry.register(&mut registry);
         gauges.keys.register(&mut registry);
         for (name, help, gauge) in [
             ("leader", "1 on the leader", &gauges.leader),
@@ -100,6 +104,7 @@ impl Metrics {
             ("applied_revision", "Revision that this replica has applied", &gauges.applied),
             ("committed_revision", "Revision that this replica knows to be committed", &gauges.committed),
             ("members", "Replicas in the membership", &gauges.members),
+            ("audit_entries", "Entries in the audit log", &gauges.audit_entries),
             ("differing_replicas", "Voters whose state differs from this replica's", &gauges.differing),
             ("watchers", "Broker nodes served by this replica", &gauges.watchers),
             ("usage_dropped", "Usage reports dropped on overflow since startup", &gauges.usage_dropped),

@@ -10,7 +10,6 @@ use revoq_consensus::{Features, Group, Status, Store};
 use revoq_credentials::{NodeKind, Operation, Outcome, features, query};
 use revoq_operations::{AccessControl, AdminOperations, NodeOperations};
 use revoq_pki::{Keyring, SecretServerKey};
-use revoq_proto::client::Identity;
 use revoq_proto::listen::again;
 use revoq_proto::secret::Sharers;
 use revoq_replica::Error;
@@ -21,7 +20,7 @@ use revoq_replica::cluster::join::JoiningReplica;
 use revoq_replica::cluster::{bootstrap, join};
 use revoq_replica::memory::MemoryBudget;
 use revoq_replica::message_log::MessageLog;
-use revoq_replica::peers::MutualTlsDialer;
+use revoq_replica::peers::{MutualTlsDialer, ReplicaIdentity};
 use revoq_replica::plane::{ControlPlane, ControlPlaneDependencies};
 use revoq_replica::state::GROUP;
 use revoq_replica::state::cluster_clock::ClusterClock;
@@ -144,7 +143,7 @@ impl Replica {
         listener: TcpListener,
         address: SocketAddr,
     ) -> Result<Replica, Error> {
-        let identity = data.identity()?;
+        let identity = ReplicaIdentity::new(data.identity()?);
         let key = Arc::new(data.keyring()?);
         let metrics = Arc::new(Metrics::new());
         let tls = acceptor(config, &identity, &clock)?;
@@ -160,7 +159,7 @@ impl Replica {
         let limited = |tcp, tls| TlsListener::new(config, (tcp, tls), cut.clone(), metrics.clone());
         let api: Api = Arc::new(operations.clone());
         let nodes = NodeOperations::new(operations.clone());
-        let web = WebServer::new(config, &api, console, shutdown.clone());
+        let web = WebServer::new(config, &plane, &api, console, shutdown.clone());
         let access =
             GrpcAccess { state: plane.state.clone(), majority, access, metrics: metrics.operations.clone() };
         let services = GrpcServices {
@@ -218,6 +217,7 @@ impl Replica {
         self.plane.cluster.propose(&local, initialize).await??;
         self.plane.cluster.migrate().await?;
         revoq_replica::cluster::node_fencing::enable(&self.plane.cluster).await?;
+        self.plane.cluster.index_expiry().await?;
         let settings = config.settings.iter().cloned();
         let settings = settings.map(|(key, value)| Operation::set_setting(key, Some(value), None));
         let replicas = config.replicas.iter().map(|roster| Operation::Resize { replicas: roster.seats() });
@@ -421,7 +421,7 @@ impl Replica {
 async fn start_plane(
     config: &Config,
     (data, member): (&DataDirectory, &ReplicaMetadata),
-    (identity, key): (Identity, Arc<Keyring>),
+    (identity, key): (ReplicaIdentity, Arc<Keyring>),
     clock: ClusterClock,
     metrics: &Metrics,
 ) -> Result<(Arc<ControlPlane>, Store), Error> {
@@ -570,7 +570,7 @@ async fn with_health_page<T>(
 }
 
 /// Builds the TLS acceptor of the gRPC listener, which validates certificates against cluster time.
-fn acceptor(config: &Config, identity: &Identity, clock: &ClusterClock) -> Result<TlsAcceptor, Error> {
+fn acceptor(config: &Config, identity: &ReplicaIdentity, clock: &ClusterClock) -> Result<TlsAcceptor, Error> {
     let mut tls = tls::server(identity, shared_keys(config)?)?;
     tls.time_provider = Arc::new(tls::ClusterTimeProvider(clock.clone()));
     Ok(TlsAcceptor::from(Arc::new(tls)))

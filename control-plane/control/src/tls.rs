@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use revoq_credentials::x509;
 use revoq_pki::SecretServerKey;
-use revoq_proto::client::Identity;
 use revoq_proto::pem;
 use revoq_proto::secret::Sharers;
 use revoq_replica::Error;
+use revoq_replica::peers::ReplicaIdentity;
 use revoq_replica::state::cluster_clock::ClusterClock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::time_provider::TimeProvider;
 use rustls::version::{TLS12, TLS13};
 use rustls::{
@@ -27,16 +27,19 @@ use rustls::{
 ///
 /// Peers that share a secret use a different server name, which selects the key derived from that secret.
 pub(crate) fn server(
-    identity: &Identity,
+    replica: &ReplicaIdentity,
     shared: Vec<(Sharers, SecretServerKey)>,
 ) -> Result<ServerConfig, Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
+    let identity = replica.current();
     let verifier = PeerVerifier::new(&identity.authority_pem, &provider)?;
     let chain = certificates("certificate.pem", &identity.certificates_pem)?;
     let own = CertifiedKey::from_der(chain, key(&identity.key_pem)?, &provider).map_err(tls)?;
     let shared = shared.into_iter().map(|(sharers, key)| Ok((sharers.name(), certified(key)?)));
-    let keys =
-        SniCertificateResolver { own: Some(Arc::new(own)), shared: shared.collect::<Result<_, Error>>()? };
+    let keys = SniCertificateResolver {
+        own: Some((replica.clone(), own.key)),
+        shared: shared.collect::<Result<_, Error>>()?,
+    };
     let config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13, &TLS12])
         .map_err(tls)?
@@ -87,14 +90,19 @@ impl TimeProvider for ClusterTimeProvider {
 /// Selects the server certificate by SNI.
 #[derive(Debug)]
 struct SniCertificateResolver {
-    own: Option<Arc<CertifiedKey>>,
+    /// A renewal changes the chain, but not the key.
+    own: Option<(ReplicaIdentity, Arc<dyn SigningKey>)>,
     shared: Vec<(&'static str, Arc<CertifiedKey>)>,
 }
 
 impl ResolvesServerCert for SniCertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let shared = self.shared.iter().find(|(name, _)| hello.server_name() == Some(name));
-        shared.map(|(_, key)| key).or(self.own.as_ref()).cloned()
+        shared.map(|(_, key)| key.clone()).or_else(|| {
+            let (identity, key) = self.own.as_ref()?;
+            let chain = identity.chain().ok()?.into_iter().map(CertificateDer::from).collect();
+            Some(Arc::new(CertifiedKey::new(chain, key.clone())))
+        })
     }
 }
 

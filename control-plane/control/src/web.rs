@@ -11,6 +11,8 @@ use axum::Router;
 use revoq_api::Api;
 use revoq_proto::{input, pem};
 use revoq_replica::Error;
+use revoq_replica::expiry::NodeCertificateReports;
+use revoq_replica::plane::ControlPlane;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -41,6 +43,7 @@ fn hosts(config: &Config) -> Arc<[String]> {
 /// The REST API and the console, which share one address.
 pub(crate) struct WebServer {
     router: Router,
+    reports: Arc<NodeCertificateReports>,
     /// Receives the address of the console.
     console: Arc<OnceLock<String>>,
     /// The scheme and host of login links. A host without a port uses the listener's.
@@ -50,6 +53,7 @@ pub(crate) struct WebServer {
 impl WebServer {
     pub(crate) fn new(
         config: &Config,
+        plane: &ControlPlane,
         api: &Api,
         console: Arc<OnceLock<String>>,
         shutdown: CancellationToken,
@@ -57,6 +61,7 @@ impl WebServer {
         let scheme = if config.web_files.is_some() { "https" } else { "http" };
         WebServer {
             router: revoq_web::router(api.clone(), hosts(config), shutdown),
+            reports: plane.expiry.reports.clone(),
             console,
             origin: (scheme, config.console_hosts.first().cloned()),
         }
@@ -92,7 +97,7 @@ impl WebServer {
             return Ok((spawn(tcp, router, shutdown), address));
         };
         let current = Arc::new(ReloadableCertificate { key: ArcSwap::from_pointee(files.read()?) });
-        tokio::spawn(reload_certificate(files, Arc::clone(&current), shutdown.clone()));
+        tokio::spawn(reload_certificate(files, Arc::clone(&current), self.reports, shutdown.clone()));
         let listener = limited(tcp, TlsAcceptor::from(Arc::new(tls(current)?)));
         let accepted = AcceptedConnections { connections: listener.incoming(shutdown.clone()), address };
         Ok((spawn(accepted, router, shutdown), address))
@@ -162,9 +167,11 @@ impl ResolvesServerCert for ReloadableCertificate {
 async fn reload_certificate(
     files: ServerFiles,
     current: Arc<ReloadableCertificate>,
+    reports: Arc<NodeCertificateReports>,
     shutdown: CancellationToken,
 ) {
     loop {
+        reports.set_https_chain(&current.key.load().cert);
         tokio::select! {
             () = sleep(RELOAD_INTERVAL) => {}
             () = shutdown.cancelled() => return,

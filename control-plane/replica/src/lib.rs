@@ -8,6 +8,7 @@
 //! | [`fence`] | `Fencing` | Watch streams, leases and fences |
 //! | [`brokers`] | `BrokerNodes` | Queries and orders to broker nodes |
 //! | [`cluster`] | `Cluster` | Proposals, features, membership, bootstrap and backups |
+//! | [`expiry`] | `ExpiryMonitor` | Certificate expiry, and the renewal of the replica's own certificate |
 //! | [`message_log`] | `MessageLogHost` | The second Raft group and its leader |
 //!
 //! [`plane`] creates the handles and starts their tasks.
@@ -20,6 +21,7 @@ pub mod clock;
 pub mod cluster;
 pub mod counts;
 mod error;
+pub mod expiry;
 pub mod fence;
 pub mod memory;
 pub mod message_log;

@@ -13,6 +13,7 @@ use crate::brokers::BrokerNodes;
 use crate::cluster::{Cluster, keys, maintenance, membership, mesh, node_fencing, removal, stored_fences};
 use crate::counts::ReplicaCounters;
 use crate::error::{Error, STOPPED};
+use crate::expiry::ExpiryMonitor;
 use crate::fence::lease::run_leader_tasks;
 use crate::fence::{Fencing, watch};
 use crate::memory::MemoryBudget;
@@ -48,6 +49,7 @@ pub struct ControlPlane {
     pub brokers: Arc<BrokerNodes>,
     pub cluster: Arc<Cluster>,
     pub messages: Arc<MessageLogHost>,
+    pub expiry: Arc<ExpiryMonitor>,
     pub tasks: Tasks,
     /// The shares of the memory limit.
     pub memory: MemoryBudget,
@@ -75,6 +77,7 @@ impl ControlPlane {
         } = dependencies;
         let feed = Arc::new(feed);
         let to_messages = Arc::new(dial.to_host(message_log::HOST));
+        let identity = dial.identity.clone();
         let dial: Arc<dyn Dial> = Arc::new(dial);
         let features = Arc::clone(&config.features);
         let machine = Arc::new(CredentialStateMachine::new(
@@ -105,6 +108,7 @@ impl ControlPlane {
         });
         let (removed, ended) = (CancellationToken::new(), CancellationToken::new());
         let plane = Arc::new(ControlPlane {
+            expiry: Arc::new(ExpiryMonitor::new(state.clone(), identity)),
             state,
             fencing,
             brokers,
@@ -137,6 +141,7 @@ impl ControlPlane {
         tasks.spawn(keys::run(cluster.clone(), stop()));
         tasks.spawn(node_fencing::run(cluster.clone(), stop()));
         tasks.spawn(mesh::run(cluster.clone(), stop()));
+        self.expiry.spawn_drivers(cluster.clone(), &self.tasks);
         tasks.spawn(stored_fences::run(cluster.clone(), stop()));
         tasks.spawn(cluster.clone().record_usage(stop()));
         let plane = Arc::clone(self);

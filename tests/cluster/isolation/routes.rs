@@ -122,6 +122,13 @@ fn additions(&RequestTarget { tenant, fresh, spare, .. }: &RequestTarget<'_>) ->
         // The other tenant has a token of this name.
         ("POST /access", OwnOnly, "", json!({"name": "r-ci", "role": "auditor", "tenant": tenant})),
         ("POST /administrators", OwnOnly, "", json!({"name": fresh, "role": "auditor"})),
+        ("POST /administrators/{name}/reissue", OwnOnly, fresh, json!({})),
+        (
+            "POST /audit/prune",
+            Refused,
+            "",
+            json!({"older_than": "1d", "exported": 0, "exported_hash": "0".repeat(64)}),
+        ),
         ("POST /devices", OwnOnly, "", json!({"name": fresh})),
         ("POST /devices/{name}/labels", OwnOnly, "pump", json!({"set": {"hall": "Hall 3"}})),
         ("POST /passwords", OwnOnly, "", json!({"username": fresh, "device": fresh})),

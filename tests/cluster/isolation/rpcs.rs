@@ -23,6 +23,8 @@ type RpcCase = IsolationCase<Vec<u8>>;
 const INTERNAL: &[&str] = &[
     "Backups.AuditBySecret",
     "Backups.TakeBySecret",
+    "ExpiryReports.Collect",
+    "ExpiryReports.Report",
     "Founding.Admit",
     "Founding.Meet",
     "Founding.Resize",
@@ -102,6 +104,11 @@ fn cluster() -> Vec<RpcCase> {
         rpc("Keys.Rotate", Refused, ()),
         rpc("Backups.Take", Refused, ()),
         rpc("Backups.Replay", Refused, ()),
+        rpc(
+            "AuditRetention.Prune",
+            Refused,
+            message!(PruneAuditRequest, older_than_ms: 600_000_u64, exported_hash: vec![0_u8; 32]),
+        ),
         rpc("Credentials.Watch", Refused, message!(WatchRequest, revision: 1_u64)),
         rpc("Settings.List", OwnOnly, ()),
         rpc("Settings.Set", OwnOnly, message!(SetSettingRequest, key: "quota_overflow", value: "reject")),
@@ -134,6 +141,12 @@ fn administrators(&RequestTarget { tenant, of, fresh, .. }: &RequestTarget<'_>) 
             message!(CreateAccessRequest, tenant: tenant, name: "r-ci", role: role),
         ),
         rpc("Administrators.List", OwnOnly, ()),
+        rpc("Expiry.ReissueAdministrator", OwnOnly, message!(ReissueAdministratorRequest, name: fresh)),
+        rpc(
+            "Expiry.ReissueAdministrator",
+            Refused,
+            message!(ReissueAdministratorRequest, name: &of.api_token),
+        ),
         rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: &of.api_token)),
         rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: "ci")),
         rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: fresh)),
@@ -145,6 +158,7 @@ fn certificates(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>,
     let (authority, leaf) = (spare.authority_pem.clone(), spare.leaf_pem.clone());
     let first_use = v1::FirstUse::default();
     let sign = message!(SignCertificateRequest, tenant: tenant, device: fresh, authority: "factory", csr: csr.to_vec());
+    let list = message!(ListCertificatesRequest, tenant: tenant);
     let by_id = || selector(Selector::CertificateId(of.registered.id.clone()));
     vec![
         rpc("Authorities.Create", OwnOnly, message!(CreateAuthorityRequest, tenant: tenant, name: fresh)),
@@ -180,6 +194,7 @@ fn certificates(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>,
             message!(RegisterCertificateRequest, tenant: tenant, device: fresh, certificate: leaf),
         ),
         rpc("Certificates.List", OwnOnly, message!(ListCertificatesRequest, tenant: tenant)),
+        rpc("Expiry.List", OwnOnly, message!(ListExpiringRequest, list: list, within_ms: u64::MAX)),
         rpc("Certificates.Show", OwnOnly, by_id()),
         rpc("Certificates.Show", OwnOnly, selector(of.pump.selector())),
         rpc("Certificates.Show", OwnOnly, selector(serial())),

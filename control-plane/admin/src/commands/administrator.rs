@@ -6,6 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use revoq_credentials::AdministratorName;
 use revoq_proto::context::Bundle;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
+use revoq_proto::v1::expiry_client::ExpiryClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
@@ -24,6 +25,14 @@ pub enum AdministratorCommand {
     ///
     /// With --tenant, the administrator is bound to that tenant; otherwise they have the same scope as you.
     Issue(IssueAdministratorArgs),
+    /// Replace an administrator's certificate, keeping the role and tenant; the previous one stops working
+    Reissue {
+        /// The administrator's name
+        name: AdministratorName,
+        /// The new certificate.
+        #[command(flatten)]
+        certificate: AdministratorCertificateArgs,
+    },
     /// List the administrators
     List,
     /// Remove an administrator, so that their certificate is no longer accepted
@@ -41,6 +50,14 @@ pub struct IssueAdministratorArgs {
     /// The role to grant
     #[arg(long, value_enum)]
     pub role: AdministratorRoleArg,
+    /// The certificate.
+    #[command(flatten)]
+    pub certificate: AdministratorCertificateArgs,
+}
+
+/// The arguments that `administrator issue` and `reissue` share.
+#[derive(Debug, Args)]
+pub struct AdministratorCertificateArgs {
     /// How long the certificate is valid [default: chosen by the control plane]
     #[arg(long, value_parser = parse::lifetime, value_name = "DURATION")]
     pub ttl: Option<Duration>,
@@ -92,6 +109,7 @@ struct IssuedAdministrator {
 pub async fn run(app: &mut CommandContext<'_>, command: AdministratorCommand) -> Result<(), Error> {
     match command {
         AdministratorCommand::Issue(arguments) => issue(app, &arguments).await,
+        AdministratorCommand::Reissue { name, certificate } => reissue(app, &name, &certificate).await,
         AdministratorCommand::List => {
             let response = all(app).await?;
             app.output.list(&List::<Administrator>::new(response.revision, response.administrators))
@@ -122,14 +140,7 @@ pub(super) async fn remove(
 }
 
 async fn issue(app: &mut CommandContext<'_>, arguments: &IssueAdministratorArgs) -> Result<(), Error> {
-    if let Some(path) = arguments.out.as_deref().filter(|path| path.exists()) {
-        // Check before issuing, because the key is lost if it cannot be written.
-        return Err(Error::file("write", path)(std::io::ErrorKind::AlreadyExists.into()));
-    }
-    let csr = match &arguments.csr {
-        Some(path) => files::read_der(path, pem::CERTIFICATE_REQUEST)?,
-        None => Vec::new(),
-    };
+    let csr = prepare(&arguments.certificate)?;
     let role = v1::Role::from(arguments.role);
     let within =
         app.scope().await?.map(|tenant| v1::RoleWithin { tenant: tenant.to_string(), role: role.into() });
@@ -137,11 +148,45 @@ async fn issue(app: &mut CommandContext<'_>, arguments: &IssueAdministratorArgs)
         name: arguments.name.to_string(),
         role: if within.is_some() { v1::Role::Unspecified } else { role }.into(),
         within,
-        ttl_ms: ttl_ms(arguments.ttl),
+        ttl_ms: ttl_ms(arguments.certificate.ttl),
         csr: csr.into(),
     };
     let api = app.api()?;
     let response = api.change(request, rpc!(AdministratorsClient::issue)).await?;
+    output(app, &api, &arguments.certificate, response)
+}
+
+async fn reissue(
+    app: &mut CommandContext<'_>,
+    name: &AdministratorName,
+    arguments: &AdministratorCertificateArgs,
+) -> Result<(), Error> {
+    let (api, csr) = (app.api()?, prepare(arguments)?.into());
+    let request =
+        v1::ReissueAdministratorRequest { name: name.to_string(), ttl_ms: ttl_ms(arguments.ttl), csr };
+    let response = api.change(request, rpc!(ExpiryClient::reissue_administrator)).await?;
+    app.note(&format!(
+        "The previous certificate of {name} no longer works: update the contexts that use it."
+    ));
+    output(app, &api, arguments, response)
+}
+
+/// Checks the output file, and returns the signing request, which is empty if there is none.
+fn prepare(arguments: &AdministratorCertificateArgs) -> Result<Vec<u8>, Error> {
+    if let Some(path) = &arguments.out {
+        // Check before issuing, because the key is lost if it cannot be written.
+        files::write(path, "", files::PRIVATE, false)?;
+        std::fs::remove_file(path).map_err(Error::file("write", path))?;
+    }
+    arguments.csr.as_ref().map_or(Ok(Vec::new()), |path| files::read_der(path, pem::CERTIFICATE_REQUEST))
+}
+
+fn output(
+    app: &mut CommandContext<'_>,
+    api: &ControlPlaneClient,
+    arguments: &AdministratorCertificateArgs,
+    response: v1::IssueAdministratorResponse,
+) -> Result<(), Error> {
     let certificate = pem::encode_certificates(&response.certificates);
     let own_key = response.private_key.is_empty();
     // The issuer's own endpoints come first, because they may be the only ones that work outside the cluster.

@@ -3,14 +3,16 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use revoq_credentials::TenantName;
-use revoq_credentials::audit::AuditChainVerifier;
+use revoq_credentials::audit::{AuditChainVerifier, PRUNE_ACTION, prune_detail};
+use revoq_credentials::query::AuditHead;
 use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use serde::Serialize;
 
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
-use crate::commands::backup::read_export;
+use crate::commands::audit_archive::{self, PruneAuditArgs};
+use crate::commands::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, exports, read_export};
 use crate::commands::replay::{self, ReplayAuditArgs};
 use crate::error::Error;
 use crate::parse;
@@ -19,13 +21,20 @@ use crate::view::{AuditEntry, List, hex};
 
 const PAGE_SIZE: u32 = 1_000;
 
-/// List, verify and replay the hash-chained audit log
+/// List, verify, archive and replay the hash-chained audit log
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
     /// List entries, oldest first; --output json produces the export that `audit verify` reads
     List(ListAuditArgs),
     /// Verify the hash chain of the cluster's audit log, or of exported files offline
     Verify(VerifyAuditArgs),
+    /// Append the new entries to an archive
+    Export {
+        /// The archive; created if it does not exist
+        directory: PathBuf,
+    },
+    /// Append the new entries to an archive, then delete the old ones from the cluster
+    Prune(PruneAuditArgs),
     /// Replay the changes made after a backup on a restored cluster, and open it to devices
     Replay(ReplayAuditArgs),
 }
@@ -47,7 +56,7 @@ pub struct ListAuditArgs {
 /// The arguments of `audit verify`.
 #[derive(Debug, Args)]
 pub struct VerifyAuditArgs {
-    /// Exports from `audit list --output json`, in order; if omitted, the cluster's log is verified
+    /// Archives, or exports from `audit list --output json`, in order; if omitted, the cluster's log is verified
     pub files: Vec<PathBuf>,
     /// The previously recorded hash of the last entry, to detect truncation
     #[arg(long, value_name = "HASH")]
@@ -70,13 +79,15 @@ pub async fn run(app: &mut CommandContext<'_>, command: AuditCommand) -> Result<
     match command {
         AuditCommand::List(arguments) => list(app, &arguments).await,
         AuditCommand::Replay(arguments) => replay::run(app, arguments).await,
+        AuditCommand::Export { directory } => audit_archive::export(app, &directory).await,
+        AuditCommand::Prune(arguments) => audit_archive::prune(app, arguments).await,
         AuditCommand::Verify(arguments) => {
             let mut chain = HashChainVerifier::default();
             if arguments.files.is_empty() {
                 verify_live(&app.api()?, &mut chain).await?;
             }
             for path in &arguments.files {
-                chain.add_file(path)?;
+                if path.is_dir() { chain.add_directory(path) } else { chain.add_file(path) }?;
             }
             let verified = chain.finish(arguments.expect_last.as_deref())?;
             let AuditVerification { entries, first, last, last_hash } = &verified;
@@ -97,6 +108,12 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListAuditArgs) -> Result
         (false, None) => log.newest(arguments.limit, &progress).await?,
     };
     drop(progress);
+    if let (None, Some(after), Some(first)) =
+        (&scope, arguments.after.or(arguments.all.then_some(0)), list.items.first())
+        && first.number > after.saturating_add(1)
+    {
+        app.note(&format!("The entries before {} were pruned; see your archive.", first.number));
+    }
     app.output.list(&list)
 }
 
@@ -161,13 +178,7 @@ async fn verify_live(api: &ControlPlaneClient, chain: &mut HashChainVerifier) ->
     let mut after = 0;
     loop {
         let page = log.page(after, PAGE_SIZE).await?;
-        if !page.tenant.is_empty() {
-            return Err(Error::Usage(format!(
-                "you can read only the entries of tenant {}, and a partial log cannot be verified: ask a \
-                 cluster administrator",
-                page.tenant
-            )));
-        }
+        require_whole_log(&page)?;
         progress.set_length(page.last);
         if page.entries.is_empty() && after < page.last {
             let reason = format!("the cluster: entries {} to {} are missing", after + 1, page.last);
@@ -184,23 +195,55 @@ async fn verify_live(api: &ControlPlaneClient, chain: &mut HashChainVerifier) ->
     }
 }
 
+pub(super) fn require_whole_log(page: &v1::ListAuditResponse) -> Result<(), Error> {
+    if !page.tenant.is_empty() {
+        return Err(Error::Usage(format!(
+            "you can read only the entries of tenant {}, and a partial log cannot be verified: ask a \
+                 cluster administrator",
+            page.tenant
+        )));
+    }
+    Ok(())
+}
+
 /// Verifies the hash chain of consecutive entries.
 #[derive(Default)]
 pub(super) struct HashChainVerifier {
     verifier: AuditChainVerifier,
     entries: u64,
     first: Option<u64>,
+    /// The detail of the pruning that explains a start after entry 1, until its entry is found.
+    unseen_pruning: Option<String>,
 }
 
 impl HashChainVerifier {
-    fn add(&mut self, entry: AuditEntry, source_name: &str) -> Result<(), Error> {
+    pub(super) fn add(&mut self, entry: AuditEntry, source_name: &str) -> Result<(), Error> {
         let number = entry.number;
         let entry = revoq_credentials::AuditEntry::try_from(entry)
             .map_err(|error| Error::Audit(format!("{source_name}: entry {number}: {error}")))?;
         self.verifier.check(&entry).map_err(|fault| Error::Audit(format!("{source_name}: {fault}")))?;
         self.entries += 1;
-        self.first.get_or_insert(number);
+        if *self.first.get_or_insert(number) == number && number != 1 {
+            let last = AuditHead { number: number.saturating_sub(1), hash: entry.previous_hash };
+            self.unseen_pruning = Some(prune_detail(last));
+        }
+        self.unseen_pruning.take_if(|detail| entry.action == PRUNE_ACTION && entry.detail == *detail);
         Ok(())
+    }
+
+    /// The number and hash of the last entry.
+    pub(super) fn last(&self) -> Option<(u64, [u8; 32])> {
+        self.verifier.last()
+    }
+
+    /// Adds the archive in a directory, or else the exports of `cluster backup --keep`.
+    fn add_directory(&mut self, directory: &std::path::Path) -> Result<(), Error> {
+        let archive = exports(directory, ARCHIVE_PREFIX)?;
+        let files = if archive.is_empty() { exports(directory, AUDIT_PREFIX)? } else { archive };
+        if files.is_empty() {
+            return Err(Error::Usage(format!("{} contains no exported audit entries", directory.display())));
+        }
+        files.iter().try_for_each(|file| self.add_file(&file.path))
     }
 
     pub(super) fn add_file(&mut self, path: &std::path::Path) -> Result<(), Error> {
@@ -208,12 +251,12 @@ impl HashChainVerifier {
         read_export(path)?.into_iter().try_for_each(|entry| self.add(entry, &source_name))
     }
 
-    /// Checks that the log starts at entry 1. A later start means that entries were removed.
-    fn require_first_entry(&self, source_name: &str) -> Result<(), Error> {
+    /// Checks that the log starts at entry 1, or where one of its own entries says that it was pruned.
+    pub(super) fn require_first_entry(&self, source_name: &str) -> Result<(), Error> {
         match self.first {
-            Some(first) if first != 1 => {
-                Err(Error::Audit(format!("{source_name}: the log starts at entry {first}, not 1")))
-            }
+            Some(first) if self.unseen_pruning.is_some() => Err(Error::Audit(format!(
+                "{source_name}: the log starts at entry {first}, not 1, and records no such pruning"
+            ))),
             _ => Ok(()),
         }
     }

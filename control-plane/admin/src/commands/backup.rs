@@ -28,7 +28,9 @@ use crate::parse;
 use crate::view::{AuditEntry, List};
 
 const BACKUP_SUFFIX: &str = ".backup";
-const AUDIT_PREFIX: &str = "audit-";
+pub(super) const AUDIT_PREFIX: &str = "audit-";
+/// Starts the names of the files of `audit export`, which are never deleted.
+pub(super) const ARCHIVE_PREFIX: &str = "archive-";
 const PAGE_SIZE: u32 = 1_000;
 const REPLICA_TOO_OLD: &str =
     "this replica is too old to back up messages: upgrade all replicas, or leave out --messages";
@@ -228,11 +230,23 @@ impl BackupDirectory<'_> {
         every: Option<Duration>,
     ) -> Result<(), Error> {
         files::create_private_directory(self.path)?;
-        let (backups, exports) = (self.backups()?, exports(self.path)?);
+        let (backups, exports) = (self.backups()?, exports(self.path, AUDIT_PREFIX)?);
         let newest = backups.last().map(|(summary, _)| summary);
         let exported = exports.last().map(|export| export.last);
         // The first backup contains all earlier entries.
         if let Some(after) = exported.or(newest.map(|summary| summary.header.audit)) {
+            let next = self.source.audit(after).await?.entries.first().map_or(0, |entry| entry.number);
+            if next > after + 1 {
+                app.warn(&[format!(
+                    "audit entries {} to {} were pruned before they were saved here: to restore an earlier backup, \
+                     replay the archive of `audit prune` too",
+                    after + 1,
+                    next - 1
+                )]);
+                self.add_backup(app).await?;
+                self.export(app, after, None).await?;
+                return self.prune(keep);
+            }
             self.export(app, after, exports.last()).await?;
         }
         let is_due = |newest: &Summary| {
@@ -240,12 +254,16 @@ impl BackupDirectory<'_> {
                 || every.is_none_or(|every| parse::clock().0 >= newest.header.time.0 + millis(every))
         };
         if newest.is_none_or(is_due) {
-            let path =
-                self.path.join(format!("{}{BACKUP_SUFFIX}", parse::clock().to_string().replace(':', "-")));
-            self.source.save(&path).await?;
-            app.note(&format!("written to {}", path.display()));
+            self.add_backup(app).await?;
         }
         self.prune(keep)
+    }
+
+    async fn add_backup(&self, app: &mut CommandContext<'_>) -> Result<(), Error> {
+        let path = self.path.join(format!("{}{BACKUP_SUFFIX}", parse::clock().to_string().replace(':', "-")));
+        self.source.save(&path).await?;
+        app.note(&format!("written to {}", path.display()));
+        Ok(())
     }
 
     /// Exports the audit entries after `after`, one file per page.
@@ -280,7 +298,10 @@ impl BackupDirectory<'_> {
     async fn check_continues(&self, export: &AuditExportFile) -> Result<(), Error> {
         let exported = read_export(&export.path)?.pop().map(|entry| entry.hash);
         let page = self.source.audit(export.last - 1).await?;
-        let here = page.entries.into_iter().next().map(|entry| AuditEntry::from(entry).hash);
+        let here = page.entries.into_iter().next().map(AuditEntry::from);
+        // The log may be pruned up to exactly the last exported entry.
+        let here =
+            here.map(|entry| if entry.number == export.last { entry.hash } else { entry.previous_hash });
         if exported.is_some() && exported == here {
             return Ok(());
         }
@@ -309,24 +330,26 @@ impl BackupDirectory<'_> {
         let mut backups = self.backups()?;
         let kept = backups.split_off(backups.len().saturating_sub(keep));
         let needed = kept.first().map_or(0, |(summary, _)| summary.header.audit);
-        let old =
-            exports(self.path)?.into_iter().filter(|export| export.last <= needed).map(|export| export.path);
+        let old = exports(self.path, AUDIT_PREFIX)?
+            .into_iter()
+            .filter(|export| export.last <= needed)
+            .map(|export| export.path);
         let mut old = backups.into_iter().map(|(_, path)| path).chain(old);
         old.try_for_each(|path| fs::remove_file(&path).map_err(Error::file("delete", &path)))
     }
 }
 
-/// A file of audit entries in a backup directory.
-struct AuditExportFile {
-    last: u64,
-    path: PathBuf,
+/// A file of audit entries in a backup directory or an archive.
+pub(super) struct AuditExportFile {
+    pub(super) last: u64,
+    pub(super) path: PathBuf,
 }
 
 /// Returns the exports in a directory, in order.
-fn exports(directory: &Path) -> Result<Vec<AuditExportFile>, Error> {
+pub(super) fn exports(directory: &Path, prefix: &str) -> Result<Vec<AuditExportFile>, Error> {
     let export = |path: PathBuf| {
         let name = path.file_name()?.to_str()?;
-        let (_, last) = name.strip_prefix(AUDIT_PREFIX)?.strip_suffix(".json")?.split_once('-')?;
+        let (_, last) = name.strip_prefix(prefix)?.strip_suffix(".json")?.split_once('-')?;
         Some(AuditExportFile { last: last.parse().ok()?, path })
     };
     let mut exports: Vec<_> = list_directory(directory)?.into_iter().filter_map(export).collect();
@@ -334,18 +357,21 @@ fn exports(directory: &Path) -> Result<Vec<AuditExportFile>, Error> {
     Ok(exports)
 }
 
-/// Reads the entries of files, and of directories that `cluster backup --keep` wrote.
+/// Reads the entries of files, backup directories and archives, which may overlap. Returns them in log order.
 pub(super) fn read_exports(paths: &[PathBuf]) -> Result<Vec<AuditEntry>, Error> {
     let mut entries = Vec::new();
     for path in paths {
         if path.is_dir() {
-            for export in exports(path)? {
+            for export in exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?) {
                 entries.extend(read_export(&export.path)?);
             }
         } else {
             entries.extend(read_export(path)?);
         }
     }
+    // Of two copies, keep one with a record. Different entries of one number both stay, and break the chain.
+    entries.sort_by_key(|entry| (entry.number, entry.record.is_none()));
+    entries.dedup_by(|later, earlier| (later.number, &later.hash) == (earlier.number, &earlier.hash));
     Ok(entries)
 }
 

@@ -1,21 +1,23 @@
 //! `revoqctl certificate`: device certificates.
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use revoq_credentials::{AuthorityName, DeviceName, Selector, State, Transition};
 use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::devices_client::DevicesClient;
+use revoq_proto::v1::expiry_client::ExpiryClient;
 
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
-use crate::commands::arguments::{CertificateSelectorArgs, LimitArg, SelectorArgs};
+use crate::commands::arguments::{CertificateSelectorArgs, LimitArg, SelectorArgs, ttl_ms};
 use crate::commands::issue::{self, IssueCertificateArgs, SignCertificateArgs};
 use crate::commands::pages::{self, FetchedPage};
 use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::output::rows;
-use crate::parse::CommandTarget;
+use crate::parse::{self, CommandTarget};
 use crate::view::{Certificate, CredentialExplanation, List};
 
 /// Manage device certificates
@@ -61,6 +63,12 @@ pub struct ListCertificatesArgs {
     /// List only certificates in this state, regardless of the state of their device, authority or tenant
     #[arg(long, value_enum)]
     pub state: Option<CredentialStateArg>,
+    /// List only certificates that expire between now and this much later, for example 30d
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    pub expires_within: Option<Duration>,
+    /// List only the certificates that `cluster status` counts as expiring or expired
+    #[arg(long, conflicts_with = "expires_within")]
+    pub needs_renewal: bool,
     /// The maximum number of results.
     #[command(flatten)]
     pub limit: LimitArg,
@@ -136,7 +144,14 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) ->
     };
     let fetch = async |page_size, page_token| {
         let request = v1::ListCertificatesRequest { page_size, page_token, ..request.clone() };
-        let answer = api.read(request, rpc!(CertificatesClient::list)).await?;
+        let ListCertificatesArgs { expires_within, needs_renewal, .. } = *arguments;
+        let answer = if expires_within.is_some() || needs_renewal {
+            let (list, within_ms) = (Some(request), ttl_ms(expires_within));
+            api.read(v1::ListExpiringRequest { list, within_ms, needs_renewal }, rpc!(ExpiryClient::list))
+                .await?
+        } else {
+            api.read(request, rpc!(CertificatesClient::list)).await?
+        };
         let items = answer.certificates.into_iter().map(|c| Certificate::from(c).without_pem()).collect();
         Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
     };

@@ -170,8 +170,9 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
             let status = status(app).await?;
             let groups =
                 if status.groups.is_empty() { String::new() } else { rows(&status.members()) + "\n" };
+            let expiry = if status.expiry.is_empty() { String::new() } else { rows(&status.expiry) + "\n" };
             app.output.document_or_text(&status, || {
-                format!("{}\n{groups}{}", details(&status), rows(&status.nodes))
+                format!("{}\n{expiry}{groups}{}", details(&status), rows(&status.nodes))
             })
         }
         ClusterCommand::Keys => keys::show(app).await,

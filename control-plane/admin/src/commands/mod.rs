@@ -3,6 +3,7 @@ pub mod administrator;
 pub mod api_token;
 pub mod arguments;
 pub mod audit;
+pub mod audit_archive;
 #[cfg(test)]
 mod audit_tests;
 pub mod authority;

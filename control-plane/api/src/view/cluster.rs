@@ -8,7 +8,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    AdministratorCredential, NodeState, Reported, Tabular, Timestamp, fields, from_wire, hex, non_empty,
+    AdministratorCredential, CertificateExpiry, NodeState, Reported, Tabular, Timestamp, fields, from_wire,
+    hex, non_empty,
 };
 
 /// The maximum number of node names in a table cell.
@@ -39,6 +40,9 @@ pub struct ClusterStatusView {
     /// Whether any one replica can stop now without an outage. Replicas before 0.3.0 do not report it.
     pub safe_to_stop: Option<bool>,
     pub unsafe_to_stop_because: Vec<String>,
+    /// One summary per kind of certificate. Replicas before 0.3.0 report none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub expiry: Vec<CertificateExpiry>,
 }
 
 /// A Raft group: `credentials` or `messages`.
@@ -137,6 +141,7 @@ impl From<v1::ClusterStatusResponse> for ClusterStatusView {
             nodes: wire.nodes.into_iter().map(|node| ClusterNodeView::new(node, &names)).collect(),
             safe_to_stop: (!wire.groups.is_empty()).then_some(wire.safe_to_stop),
             groups: wire.groups.into_iter().map(RaftGroup::from).collect(),
+            expiry: wire.expiry.into_iter().map(CertificateExpiry::from).collect(),
         })
     }
 }

@@ -7,6 +7,7 @@ mod changes;
 mod cluster;
 mod credentials;
 mod events;
+mod expiry;
 mod fence;
 mod keys;
 mod messages;
@@ -34,6 +35,7 @@ pub use credentials::{
     DeviceDetails, Tenant,
 };
 pub use events::{AuditEntry, CredentialEvent};
+pub use expiry::CertificateExpiry;
 pub use fence::{Fence, FenceNodeProgress};
 pub use keys::{ClusterKeys, ReplicaKeys};
 pub use messages::{

@@ -1,6 +1,7 @@
 //! Finds the administrator or node that a client certificate belongs to.
 
 use revoq_api::AuthenticatedCaller;
+use revoq_credentials::expiry::RENEW_REPLICA_ACTION;
 use revoq_credentials::{AuditEntry, Millis, NodeKind, query};
 use revoq_pki::PeerCertificate;
 use revoq_rows::{ReadError, Reader};
@@ -9,8 +10,8 @@ use revoq_rows::{ReadError, Reader};
 /// than this many milliseconds after the replica's certificate was issued.
 const RECENT_JOIN_MS: u64 = 60_000;
 
-/// The audit action of a join.
-const JOIN_ACTION: &str = "node.join";
+/// The audit actions that introduce a replica's certificate. A renewal is treated like a join.
+const JOIN_ACTIONS: [&str; 2] = ["node.join", RENEW_REPLICA_ACTION];
 
 /// The audit action of bootstrapping the cluster.
 const BOOTSTRAP_ACTION: &str = "initialize";
@@ -73,7 +74,9 @@ fn has_joined(reader: &dyn Reader, peer: &PeerCertificate, issued: Millis) -> Re
         let after = end.saturating_sub(JOIN_PAGE);
         let entries = query::audit(reader, after, usize::try_from(end - after).unwrap_or(usize::MAX))?;
         let joined = |entry: &AuditEntry| {
-            (entry.action == JOIN_ACTION && entry.outcome == "ok" && entry.detail.contains(&fingerprint))
+            (JOIN_ACTIONS.contains(&entry.action.as_str())
+                && entry.outcome == "ok"
+                && entry.detail.contains(&fingerprint))
                 // The first replica never joined. A later replica with the same name has a later certificate.
                 || (entry.action == BOOTSTRAP_ACTION && entry.time >= issued && entry.detail.ends_with(&founder))
         };

@@ -20,6 +20,7 @@ use revoq_operations::NodeOperations;
 use revoq_pki::AcceptedSecrets;
 use revoq_proto::client::MESSAGE_LOG_FRAME_SIZE;
 use revoq_proto::v1::backups_server::BackupsServer;
+use revoq_proto::v1::expiry_reports_server::ExpiryReportsServer;
 use revoq_proto::v1::founding_server::FoundingServer;
 use revoq_proto::v1::joining_server::JoiningServer;
 use revoq_proto::v1::node_server::NodeServer;
@@ -95,6 +96,7 @@ pub(crate) fn serve(
     let routes = admin::routes(&services.api)
         .add_service(node)
         .add_service(peer)
+        .add_service(ExpiryReportsServer::from_arc(services.plane.expiry.reports.clone()))
         .add_service(PeerKeysServer::new(PeerKeysService(services.plane.cluster.clone())))
         .add_service(MessagesService::server(messages, &state.counts))
         .add_service(RaftRouter::new(messages))

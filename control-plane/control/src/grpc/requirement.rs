@@ -29,6 +29,8 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Peer", Replica, &["Liaise", "Fence", "Sessions", "RecoverMessages", "Tap", "Publish"]),
     ("revoq.v1.Peer", Replica, &["Progress", "Brokers", "Features", "Clock", "Disk"]),
     ("revoq.v1.PeerKeys", Replica, &["Store", "Fetch", "Inventory"]),
+    ("revoq.v1.ExpiryReports", Broker, &["Report"]),
+    ("revoq.v1.ExpiryReports", Replica, &["Collect"]),
     ("grpc.health.v1.Health", Anyone, &["Check", "List", "Watch"]),
     ("grpc.reflection.v1.ServerReflection", Anyone, &["ServerReflectionInfo"]),
     ("grpc.reflection.v1alpha.ServerReflection", Anyone, &["ServerReflectionInfo"]),

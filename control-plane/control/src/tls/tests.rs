@@ -6,6 +6,7 @@ use revoq_pki::signer::{
     new_cluster_authority,
 };
 use revoq_pki::{KeyEncryptionKey, PeerCertificate};
+use revoq_proto::client::Identity;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
@@ -82,7 +83,8 @@ fn client(
 
 /// Returns the client certificate that the server sees after the handshake.
 fn handshake(server: &Identity, client: ClientConfig) -> Result<Option<PeerCertificate>, rustls::Error> {
-    let config = Arc::new(self::server(server, Vec::new()).expect("a configuration"));
+    let config =
+        Arc::new(self::server(&ReplicaIdentity::new(server.clone()), Vec::new()).expect("a configuration"));
     let mut server = ServerConnection::new(config)?;
     let name = ServerName::try_from(revoq_proto::SERVER_NAME).expect("a name");
     let mut client = ClientConnection::new(Arc::new(client), name)?;
@@ -141,7 +143,7 @@ fn the_handshake_accepts_expired_but_not_foreign_certificates() -> Result<(), Bo
 fn no_session_is_resumed() -> Result<(), Box<dyn std::error::Error>> {
     let authority = authority(now())?;
     let replica = identity(&authority, ClusterRole::Replica, now(), DAY_MS)?;
-    let config = server(&replica, Vec::new())?;
+    let config = server(&ReplicaIdentity::new(replica), Vec::new())?;
     assert_eq!(config.send_tls13_tickets, 0);
     assert!(!config.session_storage.can_cache());
     assert!(!config.ticketer.enabled());

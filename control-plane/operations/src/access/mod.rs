@@ -35,7 +35,7 @@ pub struct AccessControl {
 impl AccessControl {
     /// The remedy for an administrator whose certificate or API token is rejected.
     pub const REPLACEMENT_ADVICE: &str =
-        "ask another administrator for a new one (`revoqctl administrator issue`)";
+        "ask another administrator for a new one (`revoqctl administrator issue` or `reissue`)";
 
     pub fn new(plane: &ControlPlane, metrics: OperationMetrics, key: Arc<Keyring>) -> AccessControl {
         let (state, cluster) = (plane.state.clone(), plane.cluster.clone());

@@ -4,6 +4,7 @@ use aws_lc_rs::rand;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::expiry::ExpiryCommand;
 use revoq_credentials::{
     Administrator, AdministratorName, Feature, Fingerprint, Operation, Outcome, Role, Shown, TenantName,
     query, x509,
@@ -41,9 +42,43 @@ impl AdminOperations {
         let name: AdministratorName = parse("name", &request.name)?;
         let permit =
             self.access.permit_on(caller, AdminAction::IssueAdministrator, reach(tenant.as_ref()))?;
-        let ttl_ms = ttl(request.ttl_ms, YEAR_MS, TTL_MAX_MS)?;
-        let (public_key, generated) = match request.csr.is_empty() {
-            false => (VerifiedCsr::parse(&request.csr)?.public_key, None),
+        let (administrator, response) =
+            self.sign_administrator(permit, (name, role, tenant), request.ttl_ms, &request.csr).await?;
+        let revision = self.add_administrator(permit, administrator).await?.revision.0;
+        Ok(v1::IssueAdministratorResponse { revision, ..response })
+    }
+
+    pub(super) async fn reissue_administrator(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ReissueAdministratorRequest,
+    ) -> Result<v1::IssueAdministratorResponse, Error> {
+        let name = parse("name", &request.name)?;
+        let permit = self.access.permit(caller, AdminAction::ReissueAdministrator)?;
+        let same_name = query::administrators_named(&self.read(permit).await?, &name)?;
+        let Administrator { role, tenant, .. } = resolve_administrator(same_name, permit.tenant(), &name)?;
+        let (administrator, response) =
+            self.sign_administrator(permit, (name, role, tenant), request.ttl_ms, &request.csr).await?;
+        // Only then does the audit entry get a record, without which a restore revives the old certificate.
+        if !self.state.is_in_use(Feature::DurableRevocation) {
+            self.cluster.repair().await?;
+        }
+        let reissue = Operation::Expiry(ExpiryCommand::ReissueAdministrator(administrator));
+        let revision = self.change(permit, reissue).await?.revision.0;
+        Ok(v1::IssueAdministratorResponse { revision, ..response })
+    }
+
+    /// Signs a certificate. Returns the row to commit, and the response without its revision.
+    async fn sign_administrator(
+        &self,
+        permit: AuthorizationProof<'_>,
+        (name, role, tenant): (AdministratorName, Role, Option<TenantName>),
+        ttl_ms: u64,
+        csr: &[u8],
+    ) -> Result<(Administrator, v1::IssueAdministratorResponse), Error> {
+        let ttl_ms = ttl(ttl_ms, YEAR_MS, TTL_MAX_MS)?;
+        let (public_key, generated) = match csr.is_empty() {
+            false => (VerifiedCsr::parse(csr)?.public_key, None),
             true => {
                 let key = GeneratedKey::new()?;
                 (key.public(), Some(key))
@@ -61,14 +96,14 @@ impl AdminOperations {
             x509::parse(&certificates[0]).map_err(|error| Error::Signing(error.to_string()))?.not_after;
         let fingerprint = Fingerprint::of(&certificates[0]);
         let administrator = Administrator { name, role, fingerprint, not_after, tenant, shows: None };
-        let outcome = self.add_administrator(permit, administrator).await?;
-        Ok(v1::IssueAdministratorResponse {
-            revision: outcome.revision.0,
+        let response = v1::IssueAdministratorResponse {
+            revision: 0,
             certificates: certificates.into_iter().map(Into::into).collect(),
             private_key: generated.map(|key| key.private().to_vec().into()).unwrap_or_default(),
             cluster_authority: authority.root().to_vec().into(),
             replicas: self.state.group.status().members.into_iter().map(|member| member.address).collect(),
-        })
+        };
+        Ok((administrator, response))
     }
 
     /// Creates an API token.

@@ -60,8 +60,13 @@ impl AdminOperations {
         let reader = self.read(permit).await?;
         run_blocking(move || {
             let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
-            let first = last.saturating_sub(limit);
-            let (mut verifier, mut after, mut hash) = (AuditChainVerifier::new(), first, GENESIS);
+            let pruned = query::audit_pruned(&reader)?;
+            let first = last.saturating_sub(limit).max(pruned.number);
+            let mut verifier = match first == pruned.number {
+                true => AuditChainVerifier::after(pruned.number, pruned.hash),
+                false => AuditChainVerifier::new(),
+            };
+            let (mut after, mut hash) = (first, GENESIS);
             while let entries @ [_, ..] = &query::audit(&reader, after, VERIFY_PAGE_SIZE)?[..] {
                 for entry in entries {
                     (after, hash) = (entry.number, entry.hash);
@@ -136,18 +141,28 @@ pub(super) fn is_revision_of(
 
 /// Finds the first entries of the command at `revision` by binary search: revisions grow with entry numbers.
 fn entries_at(reader: &dyn Reader, revision: Revision) -> Result<Vec<AuditEntry>, ReadError> {
-    let (mut low, mut high) = (0, query::audit_head(reader)?.map_or(0, |head| head.number));
+    let before = last_entry_where(reader, |entry| entry.revision < revision)?;
+    let mut entries = query::audit(reader, before, ENTRIES_PER_COMMAND_MAX)?;
+    entries.retain(|entry| entry.revision == revision);
+    Ok(entries)
+}
+
+/// Returns the number of the last entry that matches, or else of the last pruned one. The matching entries must
+/// precede all others.
+pub(super) fn last_entry_where(
+    reader: &dyn Reader,
+    matches: impl Fn(&AuditEntry) -> bool,
+) -> Result<u64, ReadError> {
+    let mut low = query::audit_pruned(reader)?.number;
+    let mut high = query::audit_head(reader)?.map_or(0, |head| head.number);
     while low < high {
         let middle = low.midpoint(high);
-        let entry = query::audit(reader, middle, 1)?.pop();
-        match entry.is_some_and(|entry| entry.revision < revision) {
+        match query::audit(reader, middle, 1)?.first().is_some_and(&matches) {
             true => low = middle + 1,
             false => high = middle,
         }
     }
-    let mut entries = query::audit(reader, low, ENTRIES_PER_COMMAND_MAX)?;
-    entries.retain(|entry| entry.revision == revision);
-    Ok(entries)
+    Ok(low)
 }
 
 /// Returns the newest entries below `before` that `filter` accepts, and the number at which the scan stopped.
@@ -157,9 +172,9 @@ fn latest_entries(
     rows: usize,
     filter: impl Fn(AuditEntry) -> Option<AuditEntry>,
 ) -> Result<(Vec<AuditEntry>, u64), ReadError> {
-    let mut found = Vec::new();
+    let (mut found, pruned) = (Vec::new(), query::audit_pruned(reader)?.number);
     for _ in 0..SCAN_BATCHES_MAX {
-        let after = before.saturating_sub(SCAN_BATCH_SIZE as u64 + 1);
+        let after = before.saturating_sub(SCAN_BATCH_SIZE as u64 + 1).max(pruned);
         let page = usize::try_from(before.saturating_sub(after + 1)).unwrap_or(SCAN_BATCH_SIZE);
         for entry in query::audit(reader, after, page)?.into_iter().rev() {
             before = entry.number;
@@ -170,7 +185,7 @@ fn latest_entries(
                 }
             }
         }
-        if after == 0 {
+        if after == pruned {
             return Ok((found, 0));
         }
     }

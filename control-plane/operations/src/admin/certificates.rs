@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_consensus::StateReader;
 use revoq_credentials::plan::CertificatePlacement;
-use revoq_credentials::query::{AdmissionEvaluator, CertificateFilter, SelectorMatches};
+use revoq_credentials::query::{AdmissionEvaluator, CertificateFilter, Page, SelectorMatches};
 use revoq_credentials::{
     Certificate, DeviceCredential, Feature, Fingerprint, NewCertificate, Operation, Outcome, Revision,
     Selector, Status, TenantName, plan, query,
@@ -14,7 +15,7 @@ use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_rows::Reader;
+use revoq_rows::{ReadError, Reader};
 
 use super::authorities::parse_certificates;
 use super::pages::{next_page_token, optional_state};
@@ -158,27 +159,11 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ListCertificatesRequest,
     ) -> Result<v1::ListCertificatesResponse, Error> {
-        let tenant = parse("tenant", &request.tenant)?;
-        let filter = CertificateFilter {
-            device: parse_optional("device", &request.device)?,
-            authority: parse_optional("authority", &request.authority)?,
-            state: optional_state(request.state)?,
-            expires: None,
-        };
-        let paging = PageRequest::parse(request.page_size, &request.page_token)?;
+        let (tenant, filter, paging) = parse_list_request(&request)?;
         let reader = self.read_in(caller, AdminAction::ListCertificates, &tenant).await?;
         ensure_tenant_exists(&reader, &tenant)?;
-        let read = |rows| {
-            let page = query::list_certificates(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
-            let mut admissions = AdmissionEvaluator::new(&reader)?;
-            page.try_map(|certificate| effective_state::certificate(&reader, &mut admissions, certificate))
-        };
-        let page = pages::read_page(paging.rows, read)?;
-        let certificates = page.items.into_iter().map(Into::into).collect();
-        Ok(v1::ListCertificatesResponse {
-            certificates,
-            next_page_token: next_page_token(page.next),
-            revision: reader.applied(),
+        list_response(&reader, paging.rows, |rows| {
+            query::list_certificates(&reader, &tenant, &filter, rows, paging.token.as_ref())
         })
     }
 
@@ -252,4 +237,35 @@ fn added(new: NewCertificate, outcome: &Outcome) -> Certificate {
         revision: outcome.revision,
         der: new.der,
     }
+}
+
+pub(super) fn parse_list_request(
+    request: &v1::ListCertificatesRequest,
+) -> Result<(TenantName, CertificateFilter, PageRequest), Error> {
+    let tenant = parse("tenant", &request.tenant)?;
+    let filter = CertificateFilter {
+        device: parse_optional("device", &request.device)?,
+        authority: parse_optional("authority", &request.authority)?,
+        state: optional_state(request.state)?,
+        expires: None,
+    };
+    let paging = PageRequest::parse(request.page_size, &request.page_token)?;
+    Ok((tenant, filter, paging))
+}
+
+/// Builds the response from the page that `read` returns for a number of rows.
+pub(super) fn list_response(
+    reader: &StateReader,
+    rows: u32,
+    read: impl Fn(usize) -> Result<Page<Certificate>, ReadError>,
+) -> Result<v1::ListCertificatesResponse, Error> {
+    let page = pages::read_page(rows, |rows| {
+        let mut admissions = AdmissionEvaluator::new(reader)?;
+        read(rows)?.try_map(|certificate| effective_state::certificate(reader, &mut admissions, certificate))
+    })?;
+    Ok(v1::ListCertificatesResponse {
+        certificates: page.items.into_iter().map(Into::into).collect(),
+        next_page_token: next_page_token(page.next),
+        revision: reader.applied(),
+    })
 }

@@ -12,7 +12,7 @@ use revoq_replica::clock::millis;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::cluster::survey::{RaftGroupSurvey, SurveyedReplica};
 
-use super::{AdminOperations, DAY_MS, changed, ttl, warnings};
+use super::{AdminOperations, DAY_MS, changed, expiry, ttl, warnings};
 
 /// The default lifetime of a join token.
 const TOKEN_TTL_MS: u64 = 60 * 60 * 1_000;
@@ -27,8 +27,13 @@ impl AdminOperations {
         _: v1::ClusterStatusRequest,
     ) -> Result<v1::ClusterStatusResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ShowCluster)?;
-        let (survey, brokers, known) =
-            tokio::join!(self.cluster.survey(), self.fencing.broker_status(), self.cluster.node_features());
+        let (survey, brokers, known, summaries) = tokio::join!(
+            self.cluster.survey(),
+            self.fencing.broker_status(),
+            self.cluster.node_features(),
+            self.expiry.refresh()
+        );
+        let summaries = if caller.scope().is_none() { summaries? } else { Vec::new() };
         let (survey, group) = (survey?, self.state.group.status());
         let reader = self.state.stale_read()?;
         let settings = query::settings(&reader)?;
@@ -42,6 +47,7 @@ impl AdminOperations {
         warnings.extend(warnings::of_drained(&reader)?);
         warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
         warnings.extend(self.state.clock_warnings());
+        warnings.extend(summaries.iter().filter_map(expiry::warning));
         let mut nodes = replicas(&query::nodes(&reader)?, &survey.credentials, &group);
         nodes.extend(brokers);
         for node in &mut nodes {
@@ -65,7 +71,7 @@ impl AdminOperations {
             groups: survey.groups().map(group_status).collect(),
             safe_to_stop: risks.is_empty(),
             unsafe_to_stop_because: risks,
-            expiry: Vec::new(),
+            expiry: summaries.into_iter().map(expiry::status).collect(),
         })
     }
 

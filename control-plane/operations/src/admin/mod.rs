@@ -6,6 +6,7 @@
 
 mod administrators;
 mod audit;
+mod audit_retention;
 mod authorities;
 mod backup;
 mod certificates;
@@ -18,6 +19,7 @@ mod devices;
 mod discarded_sessions;
 mod dispatch;
 mod effective_state;
+mod expiry;
 mod explain;
 mod first_use;
 mod idempotency;
@@ -64,6 +66,7 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::BrokerNodes;
 use revoq_replica::cluster::Cluster;
+use revoq_replica::expiry::ExpiryMonitor;
 use revoq_replica::fence::Fencing;
 use revoq_replica::message_log::MessageLogHost;
 use revoq_replica::plane::ControlPlane;
@@ -92,6 +95,7 @@ pub struct AdminOperations {
     pub(crate) cluster: Arc<Cluster>,
     brokers: Arc<BrokerNodes>,
     messages: Arc<MessageLogHost>,
+    expiry: Arc<ExpiryMonitor>,
     /// Cancelling this restarts the replica for a forced recovery.
     ended: CancellationToken,
     pub(crate) access: Arc<AccessControl>,
@@ -120,6 +124,7 @@ impl AdminOperations {
             cluster: plane.cluster.clone(),
             brokers: plane.brokers.clone(),
             messages: plane.messages.clone(),
+            expiry: plane.expiry.clone(),
             ended: plane.ended.clone(),
             access,
             signer,

@@ -20,7 +20,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const ROOT_TTL_MS: u64 = 20 * 365 * DAY_MS;
 /// The issuing certificate expires before the root.
 const ISSUING_TTL_MS: u64 = ROOT_TTL_MS - DAY_MS;
-/// Nodes keep their certificate until they are removed.
+/// A replica renews its certificate after two thirds of this. A broker node gets a new one when it joins.
 const NODE_TTL_MS: u64 = 10 * 365 * DAY_MS;
 /// The lifetime of listener certificates. A broker node renews its certificate after two thirds of it.
 const SERVER_TTL_MS: u64 = 90 * DAY_MS;
@@ -119,6 +119,21 @@ impl ClusterAuthority {
             status_urls: None,
             not_before: not_before(request.now),
             not_after: seconds(Millis(request.now.0.saturating_add(ttl))),
+        })
+    }
+
+    /// Issues a replica's next certificate, with the name and key of its current one (DER).
+    pub fn renew_replica(&self, current: &[u8], now: Millis) -> Result<Vec<Vec<u8>>, Error> {
+        let malformed = || Error::corrupt("the replica's certificate", "it is malformed");
+        let name = crate::PeerCertificate::read(current).ok_or_else(malformed)?.name;
+        let (_, current) = x509_parser::parse_x509_certificate(current).map_err(|_| malformed())?;
+        let public_key = PublicKey::accept("certificate", current.public_key())?;
+        self.issue(ClusterCertificateRequest {
+            role: ClusterRole::Replica,
+            name: &name,
+            public_key,
+            now,
+            ttl_ms: None,
         })
     }
 

@@ -3,10 +3,12 @@
 //! The leader repairs the rows of earlier releases, which also puts [`Feature::DurableRevocation`] in use,
 //! and then links certificates to the authorities that were trusted after them. An operation that depends on
 //! either task completes that task first.
+//! Finally, it indexes the certificates of earlier releases by expiry time.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use revoq_credentials::expiry::ExpiryCommand;
 use revoq_credentials::plan::{MissingAuthorityLink, MissingLinkScan};
 use revoq_credentials::{Authority, Feature, Operation, Revision, plan, query};
 use tokio::time::sleep;
@@ -53,18 +55,32 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
         return Ok(false);
     }
     if query::needs_repair(&cluster.state.stale_read()?, cluster.state.clock.stamp())? {
-        // Wait for an upgraded broker node. Until one connects, older broker nodes may merely be slow to
-        // reconnect, and enabling the feature would lock them out.
-        let feature = Feature::DurableRevocation;
-        if !cluster.state.is_in_use(feature) && !cluster.is_supported_by_a_broker(feature).await {
+        if !may_enable(cluster, Feature::DurableRevocation).await {
             return Ok(false);
         }
         cluster.repair().await?;
         return Ok(true);
     }
-    let Some(authority) = query::next_to_link(&cluster.state.stale_read()?, None)? else { return Ok(false) };
+    let Some(authority) = query::next_to_link(&cluster.state.stale_read()?, None)? else {
+        return index_expiry(cluster).await;
+    };
     cluster.link(ACTOR, &authority, usize::MAX).await?;
     Ok(true)
+}
+
+async fn index_expiry(cluster: &Cluster) -> Result<bool, Error> {
+    let is_indexed = query::expiry::is_indexed(&cluster.state.stale_read()?)?;
+    if is_indexed || !may_enable(cluster, Feature::ExpiryIndex).await {
+        return Ok(false);
+    }
+    cluster.index_expiry().await?;
+    Ok(true)
+}
+
+/// Until an upgraded broker node connects, older broker nodes may merely be slow to reconnect, and enabling a
+/// feature would lock them out.
+async fn may_enable(cluster: &Cluster, feature: Feature) -> bool {
+    cluster.state.is_in_use(feature) || cluster.is_supported_by_a_broker(feature).await
 }
 
 impl Cluster {
@@ -75,6 +91,12 @@ impl Cluster {
         if !was_migrated && query::is_migrated(&self.state.stale_read()?)? {
             info!("migrated the credential state to format 3");
         }
+        Ok(())
+    }
+
+    /// Indexes the next batch of certificates by expiry time. Fails if a node does not support it.
+    pub async fn index_expiry(&self) -> Result<(), Error> {
+        self.propose(ACTOR, Operation::Expiry(ExpiryCommand::BuildIndex)).await??;
         Ok(())
     }
 

@@ -1,25 +1,27 @@
 //! Connections between replicas.
 
 use revoq_consensus::{Dial, Error};
-use revoq_proto::client::{Identity, MESSAGE_LOG_FRAME_SIZE, Options, Tls, endpoint};
+use revoq_proto::client::{MESSAGE_LOG_FRAME_SIZE, Options, Tls, endpoint};
 use tonic::codegen::http::Uri;
 use tonic::transport::Channel;
 
+use super::ReplicaIdentity;
+
 /// Creates channels that present this replica's certificate.
 pub struct MutualTlsDialer {
-    tls: Tls,
+    pub(crate) identity: ReplicaIdentity,
     origin: Option<Uri>,
 }
 
 impl MutualTlsDialer {
-    pub fn new(identity: Identity) -> MutualTlsDialer {
-        MutualTlsDialer { tls: Tls::Mutual(identity), origin: None }
+    pub fn new(identity: ReplicaIdentity) -> MutualTlsDialer {
+        MutualTlsDialer { identity, origin: None }
     }
 
     /// Returns a dialer for the message log, whose requests name `host` as their authority.
     pub(crate) fn to_host(&self, host: &str) -> MutualTlsDialer {
         let origin = Uri::builder().scheme("https").authority(host).path_and_query("/").build();
-        MutualTlsDialer { tls: self.tls.clone(), origin: Some(origin.expect("a valid host name")) }
+        MutualTlsDialer { identity: self.identity.clone(), origin: Some(origin.expect("a valid host name")) }
     }
 }
 
@@ -29,11 +31,16 @@ impl Dial for MutualTlsDialer {
             address: address.to_owned(),
             reason: error.to_string(),
         };
-        let endpoint = endpoint(address, &self.tls, Options::default()).map_err(wrong)?;
+        let endpoint =
+            endpoint(address, &Tls::Mutual(self.identity.current()), Options::default()).map_err(wrong)?;
         let endpoint = match &self.origin {
             Some(origin) => endpoint.origin(origin.clone()).max_frame_size(MESSAGE_LOG_FRAME_SIZE),
             None => endpoint,
         };
         Ok(endpoint.connect_lazy())
+    }
+
+    fn generation(&self) -> u64 {
+        self.identity.generation()
     }
 }

@@ -1,5 +1,6 @@
 //! Calls between the nodes of a cluster.
 mod dial;
+mod identity;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 pub use dial::MutualTlsDialer;
+pub use identity::ReplicaIdentity;
 
 /// The metadata key that marks a refusal as due to an unknown caller, regardless of any clock.
 pub const UNKNOWN_CALLER: &str = "unknown-caller";
@@ -27,7 +29,7 @@ pub struct PeerClients {
     dial: Arc<dyn Dial>,
     /// Runs the connections, even those that a task of the message log uses first.
     runtime: Handle,
-    channels: Mutex<HashMap<String, Channel>>,
+    channels: Mutex<HashMap<(String, u64), Channel>>,
 }
 
 impl PeerClients {
@@ -47,8 +49,9 @@ impl PeerClients {
     }
 
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, Status> {
+        let key = (address.to_owned(), self.dial.generation());
         let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(address) {
+        if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
         let _runtime = self.runtime.enter();
@@ -56,7 +59,8 @@ impl PeerClients {
         if channels.len() >= CHANNELS_MAX {
             channels.clear();
         }
-        channels.insert(address.to_owned(), channel.clone());
+        channels.retain(|(_, generation), _| *generation == key.1);
+        channels.insert(key, channel.clone());
         Ok(channel)
     }
 }

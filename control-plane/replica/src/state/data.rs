@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `node.toml` | cluster, node id, name and address; written last, so it marks the directory complete |
 //! | `authority.pem`, `certificate.pem`, `key.pem` | the replica's trust anchor and identity |
+//! | `certificate.previous.pem` | the certificate from before the last renewal |
 //! | `key-encryption-key` | the [`Keyring`], which seals signing keys; the same on every replica |
 //! | `state/` | `RocksDB`: log and state machine |
 //! | `clock.toml` | the last verified cluster time, against which the clock is checked after a restart |
@@ -38,6 +39,7 @@ use crate::error::Error;
 const NODE: &str = "node.toml";
 const AUTHORITY: &str = "authority.pem";
 const CERTIFICATE: &str = "certificate.pem";
+const PREVIOUS_CERTIFICATE: &str = "certificate.previous.pem";
 const KEY: &str = "key.pem";
 const KEY_ENCRYPTION_KEY: &str = "key-encryption-key";
 const STATE: &str = "state";
@@ -228,9 +230,20 @@ impl DataDirectory {
     }
 
     pub(crate) fn write_identity(&self, identity: &Identity) -> Result<(), Error> {
+        self.remove(PREVIOUS_CERTIFICATE)?;
         self.write(KEY, PRIVATE, identity.key_pem.as_bytes())?;
         self.write(CERTIFICATE, PRIVATE, identity.certificates_pem.as_bytes())?;
         self.write(AUTHORITY, PUBLIC, identity.authority_pem.as_bytes())
+    }
+
+    /// Replaces the certificate chain by another one for the same key.
+    pub(crate) fn replace_certificate(&self, chain_pem: &str) -> Result<(), Error> {
+        self.write(PREVIOUS_CERTIFICATE, PRIVATE, self.read(CERTIFICATE)?.as_bytes())?;
+        self.write(CERTIFICATE, PRIVATE, chain_pem.as_bytes())
+    }
+
+    pub(crate) fn previous_certificate(&self) -> Result<Option<String>, Error> {
+        self.path.join(PREVIOUS_CERTIFICATE).exists().then(|| self.read(PREVIOUS_CERTIFICATE)).transpose()
     }
 
     pub fn identity(&self) -> Result<Identity, Error> {

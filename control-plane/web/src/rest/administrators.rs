@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use super::api_client::ApiClient;
 use super::api_tokens::Role;
-use super::response::{JsonBodyExtractor, Ttl};
+use super::response::{JsonBodyExtractor, RestPathExtractor, Ttl};
 use super::texts::{AdministratorText, PemText};
 use super::{JsonResult, Problem};
 
@@ -47,20 +47,48 @@ pub(super) async fn issue_administrator(
     JsonBodyExtractor(new): JsonBodyExtractor<NewAdministrator>,
 ) -> JsonResult<AdministratorIssued> {
     let NewAdministrator { name: AdministratorText(name), role, csr, ttl: Ttl(ttl_ms) } = new;
-    let csr = csr.map(|PemText(csr)| pem::der_or_pem("csr", pem::CERTIFICATE_REQUEST, csr.as_bytes()));
-    let csr = csr.transpose().map_err(|error| Problem::invalid_field("csr", error.to_string()))?;
     let role = role as i32;
     let within = caller.scope().map(|tenant| v1::RoleWithin { tenant: tenant.to_string(), role });
     let role = if within.is_some() { v1::Role::Unspecified.into() } else { role };
-    let message =
-        v1::IssueAdministratorRequest { name, role, ttl_ms, csr: csr.unwrap_or_default().into(), within };
-    let issued = api.issue_administrator(caller, message).await?;
+    let message = v1::IssueAdministratorRequest { name, role, ttl_ms, csr: csr_der(csr)?.into(), within };
+    Ok(Json(response(api.issue_administrator(caller, message).await?)))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AdministratorReissue {
+    /// A signing request (PKCS#10) in PEM. If omitted, a key is generated and returned only in this response.
+    #[serde(default)]
+    csr: Option<PemText>,
+    /// The validity period.
+    #[serde(default)]
+    ttl: Ttl,
+}
+
+/// Replace an administrator's certificate. The previous one stops working.
+#[utoipa::path(post, path = AdminAction::ReissueAdministrator.path(), params(("name" = String, Path)), request_body = AdministratorReissue, responses((status = 200, body = AdministratorIssued)))]
+pub(super) async fn reissue_administrator(
+    ApiClient { api, caller, .. }: ApiClient,
+    RestPathExtractor(name): RestPathExtractor<String>,
+    JsonBodyExtractor(AdministratorReissue { csr, ttl }): JsonBodyExtractor<AdministratorReissue>,
+) -> JsonResult<AdministratorIssued> {
+    let message = v1::ReissueAdministratorRequest { name, ttl_ms: ttl.0, csr: csr_der(csr)?.into() };
+    Ok(Json(response(api.reissue_administrator(caller, message).await?)))
+}
+
+fn csr_der(csr: Option<PemText>) -> Result<Vec<u8>, Problem> {
+    let csr = csr.map(|PemText(csr)| pem::der_or_pem("csr", pem::CERTIFICATE_REQUEST, csr.as_bytes()));
+    let csr = csr.transpose().map_err(|error| Problem::invalid_field("csr", error.to_string()))?;
+    Ok(csr.unwrap_or_default())
+}
+
+fn response(issued: v1::IssueAdministratorResponse) -> AdministratorIssued {
     let key = &issued.private_key;
-    Ok(Json(AdministratorIssued {
+    AdministratorIssued {
         revision: issued.revision,
         chain_pem: pem::encode_certificates(&issued.certificates),
         key_pem: (!key.is_empty()).then(|| pem::encode(pem::PRIVATE_KEY, key)),
         authority_pem: pem::encode(pem::CERTIFICATE, &issued.cluster_authority),
         replicas: issued.replicas,
-    }))
+    }
 }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
 use super::api_client::{ApiClient, TenantParameter};
-use super::response::{BoundedU32, Page, PageCursor, RestPathExtractor, RestQueryExtractor};
+use super::response::{BoundedU32, Page, PageCursor, RestPathExtractor, RestQueryExtractor, Ttl};
 use super::texts::{DeviceText, LabelledText, NameText, UsernameText, given};
 use super::{JsonResult, Problem};
 
@@ -105,12 +105,24 @@ pub(super) struct AuthorityFilter {
     authority: Option<NameText>,
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ExpiryFilter {
+    /// Only certificates that expire between now and this much later.
+    #[param(inline)]
+    expires_within: Option<Ttl>,
+    /// Only the certificates that the cluster's status counts as expiring or expired. Overrides `expires_within`.
+    #[serde(default)]
+    needs_renewal: bool,
+}
+
 /// List device certificates.
-#[utoipa::path(get, path = AdminAction::ListCertificates.path(), params(TenantParameter, CredentialsQuery, AuthorityFilter), responses((status = 200, body = Page<Certificate>)))]
+#[utoipa::path(get, path = AdminAction::ListCertificates.path(), params(TenantParameter, CredentialsQuery, AuthorityFilter, ExpiryFilter), responses((status = 200, body = Page<Certificate>)))]
 pub(super) async fn certificates(
     ApiClient { api, caller, tenant }: ApiClient,
     RestQueryExtractor(CredentialsQuery { device, state, limit, cursor: PageCursor(cursor) }): RestQueryExtractor<CredentialsQuery>,
     RestQueryExtractor(AuthorityFilter { authority }): RestQueryExtractor<AuthorityFilter>,
+    RestQueryExtractor(ExpiryFilter { expires_within, needs_renewal }): RestQueryExtractor<ExpiryFilter>,
 ) -> JsonResult<Page<Certificate>> {
     let message = v1::ListCertificatesRequest {
         tenant,
@@ -120,7 +132,13 @@ pub(super) async fn certificates(
         page_size: limit.0,
         page_token: cursor,
     };
-    let answer = api.list_certificates(caller, message).await?;
+    let answer = if expires_within.is_some() || needs_renewal {
+        let Ttl(within_ms) = expires_within.unwrap_or_default();
+        api.list_expiring(caller, v1::ListExpiringRequest { list: Some(message), within_ms, needs_renewal })
+            .await?
+    } else {
+        api.list_certificates(caller, message).await?
+    };
     Ok(Json(Page::new(answer.revision, answer.certificates, answer.next_page_token)))
 }
 

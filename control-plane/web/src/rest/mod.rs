@@ -7,6 +7,7 @@
 mod administrators;
 mod api_client;
 mod api_tokens;
+mod audit_retention;
 mod authorities;
 mod backups;
 mod create;
@@ -89,7 +90,8 @@ fn routes() -> OpenApiRouter<RestState> {
         settings: settings, setting, put_setting, delete_setting;
         messages: follow, publish;
         roots: cluster_root, authority_root;
-        administrators: issue_administrator;
+        administrators: issue_administrator, reissue_administrator;
+        audit_retention: prune_audit;
         policy_evaluation: test_policies, explain_policies;
         topic_maps: topic_maps, set_topic_map, delete_topic_map;
         sessions: disconnect, persistent_sessions, purge, queues;

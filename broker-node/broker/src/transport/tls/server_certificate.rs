@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, SanType};
-use revoq_credentials::{Millis, x509};
+use revoq_credentials::Millis;
+use revoq_credentials::expiry::Validity;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -28,11 +29,13 @@ struct ServerCertificateSet {
     first: Arc<CertifiedKey>,
     /// All certificates by lowercase DNS name. Wildcard names keep their `*`.
     names: HashMap<String, Arc<CertifiedKey>>,
+    earliest_validity: Option<Validity>,
 }
 
 impl ServerCertificate {
     /// Replaces all certificates. If two have the same name, the earlier one wins.
     pub(crate) fn set(&self, first: CertifiedKey, others: Vec<CertifiedKey>) {
+        let earliest_validity = Validity::earliest(others.iter().chain([&first]).flat_map(|key| &key.cert));
         let first = Arc::new(first);
         let mut names = HashMap::new();
         for certificate in std::iter::once(first.clone()).chain(others.into_iter().map(Arc::new)) {
@@ -40,7 +43,12 @@ impl ServerCertificate {
                 names.entry(name).or_insert_with(|| certificate.clone());
             }
         }
-        self.current.store(Some(Arc::new(ServerCertificateSet { first, names })));
+        self.current.store(Some(Arc::new(ServerCertificateSet { first, names, earliest_validity })));
+    }
+
+    /// The validity period of the first certificate to expire, in all chains.
+    pub(crate) fn earliest_validity(&self) -> Option<Validity> {
+        self.current.load().as_ref()?.earliest_validity
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -95,9 +103,7 @@ pub(crate) fn from_issued(chain: Vec<Vec<u8>>, key: &KeyPair) -> Result<(Certifi
     let what = "the server certificate that the control plane issued";
     let to_error = |problem: String| Error::Certificate { what: what.to_owned(), problem };
     let leaf = chain.first().ok_or_else(|| to_error("the chain is empty".to_owned()))?;
-    let parsed = x509::parse(leaf).map_err(|error| to_error(error.to_string()))?;
-    let life = parsed.not_after.0.saturating_sub(parsed.not_before.0);
-    let renew = Millis(parsed.not_before.0 + life / 3 * 2);
+    let renew = Validity::of(leaf).ok_or_else(|| to_error("it is malformed".to_owned()))?.renewal_time();
     let chain = chain.into_iter().map(CertificateDer::from).collect();
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
     Ok((certified(chain, key, what)?, renew))
