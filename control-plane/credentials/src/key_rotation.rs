@@ -135,4 +135,7 @@ pub enum SealedTable {
     /// Issuing authorities.
     #[n(0)]
     Authorities,
+    /// Authorities that await their certificate.
+    #[n(1)]
+    AuthorityRequests,
 }

@@ -7,6 +7,7 @@ use crate::limits::SEALED_BYTES_MAX;
 use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::records::{Authority, Cluster, SealedTicketKeys};
+use crate::subordinate::AuthorityRequest;
 use crate::transaction::CommandTransaction;
 
 use super::{OperationResult, check_length};
@@ -74,6 +75,13 @@ fn reseal(transaction: &mut CommandTransaction<'_>, value: &SealedValue, new: &[
     check_sealed(transaction, new)?;
     let SealedValue { table, tenant, name, sealed } = value;
     match table {
+        SealedTable::AuthorityRequests => {
+            let key = keys::authority_request(tenant, name);
+            let row = query::row::<AuthorityRequest>(transaction, &key)?;
+            if let Some(row) = row.filter(|row| row.sealed_key == *sealed) {
+                transaction.put(key, &AuthorityRequest { sealed_key: new.to_vec(), ..row });
+            }
+        }
         SealedTable::Authorities => {
             let key = keys::authority(tenant, name);
             let row = query::row::<Authority>(transaction, &key)?;

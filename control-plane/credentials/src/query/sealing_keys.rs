@@ -8,6 +8,7 @@ use crate::key_rotation::{SealedTable, SealedValue, SealingKeyId, SealingKeys};
 use crate::keys;
 use crate::limits::PAGE_SIZE_MAX;
 use crate::records::Authority;
+use crate::subordinate::AuthorityRequest;
 
 /// The key-encryption keys in use.
 pub fn sealing_keys(reader: &dyn Reader) -> Result<SealingKeys, ReadError> {
@@ -16,9 +17,18 @@ pub fn sealing_keys(reader: &dyn Reader) -> Result<SealingKeys, ReadError> {
 
 /// All values that are not sealed with the current key. This reads every authority.
 pub fn values_to_reseal(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadError> {
-    outdated_values(reader, keys::AUTHORITIES, |Authority { tenant, name, sealed_key, .. }| {
-        Some(SealedValue { table: SealedTable::Authorities, tenant, name, sealed: sealed_key? })
-    })
+    let mut values = outdated_values(reader, keys::AUTHORITY_REQUESTS, |request: AuthorityRequest| {
+        let AuthorityRequest { tenant, name, sealed_key: sealed, .. } = request;
+        Some(SealedValue { table: SealedTable::AuthorityRequests, tenant, name, sealed })
+    })?;
+    values.extend(outdated_values(
+        reader,
+        keys::AUTHORITIES,
+        |Authority { tenant, name, sealed_key, .. }| {
+            Some(SealedValue { table: SealedTable::Authorities, tenant, name, sealed: sealed_key? })
+        },
+    )?);
+    Ok(values)
 }
 
 fn outdated_values<T: for<'b> Decode<'b, ()>>(
