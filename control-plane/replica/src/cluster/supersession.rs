@@ -1,0 +1,33 @@
+//! Revokes renewed certificates once their successors have connected.
+
+use futures_util::future::join_all;
+use revoq_credentials::{Feature, Fingerprint, renewal};
+
+use super::{ACTOR, Cluster};
+use crate::blocking::run_blocking;
+use crate::error::Error;
+
+/// The number of commands proposed concurrently, so that they share a commit.
+const BATCH_SIZE: usize = 64;
+
+impl Cluster {
+    /// Supersedes the certificates that are replaced by these, which have just authenticated. Safe to repeat.
+    pub async fn supersede_predecessors(&self, used: Vec<Fingerprint>) -> Result<(), Error> {
+        if !self.state.is_in_use(Feature::Renewal) {
+            return Ok(());
+        }
+        let reader = self.state.read().await?;
+        let due = run_blocking(move || {
+            let each = used.iter().map(|fingerprint| renewal::supersessions(&reader, fingerprint));
+            Ok(each.collect::<Result<Vec<_>, _>>()?.concat())
+        });
+        for batch in due.await?.chunks(BATCH_SIZE) {
+            for proposed in
+                join_all(batch.iter().map(|operation| self.propose(ACTOR, operation.clone()))).await
+            {
+                proposed??;
+            }
+        }
+        Ok(())
+    }
+}
