@@ -24,6 +24,10 @@ x-replica-settings: &replica-settings
   REVOQ_CONTROL_REPLICAS: control-1=control-1:9440,control-2=control-2:9440,control-3=control-3:9440
   REVOQ_CONTROL_SECRET: ${REVOQ_REPLICA_SECRET:?docs/operations/compose.md says how to make it}
   REVOQ_CONTROL_BROKER_SECRET: ${REVOQ_BROKER_SECRET:?docs/operations/compose.md says how to make it}
+  # See docs/operations/rotation.md.
+  REVOQ_CONTROL_PREVIOUS_SECRET: ${REVOQ_PREVIOUS_REPLICA_SECRET:-}
+  REVOQ_CONTROL_PREVIOUS_BROKER_SECRET: ${REVOQ_PREVIOUS_BROKER_SECRET:-}
+  REVOQ_CONTROL_RESTORE_SECRET: ${REVOQ_RESTORE_SECRET:-}
   # For revoqctl, with the rights of the replica.
   REVOQ_CONTEXT: /var/lib/revoq
 

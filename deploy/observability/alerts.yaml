@@ -43,6 +43,24 @@ groups:
           description: "Check its disk latency, its CPU load and its network connection to the leader."
           runbook: docs/operations/monitoring.md#revoqreplicaisbehind
 
+      - alert: RevoqKeyRotationIsStuck
+        expr: revoq_control_key_missing == 1 or revoq_control_key_rotation_unfinished == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not completed the rotation of the key-encryption key."
+          description: "Run `revoqctl cluster keys`, and start a replica that has the current key."
+          runbook: docs/operations/monitoring.md#revoqkeyrotationisstuck
+
+      - alert: RevoqPreviousSecretIsAccepted
+        expr: revoq_control_previous_secret_accepted == 1
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} still accepts a secret that was replaced."
+          description: "Remove `previous_secret` and `previous_broker_secret`, and restart the replica."
+          runbook: docs/operations/monitoring.md#revoqprevioussecretisaccepted
+
       - alert: RevoqClockIsSkewed
         expr: abs(revoq_control_clock_skew_seconds) > 2 or revoq_broker_clock_skew_seconds > 2
         for: 2m

@@ -33,7 +33,8 @@ const DISK_BYTES: u64 = 384 * 1024 * 1024;
 
 /// The shared secret of statically configured replicas.
 pub const SECRET: &str = "of replicas in tests, which need not be random";
-const BROKER_SECRET: &str = "of broker nodes in tests, which need not be random";
+/// The secret with which broker nodes join those replicas.
+pub const BROKER_SECRET: &str = "of broker nodes in tests, which need not be random";
 
 /// The configuration of a fleet.
 #[derive(Clone, Debug)]
@@ -323,7 +324,12 @@ impl ProcessFleet {
         } else {
             [(by_token, &*self.broker_token)]
         };
-        self.brokers[n].daemon.start(&self.hosts, &token).await
+        self.start_broker_with(n, &token).await
+    }
+
+    /// Starts broker `n` with additional environment variables, which must include a join token or secret.
+    pub async fn start_broker_with(&self, n: usize, variables: &[(&str, &str)]) -> Result<()> {
+        self.brokers[n].daemon.start(&self.hosts, variables).await
     }
 
     /// The replicas that are running, whether or not they respond.

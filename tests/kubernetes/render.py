@@ -88,6 +88,13 @@ class Chart(unittest.TestCase):
         annotations = render({})["Secret/revoq-secret"]["metadata"]["annotations"]
         self.assertEqual(annotations["helm.sh/resource-policy"], "keep")
 
+    def test_the_secrets_of_a_rotation_are_optional(self) -> None:
+        pod = pods({"existingSecret": "own"})["control"]
+        keys = {"PREVIOUS": "previous-replicas", "PREVIOUS_BROKER": "previous-brokers", "RESTORE": "restore"}
+        for name, key in keys.items():
+            [variable] = variables(pod, f"REVOQ_CONTROL_{name}_SECRET")
+            self.assertEqual(variable["valueFrom"]["secretKeyRef"], {"name": "own", "key": key, "optional": True})
+
     def test_the_resize_hook_runs_if_the_deployed_replicas_are_unknown(self) -> None:
         annotations = render({})["Job/revoq-resize"]["metadata"]["annotations"]
         self.assertEqual(annotations["helm.sh/hook"], "pre-upgrade,pre-rollback")

@@ -1,1 +1,3 @@
 //! The certificate lifecycle: revocation lists, renewal, bulk changes, expiry and rotation.
+
+mod rotate;

@@ -76,6 +76,11 @@ fn errors_name_origin_key_and_value() {
         ("x = 1\nname = ", "FILE: line 2: "),
         ("replicas = 'a'", "FILE: replicas = \"a\": expected NAME=HOST:PORT"),
         ("replicas = 'a=h:1'", "configuration: secret = \"\": required with replicas"),
+        ("previous_secret = 'short'", "FILE: previous_secret = \"…\": expected at least 32 random"),
+        (
+            &format!("previous_secret = '{SECRET}'"),
+            "configuration: secret = \"\": required with previous_secret",
+        ),
         ("secret = 'short'", "FILE: secret = \"…\": expected at least 32 random"),
         (
             &format!("replicas = 'b=h:1'\nsecret = '{SECRET}'"),

@@ -4,6 +4,7 @@ mod administration;
 mod creation;
 mod dry_runs;
 mod etags;
+mod key_rotation;
 mod openapi;
 mod policy_warnings;
 mod repeats;

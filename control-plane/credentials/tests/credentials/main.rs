@@ -11,6 +11,7 @@ mod encoding;
 mod external;
 mod first_use;
 mod idempotency;
+mod key_rotation;
 mod limits;
 mod links;
 mod messages;

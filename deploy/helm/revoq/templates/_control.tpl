@@ -52,6 +52,13 @@ volumes:
   valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: replicas}}
 - name: REVOQ_CONTROL_BROKER_SECRET
   valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: brokers}}
+# See docs/operations/rotation.md.
+- name: REVOQ_CONTROL_PREVIOUS_SECRET
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: previous-replicas, optional: true}}
+- name: REVOQ_CONTROL_PREVIOUS_BROKER_SECRET
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: previous-brokers, optional: true}}
+- name: REVOQ_CONTROL_RESTORE_SECRET
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: restore, optional: true}}
 # When all pods stop at once, the broker nodes need the replicas in order to leave the cluster.
 - {name: REVOQ_CONTROL_TIMINGS_BROKER_WAIT, value: {{ min 3600 (add .Values.broker.drainSeconds 30) }}s}
 # Lets revoqctl use the replica's credentials.
