@@ -79,7 +79,7 @@ impl From<&PathDenial> for RejectionCause {
             PathDenial::Authority { state: State::Deleted, .. } | PathDenial::Undecided => {
                 RejectionCause::AuthorityUnknown
             }
-            PathDenial::Authority { .. } | PathDenial::IssuerSerial(_) => {
+            PathDenial::Authority { .. } | PathDenial::IssuerSerial(_) | PathDenial::Hold { .. } => {
                 RejectionCause::Authority(denial.state())
             }
             PathDenial::Serial(_) => RejectionCause::Certificate(denial.state()),

@@ -123,6 +123,7 @@ pub fn tenant(entry: &AuditEntry) -> Option<TenantName> {
         | ["serial", _, "of", "tenant", name] => name,
         ["device" | "authority" | "password" | "policy" | "administrator", name, ..]
         | ["topic", "map", name, ..]
+        | ["revocation", "list", name, ..]
         | ["certificates", "of", "authority", name, ..]
         | ["tokens", "of", "device", name, ..]
         | ["certificate" | "token", _, "of", "device", name] => name.split_once('/')?.0,

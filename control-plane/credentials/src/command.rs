@@ -6,6 +6,7 @@ use std::fmt;
 use minicbor::{Decode, Encode};
 
 use crate::authority_path::RevokedSerial;
+use crate::crl::{self, CrlStep};
 use crate::expiry::ExpiryCommand;
 use crate::features::Feature;
 use crate::first_use::{FirstUse, Taken};
@@ -14,8 +15,8 @@ use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, T
 use crate::kept_fence::KeptFence;
 use crate::key_rotation::{self, KeyRotationStep};
 use crate::names::{
-    AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, Labels, NodeName, PolicyName,
-    TenantName, Username,
+    AdministratorName, AuthorityName, CrlSourceName, DeviceName, LabelKey, LabelValue, Labels, NodeName,
+    PolicyName, TenantName, Username,
 };
 use crate::node_fence::NodeFenceStep;
 use crate::password::Verifier;
@@ -656,6 +657,19 @@ pub enum Operation {
         #[n(0)]
         step: KeyRotationStep,
     },
+    /// Changes a source of revocation lists.
+    #[n(100)]
+    Crl {
+        /// The tenant.
+        #[n(0)]
+        tenant: TenantName,
+        /// The source.
+        #[n(1)]
+        source: CrlSourceName,
+        /// The change.
+        #[n(2)]
+        step: Box<CrlStep>,
+    },
     /// Changes whether a broker node is fenced.
     #[n(50)]
     FenceNode {
@@ -699,6 +713,13 @@ pub enum Operation {
         #[n(0)]
         command: RenewalCommand,
     },
+}
+
+impl CrlStep {
+    /// The operation that applies this step to a source.
+    pub fn on(self, tenant: &TenantName, source: &CrlSourceName) -> Operation {
+        Operation::Crl { tenant: tenant.clone(), source: source.clone(), step: Box::new(self) }
+    }
 }
 
 impl Operation {
@@ -780,6 +801,7 @@ impl Operation {
             Operation::Expiry(command) => command.action(),
             Operation::PruneAudit { .. } => crate::audit::PRUNE_ACTION,
             Operation::FenceNode { step, .. } => step.action(),
+            Operation::Crl { step, .. } => step.action(),
         }
     }
 
@@ -811,6 +833,7 @@ impl Operation {
             Operation::RemoveNode { node }
             | Operation::SetNodeAddress { node, .. }
             | Operation::FenceNode { node, .. } => format!("node {node}"),
+            Operation::Crl { tenant, source, .. } => crl::subject(tenant, source),
             Operation::AddAdministrator { administrator }
             | Operation::AddAdministratorWithin { administrator } => {
                 format!("administrator {}", administrator.full_name())
@@ -891,8 +914,15 @@ impl Operation {
         let of_rule = self.is_about_first_use().then_some(Feature::FirstUse);
         let is_conditional = matches!(self, Operation::SetSetting { before: Some(_), .. });
         let of_condition = is_conditional.then_some(Feature::Access);
+        let of_lists = matches!(self, Operation::Crl { .. }).then_some(Feature::DurableRevocation);
         let of_values = self.has_new_label_value().then_some(Feature::DeviceLabels);
-        self.feature().into_iter().chain(of_values).chain(of_name).chain(of_rule).chain(of_condition)
+        self.feature()
+            .into_iter()
+            .chain(of_values)
+            .chain(of_name)
+            .chain(of_rule)
+            .chain(of_condition)
+            .chain(of_lists)
     }
 
     /// The feature that this kind of operation requires, regardless of the device name.
@@ -938,6 +968,7 @@ impl Operation {
             Operation::Expiry(command) => Some(command.feature()),
             Operation::PruneAudit { .. } => Some(Feature::AuditRetention),
             Operation::FenceNode { .. } => Some(Feature::NodeFencing),
+            Operation::Crl { .. } => Some(Feature::RevocationLists),
             Operation::SetDrain { .. } | Operation::Rebalance { .. } => Some(Feature::Drain),
             Operation::Restore { .. } | Operation::Recall { .. } | Operation::NoteReplay { .. } => {
                 Some(Feature::Restore)

@@ -5,7 +5,7 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::authority_path::RevokedSerial;
+use crate::authority_path::{IssuerHold, RevokedSerial};
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
 use crate::names::{DeviceName, NodeName, PolicyName, TenantName};
 use crate::policy::{Attachment, Policy, TopicMap};
@@ -43,7 +43,15 @@ impl Event {
     pub fn is_awaited(&self) -> bool {
         matches!(
             self.action.as_str(),
-            "suspend" | "reactivate" | "revoke" | "delete" | "setting.set" | "device.label"
+            "suspend"
+                | "reactivate"
+                | "revoke"
+                | "delete"
+                | "setting.set"
+                | "device.label"
+                | "crl.import"
+                | "crl.lockout"
+                | "crl.source"
         )
     }
 
@@ -141,6 +149,9 @@ pub enum Change {
     /// Labels changed, so lookups from before that revision are outdated.
     #[n(21)]
     Labels(#[n(0)] LabelChange),
+    /// A revocation list changed which CA certificates it suspends.
+    #[n(100)]
+    IssuerHold(#[n(0)] Box<IssuerHold>),
 }
 
 /// A change of labels.

@@ -74,6 +74,8 @@ features! {
     DeviceLabels = "device-labels",
     /// A selector can name the tokens of a device.
     DeviceTokens = "device-tokens",
+    /// Tenants can follow the revocation lists of external authorities.
+    RevocationLists = "revocation-lists",
     /// The key-encryption key can be rotated.
     KeyRotation = "key-rotation",
     /// An issuing authority can be certified by an external CA, and is denied with any certificate above it.

@@ -29,6 +29,15 @@
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
 //! | `sr` | tenant, SHA-256 of the issuer's DER, serial, SHA-256 of its key | [`RevokedSerial`](crate::RevokedSerial) |
 //! | `ns` | tenant | the number of revoked serial numbers |
+//! | `ls` | tenant, source | [`CrlSource`](crate::crl::CrlSource) |
+//! | `li` | tenant, SHA-256 of the issuer's DER, source id | id and name of the source |
+//! | `le` | source id, serial with its sign | the reason of a list entry |
+//! | `lm` | id | the certificate's [listings](crate::crl::CertificateListing) |
+//! | `lo` | a key of `sr` | the source that revoked the serial number |
+//! | `lh` | tenant, source | [`IssuerHold`](crate::IssuerHold) |
+//! | `lg` | source id | a removed source, until its entries are deleted |
+//! | `lu` | as in `sr` | a [`RevokedSerial`](crate::RevokedSerial) that broker nodes do not receive |
+//! | `ln` | tenant | the number of rows in `lu` |
 //! | `kc` | tenant, [key id](crate::x509::key_id) | –; compromised keys |
 //! | `cd` | tenant, device, id | –; this index and the next two omit deleted certificates |
 //! | `ca` | tenant, authority (empty: registered leaf), time of issue, id | – |
@@ -88,8 +97,8 @@ use sha2::{Digest, Sha256};
 use crate::authority_path::RevokedSerial;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, TokenId};
 use crate::names::{
-    AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, NodeName, PolicyName, TenantName,
-    Username,
+    AdministratorName, AuthorityName, CrlSourceName, DeviceName, LabelKey, LabelValue, NodeName, PolicyName,
+    TenantName, Username,
 };
 use crate::policy::{Attachment, TopicMap};
 use crate::x509::CertificateSummary;
@@ -237,9 +246,11 @@ pub(crate) fn companion_issuer(issuer: &[u8]) -> Vec<u8> {
     RowKeyBuilder::of(b"ck").bytes(&Sha256::digest(issuer)).end()
 }
 
+pub(crate) const INTERMEDIATES: [u8; 2] = *b"cs";
+
 /// Intermediates with a subject, given as the SHA-256 of its DER.
 pub(crate) fn intermediates(subject: &Fingerprint) -> Vec<u8> {
-    RowKeyBuilder::of(b"cs").bytes(&subject.0).end()
+    RowKeyBuilder::of(&INTERMEDIATES).bytes(&subject.0).end()
 }
 
 /// A tenant's certificates that were registered with this intermediate (DER); the id follows. `None` if the
@@ -290,6 +301,67 @@ pub(crate) fn revoked_serial(revoked: &RevokedSerial) -> Vec<u8> {
 
 pub(crate) fn revoked_serial_count(tenant: &TenantName) -> Vec<u8> {
     RowKeyBuilder::of(b"ns").text(tenant).end()
+}
+
+pub(crate) const CRL_SOURCES: [u8; 2] = *b"ls";
+
+pub(crate) fn crl_sources(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&CRL_SOURCES).text(tenant).end()
+}
+
+pub(crate) fn crl_source(tenant: &TenantName, name: &CrlSourceName) -> Vec<u8> {
+    RowKeyBuilder(crl_sources(tenant)).text(name).end()
+}
+
+/// Sources with an issuer, given as the SHA-256 of its DER.
+pub(crate) fn crl_issuer(tenant: &TenantName, issuer: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(b"li").text(tenant).bytes(&issuer.0).end()
+}
+
+pub(crate) fn crl_of_issuer(tenant: &TenantName, issuer: &Fingerprint, source: Revision) -> Vec<u8> {
+    RowKeyBuilder(crl_issuer(tenant, issuer)).number(source.0).end()
+}
+
+pub(crate) fn crl_entry(source: Revision, serial: &[u8]) -> Vec<u8> {
+    RowKeyBuilder::of(b"le").number(source.0).bytes(serial).end()
+}
+
+pub(crate) fn certificate_listings(id: &CertificateId) -> Vec<u8> {
+    RowKeyBuilder::of(b"lm").bytes(&id.0).end()
+}
+
+pub(crate) fn serial_origin(revoked: &RevokedSerial) -> Vec<u8> {
+    RowKeyBuilder::of(b"lo").bytes(&revoked_serial(revoked)).end()
+}
+
+pub(crate) const ISSUER_HOLDS: [u8; 2] = *b"lh";
+
+pub(crate) fn issuer_holds(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&ISSUER_HOLDS).text(tenant).end()
+}
+
+pub(crate) fn issuer_hold(tenant: &TenantName, source: &CrlSourceName) -> Vec<u8> {
+    RowKeyBuilder(issuer_holds(tenant)).text(source).end()
+}
+
+pub(crate) const REMOVED_CRL_SOURCES: [u8; 2] = *b"lg";
+
+pub(crate) fn removed_crl_source(source: Revision) -> Vec<u8> {
+    RowKeyBuilder::of(&REMOVED_CRL_SOURCES).number(source.0).end()
+}
+
+/// Revocations of a serial number; the SHA-256 of the issuer's key follows.
+pub(crate) fn unseen_serials(tenant: &TenantName, issuer: &Fingerprint, serial: &Serial) -> Vec<u8> {
+    RowKeyBuilder::of(b"lu").text(tenant).bytes(&issuer.0).serial(serial).end()
+}
+
+pub(crate) fn unseen_serial(revoked: &RevokedSerial) -> Vec<u8> {
+    let prefix = unseen_serials(&revoked.tenant, &Fingerprint::of(&revoked.issuer), &revoked.serial);
+    RowKeyBuilder(prefix).bytes(&Sha256::digest(&revoked.issuer_key)).end()
+}
+
+pub(crate) fn unseen_serial_count(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(b"ln").text(tenant).end()
 }
 
 pub(crate) fn compromised_key(tenant: &TenantName, key: &Fingerprint) -> Vec<u8> {

@@ -23,6 +23,8 @@ mod authority_path;
 pub mod cluster_time;
 mod codec;
 pub mod command;
+pub mod crl;
+pub mod crl_import;
 mod denied_set;
 mod device_credential;
 pub mod duration;
@@ -65,7 +67,9 @@ pub mod x509;
 
 pub use admission::{AdmissionVerdict, RejectionCause};
 pub use apply::{AppliedCommand, apply};
-pub use authority_path::{CertificateChain, PathCertificate, PathDenial, RevokedSerial};
+pub use authority_path::{
+    CertificateChain, IssuerHold, LockoutCause, PathCertificate, PathDenial, RevokedSerial,
+};
 pub use command::{Command, NewCertificate, NewNode, NewPassword, NewToken, Operation};
 pub use device_credential::DeviceCredential;
 pub use event::{Change, Denial, Event, LabelChange, Peer, Rebalance};
@@ -76,8 +80,8 @@ pub use idempotency::IdempotentRequest;
 pub use ids::{CertificateId, Fingerprint, Millis, NodeId, ParsedSerialNumber, Revision, Serial, TokenId};
 pub use kept_fence::{FenceEnd, KeptFence, KeptFenceNode, StoredFenceRange};
 pub use names::{
-    AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, Labels, NameError, NodeName,
-    PolicyName, TenantName, Username,
+    AdministratorName, AuthorityName, CrlSourceName, DeviceName, LabelKey, LabelValue, Labels, NameError,
+    NodeName, PolicyName, TenantName, Username,
 };
 pub use node_fence::{NodeFence, NodeFenceStep, NodeFencing};
 pub use outcome::{Error, Outcome, Refusal};

@@ -105,6 +105,18 @@ pub const LINKED_PER_AUTHORITY_MAX: usize = count!(50_000, model: 2);
 pub const AUTHORITIES_WITH_DELETED_MAX: usize = count!(1_000, model: 3);
 /// The maximum number of revoked serial numbers per tenant that matched no registered certificate.
 pub const REVOKED_SERIALS_PER_TENANT_MAX: u64 = count!(10_000, model: 2);
+/// The maximum number of serial numbers per tenant that were revoked in bulk and matched no certificate.
+pub const UNSEEN_SERIALS_PER_TENANT_MAX: u64 = count!(5_000_000, model: 2);
+/// The maximum number of revocation list sources per tenant.
+pub const CRL_SOURCES_PER_TENANT_MAX: u64 = count!(1_000, model: 4);
+/// The maximum number of entries in all revocation lists of a tenant.
+pub const CRL_ENTRIES_PER_TENANT_MAX: u64 = count!(5_000_000, model: 16);
+/// The maximum number of revocation list entries in one command.
+pub const CRL_BATCH_MAX: usize = count!(2_000, model: 2);
+/// The maximum number of known CA certificates that one revocation list puts on hold.
+pub const HELD_ISSUERS_PER_CRL_MAX: usize = count!(10_000, model: 2);
+/// The maximum length of the URL of a revocation list.
+pub const URL_BYTES_MAX: usize = 2_048;
 /// The maximum number of rows that one repair command examines.
 pub const REPAIR_MAX: usize = count!(1_000, model: 2);
 /// The maximum number of audit entries that one command prunes.

@@ -63,7 +63,7 @@ impl AffectedPrincipals {
 pub struct View {
     revision: Revision,
     tenants: OrdMap<TenantName, State>,
-    /// Has entries only for tenants that have had an authority or a revoked serial number.
+    /// Has entries only for tenants whose hierarchy is not empty.
     hierarchies: OrdMap<TenantName, Arc<AuthorityHierarchy>>,
     denied: DeniedSet,
     /// Credentials that expired before this time may be missing from `denied`.
@@ -143,6 +143,7 @@ impl View {
             Change::SerialRevoked(revoked) => {
                 self.change_hierarchy(&revoked.tenant, |hierarchy| hierarchy.revoke_serial(revoked.clone()))
             }
+            Change::IssuerHold(hold) => self.change_hierarchy(&hold.tenant, |paths| paths.set_hold(hold)),
             Change::Horizon(time) => affects_no_principal(std::mem::replace(&mut self.horizon, *time)),
             Change::Setting { key, value } => {
                 // Ignore a key or value that only a newer control plane supports.
@@ -207,7 +208,11 @@ impl View {
         change: impl FnOnce(&mut AuthorityHierarchy),
     ) -> Option<AffectedPrincipals> {
         self.tenants.get(tenant)?;
-        change(Arc::make_mut(self.hierarchies.entry(tenant.clone()).or_default()));
+        let hierarchy = Arc::make_mut(self.hierarchies.entry(tenant.clone()).or_default());
+        change(hierarchy);
+        if *hierarchy == AuthorityHierarchy::default() {
+            self.hierarchies.remove(tenant);
+        }
         Some(AffectedPrincipals::Certificates(tenant.clone()))
     }
 

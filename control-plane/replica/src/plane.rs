@@ -138,6 +138,7 @@ impl ControlPlane {
         tasks.spawn(membership::run(cluster.clone(), state.group.clone(), marks.watch_nodes(), stop()));
         tasks.spawn(message_log::run(cluster.clone(), messages.clone(), marks.watch_nodes(), stop()));
         tasks.spawn(maintenance::run(cluster.clone(), stop()));
+        tasks.spawn(cluster.clone().maintain_crls(stop()));
         tasks.spawn(keys::run(cluster.clone(), stop()));
         tasks.spawn(node_fencing::run(cluster.clone(), stop()));
         tasks.spawn(mesh::run(cluster.clone(), stop()));

@@ -48,6 +48,7 @@ pub fn change_for_broker(
         }),
         Change::Authority(authority) => Wire::Authority(authority.into()),
         Change::SerialRevoked(revoked) => Wire::SerialRevoked(revoked.into()),
+        Change::IssuerHold(hold) => Wire::IssuerHold(hold.as_ref().into()),
         Change::Horizon(time) => Wire::HorizonMs(time.0),
         Change::Labels(change) => Wire::LabelsChanged(change.into()),
         Change::Setting { key, value } => {
@@ -132,6 +133,7 @@ impl TryFrom<v1::Change> for Change {
             },
             Wire::Authority(authority) => Change::Authority(AuthorityView::try_from(authority)?),
             Wire::SerialRevoked(revoked) => Change::SerialRevoked((&revoked).try_into()?),
+            Wire::IssuerHold(hold) => Change::IssuerHold(Box::new((&hold).try_into()?)),
             Wire::HorizonMs(time) => Change::Horizon(Millis(time)),
             Wire::LabelsChanged(change) => Change::Labels(change.try_into()?),
             Wire::Setting(setting) => Change::Setting { key: setting.key, value: setting.value },
@@ -350,6 +352,14 @@ mod tests {
                 reason: RevocationReason::Superseded,
             }),
             Change::Horizon(Millis(8)),
+            Change::IssuerHold(Box::new(revoq_credentials::IssuerHold {
+                tenant: TenantName::default(),
+                source: "plant".parse().expect("a name"),
+                issuer: Fingerprint([3; 32]),
+                issuer_key: vec![4],
+                serials: ["5".parse().expect("a serial number")].into(),
+                lockout: Some(revoq_credentials::LockoutCause::Restored),
+            })),
             Change::Labels(LabelChange { revision: Revision(8), device: None }),
             Change::Labels(LabelChange {
                 revision: Revision(9),

@@ -13,6 +13,7 @@ mod error;
 mod event;
 mod expiry;
 mod first_use;
+mod issuer_hold;
 pub mod policies;
 mod records;
 #[cfg(test)]

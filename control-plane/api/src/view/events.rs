@@ -33,7 +33,8 @@ pub struct CredentialEvent {
 pub struct EventChange {
     /// `denied`, `allowed`, `tenant`, `authority`, `setting`, `registered`, `node_removed`, `peer`,
     /// `peer_gone`, `policy`, `policy_gone`, `policy_attached`, `policy_detached`, `topic_map`,
-    /// `topic_map_gone`, `drained`, `undrained`, `rebalance`, `serial_revoked`, `horizon`, `ticket_keys`,
+    /// `topic_map_gone`, `drained`, `undrained`, `rebalance`, `serial_revoked`, `issuer_hold`,
+    /// `horizon`, `ticket_keys`,
     /// `labels`.
     #[schema(value_type = String)]
     pub kind: ChangeKind,
@@ -61,6 +62,13 @@ impl From<v1::Event> for CredentialEvent {
     }
 }
 
+fn held(hold: &v1::IssuerHold) -> String {
+    match hold.is_stale || hold.awaits_reload {
+        true => "all certificates".to_owned(),
+        false => format!("{} CA certificates", hold.serials.len()),
+    }
+}
+
 impl From<WireChange> for EventChange {
     fn from(wire: WireChange) -> EventChange {
         let state = |number| state(number).to_string();
@@ -77,6 +85,9 @@ impl From<WireChange> for EventChange {
                 let subject =
                     RevokedSerial::try_from(&of).map_or_else(|_| hex(&of.serial), |of| of.to_string());
                 (ChangeKind::SerialRevoked, subject, state(v1::State::Revoked.into()))
+            }
+            WireChange::IssuerHold(of) => {
+                (ChangeKind::IssuerHold, format!("{}/{}", of.tenant, of.source), held(&of))
             }
             WireChange::HorizonMs(time) => {
                 (ChangeKind::Horizon, nothing(), Timestamp::from(time).to_string())

@@ -18,8 +18,8 @@ use crate::x509::normal_form;
 use revoq_rows::ReadError;
 
 use super::{
-    OperationResult, check_length, check_limit, compromised, denials, expiry, first_use, incomplete, links,
-    successors, tenants,
+    OperationResult, check_length, check_limit, compromised, crls, denials, expiry, first_use, incomplete,
+    links, successors, tenants,
 };
 
 pub(super) fn add(
@@ -34,6 +34,7 @@ pub(super) fn add(
     }
     check_unique(transaction, new)?;
     compromised::check(transaction, &new.tenant, &new.der)?;
+    crls::check_certificate(transaction, new)?;
     let device = query::device(transaction, &new.tenant, &new.device)?;
     if let Some(taken) = &new.taken {
         first_use::check(transaction, new, taken, device.as_ref())?;
@@ -58,7 +59,7 @@ pub(super) fn restore(
     }
     check_unique(transaction, new)?;
     let certificate = Certificate { issued, ..row(transaction, new, status) };
-    insert(transaction, new, &certificate)
+    insert_and_match(transaction, new, &certificate)
 }
 
 /// Replaces an incomplete certificate with the complete one, keeping its id, state and times.
@@ -72,7 +73,18 @@ fn complete(
     let Certificate { id, issued, first_used, last_used, .. } = *known;
     let certificate =
         Certificate { id, issued, first_used, last_used, ..row(transaction, new, known.status) };
-    insert(transaction, new, &certificate)
+    insert_and_match(transaction, new, &certificate)
+}
+
+/// Writes a certificate that must not be refused, and denies it if it is listed.
+fn insert_and_match(
+    transaction: &mut CommandTransaction<'_>,
+    new: &NewCertificate,
+    certificate: &Certificate,
+) -> Result<OperationResult, Error> {
+    let done = insert(transaction, new, certificate)?;
+    crls::match_certificate(transaction, &certificate.id, new)?;
+    Ok(done)
 }
 
 /// Writes a certificate, its registration, and its device if that is new.
@@ -345,7 +357,9 @@ pub(super) fn deny(
     }
     let above = links::inherited_status(transaction, certificate, device)?;
     let above = successors::with_hold(transaction, &certificate.id, above)?;
-    successors::follow(transaction, certificate, None)?;
+    let hold = query::crls::hold(transaction, &certificate.id)?;
+    let above = hold.filter(|_| !above.state.is_denied()).unwrap_or(above);
+    successors::follow(transaction, certificate, hold)?;
     denials::set(transaction, fingerprint, denials::denial(fingerprint, status, above, not_after))
 }
 
@@ -370,6 +384,7 @@ fn unlink(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -
         transaction.delete(key);
     }
     incomplete::unindex(transaction, certificate)?;
+    crls::forget_certificate(transaction, &certificate.id)?;
     expiry::unindex(transaction, certificate)?;
     let is_registered = links::remove(transaction, certificate)? || certificate.authority.is_none();
     if is_registered {

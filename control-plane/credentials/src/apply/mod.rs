@@ -19,6 +19,7 @@ mod audit_retention;
 mod batch;
 mod certificates;
 mod compromised;
+mod crls;
 mod denials;
 mod drain;
 mod enrolment_tokens;
@@ -206,6 +207,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         SignIn { step } => sign_ins::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),
+        Crl { tenant, source, step } => crls::step(txn, tenant, source, step),
         Subordinate(step) => subordinates::apply(txn, step),
         PublishCrl(new) => publication::add_edition(txn, new),
         Renewal { command } => renewals::apply(txn, command),

@@ -17,7 +17,8 @@ use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader};
 
 use super::{
-    OperationResult, check_length, check_limit, compromised, enrolment_tokens, first_use, links, policies,
+    OperationResult, check_length, check_limit, compromised, crls, enrolment_tokens, first_use, links,
+    policies,
 };
 
 const NAMES_ARE_NOT_USED_TWICE: &str = "it was deleted, and names are not used twice; give another name";
@@ -49,6 +50,7 @@ pub(super) fn create_authority(
     authority: &Authority,
 ) -> Result<OperationResult, Error> {
     check_authority(transaction, authority)?;
+    crls::admit_authority(transaction, authority)?;
     let Authority { tenant, name, fingerprint, .. } = authority;
     let changed = transaction.uses(Feature::DurableRevocation)?.then_some(transaction.revision);
     let authority =

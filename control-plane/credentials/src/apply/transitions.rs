@@ -16,8 +16,8 @@ use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
 use super::{
-    OperationResult, certificates, check_length, compromised, enrolment_tokens, links, passwords, policies,
-    successors, tenants, tokens,
+    OperationResult, certificates, check_length, compromised, crls, enrolment_tokens, links, passwords,
+    policies, successors, tenants, tokens,
 };
 
 pub(super) fn change(
@@ -106,6 +106,7 @@ fn change_tenant(
         }
         transaction.count(|counts| counts.tenants -= 1)?;
         policies::remove_all_of_tenant(transaction, &name)?;
+        crls::remove_all_of_tenant(transaction, &name)?;
         super::subordinates::remove_requests_of_tenant(transaction, &name)?;
     }
     transaction.put(keys::tenant(&name), &tenant);

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::walk::{AuthorityNode, CertificatePathSearch, IssuerMatching};
-use super::{CertificateChain, PathCertificate, RevokedSerial};
+use super::{CertificateChain, IssuerHold, LockoutCause, PathCertificate, RevokedSerial};
 use crate::ids::{Fingerprint, Revision, Serial};
-use crate::names::{AuthorityName, TenantName};
+use crate::names::{AuthorityName, CrlSourceName, TenantName};
 use crate::records::AuthorityView;
 use crate::state::State;
 
@@ -28,6 +28,15 @@ pub enum PathDenial {
     Serial(RevokedSerial),
     /// The serial number of a CA certificate on the path is revoked.
     IssuerSerial(RevokedSerial),
+    /// A revocation list suspends a certificate on the path.
+    Hold {
+        /// The tenant of the certificate and the source.
+        tenant: TenantName,
+        /// The source of the list.
+        source: CrlSourceName,
+        /// `None` if the list has a CA certificate on hold.
+        lockout: Option<LockoutCause>,
+    },
     /// The chain is [partial](CertificateChain::is_partial) or has no leaf, and an authority or serial number
     /// that may be on the path is denied.
     Undecided,
@@ -39,7 +48,7 @@ impl PathDenial {
         match self {
             PathDenial::Authority { state, .. } => *state,
             PathDenial::Serial(_) | PathDenial::IssuerSerial(_) => State::Revoked,
-            PathDenial::Undecided => State::Suspended,
+            PathDenial::Hold { .. } | PathDenial::Undecided => State::Suspended,
         }
     }
 
@@ -57,6 +66,7 @@ impl fmt::Display for PathDenial {
         match self {
             PathDenial::Authority { tenant, name, .. } => write!(f, "authority {tenant}/{name}"),
             PathDenial::Serial(revoked) | PathDenial::IssuerSerial(revoked) => revoked.fmt(f),
+            PathDenial::Hold { tenant, source, .. } => write!(f, "revocation list {tenant}/{source}"),
             PathDenial::Undecided => f.write_str("an authority that may be on its path"),
         }
     }
@@ -70,6 +80,8 @@ pub(crate) struct AuthorityHierarchy {
     nodes: Vec<Arc<AuthorityNode>>,
     /// Keyed by the SHA-256 of the issuer's name and the serial number, then by the issuer's key.
     serials: OrdMap<(Fingerprint, Serial), OrdMap<Vec<u8>, RevokedSerial>>,
+    /// Contains no empty hold.
+    holds: OrdMap<CrlSourceName, Arc<IssuerHold>>,
 }
 
 impl AuthorityHierarchy {
@@ -85,6 +97,13 @@ impl AuthorityHierarchy {
     pub(crate) fn revoke_serial(&mut self, revoked: RevokedSerial) {
         let key = (Fingerprint::of(&revoked.issuer), revoked.serial.clone());
         self.serials.entry(key).or_default().insert(revoked.issuer_key.clone(), revoked);
+    }
+
+    pub(crate) fn set_hold(&mut self, hold: &IssuerHold) {
+        match hold.is_empty() {
+            true => self.holds.remove(&hold.source),
+            false => self.holds.insert(hold.source.clone(), Arc::new(hold.clone())),
+        };
     }
 
     /// The authorities that are not deleted, by name.
@@ -135,8 +154,11 @@ impl AuthorityHierarchy {
             let authorities = in_force.filter_map(|node| denied(&node.authority.name, node.authority.state));
             let serials =
                 walk.certificates.iter().filter_map(|on_path| self.serial_denial(chain, on_path, matching));
+            let holds = self.holds.values().filter_map(|hold| {
+                walk.certificates.iter().find_map(|on_path| hold.denial(on_path, matching))
+            });
             // The first of the most severe denials.
-            authorities.chain(serials).min_by_key(|denial| std::cmp::Reverse(denial.state()))
+            authorities.chain(serials).chain(holds).min_by_key(|denial| std::cmp::Reverse(denial.state()))
         };
         // Signatures are verified only if a denial is found by name.
         let found = worst(IssuerMatching::Name).and_then(|_| worst(IssuerMatching::Signature));
@@ -234,10 +256,11 @@ impl AuthorityHierarchy {
     }
 
     /// Whether there is a denial whose certificates are not listed in the denied set: any revoked serial
-    /// number, or an external authority that was denied after this revision.
+    /// number or hold, or an external authority that was denied after this revision.
     fn has_unlisted_denial(&self, after: Revision) -> bool {
         let mut authorities = self.nodes.iter().map(|node| &node.authority);
         !self.serials.is_empty()
+            || !self.holds.is_empty()
             || authorities.any(|one| !one.signs && one.state.is_denied() && one.changed > Some(after))
     }
 

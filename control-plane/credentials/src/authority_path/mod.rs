@@ -6,6 +6,7 @@
 //! authority was trusted.
 
 mod hierarchy;
+mod hold;
 mod index;
 mod walk;
 
@@ -20,6 +21,7 @@ use crate::state::RevocationReason;
 use crate::x509::{self, CertificateSummary, PublicKeyType};
 pub(crate) use hierarchy::AuthorityHierarchy;
 pub use hierarchy::PathDenial;
+pub use hold::{IssuerHold, LockoutCause};
 pub(crate) use index::AuthorityIndex;
 
 /// A certificate on an authority path. It caches verification results, so each signature is verified once per

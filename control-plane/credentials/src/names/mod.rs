@@ -180,6 +180,11 @@ name!(
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
+    /// The name of a source of revocation lists within its tenant.
+    CrlSourceName, "revocation list", 1..=64, lower_or_digit, lower_name,
+    "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
+);
+name!(
     /// The name of a policy within its tenant.
     PolicyName, "policy", 1..=64, lower_or_digit, lower_name,
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"

@@ -57,7 +57,7 @@ impl KnownIntermediates {
 }
 
 /// The intermediate that an index entry names: its key prefix, its tenant and its DER.
-fn read(reader: &dyn Reader, key: &[u8]) -> Result<(Vec<u8>, TenantName, Vec<u8>), ReadError> {
+pub(super) fn read(reader: &dyn Reader, key: &[u8]) -> Result<(Vec<u8>, TenantName, Vec<u8>), ReadError> {
     let id = query::id_from_index_key(key)?;
     let tenant = query::row_by_id(reader, &id)?.tenant;
     for companion in query::registration(reader, &id)?.unwrap_or_default().companions {

@@ -1,10 +1,11 @@
 //! The reads that prepare a command about certificates and authorities.
 //!
-//! Signatures are verified here, by the replica that proposes a command, and never in
-//! [`apply`](crate::apply()).
+//! Paths are built and verified here, by the replica that proposes a command. [`apply`](crate::apply())
+//! verifies a signature only to confirm that a denial which matches by name applies.
 
 mod gaps;
 mod intermediates;
+mod issuers;
 mod links;
 mod overlaps;
 mod precautions;
@@ -12,6 +13,7 @@ mod registration;
 mod serials;
 
 pub use gaps::{UnknownIssuers, gaps};
+pub use issuers::{known_issuers, uncovered_issuers};
 pub use links::{
     MissingAuthorityLink, MissingLinkScan, exceeds_listed_denials, has_indirect_links, link_operations,
     missing_links,

@@ -202,6 +202,15 @@ fn check_path(
     let problem = match hierarchy.denial(tenant, None, Some(&CertificateChain { registered: NOW, ..chain })) {
         None => return Ok(()),
         Some(PathDenial::Serial(revoked)) => format!("has the revoked {revoked}"),
+        Some(hold @ PathDenial::Hold { lockout: Some(cause), .. }) => {
+            return Err(Refusal::precondition(
+                hold.to_string(),
+                format!("is {cause}"),
+                "import the current list first",
+            )
+            .into());
+        }
+        Some(hold @ PathDenial::Hold { .. }) => format!("is below a CA certificate that {hold} has on hold"),
         Some(denial) if denial.state() == State::Deleted => {
             format!("was signed by {denial}, which was revoked and then deleted")
         }

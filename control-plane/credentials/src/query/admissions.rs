@@ -132,6 +132,9 @@ impl<'a> AdmissionEvaluator<'a> {
         for revoked in rows(self.reader, keys::revoked_serials(name), usize::MAX)? {
             self.view.change(&Change::SerialRevoked(revoked));
         }
+        for hold in rows(self.reader, keys::issuer_holds(name), usize::MAX)? {
+            self.view.change(&Change::IssuerHold(hold));
+        }
         Ok(())
     }
 }

@@ -6,6 +6,7 @@
 
 mod admissions;
 mod certificates;
+pub mod crls;
 pub mod expiry;
 mod kept_fences;
 mod page;

@@ -22,6 +22,7 @@ enum SnapshotTable {
     Tenants,
     Authorities,
     RevokedSerials,
+    IssuerHolds,
     Denied,
     Policies,
     Attachments,
@@ -40,6 +41,7 @@ impl SnapshotTable {
             SnapshotTable::Tenants => keys::TENANTS,
             SnapshotTable::Authorities => keys::AUTHORITIES,
             SnapshotTable::RevokedSerials => keys::REVOKED_SERIALS,
+            SnapshotTable::IssuerHolds => keys::ISSUER_HOLDS,
             SnapshotTable::Denied => keys::DENIED,
             SnapshotTable::Policies => keys::POLICIES,
             SnapshotTable::Attachments => keys::ATTACHMENTS,
@@ -51,7 +53,8 @@ impl SnapshotTable {
         match self {
             SnapshotTable::Tenants => Some(SnapshotTable::Authorities),
             SnapshotTable::Authorities => Some(SnapshotTable::RevokedSerials),
-            SnapshotTable::RevokedSerials => Some(SnapshotTable::Denied),
+            SnapshotTable::RevokedSerials => Some(SnapshotTable::IssuerHolds),
+            SnapshotTable::IssuerHolds => Some(SnapshotTable::Denied),
             SnapshotTable::Denied => Some(SnapshotTable::Policies),
             SnapshotTable::Policies => Some(SnapshotTable::Attachments),
             SnapshotTable::Attachments => Some(SnapshotTable::TopicMaps),
@@ -71,6 +74,7 @@ impl SnapshotTable {
                 Some(Change::Authority(AuthorityView::from(&decode_row::<Authority>(key, bytes)?)))
             }
             SnapshotTable::RevokedSerials => Some(Change::SerialRevoked(decode_row(key, bytes)?)),
+            SnapshotTable::IssuerHolds => Some(Change::IssuerHold(decode_row(key, bytes)?)),
             SnapshotTable::Denied => Some(Change::Denied(decode_row(key, bytes)?)),
             SnapshotTable::Policies => Some(Change::Policy(keys::tenant_of(key)?, decode_row(key, bytes)?)),
             SnapshotTable::TopicMaps => {

@@ -31,6 +31,10 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "console.link",
     "console.sign-in",
     "console.sign-out",
+    "crl.failure",
+    "crl.import",
+    "crl.lockout",
+    "crl.sweep",
     "enrolment-token.create",
     "enrolment-token.delete",
     "initialize",
@@ -69,7 +73,9 @@ pub struct DamagedAuditRecord(pub u64);
 
 /// The work that repeats an entry.
 pub fn action_for(entry: &AuditEntry) -> Result<ReplayAction, DamagedAuditRecord> {
-    if entry.outcome != "ok" || SKIPPED_ACTIONS.contains(&entry.action.as_str()) {
+    // The entry about the source has the record for all certificates of its batch.
+    let is_part_of_batch = entry.action == "crl.entries" && !entry.subject.starts_with("revocation list ");
+    if entry.outcome != "ok" || is_part_of_batch || SKIPPED_ACTIONS.contains(&entry.action.as_str()) {
         return Ok(ReplayAction { operation: None, is_lost: false });
     }
     let operation = match &entry.record {
@@ -100,6 +106,9 @@ pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
             Some(revoq_rows::encode(&Operation::RemoveNode { node: *node }))
         }
         Operation::Renewal { command } => command.record().as_ref().map(revoq_rows::encode),
+        Operation::Crl { tenant, source, step } => {
+            Some(revoq_rows::encode(&step.for_replay()?.on(tenant, source)))
+        }
         _ => operation.is_replayable().then(|| revoq_rows::encode(operation)),
     }
 }
@@ -136,6 +145,7 @@ fn agrees(entry: &AuditEntry, operation: &Operation) -> bool {
             Some(Fingerprint::of(&certificate.der))
         }
         Operation::CreateAuthority { authority } => Some(Fingerprint::of(&authority.der)),
+        Operation::Crl { step, .. } => Some(step.digest()),
         Operation::Subordinate(SubordinateOperation::Complete(_, _, chain)) => Some(chain.digest()),
         Operation::AddAdministrator { administrator }
         | Operation::Expiry(ExpiryCommand::ReissueAdministrator(administrator))

@@ -3,7 +3,7 @@
 
 use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::{
-    Certificate, DeviceCredential, DeviceName, Password, State, TenantName, Token, query,
+    Certificate, DeviceCredential, DeviceName, Password, State, TenantName, Token, crl, query,
 };
 use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
@@ -25,6 +25,9 @@ pub(super) fn certificate(
     let principal = admissions.principal(&DeviceCredential::Certificate(Box::new(certificate.clone())))?;
     above
         .extend(admissions.view().path_denial(&principal).map(|denial| (denial.to_string(), denial.state())));
+    let holds =
+        query::crls::listings(reader, &certificate.id)?.into_iter().filter(crl::CertificateListing::is_hold);
+    above.extend(holds.map(|hold| (crl::subject(&certificate.tenant, &hold.source), State::Suspended)));
     let denied_by = most_restrictive_denial(certificate.status.state, above);
     Ok(WithInheritedDenial { item: certificate, denied_by })
 }

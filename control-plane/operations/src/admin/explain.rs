@@ -5,7 +5,7 @@ use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::x509::SUPPORTED_KEYS;
 use revoq_credentials::{
     AdmissionVerdict, Certificate, DeviceCredential, DeviceName, Millis, PathDenial, Principal,
-    RejectionCause, Selector, State, Status, TenantName, View, query,
+    RejectionCause, Selector, State, Status, TenantName, View, crl, query,
 };
 use revoq_proto::v1;
 use revoq_proto::v1::explain_response::Check;
@@ -67,6 +67,15 @@ fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result
     let mut all = vec![state(format!("tenant {tenant}"), standing.tenant)];
     all.extend(path(reader, view, &principal)?);
     all.push(state(format!("device {tenant}/{device}"), standing.device));
+    for listing in query::crls::listings(reader, id)? {
+        // A hold does not explain the rejection of a revoked certificate.
+        if !listing.is_hold() || standing.certificate.state < State::Revoked {
+            let state = if listing.is_hold() { State::Suspended } else { State::Revoked };
+            let (subject, finding) =
+                (crl::subject(tenant, &listing.source), format!("{state}: {}", listing.reason));
+            all.push(Check { subject, finding, passed: false });
+        }
+    }
     all.push(state(format!("certificate {id}"), Some(standing.certificate)));
     let end = view.certificate_end(&principal).unwrap_or(*not_after);
     let check = |subject: &str, finding, passed| Check { subject: subject.to_owned(), finding, passed };
@@ -101,9 +110,24 @@ fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<C
     let mut checks = allowed.map(|(name, _)| authority(name)).collect::<Result<Vec<_>, ReadError>>()?;
     match view.path_denial(principal) {
         Some(PathDenial::Authority { name, .. }) => checks.push(authority(name)?),
+        Some(hold @ PathDenial::Hold { lockout, .. }) => {
+            let cause = lockout.map_or_else(
+                || "a CA certificate on the path is on hold".to_owned(),
+                |cause| format!("the list is {cause}"),
+            );
+            let finding = format!("{}: {cause}", State::Suspended);
+            checks.push(Check { subject: hold.to_string(), finding, passed: false });
+        }
         Some(PathDenial::Serial(revoked) | PathDenial::IssuerSerial(revoked)) => {
             let finding = format!("{}: {}", State::Revoked, revoked.reason);
-            checks.push(Check { subject: revoked.to_string(), finding, passed: false });
+            let (subject, finding) = match query::crls::origin(reader, &revoked)? {
+                Some(source) => (
+                    crl::subject(&revoked.tenant, &source),
+                    format!("{finding} (the CA certificate with serial {})", revoked.serial),
+                ),
+                None => (revoked.to_string(), finding),
+            };
+            checks.push(Check { subject, finding, passed: false });
         }
         Some(PathDenial::Undecided) | None => {}
     }

@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod bootstrap;
+mod crl_import;
 pub mod features;
 pub mod join;
 pub mod keys;
