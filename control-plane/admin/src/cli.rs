@@ -5,7 +5,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use crate::app::{CommandContext, GlobalOptions};
 use crate::commands::{
     administrator, api_token, audit, authority, certificate, cluster, completion, console, context, device,
-    message, node, password, policy, retained, session, setting, tenant, token, topic_map, watch,
+    message, node, password, policy, renewal, retained, session, setting, tenant, token, topic_map, watch,
 };
 use crate::error::{EXIT_CODES, Error};
 
@@ -46,6 +46,8 @@ pub enum TopLevelCommand {
     Device(device::DeviceCommand),
     #[command(subcommand, visible_alias = "cert")]
     Certificate(Box<certificate::CertificateCommand>),
+    #[command(subcommand)]
+    Renewal(renewal::RenewalCommand),
     #[command(subcommand)]
     Password(Box<password::PasswordCommand>),
     #[command(subcommand)]
@@ -104,6 +106,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: TopLevelCommand) -> Resu
         TopLevelCommand::Authority(command) => authority::run(app, command).await,
         TopLevelCommand::Device(command) => device::run(app, command).await,
         TopLevelCommand::Certificate(command) => certificate::run(app, *command).await,
+        TopLevelCommand::Renewal(command) => renewal::run(app, command).await,
         TopLevelCommand::Password(command) => password::run(app, *command).await,
         TopLevelCommand::Token(command) => token::run(app, *command).await,
         TopLevelCommand::Policy(command) => policy::run(app, *command).await,

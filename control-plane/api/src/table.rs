@@ -107,6 +107,20 @@ macro_rules! for_each_operation {
                 rpc Explain as ExplainCertificate(Selector) -> ExplainResponse
                     [Auditor, Visible(selector), GET "/certificates/{id}/explanation"];
             }
+            Renewals {
+                rpc Enable as EnableRenewal(EnableRenewalRequest) -> ChangeResponse
+                    [Administrator, Tenant(tenant), PUT "/renewal"];
+                rpc Disable as DisableRenewal(RenewalTenant) -> ChangeResponse
+                    [Administrator, Tenant(tenant), DELETE "/renewal"];
+                rpc Show as ShowRenewal(RenewalTenant) -> ShowRenewalResponse
+                    [Auditor, Tenant(tenant), GET "/renewal"];
+                rpc CreateToken as CreateEnrolmentToken(CreateEnrolmentTokenRequest) -> CreateEnrolmentTokenResponse
+                    [Operator, Tenant(tenant), PUT "/devices/{name}/enrolment-token"];
+                rpc ListTokens as ListEnrolmentTokens(ListEnrolmentTokensRequest) -> ListEnrolmentTokensResponse
+                    [Auditor, Tenant(tenant), GET "/enrolment-tokens"];
+                rpc DeleteToken as DeleteEnrolmentToken(DeleteEnrolmentTokenRequest) -> ChangeResponse
+                    [Operator, Tenant(tenant), DELETE "/devices/{name}/enrolment-token"];
+            }
             Passwords {
                 rpc Set as SetPassword(SetPasswordRequest) -> SetPasswordResponse
                     [Operator, Tenant(tenant), POST "/passwords"];

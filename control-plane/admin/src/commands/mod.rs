@@ -25,6 +25,7 @@ pub mod password;
 mod persistent_session;
 pub mod policy;
 pub mod registration;
+pub mod renewal;
 mod replay;
 mod resize;
 pub mod retained;

@@ -16,6 +16,7 @@ mod passwords;
 mod persistent_sessions;
 mod policies;
 mod queues;
+mod renewals;
 mod retained;
 mod sessions;
 mod states;
@@ -46,6 +47,7 @@ pub use passwords::{Password, PasswordsImported, SetPasswordResult};
 pub use persistent_sessions::{PersistentSession, SessionPurgeResult, Subscription};
 pub use policies::{Policy, PolicyClientSelector, PolicyStatement, PolicyTestResult};
 pub use queues::{MessageQueueStats, QueueList, TenantUsage};
+pub use renewals::{EnrolmentToken, EnrolmentTokenCreated, RenewalSettings};
 pub use retained::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
 pub use sessions::{NodeSessionCount, Refusal, Session, SessionList};
 pub use states::{

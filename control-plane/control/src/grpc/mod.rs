@@ -3,6 +3,7 @@
 mod access;
 mod admin;
 mod backups;
+mod enrolment;
 mod identity;
 mod join_tokens;
 mod node;
@@ -20,6 +21,7 @@ use revoq_operations::NodeOperations;
 use revoq_pki::AcceptedSecrets;
 use revoq_proto::client::MESSAGE_LOG_FRAME_SIZE;
 use revoq_proto::v1::backups_server::BackupsServer;
+use revoq_proto::v1::enrolment_server::EnrolmentServer;
 use revoq_proto::v1::expiry_reports_server::ExpiryReportsServer;
 use revoq_proto::v1::founding_server::FoundingServer;
 use revoq_proto::v1::joining_server::JoiningServer;
@@ -44,6 +46,7 @@ use crate::listener::TlsListener;
 use access::AccessLayer;
 pub(crate) use access::GrpcAccess;
 use backups::BackupService;
+use enrolment::EnrolmentService;
 use join_tokens::JoinTokenService;
 use node::NodeService;
 
@@ -95,6 +98,7 @@ pub(crate) fn serve(
         .max_encoding_message_size(GRPC_MESSAGE_MAX);
     let routes = admin::routes(&services.api)
         .add_service(node)
+        .add_service(EnrolmentServer::new(EnrolmentService(services.nodes.clone())))
         .add_service(peer)
         .add_service(ExpiryReportsServer::from_arc(services.plane.expiry.reports.clone()))
         .add_service(PeerKeysServer::new(PeerKeysService(services.plane.cluster.clone())))

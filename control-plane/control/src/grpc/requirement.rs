@@ -20,6 +20,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Node", Anyone, &["Join"]),
     ("revoq.v1.Node", Broker, &["Watch", "FirstUse", "IssueServerCertificate", "Leave", "ReportExit"]),
     ("revoq.v1.Node", Broker, &["LookUp", "LookUpPassword", "LookUpUser", "LookUpDetails"]),
+    ("revoq.v1.Enrolment", Broker, &["Enrol", "Issuers"]),
     ("revoq.v1.Messages", Broker, &["Serve", "Resume", "Pages", "Retained", "Statistics"]),
     // Callers of these methods authenticate with a shared secret.
     ("revoq.v1.Founding", Anyone, &["Meet", "Admit", "Resize"]),

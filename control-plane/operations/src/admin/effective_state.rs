@@ -3,7 +3,7 @@
 
 use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::{
-    Certificate, DeviceCredential, DeviceName, Password, State, TenantName, Token, crl, query,
+    Certificate, DeviceCredential, DeviceName, Password, State, TenantName, Token, crl, query, renewal,
 };
 use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
@@ -28,6 +28,8 @@ pub(super) fn certificate(
     let holds =
         query::crls::listings(reader, &certificate.id)?.into_iter().filter(crl::CertificateListing::is_hold);
     above.extend(holds.map(|hold| (crl::subject(&certificate.tenant, &hold.source), State::Suspended)));
+    let held = renewal::succession(reader, &certificate.id)?.filter(|succession| succession.is_held);
+    above.extend(held.map(|held| (format!("predecessor {}", held.predecessor), State::Suspended)));
     let denied_by = most_restrictive_denial(certificate.status.state, above);
     Ok(WithInheritedDenial { item: certificate, denied_by })
 }

@@ -5,7 +5,7 @@ use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::x509::SUPPORTED_KEYS;
 use revoq_credentials::{
     AdmissionVerdict, Certificate, DeviceCredential, DeviceName, Millis, PathDenial, Principal,
-    RejectionCause, Selector, State, Status, TenantName, View, crl, query,
+    RejectionCause, Selector, State, Status, TenantName, View, crl, query, renewal,
 };
 use revoq_proto::v1;
 use revoq_proto::v1::explain_response::Check;
@@ -77,6 +77,15 @@ fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result
         }
     }
     all.push(state(format!("certificate {id}"), Some(standing.certificate)));
+    if let Some(renewal::Succession { predecessor, is_held }) = renewal::succession(reader, id)? {
+        let finding =
+            if is_held { "it or an earlier predecessor is suspended" } else { "renewed by the device" };
+        all.push(Check {
+            subject: format!("predecessor {predecessor}"),
+            finding: finding.to_owned(),
+            passed: !is_held,
+        });
+    }
     let end = view.certificate_end(&principal).unwrap_or(*not_after);
     let check = |subject: &str, finding, passed| Check { subject: subject.to_owned(), finding, passed };
     let valid = || check("validity", format!("valid until {end}"), true);

@@ -35,6 +35,7 @@ mod policies;
 mod policy_evaluation;
 mod precautions;
 mod queues;
+mod renewals;
 mod repeats;
 mod resize;
 mod restore;
@@ -99,7 +100,7 @@ pub struct AdminOperations {
     /// Cancelling this restarts the replica for a forced recovery.
     ended: CancellationToken,
     pub(crate) access: Arc<AccessControl>,
-    signer: SealedKeySigner,
+    pub(crate) signer: SealedKeySigner,
     pub(crate) key_encryption_key: Arc<Keyring>,
     /// The replicas' secret, from which the key of a backup is derived.
     secret: Option<Secret>,

@@ -22,7 +22,7 @@ use revoq_replica::fence::may_serve;
 use tracing::warn;
 
 use super::serials::parse_selector;
-use super::{AdminOperations, RequestedSelector, audit, overlaps, sessions, warnings};
+use super::{AdminOperations, RequestedSelector, audit, overlaps, renewals, sessions, warnings};
 use crate::access::AuthorizationProof;
 
 /// The result of a transition.
@@ -175,6 +175,7 @@ impl AdminOperations {
         let is_denial =
             !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. });
         let mut warnings = Vec::new();
+        warnings.extend(renewals::successors_warning(&self.state.stale_read()?, &operation)?);
         if let Operation::RevokeSerial { serial, .. } = &operation {
             warnings.push(format!(
                 "no registered certificate has {serial}, so check the number: the revocation applies to that \

@@ -2,6 +2,7 @@
 
 mod admission;
 mod brokers;
+mod enrolment;
 mod join;
 mod lookups;
 

@@ -151,7 +151,7 @@ pub fn has_no_authority(reader: &dyn Reader, tenant: &TenantName) -> Result<bool
 }
 
 /// Returns the named authority or, without a name, the tenant's only active authority with a signing key.
-pub(super) fn authority(
+pub fn authority(
     reader: &dyn Reader,
     tenant: &TenantName,
     name: Option<&AuthorityName>,

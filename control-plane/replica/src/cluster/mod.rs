@@ -12,6 +12,7 @@ pub(crate) mod mesh;
 pub mod node_fencing;
 pub(crate) mod removal;
 pub(crate) mod stored_fences;
+mod supersession;
 pub mod survey;
 mod upkeep;
 

@@ -54,6 +54,11 @@ impl Cluster {
                 () = stop.cancelled() => return,
             }
             let Some(operation) = self.fencing.usage().command() else { continue };
+            if let Operation::RecordUsage { used, .. } = &operation
+                && let Err(error) = self.supersede_predecessors(used.clone()).await
+            {
+                debug!(%error, "cannot supersede renewed certificates until their successors' next use");
+            }
             // A lost report is repeated at the next use.
             match self.propose(ACTOR, operation).await {
                 Ok(Ok(_)) => {}

@@ -29,6 +29,7 @@ mod policies;
 mod policy_evaluation;
 mod post;
 mod problem;
+mod renewals;
 mod response;
 mod retained;
 mod roots;
@@ -83,6 +84,8 @@ fn routes() -> OpenApiRouter<RestState> {
         fences: fence;
         create: create_tenant, create_device, set_password, create_token;
         labels: set_labels;
+        renewals: renewal, enable_renewal, disable_renewal, enrolment_tokens, create_enrolment_token,
+            delete_enrolment_token;
         issue: issue_certificate, register_certificate;
         authorities: create_authority, trust_authority, put_registration;
         api_tokens: programs, create_access, remove_access;
