@@ -48,6 +48,7 @@ fn add_request(transaction: &mut CommandTransaction<'_>, request: &AuthorityRequ
     let AuthorityRequest { tenant, name, csr, spki, sealed_key, .. } = request;
     check_length("signing request", csr.len().max(spki.len()), CERTIFICATE_BYTES_MAX)?;
     check_length("sealed key", sealed_key.len(), SEALED_BYTES_MAX)?;
+    super::key_rotation::check_sealed(transaction, sealed_key)?;
     tenants::expect_usable(transaction, tenant)?;
     let key = keys::authority_request(tenant, name);
     if transaction.exists(&key)? || transaction.exists(&keys::authority(tenant, name))? {

@@ -1,0 +1,80 @@
+//! Publishes the status of issued certificates as CRLs and through OCSP.
+//!
+//! Every response follows a linearizable read, so it includes each change that was committed before the request.
+//! Only signatures are cached.
+
+mod cache;
+mod crls;
+mod ocsp;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use revoq_consensus::StateReader;
+use revoq_credentials::{Authority, AuthorityName, Feature, Operation, TenantName, publication, query};
+use revoq_pki::signer::SealedKeySigner;
+use revoq_replica::Error;
+use revoq_replica::cluster::{ACTOR, Cluster};
+use revoq_replica::plane::ControlPlane;
+use revoq_replica::tasks::Tasks;
+use tokio::time::timeout;
+
+use cache::SizedCache;
+pub use crls::SignedCrl;
+
+/// How long a request waits for a quorum.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const CRL_CACHE_BYTES_MAX: usize = 64 << 20;
+const OCSP_CACHE_BYTES_MAX: usize = 4 << 20;
+
+/// The tenant and name of an issuing authority.
+pub type AuthorityId = (TenantName, AuthorityName);
+
+/// Signs CRLs and OCSP responses.
+pub struct StatusPublisher {
+    cluster: Arc<Cluster>,
+    signer: SealedKeySigner,
+    tasks: Tasks,
+    /// Held while a CRL is built, and during the pause that follows.
+    building: Arc<tokio::sync::Mutex<()>>,
+    crls: Mutex<SizedCache<AuthorityId, SignedCrl>>,
+    responses: Mutex<SizedCache<ocsp::ResponseKey, Bytes>>,
+}
+
+impl StatusPublisher {
+    pub(crate) fn new(plane: &ControlPlane, signer: SealedKeySigner) -> StatusPublisher {
+        StatusPublisher {
+            cluster: plane.cluster.clone(),
+            signer,
+            tasks: plane.tasks.clone(),
+            building: Arc::default(),
+            crls: Mutex::new(SizedCache::new(CRL_CACHE_BYTES_MAX)),
+            responses: Mutex::new(SizedCache::new(OCSP_CACHE_BYTES_MAX)),
+        }
+    }
+
+    /// Makes the cluster record the times of denials. Fails while a node does not support that.
+    pub async fn enable(&self) -> Result<(), Error> {
+        let feature = Feature::PublishedRevocation;
+        if !self.cluster.state.is_in_use(feature) {
+            self.cluster.propose(ACTOR, Operation::UseFeature { name: feature.name().to_owned() }).await??;
+        }
+        Ok(())
+    }
+
+    async fn read(&self, (tenant, name): &AuthorityId) -> Result<(StateReader, Authority), Error> {
+        let state = &self.cluster.state;
+        let reader = timeout(READ_TIMEOUT, state.read()).await;
+        let reader = reader.map_err(|_| Error::Unavailable("the replicas have no quorum".to_owned()))??;
+        if publication::is_incomplete(&reader, state.clock.now())? {
+            let text = "revocations may be missing until the audit log is replayed or the clock is corrected";
+            return Err(Error::Precondition(text.to_owned()));
+        }
+        match query::authority(&reader, tenant, name)? {
+            Some(authority) if authority.sealed_key.is_some() => Ok((reader, authority)),
+            _ => Err(Error::NotFound { what: "issuing authority", value: format!("{tenant}/{name}") }),
+        }
+    }
+}
