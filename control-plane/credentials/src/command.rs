@@ -808,71 +808,69 @@ impl Operation {
     /// The subject for the audit log. The text is frozen: all releases must write the same entries.
     pub fn subject(&self) -> String {
         match self {
-            Operation::Initialize { cluster, .. } => format!("cluster {}", cluster.name),
-            Operation::CreateTenant { name } => format!("tenant {name}"),
-            Operation::CreateAuthority { authority } => {
+            Self::Initialize { cluster, .. } => format!("cluster {}", cluster.name),
+            Self::CreateTenant { name } => format!("tenant {name}"),
+            Self::CreateAuthority { authority } => {
                 format!("authority {}/{}", authority.tenant, authority.name)
             }
-            Operation::CreateDevice { tenant, name, .. } | Operation::SetLabels { tenant, name, .. } => {
+            Self::CreateDevice { tenant, name, .. } | Self::SetLabels { tenant, name, .. } => {
                 format!("device {tenant}/{name}")
             }
-            Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
+            Self::AddCertificate { certificate } | Self::RestoreCertificate { certificate, .. } => {
                 let NewCertificate { id, tenant, device, .. } = &**certificate;
                 format!("certificate {id} of device {tenant}/{device}")
             }
-            Operation::Transition { selector, .. } => selector.to_string(),
-            Operation::RevokeSerial { serial, .. } => serial.to_string(),
-            Operation::Batch { tenant, .. } => format!("certificates of tenant {tenant}"),
-            Operation::SetSetting { key, .. } => format!("setting {key}"),
-            Operation::SetQuota { tenant, key, .. } => quota::subject(tenant.as_ref(), key),
-            Operation::SetControlSetting(change) => change.subject(),
-            Operation::WithholdPayloads { .. } => format!("setting {MESSAGE_ACCESS}"),
-            Operation::RecordUsage { used, .. } => format!("{} credentials", used.len()),
-            Operation::CreateJoinToken { token } => format!("join token for a {}", token.kind),
-            Operation::JoinNode { node, .. } => format!("{} {}", node.kind, node.name),
-            Operation::RemoveNode { node }
-            | Operation::SetNodeAddress { node, .. }
-            | Operation::FenceNode { node, .. } => format!("node {node}"),
-            Operation::Crl { tenant, source, .. } => crl::subject(tenant, source),
-            Operation::AddAdministrator { administrator }
-            | Operation::AddAdministratorWithin { administrator } => {
+            Self::Transition { selector, .. } => selector.to_string(),
+            Self::RevokeSerial { serial, .. } => serial.to_string(),
+            Self::Batch { tenant, .. } => format!("certificates of tenant {tenant}"),
+            Self::SetSetting { key, .. } => format!("setting {key}"),
+            Self::SetQuota { tenant, key, .. } => quota::subject(tenant.as_ref(), key),
+            Self::SetControlSetting(change) => change.subject(),
+            Self::WithholdPayloads { .. } => format!("setting {MESSAGE_ACCESS}"),
+            Self::RecordUsage { used, .. } => format!("{} credentials", used.len()),
+            Self::CreateJoinToken { token } => format!("join token for a {}", token.kind),
+            Self::JoinNode { node, .. } => format!("{} {}", node.kind, node.name),
+            Self::RemoveNode { node } | Self::SetNodeAddress { node, .. } | Self::FenceNode { node, .. } => {
+                format!("node {node}")
+            }
+            Self::Crl { tenant, source, .. } => crl::subject(tenant, source),
+            Self::AddAdministrator { administrator } | Self::AddAdministratorWithin { administrator } => {
                 format!("administrator {}", administrator.full_name())
             }
-            Operation::RemoveAdministrator { name }
-            | Operation::RemoveAdministratorWithin { tenant: None, name } => format!("administrator {name}"),
-            Operation::RemoveAdministratorWithin { tenant: Some(tenant), name } => {
+            Self::RemoveAdministrator { name } | Self::RemoveAdministratorWithin { tenant: None, name } => {
+                format!("administrator {name}")
+            }
+            Self::RemoveAdministratorWithin { tenant: Some(tenant), name } => {
                 format!("administrator {tenant}/{name}")
             }
-            Operation::RotateTicketKeys { .. } => "ticket keys".to_owned(),
-            Operation::RotateKey { .. } => key_rotation::SUBJECT.to_owned(),
-            Operation::RecordRefusal { subject, .. } => subject.clone(),
-            Operation::SetPassword { password } => password.to_string(),
-            Operation::AddToken { token } => token.to_string(),
-            Operation::SetTopicMap { tenant, map, .. } => format!("topic map {tenant}/{}", map.theirs()),
-            Operation::ApplyPolicy { tenant, policy: Policy { name: policy, .. }, .. }
-            | Operation::SetAttachment { tenant, policy, .. }
-            | Operation::DeletePolicy { tenant, policy } => format!("policy {tenant}/{policy}"),
-            Operation::LinkCertificates { tenant, authority, .. }
-            | Operation::FinishLinking { tenant, authority }
-            | Operation::SetFirstUse { tenant, authority, .. } => {
+            Self::RotateTicketKeys { .. } => "ticket keys".to_owned(),
+            Self::RotateKey { .. } => key_rotation::SUBJECT.to_owned(),
+            Self::RecordRefusal { subject, .. } => subject.clone(),
+            Self::SetPassword { password } => password.to_string(),
+            Self::AddToken { token } => token.to_string(),
+            Self::SetTopicMap { tenant, map, .. } => format!("topic map {tenant}/{}", map.theirs()),
+            Self::ApplyPolicy { tenant, policy: Policy { name: policy, .. }, .. }
+            | Self::SetAttachment { tenant, policy, .. }
+            | Self::DeletePolicy { tenant, policy } => format!("policy {tenant}/{policy}"),
+            Self::LinkCertificates { tenant, authority, .. }
+            | Self::FinishLinking { tenant, authority }
+            | Self::SetFirstUse { tenant, authority, .. } => {
                 format!("authority {tenant}/{authority}")
             }
-            Operation::FoundMessages { .. } => "messages".to_owned(),
-            Operation::Resize { .. } => "replicas".to_owned(),
-            Operation::SetDrain { node, .. } => format!("node {node}"),
-            Operation::Rebalance { .. } => "broker nodes".to_owned(),
-            Operation::Restore { .. } | Operation::NoteReplay { .. } | Operation::Repair {} => {
-                "cluster".to_owned()
-            }
-            Operation::SignIn { .. } => "console".to_owned(),
-            Operation::KeepFences { .. } => "fences".to_owned(),
-            Operation::Expiry(command) => command.subject(),
-            Operation::PruneAudit { .. } => "audit log".to_owned(),
-            Operation::UseFeature { name } => format!("feature {name}"),
-            Operation::Subordinate(step) => step.subject(),
-            Operation::PublishCrl(new) => format!("authority {}/{}", new.tenant, new.authority),
-            Operation::Renewal { command } => command.subject(),
-            Operation::Recall { certificate } => {
+            Self::FoundMessages { .. } => "messages".to_owned(),
+            Self::Resize { .. } => "replicas".to_owned(),
+            Self::SetDrain { node, .. } => format!("node {node}"),
+            Self::Rebalance { .. } => "broker nodes".to_owned(),
+            Self::Restore { .. } | Self::NoteReplay { .. } | Self::Repair {} => "cluster".to_owned(),
+            Self::SignIn { .. } => "console".to_owned(),
+            Self::KeepFences { .. } => "fences".to_owned(),
+            Self::Expiry(command) => command.subject(),
+            Self::PruneAudit { .. } => "audit log".to_owned(),
+            Self::UseFeature { name } => format!("feature {name}"),
+            Self::Subordinate(step) => step.subject(),
+            Self::PublishCrl(new) => format!("authority {}/{}", new.tenant, new.authority),
+            Self::Renewal { command } => command.subject(),
+            Self::Recall { certificate } => {
                 let RecalledCertificate { id, tenant, device, .. } = &**certificate;
                 format!("certificate {id} of device {tenant}/{device}")
             }

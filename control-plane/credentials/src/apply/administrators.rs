@@ -72,7 +72,7 @@ pub(super) fn remove(
     delete(transaction, &expect_found(found, "administrator", name.as_str())?)
 }
 
-pub(super) fn remove_within(
+pub(super) fn remove_in(
     transaction: &mut CommandTransaction<'_>,
     tenant: Option<&TenantName>,
     name: &AdministratorName,

@@ -14,8 +14,20 @@ use crate::transaction::CommandTransaction;
 
 use super::{OperationResult, check_limit};
 
+/// Starts a drain, or stops it if there is no duration.
+pub(super) fn set(
+    transaction: &mut CommandTransaction<'_>,
+    node: &NodeName,
+    duration_ms: Option<u64>,
+) -> Result<OperationResult, Error> {
+    match duration_ms {
+        Some(duration_ms) => drain(transaction, node, duration_ms),
+        None => undrain(transaction, node),
+    }
+}
+
 /// Drains the nodes with a name. Repeating the command sets a new duration.
-pub(super) fn drain(
+fn drain(
     transaction: &mut CommandTransaction<'_>,
     name: &NodeName,
     duration_ms: u64,
@@ -39,10 +51,7 @@ pub(super) fn drain(
 }
 
 /// Ends a drain, even if no node has the name any more.
-pub(super) fn undrain(
-    transaction: &mut CommandTransaction<'_>,
-    name: &NodeName,
-) -> Result<OperationResult, Error> {
+fn undrain(transaction: &mut CommandTransaction<'_>, name: &NodeName) -> Result<OperationResult, Error> {
     transaction.audit(format!("node {name}"));
     let is_drained = transaction.exists(&keys::drained(name))?;
     if is_drained {

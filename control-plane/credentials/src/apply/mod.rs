@@ -152,9 +152,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         CreateDevice { tenant, name, labels } => tenants::create_device(txn, tenant, name, labels),
         SetLabels { tenant, name, set, remove } => labels::set(txn, tenant, name, set, remove),
         AddCertificate { certificate } => certificates::add(txn, certificate),
-        Transition { selector, transition, comment } => {
-            transitions::change(txn, selector, *transition, comment)
-        }
+        Transition { selector, transition: to, comment } => transitions::change(txn, selector, *to, comment),
         SetSetting { key, value, before } => settings::set(txn, key, value.as_deref(), before.as_deref()),
         SetQuota { tenant, key, value, before } => {
             settings::set_quota(txn, tenant.as_ref(), key, value.as_deref(), before.as_deref())
@@ -169,16 +167,12 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         AddAdministrator { administrator } => administrators::add(txn, administrator),
         RemoveAdministrator { name } => administrators::remove(txn, name),
         AddAdministratorWithin { administrator } => administrators::add_within(txn, administrator),
-        RemoveAdministratorWithin { tenant, name } => {
-            administrators::remove_within(txn, tenant.as_ref(), name)
-        }
+        RemoveAdministratorWithin { tenant, name } => administrators::remove_in(txn, tenant.as_ref(), name),
         RotateTicketKeys { keys } => settings::rotate_ticket_keys(txn, keys),
         RotateKey { step } => key_rotation::step(txn, step),
         RecordRefusal { subject, code, detail, .. } => Ok(record_refusal(txn, subject, code, detail)),
         SetPassword { password } => passwords::set(txn, password),
-        LinkCertificates { tenant, authority, certificates } => {
-            links::link(txn, tenant, authority, certificates)
-        }
+        LinkCertificates { tenant, authority, certificates: ids } => links::link(txn, tenant, authority, ids),
         SetNodeAddress { node, address } => nodes::set_address(txn, *node, address.as_deref()),
         AddToken { token } => tokens::add(txn, token),
         ApplyPolicy { tenant, policy, attachment, beside } => {
@@ -194,16 +188,13 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         }
         FoundMessages { replica } => nodes::bootstrap_message_log(txn, *replica),
         Resize { replicas } => nodes::resize(txn, replicas),
-        SetDrain { node, duration_ms: Some(duration_ms) } => drain::drain(txn, node, *duration_ms),
-        SetDrain { node, duration_ms: None } => drain::undrain(txn, node),
+        SetDrain { node, duration_ms } => drain::set(txn, node, *duration_ms),
         Rebalance { share, duration_ms } => drain::rebalance(txn, *share, *duration_ms),
         Restore { node, replicas, ticket_keys, revision, time } => {
             restore::restore(txn, node, replicas, ticket_keys, (*revision, *time))
         }
         Recall { certificate } => restore::recall(txn, certificate),
-        NoteReplay { until, is_complete, progress } => {
-            restore::record_replay_progress(txn, *until, *is_complete, *progress)
-        }
+        NoteReplay { until, is_complete, progress } => restore::advance(txn, *until, *is_complete, *progress),
         SignIn { step } => sign_ins::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),

@@ -97,7 +97,7 @@ pub(super) fn certificate(
 }
 
 /// Records the progress of the audit log replay. Devices are accepted once it is complete.
-pub(super) fn record_replay_progress(
+pub(super) fn advance(
     transaction: &mut CommandTransaction<'_>,
     until: AuditHead,
     is_complete: bool,
