@@ -23,6 +23,7 @@ use crate::listeners::{ListenerSockets, quic};
 use crate::messages::mesh::{self, MeshGateway};
 use crate::messages::sys_stats;
 use crate::node::{NodeComponents, NodeDependencies};
+use crate::transport::EstOptions;
 use crate::transport::tls::{ServerCertificateSource, provider};
 use crate::watch::{Sweep, WatchContext, WatchDriver};
 
@@ -42,6 +43,7 @@ pub struct Broker {
     drain: Drain,
     addresses: Vec<(ListenerKind, SocketAddr)>,
     http_address: Option<SocketAddr>,
+    est_address: Option<SocketAddr>,
     stop: CancellationToken,
     farewell: CancellationToken,
     removed: CancellationToken,
@@ -88,6 +90,7 @@ impl Broker {
         }));
         let mut broker = Broker {
             addresses: sockets.addresses(),
+            est_address: sockets.est.as_ref().and_then(|socket| socket.local_addr().ok()?.as_socket()),
             http_address: sockets.http.as_ref().and_then(|socket| socket.local_addr().ok()),
             node,
             drain: config.drain,
@@ -159,6 +162,9 @@ impl Broker {
             tokio::spawn(http::serve(socket, node, stop));
         }
         let listeners = self.node.listeners(config, secret);
+        if let Some(socket) = sockets.est {
+            listeners.serve_est(socket, EstOptions { wraps_lines: config.est_wrap_lines })?;
+        }
         for (listener, socket) in sockets.mqtt {
             listeners.serve(&listener, socket)?;
         }
@@ -216,6 +222,12 @@ impl Broker {
     #[must_use]
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.http_address
+    }
+
+    /// Returns the address that serves EST.
+    #[must_use]
+    pub fn est_address(&self) -> Option<SocketAddr> {
+        self.est_address
     }
 
     /// Returns the id that the cluster assigned to this node.

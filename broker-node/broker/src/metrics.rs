@@ -40,6 +40,7 @@ pub(crate) struct Metrics {
     pub(crate) ready: U64Gauge,
     pub(crate) handshakes: HandshakeCounters,
     pub(crate) authentications: AuthenticationCounters,
+    pub(crate) renewals: RenewalCounters,
     pub(crate) admitted: Counter,
     pub(crate) refused: Counter,
     pub(crate) cuts: DisconnectCounters,
@@ -116,6 +117,16 @@ pub(crate) struct AuthenticationCounters {
     pub(crate) unknown: Counter,
 }
 
+/// Certificate requests by result.
+pub(crate) struct RenewalCounters {
+    pub(crate) issued: Counter,
+    pub(crate) invalid: Counter,
+    /// The client has no accepted certificate or token.
+    pub(crate) unauthenticated: Counter,
+    pub(crate) denied: Counter,
+    pub(crate) unavailable: Counter,
+}
+
 /// Policy denials by action.
 pub(crate) struct PolicyDenialCounters {
     pub(crate) connect: Counter,
@@ -165,6 +176,7 @@ pub(crate) struct LimitCounters {
     /// Sessions of offline clients.
     pub(crate) sessions: Counter,
     pub(crate) usage: Counter,
+    pub(crate) renewals: Counter,
     /// Messages that the message log refused because its storage is full.
     pub(crate) log_quota: Counter,
     /// Messages that are too large for the message log.
@@ -273,6 +285,7 @@ impl Metrics {
             denials: PolicyDenialCounters::new(&denials),
             mesh,
             log: MessageLogMetrics::new(&mut b),
+            renewals: RenewalCounters::new(&mut b),
             limits: LimitCounters::new(&limits),
             faults,
             handshake_failures,
@@ -313,6 +326,19 @@ fn dropped_wills(b: &mut MetricsBuilder) -> CounterFamily {
         counters.of(denial.name());
     }
     counters
+}
+
+impl RenewalCounters {
+    fn new(b: &mut MetricsBuilder) -> RenewalCounters {
+        let results = b.counters("renewals", "Certificate requests over MQTT and EST, by result", "result");
+        RenewalCounters {
+            issued: results.of("issued"),
+            invalid: results.of("invalid"),
+            unauthenticated: results.of("unauthenticated"),
+            denied: results.of("denied"),
+            unavailable: results.of("unavailable"),
+        }
+    }
 }
 
 impl HandshakeCounters {
@@ -400,6 +426,7 @@ impl LimitCounters {
             queued: limits.of("queued"),
             sessions: limits.of("sessions"),
             usage: limits.of("usage"),
+            renewals: limits.of("renewals"),
             log_quota: limits.of("log_quota"),
             log_message_size: limits.of("log_message_size"),
             retained_order: limits.of("retained_order"),

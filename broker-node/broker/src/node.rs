@@ -13,7 +13,7 @@ use crate::access::{
 };
 use crate::clock::{self, duration_millis};
 use crate::config::{Config, Limits};
-use crate::connection::MqttServer;
+use crate::connection::{MqttServer, RenewalClient};
 
 use crate::listeners::{ListenerStarter, quic};
 use crate::messages::log_client::{self, LogClient};
@@ -77,7 +77,7 @@ impl NodeComponents {
         let router = Arc::new(router);
         let offline = sessions::MemorySessionStore::new(limits.sessions_away_max);
         let log_client = Arc::new(LogClient::new(log_client::LogClientDependencies {
-            channel,
+            channel: channel.clone(),
             node: id.0,
             epoch: epoch.clone(),
             mesh: mesh.clone(),
@@ -94,13 +94,8 @@ impl NodeComponents {
         let trust = Arc::new(ClientTrustStore::new(algorithms, limits.identities_cached_max));
         let server = MqttServer {
             limiter: ConnectionLimiter::new(&limits, access.refusals.clone(), metrics.clone()),
-            handshaker: ClientHandshakeContext {
-                timeout: limits.handshake_timeout,
-                packet_size_max: limits.packet_size_max,
-                trust: trust.clone(),
-                refusals: access.refusals.clone(),
-                metrics: metrics.clone(),
-            },
+            handshaker: handshaker(&limits, &trust, &access, &metrics),
+            renewals: RenewalClient::new(channel, metrics.limits.renewals.clone()),
             access: access.clone(),
             sessions: sessions.clone(),
             session_config,
@@ -186,6 +181,21 @@ impl NodeComponents {
         metrics.clock_skew.set(self.epoch.skew_ms(clock::now()) / 1_000);
         metrics.log.available.set(u64::from(self.log_client.outage().is_none()));
         metrics.ready.set(u64::from(self.not_ready_reason().is_none()));
+    }
+}
+
+fn handshaker(
+    limits: &Limits,
+    trust: &Arc<ClientTrustStore>,
+    access: &AccessControl,
+    metrics: &Arc<Metrics>,
+) -> ClientHandshakeContext {
+    ClientHandshakeContext {
+        timeout: limits.handshake_timeout,
+        packet_size_max: limits.packet_size_max,
+        trust: trust.clone(),
+        refusals: access.refusals.clone(),
+        metrics: metrics.clone(),
     }
 }
 

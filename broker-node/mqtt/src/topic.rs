@@ -49,6 +49,13 @@ impl Topic {
         self.0.starts_with(b"$SYS/")
     }
 
+    /// Returns whether the topic is under `$revoq/certificate/`, where a client and the server exchange
+    /// messages that are never routed.
+    #[inline]
+    pub fn is_renewal(&self) -> bool {
+        self.0.starts_with(b"$revoq/certificate/")
+    }
+
     /// Returns `ID` if the topic is `$SYS/broker/connection/ID/state`, where a mosquitto bridge with that
     /// client identifier reports whether it is connected.
     pub fn bridge_id(&self) -> Option<&[u8]> {
@@ -56,10 +63,10 @@ impl Topic {
     }
 
     /// Returns whether this client is forbidden to publish to the topic, because it is under `$SYS/` and is
-    /// not the client's own [bridge state](Topic::bridge_id).
+    /// not the client's own [bridge state](Topic::bridge_id), or is a [renewal topic](Topic::is_renewal).
     #[inline]
     pub fn is_reserved_for(&self, client_id: &[u8]) -> bool {
-        self.is_system() && self.bridge_id() != Some(client_id)
+        (self.is_system() && self.bridge_id() != Some(client_id)) || self.is_renewal()
     }
 
     /// Iterates over the topic levels. Levels may be empty.

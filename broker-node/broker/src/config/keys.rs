@@ -115,6 +115,12 @@ const KEYS: &[ConfigKey] = &[
     key!(ws_listen, listen, "Addresses for MQTT over unencrypted WebSocket [default: off]"),
     key!(wss_listen, listen, "Addresses for MQTT over secure WebSocket [default: off]"),
     key!(quic_listen, listen, "UDP addresses for MQTT over QUIC [default: off]"),
+    key!(est_listen, one_address, "Address for certificate enrolment over EST (IP:port) [default: off]"),
+    key!(
+        est_wrap_lines,
+        boolean,
+        "Break the base64 of EST responses into lines, for libest [default: false]"
+    ),
     key!(
         quic_multi_stream,
         boolean,

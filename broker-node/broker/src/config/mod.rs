@@ -55,6 +55,11 @@ pub struct Config {
     pub wss_listen: Vec<SocketAddr>,
     /// UDP addresses for MQTT over QUIC. None by default.
     pub quic_listen: Vec<SocketAddr>,
+    /// The address for certificate enrolment over EST (RFC 7030). None by default.
+    pub est_listen: Option<SocketAddr>,
+    /// Whether the base64 in EST responses has line breaks, which libest needs and strongSwan 5.9.8 rejects.
+    /// Default: false.
+    pub est_wrap_lines: bool,
     /// Whether a QUIC connection may have up to [`Limits::quic_streams_max`] data streams in addition to the
     /// control stream. Default: false.
     pub quic_multi_stream: bool,
@@ -235,6 +240,8 @@ impl Default for Config {
             ws_listen: Vec::new(),
             wss_listen: Vec::new(),
             quic_listen: Vec::new(),
+            est_listen: None,
+            est_wrap_lines: false,
             quic_multi_stream: false,
             limits_by_memory: false,
             listeners: Vec::new(),

@@ -51,17 +51,22 @@ impl ConnectRejection {
         ConnectRejection { has_remedy: true, ..ConnectRejection::new(ReasonCode::NotAuthorized, text) }
     }
 
+    /// Returns the text without any advice for the operator.
+    pub(super) fn into_client_text(mut self) -> String {
+        if let Some(end) = self.text.find(';').filter(|_| self.has_remedy) {
+            self.text.truncate(end);
+        }
+        self.text
+    }
+
     pub(super) fn denied(cause: RejectionCause) -> ConnectRejection {
         ConnectRejection::new(ReasonCode::NotAuthorized, cause.to_string())
     }
 }
 
 impl From<ConnectRejection> for AdmissionDecision {
-    fn from(ConnectRejection { reason, mut text, has_remedy, .. }: ConnectRejection) -> AdmissionDecision {
-        if let Some(end) = text.find(';').filter(|_| has_remedy) {
-            text.truncate(end);
-        }
-        AdmissionDecision::Refuse { reason, text: Some(text) }
+    fn from(rejection: ConnectRejection) -> AdmissionDecision {
+        AdmissionDecision::Refuse { reason: rejection.reason, text: Some(rejection.into_client_text()) }
     }
 }
 

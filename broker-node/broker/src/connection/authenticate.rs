@@ -211,7 +211,7 @@ impl MqttConnection {
         // A client that was rejected by admission has already been reported.
         let Some(address) = self.address() else { return };
         let Some(authentication) = self.authentication.take() else {
-            return self.record_rejection(address, None, &text, None);
+            return self.server.record_rejection(address, None, &text, None);
         };
         let EnhancedAuthentication { client_id, stage } = *authentication;
         let (text, device) = match stage {
@@ -219,7 +219,7 @@ impl MqttConnection {
             ScramStage::Challenged(challenged) => (text, challenged.password.device()),
             ScramStage::LookingUp(_) | ScramStage::Verified(..) => (text, None),
         };
-        self.record_rejection(address, client_id.as_ref(), &text, device);
+        self.server.record_rejection(address, client_id.as_ref(), &text, device);
     }
 
     /// Returns the client's address, or `None` during admission and after a rejection.

@@ -9,7 +9,7 @@ use revoq_ordering::{EffectKind, EffectQueue};
 use revoq_session::{Message, PublishAckToken, StreamId, SubscriptionParameters};
 
 use super::run::MadeProgress;
-use super::{AcceptedClient, ConnectionEvent, MqttConnection};
+use super::{AcceptedClient, ConnectionEvent, MqttConnection, renewal};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading};
 use crate::messages::{PendingPublish, PendingSubscribe, StorageResponse};
@@ -146,6 +146,10 @@ impl MqttConnection {
         // Packets read before a takeover are still processed.
         if let Some(why) = self.shut_by(clock::now()).filter(|why| *why != DisconnectCause::TakenOver) {
             return Some(ConnectionEvent::Shut(why));
+        }
+        if message.topic().as_bytes() == renewal::REQUEST_TOPIC {
+            self.start_renewal(now, &message, token);
+            return None;
         }
         let AcceptedClient { registered, subscriptions, effects, .. } = self.accepted.as_mut()?;
         let Some(publish) = subscriptions.submit(registered.entry(), message, token) else {

@@ -9,7 +9,7 @@ mod final_input;
 mod login;
 mod pacing;
 mod rejections;
-
+mod renewal;
 mod responses;
 mod rights;
 mod run;
@@ -43,6 +43,7 @@ use authenticate::EnhancedAuthentication;
 use effects::Effects;
 use login::AuthMethod;
 use pacing::WritePacer;
+pub(crate) use renewal::RenewalClient;
 use responses::DeferredResponse;
 
 /// The state shared by all client connections of a node.
@@ -50,6 +51,7 @@ pub(crate) struct MqttServer {
     pub(crate) limiter: Arc<ConnectionLimiter>,
     pub(crate) handshaker: ClientHandshakeContext,
     pub(crate) access: Arc<AccessControl>,
+    pub(crate) renewals: RenewalClient,
     pub(crate) sessions: Arc<SessionManager>,
     pub(crate) session_config: Arc<revoq_session::Config>,
     pub(crate) metrics: Arc<Metrics>,
@@ -62,7 +64,13 @@ pub(crate) struct MqttServer {
 impl MqttServer {
     /// Spawns a task that serves a connection until it ends.
     pub(crate) fn serve(self: &Arc<MqttServer>, incoming: IncomingConnection, permit: ConnectionPermit) {
-        self.tasks.spawn(serve(self.clone(), incoming, permit));
+        if let IncomingConnection::Socket(.., layers) = &incoming
+            && let Some(options) = layers.est
+        {
+            self.tasks.spawn(renewal::est::serve(self.clone(), incoming, permit, options));
+        } else {
+            self.tasks.spawn(serve(self.clone(), incoming, permit));
+        }
     }
 
     /// Closes the connection after a denied PUBLISH, if the setting requires it and the client's MQTT version
@@ -120,6 +128,8 @@ struct MqttConnection {
     responses: Vec<DeferredResponse>,
     /// Whether the last read was skipped because of backpressure.
     was_backpressured: bool,
+    /// Whether a certificate request is waiting for the control plane.
+    is_renewing: bool,
 }
 
 /// A timer that fires at `at`, in milliseconds on the boot clock.
@@ -222,6 +232,7 @@ impl MqttConnection {
             authentication: None,
             responses: Vec::new(),
             was_backpressured: false,
+            is_renewing: false,
         }
     }
 
@@ -258,7 +269,12 @@ impl MqttConnection {
                 AdmissionDecision::Accept(accept)
             }
             Err(rejection) => {
-                self.record_rejection(peer_info.address, request.client_id.as_ref(), &rejection.text, owner);
+                self.server.record_rejection(
+                    peer_info.address,
+                    request.client_id.as_ref(),
+                    &rejection.text,
+                    owner,
+                );
                 rejection.into()
             }
         }

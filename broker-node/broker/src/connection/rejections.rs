@@ -8,12 +8,12 @@ use revoq_credentials::{DeviceName, TenantName};
 use revoq_mqtt::ClientId;
 use revoq_session::{CloseCause, Error};
 
-use super::MqttConnection;
+use super::{MqttConnection, MqttServer};
 use crate::access::RefusedClient;
 use crate::clock;
 use crate::transport::{OpeningBytes, network};
 
-impl MqttConnection {
+impl MqttServer {
     /// Records a rejected client for the operator. Repeats are only logged at debug level.
     pub(super) fn record_rejection(
         &self,
@@ -27,13 +27,15 @@ impl MqttConnection {
         let refusal =
             RefusedClient { time: now.millis(), address, device, client_id, cause: cause.to_owned() };
         let owner = refusal.device_path();
-        if self.server.access.refusals.record(refusal, network(address.ip()), now.boot) {
+        if self.access.refusals.record(refusal, network(address.ip()), now.boot) {
             tracing::info!(address = %address.ip(), device = owner, cause, "client rejected");
         } else {
             tracing::debug!(%address, device = owner, cause, "client rejected");
         }
     }
+}
 
+impl MqttConnection {
     /// Returns the reason to report for a connection that ended before admission or failed to re-authenticate.
     /// A peer that disconnects without having sent anything is a health check, and is not reported.
     pub(super) fn rejection_cause(&self, cause: &CloseCause) -> Option<String> {
@@ -63,7 +65,7 @@ impl MqttConnection {
             && self.opening.is_none()
             && error.kind() == io::ErrorKind::InvalidData
         {
-            self.record_rejection(peer_info.address, None, &format!("transport error; {error}"), None);
+            self.server.record_rejection(peer_info.address, None, &format!("transport error; {error}"), None);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_mqtt::ReasonCode;
-use revoq_session::PublishAckToken;
+use revoq_session::{Delivery, PublishAckToken};
 
 use super::MqttConnection;
 use super::run::MadeProgress;
@@ -24,6 +24,8 @@ pub(super) enum ResultForSession {
     Published(Option<PublishAckToken>, PublishAcknowledgement),
     /// Storage has recorded this step.
     Recorded(ExchangeUpdate),
+    /// The response to a certificate request.
+    Renewed(Delivery),
 }
 
 impl MqttConnection {
@@ -80,6 +82,10 @@ impl MqttConnection {
     fn deliver_response(&mut self, now: ClockReading, response: ResultForSession) {
         let (session, tick) = (&mut self.session, clock::tick(now));
         match response {
+            ResultForSession::Renewed(response) => {
+                self.is_renewing = false;
+                session.handle_delivery(tick, &response);
+            }
             ResultForSession::Published(token, acknowledgement) => {
                 self.acknowledge(now, token, acknowledgement);
             }
@@ -117,7 +123,7 @@ impl MqttConnection {
                     // The reason cannot be sent to the client, so record it for the operator.
                     let device =
                         entry.principal.device.clone().map(|name| (entry.principal.tenant.clone(), name));
-                    self.record_rejection(entry.address, Some(&entry.client_id), cause, device);
+                    self.server.record_rejection(entry.address, Some(&entry.client_id), cause, device);
                     if token.is_some() {
                         // In MQTT 3, any acknowledgement means success. Unlike a cut, closing the connection
                         // this way still sends the acknowledgements of earlier messages.

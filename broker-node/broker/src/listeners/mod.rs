@@ -1,5 +1,6 @@
 //! Listeners: binds the configured sockets, and sets up the transport layers between them and MQTT.
 
+mod est;
 pub(crate) mod quic;
 mod sockets;
 pub(crate) mod tcp;
@@ -87,17 +88,7 @@ impl ListenerStarter {
         unopened.fetch_add(1, Ordering::SeqCst);
         match (socket, tls) {
             (BoundSocket::Tcp(socket), tls) => {
-                let layers = self.layers(listener, tls.as_ref())?;
-                self.server.tasks.spawn(async move {
-                    let opening = async {
-                        ready.await;
-                        open(what, socket).await
-                    };
-                    let opened = server.access.stopping.run_until_cancelled(opening).await;
-                    let Some(socket) = opened else { return };
-                    unopened.fetch_sub(1, Ordering::SeqCst);
-                    tcp::serve(&server, socket, layers).await;
-                });
+                self.serve_tcp(what, socket, self.layers(listener, tls.as_ref())?, ready);
             }
             (BoundSocket::Udp(socket), Some(tls)) => {
                 let multi_stream = listener.multi_stream.unwrap_or(self.quic_multi_stream);
@@ -118,6 +109,26 @@ impl ListenerStarter {
         Ok(())
     }
 
+    fn serve_tcp(
+        &self,
+        what: &'static str,
+        socket: Socket,
+        layers: Arc<TransportLayers>,
+        ready: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (server, unopened) = (self.server.clone(), self.unopened.clone());
+        self.server.tasks.spawn(async move {
+            let opening = async {
+                ready.await;
+                open(what, socket).await
+            };
+            let opened = server.access.stopping.run_until_cancelled(opening).await;
+            let Some(socket) = opened else { return };
+            unopened.fetch_sub(1, Ordering::SeqCst);
+            tcp::serve(&server, socket, layers).await;
+        });
+    }
+
     fn layers(&self, listener: &Listener, tls: Option<&TlsSetup>) -> Result<Arc<TransportLayers>, Error> {
         let is_websocket = listener.kind.is_websocket();
         let protocol = if is_websocket { AlpnProtocol::Http } else { AlpnProtocol::Mqtt };
@@ -136,6 +147,7 @@ impl ListenerStarter {
             websocket: is_websocket.then(options),
             topic_token: listener.topic_token.clone(),
             topic_token_required: listener.topic_token_required,
+            est: None,
         }))
     }
 }

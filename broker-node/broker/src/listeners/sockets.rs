@@ -20,6 +20,7 @@ const UDP_BUFFER: usize = 4 * 1024 * 1024;
 pub(crate) struct ListenerSockets {
     pub(crate) mqtt: Vec<(Listener, BoundSocket)>,
     pub(crate) http: Option<TcpListener>,
+    pub(crate) est: Option<Socket>,
     /// The listener for other broker nodes.
     pub(crate) mesh: Option<TcpListener>,
 }
@@ -53,7 +54,11 @@ impl ListenerSockets {
             let is_shared = is_shared(address, others.map(|other| other.address));
             bind("health and metrics", address, is_shared)
         };
+        let bind_est = |address| {
+            bind_tcp(address, false).map_err(|source| Error::Listen { what: "EST", address, source })
+        };
         Ok(ListenerSockets {
+            est: config.est_listen.map(bind_est).transpose()?,
             mqtt: listeners.iter().cloned().map(bind_one).collect::<Result<_, Error>>()?,
             http: config.http_listen.map(bind_http).transpose()?,
             mesh: config.mesh_listen.map(|address| bind("other broker nodes", address, false)).transpose()?,
@@ -71,7 +76,7 @@ impl ListenerSockets {
     }
 
     pub(crate) fn needs_certificate(&self) -> bool {
-        self.mqtt.iter().any(|(listener, _)| listener.kind.is_secure())
+        self.est.is_some() || self.mqtt.iter().any(|(listener, _)| listener.kind.is_secure())
     }
 }
 

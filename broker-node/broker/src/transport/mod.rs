@@ -65,6 +65,8 @@ pub(crate) struct TransportLayers {
     pub(crate) topic_token: Option<TopicToken>,
     /// Whether every client needs its own token to publish to those topics.
     pub(crate) topic_token_required: bool,
+    /// Set if the listener serves EST instead of MQTT.
+    pub(crate) est: Option<EstOptions>,
 }
 
 impl TransportLayers {
@@ -77,6 +79,13 @@ impl TransportLayers {
     pub(crate) fn trusts(&self, peer: SocketAddr) -> bool {
         self.websocket.as_ref().is_some_and(|options| options.trusted_proxies.contains(peer.ip()))
     }
+}
+
+/// The options of an EST listener.
+#[derive(Clone, Copy)]
+pub(crate) struct EstOptions {
+    /// Whether the base64 in responses has line breaks.
+    pub(crate) wraps_lines: bool,
 }
 
 /// The client's identity, as established by the transport handshake.

@@ -32,6 +32,8 @@ pub(crate) struct ClientCertificateVerifier {
     restores: bool,
     /// The listener's `request_certificate` option.
     requests_optional: bool,
+    /// Overrides the setting `client_certificate`.
+    mode: Option<ClientCertificateMode>,
 }
 
 impl ClientCertificateVerifier {
@@ -40,7 +42,14 @@ impl ClientCertificateVerifier {
         trust: Arc<ClientTrustStore>,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> ClientCertificateVerifier {
-        ClientCertificateVerifier { view, trust, algorithms, restores: false, requests_optional: true }
+        ClientCertificateVerifier {
+            view,
+            trust,
+            algorithms,
+            restores: false,
+            requests_optional: true,
+            mode: None,
+        }
     }
 
     /// Returns a verifier for clients whose server name is hidden from rustls.
@@ -52,8 +61,13 @@ impl ClientCertificateVerifier {
         ClientCertificateVerifier { requests_optional, ..self.clone() }
     }
 
+    /// Returns a verifier that requests a certificate but never requires one, so that new devices can enrol.
+    pub(crate) fn always_optional(&self) -> ClientCertificateVerifier {
+        ClientCertificateVerifier { mode: Some(ClientCertificateMode::Optional), ..self.clone() }
+    }
+
     fn client_certificate(&self) -> ClientCertificateMode {
-        self.view.load().settings().client_certificate
+        self.mode.unwrap_or_else(|| self.view.load().settings().client_certificate)
     }
 
     fn evaluate(&self, leaf: &CertificateDer<'_>, now: ClockReading) -> Result<(), CertificateError> {
