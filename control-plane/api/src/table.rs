@@ -83,6 +83,20 @@ macro_rules! for_each_operation {
                 rpc Root as AuthorityRoot(AuthorityName) -> AuthorityRootResponse
                     [Anyone, Tenant(tenant), GET "/authorities/{name}/root"];
             }
+            AuthorityRequests {
+                rpc Create as RequestAuthority(RequestAuthorityRequest) -> RequestAuthorityResponse
+                    [Administrator, Tenant(tenant), PUT "/authority-requests/{name}"];
+                rpc List as ListAuthorityRequests(ListAuthoritiesRequest) -> ListAuthorityRequestsResponse
+                    [Auditor, Tenant(tenant), GET "/authority-requests"];
+                rpc Cancel as CancelAuthorityRequest(AuthorityName) -> ChangeResponse
+                    [Administrator, Tenant(tenant), DELETE "/authority-requests/{name}"];
+                rpc Complete as CompleteAuthority(CompleteAuthorityRequest) -> CreateAuthorityResponse
+                    [Administrator, Tenant(tenant), PUT "/authorities/{name}/chain"];
+            }
+            PublishedCrls {
+                rpc Show as ShowPublishedCrl(AuthorityName) -> PublishedCrl
+                    [Auditor, Tenant(tenant), GET "/authorities/{name}/crl"];
+            }
             Devices {
                 rpc Create as CreateDevice(CreateDeviceRequest) -> CreateDeviceResponse
                     [Operator, Tenant(tenant), POST "/devices"];

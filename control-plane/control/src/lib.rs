@@ -20,6 +20,7 @@ mod metrics;
 #[cfg(test)]
 mod released_api_test;
 mod replica;
+mod revocation;
 mod storage_metrics;
 mod tls;
 mod web;

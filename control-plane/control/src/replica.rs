@@ -40,6 +40,7 @@ use crate::health::ReplicaHealth;
 use crate::http::{self, HttpState};
 use crate::listener::TlsListener;
 use crate::metrics::Metrics;
+use crate::revocation;
 use crate::tls;
 use crate::web::WebServer;
 
@@ -54,6 +55,7 @@ pub struct Replica {
     address: SocketAddr,
     http_address: Option<SocketAddr>,
     web_address: Option<SocketAddr>,
+    revocation_address: Option<SocketAddr>,
     data: DataDirectory,
     drain: Duration,
     operations: AdminOperations,
@@ -192,6 +194,7 @@ impl Replica {
             address,
             http_address,
             web_address,
+            revocation_address: revocation::serve(config, &plane, operations.publisher(), &metrics).await?,
             data,
             drain,
             operations,
@@ -297,6 +300,11 @@ impl Replica {
     /// Returns the address of the REST API.
     pub fn web_address(&self) -> Option<SocketAddr> {
         self.web_address
+    }
+
+    /// Returns the address of the listener for CRLs and OCSP.
+    pub fn revocation_address(&self) -> Option<SocketAddr> {
+        self.revocation_address
     }
 
     /// Returns the local clocks.

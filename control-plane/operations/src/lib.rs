@@ -12,8 +12,10 @@ mod access;
 mod admin;
 mod metrics;
 mod nodes;
+mod publication;
 
 pub use access::{AccessControl, check_proof, check_tenant_active};
 pub use admin::AdminOperations;
 pub use metrics::OperationMetrics;
 pub use nodes::NodeOperations;
+pub use publication::{AuthorityId, SignedCrl, StatusPublisher};

@@ -16,18 +16,26 @@ struct StatusCodeLabel {
     code: &'static str,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct RevocationLabels {
+    protocol: &'static str,
+    outcome: &'static str,
+}
+
 /// Counters of calls and their results. Clones share the values.
 #[derive(Clone, Default)]
 pub struct OperationMetrics {
     calls: Family<MethodLabels, Counter>,
     refusals: Family<StatusCodeLabel, Counter>,
+    revocation_requests: Family<RevocationLabels, Counter>,
     pub(crate) certificates_issued: Counter,
 }
 
 impl OperationMetrics {
     pub fn register(&self, registry: &mut Registry) {
-        let OperationMetrics { calls, refusals, certificates_issued } = self.clone();
+        let OperationMetrics { calls, revocation_requests, refusals, certificates_issued } = self.clone();
         registry.register("calls", "Accepted gRPC calls", calls);
+        registry.register("revocation_requests", "CRL and OCSP requests, by outcome", revocation_requests);
         registry.register("refusals", "Calls rejected by access control", refusals);
         registry.register(
             "certificates_issued",
@@ -41,6 +49,10 @@ impl OperationMetrics {
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
         let labels = MethodLabels { service: service.to_owned(), method: method.to_owned() };
         self.calls.get_or_create(&labels).inc();
+    }
+
+    pub fn revocation_request(&self, protocol: &'static str, outcome: &'static str) {
+        self.revocation_requests.get_or_create(&RevocationLabels { protocol, outcome }).inc();
     }
 
     pub(crate) fn refusal(&self, code: &'static str) {

@@ -31,6 +31,10 @@ control:
   adminService:
     type: ""
     annotations: {}
+  # The Service RELEASE-revocation, which serves CRLs and OCSP on port 80. It is created if it has a type.
+  revocationService:
+    type: ""
+    annotations: {}
   # The web console and the REST API.
   web:
     # A Secret of type kubernetes.io/tls with the server certificate. Enables the Service RELEASE-web on port 443.
@@ -139,3 +143,5 @@ networkPolicy:
   proxyFrom: []
   # The NetworkPolicy peers that may connect to `control.adminService`. Default: all.
   adminFrom: []
+  # The NetworkPolicy peers that may connect to `control.revocationService`. Default: all.
+  revocationFrom: []

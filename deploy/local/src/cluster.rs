@@ -77,7 +77,7 @@ impl Cluster {
             options.tcp,
         )?;
         options.config_files.check(&layout)?;
-        let configured = options.config_files.replica(layout.replicas[0])?;
+        let configured = options.config_files.replica(0, layout.replicas[0])?;
         let secret = match configured.secret {
             Some(secret) => secret,
             None => secret::load(&options.data, backup.is_some() || configured.restore.is_some())?,
@@ -314,7 +314,7 @@ impl Cluster {
     }
 
     fn replica_config(&self, n: usize) -> Result<revoq_control::Config> {
-        let mut config = self.options.config_files.replica(self.layout.replicas[n])?;
+        let mut config = self.options.config_files.replica(n, self.layout.replicas[n])?;
         config.name = format!("replica-{}", n + 1);
         config.data = self.replica_folder(n);
         config.secret = Some(self.secret.clone());

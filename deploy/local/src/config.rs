@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
 
 use crate::layout::{BrokerAddresses, Layout, ReplicaAddresses};
@@ -41,8 +41,9 @@ impl ConfigFiles {
         Ok(config)
     }
 
-    /// Like [`ConfigFiles::broker`], but for a replica.
-    pub(crate) fn replica(&self, addresses: ReplicaAddresses) -> Result<revoq_control::Config> {
+    /// Like [`ConfigFiles::broker`], but for replica `n`. The port of `revocation_listen` is incremented for
+    /// each replica.
+    pub(crate) fn replica(&self, n: usize, addresses: ReplicaAddresses) -> Result<revoq_control::Config> {
         let mut config = revoq_control::Config::new("", "");
         config.listen = addresses.grpc;
         config.http_listen = Some(addresses.http);
@@ -53,6 +54,12 @@ impl ConfigFiles {
         require_unset("data", config.data.as_os_str().is_empty(), file)?;
         require_unset("join", config.join.is_none(), file)?;
         require_unset("replicas", config.replicas.is_none(), file)?;
+        if let Some(listen) = config.revocation_listen.as_mut().filter(|listen| listen.port() != 0) {
+            let port = u16::try_from(usize::from(listen.port()) + n);
+            listen.set_port(
+                port.context("revocation_listen: each replica takes the next port; use a lower one")?,
+            );
+        }
         Ok(config)
     }
 
@@ -68,14 +75,14 @@ impl ConfigFiles {
             );
             Ok(())
         };
-        for addresses in &layout.replicas {
-            let config = self.replica(*addresses)?;
+        for (n, addresses) in layout.replicas.iter().enumerate() {
+            let config = self.replica(n, *addresses)?;
             ensure!(
                 config.advertise.is_none() || layout.replicas.len() == 1,
                 "advertise applies to a single replica, but {} replicas are configured: remove it",
                 layout.replicas.len()
             );
-            let all = [Some(config.listen), config.http_listen, config.web_listen];
+            let all = [Some(config.listen), config.http_listen, config.web_listen, config.revocation_listen];
             all.into_iter().flatten().try_for_each(|address| take(address, false))?;
         }
         for addresses in &layout.brokers {
@@ -127,6 +134,7 @@ mod tests {
             (1, 1, "", "control_plane = 'a:1'", "broker.toml: control_plane: "),
             (1, 1, "", "worker_threads = 2", "broker.toml: worker_threads: "),
             (1, 1, "data = '/d'", "", "control.toml: data: "),
+            (3, 1, "revocation_listen = '127.0.0.1:8881'", "", "the address 127.0.0.1:8883"),
             (1, 1, "join.endpoints = 'a:1'", "", "control.toml: join: "),
             (1, 1, "replicas = 'a=h:1'", "", "control.toml: replicas: "),
             (1, 1, "", "listen = 'x'", "unknown key listen"),

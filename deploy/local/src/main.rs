@@ -37,7 +37,8 @@ struct LocalClusterArguments {
     /// options, but not node names or join options.
     #[arg(long, value_name = "FILE")]
     broker_config: Option<PathBuf>,
-    /// A `revoq-control` configuration file (TOML) for every replica.
+    /// A `revoq-control` configuration file (TOML) for every replica. With `revocation_listen`, the replicas
+    /// serve CRLs and OCSP on consecutive ports.
     #[arg(long, value_name = "FILE")]
     control_config: Option<PathBuf>,
     /// Restore the cluster from this backup. The data directory must hold the old `secret`, but no cluster.
@@ -141,6 +142,10 @@ fn summary(cluster: &Cluster) -> Result<String> {
     }
     for console in cluster.layout().replicas.iter().filter_map(|replica| replica.console) {
         writeln!(text, "console {console}")?;
+    }
+    let replicas = (0..cluster.layout().replicas.len()).filter_map(|n| cluster.replica(n).ok());
+    for address in replicas.filter_map(revoq_control::Replica::revocation_address) {
+        writeln!(text, "revocation {address}")?;
     }
     for broker in cluster.brokers() {
         for (kind, address) in broker.addresses() {

@@ -58,6 +58,8 @@ fn reads(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
         ("GET /access", OwnOnly, ""),
         ("GET /tenants", OwnOnly, ""),
         ("GET /authorities", OwnOnly, ""),
+        ("GET /authorities/{name}/crl", OwnOnly, "factory"),
+        ("GET /authority-requests", OwnOnly, ""),
         ("GET /devices", OwnOnly, ""),
         ("GET /devices/{name}", OwnOnly, "pump"),
         ("GET /certificates", OwnOnly, ""),
@@ -136,6 +138,9 @@ fn additions(&RequestTarget { tenant, fresh, spare, .. }: &RequestTarget<'_>) ->
         ("POST /certificates", OwnOnly, "", json!({"device": fresh, "authority": "factory"})),
         ("POST /certificates/register", OwnOnly, "", json!({"device": fresh, "certificate": spare.leaf_pem})),
         ("POST /authorities", OwnOnly, "", json!({"name": fresh})),
+        ("PUT /authority-requests/{name}", OwnOnly, "sub", json!({})),
+        ("PUT /authorities/{name}/chain", Refused, "factory", json!({"chain": spare.authority_pem})),
+        ("DELETE /authority-requests/{name}", OwnOnly, "sub", Value::Null),
         (
             "POST /authorities/trust",
             OwnOnly,

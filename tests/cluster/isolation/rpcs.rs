@@ -77,6 +77,7 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
         administrators(target),
         certificates(target, csr),
         logins(target),
+        issuing(target),
         policies(target),
     ];
     // Audit entries come last, so that they include the refusals of the other cases.
@@ -151,6 +152,25 @@ fn administrators(&RequestTarget { tenant, of, fresh, .. }: &RequestTarget<'_>) 
         rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: "ci")),
         rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: fresh)),
         rpc("Administrators.SignIn", Harmless, ()),
+    ]
+}
+
+fn issuing(&RequestTarget { tenant, spare, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
+    let chain = spare.authority_pem.clone();
+    vec![
+        rpc(
+            "AuthorityRequests.Create",
+            OwnOnly,
+            message!(RequestAuthorityRequest, tenant: tenant, name: "sub"),
+        ),
+        rpc("AuthorityRequests.List", OwnOnly, message!(ListAuthoritiesRequest, tenant: tenant)),
+        rpc(
+            "AuthorityRequests.Complete",
+            Refused,
+            message!(CompleteAuthorityRequest, tenant: tenant, name: "factory", chain: chain),
+        ),
+        rpc("AuthorityRequests.Cancel", OwnOnly, message!(AuthorityName, tenant: tenant, name: "sub")),
+        rpc("PublishedCrls.Show", OwnOnly, message!(AuthorityName, tenant: tenant, name: "factory")),
     ]
 }
 

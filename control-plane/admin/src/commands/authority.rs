@@ -12,6 +12,7 @@ use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::commands::arguments::ttl_ms;
 use crate::commands::changed;
+use crate::commands::issuing_authority::{self, IssuingAuthorityCommand};
 use crate::commands::registration::{DeviceTemplateArgs, RegistrationMode};
 use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
 use crate::error::Error;
@@ -26,6 +27,9 @@ use crate::view::{Authority, AuthorityCreated, CommittedChange, List, plural};
 pub enum AuthorityCommand {
     /// Create an authority with a new key
     Create(CreateAuthorityArgs),
+    /// The commands for issuing authorities.
+    #[command(flatten)]
+    Issuing(IssuingAuthorityCommand),
     /// Trust an external authority
     ///
     /// Its devices can connect once their certificates are registered, either with
@@ -122,6 +126,7 @@ pub struct RegistrationArgs {
 pub async fn run(app: &mut CommandContext<'_>, command: AuthorityCommand) -> Result<(), Error> {
     match command {
         AuthorityCommand::Create(arguments) => create(app, arguments).await,
+        AuthorityCommand::Issuing(command) => issuing_authority::run(app, command).await,
         AuthorityCommand::Trust(arguments) => trust(app, arguments).await,
         AuthorityCommand::Registration(arguments) => registration(app, arguments).await,
         AuthorityCommand::List => {

@@ -17,6 +17,7 @@ pub mod context;
 pub mod device;
 mod import;
 mod issue;
+pub mod issuing_authority;
 mod keys;
 pub mod message;
 pub mod node;

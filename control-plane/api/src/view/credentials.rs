@@ -142,6 +142,12 @@ pub struct Authority {
     /// The label templates for those devices.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub device_labels: BTreeMap<String, String>,
+    /// For an issuing authority below an external CA: that CA's subject.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub issuer: Option<String>,
+    /// The certificates from that CA to the root.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub issuers_pem: Option<String>,
     pub pem: String,
 }
 
@@ -164,6 +170,12 @@ impl From<v1::Authority> for Authority {
             not_after: wire.not_after_ms.into(),
             created: wire.created_ms.into(),
             registration: (!wire.signs).then_some(registration),
+            issuer: wire
+                .issuers
+                .first()
+                .and_then(|der| revoq_credentials::x509::parse(der).ok())
+                .map(|ca| ca.subject_text),
+            issuers_pem: (!wire.issuers.is_empty()).then(|| pem::encode_certificates(&wire.issuers)),
             device_name,
             device_labels: labels.map(|label| (label.key, label.value)).collect(),
             pem: pem::encode(pem::CERTIFICATE, &wire.certificate),
@@ -178,7 +190,7 @@ impl Tabular for Authority {
     fn fields(&self) -> Vec<(&'static str, String)> {
         let labels = self.device_labels.iter().map(|(key, value)| format!("{key}={value}"));
         fields! { self:
-            tenant, name, state, kind, [registration], [device_name],
+            tenant, name, state, kind, [issuer], [registration], [device_name],
             "device_labels" => labels.collect::<Vec<_>>().join(","),
             fingerprint, not_before, not_after, created,
         }

@@ -9,6 +9,7 @@ mod credentials;
 mod events;
 mod expiry;
 mod fence;
+mod issuing;
 mod keys;
 mod messages;
 mod nodes;
@@ -38,6 +39,7 @@ pub use credentials::{
 pub use events::{AuditEntry, CredentialEvent};
 pub use expiry::CertificateExpiry;
 pub use fence::{Fence, FenceNodeProgress};
+pub use issuing::{AuthoritySigningRequest, PublishedCrl};
 pub use keys::{ClusterKeys, ReplicaKeys};
 pub use messages::{
     Base64, FollowedMessage, MessagePayloadView, PublishedMessage, RateLimitedMessages, UnfollowedNodes,

@@ -33,6 +33,9 @@ pub struct Args {
     /// Address for health, metrics and root certificates over HTTP.
     #[arg(long, value_name = "IP:PORT")]
     pub http_listen: Option<String>,
+    /// Address for the CRLs and OCSP of issuing authorities over HTTP.
+    #[arg(long, value_name = "IP:PORT")]
+    pub revocation_listen: Option<String>,
     /// Address for the web console and the REST API.
     #[arg(long, value_name = "IP:PORT")]
     pub web_listen: Option<String>,
@@ -83,6 +86,7 @@ impl Args {
             "listen" => self.listen.as_ref(),
             "advertise" => self.advertise.as_ref(),
             "http_listen" => self.http_listen.as_ref(),
+            "revocation_listen" => self.revocation_listen.as_ref(),
             "web_listen" => self.web_listen.as_ref(),
             "web_certificate" => self.web_certificate.as_ref(),
             "web_key" => self.web_key.as_ref(),

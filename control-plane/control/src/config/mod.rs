@@ -36,6 +36,8 @@ pub struct Config {
     pub advertise: Option<String>,
     /// The plain HTTP address for `/healthz`, `/readyz`, `/metrics` and root certificates, if any.
     pub http_listen: Option<SocketAddr>,
+    /// The plain HTTP address for the CRLs and OCSP of issuing authorities, if any.
+    pub revocation_listen: Option<SocketAddr>,
     /// The address of the web console and the REST API, if any.
     pub web_listen: Option<SocketAddr>,
     /// The TLS files for `web_listen`. Without them it must be a loopback address.
@@ -126,6 +128,8 @@ pub struct Limits {
     pub connections: usize,
     /// The maximum number of concurrent TLS handshakes. Further connections are dropped.
     pub handshakes: usize,
+    /// The maximum number of CRL and OCSP requests per second. Further ones are told to try later.
+    pub revocation_requests: usize,
     /// The memory limit in bytes, to which caches and buffers are sized. `None` detects it.
     pub memory: Option<usize>,
     /// Bytes of Raft log between two compactions. `None` derives it from the size of the disk.
@@ -143,6 +147,7 @@ impl Default for Limits {
         Limits {
             connections: 8_192,
             handshakes: 512,
+            revocation_requests: 500,
             memory: None,
             log_bytes: None,
             snapshot_logs: 20_000,
@@ -161,6 +166,7 @@ impl Config {
             listen: everywhere(PORT),
             advertise: None,
             http_listen: None,
+            revocation_listen: None,
             web_listen: None,
             web_files: None,
             console_hosts: Vec::new(),

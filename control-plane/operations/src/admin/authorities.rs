@@ -126,7 +126,7 @@ impl AdminOperations {
         Ok(v1::CreateAuthorityResponse { linked: count, revision, warnings, ..added })
     }
 
-    async fn check_overlap(
+    pub(super) async fn check_overlap(
         &self,
         permit: AuthorizationProof<'_>,
         authority: &Authority,
@@ -170,8 +170,8 @@ impl AdminOperations {
 
     /// Returns the authority's certificate as DER.
     ///
-    /// The certificate is public, but a scoped call stays within its tenant. It never changes, so a local
-    /// read suffices.
+    /// The certificate is public, but a scoped call stays within its tenant. Its name and key never change,
+    /// so a local read suffices.
     pub(super) async fn authority_root(
         &self,
         caller: &AuthenticatedCaller,
@@ -186,7 +186,7 @@ impl AdminOperations {
     }
 }
 
-fn row(
+pub(super) fn row(
     tenant: TenantName,
     name: AuthorityName,
     der: Vec<u8>,

@@ -8,6 +8,7 @@ mod administrators;
 mod audit;
 mod audit_retention;
 mod authorities;
+mod authority_requests;
 mod backup;
 mod certificates;
 mod client_request;
@@ -34,6 +35,7 @@ mod persistent_sessions;
 mod policies;
 mod policy_evaluation;
 mod precautions;
+mod published_crls;
 mod queues;
 mod renewals;
 mod repeats;
@@ -76,6 +78,7 @@ use revoq_rows::Reader;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::{AccessControl, AuthorizationProof, check_tenant_active};
+use crate::publication::StatusPublisher;
 pub(crate) use client_request::PolicyTestRequest;
 pub(crate) use effective_state::WithInheritedDenial;
 pub(crate) use first_use::RejectedFirstUseCertificate;
@@ -101,6 +104,7 @@ pub struct AdminOperations {
     ended: CancellationToken,
     pub(crate) access: Arc<AccessControl>,
     pub(crate) signer: SealedKeySigner,
+    publisher: Arc<StatusPublisher>,
     pub(crate) key_encryption_key: Arc<Keyring>,
     /// The replicas' secret, from which the key of a backup is derived.
     secret: Option<Secret>,
@@ -127,6 +131,7 @@ impl AdminOperations {
             messages: plane.messages.clone(),
             expiry: plane.expiry.clone(),
             ended: plane.ended.clone(),
+            publisher: Arc::new(StatusPublisher::new(plane, signer.clone())),
             access,
             signer,
             key_encryption_key,

@@ -67,6 +67,10 @@ pub enum LimitKind {
     Responses,
     /// Past states of the message log that were released to make room for others.
     RetainedStates,
+    /// CRL and OCSP connections that waited for a free slot.
+    RevocationConnections,
+    /// CRL and OCSP requests above the rate limit.
+    RevocationRequests,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -144,6 +148,8 @@ impl ReplicaCounters {
             LimitKind::Pages => "pages",
             LimitKind::Responses => "responses",
             LimitKind::RetainedStates => "retained_states",
+            LimitKind::RevocationConnections => "revocation_connections",
+            LimitKind::RevocationRequests => "revocation_requests",
         };
         if times > 0 {
             self.named_limit(name, u64::try_from(times).unwrap_or(u64::MAX));

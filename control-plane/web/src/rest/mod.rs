@@ -17,6 +17,7 @@ mod events;
 mod fences;
 mod guard;
 mod issue;
+mod issuing;
 mod keys;
 mod labels;
 mod map_entries;
@@ -84,6 +85,8 @@ fn routes() -> OpenApiRouter<RestState> {
         fences: fence;
         create: create_tenant, create_device, set_password, create_token;
         labels: set_labels;
+        issuing: request_authority, authority_requests, cancel_authority_request, complete_authority,
+            published_crl;
         renewals: renewal, enable_renewal, disable_renewal, enrolment_tokens, create_enrolment_token,
             delete_enrolment_token;
         issue: issue_certificate, register_certificate;

@@ -10,6 +10,9 @@ containers:
     ports:
       - {name: grpc, containerPort: 9440, protocol: TCP}
       - {name: http, containerPort: 9441, protocol: TCP}
+      {{- if (.Values.control.revocationService | default dict).type }}
+      - {name: revocation, containerPort: 9480, protocol: TCP}
+      {{- end }}
       {{- if .Values.control.web.tlsSecret }}
       - {name: web, containerPort: 9443, protocol: TCP}
       {{- end }}
@@ -70,6 +73,9 @@ volumes:
 - {name: REVOQ_CONTROL_WEB_LISTEN, value: "[::]:9443"}
 - {name: REVOQ_CONTROL_WEB_CERTIFICATE, value: /etc/revoq/tls.crt}
 - {name: REVOQ_CONTROL_WEB_KEY, value: /etc/revoq/tls.key}
+{{- end }}
+{{- if (.Values.control.revocationService | default dict).type }}
+- {name: REVOQ_CONTROL_REVOCATION_LISTEN, value: "[::]:9480"}
 {{- end }}
 {{- with .Values.control.web.hosts }}
 - {name: REVOQ_CONTROL_CONSOLE_HOSTS, value: {{ join "," . | quote }}}

@@ -40,6 +40,23 @@ spec:
   ports:
     - {name: grpc, port: 9440, targetPort: grpc, protocol: TCP}
 {{- end }}
+{{- $revocation := .Values.control.revocationService | default dict }}
+{{- if $revocation.type }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-revocation
+  labels: {{- $labels | nindent 4 }}
+  {{- with $revocation.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ $revocation.type }}
+  selector: {{- $selector | nindent 4 }}
+  ports:
+    - {name: http, port: 80, targetPort: revocation, protocol: TCP}
+{{- end }}
 {{- with .Values.control.web.tlsSecret }}
 ---
 apiVersion: v1

@@ -20,6 +20,12 @@ spec:
       from: {{- toYaml . | nindent 8 }}
       {{- end }}
     {{- end }}
+    {{- if (.Values.control.revocationService | default dict).type }}
+    - ports: [{port: revocation, protocol: TCP}]
+      {{- with .Values.networkPolicy.revocationFrom }}
+      from: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
     {{- if .Values.control.web.tlsSecret }}
     - ports: [{port: web, protocol: TCP}]
     {{- end }}
