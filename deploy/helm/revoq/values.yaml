@@ -81,7 +81,7 @@ broker:
     annotations: {}
     # Fields of the Service's spec other than `selector` and `ports`, such as externalTrafficPolicy and loadBalancerClass.
     spec: {}
-    # The Service's port for each enabled protocol: tls, tcp, wss, ws or quic.
+    # The Service's port for each enabled protocol: tls, tcp, wss, ws, quic, or est for certificate enrolment.
     ports:
       tls: 8883
   # A second Service, for a load balancer that uses the PROXY protocol. It is created if it has a port: tls, tcp, wss or

@@ -23,6 +23,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const BUNDLE: &str = "administrator.toml";
+/// The EST port of the first broker.
+const EST_PORT: usize = 8443;
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 
 /// The configuration of a local cluster.
@@ -53,6 +55,7 @@ pub struct Cluster {
     secret: Secret,
     /// The backup from which the first replica bootstraps the cluster.
     backup: Option<PathBuf>,
+    serves_est: bool,
     replicas: Vec<Option<Replica>>,
     brokers: Vec<Option<Broker>>,
 }
@@ -89,6 +92,7 @@ impl Cluster {
             layout,
             secret,
             backup,
+            serves_est: false,
         };
         ensure!(
             cluster.backup.is_none() || !cluster.replica_folder(0).join("node.toml").exists(),
@@ -98,6 +102,11 @@ impl Cluster {
         cluster.start_replicas().await?;
         cluster.write_bundle()?;
         Ok(cluster)
+    }
+
+    /// Makes the brokers that start from now on serve EST. With [`Ports::Free`], the ports are ephemeral.
+    pub fn enable_est(&mut self) {
+        self.serves_est = true;
     }
 
     /// Starts all brokers, and waits until they are ready.
@@ -196,6 +205,10 @@ impl Cluster {
         config.join_token = Some(self.token(NodeKind::Broker).await?);
         config.runtime_directory.get_or_insert_with(|| self.options.data.join("runtime"));
         config.listeners.extend(self.options.listeners.iter().cloned());
+        if self.serves_est {
+            let port = if self.options.ports == Ports::Free { 0 } else { u16::try_from(EST_PORT + n)? };
+            config.est_listen.get_or_insert((Ipv4Addr::LOCALHOST, port).into());
+        }
         let broker =
             Box::pin(Broker::start(config)).await.with_context(|| format!("starting broker {}", n + 1))?;
         self.brokers[n] = Some(broker);

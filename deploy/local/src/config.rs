@@ -90,7 +90,7 @@ impl ConfigFiles {
             for listener in config.all_listeners() {
                 take(listener.address, listener.kind == ListenerKind::Quic)?;
             }
-            let others = [config.http_listen, config.mesh_listen];
+            let others = [config.http_listen, config.mesh_listen, config.est_listen];
             others.into_iter().flatten().try_for_each(|address| take(address, false))?;
         }
         Ok(())

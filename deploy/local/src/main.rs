@@ -33,6 +33,9 @@ struct LocalClusterArguments {
     /// `revoqctl setting set client_certificate optional`.
     #[arg(long)]
     tcp: bool,
+    /// Listen for certificate enrolment over EST too.
+    #[arg(long)]
+    est: bool,
     /// A `revoq-broker` configuration file (TOML) for every broker. It can set listeners, limits and other
     /// options, but not node names or join options.
     #[arg(long, value_name = "FILE")]
@@ -72,6 +75,9 @@ async fn main() -> Result<()> {
         config_files: ConfigFiles { broker: arguments.broker_config, control: arguments.control_config },
     };
     let mut cluster = Box::pin(Cluster::start_control_plane(options, arguments.restore)).await?;
+    if arguments.est {
+        cluster.enable_est();
+    }
     let served = Box::pin(serve(&mut cluster, arguments.ready_file.as_deref(), signalled)).await;
     Box::pin(cluster.shutdown()).await;
     served
@@ -150,6 +156,9 @@ fn summary(cluster: &Cluster) -> Result<String> {
     for broker in cluster.brokers() {
         for (kind, address) in broker.addresses() {
             writeln!(text, "{} {address}", kind.name())?;
+        }
+        if let Some(est) = broker.est_address() {
+            writeln!(text, "est {est}")?;
         }
         if let Some(http) = broker.http_address() {
             writeln!(text, "http {http}")?;

@@ -70,6 +70,9 @@ volumes:
 {{- with .Values.broker.trustedProxies }}
 - {name: REVOQ_BROKER_TRUSTED_PROXIES, value: {{ join "," . | quote }}}
 {{- end }}
+{{- if hasKey .Values.broker.service.ports "est" }}
+- {name: REVOQ_BROKER_EST_LISTEN, value: "[::]:{{ $listeners.est }}"}
+{{- end }}
 - {name: REVOQ_BROKER_RUNTIME_DIRECTORY, value: /run/revoq}
 - {name: REVOQ_BROKER_LIMITS_BY_MEMORY, value: "true"}
 - {name: REVOQ_BROKER_DRAIN_DELAY, value: 5s}

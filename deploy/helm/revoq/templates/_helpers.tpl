@@ -63,7 +63,8 @@ Takes (list $ COMPONENT VARIABLES).
 
 {{/* A broker node's port for each protocol. All are above 1024, because the process does not run as root. */}}
 {{- define "revoq.listeners" -}}
-{tls: 8883, tcp: 1883, wss: 8084, ws: 8083, quic: 14567, tls-proxy: 18883, tcp-proxy: 11883, wss-proxy: 18084, ws-proxy: 18083}
+{tls: 8883, tcp: 1883, wss: 8084, ws: 8083, quic: 14567, est: 8443,
+ tls-proxy: 18883, tcp-proxy: 11883, wss-proxy: 18084, ws-proxy: 18083}
 {{- end }}
 
 {{/* The DNS names of the broker nodes' Service. */}}
