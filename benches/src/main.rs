@@ -9,6 +9,7 @@ mod connections;
 mod consensus;
 mod fleet;
 mod http;
+mod lifecycle;
 mod load;
 mod machine;
 mod mesh;
@@ -50,6 +51,10 @@ enum BenchCommand {
     /// Measure the time from a suspension until sessions are cut and sockets are closed, compared with a
     /// baseline from the same run.
     Revoke(revoke::RevokeArguments),
+    /// Measure the import of a large CRL, suspensions meanwhile, and the same CRL with one more entry.
+    Crl(lifecycle::crl::CrlArguments),
+    /// Measure the import of many certificates, their revocation from a file, and suspensions meanwhile.
+    Bulk(lifecycle::bulk::BulkArguments),
     /// Measure the time from a commit to the last ack of a thousand brokers, and their load on the replicas.
     Watch(watch::WatchArguments),
     /// Measure the time until a new broker is ready, with a million certificates.
@@ -101,6 +106,8 @@ async fn main() -> anyhow::Result<()> {
         .init();
     match BenchArguments::parse().command {
         BenchCommand::Revoke(arguments) => revoke::run(&arguments).await,
+        BenchCommand::Crl(arguments) => Box::pin(lifecycle::crl::run(&arguments)).await,
+        BenchCommand::Bulk(arguments) => Box::pin(lifecycle::bulk::run(&arguments)).await,
         BenchCommand::Watch(arguments) => Box::pin(watch::run(&arguments)).await,
         BenchCommand::Start(arguments) => Box::pin(start::run(&arguments)).await,
         BenchCommand::Messages(arguments) => Box::pin(messages::run(&arguments)).await,

@@ -31,6 +31,12 @@ impl ResourceUsage {
     }
 }
 
+/// Returns the highest resident memory of a process since it started, in bytes, including file mappings.
+pub(crate) fn peak_memory(process: u32) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
+    Ok(number_after("VmHWM:", &status).context("VmHWM")? * 1_024)
+}
+
 /// The counters of several processes at the start of an interval.
 pub(crate) struct UsageMeter {
     processes: Vec<(u32, ProcessCounters)>,

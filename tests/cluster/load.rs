@@ -41,6 +41,20 @@ async fn denying_an_authority_cuts_all_its_sessions_and_loses_no_other_message()
     Ok(())
 }
 
+#[tokio::test]
+async fn the_bulk_benchmark_imports_and_revokes_every_certificate() -> Result<()> {
+    let runs = bench("bulk", &["--certificates", "100", "--brokers", "1"]).await?;
+    ensure!(runs[0]["import.suspensions"].as_f64() >= Some(1.0), "{runs:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_crl_benchmark_writes_only_the_difference() -> Result<()> {
+    let runs = bench("crl", &["--entries", "500", "--certificates", "20", "--brokers", "1"]).await?;
+    ensure!(runs[0]["one_more.entries_written"].as_f64().is_some_and(|count| count <= 1.0), "{runs:?}");
+    Ok(())
+}
+
 /// Whether no watcher missed or repeated an event, failed or needed a snapshot.
 fn is_complete(reach: &Value) -> bool {
     ["missed", "repeated", "failed", "snapshots"].into_iter().all(|figure| reach[figure] == 0)

@@ -124,6 +124,11 @@ fn matching() {
 }
 
 #[test]
+fn bulk_list() {
+    fuzz(&targets::BULK_LIST);
+}
+
+#[test]
 fn wire() {
     fuzz(&targets::WIRE);
 }
@@ -135,7 +140,14 @@ fn session() {
 
 #[test]
 fn each_corpus_is_within_its_size_limit() {
-    let all = [targets::DECODE, targets::ROUND_TRIP, targets::MATCHING, targets::WIRE, targets::SESSION];
+    let all = [
+        targets::DECODE,
+        targets::ROUND_TRIP,
+        targets::MATCHING,
+        targets::WIRE,
+        targets::BULK_LIST,
+        targets::SESSION,
+    ];
     for target in all {
         let inputs = read_corpus(&corpus(&target));
         let bytes: usize = inputs.iter().map(Vec::len).sum();

@@ -88,6 +88,19 @@ pub enum Error {
         /// The problem with each invalid line.
         problems: PasswordListErrors,
     },
+    /// The input of a bulk change has invalid entries. Nothing was changed.
+    #[error("nothing was changed, because of these errors:{0}")]
+    BulkInput(crate::bulk_list::Findings),
+    /// A bulk change that failed before it was complete.
+    #[error("at least {done} of {total} entries are committed; the next request failed: {source}")]
+    BulkInterrupted {
+        /// The number of entries that are known to be committed.
+        done: usize,
+        /// The number of entries in the input.
+        total: usize,
+        /// The cause.
+        source: Box<Error>,
+    },
     /// An import that failed before it was complete.
     #[error("{set} of {wanted} passwords were set; the import failed at {username}: {source}")]
     Import {
@@ -190,9 +203,9 @@ impl Error {
     pub fn exit_code(&self) -> u8 {
         match self {
             Error::Value { .. } | Error::Policy { .. } | Error::PasswordList { .. } => exit::USAGE,
-            Error::Usage(_) | Error::Input(_) => exit::USAGE,
+            Error::Usage(_) | Error::Input(_) | Error::BulkInput(_) => exit::USAGE,
             // Other codes would imply that nothing was changed.
-            Error::Import { set: 1.., .. } => exit::FAILURE,
+            Error::Import { set: 1.., .. } | Error::BulkInterrupted { .. } => exit::FAILURE,
             Error::Import { source, .. } => source.exit_code(),
             Error::Context { .. } | Error::File { .. } | Error::IncompleteResponse(_) => exit::FAILURE,
             Error::Status(status) => status_exit_code(status.code()),
@@ -219,7 +232,9 @@ impl Error {
                      `revoqctl cluster nodes`"
                 ));
             }
-            Error::Import { .. } => "fix the cause and run the same command again; it is safe to repeat",
+            Error::Import { .. } | Error::BulkInterrupted { .. } => {
+                "fix the cause and run the same command again; it is safe to repeat"
+            }
             Error::DrainTimeout { .. } => {
                 "`revoqctl cluster nodes` shows the node's session count and status"
             }

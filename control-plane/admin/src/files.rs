@@ -13,8 +13,8 @@ use crate::error::Error;
 pub const PRIVATE: u32 = 0o600;
 /// The file mode for certificates: readable by everyone.
 pub const PUBLIC: u32 = 0o644;
-/// The maximum size of a password list, in bytes.
-const LIST_SIZE_MAX: u64 = 64 << 20;
+/// The maximum size of a list of passwords or revocations, in MiB.
+const LIST_MIB_MAX: u64 = 64;
 
 /// Reads a small file; `-` is standard input.
 ///
@@ -51,26 +51,37 @@ pub fn read_certificates(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     Ok(pem::der_or_all_pem(&path.display().to_string(), pem::CERTIFICATE, &read(path)?)?)
 }
 
-/// Reads a password list, which may be larger than other files; `-` is standard input.
+/// Reads a list, which may be larger than other files; `-` is standard input.
 ///
 /// # Errors
 /// As [`read_text`].
 pub fn read_list(path: &Path) -> Result<String, Error> {
+    input::text(&read_large(path, LIST_MIB_MAX)?).map(Cow::into_owned).map_err(Error::file("read", path))
+}
+
+/// Like [`read`], with a size limit in MiB.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_large(path: &Path, mib_max: u64) -> Result<Vec<u8>, Error> {
     let read = |source: &mut dyn Read| {
         let mut content = Vec::new();
-        source.take(LIST_SIZE_MAX + 1).read_to_end(&mut content)?;
-        if content.len() as u64 > LIST_SIZE_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "larger than 64 MiB: split the file"));
+        source.take((mib_max << 20) + 1).read_to_end(&mut content)?;
+        if content.len() as u64 > mib_max << 20 {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("larger than {mib_max} MiB: split the file"),
+            ));
         }
-        input::text(&content).map(Cow::into_owned)
+        Ok(content)
     };
     let is_stdin = path == Path::new("-");
-    let text = if is_stdin {
+    let content = if is_stdin {
         read(&mut io::stdin().lock())
     } else {
         fs::File::open(path).and_then(|mut file| read(&mut file))
     };
-    text.map_err(Error::file("read", path))
+    content.map_err(Error::file("read", path))
 }
 
 /// Reads an audit log export of any size.

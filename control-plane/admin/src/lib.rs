@@ -7,6 +7,7 @@
 pub mod api;
 pub mod app;
 mod blocked_fence;
+pub mod bulk_list;
 pub mod cli;
 pub mod commands;
 pub mod contexts;

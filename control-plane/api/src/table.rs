@@ -135,6 +135,12 @@ macro_rules! for_each_operation {
                 rpc DeleteToken as DeleteEnrolmentToken(DeleteEnrolmentTokenRequest) -> ChangeResponse
                     [Operator, Tenant(tenant), DELETE "/devices/{name}/enrolment-token"];
             }
+            Bulk {
+                rpc Import as ImportCertificates(ImportCertificatesRequest) -> ImportCertificatesResponse
+                    [Operator, Tenant(tenant), POST "/certificates/import"] dry_run;
+                rpc Revoke as BulkRevoke(BulkRevokeRequest) -> BulkRevokeResponse
+                    [Operator, Tenant(tenant), POST "/revocations"] dry_run;
+            }
             Passwords {
                 rpc Set as SetPassword(SetPasswordRequest) -> SetPasswordResponse
                     [Operator, Tenant(tenant), POST "/passwords"];

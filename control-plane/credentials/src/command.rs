@@ -680,6 +680,17 @@ pub enum Operation {
         #[n(1)]
         step: NodeFenceStep,
     },
+    /// Prevents the registration of a serial number. Unlike [`Operation::RevokeSerial`], it is not sent to
+    /// broker nodes, so it does not reach registered certificates below a CA with that number.
+    #[n(141)]
+    RevokeUnseenSerial {
+        /// The serial number and its issuer.
+        #[n(0)]
+        serial: RevokedSerial,
+        /// For the audit log; at most 256 bytes.
+        #[n(1)]
+        comment: String,
+    },
     /// Applies several operations atomically. Each has its own audit entry.
     #[n(140)]
     Batch {
@@ -752,7 +763,8 @@ impl Operation {
             Operation::Transition { transition: Transition::Suspend, .. } => "suspend",
             Operation::Transition { transition: Transition::Reactivate, .. } => "reactivate",
             Operation::Transition { transition: Transition::Revoke(_), .. }
-            | Operation::RevokeSerial { .. } => "revoke",
+            | Operation::RevokeSerial { .. }
+            | Operation::RevokeUnseenSerial { .. } => "revoke",
             Operation::Transition { transition: Transition::Delete, .. } => "delete",
             Operation::SetSetting { .. } | Operation::WithholdPayloads { .. } => "setting.set",
             Operation::SetQuota { .. } | Operation::SetControlSetting(_) => "setting.set",
@@ -822,6 +834,7 @@ impl Operation {
             }
             Self::Transition { selector, .. } => selector.to_string(),
             Self::RevokeSerial { serial, .. } => serial.to_string(),
+            Operation::RevokeUnseenSerial { serial, .. } => serial.to_string(),
             Self::Batch { tenant, .. } => format!("certificates of tenant {tenant}"),
             Self::SetSetting { key, .. } => format!("setting {key}"),
             Self::SetQuota { tenant, key, .. } => quota::subject(tenant.as_ref(), key),
@@ -892,6 +905,7 @@ impl Operation {
             | Operation::RestoreCertificate { .. }
             | Operation::Recall { .. }
             | Operation::Transition { .. }
+            | Operation::RevokeUnseenSerial { .. }
             | Operation::RevokeSerial { .. }
             | Operation::SetSetting { .. }
             | Operation::SetQuota { .. }
@@ -953,7 +967,7 @@ impl Operation {
             | Operation::SetAttachment { .. }
             | Operation::DeletePolicy { .. } => Some(Feature::Policies),
             Operation::SetLabels { .. } => Some(Feature::DeviceLabels),
-            Operation::Batch { .. } => Some(Feature::Batches),
+            Operation::Batch { .. } | Operation::RevokeUnseenSerial { .. } => Some(Feature::Batches),
             Operation::Transition { selector: Selector::DeviceTokens { .. }, .. } => {
                 Some(Feature::DeviceTokens)
             }

@@ -34,6 +34,7 @@ fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
         messages(),
         states(target),
         removals(target),
+        bulk(target),
         vec![("GET /audit", OwnOnly, String::new(), Value::Null)],
     ];
     let route = |(name, expect, argument, body): RouteTableRow| IsolationCase {
@@ -185,6 +186,16 @@ fn states(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<RouteTab
         .chain(selectors.map(|selector| post(OwnOnly, selector)))
         .chain([whole])
         .collect()
+}
+
+fn bulk(RequestTarget { of, spare, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
+    let fingerprint = revoq_credentials::Fingerprint::of(&of.pump.leaf.chain[0]).to_string();
+    let all = [
+        ("POST /certificates/import", json!({"entries": [{"certificate": spare.leaf_pem}]})),
+        ("POST /revocations", json!({"entries": [{"fingerprint": fingerprint}]})),
+        ("POST /revocations", json!({"issuer": ISSUER, "entries": [{"serial": "7"}, {"device": "pump"}]})),
+    ];
+    all.into_iter().map(|(name, body)| (name, OwnOnly, String::new(), body)).collect()
 }
 
 fn removals(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {

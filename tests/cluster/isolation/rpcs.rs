@@ -83,7 +83,12 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
     // Audit entries come last, so that they include the refusals of the other cases.
     let audit =
         rpc("Audit.List", OwnOnly, message!(ListAuditRequest, tenant: target.tenant, page_size: 1_000_u32));
-    parts.into_iter().chain([messages(target), selected(target)]).flatten().chain([audit]).collect()
+    parts
+        .into_iter()
+        .chain([messages(target), selected(target), bulk(target, false)])
+        .flatten()
+        .chain([audit])
+        .collect()
 }
 
 fn cluster() -> Vec<RpcCase> {
@@ -289,6 +294,28 @@ fn messages(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     ]
 }
 
+fn bulk(&RequestTarget { tenant, of, spare, .. }: &RequestTarget<'_>, dry_run: bool) -> Vec<RpcCase> {
+    use v1::bulk_revoke_request::{Entry, Issuer, Serial, entry::Target};
+    let leaf = v1::import_certificates_request::Entry {
+        certificate: spare.leaf_pem.clone().into(),
+        ..Default::default()
+    };
+    let import = message!(ImportCertificatesRequest, tenant: tenant, entries: vec![leaf], dry_run: dry_run);
+    let revoke = |target| {
+        let entries = vec![Entry { target: Some(target) }];
+        let issuers = vec![Issuer { name: ISSUER.to_owned(), ..Default::default() }];
+        let request =
+            message!(BulkRevokeRequest, tenant: tenant, entries: entries, issuers: issuers, dry_run: dry_run);
+        rpc("Bulk.Revoke", OwnOnly, request)
+    };
+    vec![
+        rpc("Bulk.Import", OwnOnly, import),
+        revoke(Target::Fingerprint(of.registered.fingerprint.clone())),
+        revoke(Target::Serial(Serial { issuer: 0, number: vec![7].into() })),
+        revoke(Target::Device("pump".to_owned())),
+    ]
+}
+
 fn serial() -> Selector {
     Selector::Serial(message!(SerialNumber, issuer_text: ISSUER, serial: vec![7]))
 }
@@ -357,6 +384,7 @@ fn dry_runs(target: &RequestTarget<'_>) -> Vec<RpcCase> {
         rpc("Nodes.Rebalance", OwnOnly, message!(RebalanceRequest, dry_run: true)),
         rpc("Settings.Rehearse", OwnOnly, message!(RehearseSettingRequest, key: "anonymous", value: "allow")),
     ];
+    all.extend(bulk(target, true));
     for of in selectors(target).into_iter().chain([Selector::Tenant(tenant.to_owned())]) {
         let request = message!(TransitionRequest, selector: selector(of), transition: v1::Transition::Revoke, dry_run: true);
         all.push(rpc("Credentials.Transition", OwnOnly, request));

@@ -3,6 +3,7 @@
 //! Each takes arbitrary bytes, panics if an invariant is violated, and returns the events that the input
 //! produced. Both libFuzzer (`bin/`) and the `fuzz` test run the same functions.
 
+mod bulk_list;
 mod decode;
 mod input;
 mod matching;
@@ -28,5 +29,7 @@ pub(crate) const ROUND_TRIP: FuzzTarget = FuzzTarget { name: "round_trip", run: 
 pub(crate) const MATCHING: FuzzTarget = FuzzTarget { name: "matching", run: matching::run };
 /// Decodes arbitrary bytes as messages and sessions from another node.
 pub(crate) const WIRE: FuzzTarget = FuzzTarget { name: "wire", run: wire::run };
+/// Reads arbitrary bytes as the input of a bulk change.
+pub(crate) const BULK_LIST: FuzzTarget = FuzzTarget { name: "bulk_list", run: bulk_list::run };
 /// Runs a session with an arbitrary client and an arbitrary driver.
 pub(crate) const SESSION: FuzzTarget = FuzzTarget { name: "session", run: session::run };

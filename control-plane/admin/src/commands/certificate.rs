@@ -12,9 +12,10 @@ use revoq_proto::v1::expiry_client::ExpiryClient;
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::commands::arguments::{CertificateSelectorArgs, LimitArg, SelectorArgs, ttl_ms};
+use crate::commands::bulk;
 use crate::commands::issue::{self, IssueCertificateArgs, SignCertificateArgs};
 use crate::commands::pages::{self, FetchedPage};
-use crate::commands::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
+use crate::commands::transition::{self, NamedTransitionArgs, TransitionArgs};
 use crate::error::Error;
 use crate::output::rows;
 use crate::parse::{self, CommandTarget};
@@ -27,6 +28,8 @@ pub enum CertificateCommand {
     Issue(IssueCertificateArgs),
     /// Issue a certificate for the device's own key, from a certificate signing request
     Sign(SignCertificateArgs),
+    /// Register many existing certificates from a PEM bundle, a directory or a CSV file
+    Import(bulk::import::ImportCertificatesArgs),
     /// Register an existing certificate, even a self-signed, CA:TRUE or X.509 v1 one
     Register {
         /// The device; created if it does not exist
@@ -46,7 +49,7 @@ pub enum CertificateCommand {
     /// Undo a suspension
     Reactivate(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
     /// Permanently reject certificates, and cut their sessions
-    Revoke(NamedTransitionArgs<SelectorArgs, RevocationArgs>),
+    Revoke(bulk::revoke::RevokeCertificatesArgs),
     /// Delete certificates; those that an authority issued are still rejected until they expire
     Delete(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
 }
@@ -121,7 +124,11 @@ pub async fn run(app: &mut CommandContext<'_>, command: CertificateCommand) -> R
         CertificateCommand::Reactivate(of) => {
             transition::run(app, of.name.target(app).await?, Transition::Reactivate, &of.how).await
         }
+        CertificateCommand::Import(arguments) => bulk::import::run(app, arguments).await,
         CertificateCommand::Revoke(of) => {
+            if let Some(path) = &of.from {
+                return bulk::revoke::run(app, path, &of).await;
+            }
             let transition = Transition::Revoke(of.how.reason);
             transition::run(app, of.name.target(app).await?, transition, &of.how.how).await
         }

@@ -8,6 +8,7 @@ pub mod audit_archive;
 mod audit_tests;
 pub mod authority;
 mod backup;
+mod bulk;
 pub mod certificate;
 mod changed;
 pub mod cluster;

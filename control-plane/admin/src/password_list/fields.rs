@@ -9,21 +9,21 @@ use std::borrow::Cow;
 pub(super) const SEPARATORS: [char; 4] = ['\t', ';', ',', ':'];
 
 /// The error for a quoted field that does not end on its line.
-pub(super) const UNCLOSED: &str = "a field has no closing quote: enclose the whole field in quotes, and \
+pub(crate) const UNCLOSED: &str = "a field has no closing quote: enclose the whole field in quotes, and \
                                    double any quote inside it";
 const TEXT_AFTER_QUOTE: &str = "a field has text after its closing quote: enclose the whole field in quotes, \
                                 and double any quote inside it";
 
 /// A line with its number.
 #[derive(Clone, Copy)]
-pub(super) struct NumberedLine<'a> {
+pub(crate) struct NumberedLine<'a> {
     /// The line number, starting at 1.
-    pub(super) number: usize,
-    pub(super) text: &'a str,
+    pub(crate) number: usize,
+    pub(crate) text: &'a str,
 }
 
 /// Returns all lines that are not empty, including comments.
-pub(super) fn lines(text: &str) -> impl Iterator<Item = NumberedLine<'_>> {
+pub(crate) fn lines(text: &str) -> impl Iterator<Item = NumberedLine<'_>> {
     let lines = text.lines().enumerate().map(|(index, text)| NumberedLine { number: index + 1, text });
     lines.filter(|line| !is_empty(line.text))
 }
@@ -40,10 +40,10 @@ fn is_empty(line: &str) -> bool {
 
 /// How the fields of a line are delimited.
 #[derive(Clone, Copy)]
-pub(super) struct CsvDialect {
-    pub(super) separator: char,
+pub(crate) struct CsvDialect {
+    pub(crate) separator: char,
     /// Spaces after a separator are not part of the field.
-    pub(super) is_padded: bool,
+    pub(crate) is_padded: bool,
 }
 
 impl CsvDialect {
@@ -95,7 +95,7 @@ impl CsvDialect {
     }
 
     /// Splits a line into fields, which may be quoted as in RFC 4180.
-    pub(super) fn quotable_fields(self, line: &str) -> Result<Vec<Cow<'_, str>>, &'static str> {
+    pub(crate) fn quotable_fields(self, line: &str) -> Result<Vec<Cow<'_, str>>, &'static str> {
         let mut fields = Vec::new();
         let mut rest = Some(line);
         while let Some(text) = rest.map(|text| self.unpadded(text)) {

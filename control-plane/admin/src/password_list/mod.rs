@@ -4,7 +4,7 @@
 //! tells a mosquitto hash from a password. Messages give line and column numbers but no content: any field
 //! may turn out to be a password.
 mod columns;
-mod fields;
+pub(crate) mod fields;
 mod hash;
 mod header;
 mod problems;

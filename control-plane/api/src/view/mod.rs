@@ -3,6 +3,7 @@
 //! Field names and formats in JSON and YAML change only with a note in the changelog. Times are RFC 3339 in
 //! UTC with milliseconds, fingerprints and ids are lower-case hexadecimal, and absent values are null or
 //! omitted.
+mod bulk;
 mod changes;
 mod cluster;
 mod credentials;
@@ -27,6 +28,7 @@ mod times;
 mod tokens;
 mod topic_maps;
 
+pub use bulk::{BulkRevocationResult, CertificatesImported};
 pub use changes::{CommittedChange, IssuedCertificateView, TransitionResult, plural};
 pub use cluster::{
     Administrator, ApiTokenCreated, ClusterNodeView, ClusterStatusView, MeshPeerView, RaftGroup, RaftMember,

@@ -13,6 +13,21 @@ use crate::transaction::CommandTransaction;
 
 use super::{OperationResult, check_length, check_limit, transitions};
 
+pub(super) fn revoke_unseen(
+    transaction: &mut CommandTransaction<'_>,
+    revoked: &RevokedSerial,
+    comment: &str,
+) -> Result<OperationResult, Error> {
+    check_length("comment", comment.len(), COMMENT_BYTES_MAX)?;
+    expect_found(query::tenant(transaction, &revoked.tenant)?, "tenant", revoked.tenant.as_str())?;
+    let done = OperationResult::one_if(super::crls::revoke_unseen(transaction, revoked)?);
+    if done.changed > 0 {
+        let detail = transitions::detail(Transition::Revoke(revoked.reason), &done, comment);
+        transaction.audit(revoked.to_string()).after(State::Revoked.to_string()).detail(detail);
+    }
+    Ok(done)
+}
+
 pub(super) fn revoke(
     transaction: &mut CommandTransaction<'_>,
     revoked: &RevokedSerial,

@@ -21,7 +21,9 @@ pub fn precautions(reader: &dyn Reader, operation: &Operation) -> Result<Vec<Cer
         }
         Operation::Transition { selector, .. } => possibly_selected(reader, selector)?,
         // The serial number may belong to an intermediate above any incomplete certificate.
-        Operation::RevokeSerial { serial, .. } => incomplete_certificates(reader, Some(&serial.tenant))?,
+        Operation::RevokeSerial { serial, .. } | Operation::RevokeUnseenSerial { serial, .. } => {
+            incomplete_certificates(reader, Some(&serial.tenant))?
+        }
         _ => Vec::new(),
     };
     found.retain(|certificate| !certificate.status.state.is_denied());

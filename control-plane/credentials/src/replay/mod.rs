@@ -124,6 +124,7 @@ fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {
             Operation::Transition { selector, transition, comment }
         }
         Operation::RevokeSerial { serial, .. } => Operation::RevokeSerial { serial, comment },
+        Operation::RevokeUnseenSerial { serial, .. } => Operation::RevokeUnseenSerial { serial, comment },
         Operation::SetSetting { key, value, .. } => Operation::SetSetting { key, value, before: None },
         Operation::SetQuota { tenant, key, value, .. } => {
             Operation::SetQuota { tenant, key, value, before: None }

@@ -61,6 +61,35 @@ fn device(device: &str) -> Selector {
 }
 
 #[test]
+fn bulk_batches_are_atomic_and_replayed_entry_by_entry() {
+    let mut lost = TestControlPlane::new();
+    lost.run(Operation::Repair {}).expect("enables audit records");
+    let backup = copy(&lost);
+    let batch = |operations: &[Operation]| Operation::Batch {
+        tenant: name("default"),
+        operations: operations.to_vec(),
+    };
+    let revoke =
+        |of| Operation::Transition { selector: device(of), transition: REVOKE, comment: String::new() };
+    let new = [("a", 1), ("b", 2), ("c", 3)]
+        .map(|(of, number)| certificate("default", of, number, None, lost.time));
+    lost.run(batch(&new.clone().map(|new| Operation::AddCertificate { certificate: Box::new(new) })))
+        .expect("adds");
+    lost.run(batch(&[revoke("c"), revoke("absent")])).expect_err("one refusal refuses all");
+    let (tenant, reason) = (name("default"), RevocationReason::Unspecified);
+    let serial =
+        RevokedSerial { tenant, issuer: vec![0x30, 0], serial: name("0x77"), issuer_key: Vec::new(), reason };
+    let unseen = Operation::RevokeUnseenSerial { serial, comment: String::new() };
+    let revocations = batch(&[revoke("a"), revoke("a"), unseen, revoke("b")]);
+    assert_eq!(lost.run(revocations.clone()).map(|done| (done.changed, done.unchanged)), Ok((3, 1)));
+
+    let mut restored = restore(&backup);
+    assert_eq!(replay(&mut restored, &lost), Vec::<String>::new());
+    assert_eq!(new.map(|new| restored.verdict(&new) == AdmissionVerdict::Allow), [false, false, true]);
+    assert_eq!(restored.run(revocations).map(|done| done.unchanged), Ok(4));
+}
+
+#[test]
 fn replay_restores_the_denials_made_after_the_backup() {
     let mut lost = TestControlPlane::new();
     let old: Vec<_> =

@@ -10,6 +10,7 @@ mod audit_retention;
 mod authorities;
 mod authority_requests;
 mod backup;
+mod bulk;
 mod certificates;
 mod client_request;
 mod clock;

@@ -179,6 +179,19 @@ pub(super) fn format_certificates<'a>(
     first.join(", ") + &more
 }
 
+/// The certificates of a tenant with this issuer and serial number. `signer` is the issuer's certificate.
+pub(super) fn registered_with_serial(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    issuer: &Issuer,
+    signer: Option<&[u8]>,
+    serial: &Serial,
+) -> Result<Vec<Certificate>, ReadError> {
+    let (issuer, signer, scope) = (issuer.clone(), signer.map(<[u8]>::to_vec), Some(tenant.clone()));
+    let search = SerialNumberSearch { issuer, serial: serial.clone(), in_hexadecimal: None, signer, scope };
+    Ok(search.with_serial(reader, serial)?.certificates)
+}
+
 /// A search for certificates by serial number.
 struct SerialNumberSearch {
     issuer: Issuer,

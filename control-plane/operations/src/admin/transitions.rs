@@ -366,7 +366,7 @@ impl AdminOperations {
     }
 }
 
-fn check_comment(comment: &str) -> Result<(), Error> {
+pub(super) fn check_comment(comment: &str) -> Result<(), Error> {
     if comment.len() > COMMENT_BYTES_MAX {
         return Err(Error::invalid("comment", comment, format!("at most {COMMENT_BYTES_MAX} bytes")));
     }
@@ -386,7 +386,7 @@ fn accept_repeat_with_pending_links(
 }
 
 /// Returns filters for the sessions that an event cuts, each with whether offline sessions are discarded too.
-fn denied_session_filters(event: &Event) -> Vec<(SessionFilter, bool)> {
+pub(super) fn denied_session_filters(event: &Event) -> Vec<(SessionFilter, bool)> {
     let (mut ended, mut cut) = (Vec::new(), Vec::new());
     let mut filters = Vec::new();
     for change in &event.changes {

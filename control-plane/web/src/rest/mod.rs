@@ -10,6 +10,7 @@ mod api_tokens;
 mod audit_retention;
 mod authorities;
 mod backups;
+mod bulk;
 mod create;
 mod credentials;
 mod etags;
@@ -85,6 +86,7 @@ fn routes() -> OpenApiRouter<RestState> {
         fences: fence;
         create: create_tenant, create_device, set_password, create_token;
         labels: set_labels;
+        bulk: import_certificates, bulk_revoke;
         issuing: request_authority, authority_requests, cancel_authority_request, complete_authority,
             published_crl;
         renewals: renewal, enable_renewal, disable_renewal, enrolment_tokens, create_enrolment_token,

@@ -30,6 +30,7 @@ pub(super) fn is_idempotent(path: &str) -> bool {
     };
     [CreateJoinToken, RotateKey, DeclareNodeDead, DisconnectSessions, IssueAdministrator, Publish, Rebalance]
         .iter()
+        .chain(&[AdminAction::ImportCertificates, AdminAction::BulkRevoke])
         .all(|action| action.path() != path)
 }
 

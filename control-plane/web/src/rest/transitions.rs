@@ -111,7 +111,7 @@ impl CredentialSelectorBody {
     }
 }
 
-fn issuer(text: &str) -> Result<IssuerName, ApiError> {
+pub(super) fn issuer(text: &str) -> Result<IssuerName, ApiError> {
     if !text.contains("-----BEGIN") {
         let text = x509::without_label(text).to_owned();
         return Ok(IssuerName { issuer: Issuer::Text(text.clone()), text, certificate: Vec::new() });
