@@ -1,0 +1,38 @@
+//! `revoq-bench bulk`: `revoqctl` imports a PEM bundle, and then revokes its certificates from a file.
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use serde::Serialize;
+
+use super::fixture::{ExternalFleet, LifecycleCluster};
+use super::{CommonArguments, Figures, report};
+
+/// Options of `revoq-bench bulk`.
+#[derive(Args, Debug, Serialize)]
+pub(crate) struct BulkArguments {
+    /// Certificates to import and revoke, each of its own device.
+    #[arg(long, default_value_t = 100_000)]
+    certificates: usize,
+    #[command(flatten)]
+    #[serde(flatten)]
+    common: CommonArguments,
+}
+
+pub(crate) async fn run(arguments: &BulkArguments) -> Result<()> {
+    let fleet = ExternalFleet::generate(arguments.certificates)?;
+    report("bulk", arguments, arguments.common.runs, async || measure(arguments, &fleet).await).await
+}
+
+async fn measure(arguments: &BulkArguments, fleet: &ExternalFleet) -> Result<Figures> {
+    let mut cluster = LifecycleCluster::start(arguments.common, fleet).await?;
+    let import = cluster.revoqctl("certificate import {}/fleet.pem --wait");
+    let (result, import) = cluster.measure_with_suspensions("import", import).await?;
+    ensure!(result["imported"] == arguments.certificates, "the import is incomplete: {result}");
+    let sessions = cluster.connect_last().await?;
+    let revoke = cluster.revoqctl("certificate revoke --from {}/fleet.csv --yes --wait");
+    let (result, revoke) = cluster.measure_with_suspensions("revoke", revoke).await?;
+    ensure!(result["credentials"] == arguments.certificates, "the revocation is incomplete: {result}");
+    cluster.last_cut_ns(sessions).await?;
+    cluster.cluster.stop().await?;
+    Ok(Figures([import.0, revoke.0].concat()))
+}

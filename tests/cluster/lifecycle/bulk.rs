@@ -1,0 +1,135 @@
+//! Bulk imports and revocations with `revoqctl`.
+
+use anyhow::{Context, Result, ensure};
+use revoq_credentials::Fingerprint;
+use revoq_credentials::limits::BULK_ENTRIES_MAX;
+use revoq_mqtt::Version;
+use revoq_proto::v1::bulk_revoke_request::{Entry, entry::Target};
+use revoq_proto::{pem, v1};
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient};
+use serde_json::Value;
+
+fn write(lab: &InProcessTestCluster, name: &str, content: impl AsRef<[u8]>) -> Result<()> {
+    Ok(std::fs::write(lab.directory().join(name), content)?)
+}
+
+fn bundle<'a>(leaves: impl IntoIterator<Item = &'a LeafCertificate>) -> String {
+    leaves.into_iter().map(|leaf| pem::encode_certificates(&leaf.chain[..1])).collect()
+}
+
+async fn json(lab: &InProcessTestCluster, line: &str) -> Result<Value> {
+    let words: Vec<_> = line.split(' ').chain(["--output", "json", "--timeout", "2m"]).collect();
+    Ok(serde_json::from_str(&lab.revoqctl_ok(&words).await?)?)
+}
+
+async fn expect_errors(lab: &InProcessTestCluster, line: &str, errors: &[&str]) -> Result<()> {
+    let done = lab.revoqctl(&line.split(' ').chain(["--timeout", "2m"]).collect::<Vec<_>>()).await?;
+    ensure!(done.code == 2 && errors.iter().all(|error| done.err.contains(error)), "{line}: {done:?}");
+    Ok(())
+}
+
+async fn connect(
+    lab: &InProcessTestCluster,
+    broker: usize,
+    leaf: &LeafCertificate,
+) -> Result<Option<MqttTestClient>> {
+    Ok(MqttTestClient::connect(lab.broker(broker), lab.tls(Some(leaf))?, Version::V5, "").await?.ok())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fleet_is_imported_and_revoked_with_one_fence() -> Result<()> {
+    let (lab, root) = (InProcessTestCluster::start(1, 2).await?, ExternalAuthority::root("plant")?);
+    let (line, count) = (root.intermediate("line")?, BULK_ENTRIES_MAX + 1);
+    let leaves = (1..=count as u64).map(|n| line.leaf(&n.to_string(), n)).collect::<Result<Vec<_>>>()?;
+    let expired = line.leaf_with("old", |params| params.not_after = rcgen::date_time_ymd(2020, 1, 1))?;
+    write(&lab, "root.pem", root.pem())?;
+    write(&lab, "fleet.pem", bundle([&expired]) + &bundle(&leaves) + &line.pem())?;
+    json(&lab, "authority trust plant --certificate root.pem").await?;
+
+    let import = "certificate import fleet.pem --device-name meter-${cn} --label number=${cn}";
+    expect_errors(&lab, import, &["fleet.pem, line 1: "]).await?;
+    let done = json(&lab, &format!("{import} --skip-rejected --wait")).await?;
+    ensure!(done["imported"] == count && done["fence"]["effective"] == true, "{done}");
+    ensure!(json(&lab, "device show meter-7").await?["labels"]["number"] == "7");
+    ensure!(json(&lab, "certificate list --device meter-7").await?["items"][0]["authority"] == "plant");
+    let mut first = connect(&lab, 0, &leaves[0]).await?.context("imported")?;
+    let last = connect(&lab, 1, &leaves[count - 1]).await?.context("imported")?;
+
+    let rows: String =
+        leaves.iter().map(|leaf| format!("{};x\r\n", Fingerprint::of(&leaf.chain[0]))).collect();
+    let list = format!("\u{feff}Fingerprint;Note\r\n{rows}");
+    write(&lab, "wrong.csv", format!("{list}{};\r\n1,23E+15;\r\n", Fingerprint([7; 32])))?;
+    let errors = ["line 1003: tenant default has no certificate", "line 1004: a spreadsheet"];
+    expect_errors(&lab, "certificate revoke --from wrong.csv", &errors).await?;
+    write(&lab, "list.csv", list.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())?;
+    let dry = json(&lab, "certificate revoke --from list.csv --dry-run").await?;
+    ensure!(dry["credentials"] == count && dry["live_sessions"] == 2, "{dry}");
+    first.ping().await?;
+    for field in ["credentials", "unchanged"] {
+        let done = json(&lab, "certificate revoke --from list.csv --wait").await?;
+        ensure!(done[field] == count && done["fence"]["effective"] == true, "{done}");
+    }
+    first.ended().await?;
+    last.ended().await?;
+
+    // Repeating the import undoes neither a revocation nor a deletion.
+    json(&lab, "device delete meter-2").await?;
+    let again = json(&lab, &format!("{import} --skip-rejected --wait")).await?;
+    ensure!(again["imported"] == 0 && again["unchanged"] == count - 1, "{again}");
+    ensure!(connect(&lab, 0, &leaves[0]).await?.is_none() && connect(&lab, 0, &leaves[1]).await?.is_none());
+    lab.revoqctl_ok(&["audit", "verify"]).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn serial_numbers_revoke_registered_unseen_and_ca_certificates() -> Result<()> {
+    let (lab, root) = (InProcessTestCluster::start(1, 1).await?, ExternalAuthority::root("plant")?);
+    let line = root.intermediate_with("line", |params| params.serial_number = Some(0x30.into()))?;
+    let (known, unseen, below) =
+        (root.leaf("known", 0x10)?, root.leaf("unseen", 0x20)?, line.leaf("below", 1)?);
+    write(&lab, "root.pem", root.pem())?;
+    write(&lab, "fleet.pem", bundle([&known, &below]) + &line.pem())?;
+    json(
+        &lab,
+        "authority trust plant --certificate root.pem --registration on-first-use --device-name m-${cn}",
+    )
+    .await?;
+    json(&lab, "certificate import fleet.pem --wait").await?;
+    json(&lab, "device show m-below").await?;
+    let sessions = [connect(&lab, 0, &known).await?, connect(&lab, 0, &below).await?];
+
+    write(&lab, "list.csv", "serial\n10\n20\n30\n")?;
+    let revoke = "certificate revoke --from list.csv --serial-format hex --issuer";
+    expect_errors(&lab, &format!("{revoke} CN=plan"), &["line 2: no registered certificate"]).await?;
+    expect_errors(&lab, &format!("{revoke} CN=plant --device m-known"), &["cannot be used with"]).await?;
+    ensure!(json(&lab, &format!("{revoke} CN=plant --dry-run")).await?["live_sessions"] == 2);
+    let done = json(&lab, &format!("{revoke} root.pem --wait")).await?;
+    ensure!(done["credentials"] == 3 && done["unregistered"] == 2, "{done}");
+    for leaf in [&known, &unseen, &below] {
+        ensure!(connect(&lab, 0, leaf).await?.is_none());
+    }
+    for session in sessions {
+        session.context("imported")?.ended().await?;
+    }
+    write(&lab, "unseen.pem", bundle([&unseen]))?;
+    expect_errors(&lab, "certificate import unseen.pem", &["revoked"]).await?;
+
+    let spared = connect(&lab, 0, &root.leaf("spared", 10)?).await?.context("decimal 10 is not listed")?;
+    let entry = |device: &str| Entry { target: Some(Target::Device(device.to_owned())) };
+    for (entries, error) in [
+        (vec![entry("m-spared"), entry("absent")], "entry 1"),
+        (vec![entry("m-spared"); BULK_ENTRIES_MAX + 1], "1 to 1000"),
+    ] {
+        let request = v1::BulkRevokeRequest { tenant: "default".to_owned(), entries, ..Default::default() };
+        let response = v1::bulk_client::BulkClient::new(lab.channel(0)?).revoke(request).await;
+        ensure!(response.as_ref().is_err_and(|status| status.message().contains(error)), "{response:?}");
+    }
+    write(&lab, "mixed.csv", "device,issuer,serial_decimal\nm-spared,,\n,CN=plant,16\n")?;
+    let done = json(&lab, "certificate revoke --from mixed.csv --wait").await?;
+    ensure!(done["credentials"] == 1 && done["unchanged"] == 1, "{done}");
+    spared.ended().await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
