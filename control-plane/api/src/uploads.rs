@@ -1,0 +1,9 @@
+//! Limits on requests that carry a large file. A transport applies them before it reads the request.
+
+use std::time::Duration;
+
+/// The number of uploads that one transport of a replica handles at once.
+pub const UPLOADS_MAX: usize = 2;
+
+/// The time limit for an upload, so that a stalled client cannot block the others indefinitely.
+pub const UPLOAD_TIMEOUT: Duration = Duration::from_secs(600);

@@ -1,0 +1,173 @@
+//! Driver: creates sources for the CRL distribution points in the certificates of tenants that opted in.
+//!
+//! The leader reads a tenant's certificates in the order of their registration, and then follows the end of
+//! that index. A distribution point counts only if a known CA has signed its certificate.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use revoq_credentials::crl::{CrlSourceConfig, CrlStep};
+use revoq_credentials::query::{CertificateFilter, PageToken};
+use revoq_credentials::x509::{CertificateSummary, is_signed_by, key_id};
+use revoq_credentials::{Command, Fingerprint, Millis, Refusal, Revision, TenantName, plan, query};
+use revoq_pki::crl::{DistributionPoints, is_http};
+use revoq_rows::Reader;
+use tokio::time::sleep;
+use tracing::{debug, info, warn};
+
+use super::default_config;
+use crate::blocking::run_blocking;
+use crate::cluster::{ACTOR, Cluster};
+use crate::error::Error;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// A scan starts again after this long, which finds certificates that were indexed behind its position.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+const PAGE_SIZE: usize = 100;
+const PAGES_PER_STEP: usize = 100;
+/// The number of distribution points that a scan remembers, to avoid verifying signatures again.
+const SEEN_MAX: usize = 2_000;
+
+/// The progress through one tenant's certificates.
+struct Scan {
+    /// The DER of the tenant's CAs. The scan starts again when they change.
+    issuers: Vec<Vec<u8>>,
+    /// The hash of each issuer's name.
+    subjects: Vec<Option<Fingerprint>>,
+    started: Instant,
+    position: Option<PageToken>,
+    /// The revision at which the scan last reached the end.
+    complete_at: Option<u64>,
+    seen: HashSet<DistributionPoints>,
+    found: Vec<CrlSourceConfig>,
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let mut scans = HashMap::new();
+    loop {
+        sleep(INTERVAL).await;
+        if !cluster.state.group.leadership().borrow().is_leader {
+            scans.clear();
+        } else if let Err(error) = step(&cluster, &mut scans).await {
+            debug!(%error, "cannot look for CRL distribution points; retrying");
+        }
+    }
+}
+
+/// An error discards the tenant's scan, so that nothing that it found is lost.
+async fn step(cluster: &Cluster, scans: &mut HashMap<TenantName, Scan>) -> Result<(), Error> {
+    let enabled = query::crl_discovery_tenants(&cluster.state.stale_read()?)?;
+    scans.retain(|tenant, scan| enabled.contains(tenant) && scan.started.elapsed() < RESCAN_INTERVAL);
+    for tenant in enabled {
+        let (reader, now) = (cluster.state.stale_read()?, cluster.state.clock.now());
+        if scans.get(&tenant).is_some_and(|scan| scan.complete_at == Some(reader.applied())) {
+            continue;
+        }
+        let (previous, name) = (scans.remove(&tenant), tenant.clone());
+        let mut scan = run_blocking(move || {
+            let issuers = plan::known_issuers(&reader, &name)?;
+            let mut scan =
+                previous.filter(|scan| scan.issuers == issuers).unwrap_or_else(|| Scan::new(issuers));
+            scan.complete_at = scan.advance(&reader, &name, now)?.then(|| reader.applied());
+            Ok(scan)
+        })
+        .await?;
+        for config in std::mem::take(&mut scan.found) {
+            add_source(cluster, &tenant, config).await?;
+        }
+        scans.insert(tenant, scan);
+    }
+    Ok(())
+}
+
+impl Scan {
+    /// Starts with the CA certificates, whose distribution points cover the intermediates.
+    fn new(issuers: Vec<Vec<u8>>) -> Scan {
+        let subjects = issuers.iter().map(|der| Some(CertificateSummary::of(der)?.subject)).collect();
+        let (started, seen, found) = (Instant::now(), HashSet::new(), Vec::new());
+        let mut scan = Scan {
+            issuers: issuers.clone(),
+            subjects,
+            started,
+            position: None,
+            complete_at: None,
+            seen,
+            found,
+        };
+        for der in &issuers {
+            scan.examine(der);
+        }
+        scan
+    }
+
+    /// Returns whether the scan has reached the end.
+    fn advance(&mut self, reader: &dyn Reader, tenant: &TenantName, now: Millis) -> Result<bool, Error> {
+        for _ in 0..PAGES_PER_STEP {
+            let (all, position) = (CertificateFilter::default(), self.position.as_ref());
+            let page = query::list_certificates(reader, tenant, &all, PAGE_SIZE, position)?;
+            for certificate in page.items.iter().filter(|certificate| now <= certificate.not_after) {
+                self.examine(&certificate.der);
+            }
+            let Some(next) = page.next else { return Ok(true) };
+            self.position = Some(next);
+            if self.found.len() >= PAGE_SIZE {
+                break;
+            }
+        }
+        Ok(false)
+    }
+
+    fn examine(&mut self, der: &[u8]) {
+        let Some(points) = DistributionPoints::of(der).filter(|points| !self.seen.contains(points)) else {
+            return;
+        };
+        let mut named =
+            self.issuers.iter().zip(&self.subjects).filter(|(_, name)| **name == Some(points.issuer));
+        let Some((issuer, _)) = named.find(|(issuer, _)| is_signed_by(der, issuer)) else { return };
+        self.found.extend(points.urls.iter().map(|url| CrlSourceConfig {
+            issuer: issuer.clone(),
+            url: Some(url.clone()),
+            delta_url: points.delta_url.clone().filter(|url| is_http(url)),
+            is_discovered: true,
+            ..default_config()
+        }));
+        if self.seen.len() == SEEN_MAX {
+            self.seen.clear();
+        }
+        self.seen.insert(points);
+    }
+}
+
+/// Adds a source unless one exists. For an unsupported URL, any source of the issuer is enough. Without one,
+/// the new source reports that URL as its failure.
+async fn add_source(cluster: &Cluster, tenant: &TenantName, config: CrlSourceConfig) -> Result<(), Error> {
+    let (Some(key), Some(url)) = (key_id(&config.issuer), config.url.clone()) else { return Ok(()) };
+    let hash = Fingerprint::of(format!("{key} {url}").as_bytes()).to_string();
+    let name = format!("discovered-{}", &hash[..12]).parse()?;
+    let reader = cluster.state.read().await?;
+    let exists = query::crls::sources(&reader, Some(tenant))?.iter().any(|source| {
+        let has_url = source.config.url == config.url || !is_http(&url);
+        source.name == name || (has_url && key_id(&source.config.issuer) == Some(key))
+    });
+    let authority = query::authority_by_fingerprint(&reader, &Fingerprint::of(&config.issuer))?;
+    if exists || authority.is_some_and(|authority| authority.sealed_key.is_some()) {
+        return Ok(());
+    }
+    let command =
+        Command::new(ACTOR, cluster.state.clock.stamp(), CrlStep::Configure { config }.on(tenant, &name));
+    // A dry run keeps refusals from filling the audit log.
+    if let Err(refusal) = revoq_credentials::apply(&reader, Revision(reader.applied() + 1), &command)?.result
+    {
+        if let Refusal::Limit { name, .. } = &refusal {
+            cluster.state.counts.state_limit(name);
+        }
+        cluster.state.counts.crls.failures.inc();
+        warn!(%tenant, url, %refusal, "cannot follow a CRL distribution point");
+        return Ok(());
+    }
+    cluster.propose(ACTOR, command.operation).await??;
+    info!(%tenant, source = %name, url, "following a CRL distribution point");
+    Ok(())
+}

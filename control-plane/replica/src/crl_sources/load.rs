@@ -1,0 +1,268 @@
+//! Driver: loads the CRLs of one source, from a file or from its URLs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use revoq_credentials::crl::{CrlHeader, CrlSourceConfig, CrlStep, RevocationList};
+use revoq_credentials::crl_import::CrlImportReport;
+use revoq_credentials::limits::AUDIT_TEXT_BYTES_MAX;
+use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::{Change, CrlSourceName, Millis, TenantName, plan, query};
+use revoq_pki::crl::{self, CrlError, UnverifiedCrl, VerifiedCrl};
+use revoq_proto::CRL_BYTES_MAX;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tracing::{debug, info, warn};
+
+use crate::blocking::run_blocking;
+use crate::cluster::Cluster;
+use crate::counts::LimitKind;
+use crate::error::{Error, STOPPED};
+use crate::outbound::{HttpClient, HttpError};
+use crate::tasks::Tasks;
+
+/// A CRL up to this size needs no permit, so it never waits for a large CRL or a slow server.
+const SMALL_BYTES_MAX: usize = 1 << 20;
+/// The number of larger CRLs that a replica holds in memory at once.
+const LARGE_CRLS_MAX: usize = 2;
+/// The number of API requests that load CRLs at once.
+const REQUESTS_MAX: usize = 32;
+const SMALL_TIMEOUT: Duration = Duration::from_secs(30);
+const LARGE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Loads CRLs. Clones share the limits.
+#[derive(Clone)]
+pub struct CrlLoader {
+    pub(super) cluster: Arc<Cluster>,
+    tasks: Tasks,
+    large: Arc<Semaphore>,
+    requests: Arc<Semaphore>,
+}
+
+/// The source into which CRLs are loaded.
+pub struct CrlJob {
+    pub actor: String,
+    pub tenant: TenantName,
+    pub name: CrlSourceName,
+    /// The stored configuration, or `None` for a new source.
+    pub stored: Option<CrlSourceConfig>,
+    /// Replaces `stored` once a CRL is verified. An empty issuer is looked up among the tenant's CAs.
+    pub config: CrlSourceConfig,
+    pub dry_run: bool,
+}
+
+/// The result of a [`CrlJob`].
+#[derive(Default)]
+pub struct CrlOutcome {
+    /// One report for each CRL, in the order of import.
+    pub reports: Vec<CrlImportReport>,
+    /// In a dry run, the denials that would be committed.
+    pub changes: Vec<Change>,
+    pub warnings: Vec<String>,
+    /// The delta URL that the last CRL named.
+    delta_url: Option<String>,
+}
+
+/// A CRL file in memory.
+struct CrlFile {
+    content: Bytes,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl CrlLoader {
+    pub(crate) fn new(cluster: Arc<Cluster>, tasks: Tasks) -> CrlLoader {
+        let [large, requests] = [LARGE_CRLS_MAX, REQUESTS_MAX].map(Semaphore::new).map(Arc::new);
+        CrlLoader { cluster, tasks, large, requests }
+    }
+
+    /// Imports a file, or else downloads the source's URLs. Once the job has started, it completes even if the
+    /// caller disconnects.
+    pub async fn load_for_request(&self, job: CrlJob, file: Option<Bytes>) -> Result<CrlOutcome, Error> {
+        let request = self.acquire(&self.requests).await;
+        let is_large = file.as_ref().is_some_and(|content| content.len() > SMALL_BYTES_MAX);
+        let permit = if is_large { Some(self.acquire(&self.large).await) } else { None };
+        let (loader, (done, outcome)) = (self.clone(), oneshot::channel());
+        self.tasks.spawn(async move {
+            _ = done.send(loader.load(job, file.map(|content| CrlFile { content, permit })).await);
+            drop(request);
+        });
+        outcome.await.map_err(|_| Error::Unavailable(STOPPED.to_owned()))?
+    }
+
+    /// Downloads the source's URLs, and returns whether all CRLs were imported.
+    pub(super) async fn poll(&self, job: CrlJob) -> bool {
+        self.load(job, None).await.is_ok()
+    }
+
+    async fn load(&self, mut job: CrlJob, file: Option<CrlFile>) -> Result<CrlOutcome, Error> {
+        let mut outcome = CrlOutcome::default();
+        let result = match file {
+            Some(file) => self.import(&mut job, file, &mut outcome).boxed().await,
+            None => self.import_urls(&mut job, &mut outcome).boxed().await,
+        };
+        if !job.dry_run
+            && let Err(error) = self.record(&job, result.as_ref().err()).await
+        {
+            debug!(%error, "cannot record the status of a CRL source");
+        }
+        result.map(|()| outcome)
+    }
+
+    async fn import_urls(&self, job: &mut CrlJob, outcome: &mut CrlOutcome) -> Result<(), Error> {
+        let full = match job.config.url.clone() {
+            Some(url) => self.import_url(job, &url, outcome).await,
+            None => Ok(()),
+        };
+        let Some(url) = job.config.delta_url.clone().or(outcome.delta_url.take()) else { return full };
+        if !crl::is_http(&url) {
+            outcome.warnings.push(format!("the delta CRL at {url} is not followed; set an HTTP delta URL"));
+        } else if job.dry_run && outcome.reports.iter().any(|report| !report.is_unchanged) {
+            outcome
+                .warnings
+                .push("the delta CRL is not counted, because it needs the new full CRL".to_owned());
+        } else if full.is_ok() || job.stored.as_ref() == Some(&job.config) {
+            // Even if the full CRL failed, the delta may extend the one that is stored.
+            return full.and(self.import_url(job, &url, outcome).await);
+        }
+        full
+    }
+
+    async fn import_url(&self, job: &mut CrlJob, url: &str, outcome: &mut CrlOutcome) -> Result<(), Error> {
+        let imported = match self.download(self.http_client(job).await?, url).await {
+            Ok(file) => self.import(job, file, outcome).boxed().await,
+            Err(error) => Err(Error::Precondition(error.to_string())),
+        };
+        imported.map_err(|error| {
+            if is_rejection(&error) { Error::Precondition(format!("{url}: {error}")) } else { error }
+        })
+    }
+
+    /// Returns a client for small CRLs. It also trusts the tenant's CAs, which often certify their own servers.
+    async fn http_client(&self, job: &CrlJob) -> Result<HttpClient, Error> {
+        let (reader, tenant) = (self.cluster.state.read().await?, job.tenant.clone());
+        let allowed =
+            query::control_setting(&reader, &OUTBOUND_ALLOW)?.parse().map_err(Error::Precondition)?;
+        let mut roots = run_blocking(move || Ok(plan::known_issuers(&reader, &tenant)?)).await?;
+        roots.extend(Some(job.config.issuer.clone()).filter(|issuer| !issuer.is_empty()));
+        Ok(HttpClient { allowed, roots, body_bytes_max: SMALL_BYTES_MAX, timeout: SMALL_TIMEOUT })
+    }
+
+    /// A large CRL is requested again once there is memory for it, so that no server waits for that.
+    async fn download(&self, client: HttpClient, url: &str) -> Result<CrlFile, HttpError> {
+        match client.get(url).await {
+            Err(HttpError::TooLarge(_)) => {}
+            small => return Ok(CrlFile { content: small?.into(), permit: None }),
+        }
+        let permit = Some(self.acquire(&self.large).await);
+        let large =
+            HttpClient { body_bytes_max: CRL_BYTES_MAX, timeout: LARGE_TIMEOUT, ..client }.get(url).await;
+        if let Err(HttpError::TooLarge(_)) = large {
+            self.cluster.state.counts.limit(LimitKind::CrlBytes, 1);
+        }
+        Ok(CrlFile { content: large?.into(), permit })
+    }
+
+    async fn import(&self, job: &mut CrlJob, file: CrlFile, outcome: &mut CrlOutcome) -> Result<(), Error> {
+        let CrlFile { content, permit: _permit } = file;
+        let VerifiedCrl { list, issuer, delta_url, skipped } = self.verify(job, content).await?;
+        (job.config.issuer, outcome.delta_url) = (issuer, delta_url);
+        outcome.warnings.extend(warnings(list.header(), skipped, self.cluster.state.clock.now()));
+        let config = Some(job.config.clone());
+        if job.dry_run {
+            let (report, changes) =
+                self.cluster.dry_run_crl(&job.tenant, &job.name, config, list.into()).await?;
+            outcome.reports.push(report);
+            outcome.changes.extend(changes);
+            return Ok(());
+        }
+        if job.stored.is_none() {
+            // A refused CRL must not leave an empty source behind, which would block first use.
+            let header_only = RevocationList::new(*list.header(), Vec::new());
+            self.cluster.dry_run_crl(&job.tenant, &job.name, config, header_only.into()).await?;
+        }
+        // The importer needs the issuer. Other changes wait until it has accepted the CRL.
+        if job.stored.as_ref().is_none_or(|stored| stored.issuer != job.config.issuer) {
+            self.store_config(job).await?;
+        }
+        let report = self.cluster.import_crl(&job.actor, &job.tenant, &job.name, list.into()).await?;
+        if !report.is_unchanged {
+            let CrlImportReport { entries, revoked, held, released, .. } = report;
+            info!(tenant = %job.tenant, source = %job.name, entries, revoked, held, released, "imported a CRL");
+        }
+        outcome.reports.push(report);
+        self.store_config(job).await
+    }
+
+    async fn verify(&self, job: &CrlJob, content: Bytes) -> Result<VerifiedCrl, Error> {
+        let state = &self.cluster.state;
+        state.counts.limit(LimitKind::CrlBytes, usize::from(content.len() > CRL_BYTES_MAX));
+        let (reader, now) = (state.read().await?, state.clock.now());
+        let (tenant, issuer) = (job.tenant.clone(), job.config.issuer.clone());
+        run_blocking(move || {
+            let rejected = |error: CrlError| Error::Precondition(error.to_string());
+            let der = crl::decode(&content).map_err(rejected)?;
+            let crl = UnverifiedCrl::from_der(&der).map_err(rejected)?;
+            if issuer.is_empty() {
+                return crl.verify_with_any(&plan::known_issuers(&reader, &tenant)?, now).map_err(rejected);
+            }
+            crl.verify(&issuer, now).map_err(rejected)
+        })
+        .await
+    }
+
+    async fn store_config(&self, job: &mut CrlJob) -> Result<(), Error> {
+        if job.stored.as_ref() != Some(&job.config) {
+            let step = CrlStep::Configure { config: job.config.clone() };
+            self.cluster.propose(&job.actor, step.on(&job.tenant, &job.name)).await??;
+            job.stored = Some(job.config.clone());
+        }
+        Ok(())
+    }
+
+    /// Counts a result, and stores it in the source if it differs from the previous one.
+    async fn record(&self, job: &CrlJob, error: Option<&Error>) -> Result<(), Error> {
+        let CrlJob { actor, tenant, name, .. } = job;
+        let metrics = &self.cluster.state.counts.crls;
+        let counter = if error.is_some() { &metrics.failures } else { &metrics.loads };
+        counter.inc();
+        if let Some(error) = error.filter(|error| !is_rejection(error)) {
+            info!(%tenant, source = %name, %error, "the import of a CRL was interrupted");
+            return Ok(());
+        }
+        let problem = error.map(ToString::to_string);
+        let problem = problem.map(|text| text[..text.floor_char_boundary(AUDIT_TEXT_BYTES_MAX)].to_owned());
+        let source = query::crls::source(&self.cluster.state.read().await?, tenant, name)?;
+        // The result says nothing about a source with another configuration.
+        let Some(source) = source.filter(|source| source.config == job.config) else { return Ok(()) };
+        if source.failure.map(|failure| failure.problem) == problem {
+            return Ok(());
+        }
+        if let Some(problem) = &problem {
+            warn!(%tenant, source = %name, problem, "cannot load a CRL; the previous one stays in force");
+        }
+        self.cluster.propose(actor, CrlStep::RecordFailure { problem }.on(tenant, name)).await??;
+        Ok(())
+    }
+
+    async fn acquire(&self, permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+        self.cluster.state.counts.limit(LimitKind::CrlLoads, usize::from(permits.available_permits() == 0));
+        Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed")
+    }
+}
+
+/// Whether the CRL or its server is at fault, and not the cluster.
+fn is_rejection(error: &Error) -> bool {
+    matches!(error, Error::Precondition(_) | Error::Refused(_))
+}
+
+fn warnings(header: &CrlHeader, skipped: u64, now: Millis) -> impl Iterator<Item = String> {
+    let expired = header.next_update.filter(|due| *due < now);
+    let expired = expired.map(|due| format!("the CRL is stale: its successor was due at {due}"));
+    expired.into_iter().chain((skipped > 0).then(|| {
+        format!(
+            "{skipped} of the serial numbers are empty or longer than 20 bytes, and were skipped; certificates \
+             with such numbers are always rejected"
+        )
+    }))
+}

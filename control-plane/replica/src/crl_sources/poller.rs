@@ -1,0 +1,111 @@
+//! Driver: polls the URLs of all sources on the leader, and updates the gauges on every replica.
+
+use std::collections::HashSet;
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use revoq_credentials::crl::{CrlSource, CrlSourceConfig};
+use revoq_credentials::{Feature, Millis, Revision, State, query};
+use tokio::time::{MissedTickBehavior, interval};
+use tracing::debug;
+
+use super::problems::PROBLEMS;
+use super::schedule::{PollSchedule, RETRY_MS_MAX};
+use super::{CrlJob, CrlLoader};
+use crate::blocking::run_blocking;
+use crate::cluster::ACTOR;
+use crate::error::Error;
+use crate::state::CredentialState;
+
+const TICK: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+struct Poller {
+    schedule: PollSchedule,
+    polls: FuturesUnordered<BoxFuture<'static, (Revision, bool)>>,
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn run(loader: CrlLoader) {
+    let (state, mut poller, mut sources) = (&loader.cluster.state, Poller::default(), Vec::new());
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            Some((id, has_succeeded)) = poller.polls.next() => poller.schedule.finish(id, has_succeeded),
+            _ = ticks.tick() => match read_sources(state).await {
+                Ok(current) => {
+                    sources = current;
+                    update_gauges(state, &sources);
+                    poller.reorder(&mut sources);
+                }
+                Err(error) => debug!(%error, "cannot read the CRL sources; retrying"),
+            },
+        }
+        if state.group.leadership().borrow().is_leader {
+            poller.start_due(&loader, &sources);
+        } else {
+            // The next leader polls every source, which also completes interrupted imports.
+            poller = Poller::default();
+        }
+    }
+}
+
+impl Poller {
+    fn reorder(&mut self, sources: &mut [CrlSource]) {
+        let ids: HashSet<_> = sources.iter().map(|source| source.id).collect();
+        self.schedule.retain(|id| ids.contains(id));
+        sources.sort_by_cached_key(|source| self.schedule.last_start(source.id));
+    }
+
+    fn start_due(&mut self, loader: &CrlLoader, sources: &[CrlSource]) {
+        let (now, time) = (Instant::now(), loader.cluster.state.clock.now());
+        for source in sources.iter().filter(|source| is_polled(source, time)) {
+            if self.schedule.try_start(source.id, &source.tenant, &source.config, now) {
+                let (CrlSource { id, tenant, name, config, .. }, loader) = (source.clone(), loader.clone());
+                let (actor, stored) = (ACTOR.to_owned(), Some(config.clone()));
+                let job = CrlJob { actor, tenant, name, stored, config, dry_run: false };
+                self.polls.push(async move { (id, loader.poll(job).await) }.boxed());
+            }
+        }
+    }
+}
+
+/// The request that creates a source downloads its first CRL, so polling starts later.
+fn is_polled(source: &CrlSource, now: Millis) -> bool {
+    let CrlSourceConfig { url, delta_url, interval_ms, is_discovered, .. } = &source.config;
+    let is_new = now.0.abs_diff(source.created.0) < RETRY_MS_MAX.min(*interval_ms);
+    (url.is_some() || delta_url.is_some()) && (!is_new || *is_discovered || source.awaited.is_some())
+}
+
+/// Omits the sources of tenants that are revoked or deleted.
+async fn read_sources(state: &CredentialState) -> Result<Vec<CrlSource>, Error> {
+    if !state.is_in_use(Feature::RevocationLists) {
+        return Ok(Vec::new());
+    }
+    let reader = state.stale_read()?;
+    run_blocking(move || {
+        let mut sources = Vec::new();
+        for source in query::crls::sources(&reader, None)? {
+            if query::tenant(&reader, &source.tenant)?
+                .is_some_and(|tenant| tenant.status.state < State::Revoked)
+            {
+                sources.push(source);
+            }
+        }
+        Ok(sources)
+    })
+    .await
+}
+
+fn update_gauges(state: &CredentialState, sources: &[CrlSource]) {
+    let (metrics, now) = (&state.counts.crls, state.clock.now());
+    metrics.sources.set(sources.len().try_into().unwrap_or(i64::MAX));
+    metrics.entries.set(sources.iter().map(|source| source.entries.cast_signed()).sum());
+    for (problem, applies) in PROBLEMS {
+        let count = sources.iter().map(|source| i64::from(applies(source, now))).sum();
+        metrics.problems.get_or_create(&[("problem", problem)]).set(count);
+    }
+}

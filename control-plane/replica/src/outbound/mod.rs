@@ -1,0 +1,162 @@
+//! The client for all outbound HTTP requests.
+//!
+//! Tenants and certificates supply the URLs. The client therefore resolves each host itself, including the
+//! targets of redirects, and connects only to those of its addresses that the [`AllowList`] contains. It uses
+//! no proxy, because a proxy would resolve the name again.
+
+mod allow_list;
+#[cfg(test)]
+mod tests;
+
+use std::error::Error as _;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use reqwest::header::LOCATION;
+use reqwest::{Certificate, Client, Response, StatusCode, Url, redirect};
+use tokio::net::lookup_host;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+pub use allow_list::AllowList;
+
+pub const URL_BYTES_MAX: usize = 1_024;
+const REDIRECTS_MAX: usize = 5;
+/// The limit for connecting, and for each wait for data.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A request failed. The message contains nothing from the response body, which a tenant must not see.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HttpError {
+    #[error("{0}")]
+    Url(String),
+    #[error(
+        "requests to {0} are not allowed; a cluster administrator must add its address to the setting \
+         `outbound_allow`"
+    )]
+    NotAllowed(String),
+    #[error("the server responded with {0}")]
+    Status(StatusCode),
+    #[error("the server redirected more than {REDIRECTS_MAX} times")]
+    Redirects,
+    #[error("the server redirected from https to http")]
+    Downgrade,
+    #[error("the response is larger than the limit of {0} bytes")]
+    TooLarge(usize),
+    #[error("the response was not complete after {0:?}")]
+    Timeout(Duration),
+    #[error("the request failed: {0}")]
+    Transport(String),
+}
+
+impl From<reqwest::Error> for HttpError {
+    fn from(error: reqwest::Error) -> HttpError {
+        let error = error.without_url();
+        let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
+        HttpError::Transport(cause.map_or_else(|| error.to_string(), ToString::to_string))
+    }
+}
+
+/// Sends requests within limits.
+#[derive(Clone)]
+pub struct HttpClient {
+    pub allowed: AllowList,
+    /// CA certificates in DER that are trusted for HTTPS, in addition to those of the system.
+    pub roots: Vec<Vec<u8>>,
+    pub body_bytes_max: usize,
+    /// The limit for a whole request, including redirects.
+    pub timeout: Duration,
+}
+
+impl HttpClient {
+    /// Downloads a resource. Only status 200 is a success.
+    pub async fn get(&self, url: &str) -> Result<Vec<u8>, HttpError> {
+        let download = timeout(self.timeout, self.follow_redirects(parse_url(url)?));
+        download.await.map_err(|_| HttpError::Timeout(self.timeout))?
+    }
+
+    async fn follow_redirects(&self, mut url: Url) -> Result<Vec<u8>, HttpError> {
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.client_for(&url).await?.get(url.clone()).send().await?;
+            let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+            url = match (response.status(), location) {
+                (StatusCode::OK, _) => return self.read(response).await,
+                (status, Some(location)) if status.is_redirection() => redirect_target(&url, location)?,
+                (status, _) => return Err(HttpError::Status(status)),
+            };
+        }
+        Err(HttpError::Redirects)
+    }
+
+    /// Returns a client that is pinned to the allowed addresses of the URL's host.
+    async fn client_for(&self, url: &Url) -> Result<Client, HttpError> {
+        let host = url.host_str().unwrap_or_default();
+        let builder = Client::builder()
+            .resolve_to_addrs(host, &self.resolve(host).await?)
+            .no_proxy()
+            .redirect(redirect::Policy::none())
+            .user_agent(concat!("revoq/", env!("CARGO_PKG_VERSION")))
+            .connect_timeout(IDLE_TIMEOUT)
+            .read_timeout(IDLE_TIMEOUT);
+        let builder = if url.scheme() == "https" {
+            builder.tls_certs_merge(self.roots.iter().filter_map(|der| Certificate::from_der(der).ok()))
+        } else {
+            // Plain HTTP must also work on a system without CA certificates.
+            builder.tls_certs_only([])
+        };
+        // Building a client reads the system's CA certificates.
+        let built = spawn_blocking(move || builder.build()).await;
+        Ok(built.map_err(|error| HttpError::Transport(error.to_string()))??)
+    }
+
+    /// Returns the allowed addresses of a host, with port 0, which stands for the port of the URL.
+    async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, HttpError> {
+        let mut addresses = Vec::new();
+        // A DNS query is outbound traffic too.
+        if !self.allowed.is_empty() {
+            let resolved = lookup_host(format!("{host}:0")).await;
+            let resolved = resolved.map_err(|error| HttpError::Transport(format!("{host}: {error}")))?;
+            addresses.extend(resolved.filter(|address| self.allowed.allows(address.ip())));
+        }
+        if addresses.is_empty() { Err(HttpError::NotAllowed(host.to_owned())) } else { Ok(addresses) }
+    }
+
+    async fn read(&self, mut response: Response) -> Result<Vec<u8>, HttpError> {
+        let too_large = || HttpError::TooLarge(self.body_bytes_max);
+        let announced = usize::try_from(response.content_length().unwrap_or(0)).ok();
+        let announced = announced.filter(|bytes| *bytes <= self.body_bytes_max).ok_or_else(too_large)?;
+        let mut body = Vec::with_capacity(announced);
+        while let Some(chunk) = response.chunk().await? {
+            if body.len() + chunk.len() > self.body_bytes_max {
+                return Err(too_large());
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok(body)
+    }
+}
+
+/// Parses a URL that the client supports. The error does not repeat the URL, which may contain a password.
+pub fn parse_url(text: &str) -> Result<Url, HttpError> {
+    let invalid = |problem: String| Err(HttpError::Url(problem));
+    match Url::parse(text) {
+        _ if text.len() > URL_BYTES_MAX => invalid(format!("the URL is longer than {URL_BYTES_MAX} bytes")),
+        Err(error) => invalid(format!("the URL must start with http:// or https:// and a host ({error})")),
+        Ok(url) if !["http", "https"].contains(&url.scheme()) => {
+            invalid(format!("{}: URLs are not supported; use http or https", url.scheme()))
+        }
+        Ok(url) if !url.username().is_empty() || url.password().is_some() => {
+            invalid("a URL must not contain a username or password, because it is audited".to_owned())
+        }
+        Ok(url) => Ok(url),
+    }
+}
+
+fn redirect_target(from: &Url, location: &str) -> Result<Url, HttpError> {
+    let invalid = |error| HttpError::Url(format!("the server redirected to an invalid URL: {error}"));
+    let target = parse_url(from.join(location).map_err(invalid)?.as_str())?;
+    if from.scheme() == "https" && target.scheme() != "https" {
+        return Err(HttpError::Downgrade);
+    }
+    Ok(target)
+}
