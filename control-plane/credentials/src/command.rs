@@ -833,8 +833,7 @@ impl Operation {
                 format!("certificate {id} of device {tenant}/{device}")
             }
             Self::Transition { selector, .. } => selector.to_string(),
-            Self::RevokeSerial { serial, .. } => serial.to_string(),
-            Operation::RevokeUnseenSerial { serial, .. } => serial.to_string(),
+            Self::RevokeSerial { serial, .. } | Self::RevokeUnseenSerial { serial, .. } => serial.to_string(),
             Self::Batch { tenant, .. } => format!("certificates of tenant {tenant}"),
             Self::SetSetting { key, .. } => format!("setting {key}"),
             Self::SetQuota { tenant, key, .. } => quota::subject(tenant.as_ref(), key),

@@ -183,9 +183,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         }
         SetTopicMap { tenant, map, set } => policies::set_topic_map(txn, tenant, map, *set),
         DeletePolicy { tenant, policy } => policies::delete(txn, tenant, policy),
-        SetFirstUse { tenant, authority, first_use } => {
-            first_use::set(txn, tenant, authority, first_use.as_ref())
-        }
+        SetFirstUse { tenant, authority: ca, first_use: to } => first_use::set(txn, tenant, ca, to.as_ref()),
         FoundMessages { replica } => nodes::bootstrap_message_log(txn, *replica),
         Resize { replicas } => nodes::resize(txn, replicas),
         SetDrain { node, duration_ms } => drain::set(txn, node, *duration_ms),
