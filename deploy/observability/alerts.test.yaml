@@ -213,6 +213,28 @@ tests:
         exp_samples:
           - {labels: '{alertname="RevoqQuotaIsNearlyFull", severity="warning"}', value: 1}
 
+  - name: a server certificate nears its expiry, while a short-lived authority is not due yet
+    interval: 15s
+    input_series:
+      - *ready
+      - {series: 'revoq_control_certificates_expiring{kind="server"}', values: 1x80}
+      - {series: 'revoq_control_certificates_expired{kind="server"}', values: 0x80}
+      - {series: 'revoq_control_certificate_expiry_timestamp_seconds{kind="server"}', values: 259320x80}
+      - {series: 'revoq_control_certificates_expiring{kind="authority"}', values: 0x80}
+      - {series: 'revoq_control_certificates_expired{kind="authority"}', values: 0x80}
+      - {series: 'revoq_control_certificate_expiry_timestamp_seconds{kind="authority"}', values: 86400x80}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="RevoqCertificatesExpireSoon", severity="warning", kind="server"}', value: 1}
+      - expr: *firing
+        eval_time: 14m
+        exp_samples:
+          - {labels: '{alertname="RevoqCertificatesExpireSoon", severity="warning", kind="server"}', value: 1}
+          - {labels: '{alertname="RevoqCertificateExpiryIsImminent", severity="critical", kind="server"}', value: 1}
+
   - name: a disk fills up
     interval: 15s
     input_series:

@@ -194,6 +194,26 @@ groups:
           description: "Check the free disk space first. `revoqctl session queues` lists the largest queues."
           runbook: docs/operations/monitoring.md#revoqrejectsmessages
 
+      - alert: RevoqCertificatesExpireSoon
+        expr: max by (kind) (revoq_control_certificates_expiring + revoq_control_certificates_expired) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} {{ $labels.kind }} certificates expire soon or have expired."
+          description: "`revoqctl cluster status` names the most urgent one."
+          runbook: docs/operations/monitoring.md#revoqcertificatesexpiresoon
+
+      - alert: RevoqCertificateExpiryIsImminent
+        expr: >-
+          min by (kind) (revoq_control_certificate_expiry_timestamp_seconds{kind=~"authority|server|node"}) - time() < 3 * 86400
+          and max by (kind) (revoq_control_certificates_expiring + revoq_control_certificates_expired) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "A certificate of kind {{ $labels.kind }} expires within 3 days or has expired."
+          description: "`revoqctl cluster status` names it. Many clients may be unable to connect after its expiry."
+          runbook: docs/operations/monitoring.md#revoqcertificateexpiryisimminent
+
       - alert: RevoqDiskIsNearlyFull
         expr: revoq_control_disk_free_bytes < 2 * revoq_control_disk_reserve_bytes + revoq_control_disk_size_bytes / 10
         for: 10m

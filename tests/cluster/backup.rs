@@ -19,7 +19,7 @@ use tempfile::TempDir;
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One replica with a secret, and one broker node.
-fn single_replica_plan() -> FleetConfig {
+pub(crate) fn single_replica_plan() -> FleetConfig {
     let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];
     FleetConfig { replicas: 1, brokers: 1, replica_environment, ..FleetConfig::default() }
 }
@@ -101,7 +101,7 @@ fn backups(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths.into_iter().filter(|path| path.extension().is_some_and(|end| end == "backup")).collect())
 }
 
-async fn destroy_all_replicas(fleet: &ProcessFleet) -> Result<()> {
+pub(crate) async fn destroy_all_replicas(fleet: &ProcessFleet) -> Result<()> {
     for n in 0..fleet.replicas() {
         fleet.replica_process(n).kill().await?;
         std::fs::remove_dir_all(fleet.data(n))?;
@@ -111,7 +111,7 @@ async fn destroy_all_replicas(fleet: &ProcessFleet) -> Result<()> {
 
 /// Starts every replica with `backup` and waits until the first responds. Returns the `revoqctl` option that
 /// selects that replica's data directory as the context.
-async fn restore(fleet: &ProcessFleet, backup: &Path) -> Result<String> {
+pub(crate) async fn restore(fleet: &ProcessFleet, backup: &Path) -> Result<String> {
     let backup = backup.to_str().context("a path in UTF-8")?;
     for n in 0..fleet.replicas() {
         fleet.start_replica_with(n, &[("REVOQ_CONTROL_RESTORE", backup)]).await?;

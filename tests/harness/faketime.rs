@@ -21,6 +21,19 @@ impl FakeClock {
 
     /// Kills replica `n`, and starts it with this clock.
     pub async fn restart(&self, fleet: &ProcessFleet, n: usize) -> Result<()> {
+        fleet.replica_process(n).kill().await?;
+        self.start(fleet, n).await?;
+        fleet.wait_ready().await
+    }
+
+    /// Starts the stopped replica `n` with this clock.
+    pub async fn start(&self, fleet: &ProcessFleet, n: usize) -> Result<()> {
+        let variables = self.environment()?;
+        fleet.start_replica_with(n, &variables.each_ref().map(|(name, value)| (*name, value.as_str()))).await
+    }
+
+    /// The variables that make a process use this clock.
+    pub fn environment(&self) -> Result<[(&'static str, String); 5]> {
         let library = libfaketime_path()?;
         let variables = [
             ("LD_PRELOAD", library.to_str().context("the path is not UTF-8")?),
@@ -29,9 +42,7 @@ impl FakeClock {
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
             ("FAKETIME_DISABLE_SHM", "1"),
         ];
-        fleet.replica_process(n).kill().await?;
-        fleet.start_replica_with(n, &variables).await?;
-        fleet.wait_ready().await
+        Ok(variables.map(|(name, value)| (name, value.to_owned())))
     }
 
     /// Puts the clock this many seconds ahead of the true time. The process notices within about two seconds.

@@ -1,4 +1,6 @@
 //! The certificate lifecycle: revocation lists, renewal, bulk changes, expiry and rotation.
 
+mod audit_retention;
 mod bulk;
+mod expiry;
 mod rotate;

@@ -1,7 +1,8 @@
 //! Tests the verification of intact and tampered exports.
 use std::path::PathBuf;
 
-use revoq_credentials::audit::{GENESIS, hash};
+use revoq_credentials::audit::{GENESIS, PRUNE_ACTION, hash, prune_detail};
+use revoq_credentials::query::AuditHead;
 use revoq_credentials::{AuditEntry, Millis, Revision};
 use revoq_proto::v1;
 use tempfile::TempDir;
@@ -133,4 +134,20 @@ fn exports_with_a_bom_crlf_or_utf16_verify() {
     }
     let error = verify(&[PathBuf::from("/dev/zero")]).expect_err("endless input");
     assert!(error.contains("/dev/zero: this is a device"), "{error}");
+}
+
+#[test]
+fn a_log_may_start_only_where_it_records_a_pruning() {
+    let mut all: Vec<AuditEntry> = log(5).into_iter().map(|entry| entry.try_into().expect("valid")).collect();
+    all[4].action = PRUNE_ACTION.to_owned();
+    all[4].detail = prune_detail(AuditHead { number: 2, hash: all[1].hash });
+    all[4].hash = hash(&all[4]);
+    let is_accepted = |missing: usize| {
+        let mut chain = HashChainVerifier::default();
+        for entry in &all[missing..] {
+            chain.add(v1::AuditEntry::from(entry).into(), "the cluster").expect("intact");
+        }
+        chain.require_first_entry("the cluster").is_ok()
+    };
+    assert_eq!([0, 1, 2, 3].map(is_accepted), [true, false, true, false]);
 }

@@ -153,3 +153,21 @@ fn an_entry_names_its_tenant() {
         assert_eq!(of(subject), None, "{subject}");
     }
 }
+
+#[test]
+fn pruning_is_batched_and_keeps_the_chain() {
+    let mut plane = TestControlPlane::new();
+    plane.run(Operation::PruneAudit { until: 1 }).expect_err("the migration needs the log");
+    plane.run_unchecked(Operation::Repair {}).expect("migrates");
+    for number in 0..1_500 {
+        plane.run_unchecked(create_device("default", &format!("d{number}"), &[])).expect("creates");
+    }
+    let last = plane.last_entry();
+    let pruned = [(); 3]
+        .map(|()| plane.run_unchecked(Operation::PruneAudit { until: last.number }).expect("prunes").changed);
+    assert_eq!(pruned, [1_000, last.number - 1_000, 0]);
+    assert_eq!(plane.store.rows().filter(|(key, _)| key.starts_with(b"an")).count(), 2);
+    let left = query::audit(&plane.store, 0, 10).expect("reads");
+    assert_eq!(audit::verify([&last].into_iter().chain(&left)), Ok(()));
+    plane.run(Operation::PruneAudit { until: last.number + 9 }).expect_err("beyond the end");
+}

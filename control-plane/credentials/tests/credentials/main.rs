@@ -8,6 +8,7 @@ mod cluster_time;
 mod console;
 mod drain;
 mod encoding;
+mod expiry;
 mod external;
 mod first_use;
 mod idempotency;

@@ -154,7 +154,7 @@ fn a_damaged_row_is_a_read_error_that_names_it() {
 }
 
 /// Counts the rows that are read.
-struct CountingReader<'a>(&'a dyn Reader, Cell<usize>);
+pub(crate) struct CountingReader<'a>(pub(crate) &'a dyn Reader, pub(crate) Cell<usize>);
 
 impl Reader for CountingReader<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {

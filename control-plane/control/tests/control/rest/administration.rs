@@ -82,3 +82,27 @@ async fn a_downloaded_backup_can_be_restored() -> Result<()> {
     replicas.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expiry_filters_the_certificates_and_exported_audit_entries_are_pruned() -> Result<()> {
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
+    let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
+    client.request(0, "POST", "/api/v1/authorities", Some(json!({"name": "ca"}))).await?;
+    let request = json!({"device": "pump", "authority": "ca", "ttl": "9d"});
+    client.request(0, "POST", "/api/v1/certificates", Some(request)).await?;
+    for (query, count) in [("expires_within=10d", 1), ("expires_within=8d", 0), ("needs_renewal=true", 0)] {
+        let (_, list) = client.get(0, &format!("/api/v1/certificates?{query}")).await?;
+        ensure!(list["items"].as_array().map(Vec::len) == Some(count), "{query}: {list}");
+    }
+    let (_, exported) = client.get(0, "/api/v1/audit?limit=3").await?;
+    let request = json!({"older_than": "2m", "exported": 3, "exported_hash": exported["items"][2]["hash"]});
+    replicas.get(0).clock().shift(150_000);
+    until("the exported entries are pruned", async || {
+        let (_, pruned) = client.request(0, "POST", "/api/v1/audit/prune", Some(request.clone())).await?;
+        Ok((pruned["first"] == 4).then_some(()))
+    })
+    .await?;
+    ensure!(client.get(0, "/api/v1/audit").await?.1["items"][0]["number"] == 4);
+    replicas.stop().await;
+    Ok(())
+}
