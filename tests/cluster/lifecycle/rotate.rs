@@ -69,7 +69,7 @@ async fn wait_until_accepted(fleet: &ProcessFleet, n: usize, secrets: Secrets) -
 /// Waits until every replica holds only the current key and signs with it. Returns `cluster keys`.
 async fn settled_keys(fleet: &ProcessFleet) -> Result<Value> {
     until("every replica holds only the current key, and signs", TIMEOUT, || async {
-        let keys: Value = serde_json::from_str(&succeed(fleet, "cluster keys --output json").await?.stdout)?;
+        let keys: Value = serde_json::from_str(&succeed(fleet, "cluster keys --output json").await?.out)?;
         for n in 0..fleet.replicas() {
             let (tenant, device) = ("default".to_owned(), "probe".to_owned());
             let request = v1::IssueCertificateRequest { tenant, device, ..Default::default() };
@@ -131,7 +131,7 @@ async fn secrets_and_the_key_rotate_while_a_client_stays_connected() -> Result<(
     fleet.replica_process(2).terminate(TIMEOUT).await?;
     for _ in 0..2 {
         let rotated = succeed(&fleet, "cluster rotate-key").await?;
-        ensure!(rotated.stderr.contains("did not confirm the new key"), "{rotated:?}");
+        ensure!(rotated.err.contains("did not confirm the new key"), "{rotated:?}");
     }
     fleet.start_replica_with(2, &ONLY_NEW).await?;
     let keys = settled_keys(&fleet).await?;
@@ -179,7 +179,7 @@ async fn backups_from_before_and_after_a_rotation_are_restored() -> Result<()> {
     let rotated = settled_keys(&fleet).await?["key"].as_u64();
     succeed(&fleet, "cluster backup new.backup").await?;
     succeed(&fleet, "token revoke --device late --yes").await?;
-    let audit = succeed(&fleet, "audit list --all --output json").await?.stdout;
+    let audit = succeed(&fleet, "audit list --all --output json").await?.out;
     std::fs::write(fleet.directory().join("audit.json"), audit)?;
     let [old, new] =
         ["old.backup", "new.backup"].map(|name| fleet.directory().join(name).display().to_string());

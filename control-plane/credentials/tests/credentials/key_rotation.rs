@@ -34,8 +34,8 @@ fn sealed_with(key: SealingKeyId) -> [Operation; 3] {
     };
     let authority = Authority { sealed_key: Some(sealed()), ..authority("default", "second") };
     [
-        Operation::CreateAuthority { authority: authority.into() },
-        Operation::Subordinate(SubordinateOperation::Request(request.into())),
+        Operation::CreateAuthority { authority },
+        Operation::Subordinate(SubordinateOperation::Request(request)),
         Operation::RotateTicketKeys { keys: SealedTicketKeys(sealed()) },
     ]
 }
