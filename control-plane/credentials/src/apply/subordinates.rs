@@ -16,7 +16,7 @@ use crate::transaction::CommandTransaction;
 use crate::x509;
 use revoq_rows::ReadError;
 
-use super::{OperationResult, check_length, check_limit, compromised, tenants};
+use super::{OperationResult, check_length, check_limit, compromised, crls, key_rotation, tenants};
 
 pub(super) fn apply(
     transaction: &mut CommandTransaction<'_>,
@@ -48,7 +48,7 @@ fn add_request(transaction: &mut CommandTransaction<'_>, request: &AuthorityRequ
     let AuthorityRequest { tenant, name, csr, spki, sealed_key, .. } = request;
     check_length("signing request", csr.len().max(spki.len()), CERTIFICATE_BYTES_MAX)?;
     check_length("sealed key", sealed_key.len(), SEALED_BYTES_MAX)?;
-    super::key_rotation::check_sealed(transaction, sealed_key)?;
+    key_rotation::check_sealed(transaction, sealed_key)?;
     tenants::expect_usable(transaction, tenant)?;
     let key = keys::authority_request(tenant, name);
     if transaction.exists(&key)? || transaction.exists(&keys::authority(tenant, name))? {
@@ -126,6 +126,7 @@ fn renew(transaction: &mut CommandTransaction<'_>, current: Authority, new: Auth
     check_key(&new, &x509::parse(&current.der).map_err(Refusal::from)?.spki)?;
     // Another chain would undo the revocation for every certificate issued so far.
     check_not_revoked(transaction, &current)?;
+    crls::admit_authority(transaction, &new)?;
     if new.not_after < current.not_after {
         let remedy =
             format!("the current chain is valid until {}; a renewal must not end earlier", current.not_after);
