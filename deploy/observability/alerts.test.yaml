@@ -235,6 +235,18 @@ tests:
           - {labels: '{alertname="RevoqCertificatesExpireSoon", severity="warning", kind="server"}', value: 1}
           - {labels: '{alertname="RevoqCertificateExpiryIsImminent", severity="critical", kind="server"}', value: 1}
 
+  - name: OCSP requests keep failing
+    interval: 15s
+    input_series:
+      - *ready
+      - {series: 'revoq_control_revocation_requests_total{instance="a", outcome="unavailable"}', values: 0+1x80}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 14m}
+      - expr: *firing
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="RevoqCannotPublishRevocations", severity="warning", instance="a"}', value: 1}
+
   - name: a disk fills up
     interval: 15s
     input_series:

@@ -214,6 +214,15 @@ groups:
           description: "`revoqctl cluster status` names it. Many clients may be unable to connect after its expiry."
           runbook: docs/operations/monitoring.md#revoqcertificateexpiryisimminent
 
+      - alert: RevoqCannotPublishRevocations
+        expr: sum by (instance) (rate(revoq_control_revocation_requests_total{outcome="unavailable"}[10m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.instance }} fails CRL or OCSP requests."
+          description: "Other servers may reject valid devices or accept revoked ones. `revoqctl authority crl` shows why."
+          runbook: docs/operations/monitoring.md#revoqcannotpublishrevocations
+
       - alert: RevoqDiskIsNearlyFull
         expr: revoq_control_disk_free_bytes < 2 * revoq_control_disk_reserve_bytes + revoq_control_disk_size_bytes / 10
         for: 10m

@@ -72,6 +72,16 @@ impl InProcessTestCluster {
 
     /// Starts the cluster stored in the subdirectory `data` of `directory`, or a new one.
     pub async fn open(directory: TempDir, replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
+        InProcessTestCluster::open_with_control(directory, replicas, brokers, "").await
+    }
+
+    /// Like [`Self::open`], with additional lines for the replicas' configuration file.
+    pub async fn open_with_control(
+        directory: TempDir,
+        replicas: usize,
+        brokers: usize,
+        lines: &str,
+    ) -> Result<InProcessTestCluster> {
         let data = directory.path().join("data");
         let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut listeners: Vec<_> = LISTENERS.map(|kind| Listener::new(kind, free)).into();
@@ -79,7 +89,7 @@ impl InProcessTestCluster {
         let optional = Listener { topic_token, ..Listener::new(ListenerKind::Tls, free) };
         listeners.extend([Listener { topic_token_required: true, ..optional.clone() }, optional]);
         let control = directory.path().join("control.toml");
-        std::fs::write(&control, CONTROL_CONFIG)?;
+        std::fs::write(&control, [CONTROL_CONFIG, lines].concat())?;
         let config_files = ConfigFiles { control: Some(control), ..ConfigFiles::default() };
         let options =
             Options { data, replicas, brokers, ports: Ports::Free, tcp: false, listeners, config_files };

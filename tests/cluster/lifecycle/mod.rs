@@ -3,4 +3,5 @@
 mod audit_retention;
 mod bulk;
 mod expiry;
+mod publish;
 mod rotate;

@@ -2,7 +2,7 @@
 
 mod first_use;
 mod hierarchy;
-mod restore;
+pub(crate) mod restore;
 mod serials;
 mod tenants;
 mod upgrade;

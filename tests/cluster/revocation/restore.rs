@@ -42,7 +42,7 @@ async fn revoke_after_a_backup(fleet: &ProcessFleet) -> Result<[LeafCertificate;
 
 /// Deletes the replica's data, and restores it from the backup using the given binary. Returns the
 /// `--context` option for the replay.
-pub(super) async fn restore(fleet: &ProcessFleet, executable: std::path::PathBuf) -> Result<String> {
+pub(crate) async fn restore(fleet: &ProcessFleet, executable: std::path::PathBuf) -> Result<String> {
     std::fs::write(
         fleet.directory().join("audit.json"),
         succeed(fleet, "audit list --all --output json").await?.out,

@@ -22,6 +22,7 @@ mod passwords;
 mod peers;
 mod policies;
 mod policy;
+mod publication;
 mod queries;
 mod replay;
 mod resize;
