@@ -1,0 +1,62 @@
+//! Devices renew their certificates and enrol, with the examples of the manual.
+
+mod est;
+mod mqtt;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rcgen::{CertificateParams, KeyPair};
+use revoq_credentials::Fingerprint;
+use revoq_mqtt::Version;
+use revoq_proto::pem;
+use revoq_tests::{ClusterAccess, LeafCertificate, MqttTestClient, until};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject as _;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const GUIDE: &str = include_str!("../../../../docs/guides/renewal.md");
+
+/// The code block of the guide that contains `text`.
+fn example(text: &str) -> Result<&'static str> {
+    let block = GUIDE.split("```").skip(1).step_by(2).find(|block| block.contains(text));
+    Ok(block.and_then(|block| block.split_once('\n')).context("the guide lacks the example")?.1)
+}
+
+/// Runs `revoqctl` with space-separated arguments, and returns its output.
+async fn ctl(cluster: &ClusterAccess, line: &str) -> Result<String> {
+    cluster.revoqctl_ok(&line.split(' ').collect::<Vec<_>>()).await
+}
+
+/// Returns a new key and its CSR in PEM. The CSR asks for names that no device has.
+fn new_csr() -> Result<(String, String)> {
+    let key = KeyPair::generate()?;
+    let csr = CertificateParams::new(["other.invalid".to_owned()])?.serialize_request(&key)?;
+    Ok((key.serialize_pem(), csr.pem()?))
+}
+
+fn leaf(chain: &str, key: &str) -> Result<LeafCertificate> {
+    let chain = pem::decode_all("chain", pem::CERTIFICATE, chain).with_context(|| chain.to_owned())?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())?;
+    Ok(LeafCertificate { chain: chain.into_iter().map(Into::into).collect(), key })
+}
+
+fn fingerprint(leaf: &LeafCertificate) -> String {
+    Fingerprint::of(&leaf.chain[0]).to_string()
+}
+
+/// `None` if the certificate is rejected.
+async fn connect(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Option<MqttTestClient>> {
+    Ok(MqttTestClient::connect(cluster.broker(0), cluster.tls(Some(leaf))?, Version::V5, "").await?.ok())
+}
+
+async fn wait_until_superseded(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<()> {
+    let show = format!("certificate show {}", fingerprint(leaf));
+    let is_superseded = || async { Ok(ctl(cluster, &show).await?.contains("superseded").then_some(())) };
+    until("the old certificate is superseded", TIMEOUT, is_superseded).await
+}
+
+fn expect_text(text: &str, expected: &str) -> Result<()> {
+    ensure!(text.contains(expected), "{expected:?} is not in {text:?}");
+    Ok(())
+}
