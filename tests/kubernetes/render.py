@@ -222,6 +222,15 @@ class Chart(unittest.TestCase):
         [volume] = [each for each in pod["spec"]["volumes"] if each["name"] == mount["name"]]
         self.assertEqual(volume["emptyDir"]["medium"], "Memory")
 
+    def test_est_is_served_only_if_it_has_a_port(self) -> None:
+        self.assertEqual(variables(pods({})["broker"], "REVOQ_BROKER_EST_LISTEN"), [])
+        values = {"broker": {"service": {"ports": {"est": 443}}}}
+        pod = pods(values)["broker"]
+        self.assertEqual(variables(pod, "REVOQ_BROKER_EST_LISTEN")[0]["value"], "[::]:8443")
+        self.assertIn({"name": "est", "containerPort": 8443, "protocol": "TCP"}, container(pod)["ports"])
+        ports = render(values)["Service/revoq-broker"]["spec"]["ports"]
+        self.assertIn({"name": "est", "port": 443, "targetPort": "est", "protocol": "TCP"}, ports)
+
     def test_backups_include_messages_on_request(self) -> None:
         self.assertNotIn("--messages", container(pods({})["backup"])["command"])
         self.assertIn("--messages", container(pods({"backup": {**BACKUP, "messages": True}})["backup"])["command"])

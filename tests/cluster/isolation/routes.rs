@@ -31,6 +31,7 @@ fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
         reads(target),
         cluster_wide(),
         additions(target),
+        renewals(),
         messages(),
         states(target),
         removals(target),
@@ -46,6 +47,18 @@ fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
 }
 
 type RouteTableRow = (&'static str, ExpectedOutcome, String, Value);
+
+fn renewals() -> Vec<RouteTableRow> {
+    let all = [
+        ("PUT /renewal", "", json!({})),
+        ("GET /renewal", "", Value::Null),
+        ("PUT /devices/{name}/enrolment-token", "pump", json!({})),
+        ("GET /enrolment-tokens", "", Value::Null),
+        ("DELETE /devices/{name}/enrolment-token", "pump", Value::Null),
+        ("DELETE /renewal", "", Value::Null),
+    ];
+    all.map(|(name, argument, body)| (name, OwnOnly, argument.to_owned(), body)).into()
+}
 
 fn reads(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
     let revision = of.cut_revision.to_string();

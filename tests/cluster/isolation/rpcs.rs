@@ -23,6 +23,8 @@ type RpcCase = IsolationCase<Vec<u8>>;
 const INTERNAL: &[&str] = &[
     "Backups.AuditBySecret",
     "Backups.TakeBySecret",
+    "Enrolment.Enrol",
+    "Enrolment.Issuers",
     "ExpiryReports.Collect",
     "ExpiryReports.Report",
     "Founding.Admit",
@@ -77,6 +79,7 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
         administrators(target),
         certificates(target, csr),
         logins(target),
+        renewals(target),
         issuing(target),
         policies(target),
     ];
@@ -89,6 +92,25 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
         .flatten()
         .chain([audit])
         .collect()
+}
+
+fn renewals(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
+    vec![
+        rpc("Renewals.Enable", OwnOnly, message!(EnableRenewalRequest, tenant: tenant)),
+        rpc("Renewals.Show", OwnOnly, message!(RenewalTenant, tenant: tenant)),
+        rpc(
+            "Renewals.CreateToken",
+            OwnOnly,
+            message!(CreateEnrolmentTokenRequest, tenant: tenant, device: "pump"),
+        ),
+        rpc("Renewals.ListTokens", OwnOnly, message!(ListEnrolmentTokensRequest, tenant: tenant)),
+        rpc(
+            "Renewals.DeleteToken",
+            OwnOnly,
+            message!(DeleteEnrolmentTokenRequest, tenant: tenant, device: "pump"),
+        ),
+        rpc("Renewals.Disable", OwnOnly, message!(RenewalTenant, tenant: tenant)),
+    ]
 }
 
 fn cluster() -> Vec<RpcCase> {

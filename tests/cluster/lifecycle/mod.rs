@@ -4,4 +4,5 @@ mod audit_retention;
 mod bulk;
 mod expiry;
 mod publish;
+mod renew;
 mod rotate;

@@ -24,6 +24,7 @@ mod policies;
 mod policy;
 mod publication;
 mod queries;
+mod renewal;
 mod replay;
 mod resize;
 mod selectors;

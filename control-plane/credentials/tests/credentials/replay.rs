@@ -11,7 +11,7 @@ use crate::support::*;
 const REVISION: u64 = 1_000_000_000;
 
 /// Restores a cluster from a backup of `backup` at its latest revision.
-fn restore(backup: &TestControlPlane) -> TestControlPlane {
+pub(crate) fn restore(backup: &TestControlPlane) -> TestControlPlane {
     let (store, revision) = (backup.store.clone(), Revision(REVISION));
     let view = snapshot_view(&store, revision);
     let mut plane =
@@ -32,7 +32,7 @@ fn restore(backup: &TestControlPlane) -> TestControlPlane {
 }
 
 /// Replays the changes of `lost` since the backup, and returns the subjects that need manual action.
-fn replay(restored: &mut TestControlPlane, lost: &TestControlPlane) -> Vec<String> {
+pub(crate) fn replay(restored: &mut TestControlPlane, lost: &TestControlPlane) -> Vec<String> {
     let from = query::restored(&restored.store).expect("reads").expect("replay is pending").replayed;
     let mut left = Vec::new();
     for entry in query::audit(&lost.store, from.number, 1_000).expect("reads") {
@@ -45,7 +45,7 @@ fn replay(restored: &mut TestControlPlane, lost: &TestControlPlane) -> Vec<Strin
     left
 }
 
-fn copy(plane: &TestControlPlane) -> TestControlPlane {
+pub(crate) fn copy(plane: &TestControlPlane) -> TestControlPlane {
     TestControlPlane {
         store: plane.store.clone(),
         view: snapshot_view(&plane.store, plane.revision),

@@ -65,6 +65,9 @@ impl AdminOperations {
         if topic.starts_with(RESERVED_TOPIC_PREFIX) {
             return Err(Error::invalid("topic", topic, "only broker nodes may publish under $SYS").into());
         }
+        if topic.parse::<revoq_mqtt::Topic>().is_ok_and(|topic| topic.is_renewal()) {
+            return Err(Error::invalid("topic", topic, "$revoq/certificate/ is reserved for renewal").into());
+        }
         if payload.len() > PAYLOAD_BYTES_MAX {
             let remedy = format!("at most {PAYLOAD_BYTES_MAX} bytes");
             return Err(Error::invalid("payload", format!("of {} bytes", payload.len()), remedy).into());
