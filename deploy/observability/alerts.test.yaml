@@ -247,6 +247,15 @@ tests:
         exp_samples:
           - {labels: '{alertname="RevoqCannotPublishRevocations", severity="warning", instance="a"}', value: 1}
 
+  - name: renewals keep failing
+    interval: 1m
+    input_series:
+      - {series: 'revoq_broker_renewals_total{result="issued"}', values: 0+1x130}
+      - {series: 'revoq_broker_renewals_total{result="denied"}', values: 0+2x130}
+    promql_expr_test:
+      - {expr: &renewals 'count(ALERTS{alertname="RevoqRenewalsFail", alertstate="firing"})', eval_time: 110m}
+      - {expr: *renewals, eval_time: 125m, exp_samples: [{labels: '{}', value: 1}]}
+
   - name: a disk fills up
     interval: 15s
     input_series:

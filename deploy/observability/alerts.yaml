@@ -223,6 +223,17 @@ groups:
           description: "Other servers may reject valid devices or accept revoked ones. `revoqctl authority crl` shows why."
           runbook: docs/operations/monitoring.md#revoqcannotpublishrevocations
 
+      - alert: RevoqRenewalsFail
+        expr: >-
+          sum(increase(revoq_broker_renewals_total{result=~"denied|unavailable"}[1h]))
+          > sum(increase(revoq_broker_renewals_total{result="issued"}[1h]))
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "Most certificate renewals have failed for two hours."
+          description: "`revoqctl session refused` lists the devices and the causes."
+          runbook: docs/operations/monitoring.md#revoqrenewalsfail
+
       - alert: RevoqDiskIsNearlyFull
         expr: revoq_control_disk_free_bytes < 2 * revoq_control_disk_reserve_bytes + revoq_control_disk_size_bytes / 10
         for: 10m
