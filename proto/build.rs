@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "replica",
         "admin",
         "nodes",
+        "crls",
         "keys",
         "issuing",
         "bulk",

@@ -66,6 +66,9 @@ pub const GRPC_MESSAGE_MAX: usize = 4 * 1024 * 1024;
 /// largest MQTT message that the message log stores.
 pub const GRPC_PAGE_MAX: usize = 24 * 1024 * 1024;
 
+/// The largest CRL that a replica accepts as an upload or a download, in bytes.
+pub const CRL_BYTES_MAX: usize = 96 * 1024 * 1024;
+
 /// The maximum number of missing mesh links that a broker node reports. This many is enough to show that the
 /// node is isolated.
 pub const NO_LINK_TO_MAX: usize = 64;

@@ -136,6 +136,25 @@ impl ControlPlaneClient {
         self.call(persistence, request, call).await
     }
 
+    /// Sends a mutating request that is safe to repeat, and waits for as long as the replica works on it.
+    pub(crate) async fn long_change<M, T, F, R>(&self, request: M, call: F) -> Result<T, Error>
+    where
+        M: Clone,
+        F: Fn(Channel, Request<M>) -> R,
+        R: Future<Output = Result<Response<T>, Status>>,
+    {
+        match self.call(Persistence::CHANGE, request.clone(), &call).await {
+            // A replica may have failed midway, after the time for retries had passed.
+            Err(Error::Status(status)) if matches!(status.code(), Code::Unknown | Code::Unavailable) => {
+                self.call(Persistence::CHANGE, request, call).await.map_err(|error| match error {
+                    Error::Status(again) if again.code() == Code::Unavailable => Error::Status(status),
+                    error => error,
+                })
+            }
+            result => result,
+        }
+    }
+
     async fn call<M, T, F, R>(&self, persistence: Persistence, request: M, call: F) -> Result<T, Error>
     where
         M: Clone,

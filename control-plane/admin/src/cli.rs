@@ -4,8 +4,9 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::app::{CommandContext, GlobalOptions};
 use crate::commands::{
-    administrator, api_token, audit, authority, certificate, cluster, completion, console, context, device,
-    message, node, password, policy, renewal, retained, session, setting, tenant, token, topic_map, watch,
+    administrator, api_token, audit, authority, certificate, cluster, completion, console, context, crl,
+    device, message, node, password, policy, renewal, retained, session, setting, tenant, token, topic_map,
+    watch,
 };
 use crate::error::{EXIT_CODES, Error};
 
@@ -46,6 +47,8 @@ pub enum TopLevelCommand {
     Device(device::DeviceCommand),
     #[command(subcommand, visible_alias = "cert")]
     Certificate(Box<certificate::CertificateCommand>),
+    #[command(subcommand)]
+    Crl(Box<crl::CrlCommand>),
     #[command(subcommand)]
     Renewal(renewal::RenewalCommand),
     #[command(subcommand)]
@@ -105,6 +108,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: TopLevelCommand) -> Resu
         TopLevelCommand::Tenant(command) => tenant::run(app, command).await,
         TopLevelCommand::Authority(command) => authority::run(app, command).await,
         TopLevelCommand::Device(command) => device::run(app, command).await,
+        TopLevelCommand::Crl(command) => crl::run(app, *command).await,
         TopLevelCommand::Certificate(command) => certificate::run(app, *command).await,
         TopLevelCommand::Renewal(command) => renewal::run(app, command).await,
         TopLevelCommand::Password(command) => password::run(app, *command).await,

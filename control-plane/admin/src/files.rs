@@ -5,7 +5,7 @@ use std::io::{self, Read, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use revoq_proto::{input, pem};
+use revoq_proto::{CRL_BYTES_MAX, input, pem};
 
 use crate::error::Error;
 
@@ -64,13 +64,22 @@ pub fn read_list(path: &Path) -> Result<String, Error> {
 /// # Errors
 /// As [`read`].
 pub fn read_large(path: &Path, mib_max: u64) -> Result<Vec<u8>, Error> {
+    read_limited(path, mib_max, "split the file")
+}
+
+/// Reads a CRL; `-` is standard input.
+pub(crate) fn read_crl(path: &Path) -> Result<Vec<u8>, Error> {
+    read_limited(path, CRL_BYTES_MAX as u64 >> 20, "use DER, or have the CA partition the CRL")
+}
+
+fn read_limited(path: &Path, mib_max: u64, remedy: &str) -> Result<Vec<u8>, Error> {
     let read = |source: &mut dyn Read| {
         let mut content = Vec::new();
         source.take((mib_max << 20) + 1).read_to_end(&mut content)?;
         if content.len() as u64 > mib_max << 20 {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("larger than {mib_max} MiB: split the file"),
+                format!("larger than {mib_max} MiB: {remedy}"),
             ));
         }
         Ok(content)

@@ -18,6 +18,7 @@ mod operation;
 mod stream;
 mod table;
 mod tenant;
+mod uploads;
 pub mod view;
 
 pub use backend::{AuditVerification, BrowserSession, WebBackend};
@@ -26,3 +27,4 @@ pub use error::{ApiError, ErrorCode, ErrorDetails, shortened};
 pub use operation::{AdminAction, Api, ApiFuture, Operations, Route, Scope};
 pub use stream::ResponseStream;
 pub use tenant::TenantField;
+pub use uploads::{UPLOAD_TIMEOUT, UPLOADS_MAX};

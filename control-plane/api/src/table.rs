@@ -141,6 +141,24 @@ macro_rules! for_each_operation {
                 rpc Revoke as BulkRevoke(BulkRevokeRequest) -> BulkRevokeResponse
                     [Operator, Tenant(tenant), POST "/revocations"] dry_run;
             }
+            Crls {
+                rpc Configure as ConfigureCrlSource(ConfigureCrlSourceRequest) -> CrlImportResponse
+                    [Administrator, Tenant(tenant), PUT "/crl-sources/{name}"] dry_run;
+                rpc Refresh as RefreshCrlSource(RefreshCrlSourceRequest) -> CrlImportResponse
+                    [Operator, Tenant(tenant), POST "/crl-sources/{name}/refresh"] dry_run;
+                rpc List as ListCrlSources(ListCrlSourcesRequest) -> ListCrlSourcesResponse
+                    [Auditor, Tenant(tenant), GET "/crl-sources"];
+                rpc Reset as ResetCrlSource(CrlSourceName) -> ChangeResponse
+                    [Administrator, Tenant(tenant), POST "/crl-sources/{name}/reset"];
+                rpc Remove as RemoveCrlSource(CrlSourceName) -> ChangeResponse
+                    [Administrator, Tenant(tenant), DELETE "/crl-sources/{name}"];
+                rpc SetDiscovery as SetCrlDiscovery(SetCrlDiscoveryRequest) -> ChangeResponse
+                    [Administrator, Tenant(tenant), PUT "/crl-discovery"];
+            }
+            CrlFiles {
+                rpc Import as ImportCrl(ImportCrlRequest) -> CrlImportResponse
+                    [Administrator, Tenant(tenant), PUT "/crl-sources/{name}/crl"] dry_run;
+            }
             Passwords {
                 rpc Set as SetPassword(SetPasswordRequest) -> SetPasswordResponse
                     [Operator, Tenant(tenant), POST "/passwords"];

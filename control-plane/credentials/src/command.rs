@@ -288,6 +288,16 @@ pub enum Operation {
     /// Changes a setting that only replicas read.
     #[n(110)]
     SetControlSetting(#[n(0)] ControlSettingChange),
+    /// Sets whether the leader creates CRL sources for the distribution points in a tenant's certificates.
+    #[n(111)]
+    SetCrlDiscovery {
+        /// The tenant.
+        #[n(0)]
+        tenant: TenantName,
+        /// Existing sources stay in either case.
+        #[n(1)]
+        enabled: bool,
+    },
     /// Changes a [quota setting](crate::settings::quota).
     #[n(49)]
     SetQuota {
@@ -754,6 +764,7 @@ impl Operation {
         match self {
             Operation::Initialize { .. } => "initialize",
             Operation::CreateTenant { .. } => "tenant.create",
+            Operation::SetCrlDiscovery { .. } => "crl.discovery",
             Operation::CreateAuthority { authority } if authority.sealed_key.is_none() => "authority.trust",
             Operation::CreateAuthority { .. } => "authority.create",
             Operation::CreateDevice { .. } => "device.create",
@@ -821,7 +832,9 @@ impl Operation {
     pub fn subject(&self) -> String {
         match self {
             Self::Initialize { cluster, .. } => format!("cluster {}", cluster.name),
-            Self::CreateTenant { name } => format!("tenant {name}"),
+            Self::CreateTenant { name } | Self::SetCrlDiscovery { tenant: name, .. } => {
+                format!("tenant {name}")
+            }
             Self::CreateAuthority { authority } => {
                 format!("authority {}/{}", authority.tenant, authority.name)
             }
@@ -908,6 +921,7 @@ impl Operation {
             | Operation::RevokeSerial { .. }
             | Operation::SetSetting { .. }
             | Operation::SetQuota { .. }
+            | Operation::SetCrlDiscovery { .. }
             | Operation::SetControlSetting(_)
             | Operation::WithholdPayloads { .. }
             | Operation::AddAdministrator { .. }
@@ -956,6 +970,7 @@ impl Operation {
             Operation::SetSetting { key, .. } => settings::feature(key),
             Operation::SetQuota { .. } => Some(Feature::Quotas),
             Operation::SetControlSetting(change) => change.feature(),
+            Operation::SetCrlDiscovery { .. } => Some(Feature::RevocationLists),
             Operation::WithholdPayloads { .. } => Some(Feature::WithheldPayloads),
             Operation::AddToken { .. } | Operation::Transition { selector: Selector::Token(_), .. } => {
                 Some(Feature::Login)

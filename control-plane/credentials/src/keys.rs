@@ -65,6 +65,7 @@
 //! | `dh` | | the pruning horizon |
 //! | `rp` | | progress of the migration to format 3 |
 //! | `se` | key | value |
+//! | `sd` | tenant | –; tenants that follow the CRL distribution points in their certificates |
 //! | `so` | key | the value of a [`ControlSetting`](crate::settings::control::ControlSetting) |
 //! | `qu` | tenant (empty: the cluster) | [`QuotaSettings`](crate::settings::quota::QuotaSettings) |
 //! | `fe` | feature | the revision since which the feature is in use |
@@ -555,6 +556,12 @@ pub(crate) fn setting(key: &str) -> Vec<u8> {
 
 pub(crate) fn control_setting(key: &str) -> Vec<u8> {
     RowKeyBuilder::of(b"so").text(key).end()
+}
+
+pub(crate) const CRL_DISCOVERY: [u8; 2] = *b"sd";
+
+pub(crate) fn crl_discovery(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&CRL_DISCOVERY).text(tenant).end()
 }
 
 pub(crate) const QUOTAS: [u8; 2] = *b"qu";

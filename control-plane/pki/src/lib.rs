@@ -5,6 +5,7 @@
 #![expect(missing_docs, reason = "internal to the control plane, so self-explanatory items have no comment")]
 
 mod accepted_secrets;
+pub mod crl;
 mod error;
 mod keyring;
 mod peer;

@@ -9,6 +9,7 @@
 //! | [`brokers`] | `BrokerNodes` | Queries and orders to broker nodes |
 //! | [`cluster`] | `Cluster` | Proposals, features, membership, bootstrap and backups |
 //! | [`expiry`] | `ExpiryMonitor` | Certificate expiry, and the renewal of the replica's own certificate |
+//! | [`crl_sources`] | `CrlLoader` | Downloads CRLs with the [`outbound`] client, and verifies them |
 //! | [`message_log`] | `MessageLogHost` | The second Raft group and its leader |
 //!
 //! [`plane`] creates the handles and starts their tasks.
@@ -20,6 +21,7 @@ pub mod brokers;
 pub mod clock;
 pub mod cluster;
 pub mod counts;
+pub mod crl_sources;
 mod error;
 pub mod expiry;
 pub mod fence;

@@ -12,6 +12,7 @@ use tonic::Status;
 use crate::brokers::BrokerNodes;
 use crate::cluster::{Cluster, keys, maintenance, membership, mesh, node_fencing, removal, stored_fences};
 use crate::counts::ReplicaCounters;
+use crate::crl_sources::{self, CrlLoader};
 use crate::error::{Error, STOPPED};
 use crate::expiry::ExpiryMonitor;
 use crate::fence::lease::run_leader_tasks;
@@ -48,6 +49,7 @@ pub struct ControlPlane {
     pub fencing: Arc<Fencing>,
     pub brokers: Arc<BrokerNodes>,
     pub cluster: Arc<Cluster>,
+    pub crls: CrlLoader,
     pub messages: Arc<MessageLogHost>,
     pub expiry: Arc<ExpiryMonitor>,
     pub tasks: Tasks,
@@ -108,6 +110,7 @@ impl ControlPlane {
         });
         let (removed, ended) = (CancellationToken::new(), CancellationToken::new());
         let plane = Arc::new(ControlPlane {
+            crls: CrlLoader::new(cluster.clone(), tasks.clone()),
             expiry: Arc::new(ExpiryMonitor::new(state.clone(), identity)),
             state,
             fencing,
@@ -145,6 +148,8 @@ impl ControlPlane {
         self.expiry.spawn_drivers(cluster.clone(), &self.tasks);
         tasks.spawn(stored_fences::run(cluster.clone(), stop()));
         tasks.spawn(cluster.clone().record_usage(stop()));
+        self.tasks.spawn(crl_sources::poller::run(self.crls.clone()));
+        self.tasks.spawn(crl_sources::discovery::run(cluster.clone()));
         let plane = Arc::clone(self);
         self.tasks.spawn(async move {
             // The broker nodes then fail over immediately.

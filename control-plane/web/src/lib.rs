@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use revoq_api::Api;
+use revoq_api::{Api, UPLOADS_MAX};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tower::{ServiceExt as _, service_fn};
 
@@ -18,7 +19,7 @@ use rest::RestState;
 /// Returns the routes of both. The console accepts the host names in `hosts` besides loopback ones, and ends
 /// its live updates at `shutdown`.
 pub fn router(api: Api, hosts: Arc<[String]>, shutdown: CancellationToken) -> Router {
-    let rest = rest::router(RestState { api: api.clone() });
+    let rest = rest::router(RestState { api: api.clone(), uploads: Arc::new(Semaphore::new(UPLOADS_MAX)) });
     let console =
         console::router(WebConsoleState { api, hosts, live_slots: LiveStreamSlots::default(), shutdown });
     let choose = service_fn(move |request: Request| {

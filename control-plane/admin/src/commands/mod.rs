@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod completion;
 pub mod console;
 pub mod context;
+pub mod crl;
 pub mod device;
 mod import;
 mod issue;

@@ -7,6 +7,7 @@ mod bulk;
 mod changes;
 mod cluster;
 mod credentials;
+mod crls;
 mod events;
 mod expiry;
 mod fence;
@@ -38,6 +39,7 @@ pub use credentials::{
     Authority, AuthorityCreated, Certificate, CredentialCheck, CredentialExplanation, Device, DeviceCreated,
     DeviceDetails, Tenant,
 };
+pub use crls::{CrlImport, CrlSource, CrlSourceList};
 pub use events::{AuditEntry, CredentialEvent};
 pub use expiry::CertificateExpiry;
 pub use fence::{Fence, FenceNodeProgress};

@@ -3,10 +3,12 @@
 use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
 use revoq_api::{Api, ResponseStream};
-use revoq_proto::{GRPC_MESSAGE_MAX, GRPC_PAGE_MAX, WATCH_REVISION, v1};
+use revoq_proto::{CRL_BYTES_MAX, GRPC_MESSAGE_MAX, GRPC_PAGE_MAX, WATCH_REVISION, v1};
 use revoq_replica::peers::caller;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
+
+use super::uploads::UploadService;
 
 pub(super) type GrpcStream<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -55,6 +57,12 @@ macro_rules! service {
 macro_rules! add_service {
     ($routes:ident, $api:ident, Backups) => {
         $routes
+    };
+    ($routes:ident, $api:ident, CrlFiles) => {
+        $routes.add_service(UploadService::new(
+            v1::crl_files_server::CrlFilesServer::new(AdminService($api.clone()))
+                .max_decoding_message_size(CRL_BYTES_MAX + GRPC_MESSAGE_MAX),
+        ))
     };
     ($routes:ident, $api:ident, Retained) => {
         add_service!($routes, $api, Retained, GRPC_PAGE_MAX)

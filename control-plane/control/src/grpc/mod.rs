@@ -9,6 +9,7 @@ mod join_tokens;
 mod node;
 mod placement;
 mod requirement;
+mod uploads;
 
 use std::future::ready;
 use std::io;

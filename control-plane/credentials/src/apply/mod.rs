@@ -19,6 +19,7 @@ mod audit_retention;
 mod batch;
 mod certificates;
 mod compromised;
+mod crl_discovery;
 mod crls;
 mod denials;
 mod drain;
@@ -159,6 +160,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         }
         WithholdPayloads { before } => settings::withhold_payloads(txn, before.as_deref()),
         SetControlSetting(change) => settings::set_control(txn, change),
+        SetCrlDiscovery { tenant, enabled } => crl_discovery::set(txn, tenant, *enabled),
         RecordUsage { used, time } => usage::record(txn, used, *time),
         CreateJoinToken { token } => nodes::create_token(txn, token),
         JoinNode { token, node } => nodes::join(txn, token, node),

@@ -468,6 +468,17 @@ pub fn audit(reader: &dyn Reader, after: u64, limit: usize) -> Result<Vec<AuditE
     rows.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
 }
 
+/// The tenants that follow the CRL distribution points in their certificates, unless they are revoked or deleted.
+pub fn crl_discovery_tenants(reader: &dyn Reader) -> Result<Vec<TenantName>, ReadError> {
+    let (from, to) = revoq_rows::prefix(keys::table(keys::CRL_DISCOVERY));
+    let mut names = Vec::new();
+    for (key, _) in reader.scan(&from, &to, usize::MAX)? {
+        let found = tenant(reader, &keys::tenant_of(&key)?)?;
+        names.extend(found.filter(|found| found.status.state < State::Revoked).map(|found| found.name));
+    }
+    Ok(names)
+}
+
 /// The value of a setting that only replicas read.
 pub fn control_setting(reader: &dyn Reader, setting: &ControlSetting) -> Result<String, ReadError> {
     Ok(row(reader, &keys::control_setting(setting.key))?.unwrap_or_else(|| setting.default.to_owned()))

@@ -17,6 +17,7 @@ mod clock;
 mod cluster;
 mod conflicts;
 mod control_settings;
+mod crls;
 mod devices;
 mod discarded_sessions;
 mod dispatch;
@@ -70,6 +71,7 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::BrokerNodes;
 use revoq_replica::cluster::Cluster;
+use revoq_replica::crl_sources::CrlLoader;
 use revoq_replica::expiry::ExpiryMonitor;
 use revoq_replica::fence::Fencing;
 use revoq_replica::message_log::MessageLogHost;
@@ -99,6 +101,7 @@ pub struct AdminOperations {
     pub(crate) fencing: Arc<Fencing>,
     pub(crate) cluster: Arc<Cluster>,
     brokers: Arc<BrokerNodes>,
+    crls: CrlLoader,
     messages: Arc<MessageLogHost>,
     expiry: Arc<ExpiryMonitor>,
     /// Cancelling this restarts the replica for a forced recovery.
@@ -129,6 +132,7 @@ impl AdminOperations {
             fencing: plane.fencing.clone(),
             cluster: plane.cluster.clone(),
             brokers: plane.brokers.clone(),
+            crls: plane.crls.clone(),
             messages: plane.messages.clone(),
             expiry: plane.expiry.clone(),
             ended: plane.ended.clone(),

@@ -1,5 +1,6 @@
 //! Counters for the watch streams and the limits.
 
+mod crls;
 mod message_log;
 
 use std::sync::atomic::AtomicU64;
@@ -67,6 +68,10 @@ pub enum LimitKind {
     Responses,
     /// Past states of the message log that were released to make room for others.
     RetainedStates,
+    /// CRLs that were too large.
+    CrlBytes,
+    /// Loads of CRLs that waited for others.
+    CrlLoads,
     /// CRL and OCSP connections that waited for a free slot.
     RevocationConnections,
     /// CRL and OCSP requests above the rate limit.
@@ -93,17 +98,19 @@ pub struct ReplicaCounters {
     pub messages: MessageLogMetrics,
     /// The size of the responses to reads of the message log that have not been sent yet.
     pub(crate) response_bytes: Gauge,
+    pub(crate) crls: crls::CrlMetrics,
 }
 
 impl ReplicaCounters {
     pub fn register(&self, registry: &mut Registry) {
-        let ReplicaCounters { snapshots, cut_off, limits, messages, response_bytes } = self;
+        let ReplicaCounters { snapshots, crls, cut_off, limits, messages, response_bytes } = self;
         registry.register(
             "messages_response_bytes",
             "Bytes of unsent responses to reads of the message log",
             response_bytes.clone(),
         );
         messages.register(registry);
+        crls.register(registry);
         registry.register("watch_snapshots", "Snapshots sent to broker nodes, by reason", snapshots.clone());
         registry.register(
             "watch_cut_off",
@@ -148,6 +155,8 @@ impl ReplicaCounters {
             LimitKind::Pages => "pages",
             LimitKind::Responses => "responses",
             LimitKind::RetainedStates => "retained_states",
+            LimitKind::CrlBytes => "crl_bytes",
+            LimitKind::CrlLoads => "crl_loads",
             LimitKind::RevocationConnections => "revocation_connections",
             LimitKind::RevocationRequests => "revocation_requests",
         };

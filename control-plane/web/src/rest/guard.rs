@@ -21,6 +21,7 @@ use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::{OpenApi, RefOr};
 
 use super::api_client::ApiClient;
+use super::crls::is_upload;
 use super::post::{IDEMPOTENCY_KEY, is_idempotent};
 use super::{Problem, RestState};
 
@@ -107,6 +108,9 @@ pub(super) async fn check(
     }
     if let Some(header) = dry_run_header(&parts.headers) {
         return Err(Problem::invalid_field(header, remedy));
+    }
+    if is_upload(path, &parts) {
+        return Ok(next.run(Request::from_parts(parts, body)).await);
     }
     let body = Bytes::from_request(Request::from_parts(parts.clone(), body), &()).await?;
     if let Some(field) = dry_run_field(&body) {

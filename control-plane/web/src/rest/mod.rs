@@ -13,6 +13,7 @@ mod backups;
 mod bulk;
 mod create;
 mod credentials;
+mod crls;
 mod etags;
 mod events;
 mod fences;
@@ -54,6 +55,7 @@ use axum::response::Response;
 use axum::routing::get;
 use axum::{Router, middleware};
 use revoq_api::Api;
+use tokio::sync::Semaphore;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -67,6 +69,8 @@ const BODY_BYTES_MAX: usize = 256 * 1024;
 #[derive(Clone)]
 pub(crate) struct RestState {
     pub(crate) api: Api,
+    /// Limits the large request bodies in memory.
+    pub(crate) uploads: Arc<Semaphore>,
 }
 
 /// Serves the listed handlers of each module, at the paths in their attributes.
@@ -86,6 +90,8 @@ fn routes() -> OpenApiRouter<RestState> {
         fences: fence;
         create: create_tenant, create_device, set_password, create_token;
         labels: set_labels;
+        crls: crl_sources, put_crl_source, import_crl, refresh_crl_source, reset_crl_source,
+            remove_crl_source, put_crl_discovery;
         bulk: import_certificates, bulk_revoke;
         issuing: request_authority, authority_requests, cancel_authority_request, complete_authority,
             published_crl;

@@ -31,6 +31,7 @@ pub(super) fn is_idempotent(path: &str) -> bool {
     [CreateJoinToken, RotateKey, DeclareNodeDead, DisconnectSessions, IssueAdministrator, Publish, Rebalance]
         .iter()
         .chain(&[AdminAction::ImportCertificates, AdminAction::BulkRevoke])
+        .chain(&[AdminAction::RefreshCrlSource, AdminAction::ResetCrlSource])
         .all(|action| action.path() != path)
 }
 
