@@ -842,8 +842,7 @@ impl Operation {
                 format!("device {tenant}/{name}")
             }
             Self::AddCertificate { certificate } | Self::RestoreCertificate { certificate, .. } => {
-                let NewCertificate { id, tenant, device, .. } = &**certificate;
-                format!("certificate {id} of device {tenant}/{device}")
+                certificate_subject(certificate.id, &certificate.tenant, &certificate.device)
             }
             Self::Transition { selector, .. } => selector.to_string(),
             Self::RevokeSerial { serial, .. } | Self::RevokeUnseenSerial { serial, .. } => serial.to_string(),
@@ -895,10 +894,7 @@ impl Operation {
             Self::Subordinate(step) => step.subject(),
             Self::PublishCrl(new) => format!("authority {}/{}", new.tenant, new.authority),
             Self::Renewal { command } => command.subject(),
-            Self::Recall { certificate } => {
-                let RecalledCertificate { id, tenant, device, .. } = &**certificate;
-                format!("certificate {id} of device {tenant}/{device}")
-            }
+            Self::Recall { certificate: of } => certificate_subject(of.id, &of.tenant, &of.device),
         }
     }
 
@@ -1059,4 +1055,8 @@ impl Operation {
             _ => None,
         }
     }
+}
+
+fn certificate_subject(id: CertificateId, tenant: &TenantName, device: &DeviceName) -> String {
+    format!("certificate {id} of device {tenant}/{device}")
 }
