@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # Debian leaves sbin out of a non-root user's PATH.
-export PATH=$PWD/target/nextest/bin:$PATH:/usr/sbin:/sbin
+export PATH=$PWD/target/nextest/bin:$PATH:/usr/sbin:/sbin:$PWD/target/vault/bin
 
 # skip TEXT…: reports what does not run, and why. tests/run repeats it in its summary.
 skip() {

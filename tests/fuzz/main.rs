@@ -109,6 +109,11 @@ fn fuzz(target: &FuzzTarget) {
 }
 
 #[test]
+fn crl() {
+    fuzz(&targets::CRL);
+}
+
+#[test]
 fn decode() {
     fuzz(&targets::DECODE);
 }
@@ -146,6 +151,7 @@ fn each_corpus_is_within_its_size_limit() {
         targets::MATCHING,
         targets::WIRE,
         targets::BULK_LIST,
+        targets::CRL,
         targets::SESSION,
     ];
     for target in all {

@@ -2,7 +2,8 @@
 
 use anyhow::Result;
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SerialNumber,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyIdMethod,
+    KeyPair, PKCS_ECDSA_P256_SHA256, RevocationReason, RevokedCertParams, SerialNumber, date_time_ymd,
 };
 use revoq_proto::pem;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -60,6 +61,41 @@ impl ExternalAuthority {
         let certificate = params.signed_by(&key, &self.issuer)?;
         let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?;
         Ok(LeafCertificate { chain: vec![certificate.der().clone()], key })
+    }
+
+    /// Signs a full CRL in DER, which lists serial numbers with their reasons and never becomes stale.
+    pub fn crl(
+        &self,
+        number: u64,
+        entries: impl IntoIterator<Item = (u64, RevocationReason)>,
+    ) -> Result<Vec<u8>> {
+        self.crl_with(number, entries, |_| {})
+    }
+
+    /// Signs a CRL whose parameters are adjusted by `change`.
+    pub fn crl_with(
+        &self,
+        number: u64,
+        entries: impl IntoIterator<Item = (u64, RevocationReason)>,
+        change: impl FnOnce(&mut CertificateRevocationListParams),
+    ) -> Result<Vec<u8>> {
+        let this_update = date_time_ymd(2020, 1, 1);
+        let entry = |(serial, reason)| RevokedCertParams {
+            serial_number: SerialNumber::from(serial),
+            revocation_time: this_update,
+            reason_code: Some(reason),
+            invalidity_date: None,
+        };
+        let mut params = CertificateRevocationListParams {
+            this_update,
+            next_update: date_time_ymd(4000, 1, 1),
+            crl_number: number.into(),
+            issuing_distribution_point: None,
+            revoked_certs: entries.into_iter().map(entry).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        change(&mut params);
+        Ok(params.signed_by(&self.issuer)?.der().to_vec())
     }
 
     /// The authority's own certificate in PEM format.

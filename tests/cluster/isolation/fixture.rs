@@ -40,6 +40,7 @@ pub(super) fn field<T>(value: impl Into<T>) -> T {
 pub(super) struct UniqueCredentials {
     pub(super) authority_pem: String,
     pub(super) leaf_pem: String,
+    pub(super) crl_pem: String,
     pub(super) token_text: String,
 }
 
@@ -47,7 +48,13 @@ impl UniqueCredentials {
     fn new(issuer: &str, token_text: &str) -> Result<UniqueCredentials> {
         let authority = ExternalAuthority::root(issuer)?;
         let leaf_pem = pem::encode_certificates(&authority.leaf("meter", 7)?.chain);
-        Ok(UniqueCredentials { authority_pem: authority.pem(), leaf_pem, token_text: token_text.to_owned() })
+        let crl_pem = pem::encode("X509 CRL", &authority.crl(1, [])?);
+        Ok(UniqueCredentials {
+            authority_pem: authority.pem(),
+            crl_pem,
+            leaf_pem,
+            token_text: token_text.to_owned(),
+        })
     }
 }
 
@@ -245,6 +252,7 @@ async fn state_of(observer: &Channel, tenant: &str) -> Result<String> {
         ListCertificatesResponse.certificates
     );
     add!("Passwords.List", message!(ListPasswordsRequest, tenant: tenant), ListPasswordsResponse.passwords);
+    add!("Crls.List", message!(ListCrlSourcesRequest, tenant: tenant), ListCrlSourcesResponse.sources);
     add!("Tokens.List", message!(ListTokensRequest, tenant: tenant), ListTokensResponse.tokens);
     add!("Policies.List", message!(ListPoliciesRequest, tenant: tenant), ListPoliciesResponse.policies);
     add!("TopicMaps.List", message!(ListTopicMapsRequest, tenant: tenant), ListTopicMapsResponse.maps);
@@ -285,13 +293,15 @@ async fn add_credentials(
     lab: &InProcessTestCluster,
     tenant: &str,
     mark: &str,
-    UniqueCredentials { authority_pem, leaf_pem, token_text }: &UniqueCredentials,
+    UniqueCredentials { authority_pem, leaf_pem, crl_pem, token_text }: &UniqueCredentials,
 ) -> Result<(v1::Certificate, String)> {
     call::<()>(lab, "Authorities.Create", message!(CreateAuthorityRequest, tenant: tenant, name: "factory"))
         .await?;
     let trust =
         message!(TrustAuthorityRequest, tenant: tenant, name: "plant", certificate: authority_pem.clone());
     call::<()>(lab, "Authorities.Trust", trust).await?;
+    let import = message!(ImportCrlRequest, tenant: tenant, name: "plant", crl: crl_pem.clone());
+    call::<()>(lab, "CrlFiles.Import", import).await?;
     let labels =
         vec![message!(Label, key: "site", value: "north"), message!(Label, key: "note", value: mark)];
     call::<()>(

@@ -12,6 +12,7 @@ use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 
 const PREFIX: &str = "/api/v1";
 const DECLARE_DEAD: &str = "POST /nodes/{node}/declare-dead";
+const REFRESH_CRL: &str = "POST /crl-sources/{name}/refresh";
 const ROUTER: &str = include_str!("../../../control-plane/web/src/rest/mod.rs");
 
 #[derive(Debug, PartialEq)]
@@ -31,6 +32,7 @@ fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
         reads(target),
         cluster_wide(),
         additions(target),
+        crls(target),
         renewals(),
         messages(),
         states(target),
@@ -98,6 +100,19 @@ fn reads(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
         ("GET /retained", OwnOnly, ""),
     ];
     all.into_iter().map(|(name, expect, argument)| (name, expect, argument.to_owned(), Value::Null)).collect()
+}
+
+fn crls(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
+    let all = [
+        ("PUT /crl-sources/{name}/crl", OwnOnly, json!(of.credentials.crl_pem)),
+        ("PUT /crl-sources/{name}", OwnOnly, json!({"interval": "1m"})),
+        (REFRESH_CRL, Harmless, Value::Null),
+        ("GET /crl-sources", OwnOnly, Value::Null),
+        ("POST /crl-sources/{name}/reset", OwnOnly, Value::Null),
+        ("DELETE /crl-sources/{name}", OwnOnly, Value::Null),
+        ("PUT /crl-discovery", OwnOnly, json!({"enabled": true})),
+    ];
+    all.into_iter().map(|(name, expect, body)| (name, expect, "plant".to_owned(), body)).collect()
 }
 
 fn cluster_wide() -> Vec<RouteTableRow> {
@@ -289,6 +304,8 @@ async fn every_route_honours_or_refuses_a_dry_run() -> Result<()> {
     let mut supported = documented(&client, has_dry_run).await?;
     // This dry run is rejected, because the node is running.
     supported.remove(DECLARE_DEAD);
+    // The source has no URL.
+    supported.remove(REFRESH_CRL);
     let before = fixture.whole_state().await?;
     for mut case in
         table(&fixture.acme_target(), ACME).into_iter().filter(|case| !case.name.starts_with("GET"))

@@ -79,6 +79,7 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
         administrators(target),
         certificates(target, csr),
         logins(target),
+        crls(target),
         renewals(target),
         issuing(target),
         policies(target),
@@ -110,6 +111,20 @@ fn renewals(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
             message!(DeleteEnrolmentTokenRequest, tenant: tenant, device: "pump"),
         ),
         rpc("Renewals.Disable", OwnOnly, message!(RenewalTenant, tenant: tenant)),
+    ]
+}
+
+fn crls(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
+    let (name, crl) = ("plant", of.credentials.crl_pem.clone());
+    let configure = message!(ConfigureCrlSourceRequest, tenant: tenant, name: name, interval_ms: 60_000_u64);
+    vec![
+        rpc("CrlFiles.Import", OwnOnly, message!(ImportCrlRequest, tenant: tenant, name: "new", crl: crl)),
+        rpc("Crls.Configure", OwnOnly, configure),
+        rpc("Crls.Refresh", Harmless, message!(RefreshCrlSourceRequest, tenant: tenant, name: name)),
+        rpc("Crls.List", OwnOnly, message!(ListCrlSourcesRequest, tenant: tenant)),
+        rpc("Crls.Reset", OwnOnly, message!(CrlSourceName, tenant: tenant, name: name)),
+        rpc("Crls.Remove", OwnOnly, message!(CrlSourceName, tenant: tenant, name: name)),
+        rpc("Crls.SetDiscovery", OwnOnly, message!(SetCrlDiscoveryRequest, tenant: tenant, enabled: true)),
     ]
 }
 

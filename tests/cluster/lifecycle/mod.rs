@@ -2,6 +2,7 @@
 
 mod audit_retention;
 mod bulk;
+mod crls;
 mod expiry;
 mod publish;
 mod renew;

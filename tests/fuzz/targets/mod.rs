@@ -4,6 +4,7 @@
 //! produced. Both libFuzzer (`bin/`) and the `fuzz` test run the same functions.
 
 mod bulk_list;
+mod crl;
 mod decode;
 mod input;
 mod matching;
@@ -33,3 +34,5 @@ pub(crate) const WIRE: FuzzTarget = FuzzTarget { name: "wire", run: wire::run };
 pub(crate) const BULK_LIST: FuzzTarget = FuzzTarget { name: "bulk_list", run: bulk_list::run };
 /// Runs a session with an arbitrary client and an arbitrary driver.
 pub(crate) const SESSION: FuzzTarget = FuzzTarget { name: "session", run: session::run };
+/// Reads arbitrary bytes as a certificate revocation list.
+pub(crate) const CRL: FuzzTarget = FuzzTarget { name: "crl", run: crl::run };
