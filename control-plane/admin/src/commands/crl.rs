@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use revoq_credentials::CrlSourceName;
 use revoq_proto::v1::crl_files_client::CrlFilesClient;
 use revoq_proto::v1::crls_client::CrlsClient;
-use revoq_proto::{CRL_BYTES_MAX, pem, v1};
+use revoq_proto::{pem, v1};
 
 use crate::api::rpc;
 use crate::app::CommandContext;
@@ -193,8 +193,7 @@ async fn import(app: &mut CommandContext<'_>, tenant: String, arguments: ImportC
     let request = v1::ImportCrlRequest {
         tenant,
         name: target.name.to_string(),
-        crl: files::read_large(&file, CRL_BYTES_MAX as u64, "use DER, or have the CA partition the CRL")?
-            .into(),
+        crl: files::read_crl(&file)?.into(),
         issuer: issuer.read()?.into(),
         dry_run: target.dry_run,
     };

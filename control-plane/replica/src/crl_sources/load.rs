@@ -246,7 +246,7 @@ impl CrlLoader {
     }
 
     async fn acquire(&self, permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-        self.cluster.state.counts.limit(LimitKind::CrlLoads, usize::from(permits.available_permits() == 0));
+        self.cluster.state.counts.crls.waits.inc_by(u64::from(permits.available_permits() == 0));
         Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed")
     }
 }

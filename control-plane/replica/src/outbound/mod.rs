@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use reqwest::header::LOCATION;
 use reqwest::{Certificate, Client, Response, StatusCode, Url, redirect};
+use revoq_credentials::limits::URL_BYTES_MAX;
 use tokio::net::lookup_host;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 pub use allow_list::AllowList;
 
-pub const URL_BYTES_MAX: usize = 1_024;
 const REDIRECTS_MAX: usize = 5;
 /// The limit for connecting, and for each wait for data.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
