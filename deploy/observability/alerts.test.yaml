@@ -247,6 +247,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="RevoqCannotPublishRevocations", severity="warning", instance="a"}', value: 1}
 
+  - name: a CRL fails, becomes stale and locks devices out
+    interval: 1m
+    input_series:
+      - {series: 'revoq_control_crl_problems{problem="failing"}', values: 1x30}
+      - {series: 'revoq_control_crl_problems{problem="stale"}', values: 1x30}
+      - {series: 'revoq_control_crl_problems{problem="locked_out"}', values: 0x20 1x10}
+    promql_expr_test:
+      - {expr: &crls 'count(ALERTS{alertname=~"RevoqCrl.*", alertstate="firing"})', eval_time: 9m}
+      - {expr: *crls, eval_time: 11m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: *crls, eval_time: 16m, exp_samples: [{labels: '{}', value: 2}]}
+      - {expr: *crls, eval_time: 25m, exp_samples: [{labels: '{}', value: 3}]}
+
   - name: renewals keep failing
     interval: 1m
     input_series:

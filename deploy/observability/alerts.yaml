@@ -223,6 +223,33 @@ groups:
           description: "Other servers may reject valid devices or accept revoked ones. `revoqctl authority crl` shows why."
           runbook: docs/operations/monitoring.md#revoqcannotpublishrevocations
 
+      - alert: RevoqCrlIsFailing
+        expr: max(revoq_control_crl_problems{problem=~"failing|incomplete"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A CRL cannot be downloaded or imported. New revocations are not enforced."
+          description: "`revoqctl crl status` shows a tenant's sources and their errors."
+          runbook: docs/operations/monitoring.md#revoqcrlisfailing
+
+      - alert: RevoqCrlIsStale
+        expr: max(revoq_control_crl_problems{problem="stale"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A followed CRL is past its nextUpdate."
+          description: "`revoqctl crl status` shows a tenant's sources and their errors."
+          runbook: docs/operations/monitoring.md#revoqcrlisstale
+
+      - alert: RevoqCrlBlocksDevices
+        expr: max(revoq_control_crl_problems{problem=~"locked_out|awaiting_reload"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "All devices of a CA are suspended until its current CRL is imported."
+          description: "`revoqctl crl status` shows a tenant's sources and their errors."
+          runbook: docs/operations/monitoring.md#revoqcrlblocksdevices
+
       - alert: RevoqRenewalsFail
         expr: >-
           sum(increase(revoq_broker_renewals_total{result=~"denied|unavailable"}[1h]))

@@ -254,7 +254,11 @@ async fn send(
     };
     let query =
         [&tenant, filter, extra].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("&");
-    let body = if request.body.is_null() { String::new() } else { request.body.to_string() };
+    let body = match &request.body {
+        Value::Null => String::new(),
+        Value::String(file) => file.clone(),
+        body => body.to_string(),
+    };
     client.send(method, &format!("{PREFIX}{path}?{query}"), &body).await
 }
 

@@ -70,8 +70,6 @@ pub enum LimitKind {
     RetainedStates,
     /// CRLs that were too large.
     CrlBytes,
-    /// Loads of CRLs that waited for others.
-    CrlLoads,
     /// CRL and OCSP connections that waited for a free slot.
     RevocationConnections,
     /// CRL and OCSP requests above the rate limit.
@@ -156,7 +154,6 @@ impl ReplicaCounters {
             LimitKind::Responses => "responses",
             LimitKind::RetainedStates => "retained_states",
             LimitKind::CrlBytes => "crl_bytes",
-            LimitKind::CrlLoads => "crl_loads",
             LimitKind::RevocationConnections => "revocation_connections",
             LimitKind::RevocationRequests => "revocation_requests",
         };
