@@ -117,12 +117,12 @@ impl ExpiryMonitor {
 
     async fn keep_refreshing(self: Arc<Self>) {
         loop {
-            let counts = self.state.stale_read().ok().and_then(|reader| query::counts(&reader).ok());
-            let rows = counts.map_or(0, |counts| counts.authorities + counts.administrators + counts.nodes);
-            sleep(interval(pause(rows))).await;
             if let Err(error) = self.refresh().await {
                 debug!(%error, "cannot summarize certificate expiry; retrying");
             }
+            let counts = self.state.stale_read().ok().and_then(|reader| query::counts(&reader).ok());
+            let rows = counts.map_or(0, |counts| counts.authorities + counts.administrators + counts.nodes);
+            sleep(interval(pause(rows))).await;
         }
     }
 
