@@ -168,6 +168,6 @@ fn pruning_is_batched_and_keeps_the_chain() {
     assert_eq!(pruned, [1_000, last.number - 1_000, 0]);
     assert_eq!(plane.store.rows().filter(|(key, _)| key.starts_with(b"an")).count(), 2);
     let left = query::audit(&plane.store, 0, 10).expect("reads");
-    assert_eq!(audit::verify([&last].into_iter().chain(&left)), Ok(()));
+    assert_eq!(verify([&last].into_iter().chain(&left)), Ok(()));
     plane.run(Operation::PruneAudit { until: last.number + 9 }).expect_err("beyond the end");
 }
