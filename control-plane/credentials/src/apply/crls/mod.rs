@@ -1,0 +1,51 @@
+//! Applies the commands about [revocation lists](crate::crl).
+//!
+//! Entries and certificates can arrive in either order. [`entries`] matches new entries against the known
+//! certificates, and [`registrations`] matches new certificates against the stored entries. Both verify the
+//! signature of a certificate whose issuer name and serial number match, because a proposer cannot know
+//! about concurrent registrations.
+
+mod entries;
+mod registrations;
+mod sources;
+mod unseen;
+
+use super::OperationResult;
+use crate::crl::CrlStep;
+use crate::names::{CrlSourceName, TenantName};
+use crate::outcome::Error;
+use crate::query::crls::expect_source;
+use crate::transaction::CommandTransaction;
+pub(super) use entries::forget_certificate;
+pub(super) use registrations::{admit_authority, check_certificate, match_certificate};
+pub(super) use sources::{await_reload, remove_all_of_tenant};
+pub(super) use unseen::revoke_unseen;
+
+pub(super) fn step(
+    txn: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    name: &CrlSourceName,
+    step: &CrlStep,
+) -> Result<OperationResult, Error> {
+    let source = expect_source(txn, tenant, name);
+    let mut done = match step {
+        CrlStep::Configure { config } => sources::configure(txn, tenant, name, config)?,
+        CrlStep::Reset {} => sources::reset(txn, source?)?,
+        CrlStep::Remove {} => sources::remove(txn, source?)?,
+        CrlStep::RecordFailure { problem } => sources::record_failure(txn, source?, problem.as_deref())?,
+        CrlStep::Begin { header, entries } => sources::begin(txn, source?, header, *entries)?,
+        CrlStep::Write { begun, batch } => entries::write(txn, source?, *begun, batch)?,
+        CrlStep::Finish { begun, entries } => sources::finish(txn, source?, *begun, *entries)?,
+        CrlStep::UpdateLockout {} => sources::update_lockout(txn, source?)?,
+        CrlStep::Sweep { id } => entries::sweep(txn, *id)?,
+        CrlStep::Expect { version } => sources::expect(txn, source?, *version)?,
+        CrlStep::Recall { batch } => entries::recall(txn, source?, batch)?,
+    };
+    if let Some(first) = txn.entries.first_mut()
+        && let Some(record) = step.for_replay()
+    {
+        first.detail = format!("{}; record {}", first.detail, record.digest());
+    }
+    done.announce |= !txn.changes.is_empty();
+    Ok(done)
+}

@@ -1,0 +1,61 @@
+//! Serial numbers that are revoked in bulk before any certificate with them is known. Like the entries of a
+//! list, they stay in the control plane and prevent registration.
+
+use revoq_rows::{ReadError, Reader};
+
+use super::entries;
+use crate::apply::{check_length, check_limit};
+use crate::authority_path::RevokedSerial;
+use crate::keys;
+use crate::limits::{CERTIFICATE_BYTES_MAX, DISTINGUISHED_NAME_BYTES_MAX, UNSEEN_SERIALS_PER_TENANT_MAX};
+use crate::names::TenantName;
+use crate::outcome::Error;
+use crate::query::{self, crls, row};
+use crate::transaction::CommandTransaction;
+use crate::x509::{self, CertificateSummary};
+
+/// Stores a revocation, and returns whether it is new. Also revokes a leaf that was registered after the
+/// proposer looked for one.
+pub(in crate::apply) fn revoke_unseen(
+    transaction: &mut CommandTransaction<'_>,
+    revoked: &RevokedSerial,
+) -> Result<bool, Error> {
+    check_length("issuer", revoked.issuer.len(), DISTINGUISHED_NAME_BYTES_MAX)?;
+    check_length("issuer key", revoked.issuer_key.len(), CERTIFICATE_BYTES_MAX)?;
+    let (key, count_key) = (keys::unseen_serial(revoked), keys::unseen_serial_count(&revoked.tenant));
+    if transaction.exists(&key)? {
+        return Ok(false);
+    }
+    let count: u64 = row(transaction, &count_key)?.unwrap_or_default();
+    let remedy = "follow the authority's revocation list, or revoke the authority";
+    check_limit("unseen_serials_per_tenant_max", count, UNSEEN_SERIALS_PER_TENANT_MAX, remedy)?;
+    transaction.put(count_key, &(count + 1));
+    transaction.put(key, revoked);
+    for id in crls::candidates(transaction, &revoked.tenant, &revoked.issuer, &revoked.serial)? {
+        let der = query::certificate_der(transaction, &id)?;
+        if der.is_empty() || has_issuer_key(&der, revoked) {
+            entries::update_leaf(transaction, &id, Some(revoked.reason))?;
+        }
+    }
+    Ok(true)
+}
+
+/// The stored revocation that names a DER certificate.
+pub(super) fn revocation_of(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<Option<RevokedSerial>, ReadError> {
+    if reader.get(&keys::unseen_serial_count(tenant))?.is_none() {
+        return Ok(None);
+    }
+    let Some(CertificateSummary { issuer, serial: Some(serial), .. }) = CertificateSummary::of(der) else {
+        return Ok(None);
+    };
+    let mut found = crls::unseen_revocations(reader, tenant, &issuer, &serial)?.into_iter();
+    Ok(found.find(|revoked| has_issuer_key(der, revoked)))
+}
+
+fn has_issuer_key(der: &[u8], revoked: &RevokedSerial) -> bool {
+    revoked.issuer_key.is_empty() || x509::is_signed_with(der, &revoked.issuer_key)
+}
