@@ -10,8 +10,10 @@
 mod broker;
 mod clocks;
 mod cluster;
+mod list_issuer;
 mod pki;
 mod reference;
+mod reference_lifecycle;
 mod steps;
 
 use steps::ModelTestRun;
@@ -55,8 +57,11 @@ impl SeededRng {
 
 /// Runs one seed. The error holds the trace of steps and the first violation.
 fn run(seed: u64, reverted: Option<DisabledBugFix>) -> Result<(), String> {
-    let mut world = ModelTestRun::new(seed, reverted);
-    let result = (0..STEPS).try_for_each(|_| world.step());
+    run_steps(&mut ModelTestRun::new(seed, reverted), seed, STEPS)
+}
+
+fn run_steps(world: &mut ModelTestRun, seed: u64, steps: usize) -> Result<(), String> {
+    let result = (0..steps).try_for_each(|_| world.step());
     result.map_err(|violation| format!("{}\nseed {seed}: {violation}", world.trace().join("\n")))
 }
 
@@ -75,6 +80,25 @@ fn admission_matches_the_reference() {
     for seed in seeds() {
         run(seed, None).unwrap_or_else(|violation| panic!("{violation}"));
     }
+}
+
+#[test]
+fn admission_with_lists_and_renewals_matches_the_reference() {
+    let mut unreached = vec![
+        "Some(CertificateHold), changing 1",
+        "Some(KeyCompromise), changing 1",
+        "None, changing 1",
+        "a former leader's command is committed",
+        "is renewed",
+        "supersedes",
+    ];
+    // The other seeds start on an earlier release.
+    for seed in seeds().into_iter().filter(|seed| seed % 4 != 3) {
+        let mut world = ModelTestRun::new(seed, None).with_lifecycle();
+        run_steps(&mut world, seed, 2 * STEPS).unwrap_or_else(|violation| panic!("{violation}"));
+        unreached.retain(|event| !world.trace().iter().any(|line| line.contains(event)));
+    }
+    assert!(unreached.is_empty() || seeds().len() == 1, "no run reached {unreached:?}");
 }
 
 fn assert_found(reverted: DisabledBugFix, violation: &str) {

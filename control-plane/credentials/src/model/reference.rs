@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::pki::PKI;
+use super::reference_lifecycle::ReferenceLifecycle;
 use crate::ids::Millis;
 use crate::state::{RevocationReason, State, Status, Transition};
 
@@ -72,6 +73,7 @@ pub(super) struct ReferenceModel {
     pub(super) serials: Vec<ReferenceRevokedSerial>,
     /// By tenant and key.
     pub(super) compromised: BTreeSet<(usize, usize)>,
+    pub(super) lifecycle: ReferenceLifecycle,
 }
 
 impl ReferenceModel {
@@ -84,6 +86,7 @@ impl ReferenceModel {
             credentials: BTreeMap::new(),
             serials: Vec::new(),
             compromised: BTreeSet::new(),
+            lifecycle: ReferenceLifecycle::default(),
         }
     }
 
@@ -118,7 +121,9 @@ impl ReferenceModel {
                 revoked.tenant == owned.tenant && revoked.serial == made.parsed.serial && is_issuer
             })
         });
-        is_revoked.then_some("a serial number on its path is revoked")
+        is_revoked
+            .then_some("a serial number on its path is revoked")
+            .or_else(|| self.lifecycle_rejection(leaf))
     }
 
     /// The CAs above a leaf, up to the first one that was neither registered with it nor ever trusted.
@@ -183,6 +188,7 @@ impl ReferenceModel {
         if let (TransitionTarget::Device(tenant, device), Transition::Delete) = (target, transition) {
             self.devices.remove(&(tenant, device));
         }
+        self.follow_predecessors();
     }
 
     fn selects(&self, target: TransitionTarget, proof: ModelCredentialId) -> bool {

@@ -1,5 +1,9 @@
 //! The random steps of a run, and the comparison with the reference after each.
 
+mod list_rules;
+mod lists;
+mod renewals;
+
 use std::str::FromStr;
 
 use revoq_rows::MemoryStore;
@@ -32,6 +36,9 @@ pub(super) struct ModelTestRun {
     reference: ReferenceModel,
     /// False if the cluster may deny more than the reference model, because it started on an earlier release.
     is_exact: bool,
+    /// Whether half of the steps concern revocation lists and renewals.
+    has_lifecycle: bool,
+    lists: lists::ListActivity,
     trace: Vec<String>,
 }
 
@@ -76,6 +83,8 @@ impl ModelTestRun {
             before_restore: Vec::new(),
             reference: ReferenceModel::new(),
             is_exact: seed % 4 != 3 && reverted.is_none(),
+            has_lifecycle: false,
+            lists: lists::ListActivity::default(),
             trace: Vec::new(),
         };
         world.initialize();
@@ -118,6 +127,9 @@ impl ModelTestRun {
         self.cluster.time = if uses_wall { self.clocks.wall(replica) } else { self.clocks.stamp(replica) };
         // Most certificates go to one tenant, so that they exceed its limits.
         let tenant = usize::from(self.random.one_in(4));
+        if self.has_lifecycle && self.random.one_in(2) {
+            return self.lifecycle_step(tenant);
+        }
         match self.random.below(100) {
             0..10 => {
                 let (ca, has_first_use) = (self.random.below(FIRST_OWN_CA), self.random.one_in(2));
@@ -307,7 +319,10 @@ impl ModelTestRun {
         owner: (usize, usize),
         given: usize,
     ) -> CheckResult {
-        let id = new.id;
+        if self.reference.lifecycle.dropped.contains(&leaf) {
+            return Ok(());
+        }
+        let (id, is_first_use) = (new.id, new.taken.is_some());
         // The cluster may have added intermediates that were registered with other certificates.
         let companions = new.registration.iter().flat_map(|registration| &registration.companions);
         let heights =
@@ -320,6 +335,9 @@ impl ModelTestRun {
         self.cluster.write_links(plan::missing_links(&self.cluster.store, &id).expect(READ_SUCCEEDS));
         self.reference.add(ModelCredentialId::Leaf(leaf), owner, given, self.cluster.time);
         self.broker.sessions.remove(&ModelCredentialId::Leaf(leaf));
+        if is_first_use && self.reference.sources_on_path(leaf).iter().any(|(_, source)| !source.is_loaded) {
+            return Err(format!("leaf {leaf} was registered on first use before its list was loaded"));
+        }
         if self.is_exact && self.reference.compromised.contains(&(owner.0, PKI.leaves[leaf].key)) {
             return Err(format!("leaf {leaf} has a compromised key"));
         }
@@ -509,6 +527,8 @@ impl ModelTestRun {
         }
         self.trace.push(format!("restore the backup of step {}", self.backup.1.step));
         self.cluster.restore(&self.backup.0);
+        self.restore_lists();
+        self.cluster.events.clear();
         // Passwords and tokens that were set after the backup are lost.
         let is_lost = |proof: &ModelCredentialId, step| {
             !matches!(proof, ModelCredentialId::Leaf(_)) && step > self.backup.1.step
@@ -550,7 +570,10 @@ impl ModelTestRun {
             ModelCredentialId::Password(_) => Millis(u64::MAX),
         };
         let now = self.clocks.now().max(self.broker.view.horizon());
-        self.is_exact && now <= end && self.reference.rejection_reason(proof).is_none()
+        self.is_exact
+            && now <= end
+            && self.reference.rejection_reason(proof).is_none()
+            && !self.reference.may_be_listed(proof)
     }
 
     fn check_cut(&mut self, cut: &[ModelCredentialId]) -> CheckResult {
