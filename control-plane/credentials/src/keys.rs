@@ -55,6 +55,7 @@
 //! | `yr` | id | [`Succession`](crate::renewal::Succession) |
 //! | `ys` | id | the ids of the certificate's successors |
 //! | `ya` | tenant, authority | –; another authority has renewed a certificate below this one |
+//! | `yx` | tenant, SHA-256 of the issuer's DER, id | –; certificates with a successor from another issuer, until they are revoked with it |
 //! | `po` | tenant, policy | [`Policy`](crate::Policy) |
 //! | `px` | tenant, attachment, policy | attachment and name of the policy |
 //! | `np` | tenant | the number of attachments |
@@ -721,6 +722,15 @@ pub(crate) fn succession(id: &CertificateId) -> Vec<u8> {
 
 pub(crate) fn successors(id: &CertificateId) -> Vec<u8> {
     RowKeyBuilder::of(b"ys").bytes(&id.0).end()
+}
+
+pub(crate) fn exchanged_in(tenant: Option<&TenantName>) -> Vec<u8> {
+    tenant.into_iter().fold(RowKeyBuilder::of(b"yx"), RowKeyBuilder::text).end()
+}
+
+/// Certificates of an issuer (DER) that have a successor from another issuer; the id follows.
+pub(crate) fn exchanged(tenant: &TenantName, issuer: &[u8]) -> Vec<u8> {
+    RowKeyBuilder(exchanged_in(Some(tenant))).bytes(&Sha256::digest(issuer)).end()
 }
 
 pub(crate) fn renewed_elsewhere(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
