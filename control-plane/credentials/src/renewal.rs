@@ -14,8 +14,8 @@ use crate::command::{NewCertificate, Operation};
 use crate::ids::{CertificateId, Fingerprint, Millis};
 use crate::names::{AuthorityName, DeviceName, TenantName};
 pub use crate::query::renewals::{
-    RenewalApplicant, applicant, has_successors_elsewhere, list_tokens, policy, succession, successors,
-    supersessions, token,
+    RenewalApplicant, applicant, has_successors_elsewhere, list_tokens, outlived_issuers, policy, succession,
+    successors, supersessions, token,
 };
 use crate::selector::Selector;
 use crate::settings::format_duration;

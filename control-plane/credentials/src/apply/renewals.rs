@@ -124,6 +124,9 @@ fn record_proof(
             transaction.put_index_entry(keys::renewed_elsewhere(&new.tenant, authority));
         }
     }
+    if predecessor.issuer != new.issuer && predecessor.issuer_text != predecessor.subject_text {
+        transaction.put_index_entry(successors::exchange_key(&predecessor));
+    }
     successors::link(transaction, &predecessor, id)
 }
 

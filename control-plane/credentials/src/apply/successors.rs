@@ -50,11 +50,12 @@ pub(super) fn follow(
             holds |= state == State::Suspended && !is_deleted;
             if state >= State::Revoked && reason != Some(RevocationReason::Superseded) {
                 revoke(transaction, *id, reason.unwrap_or_default())?;
+                transaction.delete(exchange_key(certificate));
             }
         }
         hold(transaction, *id, holds)?;
     }
-    if is_deleted { unlink(transaction, id) } else { Ok(()) }
+    if is_deleted { unlink(transaction, certificate) } else { Ok(()) }
 }
 
 /// The number of credentials, successors included, whose denial these changes concern.
@@ -64,6 +65,11 @@ pub(super) fn count_affected(changes: &[Change]) -> u64 {
         _ => None,
     });
     fingerprints.collect::<BTreeSet<_>>().len() as u64
+}
+
+/// The index entry of a certificate that has a successor from another issuer.
+pub(super) fn exchange_key(certificate: &Certificate) -> Vec<u8> {
+    keys::with_id(keys::exchanged(&certificate.tenant, &certificate.issuer), &certificate.id)
 }
 
 fn is_held(reader: &dyn Reader, id: &CertificateId) -> Result<bool, ReadError> {
@@ -116,10 +122,12 @@ fn update_denial(
 }
 
 /// Removes a deleted certificate from its chain. Its predecessor takes over its successors.
-fn unlink(transaction: &mut CommandTransaction<'_>, id: &CertificateId) -> Result<(), ReadError> {
+fn unlink(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
+    let id = &certificate.id;
     let (own, orphans) = (succession(transaction, id)?, successors(transaction, id)?);
     if !orphans.is_empty() {
         transaction.delete(keys::successors(id));
+        transaction.delete(exchange_key(certificate));
     }
     let Some(own) = own else {
         orphans.iter().for_each(|orphan| transaction.delete(keys::succession(orphan)));
@@ -132,6 +140,7 @@ fn unlink(transaction: &mut CommandTransaction<'_>, id: &CertificateId) -> Resul
     remaining.extend(orphans);
     if remaining.is_empty() {
         transaction.delete(keys::successors(&own.predecessor));
+        transaction.delete(exchange_key(&row_by_id(transaction, &own.predecessor)?));
     } else {
         transaction.put(keys::successors(&own.predecessor), &remaining);
     }

@@ -1,6 +1,7 @@
 //! Queries about renewal. The refusals here are frozen because `apply` writes them to the audit log.
 
 use crate::admission::AdmissionVerdict;
+use crate::authority_path::PathDenial;
 use crate::command::Operation;
 use crate::device_credential::DeviceCredential;
 use crate::ids::{CertificateId, Fingerprint, Millis};
@@ -10,6 +11,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, AdmissionEvaluator, expect_found, row, row_by_id};
 use crate::records::Certificate;
 use crate::renewal::{EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession};
+use crate::state::RevocationReason;
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::page::{self, Page, PageToken};
@@ -70,6 +72,28 @@ pub fn has_successors_elsewhere(
     authority: &AuthorityName,
 ) -> Result<bool, ReadError> {
     Ok(reader.get(&keys::renewed_elsewhere(tenant, authority))?.is_some())
+}
+
+/// Finds CAs that are revoked or on hold by serial number, although their certificates have successors from
+/// another issuer. Returns each one's tenant and name. Examines one certificate for each issuer name.
+pub fn outlived_issuers(
+    reader: &dyn Reader,
+    tenant: Option<&TenantName>,
+) -> Result<Vec<(TenantName, String)>, ReadError> {
+    const ISSUERS_MAX: usize = 1_000;
+    let (mut from, to) = revoq_rows::prefix(keys::exchanged_in(tenant));
+    let (mut admissions, mut found) = (AdmissionEvaluator::new(reader)?, Vec::new());
+    for _ in 0..ISSUERS_MAX {
+        let Some(sample) = query::rows_of_index(reader, (from, to.clone()), 1)?.pop() else { break };
+        (_, from) = revoq_rows::prefix(keys::exchanged(&sample.tenant, &sample.issuer));
+        let principal = admissions.principal(&DeviceCredential::Certificate(Box::new(sample.clone())))?;
+        let is_denied = match admissions.view().path_denial(&principal) {
+            Some(PathDenial::IssuerSerial(revoked)) => revoked.reason != RevocationReason::Superseded,
+            other => matches!(other, Some(PathDenial::Hold { lockout: None, .. })),
+        };
+        found.extend(is_denied.then_some((sample.tenant, sample.issuer_text)));
+    }
+    Ok(found)
 }
 
 /// The commands that are due because a certificate has authenticated. They supersede its predecessor, and

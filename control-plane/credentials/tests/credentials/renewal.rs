@@ -131,7 +131,7 @@ fn revocation_reaches_the_end_of_the_longest_chain_also_after_pruning() {
         plane.transition(Selector::Id(manufacturers.id), WITHDRAW).expect("revokes");
         assert_eq!(plane.state(&last), State::Revoked);
         plane.transition(device("pump"), Transition::Delete).expect("deletes");
-        assert!(!plane.store.rows().any(|(key, _)| key.starts_with(b"yr") || key.starts_with(b"ys")));
+        assert!(!plane.store.rows().any(|(key, _)| key.starts_with(b"y") && !key.starts_with(b"yp")));
     }
 }
 

@@ -2,7 +2,9 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::renewal::{self, RenewalCommand, RenewalPolicy};
-use revoq_credentials::{DeviceName, Fingerprint, Labels, Operation, Refusal, Selector, Transition, query};
+use revoq_credentials::{
+    DeviceName, Fingerprint, Labels, Operation, Refusal, Selector, TenantName, Transition, query,
+};
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
@@ -10,6 +12,7 @@ use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
 
 use super::tokens::random_text;
+use super::warnings::format_truncated_list;
 use super::{
     AdminOperations, DAY_MS, PageRequest, TTL_MAX_MS, YEAR_MS, changed, ensure_tenant_exists, pages, ttl,
 };
@@ -126,11 +129,21 @@ impl AdminOperations {
     }
 }
 
-/// Warns that denying an authority does not reach the successors that another authority issued.
+/// Warns of successors that a denial does not reach.
 pub(super) fn successors_warning(
     reader: &dyn Reader,
     operation: &Operation,
 ) -> Result<Option<String>, ReadError> {
+    if let Operation::Transition {
+        selector: Selector::IssuedBefore { tenant, .. },
+        transition: Transition::Suspend,
+        ..
+    } = operation
+    {
+        let text = "a superseded certificate cannot be suspended, so devices that have completed a renewal since \
+                    that time are not affected; suspend those devices, or revoke instead";
+        return Ok(renewal::policy(reader, tenant)?.map(|_| text.to_owned()));
+    }
     let Operation::Transition {
         selector: Selector::Authority { tenant, name },
         transition: Transition::Suspend | Transition::Revoke(_),
@@ -143,6 +156,23 @@ pub(super) fn successors_warning(
         format!(
             "devices have exchanged certificates of {name} for those of another authority, which stay valid; to \
              revoke them too, run `revoqctl certificate revoke --authority {name} --issued-before now`"
+        )
+    }))
+}
+
+/// Warns of successors that outlive a CA which a revocation list may have denied without any command.
+pub(super) fn status_warning(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+) -> Result<Option<String>, ReadError> {
+    let issuers = renewal::outlived_issuers(reader, scope)?;
+    let names =
+        format_truncated_list(issuers.iter().map(|(tenant, name)| format!("`{name}` in tenant {tenant}")));
+    Ok((!issuers.is_empty()).then(|| {
+        format!(
+            "devices have exchanged certificates of denied CAs for others that stay valid: {names}. To revoke \
+             those too, add each CA with `revoqctl authority trust` if it is not an authority yet, and run \
+             `revoqctl certificate revoke --authority NAME --issued-before now`"
         )
     }))
 }

@@ -134,3 +134,51 @@ async fn a_manufacturers_certificate_enrols_and_its_denials_reach_the_successor(
     est.lab.cluster.shutdown().await;
     Ok(())
 }
+
+/// A manufacturer's root, its intermediate and two devices, with CRLs for one device and the intermediate.
+const MANUFACTURER: &str = "
+for name in maker line pump valve; do pki --gen --type ecdsa --size 256 --outform pem > $name.key; done
+issue() { pki --issue --type priv --in $1.key --dn CN=$1 --cacert $2.pem --cakey $2.key $3 --outform pem > $1.pem; }
+revoke() { pki --signcrl --cacert $2.pem --cakey $2.key --reason $3 --cert $1.pem > $2.crl; }
+pki --self --ca --type priv --in maker.key --dn CN=maker --outform pem > maker.pem
+issue line maker --ca
+revoqctl authority trust maker --certificate maker.pem
+for name in pump valve; do
+  issue $name line
+  cat $name.pem line.pem > $name.chain
+  revoqctl certificate register $name $name.chain
+done
+revoke pump line affiliation-changed
+revoke line maker ca-compromise
+revoqctl renewal enable --accept-external
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crl_revokes_the_successor_of_a_leaf_and_reports_those_of_an_intermediate() -> Result<()> {
+    let est = EstCluster::start().await?;
+    est.shell(MANUFACTURER).await?;
+    let exchange = async |name: &str| {
+        let (key, csr) = new_csr()?;
+        let response =
+            est.post("simplereenroll", &csr, &format!("--cert {name}.pem --key {name}.key")).await?;
+        let session =
+            connect(&est.lab, &leaf(&response, &key)?).await?.context("the successor is rejected")?;
+        let old = est.shell(&format!("cat {name}.pem {name}.key")).await?;
+        wait_until_superseded(&est.lab, &leaf(&old, &old)?).await.map(|()| session)
+    };
+    let (pump, mut valve) = (exchange("pump").await?, exchange("valve").await?);
+    ctl(&est.lab, "crl import line line.crl --wait").await?;
+    pump.ended().await?;
+    let warns =
+        async || anyhow::Ok(est.lab.status(0).await?.warnings.concat().contains("`CN=line` in tenant"));
+    ensure!(!warns().await?);
+    ctl(&est.lab, "crl import maker maker.crl --wait").await?;
+    ensure!(warns().await?);
+    valve.ping().await?;
+    ctl(&est.lab, "authority trust line --certificate line.pem").await?;
+    ctl(&est.lab, "certificate revoke --authority line --issued-before now --yes --wait").await?;
+    valve.ended().await?;
+    ensure!(!warns().await?);
+    est.lab.cluster.shutdown().await;
+    Ok(())
+}

@@ -185,8 +185,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn renewals_are_limited_per_tenant_and_per_node() {
-        let (queue, mut in_flight) = (RenewalQueue::new(Counter::default()), Vec::new());
         let [one, other] = ["one", "other"].map(|name| name.parse::<TenantName>().expect("a name"));
+        let (queue, mut in_flight) = (RenewalQueue::new(Counter::default()), Vec::new());
         for tenant in [None, Some(&one)] {
             for _ in 0..IN_FLIGHT_PER_TENANT_MAX {
                 queue.run(tenant, ready(())).await.expect("the tenant has room");
