@@ -6,15 +6,15 @@ use anyhow::{Result, ensure};
 use prost::Message as _;
 use rcgen::{CertificateParams, KeyPair};
 use revoq_control::{KeyEncryptionKey, NodeKind, Seal as _};
-use revoq_credentials::Operation;
 use revoq_credentials::key_rotation::KeyRotationStep;
+use revoq_credentials::{Authority, Fingerprint, Millis, Operation, Selector, Status, Transition};
 use revoq_proto::v1::keys_client::KeysClient;
 use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::{pem, v1};
 use serde_json::json;
 
 use super::{RestClient, on_loopback};
-use crate::support::{TestCluster, until};
+use crate::support::{TENANT, TestCluster, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn api_tokens_and_idempotency_keys_outlast_a_rotation() -> Result<()> {
@@ -74,6 +74,66 @@ async fn a_join_offer_made_with_the_old_key_does_not_reveal_the_new_one() -> Res
             "{kind:?}"
         );
     }
+    replicas.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_finishes_an_interrupted_rotation() -> Result<()> {
+    let mut replicas = TestCluster::start(1).await?;
+    let der = CertificateParams::default().self_signed(&KeyPair::generate()?)?.der().to_vec();
+    let authority = Authority {
+        tenant: TENANT.parse()?,
+        name: "damaged".parse()?,
+        status: Status::ACTIVE,
+        fingerprint: Fingerprint::of(&der),
+        not_before: Millis(0),
+        not_after: revoq_credentials::x509::parse(&der)?.not_after,
+        der,
+        created: Millis(0),
+        sealed_key: Some(vec![1]),
+        first_use: None,
+        changed: None,
+        issuers: None,
+    };
+    let selector = Selector::Authority { tenant: authority.tenant.clone(), name: authority.name.clone() };
+    replicas.get(0).commit(Operation::CreateAuthority { authority }).await?;
+    let rotated = KeysClient::new(replicas.channel(0)?).rotate(v1::RotateKeyRequest {}).await?.into_inner();
+    ensure!(rotated.warnings.concat().contains("default/damaged cannot be decrypted"), "{rotated:?}");
+    replicas.stop().await;
+    replicas.restart().await?;
+    let held = async || -> Result<usize> {
+        let keys = KeysClient::new(replicas.channel(0)?).show(v1::ShowKeysRequest {}).await?.into_inner();
+        Ok(keys.replicas[0].inventory.as_ref().map_or(0, |inventory| inventory.keys.len()))
+    };
+    ensure!(held().await? == 2);
+    let delete = Operation::Transition { selector, transition: Transition::Delete, comment: String::new() };
+    replicas.get(0).commit(delete).await?;
+    until("the old key is erased", async || Ok((held().await? == 1).then_some(()))).await?;
+    replicas.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_with_only_the_old_key_suspends_but_cannot_sign() -> Result<()> {
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
+    let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
+    let (issue, file) = (json!({"device": "pump"}), replicas.data(0).join("key-encryption-key"));
+    client.post(0, "/api/v1/certificates", "first", &issue).await?;
+    let (old, token) = (std::fs::read(&file)?, client.token);
+    KeysClient::new(replicas.channel(0)?).rotate(v1::RotateKeyRequest {}).await?;
+    until("the old key is erased", async || {
+        Ok(std::fs::read(&file)?.windows(old.len()).all(|bytes| bytes != old).then_some(()))
+    })
+    .await?;
+    replicas.stop().await;
+    std::fs::write(&file, old)?;
+    replicas.restart().await?;
+    let client = RestClient { replicas: &replicas, token };
+    let (code, problem) = client.post(0, "/api/v1/certificates", "second", &issue).await?;
+    ensure!(code == 503 && problem.to_string().contains("start a replica that has it"), "{problem}");
+    let suspension = Some(json!({"state": "suspended"}));
+    ensure!(client.request(0, "PUT", "/api/v1/devices/pump/state", suspension).await?.0 == 200);
     replicas.stop().await;
     Ok(())
 }
