@@ -2,13 +2,14 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::subordinate::{AuthorityRequest, SubordinateOperation};
-use revoq_credentials::{AuthorityName, Millis, Operation, TenantName, query};
+use revoq_credentials::x509::CertificateSummary;
+use revoq_credentials::{Authority, AuthorityName, Millis, Operation, State, TenantName, query};
 use revoq_pki::signer::{AuthoritySubject, sealed_key};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_rows::Reader;
+use revoq_rows::{ReadError, Reader};
 
 use super::authorities::{parse_certificates, row};
 use super::{AdminOperations, changed, ensure_tenant_exists};
@@ -119,6 +120,29 @@ impl AdminOperations {
         let (authority, warnings) = (Some((&authority).into()), warning.into_iter().collect());
         Ok(v1::CreateAuthorityResponse { authority, revision, warnings, linked: 0 })
     }
+}
+
+/// Names the issuing authorities below an external one that is being denied, because its count omits their
+/// certificates. A caller that is bound to a tenant learns only of its own.
+pub(super) fn subordinate_warnings(
+    reader: &dyn Reader,
+    caller: &AuthenticatedCaller,
+    denied: &Authority,
+) -> Result<Vec<String>, ReadError> {
+    let identity = |der: &[u8]| CertificateSummary::of(der).map(|ca| (ca.subject, ca.public_key));
+    let (ca, mut warnings) = (identity(&denied.der), Vec::new());
+    for below in query::all_authorities(reader)? {
+        if below.state >= State::Revoked || below.chain().skip(1).all(|issuer| identity(issuer) != ca) {
+            continue;
+        }
+        let effect = match caller.bound_to() {
+            _ if below.tenant == denied.tenant => "this applies to all its certificates too",
+            None => "a denial never crosses tenants, so suspend or revoke it in its tenant",
+            Some(_) => continue,
+        };
+        warnings.push(format!("authority {}/{} issues below this one: {effect}", below.tenant, below.name));
+    }
+    Ok(warnings)
 }
 
 fn pending(request: AuthorityRequest) -> Result<v1::AuthoritySigningRequest, Error> {

@@ -59,7 +59,8 @@ async fn an_authority_issues_renews_and_is_denied_with_its_root() -> Result<()> 
 
     succeed(&lab, "revoqctl authority trust company --certificate root.pem").await?;
     client.ping().await?;
-    succeed(&lab, "revoqctl authority suspend company --yes --wait").await?;
+    let output = succeed(&lab, "revoqctl authority suspend company --yes --wait").await?;
+    ensure!(output.contains("authority default/factory issues below this one"), "{output}");
     client.ended().await?;
     ensure!(!is_accepted(&lab, &meter).await?);
     expect_status(&lab, 0, "pump", Some("certificateHold")).await?;
@@ -87,6 +88,10 @@ async fn an_authority_issues_renews_and_is_denied_with_its_root() -> Result<()> 
 async fn an_unusable_chain_is_rejected_with_its_cause() -> Result<()> {
     let lab = start(1).await?;
     prepare(&lab).await?;
+    succeed(&lab, "revoqctl tenant create rival").await?;
+    succeed(&lab, "revoqctl --tenant rival administrator issue olga --role administrator --out olga.toml")
+        .await?;
+    fail(&lab, &format!("{COMPLETE} --context ./olga.toml --tenant default"), "rival").await?;
     for (command, expected) in [
         ("complete factory factory.pem root.pem", "its issuer `CN=Policy` is missing"),
         ("complete factory policy.pem root.pem", "none is for this authority's key"),
