@@ -55,5 +55,6 @@ pub(super) fn warnings(
              being indexed: the count may be too low, and certificates in other tenants may be unreported"
         ));
     }
+    warnings.extend(super::authority_requests::subordinate_warnings(reader, permit.caller(), authority)?);
     Ok(warnings)
 }
