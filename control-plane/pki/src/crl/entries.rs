@@ -60,7 +60,7 @@ fn reason(extensions: &[u8]) -> Result<Option<RevocationReason>, CrlError> {
     match code.unwrap_or(&[0]) {
         [REMOVE_FROM_CRL] => Ok(None),
         // A certificate that is listed for an unknown reason is still revoked.
-        [code] => Ok(Some(revocation_reason(i32::from(*code)).unwrap_or_default())),
+        [code] => Ok(Some(revocation_reason("reasonCode", i32::from(*code)).unwrap_or_default())),
         _ => Err(CrlError::Malformed("reasonCode")),
     }
 }

@@ -69,7 +69,7 @@ async fn step(cluster: &Cluster, scans: &mut HashMap<TenantName, Scan>) -> Resul
         let mut scan = run_blocking(move || {
             let issuers = plan::known_issuers(&reader, &name)?;
             let mut scan =
-                previous.filter(|scan| scan.issuers == issuers).unwrap_or_else(|| Scan::new(issuers));
+                previous.filter(|scan| scan.issuers == issuers).unwrap_or_else(|| Scan::new(&issuers));
             scan.complete_at = scan.advance(&reader, &name, now)?.then(|| reader.applied());
             Ok(scan)
         })
@@ -84,11 +84,11 @@ async fn step(cluster: &Cluster, scans: &mut HashMap<TenantName, Scan>) -> Resul
 
 impl Scan {
     /// Starts with the CA certificates, whose distribution points cover the intermediates.
-    fn new(issuers: Vec<Vec<u8>>) -> Scan {
+    fn new(issuers: &[Vec<u8>]) -> Scan {
         let subjects = issuers.iter().map(|der| Some(CertificateSummary::of(der)?.subject)).collect();
         let (started, seen, found) = (Instant::now(), HashSet::new(), Vec::new());
         let mut scan = Scan {
-            issuers: issuers.clone(),
+            issuers: issuers.to_vec(),
             subjects,
             started,
             position: None,
@@ -96,7 +96,7 @@ impl Scan {
             seen,
             found,
         };
-        for der in &issuers {
+        for der in issuers {
             scan.examine(der);
         }
         scan

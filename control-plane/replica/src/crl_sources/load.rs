@@ -133,6 +133,8 @@ impl CrlLoader {
             Ok(file) => self.import(job, file, outcome).boxed().await,
             Err(error) => Err(Error::Precondition(error.to_string())),
         };
+        // The error is logged and audited, and a query may contain a token.
+        let url = url.split('?').next().unwrap_or_default();
         imported.map_err(|error| {
             if is_rejection(&error) { Error::Precondition(format!("{url}: {error}")) } else { error }
         })

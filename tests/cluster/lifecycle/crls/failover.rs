@@ -36,7 +36,7 @@ async fn an_upload_completes_after_the_leader_is_killed() -> Result<()> {
     let root = ExternalAuthority::root("Plant")?;
     trust(&fleet, "plant", &root.pem()).await?;
     write(&fleet, "ca.crl", large_crl(&root)?)?;
-    let (mut client, leader) = (session(&fleet, &root.leaf("pump", 7)?).await?, fleet.leader().await?);
+    let (client, leader) = (session(&fleet, &root.leaf("pump", 7)?).await?, fleet.leader().await?);
     let kill = async {
         client.ended().await?;
         fleet.replica_process(leader).kill().await
@@ -57,7 +57,7 @@ async fn a_new_leader_takes_over_polling_and_the_import() -> Result<()> {
     let (server, large) = (FileServer::start(&root.crl(1, [])?).await?, large_crl(&root)?);
     ctl(&lab, "setting set outbound_allow 127.0.0.1").await?;
     ctl(&lab, &format!("crl follow plant {} --interval 1s", server.url)).await?;
-    let mut client = session(&lab, &root.leaf("pump", 7)?).await?;
+    let client = session(&lab, &root.leaf("pump", 7)?).await?;
     let status = lab.status(0).await?;
     let leader = status.nodes.iter().position(|node| node.node == status.leader).context("a leader")?;
     server.publish(&large);

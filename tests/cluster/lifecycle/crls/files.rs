@@ -34,7 +34,7 @@ async fn holds_are_lifted_only_by_their_partition_and_revocations_never() -> Res
     let entries = [(1, CertificateHold), (2, KeyCompromise), (3, KeyCompromise)];
     let done = import(&lab, "north", &partition("north", 5, &entries)?).await?;
     ensure!(done["held"] == 1 && done["revoked"] == 1 && done["entries"] == 3, "{done}");
-    for mut client in sessions {
+    for client in sessions {
         client.ended().await?;
     }
     bystander.ping().await?;
@@ -70,7 +70,7 @@ async fn a_listed_intermediate_denies_everything_below_it() -> Result<()> {
     unseen.chain.push(line.chain[0].clone());
     trust(&lab, "plant", &root.pem()).await?;
     for (number, reason) in [(1, CertificateHold), (3, CaCompromise)] {
-        let mut client = session(&lab, &known).await?;
+        let client = session(&lab, &known).await?;
         ensure!(import(&lab, "plant", &root.crl(number, [(7, reason)])?).await?["issuers"] == 1);
         client.ended().await?;
         ensure!(connect(&lab, &known).await?.is_none() && connect(&lab, &unseen).await?.is_none());

@@ -89,7 +89,7 @@ async fn distribution_points_of_verified_certificates_are_followed_on_request() 
     };
     let unverified = leaf(&ExternalAuthority::root("Plant")?, 3, &[&format!("{}?unverified", server.url)])?;
     lab.register("unverified", &unverified.chain[0]).await?;
-    let mut client = session(&lab, &leaf(&root, 1, &[LDAP, &server.url])?).await?;
+    let client = session(&lab, &leaf(&root, 1, &[LDAP, &server.url])?).await?;
     ctl(&lab, "crl discovery on").await?;
     client.ended().await?;
 
