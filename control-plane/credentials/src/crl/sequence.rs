@@ -74,8 +74,14 @@ impl CrlSource {
     }
 
     pub(crate) fn begin(&mut self, pending: PendingImport) {
-        if self.is_newest(&pending.header) {
-            self.newest = Some(pending.header);
+        let header = pending.header;
+        if self.is_newest(&header) {
+            (self.newest, self.is_newest_tied) = (Some(header), false);
+        } else if self
+            .newest
+            .is_some_and(|newest| !header.is_older_than(&newest) && newest.digest != header.digest)
+        {
+            self.is_newest_tied = true;
         }
         self.pending = Some(pending);
     }
@@ -124,7 +130,9 @@ impl CrlSource {
 
     fn is_newest(&self, header: &CrlHeader) -> bool {
         (self.awaited.is_none() || self.ends_wait(header))
-            && self.newest.is_none_or(|newest| newest.digest == header.digest || newest.is_older_than(header))
+            && self.newest.is_none_or(|newest| {
+                (newest.digest == header.digest && !self.is_newest_tied) || newest.is_older_than(header)
+            })
     }
 
     fn precedes_delta(&self, header: &CrlHeader) -> bool {

@@ -99,6 +99,10 @@ pub struct CrlSource {
     /// The last deleted entry of a removed source. Continuing from it avoids scanning the store's tombstones.
     #[n(18)]
     pub(crate) swept: Option<ListedSerial>,
+    /// Whether another list is at least as new as `newest`, such as an unnumbered list of the same second. Then
+    /// neither may remove the other's entries.
+    #[n(19)]
+    pub(crate) is_newest_tied: bool,
 }
 
 impl CrlSource {

@@ -75,7 +75,7 @@ fn store(transaction: &mut CommandTransaction<'_>, source: Revision, entries: &[
 }
 
 /// Applies a batch to the known certificates. A batch that changes none has no audit entry and no event.
-fn enforce(
+pub(super) fn enforce(
     transaction: &mut CommandTransaction<'_>,
     mut source: CrlSource,
     batch: &CrlBatch,

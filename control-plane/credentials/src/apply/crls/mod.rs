@@ -41,11 +41,16 @@ pub(super) fn step(
         CrlStep::Expect { version } => sources::expect(txn, source?, *version)?,
         CrlStep::Recall { batch } => entries::recall(txn, source?, batch)?,
     };
+    note_record(txn, step);
+    done.announce |= !txn.changes.is_empty();
+    Ok(done)
+}
+
+/// Adds the digest of a step's record to the audit entry that will carry the record.
+fn note_record(txn: &mut CommandTransaction<'_>, step: &CrlStep) {
     if let Some(first) = txn.entries.first_mut()
         && let Some(record) = step.for_replay()
     {
         first.detail = format!("{}; record {}", first.detail, record.digest());
     }
-    done.announce |= !txn.changes.is_empty();
-    Ok(done)
 }

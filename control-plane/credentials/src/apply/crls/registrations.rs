@@ -3,8 +3,9 @@
 use revoq_rows::{ReadError, Reader};
 
 use super::{entries, sources, unseen};
-use crate::command::NewCertificate;
-use crate::crl::{CrlEntry, CrlSource, ListedSerial};
+use crate::apply::audit_entries;
+use crate::command::{Command, NewCertificate};
+use crate::crl::{CrlBatch, CrlEntry, CrlSource, CrlStep, ListedSerial};
 use crate::features::Feature;
 use crate::ids::CertificateId;
 use crate::names::TenantName;
@@ -52,18 +53,39 @@ fn check_first_use(reader: &dyn Reader, new: &NewCertificate) -> Result<(), Erro
     Ok(())
 }
 
-/// Refuses a listed authority. During a replay the entries may be outdated, so the authority is added and
-/// denied instead.
+/// Denies a listed external authority. Refusing it would leave the leaves that were registered without their
+/// chain allowed. A listed issuing authority is refused, except during a replay, when entries may be outdated.
 pub(in crate::apply) fn admit_authority(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
 ) -> Result<(), Error> {
-    let is_replaying = query::restored(transaction)?.is_some();
     for der in authority.chain() {
-        match is_replaying {
-            true => unaudited(transaction, |transaction| match_issuer(transaction, &authority.tenant, der))?,
-            false => check_unlisted(transaction, &authority.tenant, der, "this CA certificate")?,
+        if authority.sealed_key.is_some() && query::restored(transaction)?.is_none() {
+            check_unlisted(transaction, &authority.tenant, der, "this CA certificate")?;
         }
+        for (source, entry) in entries_for(transaction, &authority.tenant, der)? {
+            record_revocation(transaction, &source, entry)?;
+        }
+        unaudited(transaction, |transaction| match_issuer(transaction, &authority.tenant, der))?;
+    }
+    Ok(())
+}
+
+/// Revokes a CA certificate with audit entries of its own, so that a replay does not depend on the list.
+fn record_revocation(
+    transaction: &mut CommandTransaction<'_>,
+    source: &CrlSource,
+    entry: CrlEntry,
+) -> Result<(), Error> {
+    if entry.revocation().is_some() {
+        let outer = std::mem::take(&mut transaction.entries);
+        let batch = CrlBatch { entries: vec![entry], are_issuers: true };
+        entries::enforce(transaction, source.clone(), &batch)?;
+        let step = CrlStep::Recall { batch };
+        super::note_record(transaction, &step);
+        let command = Command::new("control-plane", transaction.time, step.on(&source.tenant, &source.name));
+        audit_entries::append(transaction, &command)?;
+        transaction.entries = outer;
     }
     Ok(())
 }

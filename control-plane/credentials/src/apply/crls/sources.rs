@@ -77,6 +77,7 @@ fn new_source(
         is_locked_out: false,
         held_issuers: Vec::new(),
         swept: None,
+        is_newest_tied: false,
     })
 }
 
