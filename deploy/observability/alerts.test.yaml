@@ -100,10 +100,10 @@ tests:
   - name: rotations are not completed
     interval: 4m
     input_series:
-      - {series: 'revoq_control_ready{instance="a"}', values: 1x361}
+      - {series: 'revoq_control_ready{instance="a"}', values: 1x61}
       - {series: 'revoq_control_key_missing{instance="a"}', values: 1x2}
       - {series: 'revoq_control_key_rotation_unfinished{instance="b"}', values: 1x2}
-      - {series: 'revoq_control_previous_secret_accepted{instance="a"}', values: 1x361}
+      - {series: 'revoq_control_previous_secret_accepted{instance="a"}', values: 1x61}
     promql_expr_test:
       - {expr: *firing, eval_time: 4m}
       - expr: *firing
@@ -112,7 +112,7 @@ tests:
           - {labels: '{alertname="RevoqKeyRotationIsStuck", severity="warning", instance="a"}', value: 1}
           - {labels: '{alertname="RevoqKeyRotationIsStuck", severity="warning", instance="b"}', value: 1}
       - expr: *firing
-        eval_time: 1d
+        eval_time: 4h
         exp_samples:
           - {labels: '{alertname="RevoqPreviousSecretIsAccepted", severity="warning", instance="a"}', value: 1}
 

@@ -54,7 +54,7 @@ groups:
 
       - alert: RevoqPreviousSecretIsAccepted
         expr: revoq_control_previous_secret_accepted == 1
-        for: 1d
+        for: 4h
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} still accepts a secret that was replaced."
