@@ -65,7 +65,7 @@ impl AdminOperations {
         if topic.starts_with(RESERVED_TOPIC_PREFIX) {
             return Err(Error::invalid("topic", topic, "only broker nodes may publish under $SYS").into());
         }
-        if topic.parse::<revoq_mqtt::Topic>().is_ok_and(|topic| topic.is_renewal()) {
+        if topic.parse::<Topic>().is_ok_and(|topic| topic.is_renewal()) {
             return Err(Error::invalid("topic", topic, "$revoq/certificate/ is reserved for renewal").into());
         }
         if payload.len() > PAYLOAD_BYTES_MAX {
