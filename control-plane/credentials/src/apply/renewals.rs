@@ -124,7 +124,10 @@ fn record_proof(
             transaction.put_index_entry(keys::renewed_elsewhere(&new.tenant, authority));
         }
     }
-    if predecessor.issuer != new.issuer && predecessor.issuer_text != predecessor.subject_text {
+    // The issuer of a certificate that was restored without its DER is a guess, which may change.
+    let has_known_ca = predecessor.issuer_text != predecessor.subject_text
+        && !query::certificate_der(transaction, &predecessor.id)?.is_empty();
+    if has_known_ca && predecessor.issuer != new.issuer {
         transaction.put_index_entry(successors::exchange_key(&predecessor));
     }
     successors::link(transaction, &predecessor, id)
