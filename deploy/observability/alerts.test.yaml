@@ -228,12 +228,12 @@ tests:
       - expr: *firing
         eval_time: 10m
         exp_samples:
-          - {labels: '{alertname="RevoqCertificatesExpireSoon", severity="warning", kind="server"}', value: 1}
+          - {labels: '{alertname="RevoqCertificatesExpireSoon", severity="warning"}', value: 1}
       - expr: *firing
         eval_time: 14m
         exp_samples:
-          - {labels: '{alertname="RevoqCertificatesExpireSoon", severity="warning", kind="server"}', value: 1}
-          - {labels: '{alertname="RevoqCertificateExpiryIsImminent", severity="critical", kind="server"}', value: 1}
+          - {labels: '{alertname="RevoqCertificatesExpireSoon", severity="warning"}', value: 1}
+          - {labels: '{alertname="RevoqCertificateExpiryIsImminent", severity="critical"}', value: 1}
 
   - name: OCSP requests keep failing
     interval: 15s
