@@ -55,9 +55,9 @@ async fn a_pruned_revocation_is_replayed_from_the_archive() -> Result<()> {
     ensure!(json(&fleet, "audit prune archive --older-than 1h").await?["pruned"] == 0);
     let old = json(&fleet, "audit verify archive").await?["last"].as_u64();
 
-    // A single replica follows a jump of less than five minutes.
     clock.set(250)?;
     until("the entries are old", Duration::from_secs(60), || async {
+        succeed(&fleet, "cluster accept-clock").await?;
         Ok((json(&fleet, &format!("{PRUNE} --dry-run")).await?["pruned"].as_u64() >= old).then_some(()))
     })
     .await?;
