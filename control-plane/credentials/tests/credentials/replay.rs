@@ -63,7 +63,7 @@ fn device(device: &str) -> Selector {
 #[test]
 fn bulk_batches_are_atomic_and_replayed_entry_by_entry() {
     let mut lost = TestControlPlane::new();
-    lost.run(Operation::Repair {}).expect("enables audit records");
+    lost.run_unchecked(Operation::Repair {}).expect("enables audit records");
     let backup = copy(&lost);
     let batch = |operations: &[Operation]| Operation::Batch {
         tenant: name("default"),
