@@ -40,7 +40,7 @@ impl Bundle {
             match block {
                 Ok(block) if block.label == pem::CERTIFICATE => self.add_der(location, block.der, findings),
                 Ok(block) if UNRELATED_LABELS.iter().any(|end| block.label.ends_with(end)) => {
-                    self.unrelated.push(location)
+                    self.unrelated.push(location);
                 }
                 Ok(block) => findings.reject(
                     location,

@@ -136,7 +136,7 @@ fn from_row(location: Location, certificate: &str, device: &str) -> Result<Liste
     let device = (!device.is_empty()).then(|| table::device(device)).transpose()?;
     let content = match STANDARD.decode(certificate.split_whitespace().collect::<String>()) {
         _ if certificate.is_empty() => return Err("the row has no certificate".to_owned()),
-        _ if certificate.contains("BEGIN ") => certificate.as_bytes().to_vec(),
+        _ if !pem::decode_each(certificate).is_empty() => certificate.as_bytes().to_vec(),
         Ok(der) if matches!(der[..], [0x30, 0x81..=0x84, ..]) => der,
         _ => input::read(&location.file.with_file_name("").join(certificate.replace('\\', "/")))
             .map_err(|error| format!("`{certificate:.40}` is not PEM, base64 or a readable file: {error}"))?,

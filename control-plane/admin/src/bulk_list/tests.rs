@@ -113,6 +113,7 @@ fn bundles_directories_and_tables_yield_leaves_with_their_intermediates() {
         ("leaf.crt", leaf.replace('\n', "\r\n"), (0, false)),
         ("table.txt", format!("device;certificate\npump;\"{leaf}{intermediate}\"\n"), (1, true)),
         ("paths.csv", "file,device\nleaf.crt,pump\n".to_owned(), (0, true)),
+        ("nbsp.csv", format!("certificate\n\"{}\"\n", leaf.replace(' ', "\u{a0}")), (0, false)),
         ("base64.csv", format!("certificate\n{base64}\n"), (0, false)),
         ("", String::new(), (1, false)),
     ] {

@@ -31,6 +31,11 @@ pub(super) fn apply(
         total.announce |= done.announce;
         audit_entries::append(transaction, &Command::new(&command.actor, command.time, operation.clone()))?;
     }
+    if !total.announce {
+        // A repeated request leaves a trace too. Only entries with the outcome `ok` are replayed.
+        let detail = format!("{} operations were already in effect", operations.len());
+        transaction.audit(command.operation.subject()).detail(detail).outcome = "unchanged".to_owned();
+    }
     denials::prune(transaction, PRUNE_MAX)?;
     total.announce |= !transaction.changes.is_empty();
     Ok(total)

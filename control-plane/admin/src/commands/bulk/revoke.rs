@@ -3,6 +3,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use clap::builder::Resettable;
 use revoq_credentials::limits::BULK_ENTRIES_MAX;
 use revoq_credentials::x509;
 use revoq_proto::v1;
@@ -22,13 +23,16 @@ use crate::error::Error;
 use crate::view::BulkRevocationResult;
 use crate::{files, parse};
 
+const ISSUER_HELP: &str = "The issuer's distinguished name, or its certificate file, which distinguishes \
+                           authorities with the same name; requires --serial or --from";
+
 type ListedTarget = (Location, RevocationTarget);
 
 /// The arguments of `certificate revoke`.
 #[derive(Debug, Args)]
 #[command(
     group = clap::ArgGroup::new("serials").args(["serial", "from"]),
-    mut_arg("issuer", |issuer| issuer.requires(clap::builder::Resettable::Reset).requires("serials"))
+    mut_arg("issuer", |issuer| issuer.requires(Resettable::Reset).requires("serials").help(ISSUER_HELP))
 )]
 pub struct RevokeCertificatesArgs {
     /// The target, unless a file lists the targets.
