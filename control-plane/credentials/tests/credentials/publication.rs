@@ -30,7 +30,7 @@ fn a_revocation_is_dated_from_the_start_of_its_denial() -> Result<(), Error> {
     let (mut plane, authority, [old, new]) = plane();
     plane.time = START.plus(DAY);
     plane.transition(Selector::Id(old.id), REVOKE)?;
-    plane.run(Operation::UseFeature { name: Feature::PublishedRevocation.to_string() })?;
+    plane.run_unchecked(Operation::UseFeature { name: Feature::PublishedRevocation.to_string() })?;
     let permanent_hold = Transition::Revoke(RevocationReason::CertificateHold);
     for (day, transition) in
         (2..).zip([Transition::Suspend, Transition::Reactivate, Transition::Suspend, permanent_hold])
@@ -67,7 +67,10 @@ fn a_crl_is_reissued_halfway_and_its_number_never_falls() -> Result<(), Error> {
     }
     let (mut plane, Authority { tenant, name: authority, .. }, _) = plane();
     let publish = Operation::PublishCrl(NewCrlEdition { tenant, authority, previous: None, edition: first });
-    assert_eq!((plane.run(publish.clone())?.changed, plane.run(publish)?.changed), (1, 0));
+    assert_eq!(
+        (plane.run_unchecked(publish.clone())?.changed, plane.run_unchecked(publish)?.changed),
+        (1, 0)
+    );
     Ok(())
 }
 
