@@ -418,6 +418,11 @@ fn dry_runs(target: &RequestTarget<'_>) -> Vec<RpcCase> {
             message!(DeleteRetainedRequest, tenant: tenant, filter: "#", dry_run: true),
         ),
         rpc("Cluster.AcceptClock", OwnOnly, message!(AcceptClockRequest, dry_run: true)),
+        rpc(
+            "AuditRetention.Prune",
+            OwnOnly,
+            message!(PruneAuditRequest, older_than_ms: 600_000_u64, exported_hash: vec![0_u8; 32], dry_run: true),
+        ),
         rpc("Nodes.Rebalance", OwnOnly, message!(RebalanceRequest, dry_run: true)),
         rpc("Settings.Rehearse", OwnOnly, message!(RehearseSettingRequest, key: "anonymous", value: "allow")),
     ];

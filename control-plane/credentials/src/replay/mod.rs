@@ -27,6 +27,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "activate",
     "audit.prune",
     "authority.link",
+    "cluster.accept-clock",
     "cluster.resize",
     "console.link",
     "console.sign-in",

@@ -30,7 +30,12 @@ pub(super) fn is_idempotent(path: &str) -> bool {
     };
     [CreateJoinToken, RotateKey, DeclareNodeDead, DisconnectSessions, IssueAdministrator, Publish, Rebalance]
         .iter()
-        .chain(&[AdminAction::ImportCertificates, AdminAction::BulkRevoke])
+        .chain(&[
+            AdminAction::ImportCertificates,
+            AdminAction::BulkRevoke,
+            AdminAction::ReissueAdministrator,
+            AdminAction::PruneAudit,
+        ])
         .chain(&[AdminAction::RefreshCrlSource, AdminAction::ResetCrlSource])
         .all(|action| action.path() != path)
 }

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_control::Config;
 use revoq_proto::secret::Secret;
 use revoq_proto::v1;
+use revoq_proto::v1::cluster_client::ClusterClient;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
@@ -97,11 +98,9 @@ async fn expiry_filters_the_certificates_and_exported_audit_entries_are_pruned()
     let (_, exported) = client.get(0, "/api/v1/audit?limit=3").await?;
     let request = json!({"older_than": "2m", "exported": 3, "exported_hash": exported["items"][2]["hash"]});
     replicas.get(0).clock().shift(150_000);
-    until("the exported entries are pruned", async || {
-        let (_, pruned) = client.request(0, "POST", "/api/v1/audit/prune", Some(request.clone())).await?;
-        Ok((pruned["first"] == 4).then_some(()))
-    })
-    .await?;
+    ClusterClient::new(replicas.channel(0)?).accept_clock(v1::AcceptClockRequest::default()).await?;
+    let (_, pruned) = client.request(0, "POST", "/api/v1/audit/prune", Some(request)).await?;
+    ensure!(pruned == json!({"pruned": 3, "remaining": 0, "first": 4}), "{pruned}");
     ensure!(client.get(0, "/api/v1/audit").await?.1["items"][0]["number"] == 4);
     replicas.stop().await;
     Ok(())
