@@ -427,6 +427,10 @@ fn dry_runs(target: &RequestTarget<'_>) -> Vec<RpcCase> {
         rpc("Settings.Rehearse", OwnOnly, message!(RehearseSettingRequest, key: "anonymous", value: "allow")),
     ];
     all.extend(bulk(target, true));
+    let crl = target.of.credentials.crl_pem.clone();
+    let import = message!(ImportCrlRequest, tenant: tenant, name: "new", crl: crl, dry_run: true);
+    let configure = message!(ConfigureCrlSourceRequest, tenant: tenant, name: "plant", interval_ms: 9_000_u64, dry_run: true);
+    all.extend([rpc("CrlFiles.Import", OwnOnly, import), rpc("Crls.Configure", OwnOnly, configure)]);
     for of in selectors(target).into_iter().chain([Selector::Tenant(tenant.to_owned())]) {
         let request = message!(TransitionRequest, selector: selector(of), transition: v1::Transition::Revoke, dry_run: true);
         all.push(rpc("Credentials.Transition", OwnOnly, request));
@@ -488,6 +492,8 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
     // A healthy cluster rejects these calls. `chaos::replacement` and `chaos::dead_nodes` cover their dry runs.
     dry.remove("Cluster.RecoverMessages");
     dry.remove("Nodes.DeclareDead");
+    // This needs a web server, so `lifecycle::crls` covers it.
+    dry.remove("Crls.Refresh");
     check_coverage(&table, &dry)?;
     let before = fixture.whole_state().await?;
     for IsolationCase { name, request, .. } in table {
