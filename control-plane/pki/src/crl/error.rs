@@ -10,7 +10,8 @@ pub enum CrlError {
     TooLarge,
     #[error("the content is not a CRL in DER or PEM; check the file or URL")]
     NotACrl,
-    #[error("{0}")]
+    /// The message is truncated, because it can name every block of the file.
+    #[error("{0:.300}")]
     Pem(String),
     #[error("the file contains {0} CRLs; split it, and import each CRL separately")]
     Several(usize),

@@ -43,7 +43,6 @@ async fn an_upload_completes_after_the_leader_is_killed() -> Result<()> {
     };
     let (done, ()) = tokio::try_join!(ctl(&fleet, "crl import plant ca.crl --wait --timeout 60s"), kill)?;
     ensure!(done["entries"] == entries() && done["fence"]["effective"] == true, "{done}");
-    println!("the last attempt: {done}");
     check_complete(&fleet, &root).await?;
     fleet.start_replica(leader).await?;
     fleet.wait_for_agreement(TIMEOUT).await.map(drop)

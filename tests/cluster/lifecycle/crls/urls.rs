@@ -28,7 +28,9 @@ async fn bad_lists_change_nothing_and_polling_recovers() -> Result<()> {
     fails(&lab, &follow, "outbound_allow").await?;
     fails(&lab, "setting set outbound_allow localhost", "not an IP address").await?;
     ctl(&lab, "setting set outbound_allow 127.0.0.1").await?;
-    ctl(&lab, &follow).await?;
+    ensure!(ctl(&lab, &follow.replace("--wait", "--dry-run")).await?["held"] == 1);
+    ensure!(ctl(&lab, &follow).await?["held"] == 1, "the dry run changed nothing");
+    ensure!(ctl(&lab, "crl refresh plant --dry-run").await?["entries"] == 1);
 
     // Each of these would lift the hold and revoke the other certificate.
     let entries = [(2, KeyCompromise)];
