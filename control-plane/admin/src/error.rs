@@ -90,7 +90,7 @@ pub enum Error {
     },
     /// The input of a bulk change has invalid entries. Nothing was changed.
     #[error("nothing was changed, because of these errors:{0}")]
-    BulkInput(crate::bulk_list::Findings),
+    BulkInput(String),
     /// A bulk change that failed before it was complete.
     #[error("at least {done} of {total} entries are committed; the next request failed: {source}")]
     BulkInterrupted {
