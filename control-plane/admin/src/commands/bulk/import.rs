@@ -64,7 +64,7 @@ pub(in crate::commands) async fn run(
             app.note(&format!("Skipped {location}: {reason}"));
         }
     }
-    require_no_errors(findings)?;
+    require_no_errors(&findings)?;
     if !dry_run {
         result = CertificatesImported::default();
         importer.send(&requests(&accepted), false).await?.iter().for_each(|response| result.add(response));

@@ -60,8 +60,8 @@ fn entry_at<T>(part: &[T], index: u32) -> Result<&T, Error> {
     part.get(index as usize).ok_or(Error::IncompleteResponse("a valid entry index"))
 }
 
-fn require_no_errors(findings: Findings) -> Result<(), Error> {
-    if findings.errors.is_empty() { Ok(()) } else { Err(Error::BulkInput(findings)) }
+fn require_no_errors(findings: &Findings) -> Result<(), Error> {
+    if findings.errors.is_empty() { Ok(()) } else { Err(Error::BulkInput(findings.to_string())) }
 }
 
 /// Prints a result. The change is committed even if waiting for its fence failed, so that error comes last.

@@ -81,7 +81,7 @@ pub(in crate::commands) async fn run(
     let check =
         v1::BulkRevokeRequest { dry_run: true, validate_only: !how.dry_run && !asks, ..template.clone() };
     let mut result = send(&api, &parts, &check, &mut findings).await?;
-    require_no_errors(findings)?;
+    require_no_errors(&findings)?;
     if asks {
         app.warn(&result.warnings);
         confirm_irreversible(app, result.summary().trim_end())?;
