@@ -2,6 +2,7 @@
 
 mod failover;
 mod files;
+mod restore;
 mod server;
 mod tools;
 mod urls;
