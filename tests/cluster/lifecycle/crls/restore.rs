@@ -1,0 +1,69 @@
+//! A restored cluster admits nobody below a source until it has the lost cluster's CRL again.
+
+use anyhow::{Result, ensure};
+use rcgen::RevocationReason::{CaCompromise, KeyCompromise};
+use revoq_credentials::Fingerprint;
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::{FleetConfig, LeafCertificate, ProcessFleet, until};
+
+use super::{TIMEOUT, connect, ctl, session, trust, write};
+use crate::backup::{run, succeed};
+
+async fn lose_and_restore(fleet: &ProcessFleet) -> Result<()> {
+    write(fleet, "audit.json", succeed(fleet, "audit list --all --output json").await?.out)?;
+    fleet.broker_process(0).terminate(TIMEOUT).await?;
+    fleet.replica_process(0).terminate(TIMEOUT).await?;
+    std::fs::remove_dir_all(fleet.data(0))?;
+    let backup = fleet.directory().join("old.backup").display().to_string();
+    fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &backup)]).await?;
+    let context = format!("--context {}", fleet.data(0).display());
+    until("the restored replica responds", TIMEOUT, || async {
+        let is_complete = fleet.data(0).join("node.toml").exists();
+        Ok((is_complete && run(fleet, &format!("{context} audit list")).await?.code == 0).then_some(()))
+    })
+    .await?;
+    succeed(fleet, &format!("{context} audit replay audit.json --finish")).await?;
+    fleet.start_broker_with(0, &[]).await?;
+    fleet.wait_ready().await
+}
+
+async fn check_rejected(fleet: &ProcessFleet, leaf: &LeafCertificate, finding: &str) -> Result<()> {
+    let why = run(fleet, &format!("certificate explain {}", Fingerprint::of(&leaf.chain[0]))).await?.out;
+    ensure!(why.contains("revocation list default/plant") && why.contains(finding), "{why}");
+    ensure!(connect(fleet, leaf).await?.is_none(), "accepted despite {why}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revocations_after_the_backup_stay_and_the_list_must_be_reloaded() -> Result<()> {
+    let config = FleetConfig {
+        replicas: 1,
+        brokers: 1,
+        settings: Vec::new(),
+        has_static_peers: true,
+        ..FleetConfig::default()
+    };
+    let fleet = ProcessFleet::start(config).await?;
+    let root = ExternalAuthority::root("Plant")?;
+    let line = root.intermediate_with("Line", |params| params.serial_number = Some(7.into()))?;
+    let (valid, revoked, mut below) = (root.leaf("a", 1)?, root.leaf("b", 2)?, line.leaf("c", 1)?);
+    below.chain.push(line.chain[0].clone());
+    write(&fleet, "1.crl", root.crl(1, [])?)?;
+    write(&fleet, "2.crl", root.crl(2, [(2, KeyCompromise), (7, CaCompromise)])?)?;
+    write(&fleet, "3.crl", root.crl(3, [])?)?;
+    trust(&fleet, "plant", &root.pem()).await?;
+    ctl(&fleet, "crl import plant 1.crl").await?;
+    succeed(&fleet, "cluster backup old.backup").await?;
+    for leaf in [&valid, &revoked, &below] {
+        session(&fleet, leaf).await?;
+    }
+    ctl(&fleet, "crl import plant 2.crl").await?;
+
+    lose_and_restore(&fleet).await?;
+    ctl(&fleet, "crl import plant 1.crl").await?;
+    check_rejected(&fleet, &valid, "not reloaded since the restore").await?;
+    ctl(&fleet, "crl import plant 3.crl").await?;
+    session(&fleet, &valid).await?;
+    check_rejected(&fleet, &revoked, "keyCompromise").await?;
+    check_rejected(&fleet, &below, "the CA certificate with serial 0x07").await
+}
