@@ -174,8 +174,19 @@ mod tests {
         for action in AdminAction::ALL {
             let (_, method) = action.name().split_once('.').expect("service and method");
             let reads = [
-                "List", "Show", "Explain", "Test", "Status", "Fence", "Watch", "Refused", "SignIn",
-                "Rehearse", "Root", "Queues",
+                "List",
+                "Show",
+                "Explain",
+                "Test",
+                "Status",
+                "Fence",
+                "Watch",
+                "Refused",
+                "SignIn",
+                "Rehearse",
+                "Root",
+                "Queues",
+                "ListTokens",
             ]
             .contains(&method);
             assert_eq!(action.role() == Role::Auditor, reads, "{action}");
