@@ -67,7 +67,7 @@ pub(super) async fn devices(
 }
 
 /// Get a device and its credentials.
-#[utoipa::path(get, path = AdminAction::ShowDevice.path(), params(("name" = String, Path), TenantParameter), responses((status = 200, body = DeviceDetails)))]
+#[utoipa::path(get, path = AdminAction::ShowDevice.path(), params(("name" = inline(DeviceText), Path), TenantParameter), responses((status = 200, body = DeviceDetails)))]
 pub(super) async fn device(
     ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
