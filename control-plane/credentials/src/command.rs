@@ -1,6 +1,8 @@
 //! Commands: the entries of the log. They carry every nondeterministic input: time, identifiers, keys and
 //! signatures.
 
+pub(crate) mod renewal;
+
 use std::fmt;
 
 use minicbor::{Decode, Encode};
@@ -26,7 +28,6 @@ use crate::records::{
     Administrator, AuditHead, Authority, Cluster, JoinToken, Node, NodeKind, Registration, SealedTicketKeys,
     Seat,
 };
-use crate::renewal::RenewalCommand;
 use crate::restored::{RecalledCertificate, ReplayProgress};
 use crate::selector::Selector;
 use crate::settings::control::{self, ControlSettingChange};
@@ -34,6 +35,7 @@ use crate::settings::{self, MESSAGE_ACCESS, MessageAccess, quota};
 use crate::sign_in::SignInStep;
 use crate::state::Transition;
 use crate::subordinate::SubordinateOperation;
+use renewal::RenewalCommand;
 
 /// The version of commands that this build proposes, and the highest that it applies.
 pub const COMMAND_VERSION: u16 = 1;
