@@ -1,6 +1,7 @@
 //! Applies the commands of [renewal](crate::renewal).
 
 use crate::command::NewCertificate;
+use crate::command::renewal::policy_text;
 use crate::ids::{CertificateId, Millis};
 use crate::keys;
 use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, DENIED_AFTER_EXPIRY_MS, PRUNE_MAX, UNUSED_SUCCESSORS_MAX};
@@ -9,7 +10,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query::renewals::is_denied;
 use crate::query::{self, expect_found, row};
 use crate::records::Certificate;
-use crate::renewal::{self, EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, policy_text};
+use crate::renewal::{self, EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof};
 use crate::selector::Selector;
 use crate::state::{RevocationReason, Transition};
 use crate::transaction::CommandTransaction;

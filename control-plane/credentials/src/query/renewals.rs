@@ -3,6 +3,7 @@
 use crate::admission::AdmissionVerdict;
 use crate::authority_path::PathDenial;
 use crate::command::Operation;
+use crate::command::renewal::{EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession};
 use crate::device_credential::DeviceCredential;
 use crate::ids::{CertificateId, Fingerprint, Millis};
 use crate::keys;
@@ -10,7 +11,6 @@ use crate::names::{AuthorityName, DeviceName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, AdmissionEvaluator, expect_found, row, row_by_id};
 use crate::records::Certificate;
-use crate::renewal::{EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession};
 use crate::state::RevocationReason;
 use revoq_rows::{ReadError, Reader, decode_row};
 
