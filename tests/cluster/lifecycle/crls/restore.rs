@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use rcgen::RevocationReason::{CaCompromise, KeyCompromise};
 use revoq_credentials::Fingerprint;
 use revoq_tests::external::ExternalAuthority;
+use revoq_tests::fleet::BROKER_SECRET;
 use revoq_tests::{FleetConfig, LeafCertificate, ProcessFleet, until};
 
 use super::{TIMEOUT, connect, ctl, session, trust, write};
@@ -23,7 +24,7 @@ async fn lose_and_restore(fleet: &ProcessFleet) -> Result<()> {
     })
     .await?;
     succeed(fleet, &format!("{context} audit replay audit.json --finish")).await?;
-    fleet.start_broker_with(0, &[]).await?;
+    fleet.start_broker_with(0, &[("REVOQ_BROKER_JOIN_SECRET", BROKER_SECRET)]).await?;
     fleet.wait_ready().await
 }
 
