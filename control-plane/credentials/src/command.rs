@@ -9,6 +9,7 @@ use minicbor::{Decode, Encode};
 
 use crate::authority_path::RevokedSerial;
 use crate::crl::{self, CrlStep};
+use crate::crl_edition::NewCrlEdition;
 use crate::expiry::ExpiryCommand;
 use crate::features::Feature;
 use crate::first_use::{FirstUse, Taken};
@@ -23,7 +24,6 @@ use crate::names::{
 use crate::node_fence::NodeFenceStep;
 use crate::password::Verifier;
 use crate::policy::{Attachment, Policy, TopicMap};
-use crate::publication::NewCrlEdition;
 use crate::records::{
     Administrator, AuditHead, Authority, Cluster, JoinToken, Node, NodeKind, Registration, SealedTicketKeys,
     Seat,

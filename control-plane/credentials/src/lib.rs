@@ -24,6 +24,7 @@ pub mod cluster_time;
 mod codec;
 pub mod command;
 pub mod crl;
+mod crl_edition;
 pub mod crl_import;
 mod denied_set;
 mod device_credential;

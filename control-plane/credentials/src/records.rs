@@ -168,6 +168,24 @@ pub struct AuthorityView {
     pub issuers: Option<IssuerChain>,
 }
 
+fn chain<'a>(own: &'a [u8], issuers: Option<&'a IssuerChain>) -> impl Iterator<Item = &'a [u8]> {
+    std::iter::once(own).chain(issuers.into_iter().flat_map(IssuerChain::iter))
+}
+
+impl Authority {
+    /// The authority's certificate followed by its [`issuers`](Authority::issuers), in DER.
+    pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
+        chain(&self.der, self.issuers.as_ref())
+    }
+}
+
+impl AuthorityView {
+    /// As [`Authority::chain`].
+    pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
+        chain(&self.der, self.issuers.as_ref())
+    }
+}
+
 impl From<&Authority> for AuthorityView {
     fn from(authority: &Authority) -> AuthorityView {
         AuthorityView {

@@ -1,7 +1,7 @@
 //! Subordinate authorities: issuing authorities whose certificate is signed by an external CA.
 //!
 //! The cluster generates the key and stores it in an [`AuthorityRequest`]. The signed chain turns the request
-//! into an [`Authority`], and a later chain for the same key renews it.
+//! into an [`Authority`](crate::Authority), and a later chain for the same key renews it.
 
 use std::fmt;
 
@@ -10,7 +10,6 @@ use minicbor::{Decode, Encode};
 
 use crate::ids::{Fingerprint, Millis};
 use crate::names::{AuthorityName, TenantName};
-use crate::records::{Authority, AuthorityView};
 
 /// The certificates above a subordinate authority, from its issuer to the root. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -27,24 +26,6 @@ impl IssuerChain {
     /// The certificates, in DER.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.0.iter().map(|der| der.as_slice())
-    }
-}
-
-fn chain<'a>(own: &'a [u8], issuers: Option<&'a IssuerChain>) -> impl Iterator<Item = &'a [u8]> {
-    std::iter::once(own).chain(issuers.into_iter().flat_map(IssuerChain::iter))
-}
-
-impl Authority {
-    /// The authority's certificate followed by its [`issuers`](Authority::issuers), in DER.
-    pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
-        chain(&self.der, self.issuers.as_ref())
-    }
-}
-
-impl AuthorityView {
-    /// As [`Authority::chain`].
-    pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
-        chain(&self.der, self.issuers.as_ref())
     }
 }
 

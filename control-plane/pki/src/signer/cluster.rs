@@ -125,12 +125,13 @@ impl ClusterAuthority {
     /// Issues a replica's next certificate, with the name and key of its current one (DER).
     pub fn renew_replica(&self, current: &[u8], now: Millis) -> Result<Vec<Vec<u8>>, Error> {
         let malformed = || Error::corrupt("the replica's certificate", "it is malformed");
-        let name = crate::PeerCertificate::read(current).ok_or_else(malformed)?.name;
         let (_, current) = x509_parser::parse_x509_certificate(current).map_err(|_| malformed())?;
+        let name = current.subject().iter_common_name().next();
+        let name = name.and_then(|name| name.as_str().ok()).ok_or_else(malformed)?;
         let public_key = PublicKey::accept("certificate", current.public_key())?;
         self.issue(ClusterCertificateRequest {
             role: ClusterRole::Replica,
-            name: &name,
+            name,
             public_key,
             now,
             ttl_ms: None,
