@@ -2,10 +2,13 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::{Buf as _, BufMut as _, Bytes};
+use prost::Message;
+use prost_types::FileDescriptorSet;
 use revoq_proto::TENANT_SCOPE;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -15,6 +18,17 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Each `Service.Method` whose response is a stream.
+static STREAMING_METHODS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let set = FileDescriptorSet::decode(revoq_proto::FILE_DESCRIPTOR_SET).expect("the descriptors decode");
+    let mut names = Vec::new();
+    for service in set.file.iter().flat_map(|file| &file.service) {
+        let streams = service.method.iter().filter(|method| method.server_streaming());
+        names.extend(streams.map(|method| format!("{}.{}", service.name(), method.name())));
+    }
+    names
+});
 
 /// A response, or an error with its text, and the request that caused it.
 pub(super) struct RawResponse {
@@ -43,8 +57,15 @@ pub(super) async fn grpc(
     let path = format!("/revoq.v1.{}", name.replace('.', "/")).parse()?;
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await?;
-    let first =
-        async { client.server_streaming(request, path, BytesCodec).await?.into_inner().message().await };
+    let first = async {
+        let mut response = client.server_streaming(request, path, BytesCodec).await?.into_inner();
+        let message = response.message().await?;
+        // Dropping a response before its trailers resets the stream, and h2 closes a connection with many resets.
+        if !STREAMING_METHODS.iter().any(|method| method == name) {
+            response.trailers().await?;
+        }
+        Ok::<_, Status>(message)
+    };
     let (is_ok, received) = match timeout(TIMEOUT, first).await.with_context(|| name.to_owned())? {
         Ok(message) => (true, message.unwrap_or_default().to_vec()),
         Err(status) => (false, format!("{:?}: {}", status.code(), status.message()).into_bytes()),
