@@ -17,7 +17,9 @@ use crate::log_cache::LogCache;
 use crate::log_size::LogSize;
 use crate::reader::{upper_bound, walk};
 use crate::store::{GroupStore, state_meta};
-use crate::types::{LogEntry, LogId, TypeConfig, Vote, decode, encode, io_error};
+use crate::types::{
+    LogEntry, LogId, TypeConfig, Vote, decode, encode, encode_with_entries, encoded_bytes_hint, io_error,
+};
 
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";
@@ -103,10 +105,11 @@ impl LogStore {
 
     fn add(&self, entries: impl IntoIterator<Item = LogEntry>) -> io::Result<()> {
         let family = self.store.log_family()?;
-        let mut batch = WriteBatch::default();
+        let entries = Vec::from_iter(entries);
+        let mut batch = WriteBatch::with_capacity_bytes(encoded_bytes_hint(&entries));
         let mut added = Vec::new();
         for entry in entries {
-            let row = encode(&entry)?;
+            let row = encode_with_entries(&entry, std::slice::from_ref(&entry))?;
             batch.put_cf(&family, key(entry.log_id.index), &row);
             added.push((entry, row.len()));
         }

@@ -29,7 +29,7 @@ use crate::config::{APPEND_RATE_MIN, APPEND_TIMEOUT};
 use crate::log_size::LogSize;
 use crate::snapshot::{self, Snapshot, SnapshotData, SnapshotTransfers};
 use crate::store::GroupStore;
-use crate::types::{TypeConfig, Vote, decode, encode};
+use crate::types::{TypeConfig, Vote, decode, encode, encode_with_entries};
 
 /// The delay before another snapshot is sent to a replica that had no space for the last one.
 const REFUSAL_DELAY: Duration = Duration::from_secs(10);
@@ -203,7 +203,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let reason = "the entries are about to be purged, so the replica needs a snapshot";
             return Err(NetworkError::new(&io::Error::other(reason)).into());
         }
-        let payload = encode(&rpc).map_err(|e| NetworkError::new(&e))?;
+        let payload = encode_with_entries(&rpc, &rpc.entries).map_err(|e| NetworkError::new(&e))?;
         drop(rpc);
         let transfer = Duration::from_millis(payload.len() as u64 * 1000 / APPEND_RATE_MIN);
         let timeout = option.hard_ttl().max(APPEND_TIMEOUT) + transfer;

@@ -28,7 +28,9 @@ use crate::store::{
     GroupStore, StateMachineMetadata, change_key, membership, put_membership, put_state_meta, row_key,
     state_meta, without_wal,
 };
-use crate::types::{LogEntry, LogId, Membership, OpaquePayload, SnapshotMeta, TypeConfig, io_error};
+use crate::types::{
+    LogEntry, LogId, Membership, OpaquePayload, SnapshotMeta, TypeConfig, command_bytes, io_error,
+};
 
 /// Up to this many change rows are deleted individually, because range deletions slow down readers.
 const POINT_DELETES_MAX: u64 = 4096;
@@ -200,8 +202,7 @@ impl<M: Machine> StateMachine<M> {
 
     /// Applies one entry on top of the earlier ones, and returns its response.
     fn apply_entry(&mut self, entry: LogEntry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
-        let bytes = if let EntryPayload::Normal(command) = &entry.payload { command.0.len() } else { 0 };
-        blocking_if_heavy(bytes, || {
+        blocking_if_heavy(command_bytes(&entry), || {
             if self.is_write_back() {
                 self.apply_to_buffer(entry, work)
             } else {

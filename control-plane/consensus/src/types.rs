@@ -4,9 +4,9 @@ use std::fmt;
 use std::io;
 
 use bytes::Bytes;
-use openraft::BasicNode;
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use openraft::impls::leader_id_std;
+use openraft::{BasicNode, EntryPayload};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -81,6 +81,23 @@ impl serde::de::Visitor<'_> for OpaquePayloadVisitor {
 /// Encodes a value as `MessagePack` with positional fields, the format used on disk and on the wire.
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     rmp_serde::to_vec(value).map_err(io::Error::other)
+}
+
+/// Like [`encode`], for a value that contains `entries`. Their commands are copied only once.
+pub(crate) fn encode_with_entries<T: Serialize>(value: &T, entries: &[LogEntry]) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(encoded_bytes_hint(entries));
+    rmp_serde::encode::write(&mut bytes, value).map_err(io::Error::other)?;
+    Ok(bytes)
+}
+
+/// Returns a capacity that usually suffices for a request or write batch with these entries.
+pub(crate) fn encoded_bytes_hint(entries: &[LogEntry]) -> usize {
+    const HEADER_BYTES: usize = 128;
+    HEADER_BYTES + entries.iter().map(|entry| HEADER_BYTES + command_bytes(entry)).sum::<usize>()
+}
+
+pub(crate) fn command_bytes(entry: &LogEntry) -> usize {
+    if let EntryPayload::Normal(command) = &entry.payload { command.0.len() } else { 0 }
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {

@@ -18,10 +18,16 @@ pub(super) struct InlineKey {
 impl InlineKey {
     pub(super) fn new(key: &[u8]) -> Self {
         let (head, tail) = key.split_at(key.len().min(HEAD_BYTES));
-        let mut words = [[0; 8]; HEAD_WORDS];
-        words.as_flattened_mut()[..head.len()].copy_from_slice(head);
+        let (whole, rest) = head.as_chunks();
+        let mut head = [0; HEAD_WORDS];
+        for word in 0..whole.len() {
+            head[word] = u64::from_be_bytes(whole[word]);
+        }
+        for byte in rest.iter().rev() {
+            head[whole.len()] = (head[whole.len()] >> 8) | (u64::from(*byte) << 56);
+        }
         let tail = (!tail.is_empty()).then(|| tail.into());
-        Self { head: words.map(u64::from_be_bytes), tail, len: key.len() }
+        Self { head, tail, len: key.len() }
     }
 
     pub(super) fn append_to(&self, bytes: &mut Vec<u8>) {
@@ -34,9 +40,9 @@ impl InlineKey {
 impl Ord for InlineKey {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        for (own, other) in self.head.iter().zip(&other.head) {
-            if own != other {
-                return own.cmp(other);
+        for word in 0..HEAD_WORDS {
+            if self.head[word] != other.head[word] {
+                return self.head[word].cmp(&other.head[word]);
             }
         }
         // The length tells padding from trailing zeros.
