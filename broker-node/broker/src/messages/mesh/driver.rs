@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use prometheus_client::metrics::counter::Counter;
 use revoq_proto::v1::MeshFrame;
-use tokio::time::{Instant, interval, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tonic::{Status, Streaming};
 
 use super::peer::MeshPeer;
@@ -48,7 +48,9 @@ pub(super) async fn read_stream(
     stream: u64,
     mut frames: Streaming<MeshFrame>,
 ) -> Result<(), Status> {
-    let mut heartbeats = interval(HEARTBEAT_INTERVAL);
+    // The heartbeats of all links are in phase, so that they wake the node only once.
+    let mut heartbeats = interval_at(mesh.created, HEARTBEAT_INTERVAL);
+    heartbeats.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut last_frame_at = Instant::now();
     let mut ack_at = None;
     loop {
@@ -73,7 +75,7 @@ pub(super) async fn read_stream(
                 }
             }
             () = ack => {
-                peer.sending.lock().schedule_frame();
+                peer.sending.lock().schedule_acknowledgement();
                 ack_at = None;
             }
             _ = heartbeats.tick() => {

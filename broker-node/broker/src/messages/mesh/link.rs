@@ -45,6 +45,8 @@ pub(super) struct MeshLinkSendState {
     acknowledged: Option<u64>,
     /// The last item received from the peer.
     received: u64,
+    /// The value of `received` in the last frame with items or a heartbeat.
+    reported: Option<u64>,
     /// A frame is due, even if there are no items.
     is_frame_due: bool,
     /// Waiters for the peer's acknowledgement, by item number.
@@ -113,7 +115,7 @@ impl MeshLinkSendState {
         self.announcement.clear();
         self.ack_waiters.clear();
         self.blocked_publishers.clear();
-        (self.is_frame_due, self.acknowledged) = (false, None);
+        (self.is_frame_due, self.acknowledged, self.reported) = (false, None, None);
         self.wake();
     }
 
@@ -230,6 +232,13 @@ impl MeshLinkSendState {
         self.wake();
     }
 
+    /// Schedules an acknowledgement, unless another frame has already carried it.
+    pub(super) fn schedule_acknowledgement(&mut self) {
+        if self.reported != Some(self.received) {
+            self.schedule_frame();
+        }
+    }
+
     /// Polls for the next frame of the stream. Returns `None` once the stream has ended.
     pub(super) fn poll_frame(&mut self, cx: &mut Context<'_>, stream: u64) -> Poll<Option<MeshFrame>> {
         if self.stream != stream || self.phase == LinkPhase::Down {
@@ -244,7 +253,7 @@ impl MeshLinkSendState {
             return Poll::Ready(Some(MeshFrame { items, is_announced, ..frame }));
         }
         if self.phase == LinkPhase::Open && (self.outbox.has_unsent() || self.is_frame_due) {
-            self.is_frame_due = false;
+            (self.is_frame_due, self.reported) = (false, Some(self.received));
             let (items, last) = self.outbox.take().unwrap_or_default();
             // The checksum is valid only after the last notice.
             let interest = if self.outbox.has_unsent() { 0 } else { self.interest };
@@ -263,5 +272,34 @@ impl MeshLinkSendState {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn acknowledgements(link: &mut MeshLinkSendState) -> Vec<u64> {
+        let mut received = Vec::new();
+        while let Poll::Ready(Some(frame)) = link.poll_frame(&mut Context::from_waker(Waker::noop()), 1) {
+            received.push(frame.received);
+        }
+        received
+    }
+
+    #[test]
+    fn an_acknowledgement_is_sent_only_if_no_frame_carried_it() {
+        let mut link = MeshLinkSendState::new(1024);
+        link.begin(1, Hello::default(), 0);
+        link.open(1, 0, InterestAnnouncement { parts: [Bytes::new()].into(), sum: 0 });
+        assert_eq!(acknowledgements(&mut link), [0, 0]);
+        link.record_received(1);
+        link.schedule_acknowledgement();
+        assert_eq!(acknowledgements(&mut link), [1]);
+        link.record_received(2);
+        link.schedule_frame();
+        assert_eq!(acknowledgements(&mut link), [2]);
+        link.schedule_acknowledgement();
+        assert!(acknowledgements(&mut link).is_empty());
     }
 }

@@ -98,6 +98,7 @@ pub(crate) struct Mesh {
     /// The log position of the latest retained message that was delivered to local clients.
     retained: AtomicU64,
     epoch: ClusterEpoch,
+    created: tokio::time::Instant,
     group_store: OnceLock<Weak<dyn SharedSubscriptionStore>>,
     metrics: Arc<Metrics>,
 }
@@ -146,6 +147,7 @@ impl Mesh {
             offers: Mutex::default(),
             retained: AtomicU64::new(0),
             epoch,
+            created: tokio::time::Instant::now(),
             group_store: OnceLock::new(),
             metrics,
         }
