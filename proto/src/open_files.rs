@@ -68,7 +68,9 @@ pub fn admits(peer: Peer, socket: impl AsFd) -> bool {
     is_admitted
 }
 
-fn limit() -> u64 {
+/// Returns the current limit on open files.
+#[must_use]
+pub fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 

@@ -64,8 +64,10 @@ impl SharedMachineState {
             recent.restart(at.index(), at.digest);
         }
         let (state_meta, recent) = (Mutex::new(at), Mutex::new(recent));
-        // Any part of an existing state may be garbage.
-        let freed = AtomicU64::new(store.state_file_bytes()?);
+        // Any part of a state with short-lived rows may be garbage. Other states are worth a full compaction
+        // at startup only if the disk is low.
+        let may_be_garbage = store.shared.tuning.budget.write_back || store.shared.disk()?.is_low();
+        let freed = AtomicU64::new(if may_be_garbage { store.state_file_bytes()? } else { 0 });
         Ok(Arc::new(Self {
             store,
             transfers: Arc::default(),

@@ -59,9 +59,8 @@ pub(crate) struct StoreResources {
     scratch_next: AtomicU64,
 }
 
-/// Maximum number of files that a store keeps open: its SST files, plus enough for logs, compactions and
-/// snapshots.
-const OPEN_FILES_MAX: u64 = options::OPEN_TABLES_MAX as u64 + 64;
+/// The files that a store opens besides its cached SST files: logs, compactions and snapshots.
+const OTHER_FILES_MAX: u64 = 64;
 /// The RocksDB directory within the store's directory.
 const DB_DIR: &str = "rocksdb";
 /// The name of the watermark file. See [`watermark`].
@@ -99,8 +98,8 @@ impl Store {
             std::fs::remove_dir_all(&scratch).map_err(disk)?;
         }
         std::fs::create_dir_all(&scratch).map_err(disk)?;
-        let reserved_files = open_files::keep(OPEN_FILES_MAX);
         let tuning = StoreTuning::new(budget, DiskUsage::of(path).map_err(disk)?);
+        let reserved_files = open_files::keep(u64::from(tuning.open_tables) + OTHER_FILES_MAX);
         let (db, written, watermark) = recovery::open(path, &scratch, &tuning)?;
         let (sender, closed) = watch::channel(());
         let database = Arc::new(RocksDbHandle::new(db, path, written, watermark, lock, sender));

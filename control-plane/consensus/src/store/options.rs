@@ -8,8 +8,6 @@ use super::DiskUsage;
 use super::database::set_counter_merge;
 
 const MIB: usize = 1024 * 1024;
-/// Maximum number of open SST files, enough for 8 GiB of rows. Any others are opened on demand.
-pub(super) const OPEN_TABLES_MAX: u16 = 256;
 /// Write buffers per column family. RocksDB stops all writes when they are full.
 pub(super) const WRITE_BUFFERS: u8 = 3;
 /// The working space that a store uses on a large disk, in bytes.
@@ -48,6 +46,8 @@ pub(crate) struct StoreTuning {
     /// Bytes of disk for everything but live rows: the Raft log takes up to a quarter of this space, and the
     /// write-ahead log up to a sixth. Deleted rows and a running compaction take up to a quarter each.
     workspace: usize,
+    /// The maximum number of open SST files. Any others are opened on demand, which slows down random reads.
+    pub(super) open_tables: u16,
     cache: Cache,
 }
 
@@ -58,7 +58,8 @@ impl StoreTuning {
         cache.set_capacity((budget.memory / 2 - budget.read_cache_bytes()).min(CACHE_BYTES_MAX));
         // A block holds at least one whole row, so only a large cache shard can hold a large message.
         cache.set_num_shard_bits(2);
-        Self { budget, workspace, cache: Cache::new_lru_cache_opts(&cache) }
+        let open_tables = (revoq_proto::open_files::limit() / 16).clamp(256, 8192) as u16;
+        Self { budget, workspace, open_tables, cache: Cache::new_lru_cache_opts(&cache) }
     }
 
     /// Returns the default for [`Config::log_bytes_max`](crate::Config::log_bytes_max).
@@ -95,7 +96,7 @@ impl StoreTuning {
         options.set_track_and_verify_wals_in_manifest(true);
         // Above this size, the oldest write buffers are flushed so that their logs can be deleted.
         options.set_max_total_wal_size(4 * buffer as u64);
-        options.set_max_open_files(OPEN_TABLES_MAX.into());
+        options.set_max_open_files(self.open_tables.into());
         // The flusher thread writes the log together with its fdatasync, rather than on every append.
         options.set_manual_wal_flush(true);
         options.set_bytes_per_sync(MIB as u64);
