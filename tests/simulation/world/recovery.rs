@@ -29,6 +29,12 @@ impl SimulatedCluster {
         self.administrators.iter_mut().for_each(|operator| operator.retired = true);
         self.check_invariants()?;
         self.wait_for_recovery()?;
+        if self.fences_nodes {
+            // A deposed leader may have proposed to fence a healthy broker just before the repair. If that step
+            // is still being forwarded, it interrupts the broker's renewals until the new leader reverses it.
+            self.run_until(self.engine.now + SECOND)?;
+            self.wait_for_recovery()?;
+        }
         self.check_restart()?;
         for operation in probe::setup() {
             self.change(operation)?;
