@@ -8,11 +8,11 @@ use crate::ids::{Millis, Revision};
 use crate::keys;
 use crate::names::{AuthorityName, TenantName};
 use crate::query::{self, ClusterRowCounts, TenantRowCounts};
-use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
+use revoq_rows::{CachedReader, ReadError, Reader, Rows, Write, WriteBuffer};
 
 /// A command in progress. Dropping it discards its writes.
 pub(crate) struct CommandTransaction<'a> {
-    reader: &'a dyn Reader,
+    reader: CachedReader<'a>,
     pending: WriteBuffer,
     pub(crate) revision: Revision,
     pub(crate) time: Millis,
@@ -52,7 +52,7 @@ impl AuditEntryDraft {
 impl<'a> CommandTransaction<'a> {
     pub(crate) fn new(reader: &'a dyn Reader, revision: Revision, time: Millis) -> CommandTransaction<'a> {
         CommandTransaction {
-            reader,
+            reader: CachedReader::new(reader),
             pending: WriteBuffer::default(),
             revision,
             time,
@@ -134,10 +134,10 @@ impl<'a> CommandTransaction<'a> {
 
 impl Reader for CommandTransaction<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.pending.get(key, self.reader)
+        self.pending.get(key, &self.reader)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        self.pending.scan(from, to, limit, self.reader)
+        self.pending.scan(from, to, limit, &self.reader)
     }
 }

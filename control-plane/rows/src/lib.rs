@@ -4,10 +4,12 @@
 //! and returns [`Write`]s, so the same log of commands produces the same rows on every replica. While a
 //! command is being applied, [`WriteBuffer`] buffers its changes so that it can read its own writes.
 
+mod cached;
 mod codec;
 mod memory;
 mod pending;
 
+pub use cached::CachedReader;
 pub use codec::{decode, decode_row, encode, encode_into};
 pub use memory::MemoryStore;
 pub use pending::{WriteBuffer, scan_with_changes};

@@ -150,6 +150,9 @@ impl StoreTuning {
         blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
         let mut options = self.bulk_options(&blocks);
         options.set_compression_type(DBCompressionType::Lz4);
+        // A Bloom filter for each write buffer, because most reads are for rows that the buffer does not hold.
+        options.set_memtable_whole_key_filtering(true);
+        options.set_memtable_prefix_bloom_ratio(0.02);
         options
     }
 

@@ -17,7 +17,7 @@ use revoq_proto::v1::import_certificates_request::Entry;
 use revoq_proto::v1::import_certificates_response::Imported;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_rows::Reader;
+use revoq_rows::{CachedReader, Reader};
 
 use super::BulkPlan;
 use crate::admin::authorities::parse_certificates;
@@ -44,6 +44,7 @@ impl AdminOperations {
         let (may_cross_tenants, time) = (overlaps::may_cross_tenants(permit), self.state.clock.stamp());
         let read_at = reader.applied();
         let planner = run_blocking(move || {
+            let reader = CachedReader::new(&reader);
             let mut planner = ImportPlanner::new(&reader, tenant, naming, may_cross_tenants)?;
             let mut planned = BatchDryRun::new(&reader, Revision(read_at + 1), time);
             for (index, entry) in (0..).zip(&entries) {
