@@ -112,7 +112,7 @@ pub const CRL_SOURCES_PER_TENANT_MAX: u64 = count!(1_000, model: 4);
 /// The maximum number of entries in all revocation lists of a tenant.
 pub const CRL_ENTRIES_PER_TENANT_MAX: u64 = count!(5_000_000, model: 16);
 /// The maximum number of revocation list entries in one command.
-pub const CRL_BATCH_MAX: usize = count!(2_000, model: 2);
+pub const CRL_BATCH_MAX: usize = count!(500, model: 2);
 /// The maximum number of known CA certificates that one revocation list puts on hold.
 pub const HELD_ISSUERS_PER_CRL_MAX: usize = count!(10_000, model: 2);
 /// The maximum length of the URL of a revocation list.

@@ -21,7 +21,7 @@ use difference::EntryDifference;
 
 /// The batch size for entries of known certificates. Each costs a signature verification and an audit entry,
 /// and other commands wait while a batch is applied.
-const KNOWN_BATCH_MAX: usize = count!(50, model: 1);
+const KNOWN_BATCH_MAX: usize = count!(20, model: 1);
 
 /// How often an import starts over because another one replaced it.
 const RESTARTS_MAX: u32 = 3;

@@ -109,6 +109,8 @@ pub struct AdminOperations {
     pub(crate) access: Arc<AccessControl>,
     pub(crate) signer: SealedKeySigner,
     publisher: Arc<StatusPublisher>,
+    /// Held while a batch commits, so that concurrent bulk requests do not queue up ahead of a suspension.
+    bulk_turn: Arc<tokio::sync::Mutex<()>>,
     pub(crate) key_encryption_key: Arc<Keyring>,
     /// The replicas' secret, from which the key of a backup is derived.
     secret: Option<Secret>,
@@ -137,6 +139,7 @@ impl AdminOperations {
             expiry: plane.expiry.clone(),
             ended: plane.ended.clone(),
             publisher: Arc::new(StatusPublisher::new(plane, signer.clone())),
+            bulk_turn: Arc::default(),
             access,
             signer,
             key_encryption_key,

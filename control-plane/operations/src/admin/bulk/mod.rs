@@ -13,7 +13,7 @@ use super::AdminOperations;
 use crate::access::AuthorizationProof;
 
 /// The maximum cost of a batch, in units of one certificate's revocation.
-const BATCH_COST_MAX: usize = 250;
+const BATCH_COST_MAX: usize = 100;
 /// An operation costs at least one unit for this many bytes, which bounds the size of a command.
 const BYTES_PER_COST: usize = 256;
 /// The maximum number of rejected entries that an error describes.
@@ -87,6 +87,7 @@ impl AdminOperations {
         }
         let mut total = Outcome::default();
         for operations in plan.batches {
+            let _turn = self.bulk_turn.lock().await;
             let done = self.change(permit, Operation::Batch { tenant: tenant.clone(), operations }).await?;
             total = Outcome {
                 changed: total.changed + done.changed,
