@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 use crate::api::ControlPlaneClient;
 use crate::blocked_fence;
 use crate::error::Error;
+use crate::output::rows_with;
 use crate::parse;
 use crate::progress::ProgressIndicator;
 use crate::view::Fence;
@@ -136,6 +137,12 @@ fn is_transient(status: &Status) -> bool {
         code,
         Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded | Code::Internal
     )
+}
+
+/// Renders the fence of a change that took several revisions. It omits the sessions that were cut, because a
+/// fence counts only those of its own revision.
+pub(crate) fn rows_of_batches(fence: &Fence) -> String {
+    rows_with(&fence.nodes, &["node", "name", "state", "revision", "confirmed_micros", "until"])
 }
 
 /// Fails with exit code 7 if the fence shows that the change is not effective everywhere.

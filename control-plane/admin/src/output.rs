@@ -118,15 +118,20 @@ impl<'a> OutputPrinter<'a> {
 /// Renders a header and one line per item. Cells are never wrapped, so that tools can split the columns.
 #[must_use]
 pub fn rows<V: Tabular>(items: &[V]) -> String {
+    rows_with(items, V::COLUMNS)
+}
+
+/// Like [`rows`], with only these columns.
+pub(crate) fn rows_with<V: Tabular>(items: &[V], columns: &[&str]) -> String {
     let mut table = plain_table();
-    table.set_header(V::COLUMNS.iter().map(|c| c.to_uppercase().replace('_', " ")));
+    table.set_header(columns.iter().map(|c| c.to_uppercase().replace('_', " ")));
     for item in items {
         let fields = item.fields();
         let cell = |column: &&str| {
             let field = fields.iter().find(|(name, _)| name == column);
             printable(field.map_or("", |(_, text)| text.as_str()))
         };
-        table.add_row(V::COLUMNS.iter().map(cell));
+        table.add_row(columns.iter().map(cell));
     }
     trimmed(&table)
 }

@@ -14,7 +14,7 @@ use crate::app::CommandContext;
 use crate::commands::changed;
 use crate::commands::transition::{is_interactive, prompt_yes};
 use crate::error::Error;
-use crate::fence::{WaitArgs, require_effective};
+use crate::fence::{WaitArgs, require_effective, rows_of_batches};
 use crate::output::{OutputFormat, rows};
 use crate::view::{CrlImport, CrlSourceList};
 use crate::{files, parse};
@@ -247,7 +247,7 @@ async fn show_import(
     let mut result = CrlImport::new(target.dry_run, response);
     let failed = waited.map(|fence| result.fence = fence).err();
     app.output.document_or_text(&result, || {
-        result.summary() + &result.fence.as_ref().map_or(String::new(), |fence| rows(&fence.nodes))
+        result.summary() + &result.fence.as_ref().map_or(String::new(), rows_of_batches)
     })?;
     failed.map_or_else(|| require_effective(result.fence.as_ref()), Err)
 }

@@ -4,7 +4,7 @@ use minicbor::{Decode, Encode};
 
 use super::{CrlEntry, CrlHeader, CrlNumber, CrlSource, CrlVersion, PendingImport};
 use crate::ids::{Fingerprint, Millis, Revision};
-use crate::limits::CRL_ENTRIES_PER_TENANT_MAX;
+use crate::limits::{CRL_ENTRIES_PER_TENANT_MAX, HELD_ISSUERS_PER_CRL_MAX};
 use crate::outcome::Refusal;
 use crate::state::RevocationReason;
 
@@ -181,6 +181,11 @@ impl CrlSource {
         let Some(newer) = known.find(|list| header.is_older_than(list)) else { return Ok(()) };
         let remedy = "import the current list, or reset the source if the CA restarted its numbering";
         Err(self.refusal(format!("already has {newer}, so {header} is outdated"), remedy))
+    }
+
+    pub(crate) fn too_many_held_issuers() -> Refusal {
+        let remedy = "suspend the authority above these CA certificates";
+        Refusal::limit("held_issuers_per_crl_max", HELD_ISSUERS_PER_CRL_MAX as u64, remedy)
     }
 
     pub(crate) fn refusal(&self, problem: impl Into<String>, remedy: &str) -> Refusal {

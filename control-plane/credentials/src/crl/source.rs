@@ -38,6 +38,13 @@ pub struct CrlSourceConfig {
     pub is_discovered: bool,
 }
 
+impl CrlSourceConfig {
+    /// Whether a list with this nextUpdate has been stale for long enough to cause a lockout.
+    pub fn locks_out(&self, next_update: Millis, now: Millis) -> bool {
+        self.lockout_after_ms.is_some_and(|grace| now.minus(grace) > next_update)
+    }
+}
+
 /// A sequence of lists with one issuer key and one scope.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct CrlSource {
@@ -113,7 +120,7 @@ impl CrlSource {
 
     /// The value that [`CrlSource::is_locked_out`] should have.
     pub(crate) fn is_lockout_due(&self, now: Millis) -> bool {
-        self.config.lockout_after_ms.is_some_and(|grace| self.is_stale(now.minus(grace)))
+        self.next_update.is_some_and(|due| self.config.locks_out(due, now))
     }
 
     pub(crate) fn subject(&self) -> String {

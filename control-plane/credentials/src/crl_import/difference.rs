@@ -69,6 +69,15 @@ impl EntryDifference {
         Ok(found)
     }
 
+    /// The number of known CA certificates that are on hold once the changes are applied.
+    pub(super) fn held_issuers(&self, reader: &dyn Reader, source: &CrlSource) -> Result<usize, ReadError> {
+        let mut held = self.issuers(reader, source)?;
+        for serial in &source.held_issuers {
+            held.push(self.resulting_entry(reader, source, *serial)?);
+        }
+        Ok(held.into_iter().filter(CrlEntry::is_hold).count())
+    }
+
     /// The allowed certificates that have a listed serial number, but were restored without their DER. Their
     /// issuer cannot be verified, so they are suspended as a precaution.
     pub(super) fn precautions(

@@ -24,16 +24,7 @@ impl CrlImport {
         (applied, time): (Revision, Millis),
         config: Option<CrlSourceConfig>,
     ) -> Result<(CrlImportReport, Vec<Change>), Error> {
-        let mut state = UncommittedState {
-            reader,
-            writes: WriteBuffer::default(),
-            revision: applied,
-            time,
-            denials: Vec::new(),
-        };
-        if let Some(config) = config {
-            state.apply(CrlStep::Configure { config }.on(&self.tenant, &self.source), true)?;
-        }
+        let mut state = self.configured(reader, (applied, time), config)?;
         let report = loop {
             if let Some(report) = self.plan(&state)? {
                 break report;
@@ -54,6 +45,36 @@ impl CrlImport {
         });
         state.denials.extend(cut.map(Change::SerialRevoked));
         Ok((CrlImportReport { revision: applied, ..report }, state.denials))
+    }
+
+    /// Checks that a source with this configuration would accept the list.
+    pub fn check(
+        mut self,
+        reader: &dyn Reader,
+        at: (Revision, Millis),
+        config: Option<CrlSourceConfig>,
+    ) -> Result<(), Error> {
+        let state = self.configured(reader, at, config)?;
+        self.plan(&state).map(drop)
+    }
+
+    fn configured<'a>(
+        &self,
+        reader: &'a dyn Reader,
+        (applied, time): (Revision, Millis),
+        config: Option<CrlSourceConfig>,
+    ) -> Result<UncommittedState<'a>, Error> {
+        let mut state = UncommittedState {
+            reader,
+            writes: WriteBuffer::default(),
+            revision: applied,
+            time,
+            denials: Vec::new(),
+        };
+        if let Some(config) = config {
+            state.apply(CrlStep::Configure { config }.on(&self.tenant, &self.source), true)?;
+        }
+        Ok(state)
     }
 }
 

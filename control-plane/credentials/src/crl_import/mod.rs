@@ -9,9 +9,9 @@ use std::sync::Arc;
 use revoq_rows::{ReadError, Reader};
 
 use crate::command::Operation;
-use crate::crl::{CrlBatch, CrlEntry, CrlSource, CrlStep, PendingImport, RevocationList};
+use crate::crl::{CrlBatch, CrlEntry, CrlSource, CrlStep, ImportMode, PendingImport, RevocationList};
 use crate::ids::Revision;
-use crate::limits::{CRL_BATCH_MAX, count};
+use crate::limits::{CRL_BATCH_MAX, HELD_ISSUERS_PER_CRL_MAX, count};
 use crate::names::{CrlSourceName, TenantName};
 use crate::outcome::{Error, Outcome, Refusal};
 use crate::query::crls;
@@ -162,16 +162,34 @@ impl CrlImport {
         source: &CrlSource,
     ) -> Result<Option<CrlImportReport>, Error> {
         let (header, entries) = (*self.list.header(), self.list.entries().len() as u64);
-        if source.admit(&header, entries, &crls::sources(reader, Some(&self.tenant))?)?.is_none() {
+        let Some(mode) = source.admit(&header, entries, &crls::sources(reader, Some(&self.tenant))?)? else {
             let (revision, _) = source.imported.unwrap_or_default();
             return Ok(Some(CrlImportReport { revision, entries: source.entries, ..self.report }));
-        }
+        };
+        self.check_held_issuers(reader, source, mode)?;
         if self.starts > RESTARTS_MAX {
             return Err(source.refusal("kept changing during this import", "try again").into());
         }
         self.starts += 1;
         self.queue_step(CrlStep::Begin { header, entries }, Effect::Begin);
         Ok(None)
+    }
+
+    fn check_held_issuers(
+        &self,
+        reader: &dyn Reader,
+        source: &CrlSource,
+        mode: ImportMode,
+    ) -> Result<(), Error> {
+        let (listed, held) = (self.list.entries(), source.held_issuers.len());
+        let limit = held.max(HELD_ISSUERS_PER_CRL_MAX);
+        // Few lists have enough holds to need the comparison.
+        if held + listed.iter().filter(|entry| entry.is_hold()).count() > limit
+            && EntryDifference::new(reader, source, listed, mode)?.held_issuers(reader, source)? > limit
+        {
+            return Err(CrlSource::too_many_held_issuers().into());
+        }
+        Ok(())
     }
 
     fn queue_additions(

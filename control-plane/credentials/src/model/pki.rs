@@ -91,6 +91,16 @@ impl GeneratedCertificate {
     }
 }
 
+/// Another certificate for the name and key of an intermediate CA, in DER.
+pub(super) fn reissued(ca: usize, serial: usize) -> Vec<u8> {
+    let (name, issuer) = CAS[ca];
+    let issuer = issuer.expect("the CA is an intermediate");
+    let issuer = Issuer::new(params(CAS[issuer].0, 0), key_pair(PKI.cas[issuer].key));
+    let mut params = params(name, serial);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.signed_by(&key_pair(PKI.cas[ca].key), &issuer).expect("signing succeeds").der().to_vec()
+}
+
 fn params(name: &str, serial: usize) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);

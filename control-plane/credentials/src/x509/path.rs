@@ -63,6 +63,9 @@ fn verify_version_3(
         }
         Error::CertExpired { .. } => ISSUER_EXPIRED.to_owned(),
         Error::CertNotValidYet { .. } => ISSUER_NOT_VALID_YET.to_owned(),
+        Error::UnsupportedSignatureAlgorithmContext(_) => {
+            "a signature on its path uses an unsupported algorithm, such as SHA-1".to_owned()
+        }
         other => other.to_string(),
     })
 }

@@ -176,6 +176,7 @@ impl AdminOperations {
             !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. });
         let mut warnings = Vec::new();
         warnings.extend(renewals::successors_warning(&self.state.stale_read()?, &operation)?);
+        warnings.extend(warnings::of_hold(&self.state.stale_read()?, &operation)?);
         if let Operation::RevokeSerial { serial, .. } = &operation {
             warnings.push(format!(
                 "no registered certificate has {serial}, so check the number: the revocation applies to that \

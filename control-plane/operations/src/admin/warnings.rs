@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use revoq_credentials::limits::{MESH_NODES_MAX, PAGE_SIZE_MAX};
+use revoq_credentials::query::SelectorMatches;
 use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
-    AnonymousClientPolicy, Authority, AuthorityView, ClientCertificateMode, Drained, Policy,
-    RevocationReason, Settings, State, TenantName, Transition, plan, query,
+    AnonymousClientPolicy, Authority, AuthorityView, ClientCertificateMode, DeviceCredential, Drained,
+    Operation, Policy, RevocationReason, Selector, Settings, State, TenantName, Transition, plan, query,
 };
 use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
@@ -104,6 +105,32 @@ pub(super) fn of_transition(transition: Transition) -> Option<String> {
          `suspended`), which `reactivate` undoes"
             .to_owned()
     })
+}
+
+/// Warns that the reactivation of a certificate or device does not lift a CRL's hold.
+pub(super) fn of_hold(reader: &dyn Reader, operation: &Operation) -> Result<Option<String>, ReadError> {
+    let Operation::Transition { selector, transition: Transition::Reactivate, .. } = operation else {
+        return Ok(None);
+    };
+    if matches!(selector, Selector::Label { .. } | Selector::IssuedBefore { .. }) {
+        return Ok(None);
+    }
+    // The transition reports a wrong selector.
+    let Ok(SelectorMatches::Credentials { credentials, .. }) = query::select(reader, selector) else {
+        return Ok(None);
+    };
+    for credential in credentials {
+        if let DeviceCredential::Certificate(certificate) = credential
+            && let Some(hold) =
+                query::crls::listings(reader, &certificate.id)?.first().filter(|one| one.is_hold())
+        {
+            return Ok(Some(format!(
+                "revocation list {}/{} keeps certificate {} on hold: have its CA lift the hold",
+                certificate.tenant, hold.source, certificate.id
+            )));
+        }
+    }
+    Ok(None)
 }
 
 /// Warns if no policy allows `connect`. Once a policy is attached, clients may do only what a policy allows,

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_consensus::{Error as ConsensusError, StateReader};
-use revoq_credentials::crl::{CrlSourceConfig, RevocationList};
+use revoq_credentials::crl::RevocationList;
 use revoq_credentials::crl_import::{CrlImport, CrlImportReport};
 use revoq_credentials::query::crls;
-use revoq_credentials::{Change, CrlSourceName, Feature, Revision, TenantName};
+use revoq_credentials::{CrlSourceName, Feature, Millis, Revision, TenantName};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -61,18 +61,12 @@ impl Cluster {
         self.state.read().await
     }
 
-    /// Returns the report and the denials of an import without changing anything; see [`CrlImport::dry_run`].
-    pub async fn dry_run_crl(
-        &self,
-        tenant: &TenantName,
-        source: &CrlSourceName,
-        config: Option<CrlSourceConfig>,
-        list: Arc<RevocationList>,
-    ) -> Result<(CrlImportReport, Vec<Change>), Error> {
+    /// Returns the state, its revision and the time for [`CrlImport::dry_run`] or [`CrlImport::check`].
+    pub(crate) async fn read_for_crl(&self) -> Result<(StateReader, (Revision, Millis)), Error> {
         self.require_feature(Feature::RevocationLists).await?;
-        let (import, reader) = (CrlImport::new(tenant, source, list), self.state.read().await?);
+        let reader = self.state.read().await?;
         let at = (Revision(reader.applied()), self.state.clock.stamp());
-        run_blocking(move || Ok(import.dry_run(&reader, at, config)?)).await
+        Ok((reader, at))
     }
 
     /// Runs until `stop`. It is independent of polling, so that a slow server cannot delay a lockout.

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use revoq_credentials::crl::{CrlHeader, CrlSourceConfig, CrlStep, RevocationList};
-use revoq_credentials::crl_import::CrlImportReport;
+use revoq_credentials::crl::{CrlHeader, CrlSourceConfig, CrlStep};
+use revoq_credentials::crl_import::{CrlImport, CrlImportReport};
 use revoq_credentials::limits::AUDIT_TEXT_BYTES_MAX;
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
-use revoq_credentials::{Change, CrlSourceName, Millis, TenantName, plan, query};
+use revoq_credentials::{Change, CrlSourceName, Millis, Refusal, TenantName, plan, query};
 use revoq_pki::crl::{self, CrlError, UnverifiedCrl, VerifiedCrl};
 use revoq_proto::CRL_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -98,7 +98,7 @@ impl CrlLoader {
     async fn load(&self, mut job: CrlJob, file: Option<CrlFile>) -> Result<CrlOutcome, Error> {
         let mut outcome = CrlOutcome::default();
         let result = match file {
-            Some(file) => self.import(&mut job, file, &mut outcome).boxed().await,
+            Some(file) => self.import(&mut job, file, &mut outcome).await,
             None => self.import_urls(&mut job, &mut outcome).boxed().await,
         };
         if !job.dry_run
@@ -130,7 +130,7 @@ impl CrlLoader {
 
     async fn import_url(&self, job: &mut CrlJob, url: &str, outcome: &mut CrlOutcome) -> Result<(), Error> {
         let imported = match self.download(self.http_client(job).await?, url).await {
-            Ok(file) => self.import(job, file, outcome).boxed().await,
+            Ok(file) => self.import(job, file, outcome).await,
             Err(error) => Err(Error::Precondition(error.to_string())),
         };
         // The error is logged and audited, and a query may contain a token.
@@ -166,28 +166,47 @@ impl CrlLoader {
     }
 
     async fn import(&self, job: &mut CrlJob, file: CrlFile, outcome: &mut CrlOutcome) -> Result<(), Error> {
+        let imported = self.verify_and_import(job, file, outcome).boxed().await;
+        if let Err(Error::Refused(Refusal::Limit { name, .. })) = &imported {
+            self.cluster.state.counts.state_limit(name);
+        }
+        imported
+    }
+
+    async fn verify_and_import(
+        &self,
+        job: &mut CrlJob,
+        file: CrlFile,
+        outcome: &mut CrlOutcome,
+    ) -> Result<(), Error> {
         let CrlFile { content, permit: _permit } = file;
         let VerifiedCrl { list, issuer, delta_url, skipped } = self.verify(job, content).await?;
         (job.config.issuer, outcome.delta_url) = (issuer, delta_url);
-        outcome.warnings.extend(warnings(list.header(), skipped, self.cluster.state.clock.now()));
-        let config = Some(job.config.clone());
+        outcome.warnings.extend(warnings(
+            list.header(),
+            &job.config,
+            skipped,
+            self.cluster.state.clock.now(),
+        ));
+        let (config, list) = (Some(job.config.clone()), Arc::new(list));
+        let trial = CrlImport::new(&job.tenant, &job.name, Arc::clone(&list));
         if job.dry_run {
-            let (report, changes) =
-                self.cluster.dry_run_crl(&job.tenant, &job.name, config, list.into()).await?;
+            let (reader, at) = self.cluster.read_for_crl().await?;
+            let (report, changes) = run_blocking(move || Ok(trial.dry_run(&reader, at, config)?)).await?;
             outcome.reports.push(report);
             outcome.changes.extend(changes);
             return Ok(());
         }
         if job.stored.is_none() {
             // A refused CRL must not leave an empty source behind, which would block first use.
-            let header_only = RevocationList::new(*list.header(), Vec::new());
-            self.cluster.dry_run_crl(&job.tenant, &job.name, config, header_only.into()).await?;
+            let (reader, at) = self.cluster.read_for_crl().await?;
+            run_blocking(move || Ok(trial.check(&reader, at, config)?)).await?;
         }
         // The importer needs the issuer. Other changes wait until it has accepted the CRL.
         if job.stored.as_ref().is_none_or(|stored| stored.issuer != job.config.issuer) {
             self.store_config(job).await?;
         }
-        let report = self.cluster.import_crl(&job.actor, &job.tenant, &job.name, list.into()).await?;
+        let report = self.cluster.import_crl(&job.actor, &job.tenant, &job.name, list).await?;
         if !report.is_unchanged {
             let CrlImportReport { entries, revoked, held, released, .. } = report;
             info!(tenant = %job.tenant, source = %job.name, entries, revoked, held, released, "imported a CRL");
@@ -258,9 +277,22 @@ fn is_rejection(error: &Error) -> bool {
     matches!(error, Error::Precondition(_) | Error::Refused(_))
 }
 
-fn warnings(header: &CrlHeader, skipped: u64, now: Millis) -> impl Iterator<Item = String> {
+fn warnings(
+    header: &CrlHeader,
+    config: &CrlSourceConfig,
+    skipped: u64,
+    now: Millis,
+) -> impl Iterator<Item = String> {
     let expired = header.next_update.filter(|due| *due < now);
-    let expired = expired.map(|due| format!("the CRL is stale: its successor was due at {due}"));
+    let expired = expired.map(|due| {
+        let lockout = match config.locks_out(due, now) {
+            true => {
+                "; the lockout therefore suspends every certificate below its issuer, which the counts omit"
+            }
+            false => "",
+        };
+        format!("the CRL is stale: its successor was due at {due}{lockout}")
+    });
     expired.into_iter().chain((skipped > 0).then(|| {
         format!(
             "{skipped} of the serial numbers are empty or longer than 20 bytes, and were skipped; certificates \

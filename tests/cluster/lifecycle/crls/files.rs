@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rcgen::RevocationReason::{CaCompromise, CertificateHold, KeyCompromise};
-use rcgen::{CrlDistributionPoint, CrlIssuingDistributionPoint};
+use rcgen::{CrlDistributionPoint, CrlIssuingDistributionPoint, date_time_ymd};
 use revoq_credentials::Fingerprint;
 use revoq_proto::CRL_BYTES_MAX;
 use revoq_tests::external::ExternalAuthority;
@@ -43,6 +43,10 @@ async fn holds_are_lifted_only_by_their_partition_and_revocations_never() -> Res
             lab.revoqctl(&["certificate", "explain", &Fingerprint::of(&leaf.chain[0]).to_string()]).await?;
         ensure!(why.out.contains("default/north"), "{why:?}");
     }
+    let reactivate = format!("certificate reactivate {}", Fingerprint::of(&held.chain[0]));
+    fails(&lab, &reactivate, "default/north keeps certificate").await?;
+    let table = lab.revoqctl_ok(&["crl", "import", "north", "ca.crl", "--wait"]).await?;
+    ensure!(table.contains("confirmed") && !table.contains("SESSIONS CUT"), "{table}");
 
     import(&lab, "south", &partition("south", 9, &[])?).await?;
     fails(&lab, "crl import north ca.crl", "issuing distribution point").await?;
@@ -78,6 +82,16 @@ async fn a_listed_intermediate_denies_everything_below_it() -> Result<()> {
     }
     ensure!(connect(&lab, &known).await?.is_none());
     ensure!(ctl(&lab, "crl status").await?["uncovered_issuers"] == json!(["CN=Line"]));
+
+    let stale = root.crl_with(5, [], |params| {
+        (params.this_update, params.next_update) = (date_time_ymd(2020, 1, 1), date_time_ymd(2020, 1, 2));
+    })?;
+    write(&lab, "ca.crl", stale)?;
+    for (after, is_locked_out) in [("never", false), ("1h", true)] {
+        ctl(&lab, &format!("crl set plant --lockout-after {after}")).await?;
+        let dry = lab.revoqctl(&["crl", "import", "plant", "ca.crl", "--dry-run"]).await?;
+        ensure!(dry.err.contains("stale") && dry.err.contains("lockout") == is_locked_out, "{dry:?}");
+    }
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -9,8 +9,7 @@ use serde::Serialize;
 use crate::app::CommandContext;
 use crate::bulk_list::Findings;
 use crate::error::Error;
-use crate::fence::require_effective;
-use crate::output::rows;
+use crate::fence::{require_effective, rows_of_batches};
 use crate::progress::ProgressIndicator;
 use crate::view::Fence;
 
@@ -71,7 +70,7 @@ fn show(
     summary: &str,
     fence: Result<Option<Fence>, Error>,
 ) -> Result<(), Error> {
-    let nodes: String = fence.iter().flatten().map(|fence| rows(&fence.nodes)).collect();
+    let nodes: String = fence.iter().flatten().map(rows_of_batches).collect();
     app.output.document_or_text(result, || format!("{summary}{nodes}"))?;
     require_effective(fence?.as_ref())
 }

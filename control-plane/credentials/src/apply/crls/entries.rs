@@ -89,11 +89,9 @@ pub(super) fn enforce(
             issuers += u64::from(list_issuer(transaction, &mut source, *entry)?);
         }
     }
-    if source.held_issuers.len() > held.max(HELD_ISSUERS_PER_CRL_MAX) {
-        let remedy = "suspend the authority above these CA certificates";
-        return Err(
-            Refusal::limit("held_issuers_per_crl_max", HELD_ISSUERS_PER_CRL_MAX as u64, remedy).into()
-        );
+    // The importer checks the result of a whole list. Until its removals, the holds of two lists coexist.
+    if source.held_issuers.len() > held.max(2 * HELD_ISSUERS_PER_CRL_MAX) {
+        return Err(CrlSource::too_many_held_issuers().into());
     }
     if issuers > 0 {
         sources::save(transaction, &source)?;

@@ -8,7 +8,7 @@ use crate::crl_import::{CrlImport, CrlImportReport};
 use crate::limits::{CRL_ENTRIES_PER_TENANT_MAX, CRL_SOURCES_PER_TENANT_MAX};
 use crate::model::cluster::READ_SUCCEEDS;
 use crate::model::list_issuer::{config, entry, header};
-use crate::model::pki::{FIRST_OWN_CA, PKI, START};
+use crate::model::pki::{FIRST_OWN_CA, PKI, START, reissued};
 use crate::model::reference::ModelCredentialId;
 use crate::model::reference_lifecycle::{HOLD, ModelSourceId};
 use crate::query::{AdmissionEvaluator, crls};
@@ -53,13 +53,13 @@ impl ModelTestRun {
     }
 
     fn register(&mut self, leaf: usize, taken: Option<Taken>) -> TestResult {
+        self.register_with(leaf, &chain(leaf, 1), taken)
+    }
+
+    fn register_with(&mut self, leaf: usize, chain: &[Vec<u8>], taken: Option<Taken>) -> TestResult {
         self.reference.step += 1;
-        let placed = plan::place_certificate(
-            &self.cluster.store,
-            &tenant_name(0),
-            &PKI.leaves[leaf].der,
-            &chain(leaf, 1),
-        )?;
+        let placed =
+            plan::place_certificate(&self.cluster.store, &tenant_name(0), &PKI.leaves[leaf].der, chain)?;
         let (authority, registration) = (placed.authority, Some(placed.registration));
         let new = NewCertificate { authority, registration, taken, ..self.new_certificate(leaf, (0, leaf)) };
         self.cluster.commit(Operation::AddCertificate { certificate: Box::new(new) })?;
@@ -280,6 +280,26 @@ fn sources_and_entries_are_limited() -> TestResult {
         add(SOURCE.ca, partition)?;
     }
     assert_refused(add(0, 0), "crl_sources_per_tenant_max");
+    Ok(())
+}
+
+#[test]
+fn the_limit_on_held_issuers_applies_to_the_result_of_a_list() -> TestResult {
+    let mut run = ModelTestRun::following(&[])?;
+    for leaf in 5..=7 {
+        run.register_with(leaf, &[reissued(2, 50 + leaf)], None)?;
+    }
+    let (holds, before) = ([(55, HELD), (56, HELD), (57, HELD)], run.cluster.revision);
+    assert_refused(
+        importer(full(1), &holds).check(&run.cluster.store, (before, START), None),
+        "held_issuers",
+    );
+    assert_refused(run.import(full(1), &holds), "held_issuers_per_crl_max");
+    assert_eq!(run.cluster.revision, before);
+    assert_eq!(run.import(full(2), &holds[..2])?.issuers, 2);
+    let next = run.import(full(3), &holds[1..])?;
+    assert_eq!((next.issuers, next.released), (1, 1));
+    assert_refused(run.import(delta(4, 3), &holds[..1]), "held_issuers_per_crl_max");
     Ok(())
 }
 

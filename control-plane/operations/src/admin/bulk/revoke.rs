@@ -222,7 +222,8 @@ impl RevocationPlanner {
         let [SerialIssuer { tenant, name, key }] = &external[..] else {
             return Err(Error::Precondition(format!(
                 "no registered certificate has serial number {serial}, and its issuer does not identify one \
-                 external authority; check both, or give the issuer's certificate instead of its name"
+                 external authority; check the number and that the issuer is trusted, and give the issuer as a \
+                 certificate if several have its name"
             )));
         };
         let (tenant, issuer, issuer_key) = (tenant.clone(), name.clone(), key.clone());
