@@ -239,6 +239,9 @@ impl Error {
                 "`revoqctl cluster nodes` shows the node's session count and status"
             }
             Error::Audit(_) => "keep this copy, and compare it with an earlier export or another replica",
+            Error::File { source, .. } if source.kind() == std::io::ErrorKind::AlreadyExists => {
+                "move the existing file, or choose another name"
+            }
             Error::Usage(_) => "see `revoqctl help` or `revoqctl <command> --help`",
             _ => return None,
         };
@@ -271,6 +274,10 @@ fn refusal_remedy(status: &Status) -> Option<String> {
         Code::NotFound if status.message().contains("no broker node") => {
             Some("`revoqctl cluster nodes` lists the broker nodes and replicas")
         }
+        Code::Unavailable if status.message().contains("invalid peer certificate: BadSignature") => Some(
+            "nothing was changed; check that the context belongs to this cluster or, if you use \
+             REVOQ_CONTROL_SECRET, that it is the replicas' current secret",
+        ),
         code => status_remedy(code),
     };
     let Some(revision) = repeat::revision(status) else { return general.map(str::to_owned) };

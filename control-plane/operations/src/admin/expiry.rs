@@ -60,7 +60,10 @@ pub(super) fn warning((kind, summary): &(CertificateKind, ExpirySummary)) -> Opt
         all => format!(", the first of {all} that need renewal"),
     };
     let remedy = match kind {
-        CertificateKind::Device => "see `revoqctl certificate list --needs-renewal`",
+        CertificateKind::Device => {
+            let tenant = holder.split('/').next().unwrap_or_default();
+            &format!("see `revoqctl certificate list --needs-renewal --tenant {tenant}`")
+        }
         CertificateKind::Authority => "move its devices to a new authority",
         CertificateKind::Server => {
             "replace the certificate files, or see the node's log if the cluster issues it"

@@ -90,8 +90,9 @@ impl Cluster {
             return Ok(());
         }
         Err(Error::Precondition(format!(
-            "nothing changed: this needs {feature}, which {} may not support yet; upgrade every node, and \
-             remove nodes that are permanently down (`revoqctl cluster status` shows them)",
+            "nothing changed: this needs {feature}, which {} may not support yet; upgrade every node, start \
+             those that are stopped, and remove nodes that are permanently down \
+             (`revoqctl cluster status` shows them)",
             behind.join(", ")
         )))
     }
