@@ -114,6 +114,11 @@ fn crl() {
 }
 
 #[test]
+fn keyring() {
+    fuzz(&targets::KEYRING);
+}
+
+#[test]
 fn decode() {
     fuzz(&targets::DECODE);
 }

@@ -1,5 +1,7 @@
 //! Bulk imports and revocations with `revoqctl`.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use revoq_credentials::Fingerprint;
 use revoq_credentials::limits::BULK_ENTRIES_MAX;
@@ -7,10 +9,12 @@ use revoq_mqtt::Version;
 use revoq_proto::v1::bulk_revoke_request::{Entry, entry::Target};
 use revoq_proto::{pem, v1};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient};
+use revoq_tests::{
+    ClusterAccess, FleetConfig, InProcessTestCluster, LeafCertificate, MqttTestClient, ProcessFleet,
+};
 use serde_json::Value;
 
-fn write(lab: &InProcessTestCluster, name: &str, content: impl AsRef<[u8]>) -> Result<()> {
+fn write(lab: &ClusterAccess, name: &str, content: impl AsRef<[u8]>) -> Result<()> {
     Ok(std::fs::write(lab.directory().join(name), content)?)
 }
 
@@ -18,19 +22,19 @@ fn bundle<'a>(leaves: impl IntoIterator<Item = &'a LeafCertificate>) -> String {
     leaves.into_iter().map(|leaf| pem::encode_certificates(&leaf.chain[..1])).collect()
 }
 
-async fn json(lab: &InProcessTestCluster, line: &str) -> Result<Value> {
+async fn json(lab: &ClusterAccess, line: &str) -> Result<Value> {
     let words: Vec<_> = line.split(' ').chain(["--output", "json", "--timeout", "2m"]).collect();
     Ok(serde_json::from_str(&lab.revoqctl_ok(&words).await?)?)
 }
 
-async fn expect_errors(lab: &InProcessTestCluster, line: &str, errors: &[&str]) -> Result<()> {
+async fn expect_errors(lab: &ClusterAccess, line: &str, errors: &[&str]) -> Result<()> {
     let done = lab.revoqctl(&line.split(' ').chain(["--timeout", "2m"]).collect::<Vec<_>>()).await?;
     ensure!(done.code == 2 && errors.iter().all(|error| done.err.contains(error)), "{line}: {done:?}");
     Ok(())
 }
 
 async fn connect(
-    lab: &InProcessTestCluster,
+    lab: &ClusterAccess,
     broker: usize,
     leaf: &LeafCertificate,
 ) -> Result<Option<MqttTestClient>> {
@@ -131,5 +135,39 @@ async fn serial_numbers_revoke_registered_unseen_and_ca_certificates() -> Result
     ensure!(done["credentials"] == 1 && done["unchanged"] == 1, "{done}");
     spared.ended().await?;
     lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revocation_can_be_repeated_after_the_leader_is_killed() -> Result<()> {
+    let fleet =
+        ProcessFleet::start(FleetConfig { brokers: 1, settings: Vec::new(), ..FleetConfig::default() })
+            .await?;
+    let (root, count) = (ExternalAuthority::root("plant")?, 2 * BULK_ENTRIES_MAX + 1);
+    let leaves = (1..=count as u64).map(|n| root.leaf(&n.to_string(), n)).collect::<Result<Vec<_>>>()?;
+    let rows: String = leaves.iter().map(|leaf| format!("{}\n", Fingerprint::of(&leaf.chain[0]))).collect();
+    write(&fleet, "root.pem", root.pem())?;
+    write(&fleet, "fleet.pem", bundle(&leaves))?;
+    write(&fleet, "list.csv", rows)?;
+    json(&fleet, "authority trust plant --certificate root.pem").await?;
+    json(&fleet, "certificate import fleet.pem --wait").await?;
+    let first = connect(&fleet, 0, &leaves[0]).await?.context("imported")?;
+    let last = connect(&fleet, 0, &leaves[count - 1]).await?.context("imported")?;
+
+    let leader = fleet.leader().await?;
+    let kill = async {
+        first.ended().await?;
+        fleet.replica_process(leader).kill().await
+    };
+    let (done, ()) =
+        tokio::try_join!(fleet.revoqctl(&["certificate", "revoke", "--from", "list.csv"]), kill)?;
+    ensure!(done.code == 0 || done.err.contains("safe to repeat"), "{done:?}");
+    fleet.start_replica(leader).await?;
+    fleet.wait_for_agreement(Duration::from_secs(120)).await?;
+    let done = json(&fleet, "certificate revoke --from list.csv --wait").await?;
+    ensure!(done["fence"]["effective"] == true, "{done}");
+    last.ended().await?;
+    let dry = json(&fleet, "certificate revoke --from list.csv --dry-run").await?;
+    ensure!(dry["credentials"] == 0 && dry["unchanged"] == count, "{dry}");
     Ok(())
 }

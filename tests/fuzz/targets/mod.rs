@@ -7,6 +7,7 @@ mod bulk_list;
 mod crl;
 mod decode;
 mod input;
+mod keyring;
 mod matching;
 mod round_trip;
 mod session;
@@ -36,3 +37,5 @@ pub(crate) const BULK_LIST: FuzzTarget = FuzzTarget { name: "bulk_list", run: bu
 pub(crate) const SESSION: FuzzTarget = FuzzTarget { name: "session", run: session::run };
 /// Reads arbitrary bytes as a certificate revocation list.
 pub(crate) const CRL: FuzzTarget = FuzzTarget { name: "crl", run: crl::run };
+/// Reads arbitrary bytes as a keyring.
+pub(crate) const KEYRING: FuzzTarget = FuzzTarget { name: "keyring", run: keyring::run };
