@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use revoq_rows::ReadError;
 
-use super::{copies, queues};
+use super::{copies, handovers, queues};
 use crate::command::{InFlightMessage, Session};
 use crate::keys;
 use crate::records::{ConsumerActivity, DeliveryProgressRow, QueueMembership};
@@ -99,7 +99,7 @@ pub(super) fn sent(
     // A connection that was taken over may not send any more QoS 2 messages.
     let is_final_report = exchanges.iter().all(|exchange| exchange.is_at_least_once);
     change(transaction, session, is_final_report, |transaction, row| {
-        let resent = possibly_resent(row);
+        let resent = possibly_resent(transaction, session, row)?;
         let is_free = |new: &&InFlightMessage| resent.iter().all(|known| known.packet_id != new.packet_id);
         let exchanges: Vec<InFlightMessage> = exchanges.iter().filter(is_free).copied().collect();
         for position in exchanges.iter().filter_map(|exchange| exchange.message) {
@@ -134,7 +134,7 @@ pub(super) fn advance(
     completed: &[u16],
 ) -> Result<Outcome, ReadError> {
     change(transaction, session, true, |transaction, row| {
-        let resent = possibly_resent(row);
+        let resent = possibly_resent(transaction, session, row)?;
         let is_over = |position: &Position| resent.iter().all(|known| known.message != Some(*position));
         let mut finished = Cow::from(finished);
         if !resent.is_empty() {
@@ -153,13 +153,18 @@ pub(super) fn advance(
 
 /// During the previous node's final report, returns the QoS 2 messages that the current connection may have
 /// resent under the same identifiers. The previous node does not know their current state.
-fn possibly_resent(row: &DeliveryProgressRow) -> Vec<InFlightMessage> {
-    let is_open = |exchange: &&InFlightMessage| !exchange.is_at_least_once && exchange.message.is_some();
-    if row.previous_claim.is_none() {
-        Vec::new()
-    } else {
-        row.exchanges.iter().filter(is_open).copied().collect()
+/// Nothing has been resent while the handover is still waiting for that report.
+fn possibly_resent(
+    transaction: &LogEntryTransaction<'_>,
+    session: &Session<'_>,
+    row: &DeliveryProgressRow,
+) -> Result<Vec<InFlightMessage>, ReadError> {
+    if row.previous_claim.is_none() || handovers::is_in_progress(transaction, session.tenant, session.claim)?
+    {
+        return Ok(Vec::new());
     }
+    let is_open = |exchange: &&InFlightMessage| !exchange.is_at_least_once && exchange.message.is_some();
+    Ok(row.exchanges.iter().filter(is_open).copied().collect())
 }
 
 /// Marks messages as finished for a session, and immediately deletes those that no other session needs.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use revoq_message_log::leader::LogLeader;
 use revoq_message_log::{
-    ClaimCommand, DetachCommand, Effect, FrameDecoder, LeaderToNode, LogCommand, Outcome, Position,
-    PublishCommand, TAKEOVERS_MAX, Takeover, UpgradeRule, WillDecision, query,
+    ClaimCommand, DetachCommand, Effect, FrameDecoder, InFlightMessage, LeaderToNode, LogCommand, Outcome,
+    Position, PublishCommand, TAKEOVERS_MAX, Takeover, UpgradeRule, WillDecision, query,
 };
 use revoq_mqtt::QoS;
 
@@ -175,6 +175,27 @@ fn ordered_log() -> TestLog {
     log.apply_as_leader(LogCommand::Enable(UpgradeRule::AuthorizeWills));
     log.apply_as_leader(LogCommand::Enable(UpgradeRule::Ordering));
     log
+}
+
+/// The client has rejected the message in PUBREC, and reconnects before its old node has reported that.
+#[test]
+fn a_final_report_ends_a_qos_2_exchange_unless_the_handover_has_timed_out() {
+    for (delay_ms, remaining) in [(0, ""), (250, "rejected")] {
+        let mut leader = TestLeader::with_ordering();
+        let session = leader.log.claim(A, claim("c"));
+        leader.log.subscribe(session, "a", QoS::ExactlyOnce);
+        leader.log.publish("a", "rejected");
+        let position = leader.log.queued(&session)[0].position;
+        let exchange = InFlightMessage { packet_id: 1, message: Some(position), is_at_least_once: false };
+        leader.log.request(A, LogCommand::Sent { session, exchanges: vec![exchange] });
+        leader.apply_node_command(B, 1, LogCommand::Claim(claim("c")));
+        leader.run_until(delay_ms);
+        let (floor, finished, completed) = (Position::START, vec![position], vec![1]);
+        leader.log.request(A, LogCommand::Progress { session, floor, finished, completed });
+        let resumed = query::resume_state(&leader.log.store, "t", session.number).expect("the read succeeds");
+        assert_eq!(resumed.exchanges.is_empty(), remaining.is_empty());
+        assert_eq!(leader.log.read(&session), remaining);
+    }
 }
 
 #[test]
