@@ -119,6 +119,8 @@ async fn passwords_and_tokens_are_cut_on_every_node_and_never_disclosed() -> Res
     // The same token now belongs to another device. No node may still associate the token with the first
     // device.
     fleet.create_token("valve", text).await?;
+    // A node caches the failed lookup of the deleted token until it learns of the new one.
+    fleet.fence(0, fleet.status(0).await?.revision).await?;
     let live = token.sessions(&fleet).await?;
     let listed = fleet.sessions().await?.sessions;
     let is_valve = |session: &v1::Session| session.device == "valve" && session.token.len() == 32;
