@@ -42,6 +42,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "messages.found",
     "node.address",
     "node.drain",
+    "node.fence",
     "node.join",
     "node.rebalance",
     "node.renew",
