@@ -36,7 +36,8 @@ mod watch;
 
 pub use broker::{Broker, NotReady};
 pub use config::{
-    Config, Drain, IdentityFiles, Limits, Listener, ListenerKind, Passphrase, TopicToken, TrustedProxies,
+    Config, Drain, IdentityFiles, Limits, Listener, ListenerKind, LoginMode, Passphrase, TopicToken,
+    TrustedProxies,
 };
 pub use error::Error;
 pub use watch::Sweep;

@@ -91,6 +91,9 @@ pub enum Error {
     /// The input of a bulk change has invalid entries. Nothing was changed.
     #[error("nothing was changed, because of these errors:{0}")]
     BulkInput(String),
+    /// The reasons why another broker's configuration cannot be imported. Nothing was changed.
+    #[error("nothing was imported:\n  {}", .0.join("\n  "))]
+    ImportRefused(Vec<String>),
     /// A bulk change that failed before it was complete.
     #[error("at least {done} of {total} entries are committed; the next request failed: {source}")]
     BulkInterrupted {
@@ -214,7 +217,7 @@ impl Error {
                 exit::UNCONFIRMED
             }
             Error::Audit(_) => exit::AUDIT,
-            Error::Declined => exit::REFUSED,
+            Error::Declined | Error::ImportRefused(_) => exit::REFUSED,
             Error::Output(_) => exit::FAILURE,
         }
     }

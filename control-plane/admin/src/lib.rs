@@ -14,6 +14,7 @@ pub mod contexts;
 pub mod error;
 pub mod fence;
 pub mod files;
+mod mosquitto;
 pub mod output;
 pub mod parse;
 pub mod password_list;

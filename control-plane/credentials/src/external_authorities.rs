@@ -74,6 +74,11 @@ impl ExternalAuthorities {
             return Err(NotTaken::AuthorityExpired(path(nearest), nearest.not_after));
         }
         check(&leaf, now)?;
+        let is_direct_only = nearest.first_use.iter().any(|rule| rule.options().direct_only);
+        if is_direct_only && !x509::is_signed_by(&unregistered.leaf, &nearest.der) {
+            let problem = "the authority registers only certificates that it signed itself";
+            return Err(NotTaken::Path(path(nearest), problem.to_owned()));
+        }
         x509::verify_path(&unregistered.leaf, &unregistered.intermediates, &nearest.der, now)
             .map_err(|problem| NotTaken::Path(path(nearest), problem))?;
         Ok(nearest)

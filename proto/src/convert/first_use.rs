@@ -1,7 +1,7 @@
 //! Conversions of first-use rules, which register an external authority's certificates.
 use std::collections::BTreeMap;
 
-use revoq_credentials::{FirstUse, LabelKey, Template};
+use revoq_credentials::{FirstUse, FirstUseOptions, LabelKey, Template};
 
 use super::ConvertError;
 use super::values::parse;
@@ -17,6 +17,8 @@ impl From<&FirstUse> for v1::FirstUse {
             needs_approval: rule.needs_approval(),
             device: rule.device().to_string(),
             labels: rule.labels().iter().map(label).collect(),
+            existing_devices: rule.options().existing_devices,
+            direct_only: rule.options().direct_only,
         }
     }
 }
@@ -36,7 +38,10 @@ impl TryFrom<v1::FirstUse> for FirstUse {
                 return Err(ConvertError::new("first_use.labels", key, "each label key may be given once"));
             }
         }
+        let options =
+            FirstUseOptions { existing_devices: wire.existing_devices, direct_only: wire.direct_only };
         FirstUse::new(wire.needs_approval, device, labels)
+            .map(|rule| rule.with_options(options))
             .map_err(|error| ConvertError::name("first_use", error))
     }
 }
@@ -52,6 +57,8 @@ mod tests {
             needs_approval: true,
             device: "pump-${san.dns}".to_owned(),
             labels: vec![label("${dn.L}")],
+            existing_devices: true,
+            direct_only: false,
         };
         let rule = FirstUse::try_from(good.clone()).expect("valid");
         assert_eq!(v1::FirstUse::from(&rule), good);

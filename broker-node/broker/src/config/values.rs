@@ -67,10 +67,10 @@ pub(crate) fn with_port(advertised: &str, port: u16) -> String {
 /// Parses a URL path, in the encoded form that clients send.
 pub(super) fn url_path(text: &str) -> Result<String, String> {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"?#".contains(&byte);
-    if text.starts_with('/') && text.bytes().all(is_plain) {
+    if text == "*" || (text.starts_with('/') && text.bytes().all(is_plain)) {
         Ok(text.to_owned())
     } else {
-        Err("expected a path that begins with /, such as /mqtt".to_owned())
+        Err("expected a path that begins with /, such as /mqtt, or * for any path".to_owned())
     }
 }
 

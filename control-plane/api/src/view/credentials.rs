@@ -142,6 +142,12 @@ pub struct Authority {
     /// The label templates for those devices.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub device_labels: BTreeMap<String, String>,
+    /// Present if certificates are also registered for existing devices that have those labels.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub existing_devices: Option<bool>,
+    /// Present if only certificates that the authority signed itself are registered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub direct_only: Option<bool>,
     /// For an issuing authority below an external CA: that CA's subject.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub issuer: Option<String>,
@@ -158,6 +164,8 @@ impl From<v1::Authority> for Authority {
             Some(rule) if rule.needs_approval => RegistrationMode::OnApproval,
             Some(_) => RegistrationMode::OnFirstUse,
         };
+        let existing_devices = wire.first_use.iter().any(|rule| rule.existing_devices).then_some(true);
+        let direct_only = wire.first_use.iter().any(|rule| rule.direct_only).then_some(true);
         let (device_name, labels) = wire.first_use.map(|rule| (rule.device, rule.labels)).unzip();
         let labels = labels.unwrap_or_default().into_iter();
         Authority {
@@ -177,6 +185,8 @@ impl From<v1::Authority> for Authority {
                 .map(|ca| ca.subject_text),
             issuers_pem: (!wire.issuers.is_empty()).then(|| pem::encode_certificates(&wire.issuers)),
             device_name,
+            existing_devices,
+            direct_only,
             device_labels: labels.map(|label| (label.key, label.value)).collect(),
             pem: pem::encode(pem::CERTIFICATE, &wire.certificate),
         }
@@ -190,7 +200,7 @@ impl Tabular for Authority {
     fn fields(&self) -> Vec<(&'static str, String)> {
         let labels = self.device_labels.iter().map(|(key, value)| format!("{key}={value}"));
         fields! { self:
-            tenant, name, state, kind, [issuer], [registration], [device_name],
+            tenant, name, state, kind, [issuer], [registration], [device_name], [existing_devices], [direct_only],
             "device_labels" => labels.collect::<Vec<_>>().join(","),
             fingerprint, not_before, not_after, created,
         }

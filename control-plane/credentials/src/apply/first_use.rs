@@ -63,8 +63,11 @@ pub(super) fn check(
     }
     tenants::check_labels(labels)?;
     check_not_seen_before(transaction, new, twin.as_ref())?;
+    let is_accepted = |device: &Device| {
+        authority.first_use.iter().any(|rule| rule.accepts_existing(labels, &device.labels))
+    };
     match device {
-        Some(device) if device.made_by.as_ref() != Some(by) => {
+        Some(device) if device.made_by.as_ref() != Some(by) && !is_accepted(device) => {
             let subject = format!("device {}/{}", device.tenant, device.name);
             let problem = format!("exists, and the rule of authority {path} did not make it");
             let remedy = format!("if the certificate is that device's: {}", register_command(new));

@@ -29,6 +29,21 @@ pub struct FirstUse {
     /// The label templates for new devices.
     #[n(2)]
     labels: BTreeMap<LabelKey, Template>,
+    /// `None` for the default options, so that such a rule keeps its encoding.
+    #[n(3)]
+    options: Option<FirstUseOptions>,
+}
+
+/// The parts of a [`FirstUse`] rule that need [`Feature::FirstUseOptions`](crate::Feature).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct FirstUseOptions {
+    /// Also registers a certificate for a device that the rule did not create, if that device has all labels
+    /// of the rule. The certificate must spell the device name exactly.
+    #[n(0)]
+    pub existing_devices: bool,
+    /// Registers only certificates that the authority signed itself, without an intermediate.
+    #[n(1)]
+    pub direct_only: bool,
 }
 
 impl FirstUse {
@@ -52,7 +67,28 @@ impl FirstUse {
         for template in labels.values() {
             template.sample().parse::<LabelValue>()?;
         }
-        Ok(FirstUse { needs_approval, device, labels })
+        Ok(FirstUse { needs_approval, device, labels, options: None })
+    }
+
+    /// Replaces the options.
+    #[must_use]
+    pub fn with_options(self, options: FirstUseOptions) -> FirstUse {
+        FirstUse { options: (options != FirstUseOptions::default()).then_some(options), ..self }
+    }
+
+    /// The options.
+    pub fn options(&self) -> FirstUseOptions {
+        self.options.unwrap_or_default()
+    }
+
+    pub(crate) fn has_options(&self) -> bool {
+        self.options.is_some()
+    }
+
+    /// Whether a certificate that yields the labels `derived` may join a device that the rule did not create.
+    pub(crate) fn accepts_existing(&self, derived: &Labels, of_device: &Labels) -> bool {
+        let matches = |key| derived.get(key).is_some_and(|value| of_device.get(key) == Some(value));
+        self.options().existing_devices && self.labels.keys().all(matches)
     }
 
     /// The registration mode: `required` without a rule, otherwise `on-first-use` or `on-approval`.
@@ -72,6 +108,9 @@ impl FirstUse {
             text.push_str(&format!(", device {device}"));
             text.extend(labels.iter().map(|(key, template)| format!(", label {key}={template}")));
         }
+        let options = rule.map(FirstUse::options).unwrap_or_default();
+        text.extend(options.existing_devices.then_some(", existing devices"));
+        text.extend(options.direct_only.then_some(", direct only"));
         text
     }
 
@@ -102,7 +141,12 @@ impl FirstUse {
     /// The certificate is malformed, lacks a field for the device name, or yields an invalid name or label.
     pub fn describe(&self, leaf: &[u8]) -> Result<(DeviceName, Labels), NotTaken> {
         let fields = Fields::of(leaf)?;
-        let name = self.device.fill(&fields).map_err(NotTaken::Field)?.parse()?;
+        let text = self.device.fill(&fields).map_err(NotTaken::Field)?;
+        let name: DeviceName = text.parse()?;
+        if self.options().existing_devices && name.as_str() != text {
+            let rule = "it must be in NFC without surrounding white space, or it could name another device";
+            return Err(NameError::new("device name", &text, rule).into());
+        }
         Ok((name, self.labels_of(&fields)?))
     }
 

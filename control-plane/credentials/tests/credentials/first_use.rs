@@ -247,3 +247,21 @@ fn rows_without_a_rule_keep_their_released_encoding() {
     let certificate = certificate("default", "pump", 1, None, START);
     assert_eq!(fields(minicbor::to_vec(certificate).expect("encodes")), 12);
 }
+
+#[test]
+fn a_rule_can_accept_existing_devices_that_have_its_labels() {
+    let mut plane = plane(false);
+    let accepting = rule(false).with_options(FirstUseOptions { existing_devices: true, direct_only: false });
+    let (tenant, first_use) = (TenantName::default(), Some(accepting.clone()));
+    let operation = Operation::SetFirstUse { tenant, authority: name("second"), first_use };
+    assert!(operation.features().any(|feature| feature == Feature::FirstUseOptions));
+    trust(&mut plane, "second", Some(accepting));
+    let first = newcomer(&plane, "pump", 1, "factory", false);
+    register(&mut plane, &first).expect("creates the device");
+    let second = newcomer(&plane, "pump", 2, "second", false);
+    for labels in [Labels::new(), [(name("site"), name("south"))].into()] {
+        let taken = Some(Taken { needs_approval: false, labels, twin: None });
+        refused(&mut plane, &NewCertificate { taken, ..second.clone() }, "did not make it");
+    }
+    register(&mut plane, &second).expect("has the same labels");
+}

@@ -67,7 +67,14 @@ pub(super) async fn trust_authority(
     let TrustedAuthority { name: NameText(name), certificate, registration, device_name, device_labels } =
         new;
     let of = v1::AuthorityName { tenant: tenant.clone(), name: name.clone() };
-    let first_use = UnregisteredCertificateRule { registration, device_name, device_labels }.wire()?;
+    let first_use = UnregisteredCertificateRule {
+        registration,
+        device_name,
+        device_labels,
+        existing_devices: false,
+        direct_only: false,
+    }
+    .wire()?;
     let message = v1::TrustAuthorityRequest { tenant, name, certificate: certificate.0.into(), first_use };
     add_authority(&client, of, Operations::trust_authority, message).await
 }
@@ -116,20 +123,38 @@ pub(super) struct UnregisteredCertificateRule {
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, String>)]
     device_labels: MapEntries,
+    /// Also registers certificates for existing devices that have all of `device_labels`.
+    #[serde(default)]
+    existing_devices: bool,
+    /// Registers only certificates that the authority signed itself, without an intermediate.
+    #[serde(default)]
+    direct_only: bool,
 }
 
 impl UnregisteredCertificateRule {
     fn wire(self) -> Result<Option<v1::FirstUse>, Problem> {
-        let UnregisteredCertificateRule { registration, device_name: device, device_labels } = self;
+        let UnregisteredCertificateRule {
+            registration,
+            device_name: device,
+            device_labels,
+            existing_devices,
+            direct_only,
+        } = self;
         if registration == CertificateRegistrationSettings::Required {
-            if device.is_empty() && device_labels.0.is_empty() {
+            if device.is_empty() && device_labels.0.is_empty() && !existing_devices && !direct_only {
                 return Ok(None);
             }
-            let remedy = "`device_name` and `device_labels` require `on-first-use` or `on-approval`";
+            let remedy = "`device_name`, `device_labels` and the other options require `on-first-use` or `on-approval`";
             return Err(Problem::invalid_field("registration", remedy));
         }
         let needs_approval = registration == CertificateRegistrationSettings::OnApproval;
-        Ok(Some(v1::FirstUse { needs_approval, device, labels: device_labels.into_labels() }))
+        Ok(Some(v1::FirstUse {
+            needs_approval,
+            device,
+            labels: device_labels.into_labels(),
+            existing_devices,
+            direct_only,
+        }))
     }
 }
 

@@ -79,9 +79,9 @@ pub(super) async fn import_certificates(
     };
     let entries = body.entries.into_iter().map(entry).collect();
     let naming = v1::FirstUse {
-        needs_approval: false,
         device: body.device_name,
         labels: body.device_labels.into_labels(),
+        ..Default::default()
     };
     let naming = (naming != v1::FirstUse::default()).then_some(naming);
     let response = api

@@ -22,7 +22,7 @@ const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 /// A listener's requirements for upgrade requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WebSocketOptions {
-    /// The request path, such as `/mqtt`.
+    /// The request path, such as `/mqtt`, or `*` for any path.
     pub(crate) path: String,
     /// The allowed Origin values. If empty, all are allowed. Clients other than browsers send no Origin.
     pub(crate) origins: Vec<String>,
@@ -153,7 +153,7 @@ fn other_protocol(text: &[u8]) -> Option<HandshakeFailureCause> {
 impl WebSocketOptions {
     /// Validates a request, and returns the upgrade response or an error response.
     fn validate(&self, request: &Request) -> Result<Vec<u8>, HttpErrorResponse> {
-        if request.uri().path() != self.path {
+        if self.path != "*" && request.uri().path() != self.path {
             return Err(HttpErrorResponse::new(
                 StatusCode::NOT_FOUND,
                 "wrong WebSocket path",

@@ -1,0 +1,132 @@
+//! Runs the steps of an import.
+
+use futures_util::{StreamExt as _, stream};
+use revoq_proto::v1;
+use revoq_proto::v1::authorities_client::AuthoritiesClient;
+use revoq_proto::v1::credentials_client::CredentialsClient;
+use revoq_proto::v1::crl_files_client::CrlFilesClient;
+use revoq_proto::v1::crls_client::CrlsClient;
+use revoq_proto::v1::devices_client::DevicesClient;
+use revoq_proto::v1::passwords_client::PasswordsClient;
+use revoq_proto::v1::policies_client::PoliciesClient;
+use revoq_proto::v1::settings_client::SettingsClient;
+use revoq_proto::v1::tenants_client::TenantsClient;
+
+use crate::api::{ControlPlaneClient, rpc};
+use crate::error::Error;
+use crate::fence;
+use crate::mosquitto::steps::{LabelTexts, Step};
+use crate::progress::ProgressIndicator;
+
+/// The maximum number of calls in flight. The control plane batches the writes of concurrent calls.
+const IN_FLIGHT_MAX: usize = 32;
+/// mosquitto rejects a CA's certificates as soon as its CRL expires.
+const CRL_LOCKOUT_MS: u64 = 1_000;
+
+/// Runs the batches in order, stops at the first failure, and returns the revision of the last change.
+pub(super) async fn run(
+    api: &ControlPlaneClient,
+    tenant: &str,
+    batches: &[Vec<Step>],
+) -> Result<Option<u64>, Error> {
+    let total = batches.iter().map(Vec::len).sum();
+    let progress = ProgressIndicator::bar(total as u64, "steps done");
+    let (mut done, mut revision) = (0, None);
+    for batch in batches {
+        let mut results = stream::iter(batch)
+            .map(|step| send(api, tenant.to_owned(), step.clone()))
+            .buffer_unordered(IN_FLIGHT_MAX);
+        while let Some(result) = results.next().await {
+            revision = revision.max(result.map_err(|error| Error::BulkInterrupted {
+                done,
+                total,
+                source: error.into(),
+            })?);
+            done += 1;
+            progress.set(done as u64);
+        }
+    }
+    Ok(revision)
+}
+
+async fn send(api: &ControlPlaneClient, tenant: String, step: Step) -> Result<Option<u64>, Error> {
+    Ok(Some(match step {
+        Step::CreateTenant => {
+            api.change(v1::CreateTenantRequest { name: tenant }, rpc!(TenantsClient::create)).await?.revision
+        }
+        Step::ApplyPolicy { name, text, clients } => {
+            let policy = Some(v1::Policy { tenant, name, text });
+            let request = v1::ApplyPolicyRequest { policy, clients: Some(clients), ..Default::default() };
+            api.change(request, rpc!(PoliciesClient::apply)).await?.revision
+        }
+        Step::DeletePolicy { name } => {
+            api.change(v1::PolicyName { tenant, name }, rpc!(PoliciesClient::delete)).await?.revision
+        }
+        Step::CreateDevice { name, labels } => {
+            let request = v1::CreateDeviceRequest { tenant, name, labels: wire(labels) };
+            api.change(request, rpc!(DevicesClient::create)).await?.revision
+        }
+        Step::LabelDevice { name, set, remove } => {
+            let request = v1::SetLabelsRequest { tenant, name, set: wire(set), remove };
+            api.change(request, rpc!(DevicesClient::set_labels)).await?.revision
+        }
+        Step::SetPassword { username, device, verifier } => {
+            let verifier = Some(*verifier);
+            let request = v1::SetPasswordRequest { tenant, username, device, verifier, ..Default::default() };
+            api.change(request, rpc!(PasswordsClient::set)).await?.revision
+        }
+        Step::DeletePassword { username } => {
+            delete_password(api, v1::PasswordName { tenant, username }).await?
+        }
+        Step::TrustAuthority { name, certificate } => {
+            let request =
+                v1::TrustAuthorityRequest { tenant, name, certificate: certificate.into(), first_use: None };
+            api.change(request, rpc!(AuthoritiesClient::trust)).await?.revision
+        }
+        Step::ImportCrl { name, crl, issuer } => {
+            let (crl, issuer) = (crl.into(), issuer.into());
+            import_crl(api, v1::ImportCrlRequest { tenant, name, crl, issuer, dry_run: false }).await?
+        }
+        Step::RegisterOnFirstUse { name, rule } => {
+            let request = v1::SetFirstUseRequest { tenant, name, first_use: Some(rule) };
+            api.change(request, rpc!(AuthoritiesClient::set_first_use)).await?.revision
+        }
+        Step::SetSetting { key, before, value } => {
+            let request =
+                v1::SetSettingRequest { key: key.into(), value: value.into(), before: Some(before) };
+            api.change(request, rpc!(SettingsClient::set)).await?.revision
+        }
+        Step::Fence => return wait(api).await.map(|()| None),
+    }))
+}
+
+/// Waits for the current revision, which includes the changes of an interrupted import.
+async fn wait(api: &ControlPlaneClient) -> Result<(), Error> {
+    let revision = api.read(v1::ListSettingsRequest {}, rpc!(SettingsClient::list)).await?.revision;
+    fence::require_effective(Some(&fence::wait(api, revision, None).await?))
+}
+
+async fn delete_password(api: &ControlPlaneClient, name: v1::PasswordName) -> Result<u64, Error> {
+    let request = v1::TransitionRequest {
+        transition: v1::Transition::Delete.into(),
+        selector: Some(v1::Selector { selector: Some(v1::selector::Selector::Password(name)) }),
+        comment: "removed from mosquitto's password file".to_owned(),
+        ..Default::default()
+    };
+    Ok(api.change(request, rpc!(CredentialsClient::transition)).await?.revision)
+}
+
+async fn import_crl(api: &ControlPlaneClient, request: v1::ImportCrlRequest) -> Result<u64, Error> {
+    let lockout = v1::ConfigureCrlSourceRequest {
+        tenant: request.tenant.clone(),
+        name: request.name.clone(),
+        lockout_after_ms: Some(CRL_LOCKOUT_MS),
+        ..Default::default()
+    };
+    api.long_change(request, rpc!(CrlFilesClient::import)).await?;
+    Ok(api.long_change(lockout, rpc!(CrlsClient::configure)).await?.revision)
+}
+
+fn wire(labels: LabelTexts) -> Vec<v1::Label> {
+    labels.into_iter().map(|(key, value)| v1::Label { key, value }).collect()
+}

@@ -1,0 +1,124 @@
+//! `revoqctl import`: takes over the configuration of another broker.
+
+mod apply;
+mod report;
+mod source;
+mod state;
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+
+use super::transition::{is_interactive, prompt_yes};
+use crate::app::CommandContext;
+use crate::error::Error;
+use crate::files;
+use crate::mosquitto::findings::Findings;
+use crate::mosquitto::{Installation, conflicts, steps};
+use crate::output::OutputFormat;
+use report::ImportReport;
+use source::LocalFiles;
+
+/// Import the configuration of another broker
+#[derive(Debug, Subcommand)]
+pub enum ImportCommand {
+    /// Import mosquitto's passwords, ACLs, CAs and CRLs, and write its listeners for revoq-broker
+    Mosquitto(ImportMosquittoArgs),
+}
+
+/// The arguments of `import mosquitto`.
+#[derive(Debug, Args)]
+pub struct ImportMosquittoArgs {
+    /// The main configuration file, such as /etc/mosquitto/mosquitto.conf
+    file: PathBuf,
+    /// The configuration file to write for revoq-broker
+    #[arg(long, value_name = "FILE", default_value = "broker.toml")]
+    out: PathBuf,
+    /// Overwrite that file if its content differs
+    #[arg(long)]
+    force: bool,
+    /// Read the paths below FROM from the directory TO; repeatable [default: /mosquitto/config is the
+    /// directory of FILE]
+    #[arg(long, value_name = "FROM=TO", value_parser = source::mapping)]
+    map_path: Vec<(PathBuf, PathBuf)>,
+    /// Continue even if the import widens access in other tenants or on the listeners of existing nodes
+    #[arg(long)]
+    allow_wider_access: bool,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Error::ImportRefused`] and [`Error::Declined`] if nothing was changed, and [`Error::BulkInterrupted`].
+pub async fn run(app: &mut CommandContext<'_>, command: ImportCommand) -> Result<(), Error> {
+    let ImportCommand::Mosquitto(arguments) = command;
+    let (local, tenant) = (LocalFiles::new(&arguments.file, &arguments.map_path)?, app.tenant().await?);
+    let mut findings = Findings::default();
+    let source = Installation::read(&local, &arguments.file, &tenant, &mut findings);
+    let api = app.api()?.quiet().limited_to(None);
+    let (mut batches, mut wider_access) = (Vec::new(), Vec::new());
+    if findings.errors.is_empty() {
+        let cluster = state::read(&api, &tenant).await?;
+        (batches, wider_access) =
+            (steps::plan(&source, &cluster), conflicts::wider_access(&source, &cluster));
+        findings.errors.extend(conflicts::find(&source, &cluster));
+        let unaccepted = wider_access.iter().filter(|_| !arguments.allow_wider_access);
+        findings
+            .errors
+            .extend(unaccepted.map(|risk| format!("{risk}; accept this with --allow-wider-access")));
+        findings
+            .errors
+            .extend(overwrites(&arguments.out, &source.broker_config).filter(|_| !arguments.force));
+    }
+    let mut report = ImportReport {
+        tenant: tenant.to_string(),
+        dry_run: arguments.dry_run,
+        applied: false,
+        revision: None,
+        files: local.into_read(),
+        listeners: source.listeners(),
+        changes: batches.iter().flatten().filter(|step| !matches!(step, steps::Step::Fence)).collect(),
+        wider_access,
+        findings: &findings,
+        broker_config_file: arguments.out.display().to_string(),
+        broker_config: &source.broker_config,
+    };
+    if !findings.errors.is_empty() {
+        // The refusal matters more than a closed pipe.
+        let _ = app.output.document_or_text(&report, || report.plan());
+        return Err(Error::ImportRefused(findings.errors.iter().cloned().collect()));
+    }
+    if arguments.dry_run {
+        app.output.document_or_text(&report, || report.plan() + "\nDry run: nothing was changed.\n")?;
+    } else {
+        confirm(app, &report, arguments.yes)?;
+        report.revision = apply::run(&api, tenant.as_str(), &batches).await?;
+        // Last, so that no node opens these listeners before the policies exist.
+        files::write(&arguments.out, &source.broker_config, files::PUBLIC, true)?;
+        report.applied = true;
+        app.output.document_or_text(&report, || report.result())?;
+    }
+    app.warn(&findings.warnings());
+    Ok(())
+}
+
+fn overwrites(path: &Path, content: &str) -> Option<String> {
+    let differs = path.exists() && !files::read_text(path).is_ok_and(|old| old == content);
+    differs.then(|| format!("{} exists with other content; give --force, or another --out", path.display()))
+}
+
+fn confirm(app: &mut CommandContext<'_>, report: &ImportReport<'_>, is_confirmed: bool) -> Result<(), Error> {
+    if !is_confirmed && is_interactive() {
+        return prompt_yes(app, &report.plan());
+    }
+    if app.output.format() == OutputFormat::Table {
+        app.note(&report.plan());
+    }
+    Ok(())
+}

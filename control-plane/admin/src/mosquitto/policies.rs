@@ -1,0 +1,199 @@
+//! Translates ACLs into policies.
+//!
+//! A client's statements are, in order: its `user` block, the patterns, the rules of anonymous clients, and
+//! [`DEFAULT`]. A device's statements end in denials that hide the rules of anonymous clients from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use revoq_credentials::limits::{POLICIES_PER_ATTACHMENT_MAX, STATEMENTS_PER_POLICY_MAX};
+use revoq_credentials::{Attachment, DeviceName, Policy};
+
+use super::acl::{Access, Acl, Rule, is_reserved};
+use super::findings::{Finding, Findings};
+use super::users::{ACL_LABEL, PLAIN, USER_LABEL, User, digest};
+
+/// The policy that keeps authorization on while the others change. It sorts after [`ANONYMOUS`].
+pub(super) const DEFAULT: &str = "mosquitto-default";
+/// The name prefixes of the other policies.
+pub(super) const ANONYMOUS: &str = "mosquitto-anonymous-";
+pub(super) const PATTERNS: &str = "mosquitto-patterns-";
+pub(super) const BLOCK: &str = "mosquitto-user-";
+
+const DEVICE: &str = "${device}";
+/// Denies every topic to a device with a wildcard in its name, to which mosquitto applies no pattern.
+const WILDCARD_GUARD: &str = "$mosquitto/${device}";
+
+/// A policy with its only attachment.
+#[derive(Clone, Debug)]
+pub(super) struct AttachedPolicy {
+    pub(super) policy: Policy,
+    pub(super) clients: Attachment,
+}
+
+/// The policies of an installation.
+pub(super) struct Policies {
+    pub(super) default: AttachedPolicy,
+    /// The `user` blocks. They are named after their content, so users with the same rules share a policy.
+    pub(super) blocks: Vec<AttachedPolicy>,
+    /// The patterns and the rules of anonymous clients, in evaluation order.
+    pub(super) shared: Vec<AttachedPolicy>,
+}
+
+impl Policies {
+    /// Also labels each user with the policy of its block. An ACL is `None` if it has no clients.
+    pub(super) fn translate(
+        of_users: Option<&Acl>,
+        of_anonymous: Option<&Acl>,
+        users: &mut BTreeMap<DeviceName, User>,
+        findings: &mut Findings,
+    ) -> Policies {
+        let anonymous =
+            of_anonymous.map(|acl| [ordered(acl.anonymous.clone()), patterns(acl, None)].concat());
+        let ending = denials_of(anonymous.as_deref().unwrap_or_default());
+        let (mut blocks, mut shared) = (Vec::new(), Vec::new());
+        if let Some(acl) = of_users {
+            blocks = translate_blocks(acl, &ending, users, findings);
+            let needs_guard =
+                !acl.is_unrestricted && acl.patterns.iter().any(|rule| !rule.filter.contains("%u"));
+            let guard = needs_guard.then(|| deny(WILDCARD_GUARD));
+            let rules = [guard.as_slice(), &patterns(acl, Some(DEVICE)), &ending].concat();
+            let policies = split(PATTERNS, &statements(&rules), &label(USER_LABEL, PLAIN));
+            shared.extend(findings.require(policies).unwrap_or_default());
+        }
+        if let Some(rules) = anonymous {
+            let policies = split(ANONYMOUS, &statements(&rules), &Attachment::Tenant);
+            shared.extend(findings.require(policies).unwrap_or_default());
+        }
+        let policy = Policy::parse(DEFAULT.parse().expect("a name"), "deny connect").expect("a policy");
+        Policies { default: AttachedPolicy { policy, clients: Attachment::Tenant }, blocks, shared }
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &AttachedPolicy> {
+        self.blocks.iter().chain(&self.shared).chain([&self.default])
+    }
+}
+
+/// The attachment that the import gives to a policy of this name. `None` if it creates no such policy.
+pub(super) fn attachment_of(name: &str) -> Option<Attachment> {
+    if let Some(rest) = name.strip_prefix(BLOCK) {
+        let value = rest.split_once('-')?.0.parse().ok()?;
+        return Some(Attachment::Label(ACL_LABEL.parse().ok()?, Some(value)));
+    }
+    let of_all = (name == DEFAULT || name.starts_with(ANONYMOUS)).then_some(Attachment::Tenant);
+    of_all.or_else(|| name.starts_with(PATTERNS).then(|| label(USER_LABEL, PLAIN)))
+}
+
+fn translate_blocks(
+    acl: &Acl,
+    ending: &[Rule],
+    users: &mut BTreeMap<DeviceName, User>,
+    findings: &mut Findings,
+) -> Vec<AttachedPolicy> {
+    let (mut policies, mut known) = (Vec::new(), BTreeSet::new());
+    for user in users.values_mut() {
+        let (place, own) =
+            acl.users.get(&user.name).cloned().unwrap_or_else(|| (user.place.clone(), Vec::new()));
+        let rules = if user.is_plain() {
+            if own.is_empty() {
+                continue;
+            }
+            ordered(own.into_iter().map(|rule| generalize(rule, &user.name)))
+        } else {
+            [&ordered(own)[..], &expanded_patterns(acl, user, findings), ending].concat()
+        };
+        let statements = statements(&rules);
+        let id = digest(statements.join("\n"));
+        if known.insert(id.clone()) {
+            let parts = split(&format!("{BLOCK}{id}-"), &statements, &label(ACL_LABEL, &id));
+            let parts = parts.map_err(|reason| Finding::new(&place, "user", reason));
+            policies.extend(findings.require(parts).unwrap_or_default());
+        }
+        user.labels.insert(ACL_LABEL, id);
+    }
+    policies
+}
+
+/// Replaces the levels that equal the username by a variable, so that more users have the same rules.
+fn generalize(rule: Rule, name: &str) -> Rule {
+    if name.contains(['+', '#', '$']) {
+        return rule;
+    }
+    let levels: Vec<_> =
+        rule.filter.split('/').map(|level| if level == name { DEVICE } else { level }).collect();
+    Rule { filter: levels.join("/"), ..rule }
+}
+
+fn expanded_patterns(acl: &Acl, user: &User, findings: &mut Findings) -> Vec<Rule> {
+    if user.name.contains(['+', '#']) && !acl.is_unrestricted {
+        return Vec::new();
+    }
+    let could_form_variable = user.name.contains('{') || user.name.ends_with('$');
+    let uses_name = acl.patterns.iter().any(|rule| rule.filter.contains("%u"));
+    let rules = patterns(acl, Some(&user.name));
+    if (could_form_variable && uses_name) || rules.iter().any(|rule| is_reserved(&rule.filter)) {
+        findings.differ(Finding::new(&user.place, "user", "the patterns cannot be applied to this username"));
+        return Vec::new();
+    }
+    rules
+}
+
+/// Substitutes `%c` and `%u`. Patterns with `%u` do not apply to a client without a username.
+fn patterns(acl: &Acl, username: Option<&str>) -> Vec<Rule> {
+    let applying = acl.patterns.iter().filter(|rule| username.is_some() || !rule.filter.contains("%u"));
+    ordered(applying.map(|rule| {
+        let filter = rule.filter.replace("%c", "${client_id}").replace("%u", username.unwrap_or_default());
+        Rule { access: rule.access, filter }
+    }))
+}
+
+/// Denies every topic that `rules` allow.
+fn denials_of(rules: &[Rule]) -> Vec<Rule> {
+    let is_system = |filter: &str| filter.starts_with('$') && !filter.starts_with("${");
+    let allowed = rules.iter().filter(|rule| rule.access != Access::Deny);
+    ordered(allowed.map(|rule| deny(if is_system(&rule.filter) { &rule.filter } else { "#" })))
+}
+
+fn deny(filter: &str) -> Rule {
+    Rule { access: Access::Deny, filter: filter.to_owned() }
+}
+
+/// Puts the denials first, and removes duplicates.
+fn ordered(rules: impl IntoIterator<Item = Rule>) -> Vec<Rule> {
+    rules.into_iter().collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn statements(rules: &[Rule]) -> Vec<String> {
+    let statement = |rule: &Rule| {
+        let start = match rule.access {
+            Access::Deny => "deny publish,subscribe",
+            Access::Read => "allow subscribe",
+            Access::Write => "allow publish",
+            Access::ReadWrite => "allow publish,subscribe",
+        };
+        format!("{start} \"{}\"", rule.filter.replace('"', "\"\""))
+    };
+    ["allow connect,filtered-subscriptions".to_owned()]
+        .into_iter()
+        .chain(rules.iter().map(statement))
+        .collect()
+}
+
+/// Splits statements into policies whose names sort in evaluation order.
+fn split(prefix: &str, statements: &[String], clients: &Attachment) -> Result<Vec<AttachedPolicy>, String> {
+    // One place is left for the default policy.
+    let limit = (POLICIES_PER_ATTACHMENT_MAX - 1) * STATEMENTS_PER_POLICY_MAX;
+    if statements.len() > limit {
+        return Err(format!("the ACL has a list of {limit} rules or more; combine them with wildcards"));
+    }
+    let policy = |(number, chunk): (usize, &[String])| {
+        let name = format!("{prefix}{number:02}").parse().expect("a name");
+        let policy = Policy::parse(name, &chunk.join("\n"))
+            .map_err(|error| format!("the ACL yields {}, which is {}", error.found, error.remedy))?;
+        Ok(AttachedPolicy { policy, clients: clients.clone() })
+    };
+    (1..).zip(statements.chunks(STATEMENTS_PER_POLICY_MAX)).map(policy).collect()
+}
+
+fn label(key: &str, value: &str) -> Attachment {
+    Attachment::Label(key.parse().expect("a label key"), Some(value.parse().expect("a label value")))
+}

@@ -1,0 +1,254 @@
+//! Orders the changes that turn a tenant into the imported installation.
+//!
+//! An import can stop after any step, so no prefix of the steps may grant more than the source. The first
+//! matching statement decides, so the beginning of a client's statements never allows more than all of them.
+//! Policies are therefore added in evaluation order, and removed in the opposite order. A device moves from one
+//! complete `user` block to another by a single label change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use revoq_credentials::TenantName;
+use revoq_proto::v1;
+use serde::Serialize;
+
+use super::Installation;
+use super::policies::{ANONYMOUS, AttachedPolicy, BLOCK, PATTERNS};
+use super::users::{ACL_LABEL, PASSWORD_LABEL, USER_LABEL};
+
+/// Labels by key.
+pub(crate) type LabelTexts = BTreeMap<String, String>;
+
+/// The state of the target tenant and its cluster. Maps are keyed by name.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterState {
+    pub(crate) tenant: TenantName,
+    pub(crate) has_tenant: bool,
+    pub(crate) has_topic_maps: bool,
+    pub(crate) settings: BTreeMap<String, String>,
+    pub(crate) devices: BTreeMap<String, v1::Device>,
+    pub(crate) passwords: BTreeMap<String, v1::Password>,
+    /// The text and the attachments of each policy.
+    pub(crate) policies: BTreeMap<String, (String, Vec<v1::PolicyClients>)>,
+    pub(crate) authorities: BTreeMap<String, v1::Authority>,
+    /// `None` for a tenant's administrator, who cannot see them or change cluster settings.
+    pub(crate) surroundings: Option<Surroundings>,
+}
+
+/// The parts of the cluster that an import can affect outside its tenant and listeners.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Surroundings {
+    pub(crate) has_other_tenants: bool,
+    pub(crate) has_broker_nodes: bool,
+}
+
+impl ClusterState {
+    pub(super) fn setting(&self, key: &str) -> &str {
+        self.settings.get(key).map_or("", String::as_str)
+    }
+
+    /// The value of a device's label.
+    pub(super) fn label(&self, device: &str, key: &str) -> Option<&str> {
+        let label = self.devices.get(device)?.labels.iter().find(|label| label.key == key)?;
+        Some(&label.value)
+    }
+
+    fn has(&self, wanted: &AttachedPolicy) -> bool {
+        let found = self.policies.get(wanted.policy.name.as_str());
+        found.is_some_and(|(text, clients)| !clients.is_empty() && *text == wanted.policy.to_string())
+    }
+
+    /// The names of the policies with this prefix, the last one first.
+    pub(super) fn policies_named<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
+        self.policies.keys().rev().filter(move |name| name.starts_with(prefix))
+    }
+}
+
+/// One change.
+#[derive(Clone, Debug, Serialize)]
+#[serde(tag = "action", rename_all = "kebab-case")]
+pub(crate) enum Step {
+    CreateTenant,
+    ApplyPolicy {
+        name: String,
+        text: String,
+        #[serde(skip)]
+        clients: v1::PolicyClients,
+    },
+    DeletePolicy {
+        name: String,
+    },
+    CreateDevice {
+        name: String,
+        labels: LabelTexts,
+    },
+    LabelDevice {
+        name: String,
+        set: LabelTexts,
+        remove: Vec<String>,
+    },
+    SetPassword {
+        username: String,
+        device: String,
+        #[serde(skip)]
+        verifier: Box<v1::Verifier>,
+    },
+    DeletePassword {
+        username: String,
+    },
+    TrustAuthority {
+        name: String,
+        #[serde(skip)]
+        certificate: Vec<u8>,
+    },
+    ImportCrl {
+        name: String,
+        #[serde(skip)]
+        crl: Vec<u8>,
+        #[serde(skip)]
+        issuer: Vec<u8>,
+    },
+    RegisterOnFirstUse {
+        name: String,
+        #[serde(skip)]
+        rule: v1::FirstUse,
+    },
+    SetSetting {
+        key: &'static str,
+        before: String,
+        value: &'static str,
+    },
+    /// Waits until the earlier steps are in force on every broker node.
+    Fence,
+}
+
+/// Returns the steps in batches. The steps of one batch may run in any order.
+pub(crate) fn plan(source: &Installation, cluster: &ClusterState) -> Vec<Vec<Step>> {
+    let policies = &source.policies;
+    let missing = |wanted: &AttachedPolicy| (!cluster.has(wanted)).then(|| apply(wanted));
+    let old_shared: Vec<_> =
+        cluster.policies_named(ANONYMOUS).chain(cluster.policies_named(PATTERNS)).collect();
+    let replaces_shared =
+        old_shared.len() != policies.shared.len() || !policies.shared.iter().all(|it| cluster.has(it));
+    let blocks: BTreeSet<_> = policies.blocks.iter().map(|it| it.policy.name.as_str()).collect();
+
+    let mut batches = one_by_one((!cluster.has_tenant).then_some(Step::CreateTenant));
+    batches.extend(one_by_one(missing(&policies.default)));
+    batches.push(removed_passwords(source, cluster));
+    batches.extend(one_by_one(authorities(source, cluster)));
+    batches.extend(one_by_one(old_shared.into_iter().filter(|_| replaces_shared).map(|name| delete(name))));
+    batches.push(policies.blocks.iter().filter_map(missing).collect());
+    // A broker node looks up passwords and labels at a replica, which can be ahead of the node's policies.
+    batches.push(vec![Step::Fence]);
+    batches.extend(devices(source, cluster));
+    let unused = cluster.policies_named(BLOCK).filter(|name| !blocks.contains(name.as_str()));
+    batches.push(unused.map(|name| delete(name)).collect());
+    batches.extend(one_by_one(policies.shared.iter().filter(|_| replaces_shared).map(apply)));
+    batches.push(first_use_rules(source, cluster));
+    batches.extend(one_by_one(settings(source, cluster)));
+    batches.push(vec![Step::Fence]);
+    batches.retain(|batch| !batch.is_empty());
+    batches
+}
+
+fn one_by_one(steps: impl IntoIterator<Item = Step>) -> Vec<Vec<Step>> {
+    steps.into_iter().map(|step| vec![step]).collect()
+}
+
+fn apply(AttachedPolicy { policy, clients }: &AttachedPolicy) -> Step {
+    Step::ApplyPolicy { name: policy.name.to_string(), text: policy.to_string(), clients: clients.into() }
+}
+
+fn delete(name: &str) -> Step {
+    Step::DeletePolicy { name: name.to_owned() }
+}
+
+/// Deletes the passwords of imported users that have left the password file. Revoked ones stay revoked.
+fn removed_passwords(source: &Installation, cluster: &ClusterState) -> Vec<Step> {
+    let is_removed = |password: &&v1::Password| {
+        cluster.label(&password.device, PASSWORD_LABEL).is_some()
+            && password.state() != v1::State::Revoked
+            && source.users.get(password.device.as_str()).is_none_or(|user| user.verifier.is_none())
+    };
+    let removed = cluster.passwords.values().filter(is_removed);
+    removed.map(|password| Step::DeletePassword { username: password.username.clone() }).collect()
+}
+
+/// Returns three batches: the devices, their passwords, and their final labels.
+fn devices(source: &Installation, cluster: &ClusterState) -> [Vec<Step>; 3] {
+    let (mut before, mut passwords, mut after) = (Vec::new(), Vec::new(), Vec::new());
+    for (device, user) in &source.users {
+        let name = device.to_string();
+        let labels: LabelTexts =
+            user.labels.iter().map(|(key, value)| ((*key).into(), value.clone())).collect();
+        let (existing, password) = (cluster.devices.get(&name), cluster.passwords.get(&user.name));
+        let is_revoked = existing.is_some_and(|it| it.state() == v1::State::Revoked)
+            || password.is_some_and(|it| it.state() == v1::State::Revoked);
+        let is_current = password.is_some()
+            && cluster.label(&name, PASSWORD_LABEL) == labels.get(PASSWORD_LABEL).map(String::as_str);
+        if let Some(verifier) = user.verifier.as_ref().filter(|_| !is_revoked && !is_current) {
+            let (username, verifier) = (user.name.clone(), Box::new(verifier.into()));
+            passwords.push(Step::SetPassword { username, device: name.clone(), verifier });
+            if password.is_some() {
+                // The old password must not get the new rights, and the label must not vouch for either.
+                let set = [(PASSWORD_LABEL.to_owned(), "changing".to_owned())].into();
+                before.push(Step::LabelDevice { name: name.clone(), set, remove: Vec::new() });
+                after.extend(relabel(cluster, &name, labels));
+                continue;
+            }
+        }
+        match existing {
+            Some(_) => before.extend(relabel(cluster, &name, labels)),
+            None => before.push(Step::CreateDevice { name, labels }),
+        }
+    }
+    let others = cluster.devices.keys().filter(|name| !source.users.contains_key(name.as_str()));
+    let imported = others.filter(|name| cluster.label(name, USER_LABEL).is_some());
+    after.extend(imported.filter_map(|name| relabel(cluster, name, LabelTexts::new())));
+    [before, passwords, after]
+}
+
+fn relabel(cluster: &ClusterState, name: &str, mut set: LabelTexts) -> Option<Step> {
+    let is_obsolete = |key: &&str| cluster.label(name, key).is_some() && !set.contains_key(*key);
+    let remove: Vec<_> =
+        [ACL_LABEL, PASSWORD_LABEL].into_iter().filter(is_obsolete).map(String::from).collect();
+    set.retain(|key, value| cluster.label(name, key) != Some(value.as_str()));
+    (!set.is_empty() || !remove.is_empty()).then(|| Step::LabelDevice { name: name.to_owned(), set, remove })
+}
+
+/// Trusts the CAs and imports their CRLs. No certificate is accepted before [`first_use_rules`].
+fn authorities(source: &Installation, cluster: &ClusterState) -> Vec<Step> {
+    let new = source.authorities.iter().filter(|it| !cluster.authorities.contains_key(&it.name));
+    let trust = new.map(|it| Step::TrustAuthority { name: it.name.clone(), certificate: it.der.clone() });
+    let crls = source.authorities.iter().filter_map(|it| {
+        Some(Step::ImportCrl { name: it.name.clone(), crl: it.crl.clone()?, issuer: it.der.clone() })
+    });
+    trust.chain(crls).collect()
+}
+
+fn first_use_rules(source: &Installation, cluster: &ClusterState) -> Vec<Step> {
+    let changed = source.authorities.iter().filter(|wanted| {
+        cluster.authorities.get(&wanted.name).is_none_or(|found| found.first_use != wanted.first_use)
+    });
+    changed
+        .filter_map(|it| {
+            Some(Step::RegisterOnFirstUse { name: it.name.clone(), rule: it.first_use.clone()? })
+        })
+        .collect()
+}
+
+/// The smallest change of the cluster settings that lets the listeners accept their clients.
+pub(super) fn settings(source: &Installation, cluster: &ClusterState) -> Vec<Step> {
+    let listeners = &source.listeners;
+    let (certificate, anonymous) = (cluster.setting("client_certificate"), cluster.setting("anonymous"));
+    let relaxes = certificate == "required" && listeners.imported.iter().any(|it| !it.requires_certificate);
+    let requests = certificate == "off" && !listeners.trust.is_empty();
+    let wanted = match (anonymous, listeners.anonymous_acl.is_some()) {
+        ("refuse", true) => Some("allow"),
+        ("allow" | "unchecked", false) if relaxes => Some("refuse"),
+        ("unchecked", _) if listeners.password_file.is_some() => Some("allow"),
+        _ => None,
+    };
+    let set = |key, value| Step::SetSetting { key, before: cluster.setting(key).to_owned(), value };
+    let optional = (relaxes || requests).then(|| set("client_certificate", "optional"));
+    wanted.map(|value| set("anonymous", value)).into_iter().chain(optional).collect()
+}
