@@ -1,21 +1,17 @@
 "use strict";
 // Uses the web console as people do, in Chromium. `node console.js WHAT LINK ARGUMENT…` prints what it saw as JSON.
 
-const { chromium } = require("playwright-core");
 const { execFile } = require("node:child_process");
-const { existsSync, readFileSync } = require("node:fs");
-const { delimiter, join } = require("node:path");
+const { faults, launch } = require("./chromium.js");
 
-const PATIENCE = 60_000;
-// What a browser does by itself would look for hosts that a test machine may not reach.
-const QUIET = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+const TIMEOUT = 60_000;
 
 const [what, link, ...given] = process.argv.slice(2);
 const complaints = [];
 
 async function signedIn(browser) {
   const context = await browser.newContext({ acceptDownloads: true });
-  context.setDefaultTimeout(PATIENCE);
+  context.setDefaultTimeout(TIMEOUT);
   const page = await context.newPage();
   // Violations of the Content-Security-Policy are among them.
   page.on("console", (message) => message.type() === "error" && complaints.push(message.text()));
@@ -143,21 +139,13 @@ const scenarios = {
   // Checks pages in each of the views, which are given as `SCHEME:WIDTH,…`.
   async look(browser, [views, ...paths]) {
     const page = await signedIn(browser);
-    const axe = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
-    const debuggerOf = await page.context().newCDPSession(page);
     const seen = [];
     for (const [colorScheme, width] of views.split(",").map((view) => view.split(":"))) {
       await page.emulateMedia({ colorScheme });
       await page.setViewportSize({ width: Number(width), height: 844 });
       for (const path of paths) {
         const answer = await page.goto(new URL(path, link).href);
-        // The policy of the pages lets no script of others in: this is the debugger's way.
-        await debuggerOf.send("Runtime.evaluate", { expression: axe });
-        const expression = "axe.run().then((found) => found.violations.map((one) => `${one.id}: ${one.nodes[0].html}`))";
-        const found = await debuggerOf.send("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
-        const isTooWide = await page.evaluate(() => document.documentElement.scrollWidth > innerWidth);
-        const faults = [...found.result.value, ...(isTooWide ? ["wider than the screen"] : [])];
-        seen.push({ path, colorScheme, width, status: answer.status(), faults });
+        seen.push({ path, colorScheme, width, status: answer.status(), faults: await faults(page) });
       }
     }
     return { seen };
@@ -165,8 +153,7 @@ const scenarios = {
 };
 
 (async () => {
-  const found = process.env.PATH.split(delimiter).map((folder) => join(folder, "chromium"));
-  const browser = await chromium.launch({ executablePath: found.find((path) => existsSync(path)), args: QUIET });
+  const browser = await launch();
   try {
     console.log(JSON.stringify({ ...(await scenarios[what](browser, given)), complaints }));
   } finally {

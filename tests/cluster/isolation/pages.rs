@@ -13,7 +13,10 @@ const ROUTER: &str = include_str!("../../../control-plane/web/src/console/mod.rs
 type PageCase = IsolationCase<(String, String)>;
 
 fn table(request_target: &RequestTarget<'_>) -> Vec<PageCase> {
-    [pages(request_target), changes(request_target), forms(request_target)].into_iter().flatten().collect()
+    [pages(request_target), operations(request_target), changes(request_target), forms(request_target)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn page(name: &'static str, expect: ExpectedOutcome, target: &str, form: &str) -> PageCase {
@@ -52,6 +55,41 @@ fn pages(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<PageCase>
         get("GET /settings", OwnOnly, "/settings"),
         get("GET /settings/{key}", Harmless, "/settings/anonymous?value=allow"),
         get("GET /access", OwnOnly, "/access"),
+    ]
+}
+
+/// Clients, retained messages and the policy editor.
+fn operations(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<PageCase> {
+    let mark = if tenant == RIVAL { "covert" } else { "own" };
+    let draft = format!("tenant={tenant}&name=draft&text=allow+connect");
+    let tested = format!("{draft}&clients=all&test=1&request=connect&device=pump");
+    vec![
+        page("GET /clients", OwnOnly, &format!("/clients?tenant={tenant}"), ""),
+        page("GET /client", OwnOnly, &format!("/client?tenant={tenant}&id=online"), ""),
+        page(
+            "POST /client/disconnect",
+            OwnOnly,
+            &format!("/client/disconnect?tenant={tenant}&id=online"),
+            "",
+        ),
+        page("GET /retained", OwnOnly, &format!("/retained?tenant={tenant}"), ""),
+        page(
+            "GET /retained/message",
+            OwnOnly,
+            &format!("/retained/message?tenant={tenant}&topic=state/{mark}"),
+            "",
+        ),
+        page(
+            "POST /retained/delete",
+            OwnOnly,
+            &format!("/retained/delete?tenant={tenant}&topic=state/{mark}"),
+            "",
+        ),
+        // The preview shows an error as part of the page.
+        page("POST /policy/preview", Harmless, "/policy/preview", &tested),
+        page("POST /policy", OwnOnly, "/policy", &draft),
+        page("GET /policy", OwnOnly, &format!("/policy?tenant={tenant}&name=draft"), ""),
+        page("GET /policy", OwnOnly, &format!("/policy?tenant={tenant}&name=draft&removal=delete"), ""),
     ]
 }
 
@@ -111,7 +149,10 @@ async fn previews_change_nothing_and_a_change_stays_in_the_tenant_it_names() -> 
     let client = browser(&fixture.lab, fixture.lab.channel(0)?).await?;
     let before = fixture.whole_state().await?;
     let all = table(&RequestTarget { tenant: ACME, ..fixture.acme_target() });
-    for case in all.iter().filter(|case| matches!(case.name, "GET /change" | "GET /settings/{key}")) {
+    for case in all
+        .iter()
+        .filter(|case| matches!(case.name, "GET /change" | "POST /policy/preview" | "GET /settings/{key}"))
+    {
         let reply = send(&client, case).await?;
         ensure!(reply.is_ok && fixture.whole_state().await? == before, "{case:?}: {reply}");
     }

@@ -21,7 +21,6 @@ use super::{ConnectionEvent, ConnectionTimer, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading};
 use crate::messages::ExchangeUpdate;
-use crate::messages::sys_stats::TenantStats;
 use crate::transport::OpeningBytes;
 
 const READ_SIZE: usize = 16 * 1024;
@@ -46,6 +45,7 @@ impl MqttConnection {
         let polled = self.poll_rounds(cx);
         self.update_counters();
         self.report_backlog();
+        self.respond_to_inspections();
         polled
     }
 
@@ -59,7 +59,10 @@ impl MqttConnection {
             let metrics = &self.server.metrics;
             metrics.dropped.inc_by(lost.dropped_queue_full);
             if let Some(accepted) = &self.accepted {
-                TenantStats::add(&accepted.subscriptions.stats().dropped, lost.dropped_queue_full);
+                accepted
+                    .subscriptions
+                    .stats()
+                    .count_dropped(accepted.registered.entry(), lost.dropped_queue_full);
             }
             metrics.expired.inc_by(lost.dropped_expired);
             metrics.oversized.inc_by(lost.dropped_too_large);

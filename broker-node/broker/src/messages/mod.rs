@@ -14,6 +14,7 @@ mod subscriptions;
 pub(crate) mod sys_stats;
 pub(crate) mod taps;
 mod tenant_router;
+pub(crate) mod traffic;
 
 pub(crate) use cluster_epoch::ClusterEpoch;
 pub(crate) use publish::{PendingAcknowledgement, PendingPublish, PublishAcknowledgement};

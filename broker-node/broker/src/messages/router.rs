@@ -13,6 +13,7 @@ use super::mesh::{ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, 
 use super::retained::RetainedStore;
 use super::taps::TapRegistry;
 use super::tenant_router::{DeliveryContext, TenantRouter};
+use super::traffic::TrafficHistory;
 use crate::config::Limits;
 use crate::metrics::Metrics;
 
@@ -23,6 +24,7 @@ pub(crate) struct NodeMessageRouter {
     /// The strategy for all shared subscriptions.
     strategy: SharedSubscriptionStrategy,
     limits: Limits,
+    pub(crate) traffic: TrafficHistory,
     context: Arc<DeliveryContext>,
     /// Receives the name of each tenant once, so the channel is bounded by the number of tenants.
     new_tenants: Mutex<Option<UnboundedSender<TenantName>>>,
@@ -43,6 +45,7 @@ impl NodeMessageRouter {
             tenants: RwLock::default(),
             strategy,
             limits: limits.clone(),
+            traffic: TrafficHistory::default(),
             context,
             new_tenants: Mutex::default(),
         }

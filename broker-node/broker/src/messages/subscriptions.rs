@@ -81,6 +81,10 @@ impl ClientSubscriptions {
         new
     }
 
+    pub(crate) fn all(&self) -> &[Subscription] {
+        &self.filters
+    }
+
     fn filters(&self) -> impl Iterator<Item = &TopicFilter> {
         self.filters.iter().map(|subscription| &subscription.filter)
     }

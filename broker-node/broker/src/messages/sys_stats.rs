@@ -17,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::log_client::LogClient;
 use super::{NodeMessageRouter, TenantRouter};
+use crate::access::ConnectionEntry;
 use crate::clock;
 
 /// The topic prefix for statistics.
@@ -43,6 +44,12 @@ pub(crate) struct TenantStats {
 impl TenantStats {
     pub(crate) fn add(counter: &AtomicU64, count: u64) {
         counter.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// Counts messages that were dropped for a slow client, for both the client and its tenant.
+    pub(crate) fn count_dropped(&self, client: &ConnectionEntry, count: u64) {
+        TenantStats::add(&self.dropped, count);
+        TenantStats::add(&client.dropped, count);
     }
 
     #[inline]

@@ -532,7 +532,7 @@ impl TenantRouter {
         let (posted, dropped) = entry.mailbox.post(delivery, *mailbox_messages_max, *mailbox_bytes_max);
         if dropped > 0 {
             metrics.dropped.inc_by(dropped);
-            TenantStats::add(&self.stats.dropped, dropped);
+            self.stats.count_dropped(entry, dropped);
         }
         match posted {
             EnqueueResult::Queued => true,

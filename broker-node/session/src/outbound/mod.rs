@@ -190,6 +190,11 @@ impl OutboundState {
         self.current.take_chunk(size, is_congested)
     }
 
+    /// The number of messages in the current stream's queue.
+    pub(crate) fn queue_len(&self) -> usize {
+        self.current.queue.len()
+    }
+
     /// The memory of the current stream's queue, as in [`OutboundQueue::memory`].
     #[inline]
     pub(crate) fn queue_memory(&self) -> usize {

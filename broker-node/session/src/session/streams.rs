@@ -92,6 +92,13 @@ impl Session {
         rest
     }
 
+    /// The number of messages queued on all streams, without those in flight.
+    pub fn queue_len(&self) -> usize {
+        let ConnectionState::Connected(connected) = &self.state else { return 0 };
+        let streams = connected.streams.iter().flat_map(|streams| &streams.open);
+        self.core.outbound.queue_len() + streams.map(|stream| stream.outbound.queue.len()).sum::<usize>()
+    }
+
     /// The memory of the messages queued on all streams, in bytes, as if no other client shared them.
     #[inline]
     pub fn queue_memory(&self) -> usize {

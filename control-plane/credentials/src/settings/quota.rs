@@ -5,8 +5,8 @@
 
 use minicbor::{Decode, Encode};
 
-use super::SettingError;
 use super::values::{KeywordSetting as _, keywords};
+use super::{SettingError, ValueKind};
 use crate::names::TenantName;
 
 /// The key of [`QuotaSettings::overflow`], the only quota setting that a tenant's own administrators may
@@ -152,6 +152,19 @@ pub(crate) fn subject(tenant: Option<&TenantName>, key: &str) -> String {
 }
 
 impl QuotaDefinition {
+    pub(super) fn kind(&self) -> ValueKind {
+        match self.field {
+            QuotaField::Overflow => ValueKind::keywords::<QueueOverflowPolicy>(),
+            QuotaField::Count(_) => {
+                ValueKind::Quantity { units: vec![("", "at most")], keywords: &["unlimited"] }
+            }
+            QuotaField::Bytes(_) => {
+                let units = UNITS.iter().map(|(unit, _)| (*unit, *unit)).chain([("", "bytes")]).rev();
+                ValueKind::Quantity { units: units.collect(), keywords: &["auto"] }
+            }
+        }
+    }
+
     /// Whether a tenant can have its own value.
     pub fn is_per_tenant(&self) -> bool {
         self.key != TOTAL_BYTES

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::LeaseGracePeriod;
 
-const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+pub(super) const UNITS: [(&str, u64); 5] =
+    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// A setting value that is one of a fixed set of keywords.
 pub(super) trait KeywordSetting: Copy + Display + 'static {

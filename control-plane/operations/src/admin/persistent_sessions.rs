@@ -97,6 +97,32 @@ impl AdminOperations {
         run_blocking(move || states.search(tenant.as_ref(), &request, now)).await
     }
 
+    /// Returns each connection's session in the message log. They share the budget for counting equally.
+    pub(super) async fn stored_sessions(
+        &self,
+        permit: AuthorizationProof<'_>,
+        connections: Vec<v1::Session>,
+    ) -> Result<Vec<Option<v1::KeptSession>>, Error> {
+        let is_persistent = |one: &&v1::Session| one.activity.as_ref().is_some_and(|of| of.is_persistent);
+        let count = connections.iter().filter(is_persistent).count();
+        if count == 0
+            || query::settings(&self.read(permit).await?)?.sessions
+                == revoq_credentials::SessionStorageMode::Node
+        {
+            return Ok(vec![None; connections.len()]);
+        }
+        let (states, now) = (self.read_messages(permit, SESSIONS_NOT_IN_LOG).await?, self.now());
+        let describe = move |one: &v1::Session| {
+            let client = Client { tenant: &one.tenant, device: &one.device, id: &one.client_id };
+            states.describe(
+                &client,
+                &mut (MESSAGES_COUNTED_MAX / count, BYTES_COUNTED_MAX / count as u64),
+                now,
+            )
+        };
+        run_blocking(move || connections.iter().map(describe).collect()).await
+    }
+
     /// Ends a persistent session, discards its queued messages, and returns its last state.
     ///
     /// Fails if the client is connected, unless `disconnect` is set. With `dry_run`, nothing changes.

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::{AdminAction, AuthenticatedCaller, InspectedClients, Traffic};
 use revoq_credentials::query::SelectorMatches;
 use revoq_credentials::{Feature, Selector, TenantName, query};
 use revoq_proto::v1;
@@ -68,6 +68,33 @@ impl AdminOperations {
             refusals: pages::truncate_to_fit(refused.items),
             missing: refused.missing,
         })
+    }
+
+    /// Returns the connected clients that are furthest behind. Works without the message log.
+    pub(super) async fn inspect_clients(
+        &self,
+        caller: &AuthenticatedCaller,
+        client_id: &str,
+    ) -> Result<InspectedClients, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListSessions)?;
+        let filter = self.session_filter(permit, parse_selection(None, client_id.to_owned())?).await?;
+        let v1::ListSessionsResponse { sessions, total, missing } =
+            self.brokers.inspect_sessions(filter, LIMIT_DEFAULT).await;
+        let stored = self.stored_sessions(permit, sessions.clone()).await;
+        let is_log_missing = stored.is_err();
+        let stored = stored.unwrap_or_else(|_| vec![None; sessions.len()]);
+        Ok(InspectedClients {
+            clients: sessions.into_iter().zip(stored).collect(),
+            total,
+            missing,
+            is_log_missing,
+        })
+    }
+
+    pub(super) async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListSessions)?;
+        let traffic = self.brokers.traffic(self.existing_scope(permit).await?).await;
+        Ok(Traffic { samples: traffic.items, missing: traffic.missing })
     }
 
     /// Ends sessions without denying their credentials.

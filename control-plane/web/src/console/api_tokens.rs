@@ -3,6 +3,7 @@
 use axum::http::HeaderMap;
 use axum::response::Redirect;
 use maud::{Markup, html};
+use revoq_api::AdminAction;
 use revoq_api::view::{Administrator, AdministratorCredential, Timestamp};
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -25,8 +26,19 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
         section {
             h2 { "API tokens" }
             @if tokens.is_empty() { (parts::empty("No API tokens yet.", "")) }
-            @else { (table("API tokens", &tokens, true)) }
+            @else { (table("API tokens", &tokens, browser.may(AdminAction::RemoveAdministrator))) }
         }
+        @if browser.may(AdminAction::CreateAccess) { (creation_form(&browser)) }
+        section {
+            h2 { "Administrators" }
+            (table("Administrators", &administrators, false))
+        }
+    };
+    browser.page(MenuItem::ApiTokens, "API tokens and administrators", content)
+}
+
+fn creation_form(browser: &ConsoleSession) -> Markup {
+    html! {
         section {
             h2 { "Create an API token" }
             form .tall method="post" action="/access" data-part="created" {
@@ -39,18 +51,13 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
                         option value="administrator" { "Administrator: full access" }
                     }
                 }
-                label { "Limit to tenant (optional)" input name="tenant" maxlength="64"; }
+                @if browser.is_cluster_wide() { label { "Limit to tenant (optional)" input name="tenant" maxlength="64"; } }
                 label { "Valid for" input name="valid_for" placeholder="90d" maxlength="32"; }
-                div .actions { button { "Create token" } }
+                div .actions { button .primary { "Create token" } }
             }
             div #created aria-live="polite" {}
         }
-        section {
-            h2 { "Administrators" }
-            (table("Administrators", &administrators, false))
-        }
-    };
-    browser.page(MenuItem::ApiTokens, "API tokens and administrators", content)
+    }
 }
 
 fn table(name: &str, all: &[Administrator], removable: bool) -> Markup {
@@ -75,16 +82,9 @@ fn removal(Administrator { name, tenant, .. }: &Administrator) -> Markup {
         Some(tenant) => (format!("remove-{tenant}/{name}"), link::with(&path, &[("tenant", tenant)])),
         None => (format!("remove-{name}"), path),
     };
-    html! {
-        button .quiet type="button" commandfor=(id) command="show-modal" aria-label={ "Remove " (name) } { "Remove" }
-        dialog id=(id) aria-label={ "Remove " (name) } {
-            p { "The API token " strong { (name) } " will stop working immediately. This cannot be undone." }
-            form .actions method="post" action=(action) {
-                button .danger { "Remove" }
-                button formmethod="dialog" { "Cancel" }
-            }
-        }
-    }
+    let question =
+        html! { "The API token " strong { (name) } " will stop working immediately. This cannot be undone." };
+    parts::confirm(&id, "Remove", name, question, &action)
 }
 
 #[derive(Deserialize)]

@@ -32,7 +32,7 @@ pub(super) async fn page(
     let shown = found.entries.iter().cloned().map(AuditEntry::from);
     let content = html! {
         form .filter {
-            label { "Actor, action or subject" input name="text" value=(text) maxlength="256"; }
+            label { "Contains" input name="text" value=(text) maxlength="256"; }
             button { "Show" }
         }
         @if found.entries.is_empty() && found.until > 1 {
@@ -41,7 +41,7 @@ pub(super) async fn page(
         @else if found.entries.is_empty() { (parts::empty("No matching entries.", "")) }
         @else { (entries(shown)) }
         @if found.until > 1 { p { a href=(link::with("/audit", &[("text", &text), ("before", &older)])) { "Older" } } }
-        p { a href="/audit/verify" { "Verify the log" } }
+        @if browser.is_cluster_wide() { p { a .button href="/audit/verify" { "Verify the log" } } }
     };
     browser.page(MenuItem::Audit, "Audit", content)
 }
@@ -82,15 +82,15 @@ pub(super) async fn verify(browser: ConsoleSession) -> HtmlResult {
     let content = html! {
         @match verified {
             AuditVerification::Intact { entries, last, hash } => {
-                p .good-news role="status" {
-                    "The last " (entries) " entries are intact: none was modified, removed or reordered."
+                p .why .on role="status" {
+                    "The last " (parts::grouped(entries)) " entries are intact: none was modified, removed or reordered."
                 }
                 (parts::facts(&[
                     ("Last entry", html! { (last) }),
                     ("Hash", html! { code .text { (hex::encode(hash)) } }),
                 ]))
                 p { "Save this hash to prove later that the log up to this entry is unchanged. To verify the whole log, run:" }
-                pre { code { "revoqctl audit verify" } }
+                (parts::command("revoqctl audit verify"))
             },
             AuditVerification::Broken(fault) => p .problem role="alert" { (super::response::sentence(&fault)) },
         }

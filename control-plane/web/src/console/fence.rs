@@ -41,7 +41,7 @@ pub(super) async fn with_warnings(
 fn render_change(change: &AuditEntry) -> Markup {
     html! {
         p .lead { (change.actor) ": " (change.action) " " (audit::subject(&change.subject)) }
-        p { (parts::time(change.time)) @if !change.detail.is_empty() { ". " (change.detail) } }
+        p { (parts::time(change.time)) @if !change.detail.is_empty() { " · " (parts::short(&change.detail)) } }
     }
 }
 

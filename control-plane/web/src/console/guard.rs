@@ -57,11 +57,21 @@ fn check(hosts: &[String], method: &Method, headers: &HeaderMap) -> Result<(), P
 }
 
 fn is_allowed_host(hosts: &[String], host: &str) -> bool {
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     let without_port = |ours: &String| ours.parse::<Authority>().is_ok_and(|ours| ours.host() == host);
-    let is_local =
-        host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback());
-    is_local || hosts.iter().any(without_port)
+    is_loopback(host) || hosts.iter().any(without_port)
+}
+
+fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// Whether the browser reaches the console over loopback without TLS. `Origin` has the browser's own scheme,
+/// even behind a proxy that terminates TLS.
+pub(super) fn is_plain_loopback(headers: &HeaderMap) -> bool {
+    let origin = headers.get(header::ORIGIN).and_then(|value| value.to_str().ok());
+    let authority = origin.and_then(|origin| origin.strip_prefix("http://")?.parse::<Authority>().ok());
+    authority.is_some_and(|authority| is_loopback(authority.host()))
 }
 
 #[cfg(test)]
@@ -95,6 +105,18 @@ mod tests {
                 "{host}"
             );
         }
+    }
+
+    #[test]
+    fn only_http_to_loopback_is_plain_loopback() {
+        let is_plain = |origin| {
+            is_plain_loopback(&HeaderMap::from_iter([(header::ORIGIN, HeaderValue::from_static(origin))]))
+        };
+        assert_eq!(["http://localhost:9442", "http://127.0.0.1", "http://[::1]:1"].map(is_plain), [true; 3]);
+        assert_eq!(
+            ["https://localhost", "http://revoq.example", "http://localhost.example"].map(is_plain),
+            [false; 3]
+        );
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The layout that all pages share.
 
 use maud::{DOCTYPE, Markup, html};
+use revoq_api::AdminAction;
 
 use super::response::{HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
@@ -10,7 +11,10 @@ use super::signed_in::ConsoleSession;
 pub(super) enum MenuItem {
     Overview,
     Devices,
+    Clients,
+    Retained,
     Credentials,
+    Authorities,
     Nodes,
     Audit,
     Policies,
@@ -18,10 +22,13 @@ pub(super) enum MenuItem {
     ApiTokens,
 }
 
-const MENU: [(MenuItem, &str, &str); 8] = [
+const MENU: [(MenuItem, &str, &str); 11] = [
     (MenuItem::Overview, "/", "Overview"),
     (MenuItem::Devices, "/devices", "Devices"),
+    (MenuItem::Clients, "/clients", "Clients"),
+    (MenuItem::Retained, "/retained", "Retained"),
     (MenuItem::Credentials, "/credentials", "Credentials"),
+    (MenuItem::Authorities, "/authorities", "Authorities"),
     (MenuItem::Nodes, "/nodes", "Nodes"),
     (MenuItem::Audit, "/audit", "Audit"),
     (MenuItem::Policies, "/policies", "Policies"),
@@ -33,8 +40,7 @@ impl ConsoleSession {
     /// Renders a page with the header and the menu.
     pub(super) fn page(&self, place: MenuItem, title: &str, content: Markup) -> HtmlResult {
         let caller = self.caller();
-        let is_bound = caller.bound_to().is_some();
-        let has = |place: MenuItem| !is_bound || !matches!(place, MenuItem::Nodes);
+        let has = |place: MenuItem| place != MenuItem::Nodes || self.may(AdminAction::ShowCluster);
         let top = html! {
             header {
                 a .brand href="/" { "Revoq" }
@@ -80,7 +86,11 @@ fn document(title: &str, top: Markup, content: Markup) -> Markup {
             body {
                 a .skip href="#main" { "Skip to content" }
                 (top)
-                main #main { h1 { (title) } (content) }
+                main #main {
+                    h1 { (title) }
+                    div #interrupted aria-live="polite" hidden { "Live updates are interrupted, so this page may be out of date." }
+                    (content)
+                }
             }
         }
     }

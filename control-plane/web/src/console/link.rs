@@ -15,6 +15,11 @@ pub(super) fn device(tenant: &str, name: &str) -> String {
     format!("/devices/{}/{}", escaped(tenant), escaped(name))
 }
 
+/// Returns the URL of a client's page. The identifier is not in the path, because it can be `..`.
+pub(super) fn client(tenant: &str, client_id: &str) -> String {
+    with("/client", &[("tenant", tenant), ("id", client_id)])
+}
+
 /// Appends a query string to `path`, omitting empty values.
 pub(super) fn with(path: &str, values: &[(&str, &str)]) -> String {
     let given = values.iter().filter(|(_, value)| !value.is_empty());

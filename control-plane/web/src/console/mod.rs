@@ -5,28 +5,48 @@
 
 mod api_tokens;
 mod audit;
+mod authorities;
 mod badge;
 mod change;
 mod charts;
+mod client;
+mod clients;
+mod connect;
 mod connection_status;
 mod credentials;
 mod device;
+mod device_form;
+mod device_routes;
+mod device_token;
 mod devices;
+mod expiring;
 mod fence;
 mod guard;
 mod issue;
+mod labels;
 mod layout;
 mod link;
 mod live;
+mod new_device;
 mod nodes;
 mod overview;
 mod parts;
+mod permissions;
 mod policies;
+mod policy_editor;
+mod policy_preview;
+mod policy_test_form;
+mod prerequisites;
+mod register;
 mod response;
+mod retained;
 mod search;
+mod setting_controls;
 mod settings;
 mod signed_in;
+mod telemetry;
 mod tenants;
+mod traffic;
 
 use std::sync::Arc;
 
@@ -78,12 +98,21 @@ pub(crate) fn router(console: WebConsoleState) -> Router {
         .route("/audit", get(audit::page))
         .route("/audit/verify", get(audit::verify))
         .route("/policies", get(policies::page))
+        .route("/policy", get(policy_editor::page).post(policy_editor::apply))
+        .route("/policy/preview", post(policy_editor::preview))
+        .route("/clients", get(clients::page))
+        .route("/client", get(client::page))
+        .route("/client/disconnect", post(client::disconnect))
+        .route("/retained", get(retained::page))
+        .route("/retained/message", get(retained::message))
+        .route("/retained/delete", post(retained::delete))
         .route("/settings", get(settings::page).post(settings::set))
         .route("/settings/{key}", get(settings::preview))
         .route("/access", get(api_tokens::page).post(api_tokens::create))
         .route("/access/{name}/remove", post(api_tokens::remove))
         .route("/console.css", get(async || asset("text/css", include_str!("style.css"))))
         .route("/console.js", get(async || asset("text/javascript", include_str!("script.js"))))
+        .merge(device_routes::router())
         .fallback(async || Problem::new(StatusCode::NOT_FOUND, "Page not found."))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state(console.clone(), guard::guard))

@@ -1,6 +1,7 @@
 //! Replicas and broker nodes.
 
 use maud::html;
+use revoq_api::AdminAction;
 use revoq_api::view::{ClusterNodeView, ClusterStatusView};
 use revoq_credentials::NodeKind;
 use revoq_proto::v1;
@@ -26,7 +27,7 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
         [
             parts::cell(&node.name),
             state(node),
-            parts::cell(node.sessions),
+            parts::cell(parts::grouped(node.sessions)),
             parts::cell(&node.address),
             parts::time(node.joined),
             parts::cell(others),
@@ -54,10 +55,12 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
             h2 { "Raft groups" }
             (parts::outages(&status))
             (parts::table("Raft groups", ["Group", "Replica", "Role", "Entries behind"], members))
-            @if let Some(text) = status.safe_to_stop_text() { p { "Safe to stop a replica: " (text) } }
+            @if let Some(text) = status.safe_to_stop_text() { (parts::facts(&[("Safe to stop a replica", parts::cell(super::response::sentence(&text)))])) }
         }
-        p { "To take a broker node out of service without a reconnect storm:" }
-        pre { code { "revoqctl node drain NAME" } }
+        @if browser.may(AdminAction::DrainNode) {
+            p { "To take a broker node out of service without a reconnect storm:" }
+            (parts::command("revoqctl node drain NAME"))
+        }
     };
     browser.page(MenuItem::Nodes, "Nodes", content)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use maud::{Markup, html};
+use revoq_api::AdminAction;
 use revoq_api::view::{AuditEntry, ClusterStatusView, NodeState, Refusal, plural};
 use revoq_credentials::{Event, Millis, NodeKind};
 use revoq_proto::v1;
@@ -13,7 +14,7 @@ use revoq_proto::v1;
 use super::layout::MenuItem;
 use super::response::HtmlResult;
 use super::signed_in::ConsoleSession;
-use super::{Problem, audit, live, parts};
+use super::{Problem, audit, live, parts, traffic};
 
 /// The number of refusals fetched per broker node.
 const REFUSALS_FETCHED: u32 = 100;
@@ -34,22 +35,34 @@ pub(super) async fn live(browser: ConsoleSession) -> Response {
 
 async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<Markup, Problem> {
     let caller = browser.caller();
-    let is_bound = caller.bound_to().is_some();
-    let figures = async { if is_bound { own_sessions(browser).await } else { cluster(browser).await } };
+    let figures = async {
+        if browser.may(AdminAction::ShowCluster) {
+            cluster(browser).await
+        } else {
+            own_sessions(browser).await
+        }
+    };
     let refused = v1::ListRefusalsRequest { limit: REFUSALS_FETCHED };
     let refused = browser.api().list_refusals(browser.caller(), refused);
-    let (figures, refused, changes) = tokio::join!(
+    let (figures, refused, traffic, changes) = tokio::join!(
         live::with_timeout(timeout, figures),
         live::with_timeout(timeout, refused),
-        browser.api().latest_audit(&caller, 0, CHANGES_SHOWN, ""),
+        live::with_timeout(timeout, browser.api().traffic(&caller)),
+        browser.api().notable_changes(&caller, CHANGES_SHOWN),
     );
-    let changes = changes?.entries;
-    let changes = changes.into_iter().map(AuditEntry::from);
+    let changes = changes?;
     let refusals = refused?.map(|all| all.refusals.into_iter().map(Refusal::from).collect::<Vec<_>>());
     Ok(html! {
         @match figures? {
             Some(figures) => (figures),
             None => p { "Loading the cluster status …" },
+        }
+        section {
+            h2 { "Traffic" }
+            @match traffic? {
+                Some(traffic) => (traffic::charts(&traffic)),
+                None => p { "Querying the broker nodes …" },
+            }
         }
         section {
             h2 { "Refused clients" }
@@ -60,7 +73,8 @@ async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<
         }
         section {
             h2 { "Latest changes" }
-            (audit::entries(changes))
+            @if changes.is_empty() { (parts::empty("No recent changes.", "")) }
+            @else { (audit::entries(changes.into_iter().map(AuditEntry::from))) }
             p { a href="/audit" { "All changes" } }
         }
     })
@@ -70,7 +84,7 @@ async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<
 async fn own_sessions(browser: &ConsoleSession) -> Result<Markup, Problem> {
     let one = v1::ListSessionsRequest { limit: 1, ..Default::default() };
     let sessions = browser.api().list_sessions(browser.caller(), one).await?;
-    Ok(html! { ul .figures { (figure("/devices", sessions.total, "session")) } })
+    Ok(html! { ul .figures { (figure("/clients", sessions.total, "connected client")) } })
 }
 
 async fn cluster(browser: &ConsoleSession) -> Result<Markup, Problem> {
@@ -84,10 +98,13 @@ async fn cluster(browser: &ConsoleSession) -> Result<Markup, Problem> {
         @for warning in &status.warnings { p .warning { (parts::prose(&super::response::sentence(warning))) } }
         (parts::outages(&status))
         ul .figures {
-            (figure("/devices", sessions, "session"))
+            (figure("/clients", sessions, "connected client"))
             (figure("/devices", status.devices, "device"))
             li { a href="/nodes" { strong { (serving) " of " (brokers.count()) } " broker nodes serving" } }
             (figure("/credentials", status.denied, "denied credential"))
+        }
+        @if status.devices == 0 && browser.may(AdminAction::CreateDevice) {
+            p .empty { "No devices yet. " a href="/devices" { "Add your first device" } " to get started." }
         }
         @if !running.is_empty() { (fences(&running)) }
     })

@@ -1,7 +1,7 @@
 //! Fragments that several pages share.
 
 use maud::{Markup, Render, html};
-use revoq_api::view::{Timestamp, time_span};
+use revoq_api::view::{Timestamp, plural, time_span};
 
 use super::link;
 
@@ -50,19 +50,23 @@ pub(super) fn ago(time: Timestamp, now: revoq_credentials::Millis) -> String {
     format!("{} ago", time_span(now.0.saturating_sub(time.0)))
 }
 
-/// Renders a table that scrolls on narrow screens. On a phone, each row becomes a list of labelled cells.
+/// Renders a table that scrolls on narrow screens. On a phone, each row becomes a list of labelled cells. A
+/// column is omitted if all its cells are empty.
 pub(super) fn table<const N: usize>(
     name: &str,
     heads: [&str; N],
     rows: impl IntoIterator<Item = [Markup; N]>,
 ) -> Markup {
+    let rows: Vec<_> = rows.into_iter().collect();
+    let is_used = |n: &usize| rows.is_empty() || rows.iter().any(|row| !row[*n].0.trim().is_empty());
+    let columns: Vec<_> = (0..N).filter(is_used).collect();
     html! {
         div .wide role="region" aria-label=(name) tabindex="0" {
             table {
-                thead { tr { @for head in heads { th scope="col" { (head) } } } }
+                thead { tr { @for n in &columns { th scope="col" { (heads[*n]) } } } }
                 tbody {
                     @for row in rows {
-                        tr { @for (head, cell) in heads.iter().zip(row) { td data-head=(head) { (cell) } } }
+                        tr { @for n in &columns { td data-head=(heads[*n]) { (row[*n]) } } }
                     }
                 }
             }
@@ -87,7 +91,46 @@ pub(super) fn cell(content: impl Render) -> Markup {
 
 /// Renders an empty state, with an optional command to run.
 pub(super) fn empty(text: &str, command: &str) -> Markup {
-    html! { div .empty { p { (text) } @if !command.is_empty() { pre { code { (command) } } } } }
+    html! { div .empty { p { (text) } @if !command.is_empty() { (self::command(command)) } } }
+}
+
+/// Renders a shell command with a button that copies it.
+pub(super) fn command(text: &str) -> Markup {
+    html! { div .command { pre { code { (text) } } button type="button" data-copy aria-live="polite" { "Copy" } } }
+}
+
+/// Renders a button that posts to `action` after a confirmation. `id` must be unique on the page.
+#[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
+pub(super) fn confirm(id: &str, label: &str, subject: &str, question: Markup, action: &str) -> Markup {
+    html! {
+        button type="button" commandfor=(id) command="show-modal" aria-label={ (label) " " (subject) } { (label) }
+        dialog id=(id) aria-label={ (label) " " (subject) } {
+            p { (question) }
+            form .actions method="post" action=(action) {
+                button .danger { (label) }
+                button formmethod="dialog" { "Cancel" }
+            }
+        }
+    }
+}
+
+/// Renders the options of a drop-down list, each given as its value and its text.
+pub(super) fn options<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>, selected: &str) -> Markup {
+    html! { @for (value, text) in all { option value=(value) selected[value == selected] { (text) } } }
+}
+
+/// Formats a count with its noun: 1,234 devices.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    plural(count, noun).replacen(&count.to_string(), &grouped(count), 1)
+}
+
+/// Warns that data is incomplete because broker nodes did not respond.
+pub(super) fn missing_nodes(names: &[String]) -> Markup {
+    html! {
+        @if !names.is_empty() {
+            p .warning { "These broker nodes did not respond, so their clients are not included: " (names.join(", ")) "." }
+        }
+    }
 }
 
 /// Renders a link to a device's page.

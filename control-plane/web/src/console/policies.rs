@@ -1,43 +1,87 @@
 //! The policies of a tenant.
 
-use maud::html;
+use maud::{Markup, html};
+use revoq_api::AdminAction;
 use revoq_api::view::Policy;
 use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::layout::MenuItem;
-use super::parts;
+use super::policy_test_form::{PolicyTestForm, render_verdict};
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
+use super::{link, parts};
+
+const POLICIES_SHOWN: usize = 20;
 
 #[derive(Deserialize)]
 pub(super) struct PoliciesQuery {
     #[serde(default)]
     tenant: String,
+    /// The page starts at this name.
+    #[serde(default)]
+    cursor: String,
+    #[serde(flatten)]
+    test: PolicyTestForm,
 }
 
 pub(super) async fn page(
     browser: ConsoleSession,
-    ConsoleQueryExtractor(PoliciesQuery { tenant }): ConsoleQueryExtractor<PoliciesQuery>,
+    ConsoleQueryExtractor(PoliciesQuery { tenant, cursor, test }): ConsoleQueryExtractor<PoliciesQuery>,
 ) -> HtmlResult {
     let tenants = browser.tenants(&tenant).await?;
     let message = v1::ListPoliciesRequest { tenant: tenants.current.clone() };
     let policies = browser.api().list_policies(browser.caller(), message).await?.policies;
     let policies: Vec<_> = policies.into_iter().map(Policy::from).collect();
+    let mut rest = policies.iter().filter(|policy| policy.name.as_str() >= cursor.trim());
+    let mut shown: Vec<_> = rest.by_ref().take(POLICIES_SHOWN).cloned().collect();
+    let next = rest.next().map_or("", |policy| &policy.name);
+    // A long list omits the statements.
+    for policy in &mut shown {
+        if policy.text.is_empty() {
+            let name = v1::PolicyName { tenant: policy.tenant.clone(), name: policy.name.clone() };
+            *policy = browser.api().show_policy(browser.caller(), name).await?.into();
+        }
+    }
+    let may_edit = browser.may(AdminAction::ApplyPolicy);
     let content = html! {
         (tenants.render_form())
-        @if policies.is_empty() {
-            (parts::empty(
-                "This tenant has no policies, so its clients can publish and subscribe to any topic. To restrict them:",
-                "revoqctl policy apply own-topics",
-            ))
+        @if policies.iter().all(|policy| policy.clients_count == 0) {
+            (parts::empty("This tenant has no attached policy, so its clients can publish and subscribe to any topic.", ""))
         }
-        @for policy in &policies {
-            section {
-                h2 { (policy.name) }
-                pre { code { (policy.text) } }
+        @if may_edit {
+            p .actions { a .button .primary href=(link::with("/policy", &[("tenant", &tenants.current)])) { "New policy" } }
+        }
+        @if policies.len() > POLICIES_SHOWN {
+            form .filter {
+                input type="hidden" name="tenant" value=(tenants.current);
+                label { "Start at name" input name="cursor" value=(cursor); }
+                button { "Show" }
+            }
+        }
+        @for policy in &shown { (render_policy(policy, may_edit)) }
+        (parts::more("/policies", &[("tenant", &tenants.current)], next))
+        section #test {
+            h2 { "Test a request" }
+            form action="/policies#test" { input type="hidden" name="tenant" value=(tenants.current); (test.render_fields()) }
+            @if let Some(request) = test.request(&tenants.current) {
+                (render_verdict(browser.api().test_policies(browser.caller(), request).await))
             }
         }
     };
     browser.page(MenuItem::Policies, "Policies", content)
+}
+
+fn render_policy(policy: &Policy, may_edit: bool) -> Markup {
+    let editor = link::with("/policy", &[("tenant", &policy.tenant), ("name", &policy.name)]);
+    html! {
+        section {
+            h2 { (policy.name) }
+            p {
+                "Attached to " (policy.attached_to()) ". "
+                @if may_edit { a href=(editor) aria-label={ "Edit " (policy.name) } { "Edit" } }
+            }
+            pre { code { (policy.text) } }
+        }
+    }
 }

@@ -87,7 +87,7 @@ impl IntoResponse for Problem {
                 (self.render_fragment())
                 @if is_signed_out {
                     p { "Run this command as an administrator, then open the link that it prints:" }
-                    pre { code { "revoqctl console" } }
+                    (parts::command("revoqctl console"))
                 } @else {
                     p { a href="/" { "Back to the overview" } }
                 }

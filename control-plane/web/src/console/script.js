@@ -39,35 +39,79 @@ function replace(part, markup) {
   [...part.querySelectorAll("a, button, [tabindex]")].find(same)?.focus({ preventScroll: true });
 }
 
-// Streams only while the page is visible: all tabs share a small per-server connection limit.
-function follow(part) {
+const RETRY_MS = 5_000;
+
+// Streams only while the page is visible: all tabs share a small per-server connection limit. Each handler receives
+// the parsed data of its event.
+function stream(address, handlers) {
   let source;
+  let retry;
   let isOver = false;
-  const end = () => {
-    isOver = true;
-    source.close();
-  };
-  const attend = () => {
+  const release = () => {
+    clearTimeout(retry);
     source?.close();
+  };
+  const open = () => {
+    release();
     if (document.hidden || isOver) return;
-    source = new EventSource(part.dataset.live);
-    source.addEventListener("part", (event) => replace(part, JSON.parse(event.data)));
-    source.addEventListener("last", (event) => {
-      end();
-      replace(part, JSON.parse(event.data));
-    });
-    source.addEventListener("signed-out", () => {
-      end();
-      location.reload();
+    source = new EventSource(address);
+    for (const [name, handle] of Object.entries(handlers)) {
+      source.addEventListener(name, (event) => handle(JSON.parse(event.data)));
+    }
+    for (const name of ["last", "signed-out"]) {
+      source.addEventListener(name, () => {
+        isOver = true;
+        release();
+      });
+    }
+    source.addEventListener("signed-out", () => location.reload());
+    source.addEventListener("open", () => (document.getElementById("interrupted").hidden = true));
+    source.addEventListener("error", () => {
+      document.getElementById("interrupted").hidden = false;
+      // Browsers retry after a network error, but not after an error response.
+      if (source.readyState === EventSource.CLOSED) retry = setTimeout(open, RETRY_MS);
     });
   };
-  document.addEventListener("visibilitychange", attend);
-  addEventListener("pagehide", () => source?.close());
-  addEventListener("pageshow", (event) => event.persisted && attend());
-  attend();
+  document.addEventListener("visibilitychange", open);
+  addEventListener("pagehide", release);
+  addEventListener("pageshow", (event) => event.persisted && open());
+  open();
 }
 
-document.querySelectorAll("[data-live]").forEach(follow);
+for (const part of document.querySelectorAll("[data-live]")) {
+  const update = (markup) => replace(part, markup);
+  stream(part.dataset.live, { part: update, last: update });
+}
+
+// Copies a command. Without access to the clipboard, selects it instead.
+document.addEventListener("click", async (event) => {
+  const button = event.target.closest("button[data-copy]");
+  if (!button) return;
+  const code = button.parentElement.querySelector("code");
+  try {
+    await navigator.clipboard.writeText(code.textContent);
+    button.textContent = "Copied";
+  } catch {
+    getSelection().selectAllChildren(code);
+    button.textContent = "Selected";
+  }
+  setTimeout(() => (button.textContent = "Copy"), 2_000);
+});
+
+// Editing a draft removes its preview, whose Apply button would save the earlier text.
+for (const form of document.querySelectorAll("form[data-invalidates]")) {
+  form.addEventListener("input", () => document.getElementById(form.dataset.invalidates).replaceChildren());
+}
+
+// A keyword such as `unlimited` takes no number.
+for (const unit of document.querySelectorAll(".settings select[name=unit]")) {
+  const update = () => {
+    const isKeyword = "keyword" in unit.selectedOptions[0].dataset;
+    Object.assign(unit.form.elements.value, { hidden: isKeyword, disabled: isKeyword, required: true });
+  };
+  unit.addEventListener("change", update);
+  addEventListener("pageshow", update);
+}
 
 // Inserts a one-time response into the page, so that a reload does not resubmit the form.
 for (const form of document.querySelectorAll("form[data-part]")) {
@@ -85,57 +129,60 @@ for (const form of document.querySelectorAll("form[data-part]")) {
       part.textContent = "No response from the server. The request may have succeeded, so check before you retry.";
     }
     button.disabled = false;
+    part.scrollIntoView({ block: "nearest" });
   });
 }
 
 // Charts a device's messages, with a row for each numeric field.
-const WINDOW = 5 * 60_000;
-const SVG = "http://www.w3.org/2000/svg";
+const WINDOW_MS = 5 * 60_000;
+const ROWS_MAX = 100;
+const POINTS_MAX = 3_000;
+const CHART = `<div class="chart" aria-hidden="true"><div class="y-axis"><span></span><span></span></div>
+<svg viewBox="0 0 300 100" preserveAspectRatio="none"><polyline/></svg>
+<div class="x-axis"><span></span><span></span></div></div>`;
 
-function rowOf(name, heads) {
-  const row = document.createElement("tr");
-  const chart = document.createElementNS(SVG, "svg");
-  const line = document.createElementNS(SVG, "polyline");
-  chart.setAttribute("viewBox", "0 0 300 40");
-  chart.setAttribute("preserveAspectRatio", "none");
-  chart.setAttribute("aria-hidden", "true");
-  chart.append(line);
-  const cells = Array.from({ length: 5 }, () => row.appendChild(document.createElement("td")));
-  cells.forEach((cell, place) => (cell.dataset.head = heads[place].textContent));
-  cells[0].textContent = name;
-  cells[4].append(chart);
-  return { row, cells, line, points: [] };
+const clock = (time) => `${new Date(time).toISOString().slice(11, 19)} UTC`;
+
+function addRow(part, name) {
+  const row = part.querySelector("tbody").insertRow();
+  for (const head of part.querySelectorAll("th")) row.insertCell().dataset.head = head.textContent;
+  row.cells[0].textContent = name;
+  row.cells[4].innerHTML = CHART;
+  part.hidden = false;
+  return { row, points: [] };
 }
 
-function draw({ cells, line, points }, now) {
-  const numbers = points.map((point) => point.value);
-  const [low, high] = [Math.min(...numbers), Math.max(...numbers)];
-  const text = (number) => String(Number(number.toPrecision(6)));
-  [points.at(-1).value, low, high].forEach((number, place) => (cells[place + 1].textContent = text(number)));
-  const span = Math.max(now - points[0].time, 10_000);
+// `text` is the number as the device sent it, and `exact` compares integers beyond 2^53 correctly.
+const pointOf = (time, text) => ({ time, text, value: Number(text), exact: /^-?\d+$/.test(text) ? BigInt(text) : Number(text) });
+
+function draw({ row, points }, now) {
+  while (points.length > POINTS_MAX || (points.length > 1 && points[0].time < now - WINDOW_MS)) points.shift();
+  const low = points.reduce((a, b) => (b.exact < a.exact ? b : a));
+  const high = points.reduce((a, b) => (b.exact > a.exact ? b : a));
+  [points.at(-1), low, high].forEach((point, place) => (row.cells[place + 1].textContent = point.text));
+  const [span, range] = [Math.max(now - points[0].time, 10_000), high.value - low.value];
+  const labels = [range ? high.text : "", low.text, clock(now - span), clock(now)];
+  row.querySelectorAll(".chart span").forEach((label, place) => (label.textContent = labels[place]));
   const x = (time) => 300 * (1 - (now - time) / span);
-  const y = (value) => (high === low ? 20 : 38 - (36 * (value - low)) / (high - low));
-  line.setAttribute("points", points.map((point) => `${x(point.time).toFixed(1)},${y(point.value).toFixed(1)}`).join(" "));
+  const y = (value) => 100 - (100 * (value - low.value)) / (range || 1);
+  // The first point is repeated, so that a single one is drawn as a dot.
+  const line = [points[0], ...points].map((point) => `${x(point.time).toFixed(1)},${y(point.value).toFixed(1)}`);
+  row.querySelector("polyline").setAttribute("points", line.join(" "));
 }
 
 for (const part of document.querySelectorAll("[data-values]")) {
   const [rows, status] = [new Map(), document.getElementById("followed")];
-  const source = new EventSource(part.dataset.values);
-  source.addEventListener("values", (event) => {
-    const { time_ms: time, topic, values } = JSON.parse(event.data);
-    status.textContent = `Last message: ${new Date(time).toLocaleTimeString()}, on topic ${topic}`;
-    for (const [name, value] of Object.entries(values)) {
-      if (!rows.has(name)) {
-        rows.set(name, rowOf(name, part.querySelectorAll("th")));
-        part.querySelector("tbody").append(rows.get(name).row);
-      }
-      rows.get(name).points.push({ time, value });
+  let frame;
+  const values = ({ time_ms: time, topic, readings }) => {
+    let note = readings.length ? "" : " (no JSON numbers)";
+    for (const [name, text] of readings.flatMap(Object.entries)) {
+      if (!rows.has(name) && rows.size < ROWS_MAX) rows.set(name, addRow(part, name));
+      if (rows.has(name)) rows.get(name).points.push(pointOf(time, text));
+      else note = ` (only ${ROWS_MAX} fields are shown)`;
     }
-    for (const row of rows.values()) {
-      while (row.points.length > 1 && row.points[0].time < time - WINDOW) row.points.shift();
-      draw(row, time);
-    }
-  });
-  source.addEventListener("note", (event) => (status.textContent = JSON.parse(event.data)));
-  addEventListener("pagehide", () => source.close());
+    status.textContent = `Last message: ${clock(time)}, on topic ${topic}${note}`;
+    cancelAnimationFrame(frame);
+    frame = requestAnimationFrame(() => rows.forEach((row) => draw(row, time)));
+  };
+  stream(part.dataset.values, { values, note: (text) => (status.textContent = text) });
 }

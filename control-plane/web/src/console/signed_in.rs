@@ -8,16 +8,16 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use revoq_api::{Api, ApiError, AuthenticatedCaller, BrowserSession};
+use revoq_credentials::{SessionStorageMode, Settings};
 use revoq_proto::convert::parse_optional;
 use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::response::{ConsoleFormExtractor, HtmlResult, html_response};
-use super::{Problem, WebConsoleState, layout};
+use super::{Problem, WebConsoleState, guard, layout};
 
 /// The session cookie: host-only, sent only over TLS or to loopback, and hidden from scripts.
 const COOKIE: &str = "revoq-console";
-const ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Lax";
 
 /// The session of a signed-in administrator. Extracting it authenticates the request.
 #[derive(Clone)]
@@ -45,6 +45,20 @@ impl ConsoleSession {
         Ok(self.api().list_settings(self.caller(), v1::ListSettingsRequest {}).await?.settings)
     }
 
+    /// Returns the settings that broker nodes apply, parsed.
+    pub(super) async fn broker_settings(&self) -> Result<Settings, ApiError> {
+        let mut parsed = Settings::default();
+        for setting in self.settings().await? {
+            // The list also has quotas and the settings of replicas.
+            let _ = parsed.set(&setting.key, Some(&setting.value));
+        }
+        Ok(parsed)
+    }
+
+    pub(super) async fn uses_message_log(&self) -> Result<bool, ApiError> {
+        Ok(self.broker_settings().await?.sessions == SessionStorageMode::Replicated)
+    }
+
     /// Whether the sign-in is still valid.
     pub(super) async fn is_still_valid(&self) -> bool {
         self.api().authenticate_browser(&self.secret).await.is_ok()
@@ -69,6 +83,14 @@ impl FromRequestParts<WebConsoleState> for ConsoleSession {
         console.api.count_call(&format!("console/{} {path}", parts.method));
         Ok(ConsoleSession { console: console.clone(), browser: Arc::new(browser), secret: secret.to_owned() })
     }
+}
+
+/// Safari drops a `Secure` cookie that arrives without TLS, even from loopback.
+fn cookie_attributes(headers: &HeaderMap) -> String {
+    format!(
+        "Path=/; HttpOnly; SameSite=Lax{}",
+        if guard::is_plain_loopback(headers) { "" } else { "; Secure" }
+    )
 }
 
 fn cookie(headers: &HeaderMap) -> Option<&str> {
@@ -100,20 +122,21 @@ pub(super) struct SignInForm {
 
 pub(super) async fn sign_in(
     State(console): State<WebConsoleState>,
+    headers: HeaderMap,
     ConsoleFormExtractor(SignInForm { link }): ConsoleFormExtractor<SignInForm>,
 ) -> Result<Response, Problem> {
     let secret = console.api.redeem_sign_in(&link).await?;
     console.api.count_call("console/sign-in");
-    let cookie = format!("{COOKIE}={}; {ATTRIBUTES}", secret.as_str());
+    let cookie = format!("{COOKIE}={}; {}", secret.as_str(), cookie_attributes(&headers));
     let mut cookie = HeaderValue::try_from(cookie)
         .map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
     cookie.set_sensitive(true);
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response())
 }
 
-pub(super) async fn sign_out(signed_in: ConsoleSession) -> Result<Response, Problem> {
+pub(super) async fn sign_out(signed_in: ConsoleSession, headers: HeaderMap) -> Result<Response, Problem> {
     signed_in.api().sign_out(&signed_in.browser).await?;
-    let cookie = HeaderValue::from_str(&format!("{COOKIE}=; Max-Age=0; {ATTRIBUTES}"));
+    let cookie = HeaderValue::from_str(&format!("{COOKIE}=; Max-Age=0; {}", cookie_attributes(&headers)));
     let cookie = cookie.map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
     let page = layout::bare(
         "Signed out",

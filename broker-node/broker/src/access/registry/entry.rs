@@ -1,11 +1,12 @@
 //! The registry entry of one connection, created at CONNECT.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use revoq_credentials::{Millis, Principal, SessionStorageMode};
 use revoq_mqtt::{ClientId, Version};
 
+use super::inspection::InspectionRequests;
 use super::mailbox::DeliveryMailbox;
 use crate::access::gate::{ConnectionGate, DisconnectCause};
 
@@ -57,6 +58,9 @@ pub(crate) struct ConnectionEntry {
     pub(crate) mailbox: DeliveryMailbox,
     /// The memory of its session's queue, in bytes, as last reported by the connection.
     pub(crate) queue_memory: AtomicUsize,
+    /// The messages that were dropped because the client was too slow.
+    pub(crate) dropped: AtomicU64,
+    pub(crate) inspections: InspectionRequests,
     /// Set once the client is accepted. A connection that was never accepted does not count as cut.
     admitted: AtomicBool,
 }
@@ -99,6 +103,8 @@ impl ConnectionEntry {
             gate: ConnectionGate::default(),
             mailbox: DeliveryMailbox::default(),
             queue_memory: AtomicUsize::new(0),
+            dropped: AtomicU64::new(0),
+            inspections: InspectionRequests::default(),
             admitted: AtomicBool::new(false),
         }
     }

@@ -1,6 +1,7 @@
 //! The registry of all connections that have sent CONNECT, indexed by id and by credential.
 
 mod entry;
+mod inspection;
 mod mailbox;
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,42 @@
+//! Requests for the state that only a connection's own task can read.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use revoq_proto::v1::SessionActivity;
+use tokio::sync::oneshot;
+
+/// The pending requests for a connection's activity. The replica limits the number of concurrent queries.
+#[derive(Debug, Default)]
+pub(crate) struct InspectionRequests {
+    /// Lets the task check for requests without locking.
+    is_pending: AtomicBool,
+    waiting: Mutex<Vec<oneshot::Sender<SessionActivity>>>,
+}
+
+impl InspectionRequests {
+    /// Adds a request. The caller must then wake the connection's task.
+    pub(crate) fn request(&self) -> oneshot::Receiver<SessionActivity> {
+        let (sender, receiver) = oneshot::channel();
+        let mut waiting = self.waiting.lock();
+        waiting.retain(|earlier| !earlier.is_closed());
+        waiting.push(sender);
+        self.is_pending.store(true, Ordering::Release);
+        receiver
+    }
+
+    #[inline]
+    pub(crate) fn is_pending(&self) -> bool {
+        self.is_pending.load(Ordering::Acquire)
+    }
+
+    /// Responds to every pending request.
+    pub(crate) fn respond(&self, activity: &SessionActivity) {
+        let mut waiting = self.waiting.lock();
+        self.is_pending.store(false, Ordering::Release);
+        for sender in std::mem::take(&mut *waiting) {
+            // The request may have timed out.
+            let _ = sender.send(activity.clone());
+        }
+    }
+}

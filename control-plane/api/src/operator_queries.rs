@@ -1,0 +1,107 @@
+//! The console's queries about clients, traffic and policy changes.
+
+use async_trait::async_trait;
+use revoq_credentials::DeviceName;
+use revoq_proto::v1;
+
+use crate::caller::AuthenticatedCaller;
+use crate::error::ApiError;
+
+/// The connected clients that are furthest behind.
+pub struct InspectedClients {
+    /// Each connection with its activity, and its persistent session if the message log stores one.
+    pub clients: Vec<(v1::Session, Option<v1::KeptSession>)>,
+    /// The number of matching connections, including those that are not listed.
+    pub total: u64,
+    /// The broker nodes that did not respond.
+    pub missing: Vec<String>,
+    /// Whether the message log did not respond, so that persistent sessions are missing.
+    pub is_log_missing: bool,
+}
+
+/// The recent traffic of the broker nodes.
+pub struct Traffic {
+    /// The sums over all nodes, newest first.
+    pub samples: Vec<v1::TrafficSample>,
+    /// The broker nodes that did not respond.
+    pub missing: Vec<String>,
+}
+
+/// A request that changes a tenant's policies.
+#[derive(Clone)]
+pub enum PolicyChange {
+    /// Creates or replaces a policy.
+    Apply(v1::ApplyPolicyRequest),
+    /// Attaches or detaches a policy.
+    Attach(v1::AttachPolicyRequest),
+    /// Deletes a policy.
+    Delete(v1::PolicyName),
+}
+
+/// The effect of a policy change on a client, from the most to the least severe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PolicyEffect {
+    /// The client loses the permission to connect.
+    LockedOut,
+    /// No policy remains in force, so the client may use every topic.
+    Unrestricted,
+    /// The client gains the permission to connect.
+    Admitted,
+    /// Different statements apply to the client.
+    Changed,
+}
+
+/// The effect that a [`PolicyChange`] would have.
+#[derive(Default)]
+pub struct PolicyPreview {
+    /// The number of devices that were examined.
+    pub examined: u64,
+    /// Whether the tenant has more devices than were examined.
+    pub is_partial: bool,
+    /// The number of affected devices.
+    pub affected: u64,
+    /// The number of devices that lose the permission to connect.
+    pub locked_out: u64,
+    /// Some of the affected devices, most severely affected first.
+    pub devices: Vec<(PolicyEffect, DeviceName)>,
+    /// The effect on anonymous clients, if the settings accept any.
+    pub anonymous: Option<PolicyEffect>,
+    /// The warnings that the change would return.
+    pub warnings: Vec<String>,
+}
+
+/// Each method authorizes its caller, and is limited to the caller's scope.
+#[async_trait]
+pub trait OperatorQueries {
+    /// Inspects the connected clients with this identifier, or all of them if it is empty.
+    async fn inspect_clients(
+        &self,
+        caller: &AuthenticatedCaller,
+        client_id: &str,
+    ) -> Result<InspectedClients, ApiError>;
+
+    /// Returns the recent traffic.
+    async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, ApiError>;
+
+    /// Returns the newest audit entries, without routine ones such as sign-ins and key rotations.
+    async fn notable_changes(
+        &self,
+        caller: &AuthenticatedCaller,
+        rows: usize,
+    ) -> Result<Vec<v1::AuditEntry>, ApiError>;
+
+    /// Reports who a change would affect. Changes nothing.
+    async fn preview_policies(
+        &self,
+        caller: &AuthenticatedCaller,
+        change: PolicyChange,
+    ) -> Result<PolicyPreview, ApiError>;
+
+    /// Evaluates a client's request as if the change had been made. Changes nothing.
+    async fn test_policy_change(
+        &self,
+        caller: &AuthenticatedCaller,
+        change: PolicyChange,
+        test: v1::TestPolicyRequest,
+    ) -> Result<v1::TestPolicyResponse, ApiError>;
+}

@@ -1,0 +1,32 @@
+//! Shows who a policy change would affect.
+
+use maud::{Markup, html};
+use revoq_api::{PolicyEffect, PolicyPreview};
+
+use super::badge::Tone;
+use super::{badge, parts};
+
+pub(super) fn render(tenant: &str, preview: &PolicyPreview) -> Markup {
+    let rows = preview.devices.iter().map(|(of, name)| [parts::device(tenant, name.as_str()), effect(*of)]);
+    html! {
+        h2 { "Who is affected" }
+        p #effect .lead {
+            "This change affects " (parts::grouped(preview.affected)) " of " (parts::counted(preview.examined, "device")) "."
+            @if preview.locked_out > 0 { " " (parts::grouped(preview.locked_out)) " will lose the permission to connect." }
+        }
+        @if preview.is_partial { p .warning { "The tenant has more devices, which were not examined." } }
+        @if let Some(of) = preview.anonymous { p #anonymous .warning { "Anonymous clients: " (effect(of)) "." } }
+        (parts::warnings(&preview.warnings))
+        @if preview.affected > 0 { (parts::table("Affected devices", ["Device", "Effect"], rows)) }
+        @if preview.affected > preview.devices.len() as u64 { p .hint { "Showing the first " (preview.devices.len()) "." } }
+    }
+}
+
+fn effect(effect: PolicyEffect) -> Markup {
+    match effect {
+        PolicyEffect::LockedOut => badge::word(Tone::Bad, "cannot connect"),
+        PolicyEffect::Unrestricted => badge::word(Tone::Open, "can use every topic"),
+        PolicyEffect::Admitted => badge::word(Tone::Open, "can connect again"),
+        PolicyEffect::Changed => parts::cell("different statements apply"),
+    }
+}

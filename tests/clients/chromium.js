@@ -1,0 +1,28 @@
+"use strict";
+// Starts Chromium and checks pages, for the tests of the console.
+
+const { existsSync, readFileSync } = require("node:fs");
+const { delimiter, join } = require("node:path");
+const { chromium } = require("playwright-core");
+
+// Background services would contact hosts that a test machine may not reach.
+const QUIET = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+const AXE = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
+
+function launch() {
+  const candidates = process.env.PATH.split(delimiter).map((directory) => join(directory, "chromium"));
+  return chromium.launch({ executablePath: candidates.find((path) => existsSync(path)), args: QUIET });
+}
+
+// Returns the accessibility and layout faults of the current page.
+async function faults(page) {
+  // The content security policy rejects injected scripts, but does not apply to the debugger.
+  const session = await page.context().newCDPSession(page);
+  const expression = `${AXE}; axe.run().then((found) => found.violations.map((one) => one.id + ": " + one.nodes[0].html))`;
+  const found = await session.send("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
+  await session.detach();
+  const isTooWide = await page.evaluate(() => document.documentElement.scrollWidth > innerWidth);
+  return [...found.result.value, ...(isTooWide ? ["wider than the screen"] : [])];
+}
+
+module.exports = { faults, launch };

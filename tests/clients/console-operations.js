@@ -1,0 +1,345 @@
+"use strict";
+// Operates a cluster through the console in Chromium, with MQTT.js clients as the devices.
+// Usage: node console-operations.js SCENARIO REVOQCTL TLS_PORT…. SCREENSHOTS names a directory for screenshots.
+
+const assert = require("node:assert/strict");
+const { execFileSync } = require("node:child_process");
+const { readFileSync } = require("node:fs");
+const { join } = require("node:path");
+const { setTimeout: sleep } = require("node:timers/promises");
+const mqtt = require("mqtt");
+const { faults, launch } = require("./chromium.js");
+
+const TIMEOUT = 60_000;
+const MARKUP = "<img src=x>&\"'";
+
+const [scenario, revoqctlPath, ...ports] = process.argv.slice(2);
+const [clients, errors] = [[], []];
+let page;
+let ca;
+
+const revoqctl = (line) => execFileSync(revoqctlPath, line.split(" "), { encoding: "utf8", stdio: "pipe" }).trim();
+const open = (path) => page.goto(new URL(path, page.url()).href);
+const text = (selector = "main") => page.locator(selector).first().innerText();
+const field = (name) => page.locator(`main [name=${name}]:not([type=hidden])`);
+const row = (name) => page.getByRole("row").filter({ has: page.getByText(name, { exact: true }) }).first();
+const cell = (name, head) => row(name).locator(`[data-head="${head}"]`).innerText();
+const control = (name) => page.getByRole("link", { name, exact: true }).or(page.getByRole("button", { name, exact: true })).first();
+const follow = (name) => Promise.all([page.waitForEvent("load"), control(name).click()]);
+
+async function until(condition) {
+  for (const end = Date.now() + TIMEOUT; !(await condition()); await sleep(250)) assert(Date.now() < end, `timeout: ${condition}`);
+}
+
+const reloadUntil = (condition) => until(async () => (await page.reload(), condition()));
+
+async function confirm(label, subject) {
+  await control(`${label} ${subject}`).click();
+  await follow(label);
+}
+
+async function apply() {
+  await follow("Apply");
+  await page.getByText("Effective everywhere").waitFor();
+}
+
+async function signIn(command = "console") {
+  await page.goto(revoqctl(command).replace("127.0.0.1", "localhost"));
+  await page.getByRole("heading", { name: "Overview" }).waitFor();
+}
+
+async function signInAs(name, options) {
+  revoqctl(`administrator issue ${name} ${options} --out ${name}.toml`);
+  await signIn(`console --context ${name}.toml`);
+}
+
+function issue(device) {
+  revoqctl(`certificate issue ${device} --out ${device}`);
+  return { cert: readFileSync(`${device}/chain.pem`), key: readFileSync(`${device}/key.pem`) };
+}
+
+async function connect(clientId, options, node = 0) {
+  ca ??= revoqctl("cluster root");
+  const all = { ca, clientId, reconnectPeriod: 0, keepalive: 0, ...options };
+  clients.push(await mqtt.connectAsync(`mqtts://localhost:${ports[node]}`, all, false));
+  return clients.at(-1).on("error", () => {});
+}
+
+async function screenshot(name) {
+  if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`), fullPage: true });
+}
+
+async function inspect(name) {
+  await screenshot(name);
+  assert.equal(await page.locator("main img").count(), 0, `${name} does not escape markup`);
+  const size = page.viewportSize();
+  await page.setViewportSize({ width: 390, height: 844 });
+  await screenshot(`${name}-phone`);
+  assert.deepEqual(await faults(page), [], name);
+  await page.setViewportSize(size);
+}
+
+// Opens one page of each kind that is linked from the overview, directly or not. Returns the targets of POST forms.
+async function crawl(name) {
+  const kindOf = ({ pathname, searchParams }) =>
+    pathname.replace(/^(\/\w+)\/(\d+|.+\/.+)$/, "$1/one") + ["kind", "removal"].map((key) => searchParams.get(key) ?? "").join("");
+  const [pages, forms] = [new Map([["/", "/"]]), new Set()];
+  for (const [kind, address] of pages) {
+    assert.equal((await open(address)).status(), 200, `${name}: ${address}`);
+    assert.deepEqual(await page.locator(".problem:not(#anonymous)").allInnerTexts(), [], `${name}: ${address}`);
+    await screenshot(name + kind.replaceAll("/", "-"));
+    for (const link of await page.$$eval("a[href^='/']:not([download])", (all) => all.map((one) => one.href))) {
+      if (!pages.has(kindOf(new URL(link)))) pages.set(kindOf(new URL(link)), link);
+    }
+    const targets = await page.$$eval("main form[method=post]", (all) => all.map((one) => one.getAttribute("action") ?? location.pathname));
+    targets.forEach((target) => forms.add(target.split(/[/?]/)[1]));
+  }
+  return [...forms].sort();
+}
+
+const scenarios = {
+  async clients() {
+    const pump = issue("pump");
+    const [publisher, busy, stalled] = [await connect("publisher", pump), await connect(MARKUP, pump), await connect("stalled", pump)];
+    const [offline, slow] = [await connect("..", { ...pump, clean: false }), await connect("slow", { ...pump, clean: false }, 1)];
+    await busy.subscribeAsync(Array.from({ length: 101 }, (_, n) => `${MARKUP}/${n}`));
+    await stalled.subscribeAsync("flood");
+    await offline.subscribeAsync("orders/#", { qos: 1 });
+    await slow.subscribeAsync("orders/+", { qos: 1 });
+    await offline.endAsync();
+    for (const client of [slow, stalled]) client.handleMessage = () => {};
+    for (const n of [1, 2, 3]) await publisher.publishAsync(`orders/${n}`, "go", { qos: 1 });
+    await follow("Clients");
+    await reloadUntil(async () => {
+      if (/^[1-9]/.test(await cell("stalled", "Dropped"))) return true;
+      for (let n = 0; n < 50; n++) await publisher.publishAsync("flood", Buffer.alloc(200_000), { qos: 1 });
+    });
+    assert.match(await text("tbody"), /^stalled.*slow.*publisher/s);
+    assert.match(await cell("stalled", "Queued"), /^[1-9]/);
+    assert.deepEqual([await cell("slow", "Subscriptions"), await cell("slow", "Queued")], ["orders/+", "3"]);
+    await inspect("clients");
+    await follow("..");
+    assert.match(await text(), /Offline persistent session.*Queued messages\s+3.*orders\/#\s+1/s);
+    await inspect("client");
+    await follow("Clients");
+    await follow(MARKUP);
+    assert.match(await text(), /Showing 100 of 101 subscriptions/);
+    await follow("Clients");
+    await confirm("Disconnect", MARKUP);
+    assert.equal(await text(".why"), "Disconnected 1 client.");
+    await until(() => !busy.connected);
+    await publisher.publishAsync("still/connected", "", { qos: 1 });
+
+    await follow("Overview");
+    await page.getByText("Connected: 3").waitFor();
+    for (const title of ["Message rate", "Drops"]) {
+      await page.getByRole("img", { name: new RegExp(`^${title}.*at most (?!0 ).* messages.s`) }).waitFor();
+    }
+    assert.match(await text("figure"), /clients\s+\d\s+\d\s+0\s+−\d min.*now/s);
+    assert.match(await text(), /session\.disconnect/);
+    assert.doesNotMatch(await text(), /console\.|ticket-keys|feature\.use|activate|initialize|node\.join|token\.create/);
+    await screenshot("overview");
+    revoqctl("tenant create acme");
+    await signInAs("olga", "--role operator --tenant acme");
+    await until(async () => (await page.getByRole("img", { name: /at most 0 / }).count()) === 3);
+  },
+
+  async retained() {
+    const client = await connect("pump", issue("pump"));
+    const many = Array.from({ length: 51 }, (_, n) => [`many/${100 + n}`, "1"]);
+    const all = [[`a/${MARKUP}`, `secret ${MARKUP}`], ["a/binary", Buffer.from([0, 255])], ["a/large", "€".repeat(30_000)], ...many];
+    await Promise.all(all.map(([topic, payload]) => client.publishAsync(topic, payload, { qos: 1, retain: true })));
+    const show = async (filter) => {
+      await follow("Retained");
+      await field("filter").fill(filter);
+      await follow("Show");
+    };
+    await show("many/#");
+    await follow("More");
+    assert.deepEqual(await page.locator("[data-head=Topic]").allInnerTexts(), ["many/150"]);
+    await show("a/#/b");
+    assert.match(await text(".problem"), /not valid/);
+    for (const [topic, expected] of [["a/large", /€\s+Showing the first 65,536 bytes/], ["a/binary", /00 ff/]]) {
+      await show(topic);
+      await follow(topic);
+      assert.match(await text(), expected);
+    }
+    await confirm("Delete", "a/binary");
+    await show("a/+");
+    assert.equal(await page.locator("tbody tr").count(), 2);
+    await inspect("retained");
+    await follow(all[0][0]);
+    assert.equal(await text("#payload"), all[0][1]);
+    await inspect("retained-message");
+    revoqctl("setting set message_access withhold");
+    for (const address of [page.url(), "/retained"]) {
+      assert.doesNotMatch(await (await open(address)).text(), /secret/);
+      assert.match(await text(".warning"), /Payloads are hidden/);
+    }
+  },
+
+  async policies() {
+    revoqctl("device create pump --label kind=pump");
+    const [pump, valve] = [await connect("pump", { ...issue("pump"), protocolVersion: 5 }), await connect("valve", issue("valve"))];
+    const test = async (topic) => {
+      await field("device").fill("pump");
+      await field("topic").fill(topic);
+      await follow("Test");
+      return text("#verdict");
+    };
+    await follow("Policies");
+    await follow("New policy");
+    await field("name").fill("pumps");
+    await field("clients").selectOption("label");
+    await field("target").fill("kind=pump");
+    await field("text").fill("\nallow connect\n</textarea>");
+    await follow("Preview");
+    assert.match(await text(".problem"), /line 3/);
+    assert.equal(await field("text").inputValue(), "\nallow connect\n</textarea>");
+    await field("text").fill("allow connect\nallow publish pumps/${device}");
+    assert.match(await test("pumps/valve"), /^Denied/);
+    await field("topic").fill("edited");
+    assert.equal(await control("Apply").count(), 0);
+    assert.match(await test("pumps/pump"), /^Allowed by allow publish/);
+    assert.equal(await text("#effect"), "This change affects 2 of 2 devices. 1 will lose the permission to connect.");
+    assert.equal(await cell("valve", "Effect"), "cannot connect");
+    assert.doesNotMatch(revoqctl("policy list"), /pumps/);
+    await inspect("policy");
+    await apply();
+    // An idle client is reauthorized at its next packet.
+    valve.publish("pumps/valve", "");
+    await until(() => !valve.connected);
+    await pump.publishAsync("pumps/pump", "", { qos: 1 });
+    await assert.rejects(pump.publishAsync("pumps/valve", "", { qos: 1 }), /Not authorized/);
+
+    await follow("Policies");
+    assert.match(await test("pumps/valve"), /^Denied/);
+    await screenshot("policies");
+    await follow("Edit pumps");
+    await follow("Preview");
+    assert.match(await text("#effect"), /affects 0 of 2/);
+    await field("text").fill("allow connect");
+    await follow("Preview");
+    assert.match(await text("#effect"), /affects 1 of 2/);
+    revoqctl("setting set client_certificate optional");
+    await follow("Detach from label kind=pump");
+    assert.match(await text("#anonymous"), /can use every topic/);
+    await apply();
+    await pump.publishAsync("pumps/valve", "", { qos: 1 });
+    await open("/policy?name=pumps");
+    await follow("Delete this policy");
+    await apply();
+    assert.doesNotMatch(revoqctl("policy list"), /pumps/);
+  },
+
+  async settings() {
+    await follow("Settings");
+    // Every control must submit the current value unless it is changed.
+    const submitted = await page.$$eval(".settings form", (all) => all.map((form) => [form.action.split("/").pop(), [...new FormData(form).values()].join("")]));
+    assert.deepEqual(submitted, JSON.parse(revoqctl("setting get --output json")).items.map(({ key, value }) => [key, value]));
+    for (const [key, number, unit] of [["stale_grace", "2", "h"], ["quota_queue_bytes", "3", "MiB"], ["quota_sessions", "", "unlimited"]]) {
+      await page.getByLabel(`Unit of ${key}`).selectOption(unit);
+      if (number) await page.getByRole("spinbutton", { name: key }).fill(number);
+      await follow(`Change ${key}`);
+      assert.equal(await page.locator("#anonymous").count(), 0);
+      await apply();
+      assert.match(revoqctl("setting get"), new RegExp(`${key} +${number}${unit}`));
+      await follow("Settings");
+    }
+    await page.getByRole("combobox", { name: "client_certificate" }).selectOption("optional");
+    await follow("Change client_certificate");
+    assert.match(await text("#anonymous"), /admits anonymous clients/);
+    await screenshot("setting");
+    await assert.rejects(connect("guest"));
+    await apply();
+    await connect("guest");
+  },
+
+  async roles() {
+    const client = await connect("pump", issue("pump"));
+    await client.publishAsync("state", "1", { qos: 1, retain: true });
+    revoqctl("policy apply services --all");
+    revoqctl("api-token create ci --role auditor");
+    await signInAs("audrey", "--role auditor");
+    assert.deepEqual(await crawl("auditor"), []);
+    await signInAs("otto", "--role operator --tenant default");
+    assert.deepEqual(await crawl("operator"), ["change", "client", "issue", "labels", "new-device", "register", "retained", "token"]);
+    await follow("Settings");
+    assert.equal(await page.locator("main button").count(), 0);
+    await signInAs("ada", "--role administrator --tenant default");
+    await follow("Settings");
+    assert.deepEqual(await page.locator("tr:has(button) [data-head=Setting]").allInnerTexts(), ["events", "quota_overflow"]);
+  },
+
+  async streams() {
+    const cookies = await page.context().cookies();
+    assert.deepEqual(cookies.map((one) => [one.domain, one.secure, one.httpOnly]), [["localhost", false, true]]);
+    const client = await connect("pump", issue("pump"));
+    await open("/values/default/pump");
+    await follow("Enable message access");
+    await follow("Apply");
+    const publish = (number) =>
+      until(async () => {
+        await client.publishAsync("state", `[{"timestamp": 1, "energy": ${number}, "latitude": 48.13715412345678}]`);
+        return (await text()).includes(number);
+      });
+    // Headless tabs are always visible, so the state is overridden.
+    const hide = (tab, value) =>
+      tab.evaluate((value) => {
+        Object.defineProperty(document, "hidden", { value, configurable: true });
+        document.dispatchEvent(new Event("visibilitychange"));
+      }, value);
+    await publish("9007199254740992");
+    await hide(page, true);
+    // Chromium opens six connections per server, so six open streams would block every further request.
+    for (const address of [page.url(), new URL("/", page.url()).href].flatMap((one) => Array(6).fill(one))) {
+      const tab = await page.context().newPage();
+      await Promise.all([tab.waitForResponse("**/live/**"), tab.goto(address)]);
+      await hide(tab, true);
+    }
+    await hide(page, false);
+    await publish("9007199254740993");
+    assert.deepEqual([await cell("energy", "Minimum"), await cell("energy", "Maximum")], ["9007199254740992", "9007199254740993"]);
+    assert.equal(await cell("latitude", "Latest"), "48.13715412345678");
+    await publish("9007199254750000");
+    await inspect("values");
+    await follow("Nodes");
+    await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+    await control("Copy").click();
+    await until(async () => (await page.evaluate(() => navigator.clipboard.readText())) === "revoqctl node drain NAME");
+    await follow("Sign out");
+    assert.deepEqual(await page.context().cookies(), []);
+  },
+
+  async pages() {
+    const devices = await text(".figures a[href='/devices'] strong");
+    await crawl(devices);
+    await open("/policy");
+    await field("name").fill("draft");
+    await field("clients").selectOption("all");
+    await follow("Preview");
+    assert.equal(await text("#effect"), `This change affects ${devices} of ${devices} devices.`);
+    await screenshot(`${devices}-preview`);
+  },
+};
+
+(async () => {
+  const browser = await launch();
+  try {
+    const context = await browser.newContext();
+    context.setDefaultTimeout(TIMEOUT);
+    page = await context.newPage();
+    // These include violations of the content security policy.
+    page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
+    page.on("pageerror", (error) => errors.push(error.message));
+    await signIn();
+    await scenarios[scenario]();
+    assert.deepEqual(errors, []);
+  } catch (error) {
+    console.error(error, errors, page.url(), (await text()).slice(0, 1_500));
+    process.exitCode = 1;
+  } finally {
+    clients.forEach((client) => client.end(true));
+    await browser.close();
+  }
+})();

@@ -1,0 +1,77 @@
+//! Everyday operations in the console, in Chromium. The scenarios and their assertions are in
+//! `clients/console-operations.js`.
+
+use anyhow::{Result, ensure};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use revoq_broker::ListenerKind;
+use revoq_proto::v1;
+use revoq_proto::v1::devices_client::DevicesClient;
+use revoq_tests::InProcessTestCluster;
+use revoq_tests::process::{binary, node, run_with};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/console-operations.js");
+
+async fn run(scenario: &str, replicas: usize, brokers: usize) -> Result<()> {
+    run_on(InProcessTestCluster::start(replicas, brokers).await?, scenario, brokers).await
+}
+
+async fn run_on(lab: InProcessTestCluster, scenario: &str, brokers: usize) -> Result<()> {
+    let (revoqctl, mut command) = (lab.revoqctl_command(&[])?, node()?);
+    command.envs(revoqctl.as_std().get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.args([SCRIPT, scenario]).arg(binary("revoqctl")?).current_dir(lab.directory());
+    for broker in 0..brokers {
+        command.arg(lab.address(broker, ListenerKind::Tls)?.port().to_string());
+    }
+    let done = run_with(&mut command).await;
+    lab.cluster.shutdown().await;
+    let done = done?;
+    ensure!(done.code == 0, "{scenario}: {}", done.err);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_clients_are_listed_charted_and_can_be_disconnected() -> Result<()> {
+    run("clients", 3, 2).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retained_messages_are_browsed_within_message_access() -> Result<()> {
+    run("retained", 1, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_policy_has_the_effect_that_its_preview_and_test_showed() -> Result<()> {
+    run("policies", 1, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settings_have_typed_controls_and_warn_about_anonymous_clients() -> Result<()> {
+    run("settings", 1, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_role_is_offered_only_what_it_may_use() -> Result<()> {
+    run("roles", 1, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hidden_tabs_release_their_streams_and_resume_with_exact_values() -> Result<()> {
+    run("streams", 1, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_page_works_without_devices() -> Result<()> {
+    run("pages", 1, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_page_works_with_a_large_fleet() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let devices = DevicesClient::new(lab.channel(0)?);
+    let create = async |number: u32| {
+        let (tenant, name) = ("default".to_owned(), format!("meter-{number:06}"));
+        devices.clone().create(v1::CreateDeviceRequest { tenant, name, ..Default::default() }).await.map(drop)
+    };
+    stream::iter(0..100_000).map(create).buffer_unordered(64).try_collect::<()>().await?;
+    run_on(lab, "pages", 1).await
+}
