@@ -145,6 +145,12 @@ impl CommandQueue {
         self.unanswered.is_empty() || (self.unanswered.len() < COMMANDS_MAX && self.bytes < BYTES_MAX)
     }
 
+    /// Whether at least half of the room is free.
+    #[must_use]
+    pub fn has_spare_room(&self) -> bool {
+        self.unanswered.len() < COMMANDS_MAX / 2 && self.bytes < BYTES_MAX / 2
+    }
+
     /// Records the response to a command.
     pub fn handle_response(&mut self, number: u64) -> FirstOrDuplicate {
         let Ok(at) = self.unanswered.binary_search_by_key(&number, |command| command.number) else {

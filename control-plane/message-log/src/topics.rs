@@ -6,14 +6,15 @@
 
 use revoq_mqtt::Topic;
 
-/// The shape of a filter: a letter for each level.
+/// The shape of a filter: a letter for each level, after the prefix of a webhook.
 pub(crate) fn shape(filter: &str) -> String {
+    let (prefix, filter) = crate::webhook::split_prefix(filter);
     let letter = |level| match level {
         "+" => '+',
         "#" => '#',
         _ => 'n',
     };
-    filter.split('/').map(letter).collect()
+    prefix.chars().chain(filter.split('/').map(letter)).collect()
 }
 
 /// A topic, split into levels for lookup.

@@ -27,8 +27,8 @@ pub const OUTBOUND_ALLOW: ControlSetting = ControlSetting {
     key: "outbound_allow",
     default: "none",
     feature: Feature::OutboundHttp,
-    description: "The addresses from which replicas may download CRLs: none, or a comma-separated list of IP \
-                  addresses, networks, and public for all internet addresses.",
+    description: "The addresses that replicas may contact for CRLs, JWKS and webhooks: none, or a \
+                  comma-separated list of IP addresses, networks, and public for all internet addresses.",
 };
 
 /// The base of the CRL and OCSP URLs in new certificates.

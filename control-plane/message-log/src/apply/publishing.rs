@@ -8,12 +8,12 @@ use revoq_rows::{ReadError, Reader as _, decode_row};
 
 use super::{QueueRejectionHandling, groups, handovers, progress, queues, quotas};
 use crate::command::{GROUPS_MAX, PublishCommand, Session, SharedPublishCommand};
-use crate::keys;
 use crate::quota::cost;
 use crate::records::{MessageRow, QueueMembership, QueueRow, RetainedRow, SessionRow, WillRow};
 use crate::topics::TopicLevels;
 use crate::transaction::LogEntryTransaction;
 use crate::{Client, Effect, Outcome, Position, UpgradeRule};
+use crate::{keys, webhook};
 
 /// `verified` is a session whose claim is known to be current. A publish changes no claim, so consecutive
 /// publishes of one session need only one check.
@@ -194,11 +194,13 @@ pub(super) fn store(
     admission: QueueRejectionHandling,
 ) -> Result<Outcome, ReadError> {
     let mut wanted = match parsed.qos() {
-        QoS::AtMostOnce => Vec::new(),
-        _ => matching(transaction, tenant, parsed.topic())?,
+        // Matching rewrites the tenant's usage, which earlier releases do not do for QoS 0.
+        QoS::AtMostOnce if !transaction.exists(&keys::webhooks_confirmed())? => Vec::new(),
+        qos => matching(transaction, tenant, parsed.topic(), qos)?,
     };
+    let is_best_effort = parsed.qos() == QoS::AtMostOnce;
     if admission == QueueRejectionHandling::AllOrNone
-        && (quotas::rejects(transaction, tenant, &mut wanted, cost(message.len()))?
+        && ((!is_best_effort && quotas::rejects(transaction, tenant, &mut wanted, cost(message.len()))?)
             || lacks_disk_to_retain(transaction, tenant, parsed, message.len())?)
     {
         return Ok(Outcome::Full);
@@ -210,7 +212,10 @@ pub(super) fn store(
         return Ok(Outcome::Published(false));
     }
     let expires = expires(transaction, parsed);
-    enqueue_message(transaction, tenant, (position, publisher), wanted, (message, expires), admission)
+    let admission = if is_best_effort { QueueRejectionHandling::BestEffort } else { admission };
+    let outcome =
+        enqueue_message(transaction, tenant, (position, publisher), wanted, (message, expires), admission)?;
+    Ok(if is_best_effort { Outcome::Published(true) } else { outcome })
 }
 
 /// Stores a message and adds it to `queues`.
@@ -333,11 +338,12 @@ fn enqueue(
     Ok(queued)
 }
 
-/// Returns the filters of persistent sessions that match a topic.
+/// Returns the filters of persistent sessions and webhooks that match a topic. Only webhooks queue QoS 0.
 fn matching(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
     topic: &Topic,
+    qos: QoS,
 ) -> Result<Vec<(Vec<u8>, QueueRow)>, ReadError> {
     let (shapes, mut matching) = (transaction.shapes(tenant)?.len(), Vec::new());
     if shapes == 0 {
@@ -346,11 +352,18 @@ fn matching(
     let levels = TopicLevels::of(topic);
     for index in 0..shapes {
         let (shape, _) = &transaction.shapes(tenant)?[index];
-        if !levels.fit(shape) {
+        let (prefix, shape) = webhook::split_prefix(shape);
+        if !levels.fit(shape) || (qos == QoS::AtMostOnce && prefix.is_empty()) {
             continue;
         }
-        let mut key = keys::filters_with_capacity(tenant, topic.len() + shape.len());
+        let mut key = keys::filters_with_capacity(tenant, prefix.len() + topic.len() + shape.len());
+        let start = key.len();
+        key.extend_from_slice(prefix.as_bytes());
         levels.put_filter(shape, &mut key);
+        // A client can publish to a topic that spells the prefix of a webhook.
+        if prefix.is_empty() && webhook::is_webhook_filter(&key[start..]) {
+            continue;
+        }
         if let Some(row) = transaction.queue(&key)? {
             matching.push((key, row));
         }

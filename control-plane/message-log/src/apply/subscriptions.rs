@@ -54,7 +54,7 @@ pub(super) fn subscribe(
 
 /// Creates a subscription, with a queue if `is_queued`. Returns `None` if there are too many shapes, or disk
 /// space is low.
-fn create(
+pub(super) fn create(
     transaction: &mut LogEntryTransaction<'_>,
     position: Position,
     subscribe: &SubscribeCommand<'_>,

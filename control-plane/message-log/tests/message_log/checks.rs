@@ -217,7 +217,11 @@ impl TenantChecker<'_> {
             let only = sessions.first().copied().filter(|_| sessions.len() == 1);
             assert_eq!((row.subscribers, row.only), (sessions.len() as u64, only), "subscribers");
             let level = |level: &[u8]| if level == b"+" || level == b"#" { level[0] as char } else { 'n' };
-            *shapes.entry(key.split(|byte| *byte == b'/').map(level).collect::<String>()).or_insert(0) += 1;
+            let mut levels = key.split(|byte| *byte == b'/');
+            let prefix = levels.by_ref().take(if key.starts_with(b"$share/") { 2 } else { 0 });
+            let mut shape: String = prefix.map(|name| name.escape_ascii().to_string() + "/").collect();
+            shape.extend(levels.map(level));
+            *shapes.entry(shape).or_insert(0) += 1;
             filters.insert((row.number, key));
         }
         assert!(subscribers.keys().eq(&filters), "each queue has its filter");
@@ -270,6 +274,9 @@ impl TenantChecker<'_> {
             let all = used.chain(held).chain(due);
             indexed.extend(all.map(|(table, prefix)| (table, [prefix, key.clone()].concat())));
         }
+        let cluster = TenantChecker { name: "", tables: self.tables };
+        let webhooks = cluster.rows::<revoq_message_log::webhook::WebhookSubscription>(b'W');
+        numbers.extend(webhooks.filter(|(_, row)| row.id.tenant == self.name).map(|(_, row)| row.queue));
         for table in [b'P', b'I', b'U', b'T'] {
             let of_session = |(key, _): (&[u8], &[u8])| numbers.contains(&number(key));
             assert!(

@@ -6,7 +6,7 @@ use revoq_lease::{BrokerNodeRow, LeadershipProof};
 use revoq_message_log::leader::{LeaderAction, LogLeader};
 use revoq_message_log::{Effect, FrameDecoder, LeaderToNode, NodeToLeader, Outcome, Position, Process};
 
-use crate::harness::{A, B};
+use crate::harness::{A, B, HIGH_LIMITS};
 
 const NOW: Duration = Duration::ZERO;
 const PROOF: LeadershipProof = LeadershipProof { term: 1, commit: 7 };
@@ -52,4 +52,29 @@ fn a_repeated_subscription_waits_only_for_its_own_filter() {
     );
     assert_eq!(send(&mut leader, A, &NodeToLeader::AckInterest(8)), [3]);
     assert_eq!(send(&mut leader, B, &NodeToLeader::AckInterest(8)), [1, 2]);
+}
+
+#[test]
+fn a_webhook_is_confirmed_once_every_node_knows_its_filter() {
+    let row = |Process { node, .. }| BrokerNodeRow { node, name: node.to_string(), joined: 0, fence: None };
+    let mut leader = LogLeader::new(NOW, PROOF.term, PROOF.commit, Duration::from_secs(10), [A, B].map(row));
+    for process in [A, B] {
+        leader.open(NOW, process);
+        send(&mut leader, process, &NodeToLeader::Renew(1));
+    }
+    while leader.next_entry(0, HIGH_LIMITS).is_some() {
+        leader.handle_entry_completed();
+    }
+    let since = Position::new(8, 1);
+    let outcome = Outcome::Subscribed { filter: Some(since), is_new: true, since };
+    let interest = Effect::Interest { tenant: "t".into(), filter: "new".into(), is_wanted: true };
+    leader.handle_applied(
+        NOW,
+        8,
+        &[interest, Effect::Answer { to: None, number: 0, position: since, outcome }],
+    );
+    for (process, is_confirmed) in [(A, false), (B, true)] {
+        send(&mut leader, process, &NodeToLeader::AckInterest(8));
+        assert_eq!(leader.next_entry(0, HIGH_LIMITS).is_some(), is_confirmed);
+    }
 }

@@ -158,7 +158,7 @@ impl MessageLogHost {
     pub fn serving(&self) -> Result<Group<MessageLog>, Error> {
         let hosted = self.hosted().ok_or_else(absent)?;
         if !hosted.is_bootstrapped.load(Ordering::Relaxed) {
-            if !self.is_bootstrapped(&hosted.group)? {
+            if !is_bootstrapped(&hosted.group, &self.credentials)? {
                 let why = "the message log is still being bootstrapped: too few replicas are voters";
                 return Err(Error::Unavailable(why.to_owned()));
             }
@@ -166,20 +166,6 @@ impl MessageLogHost {
         }
         hosted.group.keep_current();
         Ok(hosted.group.clone())
-    }
-
-    /// Returns whether the bootstrap is complete: a majority of the replicas with rows are voters. With fewer
-    /// voters, one disk failure could lose acknowledged data. A log that holds data has already served, and
-    /// keeps serving while new replicas join.
-    fn is_bootstrapped(&self, group: &Group<MessageLog>) -> Result<bool, Error> {
-        if !group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
-            return Ok(true);
-        }
-        let mut replicas = query::nodes(&self.credentials.reader()?)?;
-        replicas.retain(|node| node.kind == NodeKind::Replica);
-        let members = group.status().members;
-        let votes = |node: u64| members.iter().any(|member| member.node == node && member.voter);
-        Ok(2 * replicas.iter().filter(|replica| votes(replica.id.0)).count() > replicas.len())
     }
 
     /// Returns the fault that stopped the group or prevented its start.
@@ -267,6 +253,23 @@ impl HostedGroup for MessageLogHost {
     async fn progress(&self, index: u64) -> Option<v1::GroupProgress> {
         Some(progress(&self.group()?, index).await)
     }
+}
+
+/// Returns whether the bootstrap is complete: a majority of the replicas with rows are voters. With fewer
+/// voters, one disk failure could lose acknowledged data. A log that holds data has already served, and
+/// keeps serving while new replicas join.
+fn is_bootstrapped(
+    group: &Group<MessageLog>,
+    credentials: &Group<CredentialStateMachine>,
+) -> Result<bool, Error> {
+    if !group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
+        return Ok(true);
+    }
+    let mut replicas = query::nodes(&credentials.reader()?)?;
+    replicas.retain(|node| node.kind == NodeKind::Replica);
+    let members = group.status().members;
+    let votes = |node: u64| members.iter().any(|member| member.node == node && member.voter);
+    Ok(2 * replicas.iter().filter(|replica| votes(replica.id.0)).count() > replicas.len())
 }
 
 fn absent() -> Error {

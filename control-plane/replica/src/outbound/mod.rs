@@ -5,6 +5,7 @@
 //! no proxy, because a proxy would resolve the name again.
 
 mod allow_list;
+mod post;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 pub use allow_list::AllowList;
+pub use post::{HttpEndpoint, PostResponse};
 
 const REDIRECTS_MAX: usize = 5;
 /// The limit for connecting, and for each wait for data.

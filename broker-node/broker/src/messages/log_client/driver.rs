@@ -11,6 +11,7 @@ use futures_util::Stream;
 use revoq_credentials::TenantName;
 
 use revoq_message::Message;
+use revoq_message_log::webhook::is_webhook_filter;
 use revoq_message_log::{
     COMMAND_BYTES_PORTABLE, FrameDecoder, LeaderToNode, LogCommand, NodeToLeader, Position,
     SharedPublishCommand,
@@ -222,6 +223,7 @@ impl<'a> LogStreamReader<'a> {
         // The leader now announces the interest of persistent sessions from scratch. Until it has finished,
         // they are assumed to want every message.
         self.log_client.mesh.begin_log_interest();
+        self.log_client.webhooks.begin();
         self.log_client.offline_groups.lock().clear();
         self.log_client.state.lock().open(advertised_max.unwrap_or(COMMAND_BYTES_PORTABLE));
         self.last_frame_at = Instant::now();
@@ -290,6 +292,11 @@ impl<'a> LogStreamReader<'a> {
                     self.handle_response(number, LogCommandResult { position, outcome });
                 }
                 LeaderToNode::Gap(from) => self.resend(from)?,
+                LeaderToNode::Interest { tenant, filter, is_wanted, .. }
+                    if is_webhook_filter(filter.as_bytes()) =>
+                {
+                    self.log_client.webhooks.set(tenant, filter, is_wanted);
+                }
                 LeaderToNode::Interest { tenant, filter, is_wanted, .. } => {
                     interest.extend(log_filter_notice(tenant, filter, is_wanted));
                 }
@@ -364,6 +371,7 @@ impl<'a> LogStreamReader<'a> {
     /// Confirms that this node knows the interest of persistent sessions up to this log index.
     fn acknowledge(&mut self, index: u64) {
         self.announced = self.announced.max(index);
+        self.log_client.webhooks.commit();
         if !std::mem::replace(&mut self.is_announced, true) {
             self.log_client.mesh.complete_log_interest();
         }

@@ -29,6 +29,7 @@ mod reads;
 mod session_commands;
 mod state;
 mod storage;
+mod webhooks;
 mod wills;
 
 use std::sync::Arc;
@@ -92,6 +93,7 @@ pub(crate) struct LogClient {
     /// The free part of [`claims::PENDING_BYTES_MAX`].
     claim_bytes: Semaphore,
     bursts: BurstBudget,
+    webhooks: webhooks::WebhookFilters,
     outage: Mutex<Option<LogOutage>>,
     offline_groups: Mutex<OfflineGroups>,
     /// Notified when `offline_groups` may have gained a group.
@@ -148,6 +150,7 @@ impl LogClient {
             bursts: BurstBudget::new(metrics.limits.queue_buffer.clone()),
             claim_bytes: Semaphore::new(claims::PENDING_BYTES_MAX as usize),
             outage: Mutex::default(),
+            webhooks: webhooks::WebhookFilters::default(),
             offline_groups: Mutex::default(),
             groups_changed: Notify::new(),
             deferred: TaskTracker::new(),
@@ -289,8 +292,10 @@ impl LogClient {
     /// Whether persistent sessions may want a message. The table is read before the lease is checked: if a
     /// subscription is missing from the table, the log does not confirm it until this node's lease has
     /// expired.
-    pub(crate) fn is_wanted(&self, space: &TenantRouter, message: &Message) -> bool {
+    pub(crate) fn is_wanted(&self, tenant: &str, space: &TenantRouter, message: &Message) -> bool {
         message.qos() > QoS::AtMostOnce
-            && (space.is_wanted_by_log(message) || self.freshness.state(clock::now()) != LeaseState::Fresh)
+            && (space.is_wanted_by_log(message)
+                || self.webhooks.wants(tenant, message.topic())
+                || self.freshness.state(clock::now()) != LeaseState::Fresh)
     }
 }

@@ -32,7 +32,9 @@ impl SessionClaim {
         let stage = if message.retain() || (message.qos() == QoS::ExactlyOnce && self.is_persistent()) {
             PublishStage::LogFirst(self.store(&message, token, &groups))
         } else {
-            let is_wanted = !groups.is_empty() || self.log_client().is_wanted(router, &message);
+            self.log_client().offer_to_webhooks(self.tenant(), &message);
+            let is_wanted =
+                !groups.is_empty() || self.log_client().is_wanted(self.tenant(), router, &message);
             PublishStage::RouteFirst(is_wanted.then(|| self.store(&message, token, &groups)))
         };
         PendingPublish { message, token, stage, groups }
@@ -78,7 +80,8 @@ impl LogClient {
         let groups = tenant_router.groups_for_log(&message, from.key);
         let mut log_result =
             LogCommandResult { position: Position::START, outcome: Outcome::Published(false) };
-        if message.retain() || !groups.is_empty() || self.is_wanted(&tenant_router, &message) {
+        if message.retain() || !groups.is_empty() || self.is_wanted(tenant.as_str(), &tenant_router, &message)
+        {
             self.ensure_started();
             let stored = self.epoch.encode(&message);
             let (tenant, groups) = (tenant.as_str(), groups.clone());
@@ -91,6 +94,8 @@ impl LogClient {
                 claimant: None,
             };
             log_result = self.command(&LogCommand::Publish(publish)).await.ok()?;
+        } else {
+            self.offer_to_webhooks(tenant.as_str(), &message);
         }
 
         let is_accepted = matches!(log_result.outcome, Outcome::Published(_));

@@ -93,6 +93,10 @@ impl LogClientState {
         self.drain_overflow();
     }
 
+    pub(super) fn has_spare_room(&self) -> bool {
+        self.commands.has_spare_room()
+    }
+
     pub(super) fn generation(&self) -> LogGeneration {
         self.generation
     }

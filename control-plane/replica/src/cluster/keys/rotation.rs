@@ -1,6 +1,6 @@
 //! Proposes the steps of a rotation.
 
-use revoq_credentials::key_rotation::{KeyRotationStep, SealedValue, SealingKeyId};
+use revoq_credentials::key_rotation::{KeyRotationStep, SealedTable, SealedValue, SealingKeyId};
 use revoq_credentials::{NodeKind, Operation, Revision, query};
 use revoq_pki::signer::ClusterAuthority;
 use revoq_pki::{KeyEncryptionKey, Seal as _, SealingKey, fresh_ticket_keys};
@@ -83,6 +83,12 @@ impl Cluster {
     fn reseal(&self, values: &[SealedValue]) -> Result<KeyRotationStep, Error> {
         let resealed = values.iter().map(|value| {
             let plain = self.seal.open(&value.sealed).map_err(|error| match error {
+                revoq_pki::Error::Sealed if value.table == SealedTable::Webhooks => {
+                    Error::Precondition(format!(
+                        "the secret of webhook {}/{} cannot be decrypted; replace that secret",
+                        value.tenant, value.name
+                    ))
+                }
                 revoq_pki::Error::Sealed => Error::Precondition(format!(
                     "the key of authority {}/{} cannot be decrypted; replace and delete that authority",
                     value.tenant, value.name

@@ -1,0 +1,103 @@
+//! The subscriptions of webhooks.
+//!
+//! A webhook is the only member of the shared subscription `$share/webhook-REVISION/FILTER`. It has no session
+//! row, so no client can claim it and it never expires. Its queue is stored among the ordinary filters, so the
+//! log itself matches messages against it. Clients that use the same share name form an unrelated group.
+
+use minicbor::{Decode, Encode};
+
+use crate::Position;
+
+/// Identifies a webhook.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct WebhookId {
+    /// The name of the tenant.
+    #[n(0)]
+    pub tenant: String,
+    /// The credential revision that created the webhook.
+    #[n(1)]
+    pub revision: u64,
+}
+
+const SHARE_PREFIX: &str = "$share/webhook-";
+
+impl WebhookId {
+    pub(crate) fn shared_filter(&self, filter: &str) -> String {
+        format!("{SHARE_PREFIX}{}/{filter}", self.revision)
+    }
+}
+
+/// Whether an announced filter, or a stored one, belongs to a webhook.
+#[must_use]
+pub fn is_webhook_filter(filter: &[u8]) -> bool {
+    filter.starts_with(SHARE_PREFIX.as_bytes())
+}
+
+/// Splits a filter or its shape after the prefix of a webhook, which is empty for a session.
+pub(crate) fn split_prefix(filter: &str) -> (&str, &str) {
+    let name = filter.strip_prefix(SHARE_PREFIX).and_then(|rest| rest.find('/'));
+    filter.split_at(name.map_or(0, |name| SHARE_PREFIX.len() + name + 1))
+}
+
+/// A command of the leader. Each is safe to repeat.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum WebhookCommand {
+    /// Subscribes a webhook to a topic filter.
+    #[n(0)]
+    Subscribe(#[n(0)] WebhookId, #[n(1)] String),
+    /// Records that every broker node knows the filters that were subscribed to up to this position.
+    #[n(1)]
+    Confirm(#[n(0)] Position),
+    /// Records progress, and releases the finished messages.
+    #[n(2)]
+    Report(#[n(0)] Vec<(WebhookId, WebhookProgress)>),
+    /// Ends a subscription and discards its backlog.
+    #[n(3)]
+    Unsubscribe(#[n(0)] WebhookId),
+}
+
+/// The stored subscription of a webhook.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct WebhookSubscription {
+    /// The webhook.
+    #[n(0)]
+    pub id: WebhookId,
+    /// The whole filter of the shared subscription.
+    #[n(1)]
+    pub filter: String,
+    /// The position of the subscription, which is the number of both its queue and its cursor.
+    #[n(2)]
+    pub queue: Position,
+    /// The latest report.
+    #[n(3)]
+    pub progress: WebhookProgress,
+}
+
+/// The totals of a webhook. Times are Unix milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct WebhookProgress {
+    /// The number of requests, which orders the reports.
+    #[n(0)]
+    pub requests: u64,
+    /// All messages up to this position are finished.
+    #[n(1)]
+    pub until: Position,
+    /// The number of messages that the receiver accepted.
+    #[n(2)]
+    pub delivered: u64,
+    /// The number of messages that the receiver rejected.
+    #[n(3)]
+    pub skipped: u64,
+    /// When the receiver last accepted a message.
+    #[n(4)]
+    pub delivered_at: Option<u64>,
+    /// The time and the cause of the last failure or skipped message.
+    #[n(5)]
+    pub last_error: Option<(u64, String)>,
+    /// When the current series of failures began.
+    #[n(6)]
+    pub failing_since: Option<u64>,
+    /// When the failed request is repeated.
+    #[n(7)]
+    pub retry_at: Option<u64>,
+}

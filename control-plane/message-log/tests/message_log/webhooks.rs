@@ -1,0 +1,110 @@
+//! The subscriptions of webhooks.
+
+use revoq_credentials::settings::quota::QueueOverflowPolicy;
+use revoq_message_log::query::webhooks::{self, WebhookBacklog};
+use revoq_message_log::webhook::{WebhookCommand, WebhookId, WebhookProgress, WebhookSubscription};
+use revoq_message_log::{DiscardTarget, LogCommand, Outcome, Position, PublishCommand, UpgradeRule};
+use revoq_mqtt::QoS;
+
+use crate::harness::*;
+use crate::quotas::quotas;
+
+fn id(revision: u64) -> WebhookId {
+    WebhookId { tenant: "t".to_owned(), revision }
+}
+
+fn run(log: &mut TestLog, command: &WebhookCommand) {
+    while log.apply_as_leader(LogCommand::Webhook(command.clone())) == Outcome::More {}
+}
+
+fn subscribe(log: &mut TestLog, webhook: u64) {
+    run(log, &WebhookCommand::Subscribe(id(webhook), "#".to_owned()));
+}
+
+fn stored(log: &TestLog, webhook: u64) -> WebhookSubscription {
+    webhooks::subscription(&log.store, &id(webhook)).expect("reads").expect("is subscribed")
+}
+
+fn backlog(log: &TestLog, webhook: u64) -> (u64, u64) {
+    let WebhookBacklog { messages, dropped, .. } =
+        webhooks::measure(&log.store, &stored(log, webhook)).expect("reads");
+    (messages, dropped)
+}
+
+fn deliver(log: &mut TestLog, webhook: u64, count: usize) -> WebhookCommand {
+    let WebhookSubscription { queue, progress, .. } = stored(log, webhook);
+    let sent =
+        webhooks::messages(&log.store, ("t", queue), progress.until, (count, usize::MAX)).expect("reads");
+    let (requests, delivered) = (progress.requests + 1, progress.delivered + count as u64);
+    let progress = WebhookProgress { requests, delivered, until: sent[count - 1].position, ..progress };
+    let report = WebhookCommand::Report(vec![(id(webhook), progress)]);
+    run(log, &report);
+    report
+}
+
+#[test]
+fn repeated_commands_change_nothing_and_a_long_report_takes_several_steps() {
+    let mut log = TestLog::new();
+    subscribe(&mut log, 1);
+    let message = &message("a", QoS::AtLeastOnce, false, "x");
+    let publish =
+        PublishCommand { tenant: "t", session: None, packet_id: 0, message, groups: vec![], claimant: None };
+    log.send(A, &vec![LogCommand::Publish(publish); 1500]);
+    let early = deliver(&mut log, 1, 10);
+    deliver(&mut log, 1, 1400);
+    run(&mut log, &early);
+    subscribe(&mut log, 1);
+    log.tick(1_000_000_000);
+    assert_eq!((backlog(&log, 1), log.usage().queued), ((90, 0), 90));
+    run(&mut log, &WebhookCommand::Unsubscribe(id(1)));
+    log.sweep("t");
+    assert_eq!(log.usage().queued, 0);
+}
+
+#[test]
+fn subscribers_of_one_filter_have_their_own_backlogs_and_drops() {
+    let mut log = TestLog::new();
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::Quotas));
+    log.apply_as_leader(LogCommand::SetQuotas(quotas(QueueOverflowPolicy::DropOldest, 2000)));
+    let session = log.claim(A, claim("client"));
+    log.subscribe(session, "#", QoS::AtLeastOnce);
+    log.publish("a", "before");
+    (1..=2).for_each(|webhook| subscribe(&mut log, webhook));
+    for _ in 0..100 {
+        log.publish("a", "x");
+        deliver(&mut log, 1, 1);
+    }
+    let kept =
+        webhooks::messages(&log.store, ("t", stored(&log, 2).queue), Position::START, (100, usize::MAX));
+    let kept = kept.expect("reads").len() as u64;
+    log.finish(session, Position::end_of(log.index), &[]);
+    log.sweep("t");
+    assert!((1..100).contains(&kept), "{kept}");
+    assert_eq!([backlog(&log, 1), backlog(&log, 2)], [(0, 0), (kept, 100 - kept)]);
+
+    let discard = LogCommand::Discard(DiscardTarget::Tenant { tenant: "t", until: Position(u64::MAX) });
+    while log.apply_as_leader(discard.clone()) == Outcome::More {}
+    assert_eq!((log.tables("t"), webhooks::subscribed(&log.store)), (String::new(), Ok(Vec::new())));
+}
+
+#[test]
+fn only_webhooks_queue_qos_0_and_clients_cannot_reach_their_queues() {
+    let mut log = TestLog::new();
+    subscribe(&mut log, 1);
+    run(&mut log, &WebhookCommand::Confirm(Position::START));
+    let session = log.claim(A, claim("client"));
+    for filter in ["#", "a/b/#"] {
+        log.subscribe(session, filter, QoS::AtLeastOnce);
+    }
+    assert_eq!(log.subscribe(session, &stored(&log, 1).filter, QoS::AtLeastOnce), None);
+    assert_eq!(log.publish("$share/webhook-1/a", "forged"), Outcome::Published(false));
+    log.publish_as(&message("a", QoS::AtMostOnce, false, "zero"));
+    log.publish("a", "one");
+    assert_eq!((log.read(&session).as_str(), backlog(&log, 1), log.usage().queued), ("one", (2, 0), 2));
+
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::Quotas));
+    log.apply_as_leader(LogCommand::SetQuotas(quotas(QueueOverflowPolicy::Reject, 1)));
+    assert_eq!(log.publish_as(&message("a", QoS::AtMostOnce, true, "kept")), Outcome::Published(true));
+    let rejected = webhooks::measure(&log.store, &stored(&log, 1)).expect("reads").rejected;
+    assert_eq!((log.usage().retained, rejected), (1, 1));
+}

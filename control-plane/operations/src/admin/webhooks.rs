@@ -1,0 +1,258 @@
+//! Webhooks, which send messages and events to HTTP endpoints.
+
+use std::time::Duration;
+
+use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
+use revoq_credentials::names::WebhookName;
+use revoq_credentials::webhook::{Webhook, WebhookOperation, WebhookOptions, WebhookStep};
+use revoq_credentials::{Operation, Role, SessionStorageMode, TenantName, query};
+use revoq_mqtt::TopicFilter;
+use revoq_proto::convert::parse;
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_replica::outbound::{HttpClient, HttpError, parse_url};
+use revoq_replica::webhooks::{WebhookSecret, WebhookStatus, http_client, pause_reason};
+use revoq_rows::Reader;
+use tokio::time::{Instant, sleep};
+
+use super::{AdminOperations, changed, ensure_tenant_exists};
+use crate::access::AuthorizationProof;
+
+const BATCH_SIZE_DEFAULT: u32 = 500;
+/// How long a new subscription may take to come into force, beyond the lease of a silent broker node.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
+const SUBSCRIBE_POLL: Duration = Duration::from_millis(25);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+const NEEDS_LOG: &str = "webhooks need the message log; run `revoqctl setting set sessions replicated`";
+
+/// A webhook that the caller is authorized to act on.
+struct WebhookTarget<'a> {
+    permit: AuthorizationProof<'a>,
+    tenant: TenantName,
+    name: WebhookName,
+}
+
+impl WebhookTarget<'_> {
+    fn operation(&self, step: WebhookStep) -> Operation {
+        Operation::Webhook(WebhookOperation { tenant: self.tenant.clone(), name: self.name.clone(), step })
+    }
+
+    fn read(&self, reader: &dyn Reader) -> Result<Webhook, Error> {
+        let missing = || Error::NotFound { what: "webhook", value: format!("{}/{}", self.tenant, self.name) };
+        query::webhook(reader, &self.tenant, &self.name)?.ok_or_else(missing)
+    }
+}
+
+impl AdminOperations {
+    /// Succeeds only once every broker node queues the matching messages.
+    pub(super) async fn create_webhook(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CreateWebhookRequest,
+    ) -> Result<v1::WebhookChange, Error> {
+        let v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size } = request;
+        let target = self.webhook_target(caller, AdminAction::CreateWebhook, &tenant, &name)?;
+        check_filter(&filter)?;
+        let settings = query::settings(&self.read(target.permit).await?)?;
+        if settings.sessions != SessionStorageMode::Replicated {
+            return Err(Error::Precondition(NEEDS_LOG.to_owned()));
+        }
+        let (rotate_secret, batch_size) = (secret.is_none(), batch_size.or(Some(BATCH_SIZE_DEFAULT)));
+        let fields =
+            v1::UpdateWebhookRequest { tenant, name, url: Some(url), secret, rotate_secret, batch_size };
+        let change =
+            self.store_webhook(&target, fields, |options| WebhookStep::Create(filter, options)).await?;
+        let deadline = Instant::now() + settings.lease + SUBSCRIBE_TIMEOUT;
+        while let Err(cause) = self.check_subscribed(&target, change.revision) {
+            if Instant::now() >= deadline {
+                self.change(target.permit, target.operation(WebhookStep::Delete)).await?;
+                return Err(Error::Precondition(format!("the webhook was not created: {cause}")));
+            }
+            sleep(SUBSCRIBE_POLL).await;
+        }
+        Ok(change)
+    }
+
+    pub(super) async fn update_webhook(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::UpdateWebhookRequest,
+    ) -> Result<v1::WebhookChange, Error> {
+        let target =
+            self.webhook_target(caller, AdminAction::UpdateWebhook, &request.tenant, &request.name)?;
+        self.store_webhook(&target, request, WebhookStep::Update).await
+    }
+
+    pub(super) async fn delete_webhook(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::WebhookName,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let target =
+            self.webhook_target(caller, AdminAction::DeleteWebhook, &request.tenant, &request.name)?;
+        self.change(target.permit, target.operation(WebhookStep::Delete)).await.map(changed)
+    }
+
+    pub(super) async fn show_webhook(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::WebhookName,
+    ) -> Result<v1::Webhook, Error> {
+        let target = self.webhook_target(caller, AdminAction::ShowWebhook, &request.tenant, &request.name)?;
+        let webhook = target.read(&self.read(target.permit).await?)?;
+        Ok(self.describe_webhooks(target.permit, vec![webhook]).await?.remove(0))
+    }
+
+    pub(super) async fn list_webhooks(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListWebhooksRequest,
+    ) -> Result<v1::ListWebhooksResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let permit = self.access.permit_in(caller, AdminAction::ListWebhooks, &tenant)?;
+        let reader = self.read(permit).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let stored = query::webhooks(&reader, Some(&tenant))?;
+        let webhooks =
+            if stored.is_empty() { Vec::new() } else { self.describe_webhooks(permit, stored).await? };
+        Ok(v1::ListWebhooksResponse { webhooks, revision: reader.applied() })
+    }
+
+    fn webhook_target<'a>(
+        &self,
+        caller: &'a AuthenticatedCaller,
+        action: AdminAction,
+        tenant: &str,
+        name: &str,
+    ) -> Result<WebhookTarget<'a>, Error> {
+        let (tenant, name) = (parse("tenant", tenant)?, parse("name", name)?);
+        Ok(WebhookTarget { permit: self.access.permit_in(caller, action, &tenant)?, tenant, name })
+    }
+
+    async fn store_webhook(
+        &self,
+        target: &WebhookTarget<'_>,
+        request: v1::UpdateWebhookRequest,
+        step: impl FnOnce(WebhookOptions) -> WebhookStep,
+    ) -> Result<v1::WebhookChange, Error> {
+        let v1::UpdateWebhookRequest { url, secret, rotate_secret, batch_size, .. } = request;
+        let url = url.map(|url| parse_url(&url).map(String::from)).transpose();
+        let url = url.map_err(|error| Error::invalid("url", "(hidden)", error.to_string()))?;
+        let secret = match (secret, rotate_secret) {
+            (Some(_), true) => {
+                return Err(Error::invalid("rotate_secret", "true", "omit it, or omit `secret`"));
+            }
+            (Some(text), false) => Some(WebhookSecret::parse(&text)?),
+            (None, _) => rotate_secret.then(WebhookSecret::generate).transpose()?,
+        };
+        let mut warnings = Vec::new();
+        if let Some(url) = &url {
+            warnings.extend(self.check_destination(target, url).await?);
+        }
+        let text = secret.as_ref().filter(|_| rotate_secret).map(WebhookSecret::text).unwrap_or_default();
+        let mut options = WebhookOptions { url, sealed_secret: None, batch_size };
+        if let Some(secret) = secret {
+            options.sealed_secret = Some(self.seal_webhook_secret(target, secret).await?.into());
+        }
+        let outcome = self.change_idempotently(target.permit, target.operation(step(options))).await?;
+        Ok(v1::WebhookChange { revision: outcome.revision.0, secret: text, warnings })
+    }
+
+    async fn seal_webhook_secret(
+        &self,
+        target: &WebhookTarget<'_>,
+        new: WebhookSecret,
+    ) -> Result<Vec<u8>, Error> {
+        let stored = query::webhook(&self.read(target.permit).await?, &target.tenant, &target.name)?;
+        let seal = self.key_encryption_key.as_ref();
+        match stored.and_then(|stored| WebhookSecret::open(seal, &stored.sealed_secret).ok()) {
+            Some(old) => new.replacing(old, self.now()).seal(seal),
+            None => new.seal(seal),
+        }
+    }
+
+    /// Checks that the tenant's messages may be sent to a URL. Returns a warning if its host is unknown.
+    async fn check_destination(
+        &self,
+        target: &WebhookTarget<'_>,
+        url: &str,
+    ) -> Result<Option<String>, Error> {
+        let (reader, tenant) = (self.read(target.permit).await?, target.tenant.clone());
+        ensure_tenant_exists(&reader, &tenant)?;
+        if let Some(reason) = pause_reason(&reader, &tenant)? {
+            return Err(Error::Precondition(reason.to_owned()));
+        }
+        let client = run_blocking(move || http_client(&reader, &tenant)).await?;
+        let client = HttpClient { timeout: RESOLVE_TIMEOUT, ..client };
+        match client.endpoint(url).await {
+            Ok(_) => Ok(None),
+            Err(error @ HttpError::NotAllowed(_)) => Err(Error::Precondition(error.to_string())),
+            Err(error) => Ok(Some(format!("messages are queued until the URL can be reached: {error}"))),
+        }
+    }
+
+    fn check_subscribed(&self, target: &WebhookTarget<'_>, id: u64) -> Result<(), Error> {
+        let (credentials, messages) = (self.state.stale_read()?, self.messages.serving()?.reader()?);
+        let webhook = target.read(&credentials)?;
+        let status = WebhookStatus::read(&credentials, &messages, &webhook)?;
+        // The local state may still have an earlier webhook of the same name.
+        let is_subscribed = webhook.id.0 >= id && status.is_confirmed;
+        if is_subscribed { Ok(()) } else { Err(Error::Precondition(status.reason.to_owned())) }
+    }
+
+    async fn describe_webhooks(
+        &self,
+        permit: AuthorizationProof<'_>,
+        webhooks: Vec<Webhook>,
+    ) -> Result<Vec<v1::Webhook>, Error> {
+        let states = self.read_messages(permit, NEEDS_LOG).await?;
+        let shows_path = has_role(permit.caller(), Role::Administrator);
+        let describe = move |webhook: Webhook| -> Result<v1::Webhook, Error> {
+            let status = WebhookStatus::read(&states.credentials, &states.messages, &webhook)?;
+            let url = if shows_path { webhook.url.clone() } else { webhook.origin().to_owned() };
+            Ok(to_wire(Webhook { url, ..webhook }, status))
+        };
+        run_blocking(move || webhooks.into_iter().map(describe).collect()).await
+    }
+}
+
+/// Refuses a filter for which the message log would never queue a message.
+fn check_filter(text: &str) -> Result<(), Error> {
+    let filter =
+        text.parse::<TopicFilter>().map_err(|error| Error::invalid("filter", text, error.to_string()))?;
+    if filter.is_shared() {
+        return Err(Error::invalid("filter", text, "remove the prefix of the shared subscription"));
+    }
+    if text.starts_with("$SYS/") || text.starts_with("$revoq/certificate/") {
+        return Err(Error::invalid("filter", text, "these topics are not queued; use other topics"));
+    }
+    Ok(())
+}
+
+fn to_wire(webhook: Webhook, status: WebhookStatus) -> v1::Webhook {
+    let WebhookStatus { state, reason, subscription, backlog, .. } = status;
+    let progress = subscription.map(|subscription| subscription.progress).unwrap_or_default();
+    let (last_error_ms, last_error) = progress.last_error.unwrap_or_default();
+    v1::Webhook {
+        tenant: webhook.tenant.to_string(),
+        name: webhook.name.to_string(),
+        filter: webhook.filter,
+        url: webhook.url,
+        batch_size: webhook.batch_size,
+        state: state.name().to_owned(),
+        reason: reason.to_owned(),
+        backlog: backlog.messages,
+        backlog_bytes: backlog.bytes,
+        oldest_ms: backlog.oldest.unwrap_or(0),
+        delivered: progress.delivered,
+        skipped: progress.skipped,
+        dropped: backlog.dropped,
+        rejected: backlog.rejected,
+        last_delivery_ms: progress.delivered_at.unwrap_or(0),
+        last_error,
+        last_error_ms,
+        failing_since_ms: progress.failing_since.unwrap_or(0),
+        next_attempt_ms: progress.retry_at.unwrap_or(0),
+    }
+}

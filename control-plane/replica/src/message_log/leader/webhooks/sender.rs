@@ -1,0 +1,215 @@
+//! Driver: sends the requests of one webhook.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoq_credentials::query;
+use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::webhook::Webhook;
+use revoq_message_log::Position;
+use revoq_message_log::query::webhooks as log;
+use revoq_message_log::webhook::WebhookSubscription;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
+
+use super::{LeaderContext, WebhookSenders};
+use crate::blocking::run_blocking;
+use crate::error::Error;
+use crate::outbound::{HttpEndpoint, PostResponse};
+use crate::webhooks::delivery::{Delivery, RequestOutcome, SentBatch};
+use crate::webhooks::request::{SignedRequest, message_id};
+use crate::webhooks::{WebhookSecret, http_client, pause_reason, subscription_id};
+
+/// The maximum size of the messages in a batch, before they are encoded. A larger message is sent alone.
+const BATCH_BYTES_MAX: usize = 256 * 1024;
+/// How often a paused or failing sender reads its configuration.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an idle sender checks that its webhook exists.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// The host is resolved again after this time, and after a failure.
+const ENDPOINT_LIFETIME: Duration = Duration::from_secs(300);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) struct WebhookSender {
+    context: Arc<LeaderContext>,
+    shared: Arc<WebhookSenders>,
+    webhook: Arc<Webhook>,
+    /// The value of `outbound_allow`, once it has been read.
+    allowed: Option<String>,
+    queue: Position,
+    delivery: Delivery,
+    /// The endpoint, and when it was resolved.
+    endpoint: Option<(HttpEndpoint, Instant)>,
+    logged: Option<Instant>,
+}
+
+/// What the configuration permits.
+#[derive(PartialEq, Eq)]
+enum Clearance {
+    Send,
+    /// The configuration has changed, so a prepared request is outdated.
+    Changed,
+    Paused,
+    Deleted,
+}
+
+enum NextRequest {
+    /// The queue is empty.
+    None,
+    /// The next message is large, and no permit is free.
+    NeedsPermit,
+    Ready(SentBatch, Result<SignedRequest, String>, Option<OwnedSemaphorePermit>),
+}
+
+impl WebhookSender {
+    pub(super) fn new(
+        context: Arc<LeaderContext>,
+        shared: Arc<WebhookSenders>,
+        webhook: Webhook,
+        WebhookSubscription { queue, progress, .. }: WebhookSubscription,
+    ) -> WebhookSender {
+        let is_updated = progress.last_error.as_ref().is_some_and(|(time, _)| *time < webhook.changed.0);
+        let (webhook, mut delivery) = (Arc::new(webhook), Delivery::new(progress));
+        if is_updated {
+            delivery.handle_change();
+        }
+        WebhookSender {
+            context,
+            shared,
+            webhook,
+            allowed: None,
+            queue,
+            delivery,
+            endpoint: None,
+            logged: None,
+        }
+    }
+
+    /// Runs until the webhook is deleted. It holds no messages in memory while it waits.
+    pub(super) async fn run(mut self) -> Result<(), Error> {
+        let (mut queued, mut granted) = (self.shared.watch(self.queue), None);
+        loop {
+            let delay = match self.refresh()? {
+                Clearance::Deleted => return Ok(()),
+                Clearance::Paused => POLL_INTERVAL,
+                Clearance::Send | Clearance::Changed => self.backoff().min(POLL_INTERVAL),
+            };
+            if !delay.is_zero() {
+                granted = None;
+                sleep(delay).await;
+                continue;
+            }
+            queued.mark_unchanged();
+            match self.prepare(granted.take()).await? {
+                NextRequest::None => _ = timeout(IDLE_INTERVAL, queued.changed()).await,
+                NextRequest::NeedsPermit => {
+                    self.context.cluster.state.counts.webhooks.waits.inc();
+                    granted = Arc::clone(&self.shared.large_requests).acquire_owned().await.ok();
+                }
+                NextRequest::Ready(batch, request, _permit) => {
+                    // The batch may contain messages that were published after a change.
+                    if self.refresh()? == Clearance::Send {
+                        let response = self.post(request).await;
+                        self.record(&batch, response);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Reads the current configuration.
+    fn refresh(&mut self) -> Result<Clearance, Error> {
+        let state = self.context.cluster.state.stale_read()?;
+        let stored = query::webhook(&state, &self.webhook.tenant, &self.webhook.name)?;
+        let Some(webhook) = stored.filter(|stored| stored.id == self.webhook.id) else {
+            return Ok(Clearance::Deleted);
+        };
+        if pause_reason(&state, &webhook.tenant)?.is_some() {
+            return Ok(Clearance::Paused);
+        }
+        let allowed = self.allowed.replace(query::control_setting(&state, &OUTBOUND_ALLOW)?);
+        if webhook == *self.webhook && (allowed.is_none() || allowed == self.allowed) {
+            return Ok(Clearance::Send);
+        }
+        (self.webhook, self.endpoint) = (Arc::new(webhook), None);
+        self.delivery.handle_change();
+        Ok(Clearance::Changed)
+    }
+
+    fn backoff(&self) -> Duration {
+        let (retry_at, now) = (self.delivery.progress().retry_at, self.context.cluster.state.clock.now());
+        Duration::from_millis(retry_at.unwrap_or(0).saturating_sub(now.0))
+    }
+
+    /// Reads, encodes and signs the next batch, off the runtime of the message log.
+    async fn prepare(&self, permit: Option<OwnedSemaphorePermit>) -> Result<NextRequest, Error> {
+        let (context, webhook) = (Arc::clone(&self.context), Arc::clone(&self.webhook));
+        let (queue, after) = (self.queue, self.delivery.progress().until);
+        let limits = (self.delivery.batch_limit().min(webhook.batch_size as usize), BATCH_BYTES_MAX);
+        let large_requests = Arc::clone(&self.shared.large_requests);
+        let _turn = self.shared.reads.acquire().await;
+        run_blocking(move || {
+            let (mut messages, mut batch, mut permit) = (Vec::new(), SentBatch::default(), permit);
+            if limits.0 > 0 {
+                messages =
+                    log::messages(&context.group.reader()?, (webhook.tenant.as_str(), queue), after, limits)?;
+                let Some(last) = messages.last() else { return Ok(NextRequest::None) };
+                if last.message.encoded_len() > BATCH_BYTES_MAX && permit.is_none() {
+                    let Ok(free) = large_requests.try_acquire_owned() else {
+                        return Ok(NextRequest::NeedsPermit);
+                    };
+                    permit = Some(free);
+                }
+                batch = SentBatch { count: messages.len(), last: last.position, last_id: message_id(last) };
+            }
+            let request = WebhookSecret::open(context.cluster.seal.as_ref(), &webhook.sealed_secret)
+                .map(|secret| {
+                    SignedRequest::new(&webhook, &secret, &messages, context.cluster.state.clock.now())
+                })
+                .map_err(|error| format!("cannot decrypt the secret: {error}"));
+            Ok(NextRequest::Ready(batch, request, permit))
+        })
+        .await
+    }
+
+    async fn post(&mut self, request: Result<SignedRequest, String>) -> Result<PostResponse, String> {
+        let SignedRequest { headers, body } = request?;
+        let resolved = match self.endpoint.take().filter(|(_, since)| since.elapsed() < ENDPOINT_LIFETIME) {
+            Some(resolved) => resolved,
+            None => (self.resolve().await?, Instant::now()),
+        };
+        self.endpoint.insert(resolved).0.post(&headers, body).await.map_err(|error| error.to_string())
+    }
+
+    async fn resolve(&self) -> Result<HttpEndpoint, String> {
+        let (state, tenant) = (Arc::clone(&self.context.cluster.state), self.webhook.tenant.clone());
+        let client = run_blocking(move || http_client(&state.stale_read()?, &tenant)).await;
+        let endpoint = client.map_err(|error| error.to_string())?.endpoint(&self.webhook.url).await;
+        endpoint.map_err(|error| error.to_string())
+    }
+
+    fn record(&mut self, batch: &SentBatch, response: Result<PostResponse, String>) {
+        let state = &self.context.cluster.state;
+        let outcome = self.delivery.handle_response((state.clock.now().0, rand::random()), batch, response);
+        let (progress, metrics) = (self.delivery.progress(), &state.counts.webhooks);
+        match outcome {
+            RequestOutcome::Searching => return,
+            RequestOutcome::Delivered => metrics.delivered.inc_by(batch.count as u64),
+            RequestOutcome::Skipped => metrics.skipped.inc(),
+            RequestOutcome::Failed => {
+                self.endpoint = None;
+                metrics.failures.inc()
+            }
+        };
+        self.shared.report(subscription_id(&self.webhook), progress.clone());
+        if let Some((_, error)) =
+            progress.last_error.as_ref().filter(|_| outcome != RequestOutcome::Delivered)
+            && self.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL)
+        {
+            self.logged = Some(Instant::now());
+            let Webhook { tenant, name, .. } = &*self.webhook;
+            warn!(%tenant, webhook = %name, ?error, "a webhook request failed; see `revoqctl webhook show`");
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! The state that the senders of all webhooks share.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use revoq_message_log::webhook::{WebhookCommand, WebhookId, WebhookProgress};
+use revoq_message_log::{Effect, Position};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::sleep;
+
+/// How long progress is collected for one command. A new leader sends the unreported messages again.
+const REPORT_DELAY: Duration = Duration::from_millis(25);
+/// The maximum number of batches that are read and encoded at once. Each uses a thread.
+const READS_MAX: usize = 2;
+/// The maximum number of concurrent requests whose single message is larger than a batch.
+const LARGE_REQUESTS_MAX: usize = 4;
+
+pub(crate) struct WebhookSenders {
+    /// Signals new messages, by queue number.
+    queues: Mutex<BTreeMap<Position, watch::Sender<()>>>,
+    unreported: Mutex<BTreeMap<WebhookId, WebhookProgress>>,
+    progressed: Notify,
+    pub(super) reads: Semaphore,
+    pub(super) large_requests: Arc<Semaphore>,
+}
+
+impl WebhookSenders {
+    pub(crate) fn new() -> Arc<WebhookSenders> {
+        Arc::new(WebhookSenders {
+            queues: Mutex::default(),
+            unreported: Mutex::default(),
+            progressed: Notify::new(),
+            reads: Semaphore::new(READS_MAX),
+            large_requests: Arc::new(Semaphore::new(LARGE_REQUESTS_MAX)),
+        })
+    }
+
+    /// Wakes the senders for which an entry has queued messages.
+    pub(crate) fn handle_effects(&self, effects: &[Effect]) {
+        let (queues, mut woken) = (self.queues.lock(), &[][..]);
+        for effect in effects.iter().take_while(|_| !queues.is_empty()) {
+            if let Effect::Stored { filters, .. } = effect
+                && std::mem::replace(&mut woken, filters.as_slice()) != filters.as_slice()
+            {
+                filters.iter().filter_map(|queue| queues.get(queue)).for_each(|queue| queue.send_replace(()));
+            }
+        }
+    }
+
+    pub(super) fn watch(&self, queue: Position) -> watch::Receiver<()> {
+        let mut queues = self.queues.lock();
+        queues.retain(|_, watched| !watched.is_closed());
+        queues.entry(queue).or_insert_with(|| watch::Sender::new(())).subscribe()
+    }
+
+    pub(super) fn report(&self, id: WebhookId, progress: WebhookProgress) {
+        self.unreported.lock().insert(id, progress);
+        self.progressed.notify_one();
+    }
+
+    pub(super) async fn next_report(&self) -> WebhookCommand {
+        while self.unreported.lock().is_empty() {
+            self.progressed.notified().await;
+        }
+        sleep(REPORT_DELAY).await;
+        WebhookCommand::Report(std::mem::take(&mut *self.unreported.lock()).into_iter().collect())
+    }
+}

@@ -1,0 +1,82 @@
+//! Repeated POST requests to one URL.
+
+use std::time::{Duration, SystemTime};
+
+use reqwest::header::{CONTENT_TYPE, DATE, HeaderMap, HeaderName, RETRY_AFTER};
+use reqwest::{Client, StatusCode, Url};
+use tokio::time::{Instant, timeout_at};
+
+use super::{HttpClient, HttpError, parse_url};
+
+/// A URL with its allowed addresses, as they were resolved at its creation. It reuses its connection.
+pub struct HttpEndpoint {
+    limits: HttpClient,
+    client: Client,
+    url: Url,
+}
+
+/// The parts of a response that the sender may act on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PostResponse {
+    pub status: StatusCode,
+    pub retry_after: Option<Duration>,
+}
+
+impl HttpClient {
+    /// Resolves a URL, and checks its addresses against the allow list. Opens no connection.
+    pub async fn endpoint(self, url: &str) -> Result<HttpEndpoint, HttpError> {
+        let url = parse_url(url)?;
+        let client = timeout_at(Instant::now() + self.timeout, self.client_for(&url)).await;
+        let client = client.map_err(|_| HttpError::Timeout(self.timeout))??;
+        Ok(HttpEndpoint { limits: HttpClient { roots: Vec::new(), ..self }, client, url })
+    }
+}
+
+impl HttpEndpoint {
+    /// Posts JSON. Redirects are not followed.
+    pub async fn post(&self, headers: &[(&str, String)], body: Vec<u8>) -> Result<PostResponse, HttpError> {
+        let request = self.client.post(self.url.clone()).header(CONTENT_TYPE, "application/json").body(body);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        let deadline = Instant::now() + self.limits.timeout;
+        let response = timeout_at(deadline, request.send()).await;
+        let response = response.map_err(|_| HttpError::Timeout(self.limits.timeout))??;
+        let (status, retry_after) = (response.status(), retry_after(response.headers(), SystemTime::now()));
+        // The body is read only so that the connection can be reused.
+        _ = timeout_at(deadline, self.limits.read(response)).await;
+        Ok(PostResponse { status, retry_after })
+    }
+}
+
+/// Parses `Retry-After` (RFC 9110 section 10.2.3). A date is compared with the server's clock, if it is known.
+fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    let text = |name: HeaderName| headers.get(name)?.to_str().ok().map(str::trim);
+    let date = |name| httpdate::parse_http_date(text(name)?).ok();
+    let seconds = text(RETRY_AFTER)?.parse().ok().map(Duration::from_secs);
+    seconds.or_else(|| date(RETRY_AFTER)?.duration_since(date(DATE).unwrap_or(now)).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use reqwest::header::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let [early, late] = ["Thu, 01 Jan 1970 00:01:00 GMT", "Thu, 01 Jan 1970 00:01:30 GMT"];
+        for (value, date, seconds) in [
+            ("120", "", Some(120)),
+            (late, "", Some(90)),
+            (late, early, Some(30)),
+            (early, late, None),
+            ("-1", "", None),
+            ("soon", "", None),
+        ] {
+            let headers = [(RETRY_AFTER, value), (DATE, date)];
+            let headers =
+                HeaderMap::from_iter(headers.map(|(name, text)| (name, HeaderValue::from_static(text))));
+            let parsed = retry_after(&headers, SystemTime::UNIX_EPOCH);
+            assert_eq!(parsed, seconds.map(Duration::from_secs), "{value}");
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The rules of webhooks: their requests, retries and status. The leader of the message log sends the requests.
+
+pub(crate) mod delivery;
+pub(crate) mod request;
+mod secret;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use revoq_credentials::settings::control::OUTBOUND_ALLOW;
+use revoq_credentials::{TenantName, plan, query};
+use revoq_rows::Reader;
+
+use crate::error::Error;
+use crate::outbound::HttpClient;
+pub use secret::WebhookSecret;
+pub(crate) use status::subscription_id;
+pub use status::{WebhookState, WebhookStatus, pause_reason};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A longer response body closes the connection.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+
+/// Returns a client that also trusts the tenant's CAs. This reads every CA certificate of the tenant.
+pub fn http_client(credentials: &dyn Reader, tenant: &TenantName) -> Result<HttpClient, Error> {
+    let allowed =
+        query::control_setting(credentials, &OUTBOUND_ALLOW)?.parse().map_err(Error::Precondition)?;
+    let roots = plan::known_issuers(credentials, tenant)?;
+    Ok(HttpClient { allowed, roots, body_bytes_max: RESPONSE_BYTES_MAX, timeout: REQUEST_TIMEOUT })
+}

@@ -1,0 +1,122 @@
+//! The body and headers of a webhook request.
+
+use std::borrow::Cow;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use revoq_credentials::Millis;
+use revoq_credentials::webhook::Webhook;
+use revoq_message_log::query::webhooks::WebhookMessage;
+use revoq_mqtt::ForwardedProperty;
+use serde::Serialize;
+
+use super::WebhookSecret;
+
+pub(crate) struct SignedRequest {
+    pub(crate) headers: [(&'static str, String); 3],
+    pub(crate) body: Vec<u8>,
+}
+
+#[derive(Serialize)]
+struct Body<'a> {
+    r#type: &'static str,
+    timestamp: String,
+    data: Batch<'a>,
+}
+
+#[derive(Serialize)]
+struct Batch<'a> {
+    tenant: &'a str,
+    webhook: &'a str,
+    messages: Vec<JsonMessage<'a>>,
+}
+
+#[derive(Default, Serialize)]
+struct JsonMessage<'a> {
+    id: String,
+    time: String,
+    topic: &'a str,
+    qos: u8,
+    retain: bool,
+    encoding: &'static str,
+    payload: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_topic: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    correlation_data: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    user_properties: Vec<[String; 2]>,
+}
+
+impl SignedRequest {
+    /// Requests with the same `webhook-id` have the same body: a queue gains no message between two others.
+    pub(crate) fn new(
+        webhook: &Webhook,
+        secret: &WebhookSecret,
+        messages: &[WebhookMessage],
+        now: Millis,
+    ) -> SignedRequest {
+        let (id, time) = match messages.first().zip(messages.last()) {
+            Some((first, last)) => {
+                (format!("{}_{:x}_{}", message_id(first), last.position.0, messages.len()), last.received)
+            }
+            None => (format!("{:x}", now.0), now.0),
+        };
+        let (id, messages) = (format!("msg_{}_{id}", webhook.id.0), messages.iter().map(to_json).collect());
+        let data = Batch { tenant: webhook.tenant.as_str(), webhook: webhook.name.as_str(), messages };
+        let body = Body { r#type: "messages.published", timestamp: Millis(time).to_string(), data };
+        let body = serde_json::to_vec(&body).expect("strings and numbers are valid JSON");
+        let timestamp_s = now.0 / 1000;
+        let signature = secret.sign(&id, timestamp_s, &body);
+        let headers = [
+            ("webhook-id", id),
+            ("webhook-timestamp", timestamp_s.to_string()),
+            ("webhook-signature", signature),
+        ];
+        SignedRequest { headers, body }
+    }
+}
+
+/// The time keeps IDs unique if the log starts over, as after a restore.
+pub(crate) fn message_id(message: &WebhookMessage) -> String {
+    format!("{:x}-{:x}", message.received, message.position.0)
+}
+
+fn to_json(queued: &WebhookMessage) -> JsonMessage<'_> {
+    let message = &queued.message;
+    let (encoding, payload) = encode_payload(message.payload());
+    let mut json = JsonMessage {
+        id: message_id(queued),
+        time: Millis(queued.received).to_string(),
+        topic: message.topic().as_str(),
+        qos: message.qos() as u8,
+        retain: message.retain(),
+        encoding,
+        payload,
+        ..JsonMessage::default()
+    };
+    for property in message.properties().forwarded.iter() {
+        match property {
+            ForwardedProperty::PayloadFormat(_) => {}
+            ForwardedProperty::ContentType(text) => json.content_type = Some(text.as_str().to_owned()),
+            ForwardedProperty::ResponseTopic(topic) => json.response_topic = Some(topic.as_str().to_owned()),
+            ForwardedProperty::CorrelationData(data) => json.correlation_data = Some(STANDARD.encode(data)),
+            ForwardedProperty::User(name, value) => {
+                json.user_properties.push([name, value].map(|text| text.as_str().to_owned()));
+            }
+        }
+    }
+    json
+}
+
+/// Control characters count as binary, because JSON would need six bytes for each.
+fn encode_payload(payload: &[u8]) -> (&'static str, Cow<'_, str>) {
+    let is_text =
+        |text: &&str| text.bytes().all(|byte| byte >= b' ' || matches!(byte, b'\t' | b'\n' | b'\r'));
+    match std::str::from_utf8(payload).ok().filter(is_text) {
+        Some(text) => ("utf-8", text.into()),
+        None => ("base64", STANDARD.encode(payload).into()),
+    }
+}

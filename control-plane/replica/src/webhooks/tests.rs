@@ -1,0 +1,119 @@
+use std::ops::Range;
+use std::time::Duration;
+
+use reqwest::StatusCode;
+use revoq_message_log::Position;
+use revoq_message_log::webhook::WebhookProgress;
+
+use super::WebhookSecret;
+use super::delivery::{Delivery, RequestOutcome, SentBatch};
+use crate::outbound::PostResponse;
+
+fn new() -> Delivery {
+    Delivery::new(WebhookProgress::default())
+}
+
+fn response(status: u16) -> PostResponse {
+    PostResponse { status: StatusCode::from_u16(status).expect("a status"), retry_after: None }
+}
+
+/// Sends one request at time 0 from a queue with the messages 1 to `last`, and returns its messages.
+fn send(
+    delivery: &mut Delivery,
+    last: u64,
+    receiver: impl FnOnce(&Range<u64>) -> PostResponse,
+) -> (Range<u64>, RequestOutcome) {
+    let first = delivery.progress().until.0 + 1;
+    let sent = first..(last + 1).min(first + delivery.batch_limit().min(500) as u64);
+    let batch =
+        SentBatch { count: sent.clone().count(), last: Position(sent.end - 1), last_id: String::new() };
+    let outcome = delivery.handle_response((0, 0), &batch, Ok(receiver(&sent)));
+    (sent, outcome)
+}
+
+#[test]
+fn exactly_the_rejected_messages_are_skipped_whatever_else_fails() {
+    for (poisoned, outage_period) in (0..256_u64).flat_map(|set| [5, 7, 1000].map(|period| (set, period))) {
+        let is_poisoned = |message: &u64| poisoned >> (message - 1) & 1 == 1;
+        let (mut delivery, mut accepted) = (new(), Vec::new());
+        while delivery.progress().until.0 < 8 {
+            let request = delivery.progress().requests;
+            assert!(request < 200, "no progress: {delivery:?}");
+            let (sent, outcome) = send(&mut delivery, 8, |sent| match sent.clone().find(is_poisoned) {
+                _ if request % outage_period == 1 => response(503),
+                Some(_) => response(422),
+                None => response(204),
+            });
+            accepted.extend(sent.filter(|_| outcome == RequestOutcome::Delivered));
+        }
+        assert_eq!(accepted, Vec::from_iter((1..=8).filter(|message| !is_poisoned(message))));
+        assert_eq!(delivery.progress().skipped, u64::from(poisoned.count_ones()));
+        assert_eq!(delivery.progress().delivered, accepted.len() as u64);
+    }
+}
+
+#[test]
+fn a_rejected_message_costs_few_requests() {
+    for poisoned in 1..=500 {
+        let mut delivery = new();
+        while delivery.progress().until.0 < 5000 {
+            send(&mut delivery, 5000, |sent| response(if sent.contains(&poisoned) { 400 } else { 200 }));
+        }
+        assert!(delivery.progress().requests <= 42, "{poisoned}: {delivery:?}");
+    }
+}
+
+#[test]
+fn a_receiver_that_refuses_everything_loses_nothing_whenever_it_is_fixed() {
+    for status in [301, 400, 401, 403, 404, 408, 410, 413, 415, 422, 429, 500, 503] {
+        for refusals in 1..12 {
+            let mut delivery = new();
+            while delivery.progress().until.0 < 4 {
+                let status = if delivery.progress().requests < refusals { status } else { 200 };
+                send(&mut delivery, 4, |_| response(status));
+            }
+            let WebhookProgress { delivered, skipped, failing_since, retry_at, .. } = *delivery.progress();
+            assert_eq!((delivered, skipped, failing_since, retry_at), (4, 0, None, None), "{status}");
+        }
+    }
+}
+
+#[test]
+fn a_failed_batch_is_repeated_unchanged_after_the_backoff_or_retry_after() {
+    let mut delivery = new();
+    for (queued, delay) in (3..).zip([500, 1000, 2000, 4000, 8000, 16_000, 32_000, 60_000, 60_000]) {
+        assert_eq!(send(&mut delivery, queued, |_| response(500)), (1..4, RequestOutcome::Failed));
+        assert_eq!(delivery.progress().retry_at, Some(delay));
+    }
+    for (seconds, delay) in [(0, 500), (120, 120_000), (u64::MAX, 3_600_000)] {
+        delivery.handle_change();
+        assert_eq!(delivery.progress().retry_at, None);
+        let retry_after = Some(Duration::from_secs(seconds));
+        send(&mut delivery, 9, |_| PostResponse { retry_after, ..response(429) });
+        assert_eq!(delivery.progress().retry_at, Some(delay));
+    }
+    assert_eq!(send(&mut delivery, 99, |_| response(200)).0, 1..4);
+    assert_eq!(send(&mut delivery, 99, |_| response(200)).0, 4..100);
+}
+
+#[test]
+fn secrets_are_read_in_their_usual_forms_and_never_repeated() {
+    let text = WebhookSecret::generate().expect("random").text();
+    for form in [format!(" {text}\r\n"), text.replace("whsec_", ""), text.replace('=', "")] {
+        assert_eq!(WebhookSecret::parse(&form).expect("valid").text(), text);
+    }
+    for (length, is_valid) in [(0, false), (31, false), (32, true), (86, true), (87, false)] {
+        let error = WebhookSecret::parse(&"A".repeat(length)).err();
+        assert_eq!(error.is_none(), is_valid, "{length}");
+        assert!(error.is_none_or(|error| !error.to_string().contains("AAAA")));
+    }
+}
+
+#[test]
+fn a_replaced_secret_signs_for_one_more_day() {
+    let [old, new] = [(); 2].map(|()| WebhookSecret::generate().expect("random"));
+    let both = format!("{} {}", new.sign("id", 86_399, b""), old.sign("id", 86_399, b""));
+    let later = new.sign("id", 86_400, b"");
+    let new = new.replacing(old, revoq_credentials::Millis(0));
+    assert_eq!([86_399, 86_400].map(|time| new.sign("id", time, b"")), [both, later]);
+}
