@@ -9,6 +9,7 @@ use std::fmt;
 use crate::authority_path::{AuthorityHierarchy, CertificateChain, PathDenial, RevokedSerial};
 use crate::event::Denial;
 use crate::ids::Millis;
+use crate::jwt::JwtBasis;
 use crate::names::AuthorityName;
 use crate::principal::{Principal, SecretCredential, SecretKind, TransportCredential};
 use crate::settings::{AnonymousClientPolicy, ClientCertificateMode};
@@ -34,6 +35,12 @@ pub enum RejectionCause {
     Password(State),
     /// The token, or its device, is suspended, revoked or deleted.
     Token(State),
+    /// The JWT is revoked, or its device or all JWTs of that device are suspended, revoked or deleted.
+    Jwt(State),
+    /// The JWT's issuer is suspended, revoked or deleted.
+    JwtIssuer(State),
+    /// The JWT's signing key was removed, or its issuer's settings have changed to exclude it.
+    JwtWithdrawn,
     /// An authority on the certificate's path is suspended or revoked.
     Authority(State),
     /// The tenant is suspended, revoked or deleted.
@@ -46,7 +53,7 @@ pub enum RejectionCause {
     UnusableKey(PublicKeyType),
     /// The certificate or its authority has expired.
     Expired,
-    /// The token has expired.
+    /// The token or JWT has expired.
     TokenExpired,
     /// The client presented no certificate, and `client_certificate` is `required`.
     CertificateRequired,
@@ -60,6 +67,9 @@ impl fmt::Display for RejectionCause {
             RejectionCause::Certificate(state) => write!(f, "certificate {state}"),
             RejectionCause::Password(state) => write!(f, "password {state}"),
             RejectionCause::Token(state) => write!(f, "token {state}"),
+            RejectionCause::Jwt(state) => write!(f, "JWT {state}"),
+            RejectionCause::JwtIssuer(state) => write!(f, "JWT issuer {state}"),
+            RejectionCause::JwtWithdrawn => f.write_str("JWT signing key removed or issuer reconfigured"),
             RejectionCause::Authority(state) => write!(f, "authority {state}"),
             RejectionCause::Tenant(state) => write!(f, "tenant {state}"),
             RejectionCause::AuthorityUnknown => f.write_str("authority unknown"),
@@ -89,7 +99,7 @@ impl From<&PathDenial> for RejectionCause {
 
 impl View {
     /// Decides whether a principal may have a session now. The checks run in this order, and the first
-    /// failure is the cause: tenant, password or token, authority path, certificate, validity period, key. A
+    /// failure is the cause: tenant, secret, authority path, certificate, validity period, key. A
     /// client without a certificate is checked against the settings `client_certificate` and `anonymous`.
     pub fn verdict(&self, principal: &Principal, now: Millis) -> AdmissionVerdict {
         // A credential whose denial was pruned counts as expired, even if the local clock is behind.
@@ -100,6 +110,9 @@ impl View {
     fn check(&self, principal: &Principal, now: Millis) -> Result<(), RejectionCause> {
         let tenant = self.tenant(&principal.tenant).unwrap_or(State::Deleted);
         deny_if(tenant.is_denied(), RejectionCause::Tenant(tenant))?;
+        if let Some(jwt) = principal.jwt() {
+            self.check_jwt(jwt)?;
+        }
         if let Some(secret) = &principal.secret {
             self.check_secret(secret, now)?;
         }
@@ -126,11 +139,23 @@ impl View {
             .map_or(Ok(()), |key| Err(RejectionCause::UnusableKey(key)))
     }
 
+    fn check_jwt(&self, jwt: &JwtBasis) -> Result<(), RejectionCause> {
+        if let Some(denial) = self.denied(&jwt.issuer_fingerprint) {
+            return Err(RejectionCause::JwtIssuer(denial.state));
+        }
+        if let Some(denial) = self.denied(&jwt.id_fingerprint) {
+            return Err(RejectionCause::Jwt(denial.state));
+        }
+        let withdrawn = self.denied(&jwt.key_fingerprint).or_else(|| self.denied(&jwt.rule_fingerprint));
+        deny_if(withdrawn.is_some(), RejectionCause::JwtWithdrawn)
+    }
+
     fn check_secret(&self, secret: &SecretCredential, now: Millis) -> Result<(), RejectionCause> {
         if let Some(denial) = self.denied(&secret.fingerprint) {
             return Err(match secret.kind {
                 SecretKind::Password => RejectionCause::Password(denial.state),
                 SecretKind::Token => RejectionCause::Token(denial.state),
+                SecretKind::Jwt(_) => RejectionCause::Jwt(denial.state),
             });
         }
         deny_if(secret.not_after.is_some_and(|not_after| now > not_after), RejectionCause::TokenExpired)

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::ids::{Fingerprint, Millis, Revision};
+use crate::jwt::JwtIdentity;
 use crate::names::{DeviceName, TenantName};
 use crate::password::Password;
 use crate::records::Certificate;
@@ -18,6 +19,8 @@ pub enum DeviceCredential {
     Password(Box<Password>),
     /// A token.
     Token(Box<Token>),
+    /// The JWTs that name the device.
+    Jwt(Box<JwtIdentity>),
 }
 
 impl DeviceCredential {
@@ -27,6 +30,7 @@ impl DeviceCredential {
             DeviceCredential::Certificate(certificate) => &certificate.tenant,
             DeviceCredential::Password(password) => &password.tenant,
             DeviceCredential::Token(token) => &token.tenant,
+            DeviceCredential::Jwt(identity) => &identity.tenant,
         }
     }
 
@@ -36,6 +40,7 @@ impl DeviceCredential {
             DeviceCredential::Certificate(certificate) => &certificate.device,
             DeviceCredential::Password(password) => &password.device,
             DeviceCredential::Token(token) => &token.device,
+            DeviceCredential::Jwt(identity) => &identity.device,
         }
     }
 
@@ -45,6 +50,7 @@ impl DeviceCredential {
             DeviceCredential::Certificate(certificate) => certificate.fingerprint,
             DeviceCredential::Password(password) => password.fingerprint,
             DeviceCredential::Token(token) => token.fingerprint,
+            DeviceCredential::Jwt(identity) => identity.fingerprint(),
         }
     }
 
@@ -54,6 +60,7 @@ impl DeviceCredential {
             DeviceCredential::Certificate(certificate) => certificate.status,
             DeviceCredential::Password(password) => password.status,
             DeviceCredential::Token(token) => token.status,
+            DeviceCredential::Jwt(identity) => identity.status,
         }
     }
 
@@ -63,6 +70,7 @@ impl DeviceCredential {
             DeviceCredential::Certificate(certificate) => certificate.last_used,
             DeviceCredential::Password(password) => password.last_used,
             DeviceCredential::Token(token) => token.last_used,
+            DeviceCredential::Jwt(identity) => identity.last_used,
         }
     }
 
@@ -76,6 +84,9 @@ impl DeviceCredential {
                 (&mut of.status, &mut of.revision, &mut of.first_used, &mut of.last_used)
             }
             DeviceCredential::Token(of) => {
+                (&mut of.status, &mut of.revision, &mut of.first_used, &mut of.last_used)
+            }
+            DeviceCredential::Jwt(of) => {
                 (&mut of.status, &mut of.revision, &mut of.first_used, &mut of.last_used)
             }
         };
@@ -95,6 +106,7 @@ impl fmt::Display for DeviceCredential {
             DeviceCredential::Certificate(certificate) => write!(f, "certificate {}", certificate.id)?,
             DeviceCredential::Password(password) => write!(f, "password {tenant}/{}", password.username)?,
             DeviceCredential::Token(token) => write!(f, "token {}", token.id())?,
+            DeviceCredential::Jwt(_) => f.write_str("JWTs")?,
         }
         write!(f, " of device {tenant}/{device}")
     }

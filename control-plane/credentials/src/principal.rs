@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::authority_path::CertificateChain;
 use crate::ids::{Fingerprint, Millis};
+use crate::jwt::{self, JwtBasis, VerifiedJwt};
 use crate::names::{AuthorityName, DeviceName, TenantName};
 
 /// The authenticated identity of a connection.
@@ -15,7 +16,7 @@ pub struct Principal {
     pub device: Option<DeviceName>,
     /// How the client authenticated in the transport handshake.
     pub credential: TransportCredential,
-    /// The password or token that the client sent, in addition to a certificate or instead of one.
+    /// The password, token or JWT that the client sent, in addition to a certificate or instead of one.
     pub secret: Option<SecretCredential>,
 }
 
@@ -30,7 +31,7 @@ impl Principal {
 
     /// The fingerprints of the credentials that the client presented.
     pub fn presented_fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
-        self.certificate().into_iter().chain(self.secret.map(|secret| secret.fingerprint))
+        self.certificate().into_iter().chain(self.secret.as_ref().map(|secret| secret.fingerprint))
     }
 
     /// The fingerprint of the client certificate's twin.
@@ -43,7 +44,21 @@ impl Principal {
 
     /// All fingerprints under which the principal can be denied. A denial of any of them cuts the session.
     pub fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
-        self.presented_fingerprints().chain(self.twin())
+        let of_jwt = self.jwt().map(JwtBasis::fingerprints).into_iter().flatten();
+        self.presented_fingerprints().chain(self.twin()).chain(of_jwt)
+    }
+
+    /// The fingerprints that the message log stores with a session, to purge it and to authorize its will.
+    pub fn session_fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
+        self.fingerprints().chain(self.jwt().and(self.not_after()).map(jwt::expiry_marker))
+    }
+
+    /// The JWT that the client sent.
+    pub fn jwt(&self) -> Option<&JwtBasis> {
+        match &self.secret.as_ref()?.kind {
+            SecretKind::Jwt(basis) => basis.as_deref(),
+            SecretKind::Password | SecretKind::Token => None,
+        }
     }
 
     /// The earliest expiry time of the principal's credentials.
@@ -52,13 +67,13 @@ impl Principal {
             TransportCredential::Certificate { not_after, .. } => Some(*not_after),
             TransportCredential::Anonymous => None,
         };
-        let of_secret = self.secret.and_then(|secret| secret.not_after);
+        let of_secret = self.secret.as_ref().and_then(|secret| secret.not_after);
         of_certificate.into_iter().chain(of_secret).min()
     }
 }
 
-/// A password or token, sent separately from the transport handshake.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+/// A password, token or JWT, sent separately from the transport handshake.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SecretCredential {
     /// The kind of secret.
     pub kind: SecretKind,
@@ -68,13 +83,22 @@ pub struct SecretCredential {
     pub not_after: Option<Millis>,
 }
 
+impl From<&VerifiedJwt> for SecretCredential {
+    fn from(jwt: &VerifiedJwt) -> SecretCredential {
+        let kind = SecretKind::Jwt(Some(jwt.basis.clone()));
+        SecretCredential { kind, fingerprint: jwt.identity, not_after: Some(jwt.not_after) }
+    }
+}
+
 /// The kind of a [`SecretCredential`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum SecretKind {
     /// A password.
     Password,
     /// A token.
     Token,
+    /// A JWT. `None` stands for any valid JWT of the device; a connection always has a basis.
+    Jwt(Option<Arc<JwtBasis>>),
 }
 
 /// How a connection authenticated in the transport handshake.

@@ -5,6 +5,7 @@
 
 mod credentials;
 mod faults;
+mod jwts;
 mod policies;
 mod upgrade;
 

@@ -17,6 +17,10 @@ pub struct Session {
     pub password: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub jwt_issuer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub jwt_id: Option<String>,
     pub node: u64,
     pub node_name: String,
     pub connection: u64,
@@ -35,6 +39,8 @@ impl From<v1::Session> for Session {
             authority: non_empty(wire.authority),
             password: non_empty(hex(&wire.password)),
             token: non_empty(hex(&wire.token)),
+            jwt_issuer: non_empty(wire.jwt_issuer),
+            jwt_id: non_empty(wire.jwt_id),
             connected: wire.connected_ms.into(),
         })
     }
@@ -46,8 +52,8 @@ impl Tabular for Session {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         fields! { self:
-            client_id, tenant, [device], [fingerprint], [authority], [password], [token], node, node_name,
-            connection,
+            client_id, tenant, [device], [fingerprint], [authority], [password], [token], [jwt_issuer],
+            [jwt_id], node, node_name, connection,
             protocol, transport, address, connected,
         }
     }

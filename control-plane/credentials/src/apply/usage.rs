@@ -59,6 +59,7 @@ fn touch(transaction: &mut CommandTransaction<'_>, mut credential: DeviceCredent
     match &credential {
         DeviceCredential::Certificate(of) => transaction.put(keys::certificate(&of.id), &**of),
         DeviceCredential::Password(of) => transaction.put(keys::password(&of.tenant, &of.username), &**of),
+        DeviceCredential::Jwt(of) => transaction.put(keys::jwt_identity(&of.tenant, &of.device), &**of),
         DeviceCredential::Token(of) => transaction.put(keys::token(&of.fingerprint), &**of),
     }
     true

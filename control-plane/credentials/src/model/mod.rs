@@ -101,6 +101,27 @@ fn admission_with_lists_and_renewals_matches_the_reference() {
     assert!(unreached.is_empty() || seeds().len() == 1, "no run reached {unreached:?}");
 }
 
+#[test]
+fn admission_with_jwts_matches_the_reference() {
+    let mut unreached = vec![
+        "cut: JWT suspended",
+        "cut: JWT revoked",
+        "cut: JWT deleted",
+        "cut: JWT issuer suspended",
+        "cut: JWT issuer revoked",
+        "cut: JWT issuer deleted",
+        "cut: JWT signing key removed",
+        "cut: tenant suspended",
+    ];
+    // Some odd seeds start on an earlier release.
+    for seed in seeds().into_iter().filter(|seed| seed.is_multiple_of(4)) {
+        let mut world = ModelTestRun::new(seed, None).with_jwts();
+        run_steps(&mut world, seed, 2 * STEPS).unwrap_or_else(|violation| panic!("{violation}"));
+        unreached.retain(|event| !world.trace().iter().any(|line| line.contains(event)));
+    }
+    assert!(unreached.is_empty() || seeds().len() == 1, "no run reached {unreached:?}");
+}
+
 fn assert_found(reverted: DisabledBugFix, violation: &str) {
     let ends_in_it = |seed| run(seed, Some(reverted)).is_err_and(|trace| trace.contains(violation));
     assert!((0..1_000).any(ends_in_it), "no run without the fix {reverted:?} ends in `{violation}`");

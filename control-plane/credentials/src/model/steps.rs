@@ -1,5 +1,6 @@
 //! The random steps of a run, and the comparison with the reference after each.
 
+mod jwts;
 mod list_rules;
 mod lists;
 mod renewals;
@@ -39,6 +40,9 @@ pub(super) struct ModelTestRun {
     /// Whether half of the steps concern revocation lists and renewals.
     has_lifecycle: bool,
     lists: lists::ListActivity,
+    /// Whether half of the steps concern JWTs.
+    has_jwts: bool,
+    jwts: jwts::JwtActivity,
     trace: Vec<String>,
 }
 
@@ -85,6 +89,8 @@ impl ModelTestRun {
             is_exact: seed % 4 != 3 && reverted.is_none(),
             has_lifecycle: false,
             lists: lists::ListActivity::default(),
+            has_jwts: false,
+            jwts: jwts::JwtActivity::default(),
             trace: Vec::new(),
         };
         world.initialize();
@@ -129,6 +135,9 @@ impl ModelTestRun {
         let tenant = usize::from(self.random.one_in(4));
         if self.has_lifecycle && self.random.one_in(2) {
             return self.lifecycle_step(tenant);
+        }
+        if self.has_jwts && self.random.one_in(2) {
+            return self.jwt_step(tenant);
         }
         match self.random.below(100) {
             0..10 => {
@@ -418,6 +427,7 @@ impl ModelTestRun {
             .is_ok()
         {
             self.trace.push(format!("{transition:?} {target:?}"));
+            self.record_jwt_transition(target, transition);
             self.reference.transition(target, transition);
             self.reference.record_compromised_keys();
         }
@@ -473,6 +483,7 @@ impl ModelTestRun {
                 Selector::Password { tenant: row.tenant, username: row.username }
             }
             (DeviceCredential::Token(row), ..) => Selector::Token(row.id()),
+            (DeviceCredential::Jwt(_), ..) => return None,
         };
         Some((TransitionTarget::One(proof), selector))
     }
@@ -540,6 +551,7 @@ impl ModelTestRun {
         self.backup = (self.cluster.clone(), self.reference.clone());
         self.broker.view = self.broker.snapshot(&self.cluster.store, self.cluster.revision);
         self.broker.sweep(&[AffectedPrincipals::All], self.clocks.now());
+        self.restore_jwts();
         self.before_restore = self.broker.sessions.keys().copied().collect();
     }
 
@@ -585,6 +597,7 @@ impl ModelTestRun {
 
     fn check(&mut self) -> CheckResult {
         for event in std::mem::take(&mut self.cluster.events) {
+            self.sweep_jwts(&event)?;
             let cut = self.broker.apply(event, self.clocks.now());
             self.check_cut(&cut)?;
         }
@@ -597,7 +610,8 @@ impl ModelTestRun {
             return Err("the horizon stays in the future".to_owned());
         }
         let proofs: Vec<ModelCredentialId> = self.reference.credentials.keys().copied().collect();
-        proofs.into_iter().try_for_each(|proof| self.check_credential(proof))
+        proofs.into_iter().try_for_each(|proof| self.check_credential(proof))?;
+        self.check_jwts()
     }
 
     fn check_credential(&mut self, proof: ModelCredentialId) -> CheckResult {

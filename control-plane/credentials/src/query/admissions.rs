@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use crate::authority_path::{CertificateChain, PathCertificate};
 use crate::device_credential::DeviceCredential;
-use crate::event::Change;
+use crate::event::{Change, Denial};
 use crate::ids::{Fingerprint, Millis};
+use crate::jwt::{JwtIdentity, VerifiedJwt};
 use crate::keys;
 use crate::names::TenantName;
 use crate::principal::{Principal, SecretCredential, SecretKind, TransportCredential};
-use crate::records::{Authority, AuthorityView, Certificate, Registration};
-use crate::state::State;
+use crate::records::{Authority, AuthorityView, Certificate, Registration, Tenant};
+use crate::state::{State, Status};
 use crate::view::View;
 use revoq_rows::{ReadError, Reader};
 
@@ -54,6 +55,7 @@ impl<'a> AdmissionEvaluator<'a> {
             DeviceCredential::Certificate(certificate) => (self.credential(certificate)?, None),
             DeviceCredential::Password(_) => secret(SecretKind::Password, None),
             DeviceCredential::Token(token) => secret(SecretKind::Token, token.not_after),
+            DeviceCredential::Jwt(identity) => return self.jwt_principal(identity, None),
         };
         Ok(Principal {
             tenant: tenant.clone(),
@@ -61,6 +63,38 @@ impl<'a> AdmissionEvaluator<'a> {
             credential: proof,
             secret,
         })
+    }
+
+    /// The principal of a client with a particular JWT, or with any valid JWT of a device.
+    pub(super) fn jwt_principal(
+        &mut self,
+        identity: &JwtIdentity,
+        jwt: Option<&VerifiedJwt>,
+    ) -> Result<Principal, ReadError> {
+        let fingerprint = identity.fingerprint();
+        let any = SecretCredential { kind: SecretKind::Jwt(None), fingerprint, not_after: None };
+        let principal = Principal {
+            tenant: identity.tenant.clone(),
+            device: Some(identity.device.clone()),
+            credential: TransportCredential::Anonymous,
+            secret: Some(jwt.map_or(any, SecretCredential::from)),
+        };
+        // The device may have been denied before it had this identity.
+        let Status { state, reason, .. } =
+            super::device_status(self.reader, &identity.tenant, &identity.device)?;
+        if state.is_denied() {
+            self.view.change(&Change::Denied(Denial {
+                fingerprint,
+                state,
+                reason,
+                not_after: Millis(u64::MAX),
+            }));
+        }
+        for fingerprint in principal.fingerprints() {
+            self.load_denial(&fingerprint)?;
+        }
+        self.load_tenant_state(&identity.tenant)?;
+        Ok(principal)
     }
 
     /// The principal of a session that used a credential in a tenant. The credential's row may be gone.
@@ -109,23 +143,29 @@ impl<'a> AdmissionEvaluator<'a> {
     }
 
     fn load(&mut self, tenant: &TenantName, fingerprint: &Fingerprint) -> Result<(), ReadError> {
+        self.load_denial(fingerprint)?;
+        self.load_tenant(tenant)
+    }
+
+    fn load_denial(&mut self, fingerprint: &Fingerprint) -> Result<(), ReadError> {
         if let Some(denial) = denied(self.reader, fingerprint)? {
             self.view.change(&Change::Denied(denial));
         }
-        self.load_tenant(tenant)
+        Ok(())
+    }
+
+    /// Returns whether the tenant exists.
+    fn load_tenant_state(&mut self, name: &TenantName) -> Result<bool, ReadError> {
+        let Some(Tenant { name, status, created }) = tenant(self.reader, name)? else { return Ok(false) };
+        self.view.change(&Change::Tenant { name, state: status.state, created });
+        Ok(true)
     }
 
     /// Loads a tenant with its authorities and revoked serial numbers.
     pub fn load_tenant(&mut self, name: &TenantName) -> Result<(), ReadError> {
-        if !self.tenants.insert(name.clone()) {
+        if !self.tenants.insert(name.clone()) || !self.load_tenant_state(name)? {
             return Ok(());
         }
-        let Some(tenant) = tenant(self.reader, name)? else { return Ok(()) };
-        self.view.change(&Change::Tenant {
-            name: tenant.name,
-            state: tenant.status.state,
-            created: tenant.created,
-        });
         for authority in rows::<Authority>(self.reader, keys::authorities(name), usize::MAX)? {
             self.view.change(&Change::Authority(AuthorityView::from(&authority)));
         }

@@ -124,7 +124,7 @@ fn into_credentials(certificates: Vec<Certificate>) -> impl Iterator<Item = Devi
     certificates.into_iter().map(|certificate| DeviceCredential::Certificate(Box::new(certificate)))
 }
 
-/// The certificates, passwords and tokens of a device. Limits bound their number.
+/// The certificates, passwords, tokens and JWT identity of a device. Limits bound their number.
 fn credentials_of_device(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -135,7 +135,8 @@ fn credentials_of_device(
     let passwords = passwords.into_iter().map(|password| DeviceCredential::Password(Box::new(password)));
     let tokens = tokens_of_device(reader, tenant, device)?;
     let tokens = tokens.into_iter().map(|token| DeviceCredential::Token(Box::new(token)));
-    Ok(into_credentials(certificates).chain(passwords).chain(tokens).collect())
+    let jwts = super::jwt::identity(reader, tenant, device)?.map(Box::new).map(DeviceCredential::Jwt);
+    Ok(into_credentials(certificates).chain(passwords).chain(tokens).chain(jwts).collect())
 }
 
 /// The credentials of the devices in a label index. Stops once the limit is exceeded.

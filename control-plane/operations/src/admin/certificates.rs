@@ -189,7 +189,7 @@ pub(super) fn single_certificate(reader: &dyn Reader, selector: &Selector) -> Re
     };
     let certificates = credentials.iter().filter_map(|credential| match credential {
         DeviceCredential::Certificate(certificate) => Some(certificate),
-        DeviceCredential::Password(_) | DeviceCredential::Token(_) => None,
+        DeviceCredential::Password(_) | DeviceCredential::Token(_) | DeviceCredential::Jwt(_) => None,
     });
     match certificates.collect::<Vec<_>>().as_slice() {
         [certificate] => query::certificate_by_id(reader, &certificate.id)?

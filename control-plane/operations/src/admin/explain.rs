@@ -50,7 +50,10 @@ impl AdminOperations {
             let principal = admissions.principal(&credential)?;
             Ok((credential, admissions.view().verdict(&principal, now)))
         };
-        credentials.into_iter().map(with_verdict).collect()
+        // Nothing suggests that a device has a JWT until it presents one.
+        let is_known =
+            |of: &DeviceCredential| !matches!(of, DeviceCredential::Jwt(jwts) if jwts.first_used.is_none());
+        credentials.into_iter().filter(is_known).map(with_verdict).collect()
     }
 }
 

@@ -19,7 +19,7 @@ use crate::admin::{RejectedFirstUseCertificate, token_fingerprint};
 impl NodeOperations {
     /// Performs a linearizable read, so that any replica finds a credential that was just registered. Without
     /// a quorum, falls back to the local state. The revision in the response shows which state was read.
-    async fn read_allowing_stale(&self) -> Result<StateReader, Error> {
+    pub(super) async fn read_allowing_stale(&self) -> Result<StateReader, Error> {
         let state = &self.operations.state;
         match state.read().await {
             Err(Error::Consensus(_)) => state.stale_read(),

@@ -4,6 +4,7 @@ mod admission;
 mod brokers;
 mod enrolment;
 mod join;
+mod jwts;
 mod lookups;
 
 use crate::admin::AdminOperations;

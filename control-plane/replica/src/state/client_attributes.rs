@@ -19,7 +19,7 @@ pub struct ClientAttributes {
 }
 
 impl ClientAttributes {
-    /// Looks up the attributes for the certificate, password or token with this fingerprint. They are empty
+    /// Looks up the attributes for the credential with this fingerprint. They are empty
     /// if there is no such credential.
     pub fn of_credential(
         reader: &dyn Reader,
@@ -36,6 +36,9 @@ impl ClientAttributes {
         }
         if let Some(password) = query::password_by_fingerprint(reader, fingerprint)? {
             return ClientAttributes::of(reader, &password.tenant, &password.device, None, Some(&password));
+        }
+        if let Some(jwts) = query::jwt::identity_by_fingerprint(reader, fingerprint)? {
+            return ClientAttributes::of(reader, &jwts.tenant, &jwts.device, None, None);
         }
         match query::token(reader, fingerprint)? {
             Some(token) => ClientAttributes::of(reader, &token.tenant, &token.device, None, None),

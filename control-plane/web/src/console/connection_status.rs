@@ -52,15 +52,18 @@ fn denial_text(credential: &DeviceCredential, cause: RejectionCause) -> String {
         DeviceCredential::Certificate(_) => "certificate",
         DeviceCredential::Password(_) => "password",
         DeviceCredential::Token(_) => "token",
+        DeviceCredential::Jwt(_) => "JWT",
     };
     match cause {
         RejectionCause::Certificate(state)
         | RejectionCause::Password(state)
+        | RejectionCause::Jwt(state)
         | RejectionCause::Token(state) => {
             format!("its {noun} is {state}")
         }
         RejectionCause::Authority(state) => format!("an authority in its certificate chain is {state}"),
         RejectionCause::AuthorityUnknown => "an authority in its certificate chain is deleted".to_owned(),
+        RejectionCause::JwtIssuer(_) | RejectionCause::JwtWithdrawn => cause.to_string(),
         RejectionCause::Tenant(state) => format!("its tenant is {state}"),
         RejectionCause::NotYetValid => "its certificate is not valid yet".to_owned(),
         RejectionCause::Expired | RejectionCause::TokenExpired => format!("its {noun} has expired"),

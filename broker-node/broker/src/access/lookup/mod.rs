@@ -2,6 +2,7 @@
 //! client details that policies need.
 
 mod details;
+mod jwts;
 mod label_changes;
 mod passwords;
 mod users;
@@ -23,6 +24,7 @@ use tonic::{Response, Status};
 use crate::cache::SharedCache;
 use crate::config::Limits;
 pub(crate) use details::ClientDetails;
+pub(crate) use jwts::JwtLookupResult;
 use label_changes::LabelChanges;
 pub(crate) use passwords::{PasswordLookupResult, StoredPassword};
 use users::CachedUsername;
@@ -88,6 +90,8 @@ pub(crate) struct CredentialLookupClient {
     passwords: LookupCache<Arc<PasswordLookupResult>>,
     users: LookupCache<CachedUsername>,
     details: LookupCache<Arc<ClientDetails>>,
+    jwts: LookupCache<jwts::CachedJwt>,
+    key_refreshes: Semaphore,
     label_changes: LabelChanges,
     /// Incremented by each event about a credential.
     changes: AtomicU64,
@@ -117,6 +121,8 @@ impl CredentialLookupClient {
             passwords: LookupCache::new(limits.lookups_cached_max),
             users: LookupCache::new(limits.lookups_cached_max),
             details: LookupCache::new(limits.lookups_cached_max),
+            jwts: LookupCache::new(limits.lookups_cached_max),
+            key_refreshes: Semaphore::new(jwts::KEY_REFRESHES_MAX),
             label_changes: LabelChanges::new(),
             changes: AtomicU64::new(0),
         }
@@ -220,7 +226,7 @@ impl CredentialLookupClient {
 
     /// Returns the number of cached results.
     pub(crate) fn cached(&self) -> usize {
-        let of_logins = self.passwords.entries.len() + self.users.entries.len();
+        let of_logins = self.passwords.entries.len() + self.users.entries.len() + self.jwts.entries.len();
         self.cache.entries.len() + of_logins + self.details.entries.len()
     }
 
@@ -230,6 +236,7 @@ impl CredentialLookupClient {
         self.cache.invalidate_all();
         self.passwords.invalidate_all();
         self.users.invalidate_all();
+        self.jwts.invalidate_all();
         self.details.invalidate_all();
     }
 }

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use revoq_credentials::jwt::{JwtIdentity, marked_expiry};
 use revoq_credentials::policy::Value;
 use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::will::WillDenial;
 use revoq_credentials::{
     AdmissionVerdict, Certificate, CompiledPolicyRules, DeviceCredential, DeviceName, Fingerprint, Millis,
-    Password, Principal, Subject, TenantName, TenantPolicies, Token, TransportCredential, Username, query,
-    will,
+    Password, Principal, SecretCredential, Subject, TenantName, TenantPolicies, Token, TransportCredential,
+    Username, query, will,
 };
 use revoq_message_log::query::{PendingWill, WillAuthor};
 use revoq_rows::{ReadError, Reader};
@@ -32,6 +33,8 @@ struct ResolvedWillAuthor<'a> {
     certificate: Option<Certificate>,
     password: Option<Password>,
     token: Option<Token>,
+    /// The identity and expiry time of the client's JWT.
+    jwt: Option<(JwtIdentity, Millis)>,
     /// One of the client's credentials is in the denied set.
     is_denied: bool,
 }
@@ -88,10 +91,13 @@ impl<'a> ResolvedWillAuthor<'a> {
         let device = Some(&author.device).filter(|name| !name.is_empty()).map(|name| name.parse());
         let Ok(device) = device.transpose() else { return Ok(None) };
         let (mut certificate, mut password, mut token, mut is_denied) = (None, None, None, false);
+        let (mut identity, mut expiry) = (None, None);
         for fingerprint in author.fingerprints.iter().map(|fingerprint| Fingerprint(fingerprint.0)) {
             certificate = certificate.or(query::certificate_by_fingerprint(state, &fingerprint)?);
             password = password.or(query::password_by_fingerprint(state, &fingerprint)?);
             token = token.or(query::token(state, &fingerprint)?);
+            identity = identity.or(query::jwt::identity_by_fingerprint(state, &fingerprint)?);
+            expiry = expiry.or(marked_expiry(&fingerprint));
             is_denied |= query::denied(state, &fingerprint)?.is_some();
         }
         Ok(Some(ResolvedWillAuthor {
@@ -101,6 +107,7 @@ impl<'a> ResolvedWillAuthor<'a> {
             certificate,
             password,
             token,
+            jwt: identity.zip(expiry),
             is_denied,
         }))
     }
@@ -119,6 +126,10 @@ impl<'a> ResolvedWillAuthor<'a> {
             password.or_else(|| self.token.clone().map(|token| DeviceCredential::Token(Box::new(token))))
         {
             principal.secret = admissions.principal(&secret)?.secret;
+        }
+        if let Some((identity, expiry)) = self.jwt.clone() {
+            let secret = admissions.principal(&DeviceCredential::Jwt(Box::new(identity)))?.secret;
+            principal.secret = secret.map(|secret| SecretCredential { not_after: Some(expiry), ..secret });
         }
         let is_deleted = principal.device.is_some() && principal.presented_fingerprints().next().is_none();
         Ok(!self.is_denied

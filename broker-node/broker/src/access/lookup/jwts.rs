@@ -1,0 +1,142 @@
+//! Cached verifications of JWTs by the control plane.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use revoq_credentials::jwt::{JwtBasis, VerifiedJwt};
+use revoq_credentials::{DeviceName, Fingerprint, Millis, TenantName, View};
+use revoq_proto::client::Persistence;
+use revoq_proto::v1;
+use revoq_proto::v1::jwt_login_client::JwtLoginClient;
+use revoq_proto::v1::jwt_login_response::Missing;
+use tokio::time::timeout;
+use tonic::Code;
+
+use super::{CACHE_TTL_MS, CredentialLookupClient, LookupError, NEGATIVE_TTL_MS, TIMEOUT};
+
+/// The maximum number of lookups that wait for an issuer's keys to be fetched. They have their own permits,
+/// so that a slow issuer delays no other lookup.
+pub(super) const KEY_REFRESHES_MAX: usize = 64;
+
+/// The result of verifying a JWT.
+#[derive(Debug)]
+pub(crate) enum JwtLookupResult {
+    /// Accepted by a replica. The view may still deny it.
+    Accepted(VerifiedJwt),
+    Rejected {
+        why: String,
+        /// The device that the JWT names, if its signature is valid.
+        device: Option<DeviceName>,
+        missing: Missing,
+    },
+}
+
+/// A result, and the number of credential events before its lookup began.
+pub(super) type CachedJwt = (Arc<JwtLookupResult>, u64);
+
+impl JwtLookupResult {
+    /// The result for a password that no issuer can have signed.
+    pub(crate) fn unrecognized(why: String) -> JwtLookupResult {
+        JwtLookupResult::Rejected { why, device: None, missing: Missing::Issuer }
+    }
+
+    /// Whether events have left an acceptance intact. Otherwise another key or audience may accept the JWT.
+    fn is_intact(&self, view: &View) -> bool {
+        let JwtLookupResult::Accepted(jwt) = self else { return false };
+        jwt.basis.fingerprints().iter().all(|fingerprint| view.denied(fingerprint).is_none())
+    }
+}
+
+impl CredentialLookupClient {
+    /// Has the control plane verify a JWT. `now` is boot time.
+    pub(crate) async fn find_jwt(
+        &self,
+        tenant: &TenantName,
+        jwt: &[u8],
+        view: Arc<View>,
+        now: u64,
+    ) -> Result<Arc<JwtLookupResult>, LookupError> {
+        let key = Fingerprint::of(&[tenant.as_str().as_bytes(), b"/", &Fingerprint::of(jwt).0].concat());
+        let (generation, changes) = (self.jwts.generation(&key), self.changes.load(Ordering::SeqCst));
+        if let Some((found, cached_at)) = self.jwts.find(&key, now)
+            && (cached_at == changes || found.is_intact(&view))
+        {
+            return Ok(found);
+        }
+        drop(view);
+        let mut found = self.limited(self.fetch_jwt(tenant, jwt, false)).await?;
+        if matches!(found, JwtLookupResult::Rejected { missing: Missing::Key, .. }) {
+            found = self.refresh_keys(tenant, jwt).await?.unwrap_or(found);
+        }
+        let found = Arc::new(found);
+        let time = match *found {
+            JwtLookupResult::Accepted(_) => CACHE_TTL_MS,
+            // No event announces a new device.
+            JwtLookupResult::Rejected { missing: Missing::Device, .. } => return Ok(found),
+            JwtLookupResult::Rejected { .. } => NEGATIVE_TTL_MS,
+        };
+        self.jwts.insert(key, (found.clone(), changes), now.saturating_add(time), generation);
+        Ok(found)
+    }
+
+    /// Verifies a JWT after its issuer's keys were fetched. Returns `None` if that fails or takes too long.
+    async fn refresh_keys(
+        &self,
+        tenant: &TenantName,
+        jwt: &[u8],
+    ) -> Result<Option<JwtLookupResult>, LookupError> {
+        let Ok(Ok(_permit)) = timeout(TIMEOUT, self.key_refreshes.acquire()).await else {
+            self.refused.inc();
+            return Err(LookupError::Busy);
+        };
+        Ok(timeout(TIMEOUT, self.fetch_jwt(tenant, jwt, true)).await.ok().and_then(Result::ok))
+    }
+
+    async fn fetch_jwt(
+        &self,
+        tenant: &TenantName,
+        jwt: &[u8],
+        refreshes_keys: bool,
+    ) -> Result<JwtLookupResult, LookupError> {
+        let jwt = Bytes::copy_from_slice(jwt);
+        let request = &v1::JwtLoginRequest { tenant: tenant.to_string(), jwt, refreshes_keys };
+        let call = |channel| async move { JwtLoginClient::new(channel).verify(request.clone()).await };
+        match self.channel.call(Persistence::READ, call).await {
+            Ok(response) => decode(tenant, response.into_inner()).ok_or(LookupError::Unavailable),
+            // A replica of an earlier release, so no tenant can have an issuer.
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(JwtLookupResult::unrecognized("the control plane does not support JWTs".to_owned()))
+            }
+            Err(status) => {
+                tracing::debug!(%status, "cannot verify a JWT");
+                Err(LookupError::Unavailable)
+            }
+        }
+    }
+}
+
+/// Returns `None` if the response is malformed.
+fn decode(tenant: &TenantName, response: v1::JwtLoginResponse) -> Option<JwtLookupResult> {
+    let (missing, device) = (response.missing(), response.device.parse().ok());
+    let Some(accepted) = response.accepted else {
+        return Some(JwtLookupResult::Rejected { why: response.refusal, device, missing });
+    };
+    let fingerprint = |bytes: &[u8]| bytes.try_into().ok().map(Fingerprint);
+    let basis = JwtBasis {
+        issuer: accepted.issuer.parse().ok()?,
+        id: accepted.id,
+        issuer_fingerprint: fingerprint(&accepted.issuer_fingerprint)?,
+        id_fingerprint: fingerprint(&accepted.id_fingerprint)?,
+        key_fingerprint: fingerprint(&accepted.key_fingerprint)?,
+        rule_fingerprint: fingerprint(&accepted.rule_fingerprint)?,
+    };
+    Some(JwtLookupResult::Accepted(VerifiedJwt {
+        tenant: tenant.clone(),
+        device: device?,
+        identity: fingerprint(&accepted.identity_fingerprint)?,
+        not_after: Millis(accepted.not_after_ms),
+        basis: Arc::new(basis),
+        is_first_use: false,
+    }))
+}

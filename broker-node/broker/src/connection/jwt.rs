@@ -1,0 +1,85 @@
+//! Authentication by a JWT in the password field of CONNECT.
+
+use std::sync::Arc;
+
+use revoq_credentials::jwt::{InvalidJwt, UnverifiedJwt};
+use revoq_credentials::limits::JWT_BYTES_MAX;
+use revoq_credentials::{AnonymousClientPolicy, DeviceName, Principal, TenantName};
+use revoq_mqtt::{ReasonCode, Text};
+use revoq_proto::v1::jwt_login_response::Missing;
+use revoq_session::ConnectRequest;
+
+use super::MqttServer;
+use super::admission::ConnectRejection;
+use super::login::{self, VerifiedLogin, lookup_failure};
+use crate::access::{JwtLookupResult, LookupError};
+use crate::clock;
+use crate::transport::PeerInfo;
+
+/// Whether CONNECT may hold a JWT that must be verified.
+pub(super) fn is_presented(server: &MqttServer, request: &ConnectRequest) -> bool {
+    request.password.as_deref().is_some_and(UnverifiedJwt::is_plausible)
+        && server.access.view.load().settings().anonymous != AnonymousClientPolicy::Unchecked
+}
+
+/// Verifies a password as a JWT. An ordinary password can look like one, so if this fails and the username has
+/// a password or is a token, [`login::verify_connect_fields`] decides. The results are as in that function.
+pub(super) async fn verify(
+    server: &MqttServer,
+    peer_info: &PeerInfo,
+    presented: &Principal,
+    request: &ConnectRequest,
+    owner: &mut Option<(TenantName, DeviceName)>,
+) -> Result<Option<VerifiedLogin>, ConnectRejection> {
+    let username =
+        peer_info.listener.qualify(request.username.as_ref().map(Text::as_str).unwrap_or_default());
+    let tenant = tenant(presented, &username);
+    let found = look_up(server, &tenant, request.password.as_deref().unwrap_or_default()).await;
+    let counters = &server.metrics.authentications;
+    let (rejection, counter) = match found.as_deref() {
+        Ok(JwtLookupResult::Accepted(jwt)) => {
+            counters.proven.inc();
+            owner.get_or_insert((tenant, jwt.device.clone()));
+            return Ok(Some(jwt.into()));
+        }
+        // Like any unknown login, a foreign JWT is ignored if the client has a certificate.
+        Ok(JwtLookupResult::Rejected { missing: Missing::Issuer, .. }) if presented.device.is_some() => {
+            return login::verify_connect_fields(server, peer_info, presented, request, owner).await;
+        }
+        Ok(JwtLookupResult::Rejected { why, device: Some(device), .. }) => {
+            owner.get_or_insert((tenant, device.clone()));
+            (ConnectRejection::new(ReasonCode::NotAuthorized, why), &counters.proven)
+        }
+        Ok(JwtLookupResult::Rejected { why, .. }) => {
+            (ConnectRejection::new(ReasonCode::BadUserNameOrPassword, why), &counters.wrong)
+        }
+        Err(error) => (lookup_failure(*error), &counters.no_answer),
+    };
+    let user = server.access.lookups.find_user(&presented.tenant, &username, clock::now().boot).await;
+    if !user.is_ok_and(|user| user.device().is_some()) {
+        counter.inc();
+        return Err(rejection);
+    }
+    let verified = login::verify_connect_fields(server, peer_info, presented, request, owner).await;
+    verified
+        .map_err(|other| if other.reason == ReasonCode::BadUserNameOrPassword { rejection } else { other })
+}
+
+/// The tenant of the certificate, or else the one in `tenant/username`. A JWT never chooses its tenant, because
+/// any tenant can claim to trust any issuer.
+fn tenant(presented: &Principal, username: &str) -> TenantName {
+    let named = username.split_once('/').and_then(|(tenant, _)| tenant.parse().ok());
+    named.filter(|_| presented.device.is_none()).unwrap_or_else(|| presented.tenant.clone())
+}
+
+async fn look_up(
+    server: &MqttServer,
+    tenant: &TenantName,
+    jwt: &[u8],
+) -> Result<Arc<JwtLookupResult>, LookupError> {
+    if jwt.len() > JWT_BYTES_MAX {
+        server.metrics.limits.jwt_size.inc();
+        return Ok(Arc::new(JwtLookupResult::unrecognized(InvalidJwt::TooLarge.to_string())));
+    }
+    server.access.lookups.find_jwt(tenant, jwt, server.access.view.load_full(), clock::now().boot).await
+}
