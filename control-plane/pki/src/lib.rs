@@ -7,6 +7,7 @@
 mod accepted_secrets;
 pub mod crl;
 mod error;
+pub mod jwks;
 mod keyring;
 mod peer;
 mod seal;

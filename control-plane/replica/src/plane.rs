@@ -17,6 +17,7 @@ use crate::error::{Error, STOPPED};
 use crate::expiry::ExpiryMonitor;
 use crate::fence::lease::run_leader_tasks;
 use crate::fence::{Fencing, watch};
+use crate::jwks::JwksFetcher;
 use crate::memory::MemoryBudget;
 use crate::message_log::{self, MessageLogHost};
 use crate::peers::{MutualTlsDialer, PeerClients};
@@ -50,6 +51,7 @@ pub struct ControlPlane {
     pub brokers: Arc<BrokerNodes>,
     pub cluster: Arc<Cluster>,
     pub crls: CrlLoader,
+    pub jwks: JwksFetcher,
     pub messages: Arc<MessageLogHost>,
     pub expiry: Arc<ExpiryMonitor>,
     pub tasks: Tasks,
@@ -111,6 +113,7 @@ impl ControlPlane {
         let (removed, ended) = (CancellationToken::new(), CancellationToken::new());
         let plane = Arc::new(ControlPlane {
             crls: CrlLoader::new(cluster.clone(), tasks.clone()),
+            jwks: JwksFetcher::new(cluster.clone(), tasks.clone()),
             expiry: Arc::new(ExpiryMonitor::new(state.clone(), identity)),
             state,
             fencing,
@@ -148,6 +151,7 @@ impl ControlPlane {
         self.expiry.spawn_drivers(cluster.clone(), &self.tasks);
         tasks.spawn(stored_fences::run(cluster.clone(), stop()));
         tasks.spawn(cluster.clone().record_usage(stop()));
+        self.tasks.spawn(self.jwks.clone().run());
         self.tasks.spawn(crl_sources::poller::run(self.crls.clone()));
         self.tasks.spawn(crl_sources::discovery::run(cluster.clone()));
         let plane = Arc::clone(self);

@@ -222,13 +222,13 @@ fn set_issuer(config: &mut CrlSourceConfig, file: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-fn url(field: &'static str, text: &str) -> Result<Option<String>, Error> {
+pub(super) fn url(field: &'static str, text: &str) -> Result<Option<String>, Error> {
     let without_password = text.rsplit('@').next().unwrap_or_default();
     let parsed = (!text.is_empty()).then(|| parse_url(text).map(String::from)).transpose();
     parsed.map_err(|error| Error::invalid(field, without_password, error.to_string()))
 }
 
-fn within(field: &'static str, ms: u64, range: RangeInclusive<u64>) -> Result<u64, Error> {
+pub(super) fn within(field: &'static str, ms: u64, range: RangeInclusive<u64>) -> Result<u64, Error> {
     if range.contains(&ms) {
         return Ok(ms);
     }

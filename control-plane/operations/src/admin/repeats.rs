@@ -50,7 +50,7 @@ impl AdminOperations {
     }
 }
 
-fn is_repeat(refusal: &Refusal) -> bool {
+pub(super) fn is_repeat(refusal: &Refusal) -> bool {
     let Refusal::Illegal { from, to, .. } = refusal else { return false };
     // Reactivating a credential that was never used makes it inactive.
     from == to || (*from, *to) == (State::Inactive, State::Active)

@@ -308,6 +308,22 @@ impl AdminOperations {
                 discards,
             ));
         }
+        let sessions = self.count_for_dry_run(permit, filters, warnings).await?;
+        Ok(TransitionOutcome {
+            credentials: outcome.changed + unlinked.len() as u64,
+            unchanged: outcome.unchanged,
+            sessions,
+            ..Default::default()
+        })
+    }
+
+    /// Counts the affected sessions on the broker nodes and, if possible, in the message log.
+    pub(super) async fn count_for_dry_run(
+        &self,
+        permit: AuthorizationProof<'_>,
+        filters: Vec<(SessionFilter, bool)>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<v1::SessionCount>, Error> {
         // revoqctl and the console do a dry run before every revocation, so the dry run must succeed without
         // the message log.
         let in_the_log = self.count_discarded(permit, &filters).await.unwrap_or_else(|error| {
@@ -316,13 +332,7 @@ impl AdminOperations {
             ));
             None
         });
-        let sessions = self.count_affected_sessions(filters, in_the_log).await?;
-        Ok(TransitionOutcome {
-            credentials: outcome.changed + unlinked.len() as u64,
-            unchanged: outcome.unchanged,
-            sessions,
-            ..Default::default()
-        })
+        self.count_affected_sessions(filters, in_the_log).await
     }
 
     /// Counts, per node, the live sessions that would be cut and the persistent sessions that would be

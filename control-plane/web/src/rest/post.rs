@@ -37,6 +37,12 @@ pub(super) fn is_idempotent(path: &str) -> bool {
             AdminAction::PruneAudit,
         ])
         .chain(&[AdminAction::RefreshCrlSource, AdminAction::ResetCrlSource])
+        .chain(&[
+            AdminAction::RefreshJwtIssuer,
+            AdminAction::RemoveJwtKey,
+            AdminAction::RevokeJwt,
+            AdminAction::CheckJwt,
+        ])
         .all(|action| action.path() != path)
 }
 

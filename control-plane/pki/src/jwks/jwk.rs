@@ -1,0 +1,60 @@
+//! One JSON Web Key (RFC 7517 section 4, RFC 7518 section 6, RFC 8037 section 2).
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use revoq_credentials::jwt::{JwtKey, JwtKeyMaterial};
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use super::{KeyError, checked, rsa, seal_secret};
+use crate::Keyring;
+
+/// Without a keyring, symmetric keys are rejected.
+pub(super) fn parse(jwk: &Value, keyring: Option<&Keyring>) -> Result<JwtKey, KeyError> {
+    if !jwk["d"].is_null() {
+        return Err(KeyError::Private);
+    }
+    let may_verify = jwk["key_ops"].as_array().is_none_or(|all| all.iter().any(|one| one == "verify"));
+    if !may_verify || text(jwk, "use")?.is_some_and(|usage| usage != "sig") {
+        return Err(KeyError::Usage);
+    }
+    let material = match (text(jwk, "kty")?, text(jwk, "crv")?) {
+        (Some("RSA"), _) => rsa(&bytes(jwk, "n")?, &bytes(jwk, "e")?),
+        (Some("EC"), Some("P-256")) => JwtKeyMaterial::P256(point(jwk, 32)?),
+        (Some("EC"), Some("P-384")) => JwtKeyMaterial::P384(point(jwk, 48)?),
+        (Some("OKP"), Some("Ed25519")) => JwtKeyMaterial::Ed25519(bytes(jwk, "x")?),
+        (Some("oct"), _) => {
+            seal_secret(&Zeroizing::new(bytes(jwk, "k")?), keyring.ok_or(KeyError::PublishedSecret)?)?
+                .material
+        }
+        _ => return Err(KeyError::Type),
+    };
+    let algorithm = text(jwk, "alg")?.map(str::parse).transpose().map_err(|_| KeyError::Member("alg"))?;
+    checked(JwtKey { id: text(jwk, "kid")?.map(str::to_owned), algorithm, material })
+}
+
+fn text<'a>(jwk: &'a Value, member: &'static str) -> Result<Option<&'a str>, KeyError> {
+    match &jwk[member] {
+        Value::Null => Ok(None),
+        Value::String(text) => Ok(Some(text.as_str()).filter(|text| !text.is_empty())),
+        _ => Err(KeyError::Member(member)),
+    }
+}
+
+/// Also accepts padding and the standard alphabet, which are unambiguous.
+fn bytes(jwk: &Value, member: &'static str) -> Result<Vec<u8>, KeyError> {
+    let encoded = text(jwk, member)?.ok_or(KeyError::Member(member))?;
+    let encoded = encoded.trim_end_matches('=').replace('+', "-").replace('/', "_");
+    URL_SAFE_NO_PAD.decode(encoded).map_err(|_| KeyError::Member(member))
+}
+
+/// Returns an uncompressed point. Some providers add or omit the leading zeros of a coordinate.
+fn point(jwk: &Value, size: usize) -> Result<Vec<u8>, KeyError> {
+    let mut point = vec![4];
+    for member in ["x", "y"] {
+        let coordinate: Vec<_> = bytes(jwk, member)?.into_iter().skip_while(|byte| *byte == 0).collect();
+        let padding = size.checked_sub(coordinate.len()).ok_or(KeyError::Member(member))?;
+        point.extend(std::iter::repeat_n(0, padding).chain(coordinate));
+    }
+    Ok(point)
+}
