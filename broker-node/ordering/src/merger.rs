@@ -35,6 +35,10 @@ const UNFINISHED_QOS_2_MAX: usize = 64;
 
 /// The session that receives the merged messages.
 pub trait DeliverySink {
+    /// Whether the client is authorized to receive a retained message. If not, the message is skipped.
+    fn may_receive(&mut self, _retained: &Delivery) -> bool {
+        true
+    }
     /// Whether the session has received the messages of its queue in the log, up to this position.
     fn has_received_queue(&mut self, until: Position) -> bool;
     /// Whether the session can send a retained message now or, if `may_queue` is set, queue it.
@@ -457,6 +461,9 @@ impl SnapshotMerger {
                 if !self.overtaken.is_empty()
                     && self.overtaken.get(&stable_hash(topic.as_bytes())).is_some_and(is_outdated)
                 {
+                    continue;
+                }
+                if !sink.may_receive(&delivery) {
                     continue;
                 }
                 if is_tracked {

@@ -106,3 +106,18 @@ async fn label_policies_apply_to_clients_that_are_already_connected() -> Result<
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+/// The 101st policy enables the feature that raises the limit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_can_have_more_than_100_policies() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let reader = lab.issue("reader").await?;
+    for number in 0..100 {
+        let clients = Clients::Label(WithLabel { key: number.to_string(), value: None });
+        lab.apply_policy(&format!("p{number}"), OPEN, clients).await?;
+    }
+    lab.apply_policy("reader", OPEN, device("reader")).await?;
+    client(&lab, 0, &reader, connect(Version::V5, "reader")?).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}

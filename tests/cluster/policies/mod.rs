@@ -2,6 +2,7 @@
 
 mod changes;
 mod diagnostics;
+mod filtered;
 mod labels;
 mod maps;
 mod own_topics;

@@ -10,7 +10,7 @@ use revoq_session::{Delivery, MonotonicMillis, Session, SessionState};
 
 use super::storage::SessionStorage;
 use super::{ClientSubscriptions, ExchangeUpdate, StorageResponse, TenantRouter};
-use crate::access::ConnectionEntry;
+use crate::access::{ClientRights, ConnectionEntry};
 use crate::clock;
 
 /// A read of retained messages that storage has not answered yet.
@@ -25,10 +25,25 @@ struct SessionSink<'a> {
     session: &'a mut Session,
     storage: &'a dyn SessionStorage,
     router: &'a TenantRouter,
+    rights: &'a ClientRights,
     now: MonotonicMillis,
 }
 
+/// Applies the client's delivery filter, and counts a denial.
+#[inline]
+fn passes_filter(rights: &ClientRights, router: &TenantRouter, delivery: &Delivery) -> bool {
+    let is_denied = rights.filters_out(delivery);
+    if is_denied {
+        router.metrics().denials.receive.inc();
+    }
+    !is_denied
+}
+
 impl DeliverySink for SessionSink<'_> {
+    fn may_receive(&mut self, retained: &Delivery) -> bool {
+        passes_filter(self.rights, self.router, retained)
+    }
+
     fn has_received_queue(&mut self, until: Position) -> bool {
         self.storage.has_delivered(until)
     }
@@ -50,12 +65,22 @@ impl DeliverySink for SessionSink<'_> {
 
 impl ClientSubscriptions {
     fn sink<'a>(&'a self, session: &'a mut Session, now: MonotonicMillis) -> SessionSink<'a> {
-        SessionSink { session, storage: &*self.storage, router: &self.tenant_router, now }
+        SessionSink {
+            session,
+            storage: &*self.storage,
+            router: &self.tenant_router,
+            rights: &self.rights,
+            now,
+        }
     }
 
     /// Passes a live message to the session, unless it must wait for retained messages.
     #[inline]
     pub(crate) fn deliver_live(&mut self, session: &mut Session, now: MonotonicMillis, delivery: Delivery) {
+        // A shared message is not passed on: it would circulate forever if no member may receive it.
+        if !passes_filter(&self.rights, &self.tenant_router, &delivery) {
+            return;
+        }
         let config = self.tenant_router.session_config();
         match self.snapshots.handle_live(delivery, &self.filters, config) {
             Some(delivery) => self.sink(session, now).deliver(delivery),
@@ -81,9 +106,11 @@ impl ClientSubscriptions {
         if session.is_closed() {
             return false;
         }
-        let queued = self.storage.deliver_queued(session, now, self.snapshots.queue_limit());
-        let (storage, router) = (&*self.storage, &*self.tenant_router);
-        queued | self.snapshots.deliver(&mut SessionSink { session, storage, router, now })
+        let (router, rights) = (&*self.tenant_router, &self.rights);
+        let may_receive = |delivery: &Delivery| passes_filter(rights, router, delivery);
+        let queued = self.storage.deliver_queued(session, now, self.snapshots.queue_limit(), &may_receive);
+        let storage = &*self.storage;
+        queued | self.snapshots.deliver(&mut SessionSink { session, storage, router, rights, now })
     }
 
     /// Drives the reads from storage. Returns whether any has completed.

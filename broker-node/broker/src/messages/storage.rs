@@ -103,8 +103,14 @@ pub(super) trait SessionStorage: Send {
     }
 
     /// Passes queued messages up to the position `limit` to the session, while it has room. Returns whether
-    /// there were any.
-    fn deliver_queued(&mut self, _session: &mut Session, _now: MonotonicMillis, _limit: Position) -> bool {
+    /// there were any. Those that the client may not receive are dropped.
+    fn deliver_queued(
+        &mut self,
+        _session: &mut Session,
+        _now: MonotonicMillis,
+        _limit: Position,
+        _may_receive: &dyn Fn(&Delivery) -> bool,
+    ) -> bool {
         false
     }
 

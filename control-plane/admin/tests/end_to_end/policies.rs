@@ -107,7 +107,12 @@ impl policies_server::Policies for MockPolicies {
             text: format!("{request:?}"),
             ..Default::default()
         };
-        Ok(Response::new(v1::TestPolicyResponse { allowed: true, by: Some(by), is_open: false, revision: 5 }))
+        Ok(Response::new(v1::TestPolicyResponse {
+            allowed: true,
+            by: Some(by),
+            revision: 5,
+            ..Default::default()
+        }))
     }
 
     async fn explain(

@@ -1,8 +1,12 @@
 //! Policies, attachments and topic maps.
 
 use crate::event::Change;
+use crate::features::Feature;
 use crate::keys;
-use crate::limits::{ATTACHMENTS_PER_TENANT_MAX, POLICIES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX};
+use crate::limits::{
+    ATTACHMENTS_PER_TENANT_MAX, POLICIES_PER_ATTACHMENT_MAX, POLICIES_PER_TENANT_INITIAL,
+    POLICIES_PER_TENANT_MAX, POLICY_BYTES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX,
+};
 use crate::names::{DeviceName, PolicyName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::policy::{Attachment, Policy, TopicMap};
@@ -21,11 +25,7 @@ pub(super) fn apply(
 ) -> Result<OperationResult, Error> {
     tenants::expect_usable(transaction, tenant)?;
     let before = query::policy(transaction, tenant, &policy.name)?;
-    if before.is_none() {
-        let existing = query::policies(transaction, tenant)?.len() as u64;
-        let remedy = "delete policies of the tenant that are not used";
-        check_limit("policies_per_tenant_max", existing, POLICIES_PER_TENANT_MAX as u64, remedy)?;
-    }
+    update_totals(transaction, tenant, before.as_ref(), Some(policy))?;
     let mut changed = before.as_ref() != Some(policy);
     if changed {
         transaction.put(keys::policy(tenant, &policy.name), policy);
@@ -45,6 +45,34 @@ pub(super) fn apply(
     let before = before.as_ref().map(on_one_line).unwrap_or_default();
     transaction.audit(subject(tenant, &policy.name)).before(before).after(on_one_line(policy)).detail(detail);
     Ok(OperationResult::one_if(changed))
+}
+
+/// Accounts for a policy that is about to be added, replaced or deleted, and enforces the tenant's limits.
+fn update_totals(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    before: Option<&Policy>,
+    after: Option<&Policy>,
+) -> Result<(), Error> {
+    let remedy = "delete policies of the tenant that are not used";
+    let has_totals = transaction.uses(Feature::FilteredSubscriptions)?;
+    let (count, bytes) = query::policy_totals(transaction, tenant)?;
+    if before.is_none() {
+        let limit = if has_totals { POLICIES_PER_TENANT_MAX } else { POLICIES_PER_TENANT_INITIAL };
+        check_limit("policies_per_tenant_max", count, limit as u64, remedy)?;
+    }
+    if has_totals {
+        let (removed, added) = (before.map_or(0, Policy::size), after.map_or(0, Policy::size));
+        let bytes = (bytes + added).saturating_sub(removed);
+        if added > removed && bytes > POLICY_BYTES_PER_TENANT_MAX {
+            return Err(
+                Refusal::limit("policy_bytes_per_tenant_max", POLICY_BYTES_PER_TENANT_MAX, remedy).into()
+            );
+        }
+        let count = (count + u64::from(after.is_some())).saturating_sub(before.is_some().into());
+        transaction.put(keys::policy_totals(tenant), &(count, bytes));
+    }
+    Ok(())
 }
 
 pub(super) fn set_attachment(
@@ -73,6 +101,7 @@ pub(super) fn delete(
     for (attachment, _) in query::attachments(transaction, tenant, Some(name))? {
         detach(transaction, tenant, name, &attachment)?;
     }
+    update_totals(transaction, tenant, Some(&policy), None)?;
     remove(transaction, tenant, name);
     transaction.audit(subject(tenant, name)).before(on_one_line(&policy));
     Ok(OperationResult::one())
@@ -141,6 +170,9 @@ pub(super) fn remove_all_of_tenant(
         transaction.delete(keys::topic_map(tenant, &map));
     }
     transaction.delete(keys::attachment_count(tenant));
+    if transaction.uses(Feature::FilteredSubscriptions)? {
+        transaction.delete(keys::policy_totals(tenant));
+    }
     Ok(())
 }
 
@@ -161,6 +193,9 @@ fn attach(
     let existing = query::attachment_count(transaction, tenant)?;
     let remedy = "attach policies to labels, which many devices have in common";
     check_limit("attachments_per_tenant_max", existing, ATTACHMENTS_PER_TENANT_MAX, remedy)?;
+    let others = query::attached(transaction, tenant, attachment)?.len() as u64;
+    let remedy = "merge some of the policies that are attached there";
+    check_limit("policies_per_attachment_max", others, POLICIES_PER_ATTACHMENT_MAX as u64, remedy)?;
     transaction.put(key, &(attachment, policy));
     transaction.put(keys::attachment_count(tenant), &(existing + 1));
     transaction.changes.push(Change::Attached(tenant.clone(), policy.clone(), attachment.clone()));

@@ -45,7 +45,12 @@ fn statement(effect: &str, line: &mut PolicyLineParser<'_>) -> Result<Statement,
     let effect =
         keyword(effect, &Effect::ALL).ok_or_else(|| line.error(effect, "begin with allow or deny"))?;
     let actions = actions(line)?;
-    if !actions.iter().any(|action| action.has_topics()) {
+    let has_topics = actions.iter().any(|action| action.has_topics());
+    if actions.contains(&Action::FilteredSubscriptions) && (has_topics || line.word().is_some()) {
+        let remedy = "this action has no topic filter; put it on a line of its own";
+        return Err(line.error(&Action::FilteredSubscriptions.to_string(), remedy));
+    }
+    if !has_topics {
         let remedy =
             "end the line after connect; topics need publish or subscribe, as in allow connect,publish a/#";
         return match line.word() {
@@ -68,7 +73,8 @@ fn statement(effect: &str, line: &mut PolicyLineParser<'_>) -> Result<Statement,
 
 /// Parses a comma-separated list of actions. White space may follow a comma.
 fn actions(line: &mut PolicyLineParser<'_>) -> Result<BTreeSet<Action>, PolicyError> {
-    let remedy = "give connect, publish or subscribe, or a comma-separated list of them";
+    let remedy =
+        "give connect, publish or subscribe, or a comma-separated list of them, or filtered-subscriptions";
     let mut actions = BTreeSet::new();
     loop {
         let word = line.word().ok_or_else(|| line.ended(remedy))?;

@@ -1,5 +1,7 @@
 //! Policy queries.
 
+use std::collections::BTreeSet;
+
 use crate::keys;
 use crate::limits::{POLICIES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX};
 use crate::names::{PolicyName, TenantName};
@@ -20,6 +22,34 @@ pub fn policy(
 /// The policies of a tenant, ordered by name. The number of policies per tenant is limited.
 pub fn policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Policy>, ReadError> {
     rows(reader, keys::policies(tenant), POLICIES_PER_TENANT_MAX)
+}
+
+/// The number of a tenant's policies, and their total [size](Policy::size).
+pub fn policy_totals(reader: &dyn Reader, tenant: &TenantName) -> Result<(u64, u64), ReadError> {
+    if let Some(totals) = row(reader, &keys::policy_totals(tenant))? {
+        return Ok(totals);
+    }
+    let all = policies(reader, tenant)?;
+    Ok((all.len() as u64, all.iter().map(Policy::size).sum()))
+}
+
+/// Whether any attached policy allows `connect`. The likeliest policies are read first, so that the usual
+/// cost does not grow with their number.
+pub fn is_connect_allowed(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    let (of_tenant, all) = (keys::attached(tenant, &Attachment::Tenant), keys::attachments(tenant));
+    for (prefix, limit) in [(of_tenant, usize::MAX), (all.clone(), 8), (all, usize::MAX)] {
+        let attached: Vec<(Attachment, PolicyName)> = rows(reader, prefix, limit)?;
+        let mut seen = BTreeSet::new();
+        // Labels sort after devices.
+        for (_, name) in attached.iter().rev() {
+            if seen.insert(name)
+                && policy(reader, tenant, name)?.is_some_and(|policy| policy.allows_connect())
+            {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// The attachments of a tenant's policies, or of one policy. A limit bounds their number.

@@ -2,7 +2,7 @@
 //! from events with the view built from a snapshot.
 
 use proptest::prelude::*;
-use revoq_credentials::limits::POLICIES_PER_TENANT_MAX;
+use revoq_credentials::limits::POLICIES_PER_TENANT_INITIAL;
 use revoq_credentials::*;
 
 use crate::support::*;
@@ -82,15 +82,43 @@ fn policies_are_limited_per_tenant_and_deleted_with_it() {
         attachment,
         beside: None,
     };
-    for number in 0..POLICIES_PER_TENANT_MAX {
+    for number in 0..POLICIES_PER_TENANT_INITIAL {
         plane.run_unchecked(apply(number, Some(Attachment::Label(name("a"), None)))).expect("applies");
     }
-    let refused = plane.run(apply(POLICIES_PER_TENANT_MAX, None));
+    let refused = plane.run(apply(POLICIES_PER_TENANT_INITIAL, None));
     assert!(matches!(refused, Err(Refusal::Limit { name, .. }) if name == "policies_per_tenant_max"));
     plane.run(apply(0, None)).expect("an existing policy can be updated at the limit");
     plane.transition(Selector::Tenant(t1.clone()), Transition::Delete).expect("deletes");
     assert_eq!(plane.view.policies(&t1), None);
     assert!(matches!(plane.run(apply(0, None)), Err(Refusal::NotFound { .. })));
+}
+
+fn assert_limit(result: &Result<Outcome, Refusal>, limit: &str) {
+    assert!(matches!(result, Err(Refusal::Limit { name, .. }) if name == limit), "{result:?}");
+}
+
+#[test]
+fn the_raised_limits_count_earlier_and_deleted_policies() {
+    let mut plane = TestControlPlane::new();
+    for number in 0..limits::POLICIES_PER_TENANT_MAX {
+        let text = if number == 50 { "allow filtered-subscriptions" } else { "allow connect" };
+        let attachment = (number < limits::POLICIES_PER_ATTACHMENT_MAX).then_some(Attachment::Tenant);
+        plane.run_unchecked(apply(&format!("p{number}"), text, attachment)).expect("applies");
+    }
+    assert_limit(&plane.run(apply("more", "allow connect", None)), "policies_per_tenant_max");
+    assert_limit(
+        &plane.run_unchecked(attach("p500", Attachment::Tenant, true)),
+        "policies_per_attachment_max",
+    );
+    plane.run_unchecked(delete("p0")).expect("deletes");
+    plane.run(apply("more", "allow connect", Some(Attachment::Tenant))).expect("there is room again");
+    let large = format!("allow publish {}\n", "x".repeat(1_000)).repeat(100);
+    let mut results = (1..200).map(|number| plane.run_unchecked(apply(&format!("p{number}"), &large, None)));
+    assert_limit(&results.find(Result::is_err).expect("a refusal"), "policy_bytes_per_tenant_max");
+    let tenant = TenantName::default();
+    let bytes: u64 = query::policies(&plane.store, &tenant).expect("reads").iter().map(Policy::size).sum();
+    assert_eq!(query::policy_totals(&plane.store, &tenant).expect("reads"), (10_000, bytes));
+    assert!(limits::POLICY_BYTES_PER_TENANT_MAX - bytes < policy("p", &large).size());
 }
 
 proptest! {

@@ -2,8 +2,9 @@
 
 use std::str::FromStr;
 
-use revoq_credentials::policy::{Action, QoS};
+use revoq_credentials::policy::QoS;
 use revoq_mqtt::{Fault, Topic, TopicFilter};
+use revoq_proto::v1::PolicyAction as Action;
 use revoq_replica::Error;
 
 /// A request that MQTT allows.
@@ -12,6 +13,7 @@ pub(crate) enum PolicyTestRequest {
     Connect,
     Publish { topic: Topic, qos: QoS, retain: bool },
     Subscribe { filter: TopicFilter, qos: QoS },
+    Receive { topic: Topic, qos: QoS },
 }
 
 impl PolicyTestRequest {
@@ -35,8 +37,14 @@ impl PolicyTestRequest {
             Action::Connect => Ok(PolicyTestRequest::Connect),
             Action::Publish => Ok(PolicyTestRequest::Publish { topic: parse(topic)?, qos: known, retain }),
             Action::Subscribe => Ok(PolicyTestRequest::Subscribe { filter: parse(topic)?, qos: known }),
+            Action::Receive => Ok(PolicyTestRequest::Receive { topic: parse(topic)?, qos: known }),
+            Action::Unspecified => Err(unknown_action(action.into())),
         }
     }
+}
+
+pub(super) fn unknown_action(code: i32) -> Error {
+    Error::invalid("action", code, "give connect, publish, subscribe or receive")
 }
 
 /// Parses a topic name or topic filter. The error names the violated rule (MQTT 4.7, 4.8.2).

@@ -1,7 +1,5 @@
 //! Warnings for operators, each with its remedy.
 
-use std::collections::BTreeSet;
-
 use revoq_credentials::limits::{MESH_NODES_MAX, PAGE_SIZE_MAX};
 use revoq_credentials::query::SelectorMatches;
 use revoq_credentials::x509::CertificateSummary;
@@ -136,16 +134,20 @@ pub(super) fn of_hold(reader: &dyn Reader, operation: &Operation) -> Result<Opti
 /// Warns if no policy allows `connect`. Once a policy is attached, clients may do only what a policy allows,
 /// and that includes connecting.
 pub(super) fn of_policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Option<String>, ReadError> {
-    let mut policies = query::policies(reader, tenant)?;
-    let attached: BTreeSet<_> =
-        query::attachments(reader, tenant, None)?.into_iter().map(|(_, name)| name).collect();
-    let consequence = if attached.is_empty() {
-        format!("no policy of tenant {tenant} allows `connect`, so attaching one will refuse every client")
+    let (locks_out, consequence) = if query::attachment_count(reader, tenant)? == 0 {
+        let policies = query::policies(reader, tenant)?;
+        (
+            !policies.is_empty() && !policies.iter().any(Policy::allows_connect),
+            format!(
+                "no policy of tenant {tenant} allows `connect`, so attaching one will refuse every client"
+            ),
+        )
     } else {
-        policies.retain(|policy| attached.contains(&policy.name));
-        format!("no policy in force in tenant {tenant} allows `connect`, so every client is refused")
+        (
+            !query::is_connect_allowed(reader, tenant)?,
+            format!("no policy in force in tenant {tenant} allows `connect`, so every client is refused"),
+        )
     };
-    let locks_out = !policies.is_empty() && !policies.iter().any(Policy::allows_connect);
     Ok(locks_out.then(|| format!("{consequence}; add the line `allow connect`")))
 }
 

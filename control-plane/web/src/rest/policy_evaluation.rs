@@ -55,6 +55,7 @@ enum ClientAction {
     Connect = v1::PolicyAction::Connect as isize,
     Publish = v1::PolicyAction::Publish as isize,
     Subscribe = v1::PolicyAction::Subscribe as isize,
+    Receive = v1::PolicyAction::Receive as isize,
 }
 
 /// Test whether the policies allow a client to do something.

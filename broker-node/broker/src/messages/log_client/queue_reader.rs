@@ -210,6 +210,11 @@ impl QueueReader {
         Some(delivery)
     }
 
+    /// Completes a delivery from [`QueueReader::next_if`] that is not passed to the session.
+    pub(super) fn discard(&self, delivery: &Delivery) {
+        self.state.lock().dropped.extend(delivery.position());
+    }
+
     /// Drops the deliveries that the client is no longer authorized to receive.
     pub(crate) fn retain_authorized(&self, is_authorized: impl Fn(&Delivery) -> bool) {
         let mut state = self.state.lock();
@@ -221,9 +226,9 @@ impl QueueReader {
         state.dropped.extend(denied.iter().filter_map(Delivery::position));
     }
 
-    /// Whether any dropped messages have not been reported to the log yet.
-    pub(crate) fn has_dropped(&self) -> bool {
-        !self.state.lock().dropped.is_empty()
+    /// The number of dropped messages that have not been reported to the log yet.
+    pub(crate) fn dropped_count(&self) -> usize {
+        self.state.lock().dropped.len()
     }
 
     /// Marks messages as completed. Returns the position up to which everything is complete, and all messages

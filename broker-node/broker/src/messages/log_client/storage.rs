@@ -212,20 +212,32 @@ impl SessionStorage for ReplicatedStorage {
         }
     }
 
-    fn deliver_queued(&mut self, session: &mut Session, now: MonotonicMillis, limit: Position) -> bool {
+    fn deliver_queued(
+        &mut self,
+        session: &mut Session,
+        now: MonotonicMillis,
+        limit: Position,
+        may_receive: &dyn Fn(&Delivery) -> bool,
+    ) -> bool {
         let (Some(reader), before) = (self.claim.queue_reader(), self.unfinished) else { return false };
+        let mut is_progress = false;
         while let Some(delivery) = reader.next_if(|delivery| {
             delivery.position() <= Some(limit.0)
                 && (session.wants_stream_deliveries(delivery.stream())
                     || (self.unfinished < UNFINISHED_MAX && session.has_room_for(delivery)))
         }) {
-            self.unfinished += 1;
-            session.handle_delivery(now, &delivery);
+            is_progress = true;
+            if may_receive(&delivery) {
+                self.unfinished += 1;
+                session.handle_delivery(now, &delivery);
+            } else {
+                reader.discard(&delivery);
+            }
         }
         if self.unfinished > before && self.has_room() {
             self.is_only_receiving.set(true);
         }
-        self.unfinished > before
+        is_progress
     }
 
     fn has_delivered(&self, until: Position) -> bool {
@@ -249,14 +261,17 @@ impl SessionStorage for ReplicatedStorage {
         let DeliveryProgress { finished, completed } = progress;
         let queued = finished.iter().filter(|position| !SnapshotProgress::is_synthetic(**position)).count();
         self.unfinished = self.unfinished.saturating_sub(queued);
+        let dropped = reader.dropped_count();
         if self.report_at.is_none()
-            && (delivered > 0 || !completed.is_empty() || retained.has_checkpoints() || reader.has_dropped())
+            && (delivered > 0 || !completed.is_empty() || retained.has_checkpoints() || dropped > 0)
         {
             self.report_at = Some(now + (REPORT_INTERVAL_MS - now.0 % REPORT_ALIGNMENT_MS));
         }
         self.progress.finished.extend(finished);
         self.progress.completed.extend(completed);
-        if self.report_at.is_some_and(|at| at <= now) || self.progress.finished.len() >= REPORT_MESSAGES {
+        if self.report_at.is_some_and(|at| at <= now)
+            || self.progress.finished.len() + dropped >= REPORT_MESSAGES
+        {
             self.report_progress(retained);
         }
         delivered

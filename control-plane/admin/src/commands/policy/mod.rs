@@ -126,6 +126,8 @@ pub enum PolicyActionArg {
     Publish,
     /// Subscribe to a topic filter.
     Subscribe,
+    /// Receive a message on a topic.
+    Receive,
 }
 
 impl From<PolicyActionArg> for v1::PolicyAction {
@@ -134,6 +136,7 @@ impl From<PolicyActionArg> for v1::PolicyAction {
             PolicyActionArg::Connect => v1::PolicyAction::Connect,
             PolicyActionArg::Publish => v1::PolicyAction::Publish,
             PolicyActionArg::Subscribe => v1::PolicyAction::Subscribe,
+            PolicyActionArg::Receive => v1::PolicyAction::Receive,
         }
     }
 }
@@ -167,7 +170,7 @@ pub struct TestPolicyArgs {
     /// The action to test
     #[arg(value_enum)]
     pub action: PolicyActionArg,
-    /// The topic to publish to, or the topic filter to subscribe to
+    /// The topic to publish to or receive from, or the topic filter to subscribe to
     #[arg(required_if_eq_any([("action", "publish"), ("action", "subscribe")]))]
     pub topic: Option<String>,
     /// The QoS of the message or subscription

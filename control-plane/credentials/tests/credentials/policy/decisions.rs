@@ -125,3 +125,19 @@ fn values_that_are_not_one_literal_level_are_not_substituted() {
         assert_eq!(rules.publish("b", QOS[0], false), denied(1), "{value:?}");
     }
 }
+
+#[test]
+fn filtered_subscriptions_grant_no_messages() {
+    let of = |text| rules(text, &Subject::default());
+    let filtered = of("allow connect,filtered-subscriptions\ndeny subscribe a/b\nallow subscribe a/# qos 1");
+    assert!(["#", "a/b", "$SYS/#", "$share/g/#"].iter().all(|filter| filtered.accepts_filtered(filter)));
+    assert!(!filtered.accepts_filtered("$revoq/+/#") && !filtered.accepts_filtered("$queue/$revoq/#"));
+    assert_eq!(filtered.receive("a/b", QoS::AtMostOnce), denied(1));
+    assert_eq!(QOS.map(|qos| filtered.receive("a/c", qos)), [allowed(2), allowed(2), NO_MATCH]);
+    assert_eq!(filtered.receive("$queue/a/c", QoS::AtMostOnce), NO_MATCH);
+    assert!(!of("deny filtered-subscriptions\nallow filtered-subscriptions").accepts_filtered("#"));
+    assert!(!of("allow connect,publish,subscribe #").filters_deliveries());
+    for text in ["allow filtered-subscriptions a/#", "allow subscribe,filtered-subscriptions #"] {
+        revoq_credentials::Policy::parse(name("p"), text).expect_err(text);
+    }
+}
