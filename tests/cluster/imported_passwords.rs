@@ -58,3 +58,52 @@ async fn imported_mosquitto_passwords_keep_working() -> Result<()> {
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+const PASSWORD: &str = "Schlüssel: 1";
+
+/// Shell commands that hash `$1`. `argon2` uses the same library as mosquitto 2.1, and its first line has
+/// mosquitto's parameters. The PBKDF2 lines have the layouts of mosquitto-go-auth and mosquitto-auth-plug.
+const HASHERS: [&str; 8] = [
+    r#"printf %s "$1" | argon2 "$(openssl rand -hex 32)" -id -t 1 -k 47104 -p 1 -l 64 -e"#,
+    r#"printf %s "$1" | argon2 0123456789abcdef -id -t 3 -k 4096 -p 2 -l 32 -e"#,
+    r#"htpasswd -nbBC 5 user "$1" | cut -d: -f2"#,
+    r#"perl -e 'print crypt($ARGV[0], q($2a$04$abcdefghijklmnopqrstuu))' "$1""#,
+    r#"pbkdf2 "$1" sha512 100000 64 0123456789abcdef MDEyMzQ1Njc4OWFiY2RlZg=="#,
+    r#"pbkdf2 "$1" sha256 1000 64 'not base64!' 'not base64!'"#,
+    r#"pbkdf2 "$1" sha256 901 24 MDEyMzQ1Njc4OWFi MDEyMzQ1Njc4OWFi"#,
+    r#"pbkdf2 "$1" sha1 901 24 0123456789ab MDEyMzQ1Njc4OWFi"#,
+];
+
+/// The arguments are password, digest, iterations, key length, salt, and the salt as written.
+const PBKDF2: &str = r#"pbkdf2() {
+    printf 'PBKDF2$%s$%s$%s$' "$2" "$3" "$6"
+    openssl kdf -binary -keylen "$4" -kdfopt "pass:$1" -kdfopt "digest:$2" -kdfopt "iter:$3" -kdfopt "salt:$5" PBKDF2 | base64 -w0
+}"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hashes_from_other_tools_are_imported_and_verified() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    lab.set("client_certificate", "off").await?;
+    let mut lines = Vec::new();
+    for (number, hasher) in HASHERS.iter().enumerate() {
+        let done = run("sh", ["-c", &format!("{PBKDF2}\n{hasher}"), "sh", PASSWORD]).await?;
+        ensure!(done.code == 0 && done.out.contains('$'), "{hasher}: {done:?}");
+        lines.push(format!("Zähler {number}:{}\n", done.out.trim()));
+    }
+    let file = lab.directory().join("hashes").display().to_string();
+    std::fs::write(&file, lines.concat().replace("m=4096", "m=4194304"))?;
+    let refused = lab.revoqctl(&["password", "import", &file]).await?;
+    ensure!(refused.code != 0 && refused.err.contains("line 2: the hash is too expensive"), "{refused:?}");
+    std::fs::write(&file, lines.concat())?;
+    lab.revoqctl_ok(&["password", "import", &file]).await?;
+    for line in &lines {
+        let (username, hash) = line.trim().split_once(':').expect("a separator");
+        let refused = log_in(&lab, Version::V5, username, hash).await?.map(drop);
+        let is_wrong = matches!(refused, Err(ConnectRejection::ConnAck(ReasonCode::BadUserNameOrPassword)));
+        ensure!(is_wrong, "{line}: {refused:?}");
+        let accepted = log_in(&lab, Version::V311, username, PASSWORD).await?.map(drop);
+        ensure!(accepted.is_ok(), "{line}: {accepted:?}");
+    }
+    lab.cluster.shutdown().await;
+    Ok(())
+}

@@ -82,12 +82,23 @@ impl InProcessTestCluster {
         brokers: usize,
         lines: &str,
     ) -> Result<InProcessTestCluster> {
+        InProcessTestCluster::open_with_listeners(directory, (replicas, brokers), lines, Vec::new()).await
+    }
+
+    /// Like [`Self::open_with_control`], with additional listeners after the usual ones.
+    pub async fn open_with_listeners(
+        directory: TempDir,
+        (replicas, brokers): (usize, usize),
+        lines: &str,
+        additional: Vec<Listener>,
+    ) -> Result<InProcessTestCluster> {
         let data = directory.path().join("data");
         let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut listeners: Vec<_> = LISTENERS.map(|kind| Listener::new(kind, free)).into();
         let topic_token = Some(TOPIC_TOKEN.parse().map_err(anyhow::Error::msg)?);
         let optional = Listener { topic_token, ..Listener::new(ListenerKind::Tls, free) };
         listeners.extend([Listener { topic_token_required: true, ..optional.clone() }, optional]);
+        listeners.extend(additional);
         let control = directory.path().join("control.toml");
         std::fs::write(&control, [CONTROL_CONFIG, lines].concat())?;
         let config_files = ConfigFiles { control: Some(control), ..ConfigFiles::default() };

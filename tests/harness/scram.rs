@@ -40,7 +40,7 @@ pub fn verifier(password: &str) -> Result<v1::Verifier> {
         iterations: ITERATIONS,
         stored_key: digest(&SHA256, &hmac(&salted, b"Client Key")).as_ref().to_vec().into(),
         server_key: hmac(&salted, b"Server Key").into(),
-        mosquitto: None,
+        ..Default::default()
     })
 }
 

@@ -63,7 +63,8 @@ impl NodeComponents {
         let session_config = Arc::new(session_config(&limits));
         let lookups = CredentialLookupClient::new(channel.clone(), &limits, metrics.limits.lookups.clone());
         let usage = CredentialUsageTracker::new(metrics.limits.usage.clone());
-        let passwords = PasswordVerifier::new(limits.lookups_cached_max, verifier_threads());
+        let passwords =
+            PasswordVerifier::new(limits.lookups_cached_max, verifier_threads(), limits.hashing_bytes_max);
         let access = Arc::new(AccessControl::new(lookups, usage, passwords, metrics.cuts.clone()));
         let (epoch, queue_bytes_max) = (ClusterEpoch::default(), limits.mesh_queue_bytes_max);
         let mesh = Arc::new(Mesh::new(id, shared_strategy, queue_bytes_max, epoch.clone(), metrics.clone()));

@@ -1,7 +1,7 @@
 //! Password verifiers and fingerprints.
 //!
 //! Only the device knows its password. The cluster stores either a SCRAM-SHA-256 verifier (RFC 5802 section
-//! 3, RFC 7677), which can authenticate the device but not impersonate it, or a hash imported from mosquitto.
+//! 3, RFC 7677), which can authenticate the device but not impersonate it, or a hash from another broker.
 
 use std::fmt;
 
@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 use crate::codec::numbered;
 use crate::features::Feature;
 use crate::ids::{Fingerprint, Millis, Revision};
+use crate::imported_hash::ImportedHash;
 use crate::limits::{ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX, SALT_BYTES_MIN};
 use crate::names::{DeviceName, NameError, TenantName, Username};
 use crate::state::Status;
@@ -24,6 +25,8 @@ pub enum Verifier {
     Scram(ScramVerifier),
     /// A hash from a mosquitto password file. It verifies only passwords in CONNECT.
     Mosquitto(MosquittoHash),
+    /// An Argon2id, bcrypt or PBKDF2 hash. It verifies only passwords in CONNECT.
+    Imported(ImportedHash),
 }
 
 impl Verifier {
@@ -51,6 +54,7 @@ impl Verifier {
         match self {
             Verifier::Scram(scram) => scram.iterations,
             Verifier::Mosquitto(hash) => hash.iterations,
+            Verifier::Imported(hash) => hash.iterations(),
         }
     }
 
@@ -59,6 +63,7 @@ impl Verifier {
         match self {
             Verifier::Scram(_) => None,
             Verifier::Mosquitto(_) => Some(Feature::Login),
+            Verifier::Imported(_) => Some(Feature::ImportedPasswords),
         }
     }
 }
@@ -75,11 +80,15 @@ impl fmt::Display for Verifier {
         match self {
             Verifier::Scram(scram) => write!(f, "{} iterations", scram.iterations),
             Verifier::Mosquitto(hash) => write!(f, "mosquitto's hash, {} iterations", hash.iterations),
+            Verifier::Imported(hash) => {
+                write!(f, "{} hash, {} iterations", hash.algorithm(), hash.iterations())
+            }
         }
     }
 }
 
-/// The first element distinguishes the variants: a salt for SCRAM, an algorithm number for mosquitto.
+/// The first element distinguishes the variants: a salt for SCRAM, an algorithm number for mosquitto, and
+/// text for other hashes.
 impl<C> Encode<C> for Verifier {
     fn encode<W: encode::Write>(
         &self,
@@ -89,6 +98,7 @@ impl<C> Encode<C> for Verifier {
         match self {
             Verifier::Scram(scram) => scram.encode(e, context),
             Verifier::Mosquitto(hash) => hash.encode(e, context),
+            Verifier::Imported(hash) => hash.encode(e, context),
         }
     }
 }
@@ -99,6 +109,7 @@ impl<'b, C> Decode<'b, C> for Verifier {
         ahead.array()?;
         match ahead.datatype()? {
             Type::Bytes => ScramVerifier::decode(d, context).map(Verifier::Scram),
+            Type::String => ImportedHash::decode(d, context).map(Verifier::Imported),
             _ => MosquittoHash::decode(d, context).map(Verifier::Mosquitto),
         }
     }

@@ -134,8 +134,11 @@ impl From<&Verifier> for v1::Verifier {
                 iterations: scram.iterations(),
                 stored_key: to_bytes(scram.stored_key()),
                 server_key: to_bytes(scram.server_key()),
-                mosquitto: None,
+                ..Default::default()
             },
+            Verifier::Imported(hash) => {
+                v1::Verifier { imported: hash.as_str().to_owned(), ..Default::default() }
+            }
             Verifier::Mosquitto(hash) => {
                 let mosquitto = v1::MosquittoHash {
                     algorithm: hash.algorithm().code().into(),
@@ -169,6 +172,10 @@ impl TryFrom<v1::Verifier> for Verifier {
     fn try_from(wire: v1::Verifier) -> Result<Verifier, ConvertError> {
         if let Some(mosquitto) = wire.mosquitto {
             return mosquitto.try_into().map(Verifier::Mosquitto);
+        }
+        if !wire.imported.is_empty() {
+            let hash = wire.imported.parse().map(Verifier::Imported);
+            return hash.map_err(|error| ConvertError::new("verifier.imported", "…", error.to_string()));
         }
         // Errors report lengths and ranges, but never the keys.
         let stored_key = array("verifier.stored_key", &wire.stored_key)?;

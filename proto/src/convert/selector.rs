@@ -212,7 +212,7 @@ mod tests {
             (device("a", &"x".repeat(129)), "selector.device.name"),
             (Wire::Label(v1::DeviceLabel { tenant: "a".to_owned(), label: None }), "selector.label.label"),
             (Wire::Tenant("Über".to_owned()), "selector.tenant `Über`"),
-            (password("a b"), "selector.password.username `a b`"),
+            (password("a "), "selector.password.username `a `"),
             (Wire::IssuedBefore(before), "selector.issued_before.time_ms"),
         ];
         for (wire, expected) in table {

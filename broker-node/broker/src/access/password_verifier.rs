@@ -19,8 +19,9 @@ use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256, PBKDF2_HMAC_SHA512};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use revoq_credentials::{Fingerprint, MosquittoAlgorithm, MosquittoHash, ScramVerifier, Verifier};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use super::hashing_budget::HashingBudget;
 use super::replaced_passwords::{ReplacedPasswords, ScramClient};
 use crate::cache::SharedCache;
 use crate::clock;
@@ -48,11 +49,14 @@ pub(crate) enum PasswordVerdict {
     Wrong,
     /// The password was not checked, because too many were wrong. The client may retry after this time.
     Throttled(Duration),
+    /// The password was not checked, because too many imported hashes are waiting.
+    Busy,
 }
 
 /// Verifies passwords, and throttles clients that guess them.
 pub(crate) struct PasswordVerifier {
     shared: Arc<PasswordVerifierState>,
+    budget: HashingBudget,
     pub(crate) replaced: ReplacedPasswords,
 }
 
@@ -80,6 +84,8 @@ struct VerificationRequest {
     password: Bytes,
     network: IpAddr,
     reply: oneshot::Sender<PasswordVerdict>,
+    /// Held until the hash is computed, even if the client has disconnected.
+    _reservation: Option<OwnedSemaphorePermit>,
 }
 
 /// Wrong passwords from one address for one username.
@@ -96,8 +102,9 @@ struct FailedPasswordAttempts {
 }
 
 impl PasswordVerifier {
-    /// Starts `threads` threads, at least one. Up to `proven_max` verified passwords are cached.
-    pub(crate) fn new(proven_max: usize, threads: usize) -> PasswordVerifier {
+    /// Starts `threads` threads, at least one. Up to `proven_max` verified passwords are cached, and
+    /// imported hashes share `hashing_bytes_max` bytes of memory.
+    pub(crate) fn new(proven_max: usize, threads: usize, hashing_bytes_max: usize) -> PasswordVerifier {
         let key = hmac::Key::new(HMAC_SHA256, &rand::random::<[u8; 32]>());
         let shared = Arc::new(PasswordVerifierState {
             queue: Mutex::default(),
@@ -114,7 +121,8 @@ impl PasswordVerifier {
                 tracing::error!(%error, "cannot start a thread to verify passwords");
             }
         }
-        PasswordVerifier { shared, replaced: ReplacedPasswords::new() }
+        let budget = HashingBudget::new(hashing_bytes_max, threads);
+        PasswordVerifier { shared, budget, replaced: ReplacedPasswords::new() }
     }
 
     /// Verifies a password. Wrong passwords are counted against `network`.
@@ -128,6 +136,13 @@ impl PasswordVerifier {
         if self.shared.is_proven(&fingerprint, password) {
             return PasswordVerdict::Correct;
         }
+        let reservation = match verifier {
+            Verifier::Imported(hash) => match self.budget.reserve(hash.memory_kib()).await {
+                None => return PasswordVerdict::Busy,
+                reserved => reserved,
+            },
+            Verifier::Scram(_) | Verifier::Mosquitto(_) => None,
+        };
         let (reply, response) = oneshot::channel();
         let request = VerificationRequest {
             fingerprint,
@@ -135,6 +150,7 @@ impl PasswordVerifier {
             password: password.clone(),
             network,
             reply,
+            _reservation: reservation,
         };
         self.shared.queue.lock().requests.push_back(request);
         self.shared.arrived.notify_one();
@@ -295,6 +311,7 @@ fn is_correct(verifier: &Verifier, password: &[u8]) -> bool {
     match verifier {
         Verifier::Scram(scram) => matches_scram(scram, password),
         Verifier::Mosquitto(hash) => matches_mosquitto(hash, password),
+        Verifier::Imported(hash) => hash.matches(password),
     }
 }
 
@@ -347,7 +364,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_correct_password_is_accepted() {
-        let passwords = PasswordVerifier::new(10, 2);
+        let passwords = PasswordVerifier::new(10, 2, 1024);
         assert_eq!(check(&passwords, "pencil", HERE).await, PasswordVerdict::Correct);
         assert_eq!(
             check(&passwords, "pen\u{ad}cil", HERE).await,
@@ -361,14 +378,31 @@ mod tests {
         assert_eq!(passwords.check(PUMP, &verifier(), &invalid, HERE).await, PasswordVerdict::Wrong);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn an_exhausted_budget_rejects_only_imported_hashes() {
+        let passwords = PasswordVerifier::new(10, 1, 1024);
+        let imported = Verifier::Imported(format!("$2b$04${}", ".".repeat(53)).parse().expect("a hash"));
+        let running = passwords.budget.reserve(0).await;
+        assert_eq!(passwords.check(PUMP, &imported, &Bytes::new(), HERE).await, PasswordVerdict::Busy);
+        assert_eq!(check(&passwords, "pencil", HERE).await, PasswordVerdict::Correct);
+        drop(running);
+        assert_eq!(passwords.check(PUMP, &imported, &Bytes::new(), HERE).await, PasswordVerdict::Wrong);
+    }
+
     #[test]
     fn only_the_guessing_address_is_throttled() {
-        let passwords = PasswordVerifier::new(10, 1);
+        let passwords = PasswordVerifier::new(10, 1, 1024);
         let elsewhere = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
         let verify = |password: &'static str, network| {
             let (password, reply) = (Bytes::from(password), oneshot::channel().0);
-            let request =
-                VerificationRequest { fingerprint: PUMP, verifier: verifier(), password, network, reply };
+            let request = VerificationRequest {
+                fingerprint: PUMP,
+                verifier: verifier(),
+                password,
+                network,
+                reply,
+                _reservation: None,
+            };
             passwords.shared.verify(&request, 1)
         };
         for guess in ["a", "b", "c", "d", "e", "f"] {
@@ -381,7 +415,7 @@ mod tests {
 
     #[tokio::test]
     async fn devices_that_retry_old_passwords_do_not_lock_out_the_new_one() {
-        let passwords = PasswordVerifier::new(10, 2);
+        let passwords = PasswordVerifier::new(10, 2, 1024);
         for old in ["old", "older"].into_iter().cycle().take(100) {
             assert_eq!(check(&passwords, old, HERE).await, PasswordVerdict::Wrong);
         }
@@ -390,7 +424,7 @@ mod tests {
 
     #[tokio::test]
     async fn wrong_scram_proofs_count_as_wrong_passwords() {
-        let passwords = PasswordVerifier::new(10, 1);
+        let passwords = PasswordVerifier::new(10, 1, 1024);
         let record = |is_proved, now| passwords.record_scram_result(PUMP, is_proved, HERE, now);
         let now = clock::now().boot;
         for _ in 0..FREE_ATTEMPTS {

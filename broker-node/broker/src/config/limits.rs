@@ -91,6 +91,7 @@ pub(super) const LIMITS: &[ConfigKey] = &[
     limit!(lookups_max, positive, "Maximum concurrent credential lookups"),
     limit!(lookups_cached_max, positive, "Maximum cached results per kind of credential lookup"),
     limit!(identities_cached_max, positive, "Maximum verified client certificates to cache"),
+    limit!(hashing_bytes_max, positive, "Maximum bytes of memory for verifying imported password hashes"),
 ];
 
 fn packet_size(text: &str) -> Result<u32, String> {

@@ -25,6 +25,7 @@ pub(super) fn limits(memory: usize) -> Limits {
         mesh_queue_bytes_max: part(limits.mesh_queue_bytes_max, 4 * GIB),
         lookups_cached_max: part(limits.lookups_cached_max, 8 * GIB),
         identities_cached_max: part(limits.identities_cached_max, 8 * GIB),
+        hashing_bytes_max: part(limits.hashing_bytes_max, 16 * GIB),
         ..limits
     }
 }
@@ -43,6 +44,7 @@ pub(super) fn log_limits(memory: usize, limits: &Limits) {
         mesh_queue_bytes_max = limits.mesh_queue_bytes_max,
         lookups_cached_max = limits.lookups_cached_max,
         identities_cached_max = limits.identities_cached_max,
+        hashing_bytes_max = limits.hashing_bytes_max,
         "limits scaled to the available memory"
     );
 }

@@ -21,8 +21,8 @@ use super::tls::{
 };
 use super::websocket::{self, WebSocketOptions};
 use super::{
-    ConnectionLimit, ConnectionPermit, HandshakeIdentity, IncomingConnection, OpeningBytes, PeerInfo,
-    TransportLayers, TransportStream, proxy,
+    ConnectionLimit, ConnectionPermit, HandshakeIdentity, IncomingConnection, ListenerRules, OpeningBytes,
+    PeerInfo, TransportLayers, TransportStream, proxy,
 };
 use crate::access::{ClientTransportKind, RefusalLog, RefusedClient};
 use crate::clock;
@@ -59,6 +59,7 @@ impl ClientHandshakeContext {
                     identity: HandshakeIdentity::Anonymous,
                     address,
                     transport: ClientTransportKind::Tcp,
+                    listener: layers.rules.clone(),
                 };
                 return Some((TransportStream::Plain(socket), peer_info));
             }
@@ -148,8 +149,8 @@ impl HandshakeAttempt<'_> {
     ) -> Result<(TransportStream, PeerInfo), HandshakeFailure> {
         match incoming {
             IncomingConnection::Socket(socket, _, layers) => self.accept_socket(socket, &layers).await,
-            IncomingConnection::Quic(incoming, multi_stream) => {
-                self.accept_quic(*incoming, multi_stream).await
+            IncomingConnection::Quic(incoming, multi_stream, listener) => {
+                self.accept_quic(*incoming, multi_stream, listener).await
             }
         }
     }
@@ -185,7 +186,7 @@ impl HandshakeAttempt<'_> {
                 (stream, identity, transport)
             }
         };
-        Ok((stream, PeerInfo { identity, address: self.address, transport }))
+        Ok((stream, PeerInfo { identity, address: self.address, transport, listener: layers.rules.clone() }))
     }
 
     /// Takes the client's address from the PROXY header, if the header has one.
@@ -286,6 +287,7 @@ impl HandshakeAttempt<'_> {
         &mut self,
         incoming: quinn::Incoming,
         multi_stream: bool,
+        listener: ListenerRules,
     ) -> Result<(TransportStream, PeerInfo), HandshakeFailure> {
         self.slot.start();
         let connecting = async { incoming.accept()?.await };
@@ -302,6 +304,7 @@ impl HandshakeAttempt<'_> {
             identity: self.handshake.identify(chain.as_ref().map(|chain| &chain[..])),
             address: canonical(connection.remote_address()),
             transport: ClientTransportKind::Quic,
+            listener,
         };
         Ok((
             TransportStream::Quic(Box::new(QuicConnection::new(connection, streams, multi_stream))),

@@ -110,6 +110,14 @@ fn print_notes(app: &mut CommandContext<'_>, list: &PasswordList) {
         let lines = plural(list.skipped.len() as u64, "line");
         app.note(&format!("Skipped {lines} above the header or repeating it, starting at line {first}."));
     }
+    let mut lookalikes = list.entries.iter().filter(|entry| entry.username.has_lookalike());
+    if let Some(PasswordListEntry { line, .. }) = lookalikes.next() {
+        let usernames = plural(1 + lookalikes.count() as u64, "username");
+        app.note(&format!(
+            "Found {usernames} with a no-break space or a decomposed accent, starting at line {line}. Clients must \
+             send the same bytes."
+        ));
+    }
     let has_space = |entry: &&PasswordListEntry| matches!(&entry.secret, PasswordOrHash::Password(password) if password.trim() != password);
     let mut spaces = list.entries.iter().filter(has_space);
     if let Some(PasswordListEntry { line, .. }) = spaces.next() {
@@ -238,7 +246,7 @@ impl PasswordImporter<'_> {
     async fn hash(&self, entry: PasswordListEntry) -> (Username, DeviceName, Result<Verifier, Error>) {
         let iterations = self.iterations;
         let verifier = match entry.secret {
-            PasswordOrHash::Hash(hash) => Ok(Verifier::Mosquitto(hash)),
+            PasswordOrHash::Hash(hash) => Ok(hash),
             PasswordOrHash::Password(password) => {
                 spawn_blocking(move || scram::verifier(&password, iterations))
                     .await

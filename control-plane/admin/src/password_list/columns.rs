@@ -15,7 +15,7 @@ const NAME_THEM: &str = "name the columns in order, such as --columns username,p
 pub enum ColumnRole {
     /// The username
     Username,
-    /// The password, or a mosquitto hash
+    /// The password, or its hash
     Password,
     /// The name of the device
     Device,

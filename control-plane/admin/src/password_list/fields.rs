@@ -76,6 +76,8 @@ impl CsvDialect {
     }
 
     fn separates(self, line: &str) -> bool {
+        // The commas between the parameters of an Argon2 hash are not separators.
+        let line = line.split_once("$argon2").map_or(line, |(before, _)| before);
         // A line that begins with a quotation mark comes from a spreadsheet, which does not write `:`.
         let is_possible = line.contains(self.separator) && !(self.separator == ':' && line.starts_with('"'));
         is_possible && self.fields(line).map_or(true, |fields| fields.len() > 1)

@@ -1,43 +1,45 @@
-//! Parses the password hashes of a mosquitto password file.
+//! Tells password hashes from plaintext passwords.
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use revoq_credentials::{MosquittoAlgorithm, MosquittoHash};
+use revoq_credentials::limits::ITERATIONS_MAX;
+use revoq_credentials::{HashError, MosquittoAlgorithm, MosquittoHash, Verifier};
 
-pub(super) const UNSUPPORTED_HASH: &str = "unsupported password hash: give the plaintext password, or a hash from \
-                                  `mosquitto_passwd -H sha512-pbkdf2`";
-const MALFORMED_HASH: &str = "the hash is malformed: copy the line from mosquitto's password file again. If this \
-                       is the plaintext password, use `revoqctl password set`";
-
-/// Parses `$6$salt$hash` or `$7$iterations$salt$hash`. Returns `None` for a plaintext password.
+/// Parses a hash. Returns `None` for a plaintext password.
 ///
 /// # Errors
 /// Fails for a damaged or unsupported hash. If it were imported as a password, anyone who had read the file
 /// could log in.
-pub(super) fn parse(text: &str) -> Result<Option<MosquittoHash>, &'static str> {
-    let parts: Vec<&str> = text.split('$').collect();
-    match parts[..] {
-        ["", "6", salt, hash] => new(MosquittoAlgorithm::Sha512, "1", salt, hash).map(Some),
+pub(super) fn parse(text: &str) -> Result<Option<Verifier>, HashError> {
+    let text = text.trim();
+    let imported = || text.parse().map(Verifier::Imported);
+    let verifier = match text.split('$').collect::<Vec<_>>()[..] {
+        ["", "6", salt, hash] => mosquitto(MosquittoAlgorithm::Sha512, "1", salt, hash),
         ["", "7", iterations, salt, hash] => {
-            new(MosquittoAlgorithm::Pbkdf2Sha512, iterations, salt, hash).map(Some)
+            mosquitto(MosquittoAlgorithm::Pbkdf2Sha512, iterations, salt, hash)
         }
-        ["", "6" | "7", ..] => Err(MALFORMED_HASH),
-        // The formats of crypt(3), such as `$2b$…` and `$argon2id$…`, and of mosquitto plugins.
-        ["", kind, _, _, ..] if !kind.is_empty() => Err(UNSUPPORTED_HASH),
-        ["PBKDF2", _, _, _, ..] => Err(UNSUPPORTED_HASH),
-        _ => Ok(None),
-    }
+        ["", "6" | "7", ..] => Err(HashError::Malformed),
+        ["", "argon2id" | "2a" | "2b" | "2y", _, ..] | ["PBKDF2", _, _, ..] => imported(),
+        // The other formats of crypt(3).
+        ["", kind, _, _, ..] if !kind.is_empty() => Err(HashError::Unsupported),
+        _ => return Ok(None),
+    };
+    verifier.map(Some)
 }
 
-fn new(
+fn mosquitto(
     algorithm: MosquittoAlgorithm,
     iterations: &str,
     salt: &str,
     hash: &str,
-) -> Result<MosquittoHash, &'static str> {
-    let decode = |text: &str| STANDARD.decode(text.trim_end()).map_err(|_| MALFORMED_HASH);
-    let hash = decode(hash)?.try_into().map_err(|_| MALFORMED_HASH)?;
-    let iterations = iterations.parse().map_err(|_| MALFORMED_HASH)?;
-    MosquittoHash::new(algorithm, iterations, decode(salt)?, hash).map_err(|_| MALFORMED_HASH)
+) -> Result<Verifier, HashError> {
+    let decode = |text: &str| STANDARD.decode(text).map_err(|_| HashError::Malformed);
+    let hash = decode(hash)?.try_into().map_err(|_| HashError::Malformed)?;
+    let iterations = iterations.parse().map_err(|_| HashError::Malformed)?;
+    if iterations > ITERATIONS_MAX {
+        return Err(HashError::TooExpensive("iteration count", ITERATIONS_MAX));
+    }
+    let hash = MosquittoHash::new(algorithm, iterations, decode(salt)?, hash);
+    hash.map(Verifier::Mosquitto).map_err(|_| HashError::Malformed)
 }
 
 #[cfg(test)]
@@ -55,11 +57,11 @@ mod tests {
 
     #[test]
     fn mosquitto_hashes_match_their_password() {
-        let hash = parse(PENCIL_7).expect("complete").expect("a hash");
+        let Ok(Some(Verifier::Mosquitto(hash))) = parse(PENCIL_7) else { panic!("expected a hash") };
         let iterations = NonZeroU32::new(hash.iterations()).expect("at least 1");
         assert_eq!((hash.algorithm(), iterations.get()), (MosquittoAlgorithm::Pbkdf2Sha512, 101));
         verify(PBKDF2_HMAC_SHA512, iterations, hash.salt(), b"pencil", hash.hash()).expect("a match");
-        let hash = parse(PENCIL_6).expect("complete").expect("a hash");
+        let Ok(Some(Verifier::Mosquitto(hash))) = parse(PENCIL_6) else { panic!("expected a hash") };
         assert_eq!((hash.algorithm(), hash.iterations()), (MosquittoAlgorithm::Sha512, 1));
         let expected = digest(&SHA512, &[b"pencil", hash.salt()].concat());
         assert_eq!(expected.as_ref(), hash.hash());
@@ -69,15 +71,17 @@ mod tests {
     fn malformed_and_unsupported_hashes_are_not_taken_for_passwords() {
         let short = PENCIL_7.trim_end_matches("Sg==");
         for damaged in [short, "$7$101$salt", "$6$", "$6$c2FsdA==$aGFzaA==", &PENCIL_7.replace("101", "0")] {
-            assert_eq!(parse(damaged), Err(MALFORMED_HASH), "{damaged}");
+            assert_eq!(parse(damaged), Err(HashError::Malformed), "{damaged}");
         }
         for unknown in [
             "$argon2id$v=19$m=65536,t=3,p=1$c2FsdA$aGFzaA",
             "$2b$12$abcdefghijklmnopqrstuv",
-            "$5$salt$hash",
+            " $5$salt$hash",
+            "$argon2id$v=19",
+            "PBKDF2$sha256$901",
             "PBKDF2$sha256$901$c2FsdA==$aGFzaA==",
         ] {
-            assert_eq!(parse(unknown), Err(UNSUPPORTED_HASH), "{unknown}");
+            parse(unknown).expect_err(unknown);
         }
         for password in ["", "$", "$$", "pa$$word$1$2", "$5 a day", "$ecret$", "PBKDF2"] {
             assert_eq!(parse(password), Ok(None), "{password}");

@@ -69,9 +69,12 @@ fn commented<'a>(comment: NumberedLine<'a>, first: NumberedLine<'_>) -> Option<H
     (width == header.row.titles.len()).then_some(header)
 }
 
+/// Text with spaces above a header, such as `Exported on: Monday`, counts as a title.
 fn could_be_login(line: &str) -> bool {
     SEPARATORS.into_iter().any(|separator| match CsvDialect::new(separator).fields(line).as_deref() {
-        Ok([username, password, ..]) => username.trim().parse::<Username>().is_ok() && !password.is_empty(),
+        Ok([username, password, ..]) => {
+            username.trim().parse::<Username>().is_ok_and(|name| name.is_plain()) && !password.is_empty()
+        }
         _ => false,
     })
 }

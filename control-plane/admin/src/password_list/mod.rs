@@ -1,12 +1,14 @@
 //! Parses password lists: handwritten files, spreadsheet exports and mosquitto password files.
 //!
 //! Each row is a login. [`header`] finds the column titles, [`columns`] assigns the fields, and [`hash`]
-//! tells a mosquitto hash from a password. Messages give line and column numbers but no content: any field
+//! tells a hash from a password. Messages give line and column numbers but no content: any field
 //! may turn out to be a password.
 mod columns;
+mod device;
 pub(crate) mod fields;
 mod hash;
 mod header;
+pub mod mosquitto;
 mod problems;
 #[cfg(test)]
 mod tests;
@@ -16,11 +18,12 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt;
 
-use revoq_credentials::{DeviceName, MosquittoHash, Username};
+use revoq_credentials::{DeviceName, HashError, Username, Verifier};
 use revoq_proto::scram;
 
 use columns::ColumnLayout;
 pub use columns::ColumnRole;
+pub use device::device_of;
 use fields::NumberedLine;
 pub use problems::PasswordListErrors;
 
@@ -72,8 +75,8 @@ pub struct PasswordListEntry {
 pub enum PasswordOrHash {
     /// A plaintext password that is valid under `SASLprep`.
     Password(String),
-    /// A hash from a mosquitto password file.
-    Hash(MosquittoHash),
+    /// A hash from another broker.
+    Hash(Verifier),
 }
 
 impl fmt::Debug for PasswordOrHash {
@@ -163,27 +166,15 @@ fn entry(
         Some(device) if !device.is_empty() => device.parse().map_err(invalid_field("device"))?,
         _ => device_of(&username, device_prefix)?,
     };
-    let secret = match hash::parse(&fields.password)? {
+    let secret = match hash::parse(&fields.password).map_err(|error| error.to_string())? {
         Some(hash) => PasswordOrHash::Hash(hash),
-        None if columns.is_hashed => return Err(hash::UNSUPPORTED_HASH.to_owned()),
+        None if columns.is_hashed => return Err(HashError::Unsupported.to_string()),
         None => {
             scram::prepare(&fields.password).map_err(|rule| format!("the password is not valid: {rule}"))?;
             PasswordOrHash::Password(fields.password.into_owned())
         }
     };
     Ok(PasswordListEntry { line: line.number, username, device, secret })
-}
-
-/// Derives the device name for a row that names no device.
-fn device_of(username: &Username, prefix: Option<&DeviceName>) -> Result<DeviceName, String> {
-    let name = format!("{}{username}", prefix.map_or("", DeviceName::as_str));
-    name.parse().map_err(|error: revoq_credentials::NameError| {
-        format!(
-            "the username does not form a valid device name ({}): name the device in a third column, or give \
-             another --device-prefix",
-            error.rule
-        )
-    })
 }
 
 fn invalid_field(field: &'static str) -> impl FnOnce(revoq_credentials::NameError) -> String {

@@ -25,6 +25,7 @@ fn read_with(text: &str, options: &PasswordListOptions<'_>) -> Result<Vec<String
 #[test]
 fn every_supported_format_parses() {
     let hash = format!("$6$c2FsdA==${}==", "A".repeat(86));
+    let argon2 = format!("$argon2id$v=19$m=47104,t=1,p=1${0}${0}", "A".repeat(86));
     for (text, expected) in [
         ("kiosk-4:secret", &["kiosk-4 secret kiosk-4"][..]),
         ("a:1\n\n# b:2\n \t\nc:3\n", &["a 1 a", "c 3 c"]),
@@ -42,6 +43,9 @@ fn every_supported_format_parses() {
         ("device,username,password\npump,a,1\n,b,2", &["a 1 pump", "b 2 b"]),
         ("username,password\nuser,password\n", &["user password user"]),
         (&format!("a:{hash}\nb:2\n"), &["a (hash) a", "b 2 b"]),
+        (&format!("Jörg M:{argon2}\n"), &["Jörg M (hash) Jörg M"]),
+        (&format!("a/b;{argon2};pump\n"), &["a/b (hash) pump"]),
+        (&format!("a,\"{argon2}\",pump\n"), &["a (hash) pump"]),
         (&format!("a,{hash},pump\n"), &["a (hash) pump"]),
     ] {
         assert_eq!(read(text).expect(text), expected, "{text:?}");
@@ -62,11 +66,11 @@ fn errors_give_the_line_number_but_no_content() {
         ("a,1\nb,\"SEC\"RET", "line 2: a field has text after its closing quote"),
         ("a:1\nb:", "line 2: the password is not valid: it must have 1 to 256"),
         ("a:1\nb:SECRET\u{7}", "line 2: the password is not valid: it contains characters"),
-        ("a:1\nSECRET SECRET:2", "line 2: the username is not valid: 1 to 128"),
+        ("a:1\nSECRET\u{200b}SECRET:2", "line 2: the username is not valid: 1 to 128"),
         ("a,1,pump\nb,2,SECRET/", "line 2: the device is not valid: 1 to 128"),
         ("SECRET:1\nb:2\n\nSECRET:3", "line 4: repeats the username of line 1"),
         ("a:1\nb:$7$SECRET", "line 2: the hash is malformed"),
-        ("a:1\nb:$2b$12$SECRET", "line 2: unsupported password hash"),
+        ("a:1\nb:$5$12$SECRET", "line 2: unsupported password hash"),
         ("user_id,password_hash,salt\na,SECRET,SECRET", "line 2: unsupported password hash"),
         ("username,user,password\n", "line 1: more than one column could be the username"),
         ("device,name,password\n", "line 1: more than one column could be the username"),

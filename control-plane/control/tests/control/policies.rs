@@ -64,7 +64,7 @@ async fn pump(channel: &Channel) -> Result<(v1::Certificate, v1::Password)> {
         iterations: 4_096,
         stored_key: vec![2; 32].into(),
         server_key: vec![3; 32].into(),
-        mosquitto: None,
+        ..Default::default()
     };
     let set = v1::SetPasswordRequest {
         tenant: TENANT.into(),

@@ -83,7 +83,8 @@ fn selector(subject: &str) -> Option<Selector> {
             Selector::Authority { tenant: tenant.parse().ok()?, name: name.parse().ok()? }
         }
         "password" => {
-            let (tenant, username) = first.split_once('/')?;
+            let (tenant, rest) = rest.split_once('/')?;
+            let username = rest.rsplit_once(&format!(" of device {tenant}/")).map_or(rest, |(name, _)| name);
             Selector::Password { tenant: tenant.parse().ok()?, username: username.parse().ok()? }
         }
         "label" => {

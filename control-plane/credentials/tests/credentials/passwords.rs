@@ -220,10 +220,10 @@ fn verifiers_have_ranges_and_are_not_printed() {
     assert_eq!(format!("{:?}", verifier(7)), "Verifier { iterations: 4096, .. }");
     let command = Command::new("alice", START, set("pump", "d1", 7));
     assert!(!format!("{command:?}").contains("7, 7"), "{command:?}");
-    for text in ["", "a b", "a/b", "ä", "a\u{0}"] {
+    for text in ["", " a", "a ", "a\nb", "a\u{202e}b", "a\u{0}", &"x".repeat(129)] {
         text.parse::<Username>().expect_err(text);
     }
-    for text in ["a,b=c", "user@example.org", &"x".repeat(128)] {
+    for text in ["a,b=c", "user@example.org", "a b", "a/b", &"ä".repeat(128)] {
         text.parse::<Username>().expect(text);
     }
 }
@@ -355,5 +355,30 @@ proptest! {
             step(&mut two, &mut of_two, parts)?;
         }
         prop_assert!(one.store.rows().eq(two.store.rows()));
+    }
+}
+
+#[test]
+fn extended_usernames_need_a_feature_and_are_replayed_whole() {
+    let suspend = |username| Operation::Transition {
+        selector: selector(username),
+        transition: Transition::Suspend,
+        comment: String::new(),
+    };
+    let mut plane = TestControlPlane::new();
+    for username in ["pump", "pump 7", "a/b", "ä", "pump of device default/d1"] {
+        for operation in [set(username, "d1", 1), suspend(username)] {
+            assert_eq!(
+                operation.features().any(|needed| needed == Feature::ImportedPasswords),
+                username != "pump"
+            );
+            plane.run(operation).expect("applies");
+        }
+        let mut entries = query::audit(&plane.store, 0, 1_000).expect("reads");
+        let entry = AuditEntry { record: None, ..entries.pop().expect("an entry") };
+        let replayed = replay::action_for(&entry).expect("intact").operation;
+        assert!(
+            matches!(replayed, Some(Operation::Transition { selector: found, .. }) if found == selector(username))
+        );
     }
 }

@@ -37,7 +37,8 @@ texts! {
     CommonNameText: r"^[^\u0000-\u001f\u007f-\u009f]{0,64}$";
     /// The name of an API token or an administrator.
     AdministratorText: "^[A-Za-z0-9][A-Za-z0-9._:@-]{0,63}$";
-    UsernameText: "^[!-.0-~]{1,128}$";
+    /// A username, in any script, without invisible characters or a space at either end.
+    UsernameText: r"^(?!\s)(?!.*\s$)[^\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]{1,128}$";
     /// The value of a label.
     #[expect(dead_code, reason = "only describes the values of `MapEntries`")]
     LabelText: r"^[^/=\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]{0,63}$";

@@ -126,7 +126,7 @@ mod tests {
             iterations: 4_096,
             stored_key: vec![2; 32].into(),
             server_key: vec![3; 32].into(),
-            mosquitto: None,
+            ..Default::default()
         };
         v1::LookUpPasswordResponse { password: Some(password), verifier: Some(verifier), revision: 9 }
     }

@@ -117,7 +117,7 @@ async fn failed_authentications_are_recorded_with_device_and_cause() {
     assert_eq!(refused(&broker, &connect("n,,n=secret,r=x")).await, 0x88);
     assert_eq!(refused(&broker, &connect_by("GS2-KRB5", "x")).await, 0x8c);
     for _ in 0..2 {
-        assert_eq!(log_in(&broker, "no secret", RIGHT).await, 0x87);
+        assert_eq!(log_in(&broker, "no\tsecret", RIGHT).await, 0x87);
         assert_eq!(log_in(&broker, "pump", WRONG).await, 0x87);
     }
     assert_eq!(log_in(&broker, "pump", RIGHT).await, 0);
@@ -152,7 +152,7 @@ async fn password_lookup_fails_without_the_control_plane() {
     assert_eq!(broker.node.metrics.authentications.no_answer.get(), 1);
     // An invalid username is not looked up, but is challenged like any other.
     let mut client = broker.socket().await;
-    client.send(&connect("n,,n=no such,r=x")).await;
+    client.send(&connect("n,,n=no\tsuch,r=x")).await;
     assert_eq!(client.receive().await.expect("a challenge").0, 0xf0);
 }
 
@@ -188,7 +188,7 @@ async fn the_connect_timeout_ends_an_exchange() {
     let clock = FrozenClock::new();
     let broker = broker(Limits { connect_timeout: Duration::from_millis(200), ..Limits::default() });
     let mut client = broker.socket().await;
-    client.send(&connect("n,,n=no such,r=x")).await;
+    client.send(&connect("n,,n=no\tsuch,r=x")).await;
     assert_eq!(client.receive().await.expect("a challenge").0, 0xf0);
     clock.advance(Duration::from_millis(201)).await;
     let (first, body) = client.receive().await.expect("a response");

@@ -124,7 +124,15 @@ impl TestBroker {
             let secret = quic::StatelessResetSecret::new("bench", b"secret");
             let endpoint = quic::endpoint(socket, config, data_streams_max, &secret).expect("an endpoint");
             let server = node.server.clone();
-            tokio::spawn(async move { quic::serve(&server, &endpoint, data_streams_max > 0).await });
+            tokio::spawn(async move {
+                quic::serve(
+                    &server,
+                    &endpoint,
+                    data_streams_max > 0,
+                    crate::transport::ListenerRules::default(),
+                )
+                .await
+            });
             address
         };
         let (quic, multi_stream) = (serve_quic(0), serve_quic(quic_streams_max));

@@ -29,8 +29,12 @@ async fn connection(broker: &TestBroker) -> (MqttConnection, TestClient<TcpStrea
     let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connect failed");
     let (socket, address) = listener.accept().await.expect("accept failed");
     let mut client = TestClient { stream };
-    let peer_info =
-        PeerInfo { identity: HandshakeIdentity::Anonymous, address, transport: ClientTransportKind::Tcp };
+    let peer_info = PeerInfo {
+        identity: HandshakeIdentity::Anonymous,
+        address,
+        transport: ClientTransportKind::Tcp,
+        listener: crate::transport::ListenerRules::default(),
+    };
     let peer_info = Arc::new(peer_info);
     let mut connection =
         MqttConnection::new(broker.node.server.clone(), TransportStream::Plain(socket), peer_info.clone());

@@ -20,7 +20,7 @@ use quinn::{Endpoint, Incoming, TransportConfig, VarInt};
 use crate::connection::MqttServer;
 use crate::error::Error;
 use crate::transport::quic::WINDOW;
-use crate::transport::{IncomingConnection, canonical};
+use crate::transport::{IncomingConnection, ListenerRules, canonical};
 use runtime::QuicRuntime;
 pub(crate) use stateless_reset::StatelessResetSecret;
 
@@ -70,10 +70,15 @@ fn transport(data_streams_max: u32) -> TransportConfig {
 
 /// Serves an endpoint until the node stops, then refuses new connections until the last one has closed.
 /// `multi_stream` allows data streams.
-pub(crate) async fn serve(server: &Arc<MqttServer>, endpoint: &Endpoint, multi_stream: bool) {
+pub(crate) async fn serve(
+    server: &Arc<MqttServer>,
+    endpoint: &Endpoint,
+    multi_stream: bool,
+    rules: ListenerRules,
+) {
     let stop = &server.access.stopping;
     while let Some(Some(incoming)) = stop.run_until_cancelled(endpoint.accept()).await {
-        accept_connection(server, incoming, multi_stream);
+        accept_connection(server, incoming, multi_stream, rules.clone());
     }
     refuse_until(endpoint, endpoint.wait_idle()).await;
 }
@@ -91,7 +96,7 @@ pub(super) async fn refuse_until(endpoint: &Endpoint, end: impl Future<Output = 
     }
 }
 
-fn accept_connection(server: &Arc<MqttServer>, incoming: Incoming, multi_stream: bool) {
+fn accept_connection(server: &Arc<MqttServer>, incoming: Incoming, multi_stream: bool, rules: ListenerRules) {
     // An unvalidated address may be spoofed, so it must not take a slot that others need.
     if !incoming.remote_address_validated()
         && incoming.may_retry()
@@ -106,5 +111,5 @@ fn accept_connection(server: &Arc<MqttServer>, incoming: Incoming, multi_stream:
         incoming.refuse();
         return;
     };
-    server.serve(IncomingConnection::Quic(Box::new(incoming), multi_stream), slot);
+    server.serve(IncomingConnection::Quic(Box::new(incoming), multi_stream, rules), slot);
 }
