@@ -52,8 +52,25 @@ impl MqttClient {
     }
 
     pub(crate) async fn send(&mut self, packet: &Packet) -> Result<()> {
+        self.send_all(std::slice::from_ref(packet)).await
+    }
+
+    /// Whether the next packet has already been received.
+    pub(crate) fn has_packet(&self) -> bool {
+        matches!(peek(&self.buffer, PACKET_MAX), Ok(Peek::Frame(_)))
+    }
+
+    /// Makes room to receive many packets with one read.
+    pub(crate) fn reserve(&mut self) {
+        self.buffer.reserve(PACKET_MAX as usize);
+    }
+
+    /// Sends packets in one write.
+    pub(crate) async fn send_all(&mut self, packets: &[Packet]) -> Result<()> {
         let mut out = BytesMut::new();
-        encode(packet, Version::V5, &mut out)?;
+        for packet in packets {
+            encode(packet, Version::V5, &mut out)?;
+        }
         self.stream.write_all(&out).await?;
         Ok(self.stream.flush().await?)
     }

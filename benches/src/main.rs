@@ -31,6 +31,7 @@ mod traffic;
 mod usage;
 mod watch;
 mod watchers;
+mod webhooks;
 
 use clap::{Parser, Subcommand};
 
@@ -67,6 +68,8 @@ enum BenchCommand {
     Sessions(sessions::SessionsArguments),
     /// Measure the cost of messages to persistent sessions, compared with another release and other servers.
     Persistent(persistent::PersistentArguments),
+    /// Compare the rate of a webhook with that of a persistent MQTT subscriber.
+    Webhooks(webhooks::WebhooksArguments),
     /// Measure how the cost per delivery and per connect grows with the number of broker nodes.
     Scale(scale::ScaleArguments),
     /// Kill a broker node, and measure the time until its clients are served again and suspensions meanwhile.
@@ -114,6 +117,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Mesh(arguments) => Box::pin(mesh::run(&arguments)).await,
         BenchCommand::Sessions(arguments) => Box::pin(sessions::run(&arguments)).await,
         BenchCommand::Persistent(arguments) => Box::pin(persistent::run(&arguments)).await,
+        BenchCommand::Webhooks(arguments) => Box::pin(webhooks::run(&arguments)).await,
         BenchCommand::Scale(arguments) => Box::pin(scale::run(&arguments)).await,
         BenchCommand::Storm(arguments) => Box::pin(storm::run(&arguments)).await,
         BenchCommand::Connections(arguments) => Box::pin(connections::run(&arguments)).await,
