@@ -56,7 +56,7 @@ pub fn binary(name: &str) -> Result<PathBuf> {
 }
 
 /// The path of a file that `tests/run` installs under `target`.
-fn installed(file: &str) -> Result<PathBuf> {
+pub fn installed(file: &str) -> Result<PathBuf> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../target").join(file);
     if !path.is_file() {
         bail!("{} is missing: run tests/run", path.display());

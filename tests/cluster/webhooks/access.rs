@@ -1,0 +1,93 @@
+//! Who may create webhooks, and when they may send.
+
+use anyhow::{Result, ensure};
+use revoq_proto::v1::administrators_client::AdministratorsClient;
+use revoq_proto::v1::webhooks_client::WebhooksClient;
+use revoq_proto::{pem, v1};
+use revoq_tests::ClusterAccess;
+
+use super::{run, start, succeed, wait_for_error, wait_for_status, write};
+
+async fn fails(cluster: &ClusterAccess, line: &str, cause: &str) -> Result<()> {
+    let done = run(cluster, line).await?;
+    ensure!(done.code != 0 && done.err.contains(cause), "{line} should fail with {cause:?}: {done:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settings_and_a_suspension_hold_the_backlog() -> Result<()> {
+    let (lab, receiver, mut publisher) = start().await?;
+    let create = format!("webhook create second --filter # --url {}", receiver.url);
+    lab.set("message_access", "refuse").await?;
+    fails(&lab, &create, "message_access").await?;
+    publisher.publish_acknowledged("data/a", "held").await?;
+    wait_for_status(&lab, |now| now["state"] == "paused" && now["backlog"] == 1).await?;
+
+    lab.set("outbound_allow", "none").await?;
+    lab.set("message_access", "allow").await?;
+    fails(&lab, &create, "outbound_allow").await?;
+    wait_for_error(&lab, "outbound_allow").await?;
+
+    let tenant = || v1::selector::Selector::Tenant("default".to_owned());
+    lab.transition(0, v1::Transition::Suspend, tenant(), false).await?;
+    lab.set("outbound_allow", "127.0.0.1").await?;
+    wait_for_status(&lab, |now| now["state"] == "paused" && now["backlog"] == 1).await?;
+    ensure!(receiver.requests()?.is_empty());
+    lab.transition(0, v1::Transition::Reactivate, tenant(), false).await?;
+    receiver.expect(&["held"]).await?;
+
+    lab.set("sessions", "node").await?;
+    fails(&lab, &create, "sessions replicated").await?;
+    wait_for_status(&lab, |now| now["state"] == "inactive").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn input_roles_and_tenants_are_checked() -> Result<()> {
+    let (lab, receiver, mut publisher) = start().await?;
+    let url = &receiver.url;
+    write(&lab, "short.secret", "whsec_c2hvcnQ=")?;
+    for (arguments, cause) in [
+        (format!("hook --filter # --url {url}"), "exists"),
+        (format!("new --filter a/#/b --url {url}"), "filter"),
+        (format!("new --filter $share/g/a --url {url}"), "remove the prefix"),
+        (format!("new --filter $SYS/# --url {url}"), "not queued"),
+        (format!("new --filter # --url {}", url.replace("http", "mqtt")), "use http or https"),
+        (format!("new --filter # --url {url} --secret-file short.secret"), "24 to 64"),
+    ] {
+        fails(&lab, &format!("webhook create {arguments}"), cause).await?;
+    }
+    let secret = std::fs::read_to_string(lab.directory().join("webhook.secret"))?;
+    let audit = succeed(&lab, "audit list --all --tenant default --output json").await?.out;
+    ensure!(
+        audit.contains("webhook default/hook") && !audit.contains("hidden-path") && !audit.contains("whsec")
+    );
+
+    let role = v1::Role::Operator.into();
+    let request = v1::IssueAdministratorRequest { name: "olga".into(), role, ..Default::default() };
+    let issued = AdministratorsClient::new(lab.channel(0)?).issue(request).await?.into_inner();
+    let key = pem::encode(pem::PRIVATE_KEY, &issued.private_key);
+    let mut operator =
+        WebhooksClient::new(lab.channel_as(0, &pem::encode_certificates(&issued.certificates), &key)?);
+    let (tenant, name) = ("default".to_owned(), "hook".to_owned());
+    let shown = operator.show(v1::WebhookName { tenant: tenant.clone(), name: name.clone() }).await?;
+    ensure!(shown.get_ref().url == *url, "{shown:?}");
+    let refused = operator.create(v1::CreateWebhookRequest { tenant, name, ..Default::default() }).await;
+    ensure!(refused.is_err_and(|status| status.code() == tonic::Code::PermissionDenied));
+
+    let saved = format!("\u{feff}{}\r\n", secret.trim());
+    write(&lab, "utf16.secret", saved.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())?;
+    succeed(&lab, "tenant create acme").await?;
+    let create =
+        format!("webhook create hook --tenant acme --filter data/# --url {url} --secret-file utf16.secret");
+    succeed(&lab, &create).await?;
+    publisher.publish_acknowledged("data/a", "of-default").await?;
+    receiver.expect(&["of-default"]).await?;
+    let (tenant, topic, payload) = ("acme".into(), "data/a".into(), "of-acme".into());
+    let message = v1::PublishRequest { tenant, topic, payload, qos: 1, ..Default::default() };
+    v1::topics_client::TopicsClient::new(lab.channel(0)?).publish(message).await?;
+    receiver.expect(&["of-default", "of-acme"]).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}

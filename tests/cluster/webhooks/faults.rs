@@ -1,0 +1,131 @@
+//! Webhooks in a cluster of real processes that are killed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use parking_lot::Mutex;
+use revoq_mqtt::Packet;
+use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, TestClusterHost, mqtt, until};
+use tokio::time::sleep;
+
+use super::{Receiver, TIMEOUT, allow, create, payload, succeed, wait_for_status};
+use crate::lifecycle::crls::restore::lose_and_restore;
+
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Creates the webhook, and returns the address at which to start its receiver.
+async fn create_without_receiver(fleet: &ProcessFleet) -> Result<String> {
+    let address = fleet.hosts().listener(TestClusterHost::Test, 8080).await?;
+    allow(fleet, &address.reached.ip().to_string()).await?;
+    create(fleet, "data/#", &format!("http://{}", address.reached)).await?;
+    Ok(address.listen.to_string())
+}
+
+/// Publishes numbers without end, through the next broker node after each failure.
+async fn publish(fleet: &ProcessFleet, device: &DeviceWithCertificate, acknowledged: &Mutex<Vec<String>>) {
+    let mut number = 0;
+    for node in (0..fleet.brokers()).cycle() {
+        sleep(PUBLISH_INTERVAL).await;
+        let Ok(mut client) = fleet.connect(node, device, "sensor").await else { continue };
+        loop {
+            number += 1;
+            let payload = format!("<{number}>");
+            _ = client.publish("data/a", &payload).await;
+            match client.receive().await {
+                Ok(Packet::PubAck(ack)) if (ack.reason as u8) < 0x80 => acknowledged.lock().push(payload),
+                _ => break,
+            }
+            sleep(PUBLISH_INTERVAL).await;
+        }
+    }
+}
+
+async fn kill_leader(fleet: &ProcessFleet) -> Result<usize> {
+    let leader = until("a leader", TIMEOUT, || async { Ok(fleet.messages_leader().await) }).await?;
+    fleet.replica_process(leader).kill().await?;
+    Ok(leader)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_acknowledged_is_lost_while_the_receiver_is_down_and_nodes_are_killed() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 2, ..FleetConfig::default() }).await?;
+    let (device, acknowledged) = (fleet.issue("sensor").await?, Mutex::new(Vec::new()));
+    let address = create_without_receiver(&fleet).await?;
+    let more = async || {
+        let goal = acknowledged.lock().len() + 30;
+        until("acknowledgements", TIMEOUT, || async { Ok((acknowledged.lock().len() > goal).then_some(())) })
+            .await
+    };
+    let faults = async {
+        for node in 0..2 {
+            more().await?;
+            fleet.broker_process(node).kill().await?;
+            fleet.start_broker(node).await?;
+        }
+        fleet.wait_ready().await?;
+        let killed = kill_leader(&fleet).await?;
+        more().await?;
+        fleet.start_replica(killed).await?;
+        fleet.wait_ready().await?;
+        wait_for_status(&fleet, |now| now["state"] == "failing" && now["backlog"].as_u64() > Some(90))
+            .await?;
+        let receiver = Receiver::start(&fleet, &[&address]).await?;
+        succeed(&fleet, "webhook update hook --batch-size 5").await?;
+        receiver.messages_until("<").await?;
+        kill_leader(&fleet).await?;
+        more().await?;
+        anyhow::Ok(receiver)
+    };
+    let receiver = tokio::select! {
+        receiver = faults => receiver?,
+        () = publish(&fleet, &device, &acknowledged) => unreachable!("it never ends"),
+    };
+    let acknowledged = acknowledged.into_inner();
+    let messages = receiver.messages_until(&acknowledged[acknowledged.len() - 1]).await?;
+    let (mut ids, mut first_deliveries) = (BTreeMap::new(), Vec::new());
+    for message in &messages {
+        match ids.insert(payload(message), message["id"].to_string()) {
+            None => first_deliveries.push(payload(message).to_owned()),
+            Some(id) => ensure!(id == ids[payload(message)], "a repeated message has another ID: {message}"),
+        }
+    }
+    ensure!(ids.values().collect::<BTreeSet<_>>().len() == ids.len(), "two messages share an ID");
+    first_deliveries.retain(|payload| acknowledged.contains(payload));
+    ensure!(first_deliveries == acknowledged, "received {first_deliveries:?} of {acknowledged:?}");
+    wait_for_status(&fleet, |now| now["backlog"] == 0 && now["dropped"] == 0 && now["skipped"] == 0)
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_webhook_subscribes_again_after_a_restore_without_messages() -> Result<()> {
+    let config = FleetConfig { replicas: 1, brokers: 1, has_static_peers: true, ..FleetConfig::default() };
+    let fleet = ProcessFleet::start(config).await?;
+    let device = fleet.issue("sensor").await?;
+    let receiver = Receiver::start(&fleet, &[&create_without_receiver(&fleet).await?]).await?;
+    succeed(&fleet, "cluster backup old.backup").await?;
+    lose_and_restore(&fleet).await?;
+    wait_for_status(&fleet, |now| now["state"] == "active").await?;
+    let connect = || async { Ok(fleet.try_connect(0, &device, "sensor").await?.ok()) };
+    until("a connection", TIMEOUT, connect).await?.publish_acknowledged("data/a", "restored").await?;
+    receiver.expect(&["restored"]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn qos_0_is_dropped_and_counted_while_the_log_is_stalled() -> Result<()> {
+    let settings = vec![("stale_grace", "10m")];
+    let fleet =
+        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, settings, ..Default::default() }).await?;
+    let mut publisher = fleet.connect(0, &fleet.issue("sensor").await?, "sensor").await?;
+    let receiver = Receiver::start(&fleet, &[&create_without_receiver(&fleet).await?]).await?;
+    fleet.replica_process(0).pause().await?;
+    publisher.send_all(&vec![mqtt::message("data/a", &"x".repeat(100_000), None)?; 120]).await?;
+    publisher.ping().await?;
+    let dropped = fleet.metric(0, "revoq_broker_limit_refusals_total", "webhook_qos_0").await?;
+    fleet.replica_process(0).resume().await?;
+    publisher.publish_acknowledged("data/a", "end").await?;
+    let received = receiver.messages_until("end").await?.len() - 1;
+    ensure!(dropped > 0.0 && received as f64 + dropped == 120.0, "{received} received, {dropped} dropped");
+    Ok(())
+}
