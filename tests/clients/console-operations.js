@@ -4,7 +4,7 @@
 
 const assert = require("node:assert/strict");
 const { execFileSync } = require("node:child_process");
-const { readFileSync } = require("node:fs");
+const { readFileSync, writeFileSync } = require("node:fs");
 const { join } = require("node:path");
 const { setTimeout: sleep } = require("node:timers/promises");
 const mqtt = require("mqtt");
@@ -83,7 +83,7 @@ async function inspect(name) {
 async function crawl(name) {
   const kindOf = ({ pathname, searchParams }) =>
     pathname.replace(/^(\/\w+)\/(\d+|.+\/.+)$/, "$1/one") + ["kind", "removal"].map((key) => searchParams.get(key) ?? "").join("");
-  const [pages, forms] = [new Map([["/", "/"]]), new Set()];
+  const [pages, forms] = [new Map([["/", "/"], ["/find", "/find?q=meter"]]), new Set()];
   for (const [kind, address] of pages) {
     assert.equal((await open(address)).status(), 200, `${name}: ${address}`);
     assert.deepEqual(await page.locator(".problem:not(#anonymous)").allInnerTexts(), [], `${name}: ${address}`);
@@ -111,7 +111,7 @@ const scenarios = {
     for (const n of [1, 2, 3]) await publisher.publishAsync(`orders/${n}`, "go", { qos: 1 });
     await follow("Clients");
     await reloadUntil(async () => {
-      if (/^[1-9]/.test(await cell("stalled", "Dropped"))) return true;
+      if (/^[1-9]/.test(await cell("stalled", "Dropped"))) return !(await text()).includes("unknown");
       for (let n = 0; n < 50; n++) await publisher.publishAsync("flood", Buffer.alloc(200_000), { qos: 1 });
     });
     assert.match(await text("tbody"), /^stalled.*slow.*publisher/s);
@@ -142,6 +142,23 @@ const scenarios = {
     revoqctl("tenant create acme");
     await signInAs("olga", "--role operator --tenant acme");
     await until(async () => (await page.getByRole("img", { name: /at most 0 / }).count()) === 3);
+  },
+
+  async limits() {
+    revoqctl("setting set sessions node --wait");
+    const pump = issue("pump");
+    for (let n = 200; n >= 100; n--) await connect(`c${n}`, { ...pump, clean: false });
+    await clients.at(-1).subscribeAsync(["x".repeat(4_096), "y"]);
+    await follow("Clients");
+    assert.match(await text(), /101 clients connected. Showing 100.*c100.*c199.*cannot list their queues/s);
+    await follow("c100");
+    assert.match(await text(), /persistent.*Showing 1 of 2 subscriptions/s);
+    await inspect("client-long-filter");
+    writeFileSync("policy.txt", "allow connect");
+    for (let n = 10; n <= 30; n++) revoqctl(`policy apply p${n} policy.txt`);
+    await follow("Policies");
+    await follow("More");
+    assert.deepEqual(await page.locator("h2").allInnerTexts(), ["p30", "Test a request"]);
   },
 
   async retained() {

@@ -60,6 +60,11 @@ async fn hidden_tabs_release_their_streams_and_resume_with_exact_values() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_lists_are_truncated_and_say_so() -> Result<()> {
+    run("limits", 1, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_page_works_without_devices() -> Result<()> {
     run("pages", 1, 1).await
 }

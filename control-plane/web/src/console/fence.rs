@@ -13,6 +13,9 @@ use super::response::{ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
 use super::{Problem, audit, badge, live, parts};
 
+/// More changes than this are listed below the fence, so that it stays in view.
+const HEADLINES_MAX: usize = 3;
+
 pub(super) async fn page(
     browser: ConsoleSession,
     ConsolePathExtractor(revision): ConsolePathExtractor<u64>,
@@ -32,8 +35,9 @@ pub(super) async fn with_warnings(
     let follow = is_in_progress.then(|| format!("/live/fences/{revision}"));
     let content = html! {
         (parts::warnings(warnings))
-        @for change in &changes { (render_change(change)) }
+        @if changes.len() <= HEADLINES_MAX { @for change in &changes { (render_change(change)) } }
         div data-live=[follow] { (now) }
+        @if changes.len() > HEADLINES_MAX { h2 { "First changes of this revision" } (audit::entries(changes.into_iter())) }
     };
     browser.page(MenuItem::Audit, &format!("Revision {revision}"), content)
 }
@@ -79,7 +83,7 @@ fn sentence(fence: &Fence, is_in_progress: bool) -> String {
     let cut = fence.nodes.iter().map(|node| node.sessions_cut).sum::<u64>();
     match (nodes, unsettled) {
         (0, _) => "Effective: the cluster has no broker nodes.".to_owned(),
-        (_, 0) => format!("Effective everywhere: {} cut.", plural(cut, "session")),
+        (_, 0) => format!("Effective everywhere: {} cut.", parts::counted(cut, "session")),
         _ if is_in_progress => format!("Waiting for {unsettled} of {}.", plural(nodes, "broker node")),
         _ => format!(
             "Not confirmed by {}, which may keep serving sessions while unreachable.",
@@ -93,7 +97,7 @@ fn row(node: &FenceNodeProgress) -> [Markup; 5] {
     [
         parts::cell(&node.name),
         html! { (badge::state(&node.state)) (node.reason()) },
-        html! { @if let Some(node) = confirmed { (node.sessions_cut) } },
+        html! { @if let Some(node) = confirmed { (parts::grouped(node.sessions_cut)) } },
         html! { @if let Some(node) = confirmed { (milliseconds(node.confirmed_micros)) } },
         parts::time(node.until),
     ]

@@ -102,9 +102,12 @@ async fn cluster(browser: &ConsoleSession) -> Result<Markup, Problem> {
             (figure("/devices", status.devices, "device"))
             li { a href="/nodes" { strong { (serving) " of " (brokers.count()) } " broker nodes serving" } }
             (figure("/credentials", status.denied, "denied credential"))
+            @if let Some(devices) = status.expiry.iter().find(|of| of.kind == "device") {
+                (figure("/expiring", devices.expiring, "expiring certificate"))
+            }
         }
         @if status.devices == 0 && browser.may(AdminAction::CreateDevice) {
-            p .empty { "No devices yet. " a href="/devices" { "Add your first device" } " to get started." }
+            p .empty { "No devices yet. " a href="/new-device" { "Add your first device" } " to get started." }
         }
         @if !running.is_empty() { (fences(&running)) }
     })

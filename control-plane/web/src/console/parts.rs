@@ -24,7 +24,7 @@ pub(super) fn warnings(warnings: &[String]) -> Markup {
     html! { @for warning in warnings { p .warning { "Warning: " (prose(warning)) "." } } }
 }
 
-/// Renders text with long identifiers abbreviated. A tooltip shows each in full.
+/// Renders text with readable times, and with long identifiers abbreviated. A tooltip shows each in full.
 pub(super) fn short(text: &str) -> Markup {
     html! {
         @for (place, word) in text.split(' ').enumerate() {
@@ -33,9 +33,16 @@ pub(super) fn short(text: &str) -> Markup {
             @if digits.len() >= IDENTIFIER_DIGITS_MIN && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                 span title=(word) { (digits[..ABBREVIATED_DIGITS]) "…" }
                 @if let Some(end) = word.strip_suffix([',', ';', '.']) { (word[end.len()..]) }
-            } @else { (word) }
+            } @else if let Some(text) = readable_time(word) { time datetime=(word) { (text) } }
+            @else { (word) }
         }
     }
+}
+
+/// Reformats a time of the form `2027-01-31T12:00:00.000Z`.
+fn readable_time(word: &str) -> Option<String> {
+    let shape = word.chars().map(|c| if c.is_ascii_digit() { '0' } else { c });
+    shape.eq("0000-00-00T00:00:00.000Z".chars()).then(|| format!("{} {} UTC", &word[..10], &word[11..19]))
 }
 
 /// Renders a time to the second, or nothing if it is absent.

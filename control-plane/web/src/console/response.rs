@@ -61,7 +61,7 @@ impl From<ApiError> for Problem {
         Problem {
             status: http_code(error.code()),
             text: sentence(error.message()),
-            remedy: error.details.remedy,
+            remedy: error.details.remedy.clone().filter(|remedy| !error.message().contains(remedy.as_str())),
         }
     }
 }
