@@ -41,7 +41,7 @@ fn webhooks_are_limited_and_end_with_their_tenant() {
 #[test]
 fn a_restore_repeats_the_deletion_of_a_webhook_and_reports_a_new_one() {
     let mut lost = TestControlPlane::new();
-    while lost.run(Operation::Repair {}).expect("migrates").changed > 0 {}
+    lost.run_unchecked(Operation::Repair {}).expect("enables audit records");
     lost.run(operation("default", "old", create(1, 1))).expect("creates");
     let mut restored = restore(&copy(&lost));
     lost.run(operation("default", "old", WebhookStep::Delete)).expect("deletes");

@@ -10,7 +10,7 @@ mod tests;
 use std::time::Duration;
 
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
-use revoq_credentials::{TenantName, plan, query};
+use revoq_credentials::{State, TenantName, query};
 use revoq_rows::Reader;
 
 use crate::error::Error;
@@ -23,10 +23,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A longer response body closes the connection.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-/// Returns a client that also trusts the tenant's CAs. This reads every CA certificate of the tenant.
+/// Returns a client that also trusts the tenant's active external authorities.
 pub fn http_client(credentials: &dyn Reader, tenant: &TenantName) -> Result<HttpClient, Error> {
     let allowed =
         query::control_setting(credentials, &OUTBOUND_ALLOW)?.parse().map_err(Error::Precondition)?;
-    let roots = plan::known_issuers(credentials, tenant)?;
+    let mut authorities = query::list_authorities(credentials, tenant)?;
+    authorities.retain(|authority| authority.sealed_key.is_none() && authority.status.state == State::Active);
+    let roots = authorities.into_iter().map(|authority| authority.der).collect();
     Ok(HttpClient { allowed, roots, body_bytes_max: RESPONSE_BYTES_MAX, timeout: REQUEST_TIMEOUT })
 }

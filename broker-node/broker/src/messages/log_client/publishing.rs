@@ -95,7 +95,7 @@ impl LogClient {
             };
             log_result = self.command(&LogCommand::Publish(publish)).await.ok()?;
         } else {
-            self.offer_to_webhooks(tenant.as_str(), &message);
+            log_result.outcome = Outcome::Published(self.offer_to_webhooks(tenant.as_str(), &message));
         }
 
         let is_accepted = matches!(log_result.outcome, Outcome::Published(_));

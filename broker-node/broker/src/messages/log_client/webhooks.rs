@@ -57,18 +57,19 @@ impl WebhookFilters {
 
 impl LogClient {
     /// Submits a QoS 0 message that a webhook wants. Nobody waits for it, and it is dropped rather than take
-    /// the room of other commands.
+    /// the room of other commands. Returns whether it is wanted.
     #[inline]
-    pub(super) fn offer_to_webhooks(&self, tenant: &str, message: &Message) {
+    pub(super) fn offer_to_webhooks(&self, tenant: &str, message: &Message) -> bool {
         if message.qos() != QoS::AtMostOnce || !self.webhooks.wants(tenant, message.topic()) {
-            return;
+            return false;
         }
         if !self.state.lock().has_spare_room() {
             self.metrics.limits.webhook_qos_0.inc();
-            return;
+            return true;
         }
         let (message, groups) = (&self.epoch.encode(message), Vec::new());
         let publish = PublishCommand { tenant, session: None, packet_id: 0, message, groups, claimant: None };
         self.submit_no_wait(&LogCommand::Publish(publish));
+        true
     }
 }
