@@ -12,7 +12,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 
 use super::Installation;
-use super::policies::{ANONYMOUS, AttachedPolicy, BLOCK, PATTERNS};
+use super::policies::{ANONYMOUS, AttachedPolicy, BLOCK, PATTERNS, attachment_of};
 use super::users::{ACL_LABEL, PASSWORD_LABEL, USER_LABEL};
 
 /// Labels by key.
@@ -52,9 +52,17 @@ impl ClusterState {
         Some(&label.value)
     }
 
+    /// Whether the text of this policy must be known. That of a `user` block may be left empty, because the
+    /// name is derived from it.
+    pub(crate) fn needs_text(policy: &str) -> bool {
+        !policy.starts_with(BLOCK) && attachment_of(policy).is_some()
+    }
+
     fn has(&self, wanted: &AttachedPolicy) -> bool {
         let found = self.policies.get(wanted.policy.name.as_str());
-        found.is_some_and(|(text, clients)| !clients.is_empty() && *text == wanted.policy.to_string())
+        found.is_some_and(|(text, clients)| {
+            !clients.is_empty() && (text.is_empty() || *text == wanted.policy.to_string())
+        })
     }
 
     /// The names of the policies with this prefix, the last one first.
@@ -141,7 +149,8 @@ pub(crate) fn plan(source: &Installation, cluster: &ClusterState) -> Vec<Vec<Ste
     batches.push(vec![Step::Fence]);
     batches.extend(devices(source, cluster));
     let unused = cluster.policies_named(BLOCK).filter(|name| !blocks.contains(name.as_str()));
-    batches.push(unused.map(|name| delete(name)).collect());
+    // Each deletion scans all attachments, so concurrent ones would delay other commands.
+    batches.extend(one_by_one(unused.map(|name| delete(name))));
     batches.extend(one_by_one(policies.shared.iter().filter(|_| replaces_shared).map(apply)));
     batches.push(first_use_rules(source, cluster));
     batches.extend(one_by_one(settings(source, cluster)));
