@@ -4,6 +4,7 @@
 
 mod cases;
 mod commands;
+mod device_pages;
 mod fixture;
 mod pages;
 mod routes;

@@ -1,5 +1,6 @@
 //! Topic patterns that contain a client's token, such as `kp1/+/+/{token}/#`.
 
+use std::fmt;
 use std::str::FromStr;
 
 const TOKEN: &str = "{token}";
@@ -42,6 +43,12 @@ pub(crate) struct TopicTokenRestriction {
 impl TopicTokenRestriction {
     pub(crate) fn allows(&self, topic: &str) -> bool {
         self.pattern.token(topic).is_none_or(|token| Some(token) == self.token.as_deref())
+    }
+}
+
+impl fmt::Display for TopicToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.levels.join("/"))
     }
 }
 

@@ -67,12 +67,16 @@ impl ListenerSockets {
 
     /// Returns the bound addresses, with the ephemeral port in place of port 0.
     pub(crate) fn addresses(&self) -> Vec<(ListenerKind, SocketAddr)> {
+        self.bound().map(|(listener, address)| (listener.kind, address)).collect()
+    }
+
+    /// Returns each MQTT listener with the address that it is bound to.
+    pub(crate) fn bound(&self) -> impl Iterator<Item = (&Listener, SocketAddr)> {
         let address = |socket: &BoundSocket| match socket {
             BoundSocket::Tcp(socket) => socket.local_addr().ok()?.as_socket(),
             BoundSocket::Udp(socket) => socket.local_addr().ok(),
         };
-        let each = self.mqtt.iter();
-        each.filter_map(|(listener, socket)| Some((listener.kind, address(socket)?))).collect()
+        self.mqtt.iter().filter_map(move |(listener, socket)| Some((listener, address(socket)?)))
     }
 
     pub(crate) fn needs_certificate(&self) -> bool {

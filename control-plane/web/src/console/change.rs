@@ -5,8 +5,9 @@ use std::fmt;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
-use revoq_api::view::{Reported, TransitionResult, plural};
-use revoq_credentials::State;
+use revoq_api::view::{Reported, TransitionResult};
+use revoq_api::{AdminAction, has_role};
+use revoq_credentials::{Role, State};
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
 use serde::{Deserialize, Serialize};
@@ -74,14 +75,28 @@ impl TransitionTargetKind {
         link::with("/change", &[("transition", &verb), ("kind", &kind), ("tenant", tenant), ("name", name)])
     }
 
-    /// Renders the link that suspends or reactivates a target, if its state allows either.
-    pub(super) fn suspension_link(self, state: &Reported<State>, tenant: &str, name: &str) -> Markup {
+    /// Whether the viewer's role can change the state of such a target.
+    pub(super) fn is_changeable_by(self, browser: &ConsoleSession) -> bool {
+        match self {
+            Self::Authority | Self::Tenant => has_role(&browser.caller(), Role::Administrator),
+            _ => browser.may(AdminAction::Transition),
+        }
+    }
+
+    /// Renders the link that suspends or reactivates a target, if its state and the viewer's role allow it.
+    pub(super) fn suspension_link(
+        self,
+        browser: &ConsoleSession,
+        state: &Reported<State>,
+        tenant: &str,
+        name: &str,
+    ) -> Markup {
         let transition = match state {
             Reported::Known(State::Active | State::Inactive) => CredentialTransitionKind::Suspend,
             Reported::Known(State::Suspended) => CredentialTransitionKind::Reactivate,
             _ => return html! {},
         };
-        html! { a href=(self.preview_url(transition, tenant, name)) { (transition.verb()) } }
+        html! { @if self.is_changeable_by(browser) { a href=(self.preview_url(transition, tenant, name)) { (transition.verb()) } } }
     }
 }
 
@@ -200,8 +215,8 @@ fn effect(change: &ChangeQuery, preview: v1::TransitionResponse) -> Markup {
     };
     html! {
         p #effect .lead {
-            (plural(done.credentials, "credential")) " " (verb)
-            @if change.transition != CredentialTransitionKind::Reactivate { " and " (plural(total, "session")) " will be cut" }
+            (parts::counted(done.credentials, "credential")) " " (verb)
+            @if change.transition != CredentialTransitionKind::Reactivate { " and " (parts::counted(total, "session")) " will be cut" }
             "."
         }
         @if done.credentials == 0 && done.unchanged > 0 {
@@ -210,8 +225,8 @@ fn effect(change: &ChangeQuery, preview: v1::TransitionResponse) -> Markup {
         (parts::warnings(&done.warnings))
         @if total > 0 { (parts::table("Sessions that will be cut", ["Broker node", "Sessions"], rows)) }
         @if let Some(away @ 1..) = done.sessions_away {
-            p { (plural(away, "persistent session")) " of offline clients will be discarded, with "
-                (plural(done.messages_waiting.unwrap_or(0), "queued message")) "." }
+            p { (parts::counted(away, "persistent session")) " of offline clients will be discarded, with "
+                (parts::counted(done.messages_waiting.unwrap_or(0), "queued message")) "." }
         }
     }
 }

@@ -1,14 +1,16 @@
-//! Authorities, certificates and the client certificate requirement.
+//! Certificates and the client certificate requirement.
 
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use maud::{Markup, html};
-use revoq_api::ApiError;
-use revoq_api::view::{Authority, Certificate};
-use revoq_credentials::State;
+use revoq_api::view::{Certificate, Timestamp};
+use revoq_api::{AdminAction, ApiError};
+use revoq_credentials::expiry::Validity;
+use revoq_credentials::{Millis, State};
 use revoq_proto::{pem, v1};
 use serde::Deserialize;
 
+use super::badge::Tone;
 use super::change::TransitionTargetKind;
 use super::layout::MenuItem;
 use super::response::{ConsolePathExtractor, ConsoleQueryExtractor, HtmlResult};
@@ -31,9 +33,7 @@ pub(super) async fn page(
 ) -> HtmlResult {
     let filter = state_filter(&wanted.state)?;
     let tenants = browser.tenants(&wanted.tenant).await?;
-    let message = v1::ListAuthoritiesRequest { tenant: tenants.current.clone() };
-    let authorities = browser.api().list_authorities(browser.caller(), message).await?.authorities;
-    let authorities: Vec<_> = authorities.into_iter().map(Authority::from).collect();
+    let in_tenant = |path| link::with(path, &[("tenant", &tenants.current)]);
     let required = browser.settings().await?.into_iter().find(|one| one.key == "client_certificate");
     let content = html! {
         section {
@@ -41,10 +41,10 @@ pub(super) async fn page(
             p { "Devices use this root certificate to verify your broker nodes:" }
             p .actions {
                 a .button href="/root/-/-/ca.pem" download="ca.pem" { "Download root certificate" }
-                a .button href=(link::with("/issue", &[("tenant", &tenants.current)])) { "Issue a certificate" }
+                @if browser.may(AdminAction::IssueCertificate) { a .button href=(in_tenant("/issue")) { "Issue a certificate" } }
             }
         }
-        @if let Some(setting) = &required { (render_certificate_requirement(setting)) }
+        @if let Some(setting) = &required { (render_certificate_requirement(&browser, setting)) }
         section {
             h2 { "Certificates" }
             form .filter {
@@ -57,12 +57,9 @@ pub(super) async fn page(
                     }
                 }
                 button { "Show" }
+                a .button href=(in_tenant("/expiring")) { "Expiring certificates" }
             }
             (certificates(&browser, &tenants.current, &wanted).await?)
-        }
-        section {
-            h2 { "Authorities" }
-            (render_authorities(&authorities))
         }
     };
     browser.page(MenuItem::Credentials, "Credentials", content)
@@ -93,63 +90,65 @@ async fn certificates(
         ..Default::default()
     };
     let found = browser.api().list_certificates(browser.caller(), message).await?;
+    let more =
+        parts::more("/credentials", &[("tenant", tenant), ("state", &wanted.state)], &found.next_page_token);
+    Ok(html! { (render_certificates(browser, found, "No certificates found.")) (more) })
+}
+
+/// Renders a page of certificates, or the text `absence`.
+pub(super) fn render_certificates(
+    browser: &ConsoleSession,
+    found: v1::ListCertificatesResponse,
+    absence: &str,
+) -> Markup {
     let all: Vec<_> = found.certificates.into_iter().map(Certificate::from).collect();
     let rows = all.iter().map(|one| {
-        let change = TransitionTargetKind::Certificate.suspension_link(&one.state, &one.tenant, &one.id);
+        let change =
+            TransitionTargetKind::Certificate.suspension_link(browser, &one.state, &one.tenant, &one.id);
         let state = html! {
             (badge::state(&one.state)) @if let Some(above) = &one.denied_by { " denied by " (above) }
         };
         let device = parts::device(&one.tenant, &one.device);
-        [device, parts::short(&one.id), state, parts::time(one.last_used), parts::time(one.not_after), change]
+        let authority = parts::cell(one.authority.as_deref().unwrap_or("none"));
+        let used = html! { @if one.last_used.0.is_some() { (parts::time(one.last_used)) } @else { "never" } };
+        let end = valid_until(one.not_before, one.not_after, browser.api().now());
+        [device, parts::short(&one.id), authority, state, used, end, change]
     });
-    let heads = ["Device", "Certificate", "State", "Last used", "Valid until", "Change"];
-    let values = [("tenant", tenant), ("state", wanted.state.as_str())];
-    Ok(html! {
+    let heads = ["Device", "Certificate", "Authority", "State", "Last used", "Valid until", "Change"];
+    html! {
         @if all.is_empty() && !found.next_page_token.is_empty() {
             (parts::empty("No matching certificates so far. Select More to continue the search.", ""))
         }
-        @else if all.is_empty() { (parts::empty("No certificates found. To issue one:", "revoqctl certificate issue DEVICE")) }
+        @else if all.is_empty() { (parts::empty(absence, "")) }
         @else { (parts::table("Certificates", heads, rows)) }
-        (parts::more("/credentials", &values, &found.next_page_token))
-    })
+    }
+}
+
+/// Renders the end of a validity period, with a badge if it is near or past.
+pub(super) fn valid_until(start: Timestamp, end: Timestamp, now: Millis) -> Markup {
+    let validity = Validity { not_before: start.0.unwrap_or_default(), not_after: end.0.unwrap_or_default() };
+    html! {
+        (parts::time(end))
+        @if validity.not_after < now { " " (badge::word(Tone::Bad, "expired")) }
+        @else if validity.is_overdue(now) { " " (badge::word(Tone::Open, "expires soon")) }
+    }
 }
 
 /// Renders links instead of a form, so that a value's effect is previewed before it is set.
-fn render_certificate_requirement(setting: &v1::Setting) -> Markup {
+fn render_certificate_requirement(browser: &ConsoleSession, setting: &v1::Setting) -> Markup {
+    let may_change = browser.may_set(&setting.key);
     html! {
         section {
             h2 { "Client certificates" }
             p { "Current setting: " strong { (setting.value) } "." }
             p .actions {
                 @for (value, text) in [("required", "Required"), ("optional", "Optional"), ("off", "Off")] {
-                    @if value != setting.value {
+                    @if may_change && value != setting.value {
                         a .button href=(link::with("/settings/client_certificate", &[("value", value)])) { (text) }
                     }
                 }
             }
         }
-    }
-}
-
-fn render_authorities(authorities: &[Authority]) -> Markup {
-    let rows = authorities.iter().map(|one| {
-        let file = format!("/root/{}/{}/ca.pem", link::escaped(&one.tenant), link::escaped(&one.name));
-        [
-            parts::cell(&one.name),
-            badge::state(&one.state),
-            html! { (one.kind) @if let Some(rule) = &one.registration { ", registration " (rule) } },
-            parts::time(one.not_after),
-            html! { a href=(file) download="ca.pem" { "Certificate" } },
-            TransitionTargetKind::Authority.suspension_link(&one.state, &one.tenant, &one.name),
-        ]
-    });
-    let heads = ["Name", "State", "Kind", "Valid until", "Root certificate", "Change"];
-    match authorities.is_empty() {
-        true => parts::empty(
-            "No authorities yet. Issuing the first certificate creates one, or run:",
-            "revoqctl authority create NAME",
-        ),
-        false => parts::table("Authorities", heads, rows),
     }
 }
 

@@ -7,8 +7,8 @@ use maud::{Markup, html};
 use revoq_api::view::{
     CredentialExplanation, Device, DeviceDetails, Refusal, Reported, SessionList, Timestamp,
 };
-use revoq_api::{ApiError, has_role};
-use revoq_credentials::{Role, State};
+use revoq_api::{AdminAction, ApiError};
+use revoq_credentials::State;
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
 
@@ -19,7 +19,7 @@ use super::connection_status::explain_status;
 use super::layout::MenuItem;
 use super::response::{ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, badge, link, live, parts};
+use super::{Problem, badge, device_form, labels, link, live, parts};
 
 const SESSIONS_SHOWN: u32 = 20;
 /// The number of refusals fetched per broker node, across all devices of the tenant.
@@ -77,40 +77,52 @@ async fn device(
     let (is_connected, sentence) = sessions.as_ref().map_or_else(asked, why);
     Ok(html! {
         p .why .on[is_connected] role="status" { (sentence) }
-        @if has_role(&browser.caller(), Role::Operator) { (actions(&device.device)) }
+        (actions(browser, &device.device))
         (about(&device.device))
-        (credentials(&device))
+        (credentials(browser, &device))
         (checks(browser, &device).await?)
         @if let Some(sessions) = &sessions { (connected(sessions)) }
         @if !refused.is_empty() { (refusals(&refused)) }
     })
 }
 
-fn actions(device: &Device) -> Markup {
-    let change =
-        |transition| TransitionTargetKind::Device.preview_url(transition, &device.tenant, &device.name);
+fn actions(browser: &ConsoleSession, device: &Device) -> Markup {
+    let Device { tenant, name, state, .. } = device;
+    let change = |transition| TransitionTargetKind::Device.preview_url(transition, tenant, name);
+    let may_change = TransitionTargetKind::Device.is_changeable_by(browser);
     html! {
         p .actions {
-            @if device.state == State::Active {
+            @if browser.may(AdminAction::Follow) { a .button href=(device_form::url("values", tenant, name)) { "Live data" } }
+            @if browser.may(AdminAction::SetLabels) { a .button href=(device_form::url("labels", tenant, name)) { "Edit labels" } }
+            @if may_change && *state == State::Active {
                 a .button .danger #stop href=(change(Suspend)) { "Suspend this device" }
                 a .button href=(change(Revoke)) { "Revoke permanently" }
-            } @else if device.state == State::Suspended {
+            } @else if may_change && *state == State::Suspended {
                 a .button #start href=(change(Reactivate)) { "Reactivate this device" }
                 a .button href=(change(Revoke)) { "Revoke permanently" }
             }
-            a .button href=(link::with("/issue", &[("tenant", &device.tenant), ("device", &device.name)])) {
-                "Issue a certificate"
-            }
-            a .button href={ "/values/" (link::escaped(&device.tenant)) "/" (link::escaped(&device.name)) } { "Live data" }
         }
     }
 }
 
+fn credential_actions(browser: &ConsoleSession, Device { tenant, name, .. }: &Device) -> Markup {
+    let issue = link::with("/issue", &[("tenant", tenant), ("device", name)]);
+    let all = [
+        (AdminAction::CreateToken, device_form::url("token", tenant, name), "Add an access token"),
+        (AdminAction::IssueCertificate, issue, "Issue a certificate"),
+        (
+            AdminAction::RegisterCertificate,
+            device_form::url("register", tenant, name),
+            "Register its own certificate",
+        ),
+    ];
+    html! { p .actions { @for (action, url, text) in all { @if browser.may(action) { a .button href=(url) { (text) } } } } }
+}
+
 fn about(device: &Device) -> Markup {
-    let labels = device.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>();
     let mut facts = vec![("State", badge::state(&device.state)), ("Tenant", html! { (device.tenant) })];
-    if !labels.is_empty() {
-        facts.push(("Labels", html! { (labels.join(", ")) }));
+    if !device.labels.is_empty() {
+        facts.push(("Labels", labels::links(device)));
     }
     if let Some(authority) = &device.made_by {
         facts.push(("Registered by", html! { "authority " (authority) ", at its first connection" }));
@@ -120,19 +132,23 @@ fn about(device: &Device) -> Markup {
 }
 
 /// Renders certificates, passwords and tokens in one table.
-fn credentials(device: &DeviceDetails) -> Markup {
+fn credentials(browser: &ConsoleSession, device: &DeviceDetails) -> Markup {
     let tenant = &device.device.tenant;
-    let row =
-        |kind: TransitionTargetKind, name: &str, own: &Reported<State>, above: Option<&String>, times| {
-            let [used, ends]: [Timestamp; 2] = times;
-            let is_final = matches!(own, Reported::Known(State::Revoked | State::Deleted));
-            let change = html! {
-                (kind.suspension_link(own, tenant, name))
-                @if !is_final { " " a href=(kind.preview_url(Revoke, tenant, name)) { "Revoke" } }
-            };
-            let state = html! { (badge::state(own)) @if let Some(above) = above { " denied by " (above) } };
-            [html! { (kind) }, parts::cell(name), state, parts::time(used), parts::time(ends), change]
+    let row = |kind: TransitionTargetKind,
+               name: &str,
+               own: &Reported<State>,
+               above: Option<&String>,
+               times| {
+        let [used, ends]: [Timestamp; 2] = times;
+        let is_final = matches!(own, Reported::Known(State::Revoked | State::Deleted));
+        let change = html! {
+            (kind.suspension_link(browser, own, tenant, name))
+            @if !is_final && kind.is_changeable_by(browser) { " " a href=(kind.preview_url(Revoke, tenant, name)) { "Revoke" } }
         };
+        let state = html! { (badge::state(own)) @if let Some(above) = above { " denied by " (above) } };
+        let time = |time: Timestamp| if time.0.is_some() { parts::time(time) } else { parts::cell("never") };
+        [html! { (kind) }, parts::cell(name), state, time(used), time(ends), change]
+    };
     let certificates = device.all_certificates.iter().map(|one| {
         row(Certificate, &one.id, &one.state, one.denied_by.as_ref(), [one.last_used, one.not_after])
     });
@@ -145,13 +161,15 @@ fn credentials(device: &DeviceDetails) -> Markup {
         .iter()
         .map(|one| row(Token, &one.id, &one.state, one.denied_by.as_ref(), [one.last_used, one.not_after]));
     let rows = certificates.chain(passwords).chain(tokens);
+    let heads = ["Kind", "Name", "State", "Last used", "Expires", "Change"];
     let is_empty =
         device.all_certificates.is_empty() && device.passwords.is_empty() && device.tokens.is_empty();
     html! {
         section {
             h2 { "Credentials" }
-            @if is_empty { (parts::empty("This device has no credentials yet.", "")) }
-            @else { (parts::table("Credentials", ["Kind", "Name", "State", "Last used", "Valid until", "Change"], rows)) }
+            @if is_empty { (parts::empty("This device has no certificate, password or token.", "")) }
+            @else { (parts::table("Credentials", heads, rows)) }
+            @if device.device.state == State::Active { (credential_actions(browser, &device.device)) }
         }
     }
 }
@@ -167,7 +185,7 @@ async fn checks(browser: &ConsoleSession, device: &DeviceDetails) -> Result<Mark
     let rows = explained.checks.iter().map(|check| {
         let passed =
             if check.passed { badge::word(Tone::Good, "ok") } else { badge::word(Tone::Bad, "refused") };
-        [parts::short(&check.subject), parts::cell(&check.finding), passed]
+        [parts::short(&check.subject), parts::short(&check.finding), passed]
     });
     Ok(html! {
         section {
@@ -181,7 +199,9 @@ fn connected(sessions: &SessionList) -> Markup {
     let rows = sessions.items.iter().map(|session| {
         let protocol = html! { "MQTT " (session.protocol) ", " (session.transport) };
         let (node, address) = (parts::cell(&session.node_name), parts::cell(&session.address));
-        [parts::cell(&session.client_id), node, address, protocol, parts::time(session.connected)]
+        let client =
+            html! { a href=(link::client(&session.tenant, &session.client_id)) { (session.client_id) } };
+        [client, node, address, protocol, parts::time(session.connected)]
     });
     html! {
         @if !sessions.items.is_empty() {

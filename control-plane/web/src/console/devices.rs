@@ -1,14 +1,16 @@
 //! The devices of a tenant.
 
-use maud::html;
+use maud::{Markup, html};
 use revoq_api::view::Device;
+use revoq_api::{AdminAction, ApiError, OnlineDevices};
 use revoq_proto::v1;
 use serde::Deserialize;
 
+use super::badge::Tone;
 use super::layout::MenuItem;
 use super::response::{ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{badge, link, parts};
+use super::{badge, labels, link, parts};
 
 const ROWS: u32 = 100;
 
@@ -27,11 +29,8 @@ pub(super) async fn page(
     >,
 ) -> HtmlResult {
     let tenants = browser.tenants(&tenant).await?;
-    let wanted = label.trim();
-    let wanted = (!wanted.is_empty()).then(|| {
-        let (key, value) = wanted.split_once('=').unwrap_or((wanted, ""));
-        v1::Label { key: key.to_owned(), value: value.to_owned() }
-    });
+    let wanted = (!label.trim().is_empty()).then(|| labels::parse_one(&label));
+    let is_first_page = cursor.is_empty();
     let message = v1::ListDevicesRequest {
         tenant: tenants.current.clone(),
         label: wanted,
@@ -40,38 +39,57 @@ pub(super) async fn page(
     };
     let found = browser.api().list_devices(browser.caller(), message).await?;
     let devices: Vec<_> = found.devices.into_iter().map(Device::from).collect();
+    let online = online(&browser, &tenants.current, &devices).await?;
+    let absence = match (found.next_page_token.is_empty(), is_first_page, label.is_empty()) {
+        (false, ..) => "No matching devices so far. Select More to continue the search.",
+        (_, false, _) => "There are no more devices.",
+        (.., true) => "No devices yet. A device connects with an access token, a password or a certificate.",
+        (.., false) => "No device has this label.",
+    };
+    let in_tenant = |path| link::with(path, &[("tenant", &tenants.current)]);
+    let content = html! {
+        p .actions {
+            @if browser.may(AdminAction::CreateDevice) { a .button .primary href=(in_tenant("/new-device")) { "Create a device" } }
+            @if browser.may(AdminAction::IssueCertificate) { a .button href=(in_tenant("/issue")) { "Issue a certificate" } }
+        }
+        form .filter {
+            (tenants.render_field())
+            label { "Label" input name="label" value=(label) placeholder="key=value" maxlength="256"; }
+            button { "Show" }
+        }
+        @if devices.is_empty() { (parts::empty(absence, "")) } @else { (table(&devices, &online)) }
+        (parts::more("/devices", &[("tenant", &tenants.current), ("label", &label)], &found.next_page_token))
+    };
+    browser.page(MenuItem::Devices, "Devices", content)
+}
+
+async fn online(
+    browser: &ConsoleSession,
+    tenant: &str,
+    devices: &[Device],
+) -> Result<OnlineDevices, ApiError> {
+    let names = devices.iter().map(|device| device.name.parse()).collect::<Result<_, _>>()?;
+    browser.api().online_devices(&browser.caller(), tenant.parse()?, names).await
+}
+
+fn table(devices: &[Device], online: &OnlineDevices) -> Markup {
     let rows = devices.iter().map(|device| {
-        let labels = device.labels.iter().map(|(key, value)| format!("{key}={value}"));
-        let labels = html! {
-            @for label in labels {
-                a .label href=(link::with("/devices", &[("tenant", &device.tenant), ("label", &label)])) { (label) } " "
-            }
+        let connection = match (online.names.contains(&device.name), online.is_complete) {
+            (true, _) => badge::word(Tone::Good, "online"),
+            (false, true) => parts::cell("offline"),
+            (false, false) => badge::word(Tone::Open, "unknown"),
         };
         [
             parts::device(&device.tenant, &device.name),
+            connection,
             badge::state(&device.state),
             parts::cell(device.certificates),
-            labels,
+            labels::links(device),
             parts::time(device.created),
         ]
     });
-    let content = html! {
-        form .filter {
-            (tenants.render_field())
-            label { "Label" input name="label" value=(label) placeholder="site=north" maxlength="256"; }
-            button { "Show" }
-        }
-        @if devices.is_empty() {
-            (parts::empty(
-                if label.is_empty() { "No devices yet. Issuing a certificate creates its device:" }
-                else { "No device has this label." },
-                if label.is_empty() { "revoqctl certificate issue DEVICE" } else { "" },
-            ))
-        } @else {
-            (parts::table("Devices", ["Device", "State", "Certificates", "Labels", "Created"], rows))
-        }
-        (parts::more("/devices", &[("tenant", &tenants.current), ("label", &label)], &found.next_page_token))
-        p { a .button href=(link::with("/issue", &[("tenant", &tenants.current)])) { "Issue a certificate" } }
-    };
-    browser.page(MenuItem::Devices, "Devices", content)
+    html! {
+        @if !online.is_complete { p .warning { "A broker node did not respond, so more devices may be online." } }
+        (parts::table("Devices", ["Device", "Online", "State", "Certificates", "Labels", "Created"], rows))
+    }
 }

@@ -3,15 +3,17 @@
 use axum::http::{HeaderMap, StatusCode};
 use maud::{Markup, html};
 use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
+use revoq_api::AdminAction;
 use revoq_api::view::IssuedCertificateView;
 use revoq_credentials::duration;
-use revoq_proto::{pem, v1};
+use revoq_proto::v1;
 use serde::Deserialize;
 
+use super::connect::{self, ClientCredential};
 use super::layout::MenuItem;
-use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult, html_response};
+use super::response::{ConsoleFormExtractor, ConsoleQueryExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, link, parts};
+use super::{Problem, device_form, link, parts, prerequisites};
 
 /// The minimum length of a PKCS#12 password. A shorter one offers no protection.
 const PASSWORD_CHARACTERS_MIN: usize = 8;
@@ -27,6 +29,12 @@ pub(super) struct IssueQuery {
 pub(super) struct IssueForm {
     tenant: String,
     device: String,
+    /// If empty, the name in the signing request or the device name is used.
+    #[serde(default)]
+    common_name: String,
+    /// If empty, the tenant's only issuing authority is used.
+    #[serde(default)]
+    authority: String,
     #[serde(default)]
     valid_for: String,
     /// A signing request in PEM. If empty, a key is generated.
@@ -41,12 +49,23 @@ pub(super) async fn page(
     browser: ConsoleSession,
     ConsoleQueryExtractor(IssueQuery { tenant, device }): ConsoleQueryExtractor<IssueQuery>,
 ) -> HtmlResult {
+    browser.require(AdminAction::IssueCertificate)?;
     let tenants = browser.tenants(&tenant).await?;
+    let Some(authority) = authority_field(&browser, &tenants.current).await? else {
+        let text = "This tenant has no active issuing authority. An administrator can create one:";
+        let content = html! { (tenants.render_form()) (parts::empty(text, &format!("revoqctl authority create NAME --tenant {}", tenants.current))) };
+        return browser.page(MenuItem::Devices, "Issue a certificate", content);
+    };
     let content = html! {
+        (prerequisites::for_certificates(&browser).await?)
+        // The authorities depend on the tenant, so it is selected first.
+        @if device.is_empty() { (tenants.render_form()) }
         form .tall method="post" action="/issue" data-part="issued" {
-            (tenants.render_field())
-            label { "Device" input name="device" value=(device) required maxlength="512"; }
-            label { "Valid for" input name="valid_for" placeholder="365d" pattern="[0-9. a-z]*" maxlength="32"; }
+            input type="hidden" name="tenant" value=(tenants.current);
+            label { "Device in tenant " (tenants.current) input name="device" value=(device) required; }
+            label { "Common name" input name="common_name" placeholder="The device name"; }
+            label { "Valid for" input name="valid_for" placeholder="365d"; }
+            (authority)
             details {
                 summary { "Use a key that the device generated" }
                 label { "Certificate signing request (PEM)" textarea name="csr" rows="6" placeholder="-----BEGIN CERTIFICATE REQUEST-----" {} }
@@ -55,11 +74,38 @@ pub(super) async fn page(
                 summary { "Download a PKCS#12 file instead of PEM files" }
                 label { "File password" input type="password" name="password" minlength=(PASSWORD_CHARACTERS_MIN) autocomplete="new-password"; }
             }
-            div .actions { button { "Issue" } }
+            div .actions { button .primary { "Issue" } }
         }
         div #issued aria-live="polite" {}
     };
     browser.page(MenuItem::Devices, "Issue a certificate", content)
+}
+
+/// Renders a list of the authorities that can sign. Returns `None` if the viewer cannot issue for lack of one.
+async fn authority_field(browser: &ConsoleSession, tenant: &str) -> Result<Option<Markup>, Problem> {
+    let message = v1::ListAuthoritiesRequest { tenant: tenant.to_owned() };
+    let all = browser.api().list_authorities(browser.caller(), message).await?.authorities;
+    let now = browser.api().now().0;
+    let usable: Vec<_> = all
+        .iter()
+        .filter(|one| one.signs && one.state() == v1::State::Active && one.not_after_ms > now)
+        .collect();
+    if all.iter().all(|one| !one.signs) && browser.may(AdminAction::CreateAuthority) {
+        return Ok(Some(
+            html! { p .hint { "This tenant has no issuing authority yet. Its first certificate creates one." } },
+        ));
+    }
+    Ok((!usable.is_empty()).then(|| {
+        html! {
+            label {
+                "Authority"
+                select name="authority" required {
+                    @if usable.len() > 1 { option value="" { "Select an authority" } }
+                    @for one in &usable { option { (one.name) } }
+                }
+            }
+        }
+    }))
 }
 
 pub(super) async fn issue(
@@ -68,49 +114,69 @@ pub(super) async fn issue(
     ConsoleFormExtractor(form): ConsoleFormExtractor<IssueForm>,
 ) -> HtmlResult {
     let issued = files(&browser, form).await?;
-    // The script inserts this fragment into the form's page, so a reload does not issue another certificate.
-    if headers.contains_key("x-part") {
-        return html_response(issued);
-    }
-    browser.page(MenuItem::Devices, "Certificate issued", issued)
+    device_form::result(&browser, &headers, "Certificate issued", issued)
 }
 
 async fn files(browser: &ConsoleSession, form: IssueForm) -> Result<Markup, Problem> {
-    let IssueForm { tenant, device, valid_for, csr, password } = form;
-    let device = device.trim().to_owned();
+    let IssueForm { tenant, device, common_name, authority, valid_for, csr, password } = form;
+    let (device, common_name) = (device.trim().to_owned(), common_name.trim().to_owned());
     check(&csr, &password)?;
     let ttl_ms = ttl(&valid_for)?;
+    let root = connect::root_download(browser).await?;
     let response = if csr.trim().is_empty() {
-        let message = v1::IssueCertificateRequest { tenant, device, ttl_ms, ..Default::default() };
+        let message = v1::IssueCertificateRequest {
+            tenant,
+            device,
+            authority,
+            common_name,
+            ttl_ms,
+            ..Default::default()
+        };
         browser.api().issue_certificate(browser.caller(), message).await?
     } else {
         let csr = csr.into_bytes().into();
-        let message = v1::SignCertificateRequest { tenant, device, ttl_ms, csr, ..Default::default() };
+        let message = v1::SignCertificateRequest {
+            tenant,
+            device,
+            authority,
+            common_name,
+            ttl_ms,
+            csr,
+            ..Default::default()
+        };
         browser.api().sign_certificate(browser.caller(), message).await?
     };
-    let root = browser.api().cluster_root(browser.caller(), v1::ClusterRootRequest {}).await?;
-    let root = pem::encode(pem::CERTIFICATE, &root.certificate);
+    let revision = response.revision;
     let bundle = match password.is_empty() {
         true => None,
         false => Some(pkcs12(&response, &password)?),
     };
     let issued = IssuedCertificateView::new(response)
         .ok_or_else(|| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "The response has no certificate."))?;
-    Ok(result(&issued, &root, bundle.as_deref()))
+    let credential = if bundle.is_some() { ClientCredential::Pkcs12 } else { ClientCredential::PemFiles };
+    let owner = (issued.certificate.tenant.as_str(), issued.certificate.device.as_str());
+    let instructions = connect::instructions(browser, owner, credential, revision).await;
+    Ok(html! { (result(&issued, &root, bundle.as_deref())) (instructions) })
 }
 
-fn result(issued: &IssuedCertificateView, root: &str, bundle: Option<&[u8]>) -> Markup {
+fn result(issued: &IssuedCertificateView, root: &Markup, bundle: Option<&[u8]>) -> Markup {
     let certificate = &issued.certificate;
     html! {
         section .issued {
             h2 { "Certificate for " a href=(link::device(&certificate.tenant, &certificate.device)) { (certificate.device) } }
-            p { "Valid until " (parts::time(certificate.not_after)) "." }
-            @for remark in issued.notes() { p { (super::response::sentence(&remark)) } }
+            (parts::facts(&[
+                ("Subject", parts::cell(&certificate.subject)),
+                ("Authority", parts::cell(certificate.authority.as_deref().unwrap_or_default())),
+                ("Serial number", parts::cell(&certificate.serial)),
+                ("Valid until", parts::time(certificate.not_after)),
+            ]))
+            @for remark in issued.notes() { p { (parts::prose(&super::response::sentence(&remark))) } }
             @if issued.key_pem.is_some() {
                 p .warning { "Save the private key now. It is not stored, and you cannot download it after leaving this page." }
             }
+            p { "Download these files for the device:" }
             p .actions {
-                (parts::download("ca.pem", root.as_bytes()))
+                (root)
                 @if let Some(bundle) = bundle {
                     (parts::download("client.p12", bundle))
                 } @else {
@@ -118,9 +184,8 @@ fn result(issued: &IssuedCertificateView, root: &str, bundle: Option<&[u8]>) -> 
                     @if let Some(key) = &issued.key_pem { (parts::download("client.key", key.as_bytes())) }
                 }
             }
-            @if bundle.is_none() {
-                p { "To connect with these files:" }
-                pre { code { "mosquitto_pub -h BROKER -p 8883 --cafile ca.pem --cert client.crt --key client.key -t test -m hello" } }
+            @if issued.key_pem.is_none() {
+                p { "The command below expects the key of the signing request in " code { "client.key" } "." }
             }
         }
     }

@@ -2,17 +2,20 @@
 
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use revoq_api::view::{Device, SessionList};
+use revoq_api::view::{AuditEntry, Device, SessionList};
+use revoq_credentials::DeviceCredential;
+use revoq_credentials::query::search::IdentifierQuery;
 use revoq_proto::v1;
-use revoq_proto::v1::selector::Selector;
 use serde::Deserialize;
 
 use super::layout::MenuItem;
-use super::response::{ConsoleQueryExtractor, HtmlResult};
+use super::response::ConsoleQueryExtractor;
 use super::signed_in::ConsoleSession;
-use super::{Problem, badge, link, parts};
+use super::{Problem, audit, badge, link, parts};
 
 const DEVICES_SHOWN: usize = 50;
+const CREDENTIALS_SHOWN: usize = 50;
+const AUDIT_ENTRIES_SHOWN: usize = 10;
 const SESSIONS_SHOWN: u32 = 50;
 
 #[derive(Deserialize)]
@@ -34,17 +37,26 @@ pub(super) async fn page(
 ) -> Result<Response, Problem> {
     let query = q.trim();
     let (tenant, name) = query.split_once('/').unwrap_or(("", query));
+    let scope = tenant;
     let tenant = browser.tenants(tenant).await?.current;
     let devices = devices(&browser, &tenant, name).await?;
-    let owners = owners(&browser, &tenant, name).await;
-    let sessions = sessions(&browser, query).await?;
-    let is_alone = owners.is_empty() && sessions.items.is_empty();
-    match devices.as_slice() {
-        [device] if is_alone || device.name == name => {
-            Ok(Redirect::to(&link::device(&device.tenant, &device.name)).into_response())
-        }
-        _ => Ok(results(&browser, query, &tenant, (&devices, &owners, &sessions)).into_response()),
+    let open =
+        |device: &Device| Ok(Redirect::to(&link::device(&device.tenant, &device.name)).into_response());
+    let identifier = IdentifierQuery::parse(name);
+    let mut owners = identified(&browser, scope, identifier.clone()).await?;
+    if let ([device], []) = (devices.as_slice(), owners.as_slice())
+        && device.name == name
+    {
+        return open(device);
     }
+    owners.extend(username(&browser, &tenant, name).await);
+    let sessions = sessions(&browser, query).await?;
+    if let ([device], [], []) = (devices.as_slice(), owners.as_slice(), sessions.items.as_slice()) {
+        return open(device);
+    }
+    let history = history(&browser, identifier.as_ref()).await?;
+    let content = results(query, &tenant, (&devices, &owners, &sessions), history.as_ref());
+    Ok(browser.page(MenuItem::Devices, &format!("Results for “{query}”"), content).into_response())
 }
 
 async fn devices(browser: &ConsoleSession, tenant: &str, name: &str) -> Result<Vec<Device>, Problem> {
@@ -53,32 +65,61 @@ async fn devices(browser: &ConsoleSession, tenant: &str, name: &str) -> Result<V
     Ok(found.iter().map(|device| Device::from(v1::Device::from(device))).collect())
 }
 
-/// Looks up `text` as a username, a certificate id or fingerprint, and a token id. Misses are ignored.
-async fn owners(browser: &ConsoleSession, tenant: &str, text: &str) -> Vec<CredentialOwner> {
-    let mut owners = Vec::new();
-    let mut add = |what, tenant, device| owners.push(CredentialOwner { what, tenant, device });
+async fn username(browser: &ConsoleSession, tenant: &str, text: &str) -> Option<CredentialOwner> {
     let name = v1::PasswordName { tenant: tenant.to_owned(), username: text.to_owned() };
-    if let Ok(one) = browser.api().show_password(browser.caller(), name).await {
-        add(format!("Username {}", one.username), one.tenant, one.device);
-    }
-    let digits: String = text.chars().filter(|c| *c != ':' && !c.is_whitespace()).collect();
-    let by = match (hex::decode(&digits).ok(), digits.len()) {
-        (Some(fingerprint), 64) => Selector::Fingerprint(fingerprint.into()),
-        (Some(_), 32) => Selector::CertificateId(digits.to_lowercase()),
-        _ => return owners,
-    };
-    if let Ok(one) =
-        browser.api().show_certificate(browser.caller(), v1::Selector { selector: Some(by) }).await
-    {
-        add(format!("Certificate {}", one.id), one.tenant, one.device);
-    }
-    if digits.len() == 32 {
-        let id = v1::ShowTokenRequest { id: digits.to_lowercase() };
-        if let Ok(one) = browser.api().show_token(browser.caller(), id).await {
-            add(format!("Token {}", one.id), one.tenant, one.device);
+    let one = browser.api().show_password(browser.caller(), name).await.ok()?;
+    Some(CredentialOwner {
+        what: format!("Username {}", one.username),
+        tenant: one.tenant,
+        device: one.device,
+    })
+}
+
+/// Finds certificates and tokens in the tenant `scope`, or in all visible tenants if it is empty.
+async fn identified(
+    browser: &ConsoleSession,
+    scope: &str,
+    query: Option<IdentifierQuery>,
+) -> Result<Vec<CredentialOwner>, Problem> {
+    let (Some(query), Ok(caller)) = (query, browser.caller_in(scope)) else { return Ok(Vec::new()) };
+    let found = browser.api().find_credentials(&caller, query, CREDENTIALS_SHOWN).await?;
+    let owners = found.iter().filter_map(|credential| {
+        let what = match credential {
+            DeviceCredential::Certificate(one) => {
+                format!("Certificate {} (serial number {}, issuer {})", one.id, one.serial, one.issuer_text)
+            }
+            DeviceCredential::Token(one) => format!("Token {}", one.id()),
+            _ => return None,
+        };
+        Some(CredentialOwner {
+            what,
+            tenant: credential.tenant().to_string(),
+            device: credential.device().to_string(),
+        })
+    });
+    Ok(owners.collect())
+}
+
+/// Renders the audit entries that mention an identifier. This also finds authorities, administrators, nodes and
+/// deleted credentials, whose identifiers the console shows only there.
+async fn history(
+    browser: &ConsoleSession,
+    query: Option<&IdentifierQuery>,
+) -> Result<Option<Markup>, Problem> {
+    let Some(digits) = query.and_then(IdentifierQuery::prefix).map(hex::encode) else { return Ok(None) };
+    let found = browser.api().latest_audit(&browser.caller(), 0, AUDIT_ENTRIES_SHOWN, &digits).await?;
+    let has_older = found.until > 1;
+    let older = link::with("/audit", &[("text", &digits), ("before", &found.until.to_string())]);
+    Ok((has_older || !found.entries.is_empty()).then(|| {
+        html! {
+            section {
+                h2 { "Audit log" }
+                @if found.entries.is_empty() { p { "No recent entry mentions this identifier." } }
+                @else { (audit::entries(found.entries.into_iter().map(AuditEntry::from))) }
+                @if has_older { p { a href=(older) { "Search older entries" } } }
+            }
         }
-    }
-    owners
+    }))
 }
 
 /// Returns the sessions with a client identifier.
@@ -92,21 +133,22 @@ async fn sessions(browser: &ConsoleSession, client_id: &str) -> Result<SessionLi
 }
 
 fn results(
-    browser: &ConsoleSession,
     query: &str,
     tenant: &str,
     (devices, owners, sessions): (&[Device], &[CredentialOwner], &SessionList),
-) -> HtmlResult {
+    history: Option<&Markup>,
+) -> Markup {
     let is_empty = devices.is_empty() && owners.is_empty() && sessions.items.is_empty();
-    let content = html! {
-        @if is_empty {
+    html! {
+        @if is_empty && history.is_some() { p { "No device, credential or client matches." } }
+        @else if is_empty {
             (parts::empty(
-                "No results. Device names match by case-sensitive prefix; other names must match exactly. \
-                 To search another tenant, enter TENANT/NAME.",
+                "No results. Enter the start of a device name (case-sensitive), a username, a client identifier, a \
+                 serial number, or at least 8 digits of an id or fingerprint. For another tenant, enter TENANT/NAME.",
                 "",
             ))
         }
-        @if query.contains('=') {
+        @if query.contains('=') && owners.is_empty() {
             p { a href=(link::with("/devices", &[("tenant", tenant), ("label", query)])) { "Devices with the label " (query) } }
         }
         (render_matches(devices, owners))
@@ -116,7 +158,8 @@ fn results(
                 ul {
                     @for session in &sessions.items {
                         li {
-                            (session.client_id) " on " (session.node_name) ", "
+                            a href=(link::client(&session.tenant, &session.client_id)) { (session.client_id) }
+                            " on " (session.node_name) ", "
                             @match &session.device {
                                 Some(device) => (parts::device(&session.tenant, device)),
                                 None => "anonymous",
@@ -126,8 +169,8 @@ fn results(
                 }
             }
         }
-    };
-    browser.page(MenuItem::Devices, &format!("Results for “{query}”"), content)
+        @if let Some(history) = history { (history) }
+    }
 }
 
 fn render_matches(devices: &[Device], owners: &[CredentialOwner]) -> Markup {
@@ -135,13 +178,15 @@ fn render_matches(devices: &[Device], owners: &[CredentialOwner]) -> Markup {
         @if !owners.is_empty() {
             section {
                 h2 { "Credentials" }
-                ul { @for owner in owners { li { (owner.what) " of " (parts::device(&owner.tenant, &owner.device)) } } }
+                ul { @for owner in owners { li { (owner.tenant) "/" (parts::device(&owner.tenant, &owner.device)) ": " (owner.what) } } }
+                @if owners.len() >= CREDENTIALS_SHOWN { p .hint { "Showing the first matches. A fingerprint identifies a single certificate." } }
             }
         }
         @if !devices.is_empty() {
             section {
                 h2 { "Devices" }
                 ul { @for device in devices { li { (parts::device(&device.tenant, &device.name)) " " (badge::state(&device.state)) } } }
+                @if devices.len() == DEVICES_SHOWN { p .hint { "Showing the first matches. Enter more of the name." } }
             }
         }
     }

@@ -51,6 +51,11 @@ impl ServerCertificate {
         self.current.load().as_ref()?.earliest_validity
     }
 
+    /// Returns the first DNS name of the default certificate that is not a wildcard.
+    pub(crate) fn host_name(&self) -> Option<String> {
+        dns_names(&self.current.load().as_ref()?.first).into_iter().find(|name| !name.starts_with('*'))
+    }
+
     pub(crate) fn is_set(&self) -> bool {
         self.current.load().is_some()
     }

@@ -1,0 +1,116 @@
+//! Builds `mosquitto_pub` command lines for a POSIX shell.
+
+use revoq_proto::v1;
+
+/// Stands for the host if the broker node does not know its name.
+pub(super) const UNKNOWN_HOST: &str = "BROKER_HOST";
+const PAYLOAD: &str = r#"{"temperature":21.5}"#;
+
+/// How the client authenticates.
+#[derive(Clone, Copy)]
+pub(in crate::console) enum ClientCredential<'a> {
+    Token(&'a str),
+    /// `client.crt` and `client.key`.
+    PemFiles,
+    /// `client.p12`, which mosquitto cannot read directly.
+    Pkcs12,
+}
+
+/// The client identifier and topic of a test message.
+pub(super) struct TestMessage {
+    pub(super) client_id: String,
+    pub(super) topic: String,
+}
+
+/// Selects the listener that suits a credential best: encrypted, directly reachable and not a special one.
+pub(super) fn select<'a>(
+    listeners: impl Iterator<Item = &'a v1::MqttListener>,
+    credential: ClientCredential<'_>,
+) -> Option<&'a v1::MqttListener> {
+    let is_token = matches!(credential, ClientCredential::Token(_));
+    listeners.filter(|one| is_token || one.tls).min_by_key(|one| {
+        (!one.tls, !is_token && !one.requests_certificate, one.proxy_protocol, !one.topic_token.is_empty())
+    })
+}
+
+/// Returns the command. With MQTT 5.0 and QoS 1, the client reports a message that the broker rejects.
+pub(super) fn publish(
+    listener: &v1::MqttListener,
+    credential: Option<ClientCredential<'_>>,
+    message: &TestMessage,
+) -> String {
+    let host = if listener.host.is_empty() { UNKNOWN_HOST } else { &listener.host };
+    let port = listener.port.to_string();
+    let mut words = vec!["mosquitto_pub", "-h", host, "-p", &port];
+    match (listener.tls, listener.issued_by_cluster) {
+        (true, true) => words.extend(["--cafile", "ca.pem"]),
+        (true, false) => words.push("--tls-use-os-certs"),
+        (false, _) => {}
+    }
+    let mut preparation = "";
+    match credential {
+        Some(ClientCredential::Token(token)) => words.extend(["-u", token]),
+        Some(ClientCredential::PemFiles) => words.extend(["--cert", "client.crt", "--key", "client.key"]),
+        Some(ClientCredential::Pkcs12) => {
+            preparation = "openssl pkcs12 -in client.p12 -nodes -out client.pem && ";
+            words.extend(["--cert", "client.pem", "--key", "client.pem"]);
+        }
+        None => {}
+    }
+    words.extend(["-V", "5", "-q", "1", "-i", &message.client_id, "-t", &message.topic, "-m", PAYLOAD]);
+    preparation.to_owned() + &words.into_iter().map(quoted).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns a topic name that matches a filter.
+pub(super) fn topic_matching(filter: &str) -> String {
+    let levels = filter.split('/').map(|level| match level {
+        "+" => "test",
+        "#" => "telemetry",
+        level => level,
+    });
+    levels.collect::<Vec<_>>().join("/")
+}
+
+fn quoted(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shell_syntax_is_quoted() {
+        for (word, expected) in
+            [("a/b-1", "a/b-1"), ("", "''"), ("~", "'~'"), ("$a b", "'$a b'"), ("it's", r"'it'\''s'")]
+        {
+            assert_eq!(quoted(word), expected);
+        }
+    }
+
+    #[test]
+    fn the_command_suits_the_listeners() {
+        let tcp = v1::MqttListener { host: "h".to_owned(), port: 1, ..Default::default() };
+        let browsers = v1::MqttListener { port: 2, tls: true, ..tcp.clone() };
+        let mutual = v1::MqttListener {
+            port: 3,
+            requests_certificate: true,
+            issued_by_cluster: true,
+            ..browsers.clone()
+        };
+        let all = [tcp, browsers, mutual];
+        let message = TestMessage { client_id: "c".to_owned(), topic: "t".to_owned() };
+        let command = |count, credential| {
+            let listener = select(all.iter().take(count), credential);
+            listener.map(|listener| publish(listener, Some(credential), &message)).unwrap_or_default()
+        };
+        assert!(command(1, ClientCredential::Token("x")).contains("-p 1 -u x "));
+        assert!(command(3, ClientCredential::Token("x")).contains("-p 2 --tls-use-os-certs -u x "));
+        assert!(command(3, ClientCredential::PemFiles).contains("-p 3 --cafile ca.pem --cert "));
+        assert_eq!(command(1, ClientCredential::PemFiles), "");
+    }
+}

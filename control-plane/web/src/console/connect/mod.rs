@@ -1,0 +1,111 @@
+//! Shows how to connect with a credential that was just created.
+
+mod command;
+mod message;
+
+use maud::{Markup, html};
+use revoq_api::ApiError;
+use revoq_proto::{pem, v1};
+
+use super::signed_in::ConsoleSession;
+use super::{Problem, device_form, link, parts, prerequisites};
+pub(super) use command::ClientCredential;
+use command::{TestMessage, UNKNOWN_HOST};
+
+const TOPIC_TOKEN_LISTENER: &str = r#"tls_listen = "[::]:8883"
+
+[[listener]]
+kind = "tls"
+listen = "[::]:8884"
+topic_token = "kp1/+/+/{token}/#""#;
+
+/// Renders the link that downloads the cluster's root certificate.
+pub(super) async fn root_download(browser: &ConsoleSession) -> Result<Markup, Problem> {
+    let root = browser.api().cluster_root(browser.caller(), v1::ClusterRootRequest {}).await?;
+    Ok(parts::download("ca.pem", pem::encode(pem::CERTIFICATE, &root.certificate).as_bytes()))
+}
+
+/// Renders the instructions. It cannot fail, because the response also holds the only copy of a secret.
+pub(super) async fn instructions(
+    browser: &ConsoleSession,
+    (tenant, device): (&str, &str),
+    credential: ClientCredential<'_>,
+    revision: u64,
+) -> Markup {
+    let (pending, commands) = tokio::join!(
+        prerequisites::await_fence(browser, revision),
+        commands(browser, (tenant, device), credential)
+    );
+    html! {
+        section {
+            h2 { "Send a test message" }
+            (pending)
+            p {
+                "To watch the message arrive, open "
+                a href=(device_form::url("values", tenant, device)) target="_blank" { "Live data" }
+                " in a new tab. Then run this command in the directory with the downloaded files:"
+            }
+            @match commands {
+                Ok(commands) => (commands),
+                Err(error) => p .warning { "The command is not available: " (error.message()) "." },
+            }
+        }
+    }
+}
+
+async fn commands(
+    browser: &ConsoleSession,
+    (tenant, device): (&str, &str),
+    credential: ClientCredential<'_>,
+) -> Result<Markup, ApiError> {
+    let listeners = browser.api().listeners(&browser.caller(), &tenant.parse()?).await?;
+    let (message, is_allowed) = message::find(browser, tenant, device).await?;
+    let default = v1::MqttListener { port: 8883, tls: true, issued_by_cluster: true, ..Default::default() };
+    let reported = command::select(listeners.iter(), credential);
+    let listener = reported.unwrap_or(&default);
+    Ok(html! {
+        div #connect { (parts::command(&command::publish(listener, Some(credential), &message))) }
+        @if reported.is_none() { p .warning { "No broker node has reported a listener for MQTT over TLS." } }
+        @if !is_allowed {
+            p .warning {
+                "The tenant's " a href=(link::with("/policies", &[("tenant", tenant)])) target="_blank" { "policies" }
+                " do not allow this device to send this message."
+            }
+        }
+        (notes(listener))
+        @if let ClientCredential::Token(token) = credential { (token_in_topic(&listeners, token, message.client_id)) }
+    })
+}
+
+/// Renders the parts of the command that the user may have to adapt.
+fn notes(listener: &v1::MqttListener) -> Markup {
+    html! {
+        @if listener.host.is_empty() { p .warning { "Replace " code { (UNKNOWN_HOST) } " with a name in the broker's server certificate." } }
+        @if !listener.tls { p .warning { "This listener is not encrypted, so the token can be read on the network." } }
+        @else if !listener.issued_by_cluster {
+            p {
+                "The broker has its own server certificate, which " code { "ca.pem" } " does not verify. If your system "
+                "does not trust its CA, add " code { "--cafile" } " with that CA's certificate."
+            }
+        }
+        @if listener.proxy_protocol { p .warning { "This listener accepts only connections from your proxy. Use the proxy's port." } }
+        @else { p .hint { "The port is the broker node's own. A load balancer or container may publish a different one." } }
+    }
+}
+
+fn token_in_topic(listeners: &[v1::MqttListener], token: &str, client_id: String) -> Markup {
+    let suitable = listeners.iter().filter(|listener| !listener.topic_token.is_empty());
+    html! {
+        details #token-in-topic {
+            summary { "Send the token in the topic, as Kaa clients do" }
+            @if let Some(listener) = command::select(suitable, ClientCredential::Token(token)) {
+                @let topic = command::topic_matching(&listener.topic_token).replace("{token}", token);
+                p { "Port " (listener.port) " reads the token from topics that match " code { (listener.topic_token) } ":" }
+                (parts::command(&command::publish(listener, None, &TestMessage { client_id, topic })))
+            } @else {
+                p { "These clients need a listener of their own. Add one to each broker node's configuration file, and restart the node:" }
+                (parts::command(TOPIC_TOKEN_LISTENER))
+            }
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! The routes that set up devices and their credentials.
+
+use axum::Router;
+use axum::routing::{get, post};
+
+use super::{
+    WebConsoleState, authorities, device_token, expiring, labels, new_device, prerequisites, register,
+};
+
+pub(super) fn router() -> Router<WebConsoleState> {
+    Router::new()
+        .route("/new-device", get(new_device::page).post(new_device::create))
+        .route("/labels/{tenant}/{name}", get(labels::page).post(labels::save))
+        .route("/token/{tenant}/{name}", get(device_token::page).post(device_token::create))
+        .route("/accept-tokens", post(prerequisites::accept_tokens))
+        .route("/register/{tenant}/{name}", get(register::page).post(register::register))
+        .route("/authorities", get(authorities::page))
+        .route("/expiring", get(expiring::page))
+}

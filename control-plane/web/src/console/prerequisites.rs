@@ -1,0 +1,102 @@
+//! The cluster settings that a kind of credential needs.
+
+use std::time::Duration;
+
+use axum::http::{HeaderMap, StatusCode};
+use futures_util::StreamExt as _;
+use maud::{Markup, html};
+use revoq_proto::v1;
+
+use super::response::HtmlResult;
+use super::signed_in::ConsoleSession;
+use super::{Problem, device_form, link};
+
+/// How long a response waits for broker nodes to confirm a change.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn is(settings: &[v1::Setting], key: &str, value: &str) -> bool {
+    settings.iter().any(|setting| setting.key == key && setting.value == value)
+}
+
+/// Renders the step that is needed before a client can connect with only a token, if any.
+pub(super) async fn for_tokens(browser: &ConsoleSession) -> Result<Markup, Problem> {
+    let settings = browser.settings().await?;
+    // Leaving `unchecked` can lock out existing clients, so that change gets its own preview.
+    if is(&settings, "anonymous", "unchecked") {
+        return Ok(notice(browser, "This cluster does not check tokens.", "anonymous", "refuse"));
+    }
+    Ok(html! {
+        @if is(&settings, "client_certificate", "required") {
+            div #prerequisite aria-live="polite" {
+                div .warning {
+                    p { strong { "This cluster requires a client certificate, so a token alone is rejected." } }
+                    p {
+                        "Tokens need the settings " code { "anonymous = refuse" } " and "
+                        code { "client_certificate = optional" } ". Devices of every tenant can then connect with only "
+                        "a token or password. Clients without a credential are still rejected."
+                    }
+                    @if browser.may_set("client_certificate") {
+                        form method="post" action="/accept-tokens" data-part="prerequisite" {
+                            button { "Accept tokens and passwords" }
+                        }
+                    } @else {
+                        p { "Ask a cluster administrator to change them, in this order." }
+                    }
+                }
+            }
+        }
+    })
+}
+
+/// Renders the step that is needed before a client can connect with a certificate, if any.
+pub(super) async fn for_certificates(browser: &ConsoleSession) -> Result<Markup, Problem> {
+    let is_off = is(&browser.settings().await?, "client_certificate", "off");
+    let cause = "This cluster does not ask clients for certificates.";
+    Ok(html! { @if is_off { (notice(browser, cause, "client_certificate", "optional")) } })
+}
+
+fn notice(browser: &ConsoleSession, cause: &str, key: &str, value: &str) -> Markup {
+    html! {
+        p #prerequisite .warning {
+            strong { (cause) } " "
+            @if browser.may_set(key) {
+                a href=(link::with(&format!("/settings/{key}"), &[("value", value)])) { "Set " (key) " to " (value) } " first."
+            } @else {
+                "Ask a cluster administrator to set " code { (key) " = " (value) } "."
+            }
+        }
+    }
+}
+
+/// Makes client certificates optional, in an order that never admits anonymous clients.
+pub(super) async fn accept_tokens(browser: ConsoleSession, headers: HeaderMap) -> HtmlResult {
+    let settings = browser.settings().await?;
+    if !is(&settings, "client_certificate", "required") || is(&settings, "anonymous", "unchecked") {
+        let text = "The settings have changed since this page was loaded. Check them under Settings.";
+        return Err(Problem::new(StatusCode::CONFLICT, text));
+    }
+    let mut revision = 0;
+    for (key, value) in [("anonymous", "refuse"), ("client_certificate", "optional")] {
+        let before = settings.iter().find(|setting| setting.key == key).map(|setting| setting.value.clone());
+        let message = v1::SetSettingRequest { key: key.to_owned(), value: value.to_owned(), before };
+        revision = browser.api().set_setting(browser.caller(), message).await?.revision;
+    }
+    let pending = await_fence(&browser, revision).await;
+    let content = html! { p .why .on { "Devices can connect with a token or password." } (pending) };
+    device_form::result(&browser, &headers, "Settings changed", content)
+}
+
+/// Waits briefly until every broker node has applied a change. Renders a warning if one has not.
+pub(super) async fn await_fence(browser: &ConsoleSession, revision: u64) -> Markup {
+    let completion = async {
+        let mut updates = browser.api().fence(browser.caller(), v1::FenceRequest { revision }).await.ok()?;
+        while !updates.next().await?.ok()?.complete {}
+        Some(())
+    };
+    let is_complete = tokio::time::timeout(FENCE_TIMEOUT, completion).await == Ok(Some(()));
+    html! {
+        @if !is_complete {
+            p .warning { "Not every broker node has " a href={ "/fences/" (revision) } target="_blank" { "confirmed this change" } " yet." }
+        }
+    }
+}
