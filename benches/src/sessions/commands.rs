@@ -59,5 +59,6 @@ pub(super) fn detach(id: &str, claim: Position) -> LogCommand<'_> {
         is_will_void: true,
         streams_opened: 0,
         will_check: None,
+        reason: None,
     })
 }

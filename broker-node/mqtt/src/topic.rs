@@ -56,6 +56,12 @@ impl Topic {
         self.0.starts_with(b"$revoq/certificate/")
     }
 
+    /// Returns whether the topic is `$revoq/events` or under it, where only the server publishes.
+    #[inline]
+    pub fn is_event(&self) -> bool {
+        matches!(self.0.strip_prefix(b"$revoq/events"), Some([] | [b'/', ..]))
+    }
+
     /// Returns `ID` if the topic is `$SYS/broker/connection/ID/state`, where a mosquitto bridge with that
     /// client identifier reports whether it is connected.
     pub fn bridge_id(&self) -> Option<&[u8]> {
@@ -63,10 +69,11 @@ impl Topic {
     }
 
     /// Returns whether this client is forbidden to publish to the topic, because it is under `$SYS/` and is
-    /// not the client's own [bridge state](Topic::bridge_id), or is a [renewal topic](Topic::is_renewal).
+    /// not the client's own [bridge state](Topic::bridge_id), or is a [renewal](Topic::is_renewal) or
+    /// [event](Topic::is_event) topic.
     #[inline]
     pub fn is_reserved_for(&self, client_id: &[u8]) -> bool {
-        (self.is_system() && self.bridge_id() != Some(client_id)) || self.is_renewal()
+        (self.is_system() && self.bridge_id() != Some(client_id)) || self.is_renewal() || self.is_event()
     }
 
     /// Iterates over the topic levels. Levels may be empty.

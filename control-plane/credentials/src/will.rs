@@ -47,7 +47,8 @@ pub fn check(
     client: Option<(&str, bool)>,
 ) -> Result<(), WillDenial> {
     let (client_id, is_admitted) = client.unzip();
-    if client_id.map_or(topic.is_system() || topic.is_renewal(), |id| topic.is_reserved_for(id.as_bytes())) {
+    let is_reserved = topic.is_system() || topic.is_renewal() || topic.is_event();
+    if client_id.map_or(is_reserved, |id| topic.is_reserved_for(id.as_bytes())) {
         return Err(WillDenial::ReservedTopic);
     }
     // A deleted tenant has no policies, which would otherwise allow everything.

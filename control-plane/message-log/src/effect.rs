@@ -82,7 +82,8 @@ pub enum Effect {
         /// The number of messages that were not queued or not retained.
         rejected: u64,
     },
-    /// A will was published to persistent sessions. A broker node must publish it to all other subscribers.
+    /// A will or an [event](crate::events) was published to persistent sessions. A broker node must publish it
+    /// to all other subscribers.
     Will {
         /// The client that left the will, if it is known.
         author: Option<ClientKey>,

@@ -54,6 +54,10 @@ pub(crate) struct LogEntryTransaction<'a> {
     /// The message bytes that this entry has copied into queues.
     copied_bytes: usize,
     pub(crate) effects: Vec<Effect>,
+    /// The session keys of the clients whose presence events may be due at the end of the entry.
+    pub(crate) presence_due: Vec<Vec<u8>>,
+    /// The results of [`Self::has_events`], by tenant.
+    event_settings: BTreeMap<String, bool>,
     /// A per-tenant cache of the rows that almost every command reads. They are written with the other rows.
     tenants: Vec<CachedTenant>,
     /// The index in `tenants` of each name, and the index that was used last.
@@ -95,6 +99,8 @@ impl<'a> LogEntryTransaction<'a> {
             eviction_budget: EvictionBudget::FULL,
             copied_bytes: 0,
             effects: Vec::new(),
+            presence_due: Vec::new(),
+            event_settings: BTreeMap::new(),
             tenants: Vec::new(),
             tenant_indexes: BTreeMap::new(),
             last_tenant: 0,
@@ -252,6 +258,25 @@ impl<'a> LogEntryTransaction<'a> {
             self.delete(keys::quota_settings(tenant));
         } else {
             self.put(keys::quota_settings(tenant), &settings);
+        }
+    }
+
+    /// Like [`crate::query::has_events`], but reads the rows only once per entry.
+    pub(crate) fn has_events(&mut self, tenant: &str) -> Result<bool, ReadError> {
+        if let Some(is_enabled) = self.event_settings.get(tenant) {
+            return Ok(*is_enabled);
+        }
+        let is_enabled = crate::query::has_events(self, tenant)?;
+        self.event_settings.insert(tenant.to_owned(), is_enabled);
+        Ok(is_enabled)
+    }
+
+    /// See [`crate::LogCommand::SetEvents`].
+    pub(crate) fn set_events(&mut self, tenant: &str, is_enabled: Option<bool>) {
+        self.event_settings.clear();
+        match is_enabled {
+            Some(is_enabled) => self.put(keys::event_setting(tenant), &is_enabled),
+            None => self.delete(keys::event_setting(tenant)),
         }
     }
 

@@ -133,7 +133,8 @@ impl MqttConnection {
             {
                 self.server.metrics.dropped_wills(WillDenial::Credential).inc();
             }
-            self.server.sessions.detach(entry, (subscriptions, unrouted(effects)), reason);
+            let cause = presence_reason(&reason.cause, why);
+            self.server.sessions.detach(entry, (subscriptions, unrouted(effects)), (reason, cause));
         } else {
             self.server.sessions.end(entry, subscriptions, None, Vec::new());
         }
@@ -172,5 +173,18 @@ impl MqttConnection {
         let mut discarded = [0; 512];
         let count = ready!(self.stream.poll_read(cx, &mut discarded))?;
         Poll::Ready(Ok(count > 0))
+    }
+}
+
+/// Returns the `reason` of a connection's `disconnected` event.
+fn presence_reason(cause: &CloseCause, why: Option<DisconnectCause>) -> &'static str {
+    match (cause, why) {
+        (CloseCause::Disconnected(_), _) => "client_disconnect",
+        (_, Some(why)) => why.name(),
+        (CloseCause::ConnectionLost, _) => "connection_lost",
+        (CloseCause::Failed(Error::KeepAliveTimeout(_)), _) => "keep_alive_timeout",
+        (CloseCause::Failed(Error::QueueFull { .. }), _) => DisconnectCause::TooSlow.name(),
+        (CloseCause::Failed(_), _) => "protocol_error",
+        (CloseCause::Refused(_) | CloseCause::Cut(_), _) => "aborted",
     }
 }

@@ -94,9 +94,6 @@ impl MqttConnection {
     /// Withdraws the subscriptions and messages that the client is no longer authorized for.
     pub(super) fn withdraw_unauthorized(&mut self, now: ClockReading) {
         let Some(AcceptedClient { registered, subscriptions, .. }) = &mut self.accepted else { return };
-        if subscriptions.rights.are_unlimited() {
-            return;
-        }
         let entry = registered.entry();
         if !subscriptions.rights.may_connect() {
             return self.server.shut(entry, DisconnectCause::Policy);

@@ -1,6 +1,6 @@
 //! `revoqctl setting`: replicated settings that can change at run time.
 use clap::{Args, Subcommand};
-use revoq_credentials::settings::quota;
+use revoq_credentials::settings::is_per_tenant;
 use revoq_proto::v1;
 use revoq_proto::v1::settings_client::SettingsClient;
 
@@ -21,7 +21,7 @@ pub enum SettingCommand {
     },
     /// Change a setting
     ///
-    /// With --tenant, a `quota_` setting changes for that tenant only.
+    /// With --tenant, `events` or a `quota_` setting changes for that tenant only.
     Set(SetSettingArgs),
 }
 
@@ -36,10 +36,6 @@ impl SettingCommand {
             }
         }
     }
-}
-
-fn is_per_tenant(key: &str) -> bool {
-    quota::definition(key).is_some_and(quota::QuotaDefinition::is_per_tenant)
 }
 
 /// The arguments of `setting set`.

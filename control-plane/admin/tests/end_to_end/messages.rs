@@ -137,6 +137,7 @@ impl MessageLogCluster {
             is_will_void,
             streams_opened,
             will_check: None,
+            reason: None,
         })])
         .await;
     }

@@ -8,8 +8,9 @@ use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::records::SealedTicketKeys;
 use crate::settings::control::{self, ControlSettingChange};
+use crate::settings::events::{self, EventSettingChange, EventSettingRow};
 use crate::settings::quota::{self, QuotaSettings};
-use crate::settings::{MESSAGE_ACCESS, MessageAccess, SettingError, definitions};
+use crate::settings::{MESSAGE_ACCESS, MessageAccess, SessionStorageMode, SettingError, definitions};
 use crate::transaction::CommandTransaction;
 
 use super::{OperationResult, check_length, node_fences};
@@ -126,6 +127,41 @@ pub(super) fn set_control(
     let changed = before != after;
     transaction.audit(change.subject()).before(before).after(after);
     Ok(OperationResult::one_if(changed))
+}
+
+/// Enables or disables events for a tenant or for the cluster. Broker nodes are not notified.
+pub(super) fn set_events(
+    transaction: &mut CommandTransaction<'_>,
+    change: &EventSettingChange,
+) -> Result<OperationResult, Error> {
+    let (tenant, subject) = (change.tenant.as_ref(), change.subject());
+    check_length("setting", change.value.as_ref().map_or(0, String::len), SETTING_BYTES_MAX)?;
+    if let Some(tenant) = tenant {
+        query::expect_found(query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
+    }
+    let enabled = query::events_since(transaction, tenant)?;
+    let before = events::show(enabled.is_some());
+    if change.before.as_ref().is_some_and(|expected| expected != before) {
+        return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
+    }
+    let (key, row) =
+        (keys::event_setting(tenant), |since| EventSettingRow { tenant: tenant.cloned(), since });
+    match change.value.as_deref() {
+        None => transaction.delete(key),
+        Some(events::OFF) => transaction.put(key, &row(None)),
+        Some(events::ON) if query::settings(transaction)?.sessions == SessionStorageMode::Node => {
+            let remedy = "run `revoqctl setting set sessions replicated` first";
+            return Err(Refusal::precondition(subject, "needs the message log", remedy).into());
+        }
+        Some(events::ON) => {
+            let this_entry = query::audit_head(transaction)?.map_or(0, |head| head.number) + 1;
+            transaction.put(key, &row(enabled.or(Some(this_entry))));
+        }
+        Some(other) => return Err(Refusal::invalid("setting events", other, "give on or off").into()),
+    }
+    let after = events::show(query::events_since(transaction, tenant)?.is_some());
+    transaction.audit(subject).before(before.to_owned()).after(after.to_owned());
+    Ok(OperationResult::one_if(before != after))
 }
 
 fn is_default_unset(key: &str) -> bool {

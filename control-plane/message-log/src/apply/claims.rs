@@ -2,7 +2,7 @@
 
 use revoq_rows::ReadError;
 
-use super::{CommandOrigin, groups, handovers, progress, sessions, wills};
+use super::{CommandOrigin, events, groups, handovers, progress, sessions, wills};
 use crate::command::{ClaimCommand, Client, DetachCommand, Fingerprint, UpgradeRule, WillAuthorization};
 use crate::records::{DeliveryProgressRow, PurgedCredentialRow, SessionRow, WillRow};
 use crate::transaction::LogEntryTransaction;
@@ -76,6 +76,7 @@ pub(super) fn claim(
         command,
         offline_since: None,
     };
+    events::connected(transaction, (&key, position), if is_present { "resumed" } else { "new_session" })?;
     transaction.put(key, &session);
     handovers::report(transaction, client, connected.is_some())?;
     Ok(Outcome::Claimed { session: number, claim: position, is_present })
@@ -134,6 +135,7 @@ fn take_over(
 ) -> Result<Option<SessionRow>, ReadError> {
     if let Some(holder) = session.holder {
         transaction.effects.push(Effect::TakenOver { from: holder, claim: session.claim });
+        events::disconnected(transaction, (key, session.claim), "taken_over")?;
     }
     let time = transaction.time;
     let has_passed = |due: Option<u64>| due.is_some_and(|due| due <= time);
@@ -272,6 +274,7 @@ pub(super) fn reattach(
         index_connection(transaction, &key, &process, claim, &session.fingerprints);
         let groups = progress::set_connected(transaction, (client.tenant, session.number), true)?;
         groups::go_online(transaction, client.tenant, &groups)?;
+        events::connected(transaction, (&key, claim), "node_recovered")?;
         transaction.put(key, &session);
     }
     Ok(Outcome::Done)
@@ -286,9 +289,13 @@ pub(super) fn detach(
     let disposition = will_disposition(transaction, detach)?;
     let session = transaction.row::<SessionRow>(&key)?.filter(|session| session.claim == detach.claim);
     let Some(mut session) = session.filter(|session| session.holder.is_some()) else {
+        if let Some(reason) = detach.reason {
+            events::correct_reason(transaction, (&key, detach.claim), reason)?;
+        }
         end_takeover(transaction, &key, detach.claim, disposition)?;
         return Ok(Outcome::TakenOver);
     };
+    events::disconnected(transaction, (&key, detach.claim), detach.reason.unwrap_or("aborted"))?;
     session.expiry_s = detach.expiry_s;
     session.streams_opened = session.streams_opened.max(detach.streams_opened);
     match disposition {

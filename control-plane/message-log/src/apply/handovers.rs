@@ -3,7 +3,8 @@
 //! The previous connection's messages, and then its will, must reach every subscriber before anything that
 //! the next connection publishes. Each outstanding *step* is identified by a position: the claim of a
 //! connection that was taken over, a pending will, or a will that no broker node has confirmed yet. The
-//! leader holds the response to a claim until its client has no step left.
+//! leader holds the response to a claim until its client has no step left, and no waiting
+//! [presence event](super::events).
 
 use revoq_rows::ReadError;
 
@@ -42,7 +43,11 @@ pub(super) fn end_step(
         }
         transaction.delete(key);
     }
-    transaction.effects.push(Effect::HandoverEnded(ClientKey(client.to_vec())));
+    if transaction.exists(&keys::presence(client)?)? {
+        transaction.presence_due.push(client.to_vec());
+    } else {
+        transaction.effects.push(Effect::HandoverEnded(ClientKey(client.to_vec())));
+    }
     Ok(())
 }
 
@@ -56,6 +61,7 @@ pub(super) fn report(
     let session = keys::session(client);
     if is_takeover
         || transaction.exists(&keys::handover(&session)?)?
+        || (transaction.has_events(client.tenant)? && transaction.exists(&keys::presence(&session)?)?)
         || transaction.exists(&keys::latest_pending_will(client))?
     {
         transaction.effects.push(Effect::HandoverPending(ClientKey(session)));

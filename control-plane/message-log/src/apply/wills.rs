@@ -105,9 +105,20 @@ pub(super) fn publish(
     will: &[u8],
 ) -> Result<(), ReadError> {
     let Some(will) = decode(will) else { return Ok(()) };
+    let position = transaction.advance();
+    publish_at(transaction, (tenant, client), position, &will)
+}
+
+/// Like [`publish`], for a will or an event whose position is allocated.
+pub(super) fn publish_at(
+    transaction: &mut LogEntryTransaction<'_>,
+    (tenant, client): (&str, Option<&[u8]>),
+    position: Position,
+    will: &Message,
+) -> Result<(), ReadError> {
     let mut message = BytesMut::new();
     will.received_at(MonotonicMillis(transaction.time)).encode(ClockEpoch(0), &mut message);
-    let (position, message) = (transaction.advance(), message.freeze());
+    let message = message.freeze();
     if let Some(parsed) = publishing::parse(&message) {
         let admission = QueueRejectionHandling::BestEffort;
         publishing::store(transaction, tenant, (position, Position::START), (&message, &parsed), admission)?;

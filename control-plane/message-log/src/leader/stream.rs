@@ -21,6 +21,8 @@ pub(super) struct NodeStream {
     bytes: usize,
     /// Interest changes with their entry indexes, held until the initial announcement is complete.
     unannounced: Option<Vec<(u64, Vec<u8>)>>,
+    /// Encoded wills and events, held likewise. The node needs the shared subscriptions to publish them.
+    held_wills: Vec<Vec<u8>>,
     /// Whether messages were skipped.
     has_missed: bool,
     /// Wills that the node was asked to publish and has not yet confirmed.
@@ -37,6 +39,7 @@ impl NodeStream {
             frames: VecDeque::new(),
             bytes: 0,
             unannounced: Some(Vec::new()),
+            held_wills: Vec::new(),
             has_missed: false,
             wills: BTreeSet::new(),
             rejected_renewal: None,
@@ -63,6 +66,17 @@ impl NodeStream {
         self.has_missed |= self.bytes > BACKLOG_BYTES;
         if !self.has_missed {
             self.send(item);
+        }
+    }
+
+    /// Asks the node to publish a will or an event, once the initial announcement is complete.
+    pub(super) fn send_will(&mut self, tenant: &str, position: Position, message: &[u8]) {
+        let will = LeaderToNode::Will { tenant, position, message };
+        self.wills.insert(position);
+        if self.is_announced() {
+            self.send(&will);
+        } else {
+            self.held_wills.push(revoq_rows::encode(&will));
         }
     }
 
@@ -95,6 +109,9 @@ impl NodeStream {
             last = index;
         }
         self.send(&LeaderToNode::Announced(last));
+        for will in std::mem::take(&mut self.held_wills) {
+            self.append(|frame| frame.extend_from_slice(&will));
+        }
     }
 
     pub(super) fn has_frame(&self) -> bool {

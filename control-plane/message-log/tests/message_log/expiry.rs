@@ -181,6 +181,7 @@ fn a_will_is_stored_until_a_node_confirms_publishing_it() {
     };
     let until = Position::end_of(log.index);
     leader.open(now, A);
+    leader.announce(A.node, log.index, [], true);
     leader.handle_unconfirmed_wills(now, &wills, until, wills[0].since);
     assert_eq!(wills_sent(&mut leader, A.node), 0, "a confirmation may still be in flight");
     for _ in 0..2 {
@@ -190,6 +191,8 @@ fn a_will_is_stored_until_a_node_confirms_publishing_it() {
     leader.close(now, A.node);
     leader.open(now, B);
     leader.handle_unconfirmed_wills(now, &wills, until, wills[0].since + 1);
+    assert_eq!(wills_sent(&mut leader, B.node), 0, "the node does not know the shared subscriptions yet");
+    leader.announce(B.node, log.index, [], true);
     assert_eq!(wills_sent(&mut leader, B.node), 1, "the will is reassigned to another node");
     log.request(A, LogCommand::ConfirmWill(wills[0].position));
     assert_eq!(unconfirmed(&log), []);

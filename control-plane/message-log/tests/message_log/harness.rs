@@ -279,6 +279,7 @@ pub(crate) fn detach<'b>(client: Client<'b>, session: &Session<'_>) -> DetachCom
         is_will_void: false,
         streams_opened: 0,
         will_check: None,
+        reason: None,
     }
 }
 

@@ -68,6 +68,9 @@ impl AdminOperations {
         if topic.parse::<Topic>().is_ok_and(|topic| topic.is_renewal()) {
             return Err(Error::invalid("topic", topic, "$revoq/certificate/ is reserved for renewal").into());
         }
+        if topic.parse::<Topic>().is_ok_and(|topic| topic.is_event()) {
+            return Err(Error::invalid("topic", topic, "$revoq/events/ is reserved for events").into());
+        }
         if payload.len() > PAYLOAD_BYTES_MAX {
             let remedy = format!("at most {PAYLOAD_BYTES_MAX} bytes");
             return Err(Error::invalid("payload", format!("of {} bytes", payload.len()), remedy).into());

@@ -399,6 +399,7 @@ impl SimulatedBroker {
             is_will_void,
             streams_opened: 0,
             will_check: connect.will.filter(|_| !is_will_void).map(check),
+            reason: None,
         };
         self.command(&LogCommand::Detach(detach), PendingCommand::Nothing);
     }

@@ -109,16 +109,17 @@ impl SessionManager {
     }
 
     /// Handles the end of a connection: its session is either stored or ended. `unrouted` are its messages
-    /// that still wait for storage.
+    /// that still wait for storage, and `cause` is the reason in its presence event.
     pub(crate) fn detach(
         self: &Arc<SessionManager>,
         entry: &Arc<ConnectionEntry>,
         (mut subscriptions, unrouted): (ClientSubscriptions, Vec<PendingPublish>),
-        mut reason: CloseReason,
+        (mut reason, cause): (CloseReason, &'static str),
     ) {
         let (view, ConnectionEntry { principal, client_id, .. }) = (self.view.load(), &**entry);
         let is_remapped = subscriptions.renew(&view, principal, client_id) == RightsUpdate::TopicsRemapped;
-        if let Some(claim) = subscriptions.take_claim() {
+        if let Some(mut claim) = subscriptions.take_claim() {
+            claim.reason = Some(cause);
             return self.detach_replicated(entry, (subscriptions, unrouted), claim, reason, is_remapped);
         }
         let session = reason.session.take();

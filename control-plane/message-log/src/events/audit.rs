@@ -1,0 +1,124 @@
+//! Derives credential and fence events from the audit log and the stored fences.
+//!
+//! Both are durable already, so a credential change does no extra work, and never waits for its event.
+
+use revoq_credentials::settings::events::EventSettings;
+use revoq_credentials::{AuditEntry, Millis, audit, query};
+use revoq_rows::{ReadError, Reader};
+
+use super::{AuditCursor, CompletedFence, CredentialChange, EVENTS_MAX, EventBatch, EventBody, TenantEvent};
+
+/// The audit entries that one batch examines for each kind of event.
+const ENTRIES_MAX: usize = EVENTS_MAX / 2;
+
+/// Returns the events after a cursor, from the credential state and its `settings`. Returns `None` if the
+/// cursor cannot advance, or if no tenant has events enabled.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn next_batch(
+    state: &dyn Reader,
+    settings: &EventSettings,
+    from: AuditCursor,
+    now: Millis,
+) -> Result<Option<EventBatch>, ReadError> {
+    let Some(first) = settings.values().flatten().min() else { return Ok(None) };
+    // The audit log of a restored cluster may end before the cursor.
+    let last = query::audit_head(state)?.map_or(0, |head| head.number);
+    let [credentials, fences] = [from.credentials, from.fences].map(|number| number.max(*first).min(last));
+    let mut batch = EventBatch { from, to: AuditCursor { credentials, fences }, events: Vec::new() };
+    add_credential_changes(state, &mut batch)?;
+    add_fences(state, &mut batch, now)?;
+    Ok((batch.to != from).then_some(batch))
+}
+
+fn add_credential_changes(state: &dyn Reader, batch: &mut EventBatch) -> Result<(), ReadError> {
+    for entry in query::audit(state, batch.to.credentials, ENTRIES_MAX)? {
+        batch.to.credentials = entry.number;
+        if is_about_credentials(&entry.action)
+            && let Some(tenant) = recipient(state, &entry)?
+        {
+            let AuditEntry { revision, time, actor, action, subject, before, after, detail, .. } = entry;
+            let (revision, device) = (revision.0, device(&subject, &tenant).map(str::to_owned));
+            let change = CredentialChange { revision, action, subject, device, before, after, detail, actor };
+            batch.events.push(TenantEvent { tenant, time: time.0, body: EventBody::Credential(change) });
+        }
+    }
+    Ok(())
+}
+
+/// Adds a fence at the last audit entry of its revision, so that it follows all of its credential events.
+fn add_fences(state: &dyn Reader, batch: &mut EventBatch, now: Millis) -> Result<(), ReadError> {
+    let completed = query::kept_fences(state)?.until;
+    let entries = query::audit(state, batch.to.fences, ENTRIES_MAX + 1)?;
+    for (index, entry) in entries.iter().enumerate().take(ENTRIES_MAX) {
+        if entry.revision > completed || entry.number > batch.to.credentials {
+            break;
+        }
+        batch.to.fences = entry.number;
+        if entries.get(index + 1).is_none_or(|next| next.revision != entry.revision)
+            && let Some(tenant) = recipient(state, entry)?
+            && let Some(fence) = query::kept_fence(state, entry.revision)?
+        {
+            let sessions_cut = fence.nodes.iter().map(|node| node.sessions_cut).sum();
+            let fence =
+                CompletedFence { revision: entry.revision.0, action: entry.action.clone(), sessions_cut };
+            batch.events.push(TenantEvent { tenant, time: now.0, body: EventBody::Fence(fence) });
+        }
+    }
+    Ok(())
+}
+
+/// Returns the tenant of a successful change, if it still exists and had events enabled by then.
+fn recipient(state: &dyn Reader, entry: &AuditEntry) -> Result<Option<String>, ReadError> {
+    let Some(tenant) = audit::tenant(entry).filter(|_| entry.outcome == "ok") else { return Ok(None) };
+    let is_enabled = query::events_since(state, Some(&tenant))?.is_some_and(|since| since < entry.number);
+    Ok((is_enabled && query::tenant(state, &tenant)?.is_some()).then(|| tenant.to_string()))
+}
+
+fn is_about_credentials(action: &str) -> bool {
+    let (kind, step) = action.split_once('.').unwrap_or((action, ""));
+    match kind {
+        "issue" | "register" | "renew" | "enrol" | "recall" | "activate" => true,
+        "suspend" | "reactivate" | "revoke" | "delete" => true,
+        "device" | "password" | "token" => true,
+        "jwt" => step != "failure",
+        "authority" => matches!(step, "create" | "trust" | "complete"),
+        "crl" => matches!(step, "entries" | "import" | "lockout"),
+        _ => false,
+    }
+}
+
+/// Returns the device that an audit subject names.
+fn device<'a>(subject: &'a str, tenant: &str) -> Option<&'a str> {
+    let prefix = format!("device {tenant}/");
+    if let Some(name) = subject.strip_prefix(&prefix) {
+        return Some(name);
+    }
+    // A label value or the name of an issuer may contain any words.
+    if subject.starts_with("label ") || subject.starts_with("serial ") {
+        return None;
+    }
+    // So may a username, which precedes the device.
+    let credential = subject.split(", selected as ").next()?;
+    credential.rsplit_once(&format!(" of {prefix}")).map(|(_, name)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_device_is_taken_from_the_subject() {
+        for (subject, expected) in [
+            ("device t/pump 7", Some("pump 7")),
+            ("certificate 12 of device t/pump", Some("pump")),
+            ("token 12 of device t/pump, selected as tokens of device t/pump", Some("pump")),
+            ("password t/a of device t/b of device t/pump", Some("pump")),
+            ("label a=b of device t/pump of tenant t", None),
+            ("authority t/pump", None),
+        ] {
+            assert_eq!(device(subject, "t"), expected, "{subject}");
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Events: the messages that the cluster itself publishes under `$revoq/events/`.
+//!
+//! `apply` derives presence events from claims. The leader derives credential and fence events from the audit
+//! log ([`next_batch`]). Both kinds are then published like wills.
+//!
+//! `apply` writes the topics and payloads to rows, so a change to either needs an
+//! [`UpgradeRule`](crate::UpgradeRule).
+
+mod audit;
+
+use bytes::Bytes;
+use minicbor::{Decode, Encode};
+use revoq_credentials::Millis;
+use revoq_message::{Message, MonotonicMillis};
+use revoq_mqtt::{Publish, PublishProperties, QoS};
+use serde::Serialize;
+
+use crate::Position;
+pub use audit::next_batch;
+
+/// The maximum number of events in one [`EventBatch`].
+pub const EVENTS_MAX: usize = 256;
+
+/// An event of one tenant.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct TenantEvent {
+    #[n(0)]
+    pub(crate) tenant: String,
+    /// Unix time in milliseconds.
+    #[n(1)]
+    pub(crate) time: u64,
+    #[n(2)]
+    pub(crate) body: EventBody,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(tag = "type")]
+pub(crate) enum EventBody {
+    #[n(0)]
+    #[serde(rename = "presence.connected")]
+    Connected(#[n(0)] Presence),
+    #[n(1)]
+    #[serde(rename = "presence.disconnected")]
+    Disconnected(#[n(0)] Presence),
+    #[n(2)]
+    #[serde(rename = "credential.changed")]
+    Credential(#[n(0)] CredentialChange),
+    #[n(3)]
+    #[serde(rename = "fence.completed")]
+    Fence(#[n(0)] CompletedFence),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+pub(crate) struct Presence {
+    /// `None` for an anonymous client.
+    #[n(0)]
+    pub(crate) device: Option<String>,
+    #[n(1)]
+    pub(crate) client_id: String,
+    /// The position of the connection's claim.
+    #[n(2)]
+    pub(crate) connection: u64,
+    #[n(3)]
+    pub(crate) reason: String,
+}
+
+/// The fields of an audit entry, and the device in its subject.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+pub(crate) struct CredentialChange {
+    #[n(0)]
+    revision: u64,
+    #[n(1)]
+    action: String,
+    #[n(2)]
+    subject: String,
+    #[n(3)]
+    device: Option<String>,
+    #[n(4)]
+    before: String,
+    #[n(5)]
+    after: String,
+    #[n(6)]
+    detail: String,
+    #[n(7)]
+    actor: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+pub(crate) struct CompletedFence {
+    #[n(0)]
+    revision: u64,
+    #[n(1)]
+    action: String,
+    #[n(2)]
+    sessions_cut: u64,
+}
+
+#[derive(Serialize)]
+struct EventPayload<'a> {
+    #[serde(flatten)]
+    body: &'a EventBody,
+    tenant: &'a str,
+    time: String,
+    sequence: u64,
+}
+
+/// The numbers of the last audit entries whose events are published.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct AuditCursor {
+    #[n(0)]
+    credentials: u64,
+    /// Trails `credentials` while a fence is incomplete.
+    #[n(1)]
+    fences: u64,
+}
+
+/// See [`LogCommand::PublishEvents`](crate::LogCommand::PublishEvents).
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct EventBatch {
+    /// The batch is ignored unless the log's cursor has this value, so that it is published only once.
+    #[n(0)]
+    pub from: AuditCursor,
+    /// The cursor after the batch.
+    #[n(1)]
+    pub to: AuditCursor,
+    /// At most [`EVENTS_MAX`].
+    #[n(2)]
+    pub events: Vec<TenantEvent>,
+}
+
+impl TenantEvent {
+    /// Returns the message that is published at `position`, or `None` if its topic is invalid.
+    pub(crate) fn to_message(&self, position: Position) -> Option<Message> {
+        let (body, time) = (&self.body, Millis(self.time).to_string());
+        let payload = EventPayload { body, tenant: &self.tenant, time, sequence: position.0 };
+        let publish = Publish {
+            dup: false,
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            topic: body.topic().parse().ok()?,
+            packet_id: None,
+            properties: PublishProperties::default(),
+            payload: Bytes::from(serde_json::to_vec(&payload).ok()?),
+        };
+        Some(Message::new(publish, MonotonicMillis(self.time)))
+    }
+}
+
+impl EventBody {
+    fn topic(&self) -> String {
+        let presence = |of: &Presence, change: &str| {
+            let device = of.device.as_deref().unwrap_or_default();
+            let level = device.replace('%', "%25").replace('+', "%2B").replace('#', "%23");
+            format!("$revoq/events/presence/{level}/{change}")
+        };
+        match self {
+            EventBody::Connected(of) => presence(of, "connected"),
+            EventBody::Disconnected(of) => presence(of, "disconnected"),
+            EventBody::Credential(change) => format!("$revoq/events/credential/{}", change.action),
+            EventBody::Fence(_) => "$revoq/events/fence/completed".to_owned(),
+        }
+    }
+}

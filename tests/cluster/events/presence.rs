@@ -1,0 +1,161 @@
+//! The content and order of presence events, on every node and for every kind of subscriber.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use futures_util::future::{join_all, try_join_all};
+use revoq_mqtt::Connect;
+use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet};
+
+use super::{
+    PUMP, connect, disconnect, expect, lab, next, prepare, prepare_acme, run, session, set_events, with_will,
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_of_subscriber_sees_takeovers_in_order() -> Result<()> {
+    let lab = lab(3).await?;
+    let (monitor, pump) = prepare(&lab).await?;
+    let (mut plain, mut shared) = (Vec::new(), Vec::new());
+    for n in 0..6 {
+        let (at, group) = ((n % 3, &monitor), format!("$share/{n}/{PUMP}"));
+        plain.push(connect(&lab, at, session(&format!("plain{n}"), n >= 3)?, &[PUMP, "data"]).await?);
+        shared.push(connect(&lab, at, session(&format!("shared{n}"), n >= 3)?, &[&group]).await?);
+    }
+    disconnect(plain.remove(5)).await?;
+    disconnect(shared.remove(5)).await?;
+
+    let (id, mut connections) = ("a/+/#\"ü", Vec::new());
+    for n in 0..6 {
+        let mut client = connect(&lab, (n % 3, &pump), with_will(session(id, true)?, "data")?, &[]).await?;
+        client.publish_acknowledged("data", "message").await?;
+        connections.push(client);
+    }
+    disconnect(connections.remove(5)).await?;
+
+    plain.push(connect(&lab, (0, &monitor), session("plain5", true)?, &[]).await?);
+    shared.push(connect(&lab, (1, &monitor), session("shared5", true)?, &[]).await?);
+    let all =
+        format!("new_session message {}client_disconnect", "will taken_over resumed message ".repeat(5));
+    for subscriber in &mut plain {
+        expect(subscriber, &all).await?;
+    }
+    for member in &mut shared {
+        let events = expect(member, &all.replace("message ", "").replace("will ", "")).await?;
+        ensure!(
+            events.iter().all(|event| event["client_id"] == id && event["device"] == "pump"),
+            "{events:?}"
+        );
+        ensure!(events.chunks(2).all(|pair| pair[0]["connection"] == pair[1]["connection"]), "{events:?}");
+    }
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+/// Reads up to the message `end`, and checks that connections alternate and that the last one is open.
+async fn expect_alternation(subscriber: &mut MqttTestClient, tenant: &str) -> Result<()> {
+    let (mut online, mut latest) = (None, None);
+    loop {
+        let event = next(subscriber).await?;
+        if event["reason"] == "end" {
+            ensure!(online.is_some(), "the last connection has no event");
+            return Ok(());
+        }
+        let connection = event["connection"].as_u64();
+        ensure!(event["tenant"] == tenant, "{event} reached {tenant}");
+        if event["type"] == "presence.connected" {
+            ensure!(online.is_none() && connection > latest, "{event} follows {latest:?}");
+            (online, latest) = (connection, connection);
+        } else {
+            ensure!(online.take() == connection, "{event} does not end {latest:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn racing_connections_alternate_and_stay_in_their_tenant() -> Result<()> {
+    let lab = lab(3).await?;
+    let tenants = [("default", prepare(&lab).await?), ("acme", prepare_acme(&lab).await?)];
+    let (monitor, pump) = &tenants[1].1;
+    let mut disabled = connect(&lab, (0, monitor), session("early", false)?, &[PUMP, "data"]).await?;
+    let mut unseen = lab.connect(1, pump, "unseen").await?;
+    unseen.publish_acknowledged("data", "first").await?;
+    expect(&mut disabled, "first").await?;
+    set_events(&lab, &["on"]).await?;
+
+    try_join_all(tenants.iter().map(async |(tenant, (monitor, pump))| {
+        let mut subscribers = Vec::new();
+        for n in 0..4 {
+            let session = session(&n.to_string(), n == 3)?;
+            subscribers.push(connect(&lab, (n % 3, monitor), session, &[PUMP, "data"]).await?);
+        }
+        for _ in 0..20 {
+            // The losers of a race are rejected or cut.
+            join_all((0..3).map(|n| lab.try_connect(n, pump, "same"))).await;
+        }
+        let mut last = connect(&lab, (0, pump), session("same", false)?, &[]).await?;
+        last.publish_acknowledged("data", "end").await?;
+        try_join_all(subscribers.iter_mut().map(|subscriber| expect_alternation(subscriber, tenant))).await
+    }))
+    .await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_reason_says_how_a_connection_ended() -> Result<()> {
+    let lab = lab(2).await?;
+    let (monitor, pump) = prepare(&lab).await?;
+    let mut subscriber = connect(&lab, (0, &monitor), session("monitor", false)?, &[PUMP]).await?;
+    drop(lab.connect(1, &pump, "lost").await?);
+    expect(&mut subscriber, "new_session connection_lost").await?;
+    let _silent =
+        connect(&lab, (1, &pump), Connect { keepalive_s: 1, ..session("silent", false)? }, &[]).await?;
+    expect(&mut subscriber, "new_session keep_alive_timeout").await?;
+    let _suspended = lab.connect(1, &pump, "suspended").await?;
+    run(&lab, "device suspend pump --wait").await?;
+    expect(&mut subscriber, "new_session denied").await?;
+    run(&lab, "device reactivate pump --wait").await?;
+    let _revoked = connect(&lab, (1, &pump), session("revoked", true)?, &[]).await?;
+    lab.change(0, revoq_proto::v1::Transition::Revoke, pump.selector()).await?;
+    expect(&mut subscriber, "new_session denied").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_clients_of_a_killed_node_are_reported() -> Result<()> {
+    const CLIENTS: usize = 40;
+    let settings = vec![("sessions", "replicated")];
+    let fleet =
+        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 3, settings, ..FleetConfig::default() })
+            .await?;
+    fleet.wait_linked().await?;
+    let (monitor, pump) = prepare(&fleet).await?;
+    let mut clients = Vec::new();
+    for n in 0..=CLIENTS {
+        clients.push(connect(&fleet, (2, &pump), session(&n.to_string(), n % 2 == 0)?, &[]).await?);
+    }
+    let mut subscribers = [
+        connect(&fleet, (0, &monitor), session("clean", false)?, &[PUMP]).await?,
+        connect(&fleet, (1, &monitor), session("persistent", true)?, &[PUMP]).await?,
+        connect(&fleet, (1, &monitor), session("shared", true)?, &[&format!("$share/g/{PUMP}")]).await?,
+    ];
+    fleet.broker_process(2).kill().await?;
+    let _moved = connect(&fleet, (0, &pump), session("0", true)?, &[]).await?;
+    for subscriber in &mut subscribers {
+        let (mut lost, mut moved) = (BTreeSet::new(), Vec::new());
+        while lost.len() < CLIENTS || moved.len() < 2 {
+            let event = next(subscriber).await?;
+            if event["client_id"] == "0" {
+                moved.push(event["type"].clone());
+            } else {
+                ensure!(
+                    event["reason"] == "node_lost" && lost.insert(event["client_id"].to_string()),
+                    "{event}"
+                );
+            }
+        }
+        ensure!(moved == ["presence.disconnected", "presence.connected"], "{moved:?}");
+    }
+    Ok(())
+}
