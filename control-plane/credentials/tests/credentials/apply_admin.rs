@@ -9,11 +9,11 @@ fn refused(plane: &mut TestControlPlane, operation: Operation) -> String {
     format!("{}: {refusal}", refusal.code())
 }
 
-fn token(number: u8, kind: NodeKind, uses_left: Option<u32>) -> JoinToken {
+pub(crate) fn token(number: u8, kind: NodeKind, uses_left: Option<u32>) -> JoinToken {
     JoinToken { hash: [number; 32], kind, uses_left, expires: START.plus(DAY) }
 }
 
-fn join(number: u8, node: &str, kind: NodeKind, fingerprint: u8) -> Operation {
+pub(crate) fn join(number: u8, node: &str, kind: NodeKind, fingerprint: u8) -> Operation {
     let address = (kind == NodeKind::Replica).then(|| "10.0.0.1:7000".to_owned());
     let node = NewNode { name: name(node), kind, address, fingerprint: Fingerprint([fingerprint; 32]) };
     Operation::JoinNode { token: [number; 32], node }

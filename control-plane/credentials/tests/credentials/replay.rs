@@ -61,6 +61,21 @@ fn device(device: &str) -> Selector {
 }
 
 #[test]
+fn fencing_a_node_of_the_lost_cluster_needs_no_manual_action() {
+    let mut lost = TestControlPlane::new();
+    let backup = copy(&lost);
+    let token = crate::apply_admin::token(1, NodeKind::Broker, None);
+    lost.run(Operation::CreateJoinToken { token }).expect("creates the token");
+    let join = crate::apply_admin::join(1, "b1", NodeKind::Broker, 11);
+    let node = lost.run(join).expect("joins").node.expect("has an id");
+    for step in [NodeFenceStep::Begin, NodeFenceStep::Reverse, NodeFenceStep::DeclareDead("admin".to_owned())]
+    {
+        lost.run(Operation::FenceNode { node, step }).expect("applies the step");
+    }
+    assert_eq!(replay(&mut restore(&backup), &lost), Vec::<String>::new());
+}
+
+#[test]
 fn bulk_batches_are_atomic_and_replayed_entry_by_entry() {
     let mut lost = TestControlPlane::new();
     lost.run_unchecked(Operation::Repair {}).expect("enables audit records");
