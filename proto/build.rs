@@ -12,13 +12,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "admin",
         "nodes",
         "crls",
+        "jwts",
         "keys",
         "issuing",
         "bulk",
         "expiry",
         "audit_retention",
         "renewal",
+        "jwt_login",
         "backup",
+        "webhooks",
     ]
     .map(|f| format!("revoq/v1/{f}.proto"));
     let set = protox::compile(files, ["proto"])?;

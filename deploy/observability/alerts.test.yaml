@@ -247,6 +247,27 @@ tests:
         exp_samples:
           - {labels: '{alertname="RevoqCannotPublishRevocations", severity="warning", instance="a"}', value: 1}
 
+  - name: one webhook fails, and another skips a message
+    interval: 1m
+    input_series:
+      - {series: 'revoq_control_webhooks{state="active"}', values: 1x30}
+      - {series: 'revoq_control_webhooks{state="failing"}', values: 0x4 1x25}
+      - {series: revoq_control_webhook_skipped_total, values: 0x20 1x10}
+    promql_expr_test:
+      - {expr: &webhooks 'count(ALERTS{alertname=~"RevoqWebhook.*", alertstate="firing"})', eval_time: 12m}
+      - {expr: *webhooks, eval_time: 17m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: *webhooks, eval_time: 25m, exp_samples: [{labels: '{}', value: 2}]}
+
+  - name: a JWKS fails, and an issuer loses its keys
+    interval: 1m
+    input_series:
+      - {series: 'revoq_control_jwt_issuer_problems{problem="failing"}', values: 1x30}
+      - {series: 'revoq_control_jwt_issuer_problems{problem="no_keys"}', values: 0x20 1x10}
+    promql_expr_test:
+      - {expr: &jwts 'count(ALERTS{alertname=~"RevoqJw.*", alertstate="firing"})', eval_time: 9m}
+      - {expr: *jwts, eval_time: 11m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: *jwts, eval_time: 25m, exp_samples: [{labels: '{}', value: 2}]}
+
   - name: a CRL fails, becomes stale and locks devices out
     interval: 1m
     input_series:

@@ -223,6 +223,41 @@ groups:
           description: "Other servers may reject valid devices or accept revoked ones. `revoqctl authority crl` shows why."
           runbook: docs/operations/monitoring.md#revoqcannotpublishrevocations
 
+      - alert: RevoqWebhookIsNotDelivering
+        expr: max(revoq_control_webhooks{state!="active"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A webhook does not deliver its messages."
+          description: "`revoqctl webhook list` shows a tenant's webhooks, their backlogs and their errors."
+          runbook: docs/operations/monitoring.md#revoqwebhookisnotdelivering
+
+      - alert: RevoqWebhookSkipsMessages
+        expr: sum(increase(revoq_control_webhook_skipped_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The receiver of a webhook rejects messages, which are not sent again."
+          description: "`revoqctl webhook list` shows a tenant's webhooks and their skipped messages."
+          runbook: docs/operations/monitoring.md#revoqwebhookskipsmessages
+
+      - alert: RevoqJwksIsFailing
+        expr: max(revoq_control_jwt_issuer_problems{problem="failing"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The keys of a JWT issuer cannot be fetched. Its known keys stay in force."
+          description: "`revoqctl jwt list` shows a tenant's issuers and their errors."
+          runbook: docs/operations/monitoring.md#revoqjwksisfailing
+
+      - alert: RevoqJwtIssuerHasNoKeys
+        expr: max(revoq_control_jwt_issuer_problems{problem="no_keys"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A JWT issuer has no usable key, so all its clients are rejected."
+          description: "`revoqctl jwt list` shows a tenant's issuers."
+          runbook: docs/operations/monitoring.md#revoqjwtissuerhasnokeys
+
       - alert: RevoqCrlIsFailing
         expr: max(revoq_control_crl_problems{problem=~"failing|incomplete"}) > 0
         for: 10m

@@ -102,7 +102,7 @@ pub(crate) enum RpcResponse {
 /// The control plane's response to a certificate lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CertificateLookup {
-    Registered(Principal),
+    Registered(Box<Principal>),
     Denied(State),
     Unknown,
 }

@@ -24,6 +24,7 @@ use crate::messages::mesh::{self, MeshGateway};
 use crate::messages::sys_stats;
 use crate::node::{NodeComponents, NodeDependencies};
 use crate::transport::EstOptions;
+use crate::transport::directory::ListenerDirectory;
 use crate::transport::tls::{ServerCertificateSource, provider};
 use crate::watch::{Sweep, WatchContext, WatchDriver};
 
@@ -113,9 +114,10 @@ impl Broker {
             let stop = broker.stop.clone();
             tokio::spawn(async move { stop.run_until_cancelled(source.keep_current(channel)).await });
         }
+        let listeners = ListenerDirectory::new(&config, sockets.bound(), broker.node.certificate.clone());
         broker.serve(&config, sockets, secret)?;
         let driver = WatchDriver {
-            context: Arc::new(broker.watch_context(gateway)),
+            context: Arc::new(broker.watch_context(gateway, listeners)),
             addresses: config.control_plane,
             tls,
             incarnation: rand::random(),
@@ -152,6 +154,8 @@ impl Broker {
         tokio::spawn(async move { stop.run_until_cancelled(drain::run_commands(&access)).await });
         let (log_client, stop) = (self.node.log_client.clone(), self.stop.clone());
         tokio::spawn(async move { stop.run_until_cancelled(log_client.run()).await });
+        let sampler = crate::messages::traffic::run(self.node.router.clone());
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(sampler));
         if let Some(interval) = config.sys_interval {
             let (router, stop) = (self.node.router.clone(), self.stop.clone());
             let figures = sys_stats::run(router, self.node.log_client.clone(), interval);
@@ -193,7 +197,7 @@ impl Broker {
     }
 
     /// Collects the state that the watch driver needs.
-    fn watch_context(&self, gateway: Option<Arc<MeshGateway>>) -> WatchContext {
+    fn watch_context(&self, gateway: Option<Arc<MeshGateway>>, listeners: ListenerDirectory) -> WatchContext {
         let node = &self.node;
         WatchContext {
             node: node.id,
@@ -206,6 +210,7 @@ impl Broker {
             trust: node.trust.clone(),
             tickets: node.tickets.clone(),
             gateway,
+            listeners,
             sweeps: self.sweeps.clone(),
             metrics: node.metrics.clone(),
         }

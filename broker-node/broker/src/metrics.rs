@@ -133,6 +133,8 @@ pub(crate) struct PolicyDenialCounters {
     pub(crate) publish: Counter,
     /// Counted per topic filter.
     pub(crate) subscribe: Counter,
+    /// Deliveries that were filtered out.
+    pub(crate) receive: Counter,
 }
 
 /// Links to other broker nodes, and messages on them.
@@ -164,6 +166,8 @@ pub(crate) struct LimitCounters {
     pub(crate) handshakes: Counter,
     pub(crate) lookups: Counter,
     pub(crate) guesses: Counter,
+    pub(crate) jwt_size: Counter,
+    pub(crate) password_hashing: Counter,
     pub(crate) mailbox: Counter,
     pub(crate) outbound: Counter,
     pub(crate) descriptors: Counter,
@@ -189,6 +193,8 @@ pub(crate) struct LimitCounters {
     pub(crate) pending_claims: Counter,
     /// The times that a persistent session had no room for a pushed message, and began to read pages.
     pub(crate) queue_buffer: Counter,
+    /// QoS 0 messages for webhooks that were dropped, because the message log was behind.
+    pub(crate) webhook_qos_0: Counter,
 }
 
 /// A family of counters with one label.
@@ -375,6 +381,7 @@ impl PolicyDenialCounters {
             connect: actions.of("connect"),
             publish: actions.of("publish"),
             subscribe: actions.of("subscribe"),
+            receive: actions.of("receive"),
         }
     }
 }
@@ -417,6 +424,8 @@ impl LimitCounters {
             handshakes: limits.of("handshakes"),
             lookups: limits.of("lookups"),
             guesses: limits.of("guesses"),
+            jwt_size: limits.of("jwt_size"),
+            password_hashing: limits.of("password_hashing"),
             mailbox: limits.of("mailbox"),
             outbound: limits.of("outbound"),
             descriptors: limits.of("descriptors"),
@@ -432,6 +441,7 @@ impl LimitCounters {
             retained_order: limits.of("retained_order"),
             pending_packets: limits.of("pending_packets"),
             pending_claims: limits.of("pending_claims"),
+            webhook_qos_0: limits.of("webhook_qos_0"),
             queue_buffer: limits.of("queue_buffer"),
         }
     }

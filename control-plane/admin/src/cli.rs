@@ -5,8 +5,8 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use crate::app::{CommandContext, GlobalOptions};
 use crate::commands::{
     administrator, api_token, audit, authority, certificate, cluster, completion, console, context, crl,
-    device, message, node, password, policy, renewal, retained, session, setting, tenant, token, topic_map,
-    watch,
+    device, jwt, message, migrate, node, password, policy, renewal, retained, session, setting, tenant,
+    token, topic_map, watch, webhook,
 };
 use crate::error::{EXIT_CODES, Error};
 
@@ -56,6 +56,8 @@ pub enum TopLevelCommand {
     #[command(subcommand)]
     Token(Box<token::TokenCommand>),
     #[command(subcommand)]
+    Jwt(Box<jwt::JwtCommand>),
+    #[command(subcommand)]
     Policy(Box<policy::PolicyCommand>),
     #[command(subcommand)]
     TopicMap(topic_map::TopicMapCommand),
@@ -66,9 +68,13 @@ pub enum TopLevelCommand {
     #[command(subcommand)]
     Retained(retained::RetainedCommand),
     #[command(subcommand)]
+    Webhook(webhook::WebhookCommand),
+    #[command(subcommand)]
     Setting(setting::SettingCommand),
     #[command(subcommand)]
     Audit(audit::AuditCommand),
+    #[command(subcommand)]
+    Import(migrate::ImportCommand),
     Watch(watch::WatchArgs),
     Completion(completion::CompletionArgs),
 }
@@ -113,13 +119,16 @@ pub async fn run(app: &mut CommandContext<'_>, command: TopLevelCommand) -> Resu
         TopLevelCommand::Renewal(command) => renewal::run(app, command).await,
         TopLevelCommand::Password(command) => password::run(app, *command).await,
         TopLevelCommand::Token(command) => token::run(app, *command).await,
+        TopLevelCommand::Jwt(command) => jwt::run(app, *command).await,
         TopLevelCommand::Policy(command) => policy::run(app, *command).await,
         TopLevelCommand::TopicMap(command) => topic_map::run(app, command).await,
         TopLevelCommand::Message(command) => message::run(app, command).await,
         TopLevelCommand::Retained(command) => retained::run(app, command).await,
+        TopLevelCommand::Webhook(command) => webhook::run(app, command).await,
         TopLevelCommand::Session(command) => session::run(app, *command).await,
         TopLevelCommand::Setting(command) => setting::run(app, command).await,
         TopLevelCommand::Audit(command) => audit::run(app, command).await,
+        TopLevelCommand::Import(command) => migrate::run(app, command).await,
         TopLevelCommand::Watch(arguments) => watch::run(app, &arguments).await,
         TopLevelCommand::Completion(arguments) => completion::run(app, &arguments, Cli::command()),
     }

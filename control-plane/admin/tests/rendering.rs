@@ -235,6 +235,7 @@ fn others(output: &mut RenderedOutput) {
         needs_approval: true,
         device: "pump-${cn}".to_owned(),
         labels: vec![v1::Label { key: "site".to_owned(), value: "${dn.L}".to_owned() }],
+        ..Default::default()
     };
     let external = v1::Authority { signs: false, first_use: Some(first_use), ..authority.clone() };
     output.one("authority", &Authority::from(authority));
@@ -280,7 +281,13 @@ fn policies(output: &mut RenderedOutput) {
     for (title, allowed, by, is_open) in
         [("yes", true, Some(by), false), ("no", false, None, false), ("yes to everything", true, None, true)]
     {
-        let test = PolicyTestResult::from(v1::TestPolicyResponse { allowed, by, is_open, revision: 17 });
+        let test = PolicyTestResult::from(v1::TestPolicyResponse {
+            allowed,
+            by,
+            is_open,
+            revision: 17,
+            is_filtered: false,
+        });
         output
             .add(title, |screen| screen.document_or_text(&test, || test.summary() + "\n").expect("written"));
     }

@@ -9,7 +9,9 @@ use revoq_proto::v1;
 use zeroize::Zeroizing;
 
 use crate::caller::AuthenticatedCaller;
+use crate::device_queries::DeviceQueries;
 use crate::error::ApiError;
+use crate::operator_queries::OperatorQueries;
 
 /// A browser that is signed in as an administrator.
 pub struct BrowserSession {
@@ -36,7 +38,7 @@ pub enum AuditVerification {
 
 /// Authentication by secret, and the queries of the console. Methods with a caller authorize it.
 #[async_trait]
-pub trait WebBackend: Send + Sync + 'static {
+pub trait WebBackend: DeviceQueries + OperatorQueries + Send + Sync + 'static {
     /// Authenticates an API client by its token.
     async fn authenticate_token(&self, token: &str) -> Result<AuthenticatedCaller, ApiError>;
 
@@ -71,7 +73,7 @@ pub trait WebBackend: Send + Sync + 'static {
         iterations: u32,
     ) -> Result<(Verifier, Option<String>), ApiError>;
 
-    /// Returns the audit entries whose actor, action or subject contains `text`, newest first. Unless `before`
+    /// Returns the audit entries whose actor, action, subject or detail contains `text`, newest first. Unless `before`
     /// is 0, only entries with a lower number are returned.
     async fn latest_audit(
         &self,

@@ -11,10 +11,12 @@
 
 mod backend;
 mod caller;
+mod device_queries;
 mod error;
 #[cfg(feature = "grpc")]
 mod grpc;
 mod operation;
+mod operator_queries;
 mod stream;
 mod table;
 mod tenant;
@@ -23,8 +25,12 @@ pub mod view;
 
 pub use backend::{AuditVerification, BrowserSession, WebBackend};
 pub use caller::{AuthenticatedCaller, has_role, is_broker_node};
+pub use device_queries::{DeviceQueries, OnlineDevices};
 pub use error::{ApiError, ErrorCode, ErrorDetails, shortened};
 pub use operation::{AdminAction, Api, ApiFuture, Operations, Route, Scope};
+pub use operator_queries::{
+    InspectedClients, OperatorQueries, PolicyChange, PolicyEffect, PolicyPreview, Traffic,
+};
 pub use stream::ResponseStream;
 pub use tenant::TenantField;
 pub use uploads::{UPLOAD_TIMEOUT, UPLOADS_MAX};

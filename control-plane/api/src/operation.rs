@@ -187,6 +187,8 @@ mod tests {
                 "Root",
                 "Queues",
                 "ListTokens",
+                "ListRevoked",
+                "Check",
             ]
             .contains(&method);
             assert_eq!(action.role() == Role::Auditor, reads, "{action}");

@@ -175,6 +175,24 @@ macro_rules! for_each_operation {
                 rpc Show as ShowToken(ShowTokenRequest) -> Token
                     [Auditor, Visible, GET "/tokens/{id}"];
             }
+            Jwts {
+                rpc Configure as ConfigureJwtIssuer(ConfigureJwtIssuerRequest) -> JwtChangeResponse
+                    [Administrator, Tenant(tenant), PUT "/jwt-issuers/{name}"] dry_run;
+                rpc List as ListJwtIssuers(ListJwtIssuersRequest) -> ListJwtIssuersResponse
+                    [Auditor, Tenant(tenant), GET "/jwt-issuers"];
+                rpc Refresh as RefreshJwtIssuer(RefreshJwtIssuerRequest) -> JwtChangeResponse
+                    [Operator, Tenant(tenant), POST "/jwt-issuers/{name}/refresh"] dry_run;
+                rpc Transition as TransitionJwtIssuer(TransitionJwtIssuerRequest) -> JwtChangeResponse
+                    [Administrator, Tenant(tenant), PUT "/jwt-issuers/{name}/state"] dry_run;
+                rpc RemoveKey as RemoveJwtKey(RemoveJwtKeyRequest) -> JwtChangeResponse
+                    [Administrator, Tenant(tenant), POST "/jwt-issuers/{name}/remove-key"] dry_run;
+                rpc Revoke as RevokeJwt(RevokeJwtRequest) -> JwtChangeResponse
+                    [Operator, Tenant(tenant), POST "/jwt-issuers/{name}/revocations"] dry_run;
+                rpc ListRevoked as ListRevokedJwts(ListRevokedJwtsRequest) -> ListRevokedJwtsResponse
+                    [Auditor, Tenant(tenant), GET "/jwt-issuers/{name}/revocations"];
+                rpc Check as CheckJwt(CheckJwtRequest) -> CheckJwtResponse
+                    [Auditor, Tenant(tenant), POST "/jwt-check"];
+            }
             Policies {
                 rpc Apply as ApplyPolicy(ApplyPolicyRequest) -> ChangeResponse
                     [Administrator, Tenant(policy), POST "/policies"];
@@ -233,6 +251,18 @@ macro_rules! for_each_operation {
                     [Operator, Tenant(tenant), POST "/messages"];
                 stream Follow as Follow(FollowRequest) -> FollowUpdate
                     [Operator, Tenant(tenant), GET "/messages"];
+            }
+            Webhooks {
+                rpc Create as CreateWebhook(CreateWebhookRequest) -> WebhookChange
+                    [Administrator, Tenant(tenant), POST "/webhooks"];
+                rpc Update as UpdateWebhook(UpdateWebhookRequest) -> WebhookChange
+                    [Administrator, Tenant(tenant), POST "/webhooks/{name}"];
+                rpc List as ListWebhooks(ListWebhooksRequest) -> ListWebhooksResponse
+                    [Auditor, Tenant(tenant), GET "/webhooks"];
+                rpc Show as ShowWebhook(WebhookName) -> Webhook
+                    [Auditor, Tenant(tenant), GET "/webhooks/{name}"];
+                rpc Delete as DeleteWebhook(WebhookName) -> ChangeResponse
+                    [Administrator, Tenant(tenant), DELETE "/webhooks/{name}"];
             }
             Settings {
                 rpc List as ListSettings(ListSettingsRequest) -> ListSettingsResponse

@@ -123,9 +123,11 @@ pub fn tenant(entry: &AuditEntry) -> Option<TenantName> {
         | ["serial", _, "of", "tenant", name] => name,
         ["device" | "authority" | "password" | "policy" | "administrator", name, ..]
         | ["topic", "map", name, ..]
+        | ["webhook", name]
         | ["revocation", "list", name, ..]
         | ["certificates", "of", "authority", name, ..]
-        | ["tokens", "of", "device", name, ..]
+        | ["jwt-issuer", name]
+        | ["tokens" | "JWTs", "of", "device", name, ..]
         | ["certificate" | "token", _, "of", "device", name] => name.split_once('/')?.0,
         _ => return None,
     };

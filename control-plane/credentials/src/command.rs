@@ -15,11 +15,12 @@ use crate::features::Feature;
 use crate::first_use::{FirstUse, Taken};
 use crate::idempotency::IdempotentRequest;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, TokenId};
+use crate::jwt::JwtStep;
 use crate::kept_fence::KeptFence;
 use crate::key_rotation::{self, KeyRotationStep};
 use crate::names::{
-    AdministratorName, AuthorityName, CrlSourceName, DeviceName, LabelKey, LabelValue, Labels, NodeName,
-    PolicyName, TenantName, Username,
+    AdministratorName, AuthorityName, CrlSourceName, DeviceName, JwtIssuerName, LabelKey, LabelValue, Labels,
+    NodeName, PolicyName, TenantName, Username,
 };
 use crate::node_fence::NodeFenceStep;
 use crate::password::Verifier;
@@ -31,6 +32,7 @@ use crate::records::{
 use crate::restored::{RecalledCertificate, ReplayProgress};
 use crate::selector::Selector;
 use crate::settings::control::{self, ControlSettingChange};
+use crate::settings::events::{self, EventSettingChange};
 use crate::settings::{self, MESSAGE_ACCESS, MessageAccess, quota};
 use crate::sign_in::SignInStep;
 use crate::state::Transition;
@@ -290,6 +292,9 @@ pub enum Operation {
     /// Changes a setting that only replicas read.
     #[n(110)]
     SetControlSetting(#[n(0)] ControlSettingChange),
+    /// Changes the `events` setting.
+    #[n(210)]
+    SetEvents(#[n(0)] EventSettingChange),
     /// Sets whether the leader creates CRL sources for the distribution points in a tenant's certificates.
     #[n(111)]
     SetCrlDiscovery {
@@ -662,6 +667,9 @@ pub enum Operation {
     /// Assigns the number and thisUpdate of a published CRL.
     #[n(121)]
     PublishCrl(#[n(0)] NewCrlEdition),
+    /// Creates, updates or deletes a webhook.
+    #[n(220)]
+    Webhook(#[n(0)] crate::webhook::WebhookOperation),
     /// Takes a step in the rotation of the key-encryption key.
     #[n(160)]
     RotateKey {
@@ -681,6 +689,19 @@ pub enum Operation {
         /// The change.
         #[n(2)]
         step: Box<CrlStep>,
+    },
+    /// Changes a JWT issuer, or revokes one of its JWTs.
+    #[n(230)]
+    Jwt {
+        /// The tenant.
+        #[n(0)]
+        tenant: TenantName,
+        /// The issuer.
+        #[n(1)]
+        issuer: JwtIssuerName,
+        /// The change.
+        #[n(2)]
+        step: Box<JwtStep>,
     },
     /// Changes whether a broker node is fenced.
     #[n(50)]
@@ -738,6 +759,13 @@ pub enum Operation {
     },
 }
 
+impl JwtStep {
+    /// The operation that applies this step to an issuer.
+    pub fn on(self, tenant: &TenantName, issuer: &JwtIssuerName) -> Operation {
+        Operation::Jwt { tenant: tenant.clone(), issuer: issuer.clone(), step: Box::new(self) }
+    }
+}
+
 impl CrlStep {
     /// The operation that applies this step to a source.
     pub fn on(self, tenant: &TenantName, source: &CrlSourceName) -> Operation {
@@ -750,6 +778,9 @@ impl Operation {
     pub fn set_setting(key: String, value: Option<String>, before: Option<String>) -> Operation {
         if key == MESSAGE_ACCESS && value == Some(MessageAccess::Withhold.to_string()) {
             return Operation::WithholdPayloads { before };
+        }
+        if key == events::KEY {
+            return Operation::SetEvents(EventSettingChange { tenant: None, value, before });
         }
         if control::definition(&key).is_some() {
             return Operation::SetControlSetting(ControlSettingChange { key, value, before });
@@ -764,69 +795,69 @@ impl Operation {
     /// entries.
     pub fn action(&self) -> &str {
         match self {
-            Operation::Initialize { .. } => "initialize",
-            Operation::CreateTenant { .. } => "tenant.create",
-            Operation::SetCrlDiscovery { .. } => "crl.discovery",
-            Operation::CreateAuthority { authority } if authority.sealed_key.is_none() => "authority.trust",
-            Operation::CreateAuthority { .. } => "authority.create",
-            Operation::CreateDevice { .. } => "device.create",
-            Operation::SetLabels { .. } => "device.label",
-            Operation::Batch { operations, .. } => operations.last().map_or("batch", Operation::action),
-            Operation::AddCertificate { certificate } => certificate.action(),
-            Operation::Transition { transition: Transition::Suspend, .. } => "suspend",
-            Operation::Transition { transition: Transition::Reactivate, .. } => "reactivate",
-            Operation::Transition { transition: Transition::Revoke(_), .. }
-            | Operation::RevokeSerial { .. }
-            | Operation::RevokeUnseenSerial { .. } => "revoke",
-            Operation::Transition { transition: Transition::Delete, .. } => "delete",
-            Operation::SetSetting { .. } | Operation::WithholdPayloads { .. } => "setting.set",
-            Operation::SetQuota { .. } | Operation::SetControlSetting(_) => "setting.set",
-            Operation::RecordUsage { .. } => "activate",
-            Operation::CreateJoinToken { .. } => "token.create",
-            Operation::JoinNode { .. } => "node.join",
-            Operation::RemoveNode { .. } => "node.remove",
-            Operation::AddAdministrator { .. } | Operation::AddAdministratorWithin { .. } => {
-                "administrator.add"
-            }
-            Operation::RemoveAdministrator { .. } | Operation::RemoveAdministratorWithin { .. } => {
+            Self::Initialize { .. } => "initialize",
+            Self::CreateTenant { .. } => "tenant.create",
+            Self::SetCrlDiscovery { .. } => "crl.discovery",
+            Self::CreateAuthority { authority } if authority.sealed_key.is_none() => "authority.trust",
+            Self::CreateAuthority { .. } => "authority.create",
+            Self::CreateDevice { .. } => "device.create",
+            Self::SetLabels { .. } => "device.label",
+            Self::Batch { operations, .. } => operations.last().map_or("batch", Self::action),
+            Self::AddCertificate { certificate } => certificate.action(),
+            Self::Transition { transition: Transition::Suspend, .. } => "suspend",
+            Self::Transition { transition: Transition::Reactivate, .. } => "reactivate",
+            Self::Transition { transition: Transition::Revoke(_), .. }
+            | Self::RevokeSerial { .. }
+            | Self::RevokeUnseenSerial { .. } => "revoke",
+            Self::Transition { transition: Transition::Delete, .. } => "delete",
+            Self::SetSetting { .. } | Self::WithholdPayloads { .. } => "setting.set",
+            Self::SetQuota { .. } | Self::SetControlSetting(_) | Self::SetEvents(_) => "setting.set",
+            Self::RecordUsage { .. } => "activate",
+            Self::CreateJoinToken { .. } => "token.create",
+            Self::JoinNode { .. } => "node.join",
+            Self::RemoveNode { .. } => "node.remove",
+            Self::AddAdministrator { .. } | Self::AddAdministratorWithin { .. } => "administrator.add",
+            Self::RemoveAdministrator { .. } | Self::RemoveAdministratorWithin { .. } => {
                 "administrator.remove"
             }
-            Operation::RotateTicketKeys { .. } => "ticket-keys.rotate",
-            Operation::RotateKey { .. } => "key.rotate",
-            Operation::RecordRefusal { action, .. } => action,
-            Operation::SetPassword { .. } => "password.set",
-            Operation::LinkCertificates { .. } | Operation::FinishLinking { .. } => "authority.link",
-            Operation::SetNodeAddress { .. } => "node.address",
-            Operation::AddToken { .. } => "token.add",
-            Operation::ApplyPolicy { .. } => "policy.apply",
-            Operation::SetAttachment { attached: true, .. } => "policy.attach",
-            Operation::SetAttachment { attached: false, .. } => "policy.detach",
-            Operation::DeletePolicy { .. } => "policy.delete",
-            Operation::SetTopicMap { set: true, .. } => "topic-map.set",
-            Operation::SetTopicMap { set: false, .. } => "topic-map.delete",
-            Operation::SetFirstUse { .. } => "authority.registration",
-            Operation::FoundMessages { .. } => "messages.found",
-            Operation::Resize { .. } => "cluster.resize",
-            Operation::SetDrain { duration_ms: Some(_), .. } => "node.drain",
-            Operation::SetDrain { duration_ms: None, .. } => "node.undrain",
-            Operation::Rebalance { .. } => "node.rebalance",
-            Operation::Restore { .. } => "restore",
-            Operation::Recall { .. } | Operation::RestoreCertificate { .. } => "recall",
-            Operation::Repair {} => "repair",
-            Operation::NoteReplay { .. } => "replay",
-            Operation::SignIn { step: SignInStep::Offer { .. } } => "console.link",
-            Operation::SignIn { step: SignInStep::Redeem { .. } } => "console.sign-in",
-            Operation::SignIn { step: SignInStep::Use { .. } } => "console.use",
-            Operation::SignIn { step: SignInStep::End { .. } } => "console.sign-out",
-            Operation::KeepFences { .. } => "fences.keep",
-            Operation::UseFeature { .. } => "feature.use",
-            Operation::Subordinate(step) => step.action(),
-            Operation::PublishCrl(_) => "authority.crl",
-            Operation::Renewal { command } => command.action(),
-            Operation::Expiry(command) => command.action(),
-            Operation::PruneAudit { .. } => crate::audit::PRUNE_ACTION,
-            Operation::FenceNode { step, .. } => step.action(),
-            Operation::Crl { step, .. } => step.action(),
+            Self::RotateTicketKeys { .. } => "ticket-keys.rotate",
+            Self::RotateKey { .. } => "key.rotate",
+            Self::RecordRefusal { action, .. } => action,
+            Self::SetPassword { .. } => "password.set",
+            Self::LinkCertificates { .. } | Self::FinishLinking { .. } => "authority.link",
+            Self::SetNodeAddress { .. } => "node.address",
+            Self::AddToken { .. } => "token.add",
+            Self::ApplyPolicy { .. } => "policy.apply",
+            Self::SetAttachment { attached: true, .. } => "policy.attach",
+            Self::SetAttachment { attached: false, .. } => "policy.detach",
+            Self::DeletePolicy { .. } => "policy.delete",
+            Self::SetTopicMap { set: true, .. } => "topic-map.set",
+            Self::SetTopicMap { set: false, .. } => "topic-map.delete",
+            Self::SetFirstUse { .. } => "authority.registration",
+            Self::FoundMessages { .. } => "messages.found",
+            Self::Resize { .. } => "cluster.resize",
+            Self::SetDrain { duration_ms: Some(_), .. } => "node.drain",
+            Self::SetDrain { duration_ms: None, .. } => "node.undrain",
+            Self::Rebalance { .. } => "node.rebalance",
+            Self::Restore { .. } => "restore",
+            Self::Recall { .. } | Self::RestoreCertificate { .. } => "recall",
+            Self::Repair {} => "repair",
+            Self::NoteReplay { .. } => "replay",
+            Self::SignIn { step: SignInStep::Offer { .. } } => "console.link",
+            Self::SignIn { step: SignInStep::Redeem { .. } } => "console.sign-in",
+            Self::SignIn { step: SignInStep::Use { .. } } => "console.use",
+            Self::SignIn { step: SignInStep::End { .. } } => "console.sign-out",
+            Self::KeepFences { .. } => "fences.keep",
+            Self::UseFeature { .. } => "feature.use",
+            Self::Subordinate(step) => step.action(),
+            Self::Webhook(operation) => operation.action(),
+            Self::PublishCrl(_) => "authority.crl",
+            Self::Renewal { command } => command.action(),
+            Self::Expiry(command) => command.action(),
+            Self::PruneAudit { .. } => crate::audit::PRUNE_ACTION,
+            Self::Jwt { step, .. } => step.action(),
+            Self::FenceNode { step, .. } => step.action(),
+            Self::Crl { step, .. } => step.action(),
         }
     }
 
@@ -837,9 +868,7 @@ impl Operation {
             Self::CreateTenant { name } | Self::SetCrlDiscovery { tenant: name, .. } => {
                 format!("tenant {name}")
             }
-            Self::CreateAuthority { authority } => {
-                format!("authority {}/{}", authority.tenant, authority.name)
-            }
+            Self::CreateAuthority { authority: new } => format!("authority {}/{}", new.tenant, new.name),
             Self::CreateDevice { tenant, name, .. } | Self::SetLabels { tenant, name, .. } => {
                 format!("device {tenant}/{name}")
             }
@@ -852,6 +881,7 @@ impl Operation {
             Self::SetSetting { key, .. } => format!("setting {key}"),
             Self::SetQuota { tenant, key, .. } => quota::subject(tenant.as_ref(), key),
             Self::SetControlSetting(change) => change.subject(),
+            Self::SetEvents(change) => change.subject(),
             Self::WithholdPayloads { .. } => format!("setting {MESSAGE_ACCESS}"),
             Self::RecordUsage { used, .. } => format!("{} credentials", used.len()),
             Self::CreateJoinToken { token } => format!("join token for a {}", token.kind),
@@ -859,6 +889,7 @@ impl Operation {
             Self::RemoveNode { node } | Self::SetNodeAddress { node, .. } | Self::FenceNode { node, .. } => {
                 format!("node {node}")
             }
+            Self::Jwt { tenant, issuer, step } => step.subject(tenant, issuer),
             Self::Crl { tenant, source, .. } => crl::subject(tenant, source),
             Self::AddAdministrator { administrator } | Self::AddAdministratorWithin { administrator } => {
                 format!("administrator {}", administrator.full_name())
@@ -894,6 +925,7 @@ impl Operation {
             Self::PruneAudit { .. } => "audit log".to_owned(),
             Self::UseFeature { name } => format!("feature {name}"),
             Self::Subordinate(step) => step.subject(),
+            Self::Webhook(operation) => operation.subject(),
             Self::PublishCrl(new) => format!("authority {}/{}", new.tenant, new.authority),
             Self::Renewal { command } => command.subject(),
             Self::Recall { certificate: of } => certificate_subject(of.id, &of.tenant, &of.device),
@@ -906,6 +938,7 @@ impl Operation {
         match self {
             Operation::CreateAuthority { authority } => authority.sealed_key.is_none(),
             Operation::Subordinate(step) => step.is_replayable(),
+            Operation::Webhook(operation) => operation.is_replayable(),
             Operation::SetFirstUse { .. }
             | Operation::CreateTenant { .. }
             | Operation::Expiry(ExpiryCommand::ReissueAdministrator(_))
@@ -921,6 +954,7 @@ impl Operation {
             | Operation::SetQuota { .. }
             | Operation::SetCrlDiscovery { .. }
             | Operation::SetControlSetting(_)
+            | Operation::SetEvents(_)
             | Operation::WithholdPayloads { .. }
             | Operation::AddAdministrator { .. }
             | Operation::AddAdministratorWithin { .. }
@@ -934,16 +968,26 @@ impl Operation {
     /// The features that a replica needs to apply the operation. Empty if every release can apply it.
     pub fn features(&self) -> impl Iterator<Item = Feature> + use<> {
         let of_name = self.device().and_then(DeviceName::feature);
+        let of_content = match self {
+            Operation::SetPassword { password } => password.username.feature(),
+            Operation::Transition { selector: Selector::Password { username, .. }, .. } => username.feature(),
+            Operation::ApplyPolicy { policy, .. } => policy.feature(),
+            _ => None,
+        };
         let of_rule = self.is_about_first_use().then_some(Feature::FirstUse);
         let is_conditional = matches!(self, Operation::SetSetting { before: Some(_), .. });
-        let of_condition = is_conditional.then_some(Feature::Access);
-        let of_lists = matches!(self, Operation::Crl { .. }).then_some(Feature::DurableRevocation);
+        let needs_stored_fences = matches!(self, Operation::SetEvents(_));
+        let of_condition = (is_conditional || needs_stored_fences).then_some(Feature::Access);
+        let of_lists = matches!(self, Operation::Crl { .. } | Operation::Jwt { .. })
+            .then_some(Feature::DurableRevocation);
         let of_values = self.has_new_label_value().then_some(Feature::DeviceLabels);
         self.feature()
             .into_iter()
             .chain(of_values)
             .chain(of_name)
+            .chain(of_content)
             .chain(of_rule)
+            .chain(self.has_first_use_options().then_some(Feature::FirstUseOptions))
             .chain(of_condition)
             .chain(of_lists)
     }
@@ -968,6 +1012,7 @@ impl Operation {
             Operation::SetSetting { key, .. } => settings::feature(key),
             Operation::SetQuota { .. } => Some(Feature::Quotas),
             Operation::SetControlSetting(change) => change.feature(),
+            Operation::SetEvents(_) => Some(Feature::Events),
             Operation::SetCrlDiscovery { .. } => Some(Feature::RevocationLists),
             Operation::WithholdPayloads { .. } => Some(Feature::WithheldPayloads),
             Operation::AddToken { .. } | Operation::Transition { selector: Selector::Token(_), .. } => {
@@ -987,10 +1032,12 @@ impl Operation {
             Operation::Resize { .. } => Some(Feature::Resize),
             Operation::RotateKey { .. } => Some(Feature::KeyRotation),
             Operation::Subordinate(_) => Some(Feature::SubordinateAuthorities),
+            Operation::Webhook(_) => Some(Feature::Webhooks),
             Operation::PublishCrl(_) => Some(Feature::PublishedRevocation),
             Operation::Renewal { .. } => Some(Feature::Renewal),
             Operation::Expiry(command) => Some(command.feature()),
             Operation::PruneAudit { .. } => Some(Feature::AuditRetention),
+            Operation::Jwt { .. } => Some(Feature::Jwt),
             Operation::FenceNode { .. } => Some(Feature::NodeFencing),
             Operation::Crl { .. } => Some(Feature::RevocationLists),
             Operation::SetDrain { .. } | Operation::Rebalance { .. } => Some(Feature::Drain),
@@ -1004,6 +1051,14 @@ impl Operation {
             | Operation::RestoreCertificate { .. } => Some(Feature::DurableRevocation),
             Operation::UseFeature { name } => Feature::ALL.into_iter().find(|feature| feature.name() == name),
             _ => None,
+        }
+    }
+
+    fn has_first_use_options(&self) -> bool {
+        match self {
+            Operation::CreateAuthority { authority } => authority.first_use.iter().any(FirstUse::has_options),
+            Operation::SetFirstUse { first_use, .. } => first_use.iter().any(FirstUse::has_options),
+            _ => false,
         }
     }
 

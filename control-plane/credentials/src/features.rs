@@ -94,6 +94,18 @@ features! {
     AuditRetention = "audit-retention",
     /// One command can register or revoke many certificates.
     Batches = "batches",
+    /// Presence, credential and fence events are published on reserved topics.
+    Events = "events",
+    /// Messages and events can be sent to HTTP endpoints.
+    Webhooks = "webhooks",
+    /// Clients can authenticate with a JWT.
+    Jwt = "jwt",
+    /// Usernames may contain spaces, slashes and non-ASCII characters, and more password hashes are verified.
+    ImportedPasswords = "imported-passwords",
+    /// A policy can accept a broad subscription and filter its deliveries.
+    FilteredSubscriptions = "filtered-subscriptions",
+    /// A first-use rule can accept existing devices, and can exclude intermediates.
+    FirstUseOptions = "first-use-options",
 }
 
 /// The names of all supported features, as announced to other nodes.

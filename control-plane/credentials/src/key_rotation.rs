@@ -138,4 +138,10 @@ pub enum SealedTable {
     /// Authorities that await their certificate.
     #[n(1)]
     AuthorityRequests,
+    /// The HMAC secrets of JWT issuers.
+    #[n(230)]
+    JwtIssuers,
+    /// The secrets of webhooks, whose names follow the same rule as those of authorities.
+    #[n(220)]
+    Webhooks,
 }

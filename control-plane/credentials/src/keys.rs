@@ -49,6 +49,11 @@
 //! | `pd` | tenant, device, username | username |
 //! | `to` | fingerprint | [`Token`](crate::Token) |
 //! | `td` | tenant, device, fingerprint | – |
+//! | `ji` | tenant, issuer | [`JwtIssuer`] |
+//! | `jn` | tenant | the number of JWT issuers that were ever created |
+//! | `jd` | tenant, device | [`JwtIdentity`](crate::jwt::JwtIdentity), also of deleted devices |
+//! | `jf` | fingerprint | tenant and device of a JWT identity |
+//! | `jr` | tenant, SHA-256 of `iss`, SHA-256 of the JWT ID | [`RevokedJwt`](crate::jwt::RevokedJwt) |
 //! | `yp` | tenant | [`RenewalPolicy`](crate::renewal::RenewalPolicy) |
 //! | `yd` | tenant, device | [`EnrolmentToken`](crate::renewal::EnrolmentToken) |
 //! | `yt` | fingerprint | tenant and device of an enrolment token |
@@ -59,7 +64,9 @@
 //! | `po` | tenant, policy | [`Policy`](crate::Policy) |
 //! | `px` | tenant, attachment, policy | attachment and name of the policy |
 //! | `np` | tenant | the number of attachments |
+//! | `nq` | tenant | the number and the total size of the policies |
 //! | `tm` | tenant, client-side topic | [`TopicMap`](crate::TopicMap) |
+//! | `wh` | tenant, webhook | [`Webhook`](crate::webhook::Webhook) |
 //! | `dn` | fingerprint | [`Denial`](crate::Denial): the denied set |
 //! | `dx` | notAfter, fingerprint | – |
 //! | `dp` | notAfter, fingerprint | a [`Denial`](crate::Denial) that was pruned from the denied set |
@@ -98,6 +105,7 @@ use sha2::{Digest, Sha256};
 
 use crate::authority_path::RevokedSerial;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, TokenId};
+use crate::jwt::JwtIssuer;
 use crate::names::{
     AdministratorName, AuthorityName, CrlSourceName, DeviceName, LabelKey, LabelValue, NodeName, PolicyName,
     TenantName, Username,
@@ -235,8 +243,10 @@ pub(crate) fn certificate_der(id: &CertificateId) -> Vec<u8> {
     RowKeyBuilder::of(b"cx").bytes(&id.0).end()
 }
 
+pub(crate) const CERTIFICATE_FINGERPRINTS: [u8; 2] = *b"cf";
+
 pub(crate) fn certificate_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
-    RowKeyBuilder::of(b"cf").bytes(&fingerprint.0).end()
+    RowKeyBuilder::of(&CERTIFICATE_FINGERPRINTS).bytes(&fingerprint.0).end()
 }
 
 pub(crate) fn registration(id: &CertificateId) -> Vec<u8> {
@@ -315,6 +325,16 @@ pub(crate) fn crl_source(tenant: &TenantName, name: &CrlSourceName) -> Vec<u8> {
     RowKeyBuilder(crl_sources(tenant)).text(name).end()
 }
 
+pub(crate) const WEBHOOKS: [u8; 2] = *b"wh";
+
+pub(crate) fn webhooks(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&WEBHOOKS).text(tenant).end()
+}
+
+pub(crate) fn webhook(tenant: &TenantName, name: &str) -> Vec<u8> {
+    RowKeyBuilder(webhooks(tenant)).text(name).end()
+}
+
 /// Sources with an issuer, given as the SHA-256 of its DER.
 pub(crate) fn crl_issuer(tenant: &TenantName, issuer: &Fingerprint) -> Vec<u8> {
     RowKeyBuilder::of(b"li").text(tenant).bytes(&issuer.0).end()
@@ -370,9 +390,11 @@ pub(crate) fn compromised_key(tenant: &TenantName, key: &Fingerprint) -> Vec<u8>
     RowKeyBuilder::of(b"kc").text(tenant).bytes(&key.0).end()
 }
 
+pub(crate) const ISSUER_SERIALS: [u8; 2] = *b"ci";
+
 /// Certificates of an issuer (DER); serial and id follow.
 pub(crate) fn issuer(issuer: &[u8]) -> Vec<u8> {
-    RowKeyBuilder::of(b"ci").bytes(&Sha256::digest(issuer)).end()
+    RowKeyBuilder::of(&ISSUER_SERIALS).bytes(&Sha256::digest(issuer)).end()
 }
 
 /// Certificates of an issuer (DER) and serial; the id follows.
@@ -464,6 +486,37 @@ pub(crate) fn token_of_device(tenant: &TenantName, device: &DeviceName, token: &
     RowKeyBuilder(tokens_of_device(tenant, device)).bytes(&token.0).end()
 }
 
+pub(crate) const JWT_ISSUERS: [u8; 2] = *b"ji";
+pub(crate) const JWT_ISSUERS_CREATED: [u8; 2] = *b"jn";
+pub(crate) const JWT_IDENTITIES: [u8; 2] = *b"jd";
+pub(crate) const REVOKED_JWTS: [u8; 2] = *b"jr";
+
+/// A tenant's rows in one of the four tables above.
+pub(crate) fn jwt_rows(table: [u8; 2], tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&table).text(tenant).end()
+}
+
+pub(crate) fn jwt_issuer(tenant: &TenantName, name: &str) -> Vec<u8> {
+    RowKeyBuilder(jwt_rows(JWT_ISSUERS, tenant)).text(name).end()
+}
+
+pub(crate) fn jwt_identity(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {
+    RowKeyBuilder(jwt_rows(JWT_IDENTITIES, tenant)).text(device).end()
+}
+
+pub(crate) fn jwt_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(b"jf").bytes(&fingerprint.0).end()
+}
+
+pub(crate) fn revoked_jwt(issuer: &JwtIssuer, id: &str) -> Vec<u8> {
+    RowKeyBuilder(revoked_jwts(issuer)).bytes(&Sha256::digest(id)).end()
+}
+
+pub(crate) fn revoked_jwts(issuer: &JwtIssuer) -> Vec<u8> {
+    let key = RowKeyBuilder(jwt_rows(REVOKED_JWTS, &issuer.tenant));
+    key.bytes(&Sha256::digest(&issuer.config.issuer)).end()
+}
+
 pub(crate) const POLICIES: [u8; 2] = *b"po";
 
 pub(crate) fn policies(tenant: &TenantName) -> Vec<u8> {
@@ -507,6 +560,10 @@ pub(crate) fn attached(tenant: &TenantName, attachment: &Attachment) -> Vec<u8> 
 
 pub(crate) fn attachment(tenant: &TenantName, attachment: &Attachment, policy: &PolicyName) -> Vec<u8> {
     RowKeyBuilder(attached(tenant, attachment)).text(policy).end()
+}
+
+pub(crate) fn policy_totals(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(b"nq").text(tenant).end()
 }
 
 pub(crate) fn attachment_count(tenant: &TenantName) -> Vec<u8> {
@@ -557,6 +614,12 @@ pub(crate) fn setting(key: &str) -> Vec<u8> {
 
 pub(crate) fn control_setting(key: &str) -> Vec<u8> {
     RowKeyBuilder::of(b"so").text(key).end()
+}
+
+pub(crate) const EVENT_SETTINGS: [u8; 2] = *b"sv";
+
+pub(crate) fn event_setting(tenant: Option<&TenantName>) -> Vec<u8> {
+    RowKeyBuilder::of(&EVENT_SETTINGS).text(tenant.map_or("", TenantName::as_str)).end()
 }
 
 pub(crate) const CRL_DISCOVERY: [u8; 2] = *b"sd";

@@ -36,6 +36,8 @@ pub mod features;
 mod first_use;
 mod idempotency;
 pub mod ids;
+mod imported_hash;
+pub mod jwt;
 mod kept_fence;
 pub mod key_rotation;
 mod keys;
@@ -63,6 +65,7 @@ pub mod subordinate;
 mod token;
 mod transaction;
 pub mod view;
+pub mod webhook;
 pub mod will;
 pub mod x509;
 
@@ -76,10 +79,12 @@ pub use device_credential::DeviceCredential;
 pub use event::{Change, Denial, Event, LabelChange, Peer, Rebalance};
 pub use external_authorities::{ExternalAuthorities, UnregisteredCertificate};
 pub use features::Feature;
-pub use first_use::{FirstUse, NotTaken, Taken, Template};
+pub use first_use::{FirstUse, FirstUseOptions, NotTaken, Taken, Template};
 pub use idempotency::IdempotentRequest;
 pub use ids::{CertificateId, Fingerprint, Millis, NodeId, ParsedSerialNumber, Revision, Serial, TokenId};
+pub use imported_hash::{HashError, ImportedHash};
 pub use kept_fence::{FenceEnd, KeptFence, KeptFenceNode, StoredFenceRange};
+pub use names::JwtIssuerName;
 pub use names::{
     AdministratorName, AuthorityName, CrlSourceName, DeviceName, LabelKey, LabelValue, Labels, NameError,
     NodeName, PolicyName, TenantName, Username,

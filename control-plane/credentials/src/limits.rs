@@ -26,6 +26,22 @@ pub const CSR_BYTES_MAX: usize = 16_384;
 pub const PASSWORDS_PER_DEVICE_MAX: usize = count!(100, model: 2);
 /// The maximum number of tokens per device, excluding deleted ones.
 pub const TOKENS_PER_DEVICE_MAX: usize = count!(100, model: 2);
+/// The maximum size of a JWT.
+pub const JWT_BYTES_MAX: usize = 16_384;
+/// The maximum length of an `iss`, `jti`, `kid`, audience, claim name or JWKS URL.
+pub const JWT_TEXT_BYTES_MAX: usize = 1_024;
+/// The maximum number of JWT issuers per tenant.
+pub const JWT_ISSUERS_PER_TENANT_MAX: u64 = 16;
+/// The maximum number of audiences per JWT issuer.
+pub const JWT_AUDIENCES_MAX: usize = 8;
+/// The maximum number of keys per JWT issuer.
+pub const JWT_KEYS_MAX: usize = 32;
+/// The maximum number of permanently removed keys per JWT issuer.
+pub const JWT_REMOVED_KEYS_MAX: u64 = 256;
+/// How far `nbf` and `iat` may be in the future. `exp` has no tolerance.
+pub const JWT_CLOCK_SKEW_MS: u64 = 10_000;
+/// How long one verification of a JWT is valid. This bounds how long broker nodes must hold its denials.
+pub const JWT_CONNECTION_MS_MAX: u64 = 30 * 24 * 3_600_000;
 /// The minimum salt length in bytes.
 pub const SALT_BYTES_MIN: usize = 8;
 /// The default salt length in bytes.
@@ -38,12 +54,24 @@ pub const ITERATIONS_MIN: u32 = 4_096;
 pub const ITERATIONS_DEFAULT: u32 = 10_000;
 /// The maximum iteration count of a password hash. The device computes the hash on every connect.
 pub const ITERATIONS_MAX: u32 = 1_000_000;
+/// The maximum memory of an imported Argon2id hash, in KiB.
+pub const ARGON2_MEMORY_KIB_MAX: u32 = 131_072;
+/// The maximum product of that memory and the number of passes.
+pub const ARGON2_WORK_KIB_MAX: u32 = 1_048_576;
+/// The maximum cost of an imported bcrypt hash.
+pub const BCRYPT_COST_MAX: u32 = 14;
 /// The maximum length of the client identifier that a password is bound to.
 pub const CLIENT_ID_BYTES_MAX: usize = 1_024;
 /// The maximum number of labels per device.
 pub const LABELS_PER_DEVICE_MAX: usize = count!(64, model: 2);
 /// The maximum number of policies per tenant.
-pub const POLICIES_PER_TENANT_MAX: usize = count!(100, model: 2);
+pub const POLICIES_PER_TENANT_MAX: usize = count!(10_000, model: 2);
+/// The same limit until [`Feature::FilteredSubscriptions`](crate::Feature) is in use.
+pub const POLICIES_PER_TENANT_INITIAL: usize = count!(100, model: 2);
+/// The maximum total [size](crate::Policy::size) of a tenant's policies, in bytes.
+pub const POLICY_BYTES_PER_TENANT_MAX: u64 = 16_777_216;
+/// The maximum number of policies that are attached to one device, to one label or to all clients.
+pub const POLICIES_PER_ATTACHMENT_MAX: usize = count!(100, model: 2);
 /// The maximum number of policy attachments per tenant.
 pub const ATTACHMENTS_PER_TENANT_MAX: u64 = count!(10_000, model: 2);
 /// The maximum number of topic maps per tenant.
@@ -136,3 +164,8 @@ pub const LAST_USED_RESOLUTION_MS: u64 = 60_000;
 pub const DENIED_AFTER_EXPIRY_MS: u64 = 30 * 24 * 3_600_000;
 /// The maximum number of denials, or stored request outcomes, that one command prunes.
 pub const PRUNE_MAX: usize = count!(100, model: 2);
+
+/// The interval of the traffic samples of broker nodes, in seconds. It is part of the protocol.
+pub const TRAFFIC_INTERVAL_S: u64 = 5;
+/// The number of traffic samples that a broker node keeps per tenant.
+pub const TRAFFIC_SAMPLES: usize = 181;

@@ -3,6 +3,7 @@
 use minicbor::{Decode, Encode};
 use revoq_credentials::settings::quota::QuotaSettings;
 
+use crate::events::EventBatch;
 use crate::{ClusterQuotas, Position, Process};
 
 /// The maximum number of shared subscriptions in one command.
@@ -201,6 +202,22 @@ pub enum LogCommand<'b> {
     /// persistent session receives it. Needs [`UpgradeRule::Ordering`].
     #[n(26)]
     RemoveShared(#[b(0)] RemoveSharedCommand<'b>),
+    /// From the leader: enable or disable presence events. Needs [`UpgradeRule::Ordering`].
+    #[n(210)]
+    SetEvents {
+        /// The name of the tenant; empty for all tenants without their own value.
+        #[b(0)]
+        tenant: &'b str,
+        /// `None` removes the value.
+        #[n(1)]
+        is_enabled: Option<bool>,
+    },
+    /// From the leader: publish credential and fence events.
+    #[n(211)]
+    PublishEvents(#[n(0)] EventBatch),
+    /// From the leader: change the subscriptions of webhooks.
+    #[n(220)]
+    Webhook(#[n(0)] crate::webhook::WebhookCommand),
 }
 
 /// A connection whose client ID another connection has claimed.
@@ -395,6 +412,9 @@ pub struct DetachCommand<'b> {
     /// Present if the client left a will. Under [`UpgradeRule::AuthorizeWills`] it overrides `is_will_void`.
     #[n(5)]
     pub will_check: Option<WillAuthorization>,
+    /// Why the connection ended, for its presence event. `None` if it was never accepted.
+    #[b(6)]
+    pub reason: Option<&'b str>,
 }
 
 /// The result of the broker node's authorization of a will when the connection ended.

@@ -7,6 +7,7 @@
 //! | `P` | session | [`crate::records::DeliveryProgressRow`], for persistent sessions |
 //! | `W` | claim | [`crate::records::WillRow`] after a takeover, until the old node reports |
 //! | `H` | device, client ID | the positions of the takeovers and wills that a claim must wait for |
+//! | `E` | device, client ID | the presence events that wait for the handover |
 //! | `K` | session, position | the copy of an in-flight message, as a delivery in wire format |
 //! | `I` | session, packet identifier | empty; a QoS 2 publish that awaits PUBREL |
 //! | `U` | session, filter | [`SubscriptionRow`](crate::records::SubscriptionRow) |
@@ -28,19 +29,24 @@
 //! | `N` | node | [`NodeRow`](crate::records::NodeRow) |
 //! | `H` | process, session key | the claim of the connection that the process holds |
 //! | `K` | fingerprint, session key | empty; the session used the credential |
-//! | `D` | time, key of an `S`, `W`, `M`, `R`, `C` or `Z` row | empty; a timer for that row |
+//! | `D` | time, key of an `S`, `W`, `E`, `M`, `R`, `C` or `Z` row | empty; a timer for that row |
 //! | `L` | position | [`crate::records::UnconfirmedWillRow`], until a broker node has published it |
 //! | `J` | position | [`PendingWillRow`](crate::records::PendingWillRow) |
 //! | `O` | session key | the position of the client's latest pending will |
 //! | `E` | [`UpgradeRule`] | empty; the rule is enabled |
 //! | `Q` | | [`ClusterQuotas`](crate::ClusterQuotas) |
 //! | `U` | tenant | the tenant's quota settings |
+//! | `P` | tenant, or empty for all others | whether events are enabled |
+//! | `C` | | [`AuditCursor`](crate::events::AuditCursor), and the position of its last event |
 //! | `R` | node | [`RejectedPublishesRow`](crate::records::RejectedPublishesRow) |
+//! | `W` | tenant, revision | [`WebhookSubscription`](crate::webhook::WebhookSubscription) |
+//! | `V` | | the position up to which every broker node knows the filters of webhooks |
 //! | `Z` | fingerprint | [`PurgedCredentialRow`](crate::records::PurgedCredentialRow) |
 
 use revoq_rows::ReadError;
 
 use crate::command::{Client, Fingerprint, UpgradeRule};
+use crate::webhook::WebhookId;
 use crate::{Position, Process};
 
 /// The length of an encoded timestamp, in bytes.
@@ -121,6 +127,20 @@ pub(crate) fn takeover_will(tenant: &str, claim: Position) -> Vec<u8> {
 pub(crate) fn handover(session: &[u8]) -> Result<Vec<u8>, ReadError> {
     let tenant = tenant(session)?;
     Ok(of_tenant(tenant, b'H', &[session.get(tenant.len() + 2..).unwrap_or_default()]))
+}
+
+/// The key of the waiting presence events of the client with this session key.
+pub(crate) fn presence(session: &[u8]) -> Result<Vec<u8>, ReadError> {
+    let tenant = tenant(session)?;
+    Ok(of_tenant(tenant, b'E', &[session.get(tenant.len() + 2..).unwrap_or_default()]))
+}
+
+pub(crate) fn event_setting(tenant: &str) -> Vec<u8> {
+    of_tenant("", b'P', &[tenant.as_bytes()])
+}
+
+pub(crate) fn audit_cursor() -> Vec<u8> {
+    of_tenant("", b'C', &[])
 }
 
 pub(crate) fn in_flight_copy(tenant: &str, session: Position, message: Position) -> Vec<u8> {
@@ -337,6 +357,23 @@ pub(crate) fn rejections(node: u64) -> Vec<u8> {
 
 pub(crate) fn purged(fingerprint: &Fingerprint) -> Vec<u8> {
     of_tenant("", b'Z', &[&fingerprint.0])
+}
+
+pub(crate) fn webhook(id: &WebhookId) -> Vec<u8> {
+    [webhooks(&id.tenant), id.revision.to_be_bytes().to_vec()].concat()
+}
+
+/// The prefix of a tenant's webhooks.
+pub(crate) fn webhooks(tenant: &str) -> Vec<u8> {
+    [all_webhooks(), tenant_prefix(tenant)].concat()
+}
+
+pub(crate) fn all_webhooks() -> Vec<u8> {
+    of_tenant("", b'W', &[])
+}
+
+pub(crate) fn webhooks_confirmed() -> Vec<u8> {
+    of_tenant("", b'V', &[])
 }
 
 /// The number at the end of a key.

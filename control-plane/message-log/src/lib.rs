@@ -24,6 +24,7 @@ mod command_queue;
 mod cursor;
 mod effect;
 mod entry;
+pub mod events;
 mod keys;
 pub mod leader;
 mod members;
@@ -35,6 +36,7 @@ pub mod quota;
 mod records;
 mod topics;
 mod transaction;
+pub mod webhook;
 mod wire;
 
 pub use apply::{AppliedEntry, apply};

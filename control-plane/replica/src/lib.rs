@@ -10,6 +10,7 @@
 //! | [`cluster`] | `Cluster` | Proposals, features, membership, bootstrap and backups |
 //! | [`expiry`] | `ExpiryMonitor` | Certificate expiry, and the renewal of the replica's own certificate |
 //! | [`crl_sources`] | `CrlLoader` | Downloads CRLs with the [`outbound`] client, and verifies them |
+//! | [`jwks`] | `JwksFetcher` | Fetches the keys of JWT issuers |
 //! | [`message_log`] | `MessageLogHost` | The second Raft group and its leader |
 //!
 //! [`plane`] creates the handles and starts their tasks.
@@ -25,6 +26,7 @@ pub mod crl_sources;
 mod error;
 pub mod expiry;
 pub mod fence;
+pub mod jwks;
 pub mod memory;
 pub mod message_log;
 pub mod outbound;
@@ -33,5 +35,6 @@ pub mod peers;
 pub mod plane;
 pub mod state;
 pub mod tasks;
+pub mod webhooks;
 
 pub use error::Error;

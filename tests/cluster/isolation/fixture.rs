@@ -95,6 +95,9 @@ pub(super) struct IsolationFixture {
     pub(super) spare: UniqueCredentials,
 }
 
+/// No message matches the webhooks, so they send no request.
+pub(super) const WEBHOOK_URL: &str = "http://127.0.0.2:0/";
+
 /// A cluster whose administrators may publish and follow messages.
 pub(super) async fn start_lab() -> Result<InProcessTestCluster> {
     let lab = InProcessTestCluster::start(1, 1).await?;
@@ -170,6 +173,7 @@ impl IsolationFixture {
     pub(super) async fn start() -> Result<IsolationFixture> {
         let lab = start_lab().await?;
         lab.set("sessions", "replicated").await?;
+        lab.set("outbound_allow", "127.0.0.2").await?;
         let acme = Box::pin(TestTenant::create(&lab, ACME, "own")).await?;
         let rival = Box::pin(TestTenant::create(&lab, RIVAL, "covert")).await?;
         Ok(IsolationFixture {
@@ -252,7 +256,9 @@ async fn state_of(observer: &Channel, tenant: &str) -> Result<String> {
         ListCertificatesResponse.certificates
     );
     add!("Passwords.List", message!(ListPasswordsRequest, tenant: tenant), ListPasswordsResponse.passwords);
+    add!("Jwts.List", message!(ListJwtIssuersRequest, tenant: tenant), ListJwtIssuersResponse.issuers);
     add!("Crls.List", message!(ListCrlSourcesRequest, tenant: tenant), ListCrlSourcesResponse.sources);
+    add!("Webhooks.List", message!(ListWebhooksRequest, tenant: tenant), ListWebhooksResponse.webhooks);
     add!("Tokens.List", message!(ListTokensRequest, tenant: tenant), ListTokensResponse.tokens);
     add!("Policies.List", message!(ListPoliciesRequest, tenant: tenant), ListPoliciesResponse.policies);
     add!("TopicMaps.List", message!(ListTopicMapsRequest, tenant: tenant), ListTopicMapsResponse.maps);
@@ -275,6 +281,10 @@ impl TestTenant {
             UniqueCredentials::new("plant", &format!("token-text-0123456789-{}", &tenant[..1]))?;
         let (registered, token_id) = add_credentials(lab, tenant, mark, &credentials).await?;
         add_policies(lab, tenant, mark).await?;
+        let filter = format!("unused/{mark}");
+        let webhook =
+            message!(CreateWebhookRequest, tenant: tenant, name: "hook", filter: filter, url: WEBHOOK_URL);
+        call::<()>(lab, "Webhooks.Create", webhook).await?;
         let api_token = format!("{}-ci", &tenant[..1]);
         for name in ["ci", &api_token, &format!("{mark}-ci")] {
             api_client(lab, tenant, name).await?;
@@ -302,6 +312,7 @@ async fn add_credentials(
     call::<()>(lab, "Authorities.Trust", trust).await?;
     let import = message!(ImportCrlRequest, tenant: tenant, name: "plant", crl: crl_pem.clone());
     call::<()>(lab, "CrlFiles.Import", import).await?;
+    add_jwt_issuer(lab, tenant, mark).await?;
     let labels =
         vec![message!(Label, key: "site", value: "north"), message!(Label, key: "note", value: mark)];
     call::<()>(
@@ -321,6 +332,15 @@ async fn add_credentials(
     let token = message!(CreateTokenRequest, tenant: tenant, device: device, text: token_text);
     let token: v1::CreateTokenResponse = call(lab, "Tokens.Create", token).await?;
     Ok((registered.certificate.context("a certificate")?, token.token.context("a token")?.id))
+}
+
+async fn add_jwt_issuer(lab: &InProcessTestCluster, tenant: &str, mark: &str) -> Result<()> {
+    let mut issuer =
+        message!(ConfigureJwtIssuerRequest, tenant: tenant, name: "sso", issuer: mark.to_owned());
+    issuer.audiences.push("revoq".to_owned());
+    issuer.keys.push(format!(r#"{{"kty": "oct", "kid": "first", "k": "{}"}}"#, "k".repeat(44)).into());
+    call::<()>(lab, "Jwts.Configure", issuer).await?;
+    call(lab, "Jwts.Revoke", message!(RevokeJwtRequest, tenant: tenant, name: "sso", jti: mark)).await
 }
 
 async fn add_policies(lab: &InProcessTestCluster, tenant: &str, mark: &str) -> Result<()> {

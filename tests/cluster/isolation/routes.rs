@@ -13,6 +13,7 @@ use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 const PREFIX: &str = "/api/v1";
 const DECLARE_DEAD: &str = "POST /nodes/{node}/declare-dead";
 const REFRESH_CRL: &str = "POST /crl-sources/{name}/refresh";
+const REFRESH_JWKS: &str = "POST /jwt-issuers/{name}/refresh";
 const ROUTER: &str = include_str!("../../../control-plane/web/src/rest/mod.rs");
 
 #[derive(Debug, PartialEq)]
@@ -33,6 +34,8 @@ fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
         cluster_wide(),
         additions(target),
         crls(target),
+        jwts(),
+        webhooks(),
         renewals(),
         messages(),
         states(target),
@@ -102,6 +105,20 @@ fn reads(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
     all.into_iter().map(|(name, expect, argument)| (name, expect, argument.to_owned(), Value::Null)).collect()
 }
 
+fn jwts() -> Vec<RouteTableRow> {
+    let all = [
+        ("PUT /jwt-issuers/{name}", OwnOnly, json!({"create_devices": true})),
+        ("GET /jwt-issuers", OwnOnly, Value::Null),
+        (REFRESH_JWKS, Harmless, Value::Null),
+        ("POST /jwt-check", OwnOnly, json!({"jwt": "e30.e30."})),
+        ("POST /jwt-issuers/{name}/revocations", OwnOnly, json!({"jti": "1"})),
+        ("GET /jwt-issuers/{name}/revocations", OwnOnly, Value::Null),
+        ("POST /jwt-issuers/{name}/remove-key", OwnOnly, json!({"key": "first"})),
+        ("PUT /jwt-issuers/{name}/state", OwnOnly, json!({"state": "suspended"})),
+    ];
+    all.map(|(name, expect, body)| (name, expect, "sso".to_owned(), body)).into()
+}
+
 fn crls(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
     let all = [
         ("PUT /crl-sources/{name}/crl", OwnOnly, json!(of.credentials.crl_pem)),
@@ -113,6 +130,17 @@ fn crls(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
         ("PUT /crl-discovery", OwnOnly, json!({"enabled": true})),
     ];
     all.into_iter().map(|(name, expect, body)| (name, expect, "plant".to_owned(), body)).collect()
+}
+
+fn webhooks() -> Vec<RouteTableRow> {
+    let all = [
+        ("POST /webhooks", json!({"name": "new", "filter": "unused", "url": super::fixture::WEBHOOK_URL})),
+        ("POST /webhooks/{name}", json!({"batch_size": 7})),
+        ("GET /webhooks", Value::Null),
+        ("GET /webhooks/{name}", Value::Null),
+        ("DELETE /webhooks/{name}", Value::Null),
+    ];
+    all.into_iter().map(|(name, body)| (name, OwnOnly, "hook".to_owned(), body)).collect()
 }
 
 fn cluster_wide() -> Vec<RouteTableRow> {
@@ -308,7 +336,8 @@ async fn every_route_honours_or_refuses_a_dry_run() -> Result<()> {
     let mut supported = documented(&client, has_dry_run).await?;
     // This dry run is rejected, because the node is running.
     supported.remove(DECLARE_DEAD);
-    // The source has no URL.
+    // The issuer and the source have no URL.
+    supported.remove(REFRESH_JWKS);
     supported.remove(REFRESH_CRL);
     let before = fixture.whole_state().await?;
     for mut case in

@@ -25,6 +25,7 @@ const INTERNAL: &[&str] = &[
     "Backups.TakeBySecret",
     "Enrolment.Enrol",
     "Enrolment.Issuers",
+    "JwtLogin.Verify",
     "ExpiryReports.Collect",
     "ExpiryReports.Report",
     "Founding.Admit",
@@ -58,6 +59,7 @@ const INTERNAL: &[&str] = &[
     "Peer.RecoverMessages",
     "Peer.Sessions",
     "Peer.Tap",
+    "PeerJwks.ReportUnknownKey",
     "PeerKeys.Fetch",
     "PeerKeys.Inventory",
     "PeerKeys.Store",
@@ -80,6 +82,9 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
         certificates(target, csr),
         logins(target),
         crls(target),
+        jwts(target),
+        jwt_changes(target, false),
+        webhooks(target),
         renewals(target),
         issuing(target),
         policies(target),
@@ -114,6 +119,31 @@ fn renewals(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     ]
 }
 
+fn jwts(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
+    vec![
+        rpc("Jwts.List", OwnOnly, message!(ListJwtIssuersRequest, tenant: tenant)),
+        rpc("Jwts.ListRevoked", OwnOnly, message!(ListRevokedJwtsRequest, tenant: tenant, name: "sso")),
+        rpc("Jwts.Refresh", Harmless, message!(RefreshJwtIssuerRequest, tenant: tenant, name: "sso")),
+        rpc("Jwts.Check", OwnOnly, message!(CheckJwtRequest, tenant: tenant, jwt: "e30.e30.")),
+    ]
+}
+
+fn jwt_changes(&RequestTarget { tenant, .. }: &RequestTarget<'_>, dry: bool) -> Vec<RpcCase> {
+    let name = "sso";
+    let configure =
+        message!(ConfigureJwtIssuerRequest, tenant: tenant, name: name, create_devices: true, dry_run: dry);
+    let revoke = message!(RevokeJwtRequest, tenant: tenant, name: name, jti: "1", dry_run: dry);
+    let remove = message!(RemoveJwtKeyRequest, tenant: tenant, name: name, key: "first", dry_run: dry);
+    let suspend =
+        message!(TransitionJwtIssuerRequest, tenant: tenant, name: name, transition: Suspend, dry_run: dry);
+    vec![
+        rpc("Jwts.Configure", OwnOnly, configure),
+        rpc("Jwts.Revoke", OwnOnly, revoke),
+        rpc("Jwts.RemoveKey", OwnOnly, remove),
+        rpc("Jwts.Transition", OwnOnly, suspend),
+    ]
+}
+
 fn crls(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     let (name, crl) = ("plant", of.credentials.crl_pem.clone());
     let configure = message!(ConfigureCrlSourceRequest, tenant: tenant, name: name, interval_ms: 60_000_u64);
@@ -125,6 +155,22 @@ fn crls(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
         rpc("Crls.Reset", OwnOnly, message!(CrlSourceName, tenant: tenant, name: name)),
         rpc("Crls.Remove", OwnOnly, message!(CrlSourceName, tenant: tenant, name: name)),
         rpc("Crls.SetDiscovery", OwnOnly, message!(SetCrlDiscoveryRequest, tenant: tenant, enabled: true)),
+    ]
+}
+
+fn webhooks(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
+    let (name, url) = ("hook", super::fixture::WEBHOOK_URL);
+    let create = message!(CreateWebhookRequest, tenant: tenant, name: "new", filter: "unused", url: url);
+    vec![
+        rpc("Webhooks.Create", OwnOnly, create),
+        rpc(
+            "Webhooks.Update",
+            OwnOnly,
+            message!(UpdateWebhookRequest, tenant: tenant, name: name, batch_size: 7_u32),
+        ),
+        rpc("Webhooks.List", OwnOnly, message!(ListWebhooksRequest, tenant: tenant)),
+        rpc("Webhooks.Show", OwnOnly, message!(WebhookName, tenant: tenant, name: name)),
+        rpc("Webhooks.Delete", OwnOnly, message!(WebhookName, tenant: tenant, name: name)),
     ]
 }
 
@@ -427,6 +473,7 @@ fn dry_runs(target: &RequestTarget<'_>) -> Vec<RpcCase> {
         rpc("Settings.Rehearse", OwnOnly, message!(RehearseSettingRequest, key: "anonymous", value: "allow")),
     ];
     all.extend(bulk(target, true));
+    all.extend(jwt_changes(target, true));
     let crl = target.of.credentials.crl_pem.clone();
     let import = message!(ImportCrlRequest, tenant: tenant, name: "new", crl: crl, dry_run: true);
     let configure = message!(ConfigureCrlSourceRequest, tenant: tenant, name: "plant", interval_ms: 9_000_u64, dry_run: true);
@@ -492,7 +539,8 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
     // A healthy cluster rejects these calls. `chaos::replacement` and `chaos::dead_nodes` cover their dry runs.
     dry.remove("Cluster.RecoverMessages");
     dry.remove("Nodes.DeclareDead");
-    // This needs a web server, so `lifecycle::crls` covers it.
+    // These need a web server, so `lifecycle::crls` and `lifecycle::jwts` cover them.
+    dry.remove("Jwts.Refresh");
     dry.remove("Crls.Refresh");
     check_coverage(&table, &dry)?;
     let before = fixture.whole_state().await?;

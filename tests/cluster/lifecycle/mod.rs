@@ -1,9 +1,10 @@
-//! The certificate lifecycle: revocation lists, renewal, bulk changes, expiry and rotation.
+//! The credential lifecycle: revocation lists, JWTs, renewal, bulk changes, expiry and rotation.
 
 mod audit_retention;
 mod bulk;
-mod crls;
+pub(crate) mod crls;
 mod expiry;
+mod jwts;
 mod publish;
 mod renew;
 mod rotate;

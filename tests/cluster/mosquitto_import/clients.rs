@@ -63,7 +63,7 @@ impl Transcript {
                     self.lines.insert(format!("{} {verb} {topic}: {payload}", client.name));
                 }
                 Packet::SubAck(ack) => {
-                    self.lines.extend([format!("{} subscribes: {:?}", client.name, ack.reasons)])
+                    self.lines.extend([format!("{} subscribes: {:?}", client.name, ack.reasons)]);
                 }
                 _ => {}
             }
@@ -122,8 +122,10 @@ impl Attempt {
         source: &Installation,
         n: usize,
     ) -> Result<Option<MqttTestClient<TransportStream>>> {
+        // mosquitto applies no pattern to a client identifier with a wildcard.
+        let wildcard = if n % 7 == 6 { "+" } else { "" };
         let (version, client_id) =
-            ([Version::V5, Version::V311, Version::V5][n % 3], format!("c{n}").parse()?);
+            ([Version::V5, Version::V311, Version::V5][n % 3], format!("c{n}{wildcard}").parse()?);
         let connect = match self.login {
             Some((username, password)) => Connect { client_id, ..login(version, username, Some(password))? },
             None => Connect::new(version, client_id),

@@ -293,7 +293,7 @@ impl SimulatedBroker {
 
 fn registered(found: CertificateLookup) -> Option<AdmissionStage> {
     match found {
-        CertificateLookup::Registered(principal) => Some(AdmissionStage::Register(principal)),
+        CertificateLookup::Registered(principal) => Some(AdmissionStage::Register(*principal)),
         CertificateLookup::Denied(_) | CertificateLookup::Unknown => None,
     }
 }

@@ -294,12 +294,12 @@ impl SimulatedReplica {
                 not_before: Millis(0),
                 not_after,
             };
-            CertificateLookup::Registered(Principal {
+            CertificateLookup::Registered(Box::new(Principal {
                 tenant: certificate.tenant,
                 device: Some(certificate.device),
                 credential,
                 secret: None,
-            })
+            }))
         });
         engine.send(
             self.address(),

@@ -2,6 +2,7 @@
 
 mod command;
 mod gate;
+mod hashing_budget;
 mod lookup;
 mod password_verifier;
 mod refusals;
@@ -26,8 +27,8 @@ use crate::clock::{self, ClockReading};
 pub(crate) use command::{DRAINED, NodeCommand, NodeCommandChannel};
 pub(crate) use gate::{DisconnectCause, DisconnectCounters};
 pub(crate) use lookup::{
-    CertificateLookupResult, ClientDetails, CredentialLookupClient, LookupError, PasswordLookupResult,
-    StoredPassword, StoredToken, UsernameLookupResult,
+    CertificateLookupResult, ClientDetails, CredentialLookupClient, JwtLookupResult, LookupError,
+    PasswordLookupResult, StoredPassword, StoredToken, UsernameLookupResult,
 };
 pub(crate) use password_verifier::{PasswordVerdict, PasswordVerifier};
 pub(crate) use refusals::{RefusalLog, RefusedClient};

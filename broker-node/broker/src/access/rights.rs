@@ -13,7 +13,7 @@ use super::lookup::ClientDetails;
 use crate::config::TopicTokenRestriction;
 
 /// The compiled policies that apply to one client. If its tenant has no policies in force, everything is
-/// allowed.
+/// allowed except reading events.
 #[derive(Clone, Default)]
 pub(crate) struct ClientRights {
     /// `None` if no policies are in force.
@@ -83,7 +83,7 @@ impl ClientRights {
         client_id: &ClientId,
     ) -> (Option<Arc<CompiledPolicyRules>>, TopicMaps) {
         let details = self.details.clone().unwrap_or_default();
-        let has_token = principal.secret.is_some_and(|secret| secret.kind == SecretKind::Token);
+        let has_token = principal.secret.as_ref().is_some_and(|secret| secret.kind == SecretKind::Token);
         let subject = Subject {
             device: principal.device.as_ref().map(DeviceName::as_str).into(),
             client_id: Value::Known(client_id.as_str()),
@@ -110,11 +110,6 @@ impl ClientRights {
         self.rules.as_ref().is_none_or(|rules| may(rules).allowed)
     }
 
-    /// Returns whether the client's tenant has no policies in force.
-    pub(crate) fn are_unlimited(&self) -> bool {
-        self.rules.is_none()
-    }
-
     pub(crate) fn may_connect(&self) -> bool {
         self.allow(CompiledPolicyRules::connect)
     }
@@ -128,13 +123,25 @@ impl ClientRights {
     }
 
     pub(crate) fn may_subscribe(&self, filter: &TopicFilter, qos: QoS) -> bool {
-        self.allow(|rules| rules.subscribe(filter.as_bytes(), qos.into()))
+        let Some(rules) = &self.rules else { return !policy::names_events(filter.as_bytes()) };
+        rules.subscribe(filter.as_bytes(), qos.into()).allowed || rules.accepts_filtered(filter.as_bytes())
+    }
+
+    /// Returns whether a message must not be delivered although it matches an accepted subscription.
+    #[inline]
+    pub(crate) fn filters_out(&self, delivery: &Delivery) -> bool {
+        let is_filtered = self.rules.as_ref().is_some_and(|rules| rules.filters_deliveries());
+        (is_filtered || delivery.message().topic().is_event()) && !self.may_receive(delivery)
     }
 
     /// Returns whether the client may receive a queued message, which requires the right to subscribe to its
     /// topic.
     pub(crate) fn may_receive(&self, delivery: &Delivery) -> bool {
-        self.allow(|rules| rules.subscribe(delivery.message().topic().as_bytes(), delivery.qos().into()))
+        // Events are never retained, so a client stored such a message before the topic was reserved.
+        if delivery.message().topic().is_event() && (self.rules.is_none() || delivery.message().retain()) {
+            return false;
+        }
+        self.allow(|rules| rules.receive(delivery.message().topic().as_bytes(), delivery.qos().into()))
     }
 }
 

@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::str::FromStr;
 
+use revoq_credentials::TenantName;
+
 use super::{Config, TopicToken, TrustedProxies};
 use crate::error::Error;
 
@@ -77,6 +79,31 @@ impl FromStr for ListenerKind {
     }
 }
 
+/// How a listener treats passwords, tokens and JWTs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LoginMode {
+    /// They are verified if present, and the cluster settings decide about other clients.
+    #[default]
+    Optional,
+    /// Every client needs one, even if it has a certificate.
+    Required,
+    /// The username and password of CONNECT are ignored, and no other login is accepted.
+    Ignored,
+}
+
+impl FromStr for LoginMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<LoginMode, String> {
+        match text {
+            "optional" => Ok(LoginMode::Optional),
+            "required" => Ok(LoginMode::Required),
+            "ignored" => Ok(LoginMode::Ignored),
+            _ => Err("expected optional, required or ignored".to_owned()),
+        }
+    }
+}
+
 /// The configuration of one listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
@@ -103,6 +130,12 @@ pub struct Listener {
     pub request_certificate: Option<bool>,
     /// WebSocket only: the proxies whose headers name the client. Defaults to [`Config::trusted_proxies`].
     pub trusted_proxies: Option<TrustedProxies>,
+    /// The only tenant that the listener serves. Its usernames are literal, so a slash names no tenant.
+    pub tenant: Option<TenantName>,
+    /// Secure kinds only: rejects clients without a certificate, whatever `client_certificate` allows.
+    pub require_certificate: bool,
+    /// The treatment of passwords, tokens and JWTs.
+    pub login: LoginMode,
 }
 
 impl Listener {
@@ -120,6 +153,9 @@ impl Listener {
             topic_token_required: false,
             request_certificate: None,
             trusted_proxies: None,
+            tenant: None,
+            require_certificate: false,
+            login: LoginMode::Optional,
         }
     }
 }

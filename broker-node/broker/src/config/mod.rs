@@ -22,7 +22,7 @@ use revoq_proto::secret::Secret;
 use revoq_routing::SharedSubscriptionStrategy;
 
 use crate::error::Error;
-pub use listeners::{Listener, ListenerKind};
+pub use listeners::{Listener, ListenerKind, LoginMode};
 pub use passphrase::Passphrase;
 pub use topic_token::TopicToken;
 pub(crate) use topic_token::TopicTokenRestriction;
@@ -182,6 +182,8 @@ pub struct Limits {
     /// The maximum verified client certificates to cache, so that resumed handshakes need not verify the
     /// chain again.
     pub identities_cached_max: usize,
+    /// The maximum memory for verifying Argon2id password hashes concurrently, in bytes.
+    pub hashing_bytes_max: usize,
 }
 
 impl Default for Limits {
@@ -212,6 +214,7 @@ impl Default for Limits {
             lookups_max: 256,
             lookups_cached_max: 65_536,
             identities_cached_max: 65_536,
+            hashing_bytes_max: 1024 * 1024 * 1024,
         }
     }
 }

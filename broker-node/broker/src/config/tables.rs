@@ -6,11 +6,11 @@ use revoq_process::config::{Error, plain_text};
 use toml::Value;
 
 use super::values::{boolean, listen, origins, parse, url_path};
-use super::{Listener, ListenerKind};
+use super::{Listener, ListenerKind, LoginMode};
 
 pub(super) const NAME: &str = "listener";
 const KEYS: &str = "kind, listen, path, origins, proxy_protocol, multi_stream, topic_token, topic_token_required, \
-    request_certificate, trusted_proxies";
+    request_certificate, trusted_proxies, tenant, require_certificate, login";
 
 /// Parses the value of the `listener` key.
 pub(super) fn read(value: &Value, origin: &str) -> Result<Vec<Listener>, Error> {
@@ -46,6 +46,9 @@ fn read_table(table: &toml::Table, origin: &str, number: usize) -> Result<Vec<Li
             "topic_token_required" => boolean(&text).map(|read| listener.topic_token_required = read),
             "request_certificate" => boolean(&text).map(|read| listener.request_certificate = Some(read)),
             "trusted_proxies" => parse(&text).map(|read| listener.trusted_proxies = Some(read)),
+            "tenant" => parse(&text).map(|read| listener.tenant = Some(read)),
+            "require_certificate" => boolean(&text).map(|read| listener.require_certificate = read),
+            "login" => parse(&text).map(|read| listener.login = read),
             _ => Err(format!("unknown key; valid keys are {KEYS}")),
         };
         read.map_err(|problem| error(key, &text, problem))?;
@@ -87,6 +90,19 @@ fn conflict(listener: &Listener) -> Option<(&'static str, &'static str, String)>
             "",
             listener.request_certificate.is_some() && !kind.is_secure(),
             &only("kinds tls, wss and quic support"),
+        ),
+        (
+            "require_certificate",
+            "true",
+            listener.require_certificate
+                && (!kind.is_secure() || listener.request_certificate == Some(false)),
+            &"it needs kind tls, wss or quic, without request_certificate = false".to_owned(),
+        ),
+        (
+            "login",
+            "ignored",
+            listener.login == LoginMode::Ignored && listener.topic_token.is_some(),
+            &"a listener with topic_token must accept tokens".to_owned(),
         ),
     ];
     let (key, value, _, problem) = rules.into_iter().find(|(_, _, applies, _)| *applies)?;

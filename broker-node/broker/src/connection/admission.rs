@@ -15,7 +15,7 @@ use rustls::CertificateError;
 use tokio::time::Instant;
 
 use super::login::AuthMethod;
-use super::{MqttServer, login};
+use super::{MqttServer, jwt, login};
 use crate::access::{
     AccessControl, CertificateLookupResult, ClientRights, DRAINED, NewConnection, RegistrationGuard,
 };
@@ -94,21 +94,7 @@ pub(super) async fn admit(
 ) -> Result<AdmittedClient, ConnectRejection> {
     let access = &*server.access;
     check_service(server, clock::now())?;
-    let presented = principal(access, &peer_info.identity).await;
-    let mut principal = presented.inspect_err(|rejection| owner.clone_from(&rejection.device))?;
-    *owner = principal.device.clone().map(|device| (principal.tenant.clone(), device));
-    let verified = match &auth_method {
-        AuthMethod::Enhanced(password) => Some(password.clone().into()),
-        AuthMethod::TopicToken(token) => {
-            Some(login::verify_topic_token(server, token.as_deref(), owner).await?)
-        }
-        AuthMethod::ConnectFields => {
-            login::verify_connect_fields(server, peer_info, &principal, request, owner).await?
-        }
-    };
-    if let Some(verified) = verified {
-        principal = verified.combine_with(principal, request.client_id.as_ref())?;
-    }
+    let principal = identify(server, peer_info, request, &auth_method, owner).await?;
     let own_token =
         required.map(|pattern| own_token(pattern, &principal, auth_method, request)).transpose()?;
     let assigned = request.client_id.is_none().then(new_client_id).transpose()?;
@@ -151,6 +137,49 @@ pub(super) async fn admit(
     Ok(AdmittedClient { registered, subscriptions, policy_version, accept })
 }
 
+/// Verifies the client's credentials, and checks them against the rules of its listener.
+async fn identify(
+    server: &MqttServer,
+    peer_info: &PeerInfo,
+    request: &ConnectRequest,
+    auth_method: &AuthMethod,
+    owner: &mut Option<(TenantName, DeviceName)>,
+) -> Result<Principal, ConnectRejection> {
+    let presented = principal(&server.access, &peer_info.identity).await;
+    let mut principal = presented.inspect_err(|rejection| owner.clone_from(&rejection.device))?;
+    *owner = principal.device.clone().map(|device| (principal.tenant.clone(), device));
+    principal = bind_to_listener(peer_info, principal)?;
+    let verified = match auth_method {
+        AuthMethod::Enhanced(password) => Some(password.clone().into()),
+        AuthMethod::TopicToken(token) => {
+            Some(login::verify_topic_token(server, token.as_deref(), owner).await?)
+        }
+        AuthMethod::ConnectFields if peer_info.listener.ignores_login() => None,
+        AuthMethod::ConnectFields if jwt::is_presented(server, request) => {
+            Box::pin(jwt::verify(server, peer_info, &principal, request, owner)).await?
+        }
+        AuthMethod::ConnectFields => {
+            login::verify_connect_fields(server, peer_info, &principal, request, owner).await?
+        }
+    };
+    if let Some(verified) = verified {
+        principal =
+            bind_to_listener(peer_info, verified.combine_with(principal, request.client_id.as_ref())?)?;
+    }
+    peer_info
+        .listener
+        .check(&principal)
+        .map_err(|text| ConnectRejection::new(ReasonCode::NotAuthorized, text))?;
+    Ok(principal)
+}
+
+fn bind_to_listener(peer_info: &PeerInfo, principal: Principal) -> Result<Principal, ConnectRejection> {
+    let bound = peer_info.listener.bind(principal);
+    bound.ok_or_else(|| {
+        ConnectRejection::new(ReasonCode::NotAuthorized, "this listener serves another tenant")
+    })
+}
+
 /// Restricts a client to the token with which it authenticated. The client's will message is checked now,
 /// because the message log does not know the listener when the will fires.
 fn own_token(
@@ -159,7 +188,7 @@ fn own_token(
     auth_method: AuthMethod,
     request: &ConnectRequest,
 ) -> Result<TopicTokenRestriction, ConnectRejection> {
-    let has_token = principal.secret.is_some_and(|secret| secret.kind == SecretKind::Token);
+    let has_token = principal.secret.as_ref().is_some_and(|secret| secret.kind == SecretKind::Token);
     let token = match auth_method {
         AuthMethod::TopicToken(token) => token,
         AuthMethod::ConnectFields | AuthMethod::Enhanced(_) => {

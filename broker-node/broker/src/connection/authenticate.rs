@@ -57,6 +57,8 @@ struct ScramChallenge {
 
 /// The default tenant for a username that does not specify one.
 enum DefaultTenant {
+    /// The tenant of the listener, which a username cannot override.
+    Bound(TenantName),
     /// After admission: the client's tenant.
     Tenant(TenantName),
     /// Before admission: the tenant of the client's certificate.
@@ -113,9 +115,17 @@ impl MqttConnection {
         }
         let default_tenant = match (&self.accepted, &self.peer_info) {
             (Some(accepted), _) => {
-                DefaultTenant::Tenant(accepted.registered.entry().principal.tenant.clone())
+                let tenant = accepted.registered.entry().principal.tenant.clone();
+                if self.is_bound_to_tenant {
+                    DefaultTenant::Bound(tenant)
+                } else {
+                    DefaultTenant::Tenant(tenant)
+                }
             }
-            (None, Some(peer_info)) => DefaultTenant::FromCertificate(peer_info.clone()),
+            (None, Some(peer_info)) => match &peer_info.listener.tenant {
+                Some(tenant) => DefaultTenant::Bound(tenant.clone()),
+                None => DefaultTenant::FromCertificate(peer_info.clone()),
+            },
             (None, None) => DefaultTenant::Tenant(TenantName::default()),
         };
         let Some(address) = self.address() else {
@@ -159,7 +169,7 @@ impl MqttConnection {
         };
         let Some(verifier) = scram_verifier(&password) else {
             return Err(wrong(
-                "the password is a Mosquitto hash, which SCRAM-SHA-256 cannot use; set the password again",
+                "the password is an imported hash, which SCRAM-SHA-256 cannot use; set the password again",
             ));
         };
         if previous.is_some() {
@@ -172,7 +182,7 @@ impl MqttConnection {
         }
         // An accepted client cannot change its identity, because the registry indexes it by that identity.
         let principal = self.accepted.as_ref().map(|accepted| &accepted.registered.entry().principal);
-        let own = principal.map(|principal| principal.secret.map(|secret| secret.fingerprint));
+        let own = principal.map(|principal| principal.secret.as_ref().map(|secret| secret.fingerprint));
         if own.is_some_and(|own| own != Some(known.fingerprint)) {
             return Err(wrong("re-authentication must use the session's password"));
         }
@@ -235,7 +245,7 @@ impl MqttConnection {
 fn scram_verifier(password: &PasswordLookupResult) -> Option<&ScramVerifier> {
     match &password.known.as_ref()?.verifier {
         Verifier::Scram(scram) => Some(scram),
-        Verifier::Mosquitto(_) => None,
+        Verifier::Mosquitto(_) | Verifier::Imported(_) => None,
     }
 }
 
@@ -281,6 +291,7 @@ async fn parse_username(
     text: &str,
 ) -> Option<(TenantName, Username)> {
     let default_tenant = match default_tenant {
+        DefaultTenant::Bound(tenant) => return Some((tenant, text.parse().ok()?)),
         // The name includes its tenant.
         _ if text.contains('/') => TenantName::default(),
         DefaultTenant::Tenant(tenant) => tenant,

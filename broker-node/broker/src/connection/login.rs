@@ -1,5 +1,6 @@
 //! Authentication by the username and password fields of CONNECT, which hold a password or a token.
 
+use revoq_credentials::jwt::VerifiedJwt;
 use revoq_credentials::{
     AnonymousClientPolicy, DeviceName, Principal, RejectionCause, SecretCredential, SecretKind, TenantName,
 };
@@ -48,6 +49,17 @@ impl From<StoredToken> for VerifiedLogin {
     }
 }
 
+impl From<&VerifiedJwt> for VerifiedLogin {
+    fn from(jwt: &VerifiedJwt) -> VerifiedLogin {
+        VerifiedLogin {
+            tenant: jwt.tenant.clone(),
+            device: jwt.device.clone(),
+            secret: jwt.into(),
+            client_id: None,
+        }
+    }
+}
+
 impl VerifiedLogin {
     /// Combines this login with the identity from the handshake. Without a certificate, the login identifies
     /// the client. With a certificate, the login and the certificate must belong to the same device.
@@ -60,6 +72,7 @@ impl VerifiedLogin {
         let what = match secret.kind {
             SecretKind::Password => "the password",
             SecretKind::Token => "the token",
+            SecretKind::Jwt(_) => "the JWT",
         };
         if presented
             .device
@@ -100,7 +113,8 @@ pub(super) async fn verify_connect_fields(
             _ => Ok(None),
         };
     }
-    let user = access.lookups.find_user(&presented.tenant, username, clock::now().boot).await;
+    let username = peer_info.listener.qualify(username);
+    let user = access.lookups.find_user(&presented.tenant, &username, clock::now().boot).await;
     let user = user.map_err(lookup_failure)?;
     *owner = owner.take().or_else(|| user.device());
     match &*user {
@@ -169,6 +183,13 @@ pub(super) fn count_outcome(server: &MqttServer, proof: PasswordVerdict) -> Resu
         PasswordVerdict::Wrong => {
             authentications.wrong.inc();
             Err(bad_credentials("wrong password"))
+        }
+        PasswordVerdict::Busy => {
+            server.metrics.limits.password_hashing.inc();
+            Err(ConnectRejection::new(
+                ReasonCode::ServerBusy,
+                "too many passwords are waiting to be verified",
+            ))
         }
         PasswordVerdict::Throttled(wait) => {
             server.metrics.limits.guesses.inc();

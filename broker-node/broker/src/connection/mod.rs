@@ -6,6 +6,8 @@ mod backlog;
 mod close;
 mod effects;
 mod final_input;
+mod inspection;
+mod jwt;
 mod login;
 mod pacing;
 mod rejections;
@@ -122,6 +124,8 @@ struct MqttConnection {
     accepted: Option<AcceptedClient>,
     /// Present until CONNECT is received.
     peer_info: Option<Arc<PeerInfo>>,
+    /// Whether the listener serves one tenant, so that usernames are literal.
+    is_bound_to_tenant: bool,
     /// Present during enhanced authentication.
     authentication: Option<Box<EnhancedAuthentication>>,
     /// Responses that are waiting for storage or for other nodes.
@@ -228,6 +232,7 @@ impl MqttConnection {
             final_input_left: 0,
             timer: None,
             accepted: None,
+            is_bound_to_tenant: peer_info.listener.tenant.is_some(),
             peer_info: Some(peer_info),
             authentication: None,
             responses: Vec::new(),

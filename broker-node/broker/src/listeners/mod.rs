@@ -20,9 +20,9 @@ use crate::clock;
 use crate::config::{Config, Listener};
 use crate::connection::MqttServer;
 use crate::error::Error;
-use crate::transport::TransportLayers;
 use crate::transport::tls::{AlpnProtocol, ServerCertificate, TlsSetup};
 use crate::transport::websocket::WebSocketOptions;
+use crate::transport::{ListenerRules, TransportLayers};
 pub(crate) use sockets::ListenerSockets;
 use sockets::{BoundSocket, listen};
 #[cfg(test)]
@@ -80,7 +80,8 @@ impl ListenerStarter {
     pub(crate) fn serve(&self, listener: &Listener, socket: BoundSocket) -> Result<(), Error> {
         let (server, unopened, what) =
             (self.server.clone(), self.unopened.clone(), listener.kind.description());
-        let by_default = !listener.kind.is_websocket() || self.wss_request_certificate;
+        let by_default =
+            !listener.kind.is_websocket() || self.wss_request_certificate || listener.require_certificate;
         let tls = self.tls.as_ref().filter(|_| listener.kind.is_secure());
         let tls =
             tls.map(|tls| tls.requesting_certificate(listener.request_certificate.unwrap_or(by_default)));
@@ -95,12 +96,13 @@ impl ListenerStarter {
                 let data_streams_max = if multi_stream { self.quic_streams_max } else { 0 };
                 let tls = Arc::new(tls.config(AlpnProtocol::Mqtt)?);
                 let endpoint = quic::endpoint(socket, tls, data_streams_max, &self.quic_secret)?;
+                let rules = ListenerRules::of(listener);
                 self.server.tasks.spawn(async move {
                     let refuse = quic::refuse_until(&endpoint, ready);
                     if server.access.stopping.run_until_cancelled(refuse).await.is_some() {
                         unopened.fetch_sub(1, Ordering::SeqCst);
                     }
-                    quic::serve(&server, &endpoint, multi_stream).await;
+                    quic::serve(&server, &endpoint, multi_stream, rules).await;
                 });
             }
             // Cannot happen: QUIC always uses TLS, so a node with a QUIC listener has a TLS configuration.
@@ -147,6 +149,7 @@ impl ListenerStarter {
             websocket: is_websocket.then(options),
             topic_token: listener.topic_token.clone(),
             topic_token_required: listener.topic_token_required,
+            rules: ListenerRules::of(listener),
             est: None,
         }))
     }

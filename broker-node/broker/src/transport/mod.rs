@@ -1,7 +1,9 @@
 //! The layers between a socket and MQTT: connection limits, handshakes and byte streams.
 
+pub(crate) mod directory;
 mod handshake;
 mod limiter;
+mod listener_rules;
 mod opening;
 mod proxy;
 pub(crate) mod quic;
@@ -19,6 +21,7 @@ use tokio::net::TcpStream;
 
 pub(crate) use handshake::ClientHandshakeContext;
 pub(crate) use limiter::{ConnectionLimit, ConnectionLimiter, ConnectionPermit, canonical, network};
+pub(crate) use listener_rules::ListenerRules;
 pub(crate) use opening::OpeningBytes;
 pub(crate) use stream::TransportStream;
 
@@ -31,8 +34,8 @@ use websocket::WebSocketOptions;
 pub(crate) enum IncomingConnection {
     /// A TCP socket, its peer address and its transport layers.
     Socket(TcpStream, SocketAddr, Arc<TransportLayers>),
-    /// An incoming QUIC connection, and whether it may have data streams.
-    Quic(Box<quinn::Incoming>, bool),
+    /// An incoming QUIC connection, whether it may have data streams, and its listener's rules.
+    Quic(Box<quinn::Incoming>, bool, ListenerRules),
 }
 
 impl IncomingConnection {
@@ -40,7 +43,7 @@ impl IncomingConnection {
     fn peer(&self) -> SocketAddr {
         match self {
             IncomingConnection::Socket(_, address, _) => *address,
-            IncomingConnection::Quic(incoming, _) => canonical(incoming.remote_address()),
+            IncomingConnection::Quic(incoming, ..) => canonical(incoming.remote_address()),
         }
     }
     /// Returns the listener's `topic_token` and `topic_token_required` options.
@@ -65,6 +68,7 @@ pub(crate) struct TransportLayers {
     pub(crate) topic_token: Option<TopicToken>,
     /// Whether every client needs its own token to publish to those topics.
     pub(crate) topic_token_required: bool,
+    pub(crate) rules: ListenerRules,
     /// Set if the listener serves EST instead of MQTT.
     pub(crate) est: Option<EstOptions>,
 }
@@ -111,4 +115,5 @@ pub(crate) struct PeerInfo {
     pub(crate) identity: HandshakeIdentity,
     pub(crate) address: SocketAddr,
     pub(crate) transport: ClientTransportKind,
+    pub(crate) listener: ListenerRules,
 }

@@ -2,6 +2,7 @@
 //! behind handshakes.
 
 mod apply;
+mod inspection;
 mod lease;
 mod messages;
 mod sessions;
@@ -25,6 +26,7 @@ use crate::messages::log_client::LogClient;
 use crate::messages::mesh::MeshGateway;
 use crate::messages::{ClusterEpoch, NodeMessageRouter, SessionManager};
 use crate::metrics::Metrics;
+use crate::transport::directory::ListenerDirectory;
 use crate::transport::tls::{ClientTrustStore, SessionTicketKeys};
 use stream::WatchEndReason;
 
@@ -58,6 +60,7 @@ pub(crate) struct WatchContext {
     pub(crate) tickets: Arc<SessionTicketKeys>,
     /// `None` if this node has no links to other broker nodes.
     pub(crate) gateway: Option<Arc<MeshGateway>>,
+    pub(crate) listeners: ListenerDirectory,
     /// Broadcasts each sweep to the subscribers of [`crate::Broker::sweeps`].
     pub(crate) sweeps: broadcast::Sender<Sweep>,
     pub(crate) metrics: Arc<Metrics>,

@@ -11,7 +11,7 @@ use v1::broker_message::{Message, SessionsReply};
 use v1::control_message::{Action, SessionsQuery};
 use v1::session_filter::{Filter, Fingerprints};
 
-use super::WatchContext;
+use super::{WatchContext, inspection};
 use crate::access::{ConnectionEntry, DisconnectCause};
 use crate::messages::sessions::{OfflineSession, OfflineSessionTotals};
 
@@ -26,9 +26,7 @@ pub(super) async fn respond(
     out: mpsc::Sender<v1::BrokerMessage>,
 ) {
     let filter = query.filter.as_ref().and_then(|filter| filter.filter.as_ref());
-    if query.action() == Action::Refused {
-        let refusals = refusals(&context, filter, usize::try_from(query.limit).unwrap_or(usize::MAX));
-        let reply = SessionsReply { query: query.query, refusals, ..SessionsReply::default() };
+    if let Some(reply) = single_reply(&context, &query, filter).await {
         // The stream may have closed.
         let _ = out.send(v1::BrokerMessage { message: Some(Message::Sessions(reply)) }).await;
         return;
@@ -57,7 +55,12 @@ pub(super) async fn respond(
             more: !rest.is_empty(),
             away: offline.sessions,
             waiting: offline.messages,
-            refusals: Vec::new(),
+            listeners: if query.action() == Action::Listeners {
+                context.listeners.describe()
+            } else {
+                Vec::new()
+            },
+            ..SessionsReply::default()
         };
         let message = v1::BrokerMessage { message: Some(Message::Sessions(reply)) };
         // If the stream has closed, nobody is waiting for the rest.
@@ -65,6 +68,32 @@ pub(super) async fn respond(
             return;
         }
     }
+}
+
+/// Returns the reply to an action that needs only one message, and `None` for the other actions.
+async fn single_reply(
+    context: &WatchContext,
+    query: &SessionsQuery,
+    filter: Option<&Filter>,
+) -> Option<SessionsReply> {
+    let mut reply = SessionsReply { query: query.query, ..SessionsReply::default() };
+    let limit = query.limit as usize;
+    match (query.action(), filter) {
+        (Action::Refused, _) => reply.refusals = refusals(context, filter, limit),
+        (Action::Traffic, Some(Filter::Tenant(tenant))) => {
+            reply.traffic = context.router.traffic.samples(Some(tenant));
+        }
+        (Action::Traffic, _) => reply.traffic = context.router.traffic.samples(None),
+        (Action::Inspect, _) => {
+            let found = find(context, filter);
+            reply.count = found.len() as u64;
+            for (entry, activity) in inspection::slowest(&found, limit.min(SESSIONS_MAX)).await {
+                reply.sessions.push(v1::Session { activity, ..describe(context, entry) });
+            }
+        }
+        _ => return None,
+    }
+    Some(reply)
 }
 
 /// Returns the most recently rejected clients.
@@ -190,7 +219,7 @@ fn authority_of(principal: &Principal) -> &str {
 fn describe(context: &WatchContext, entry: &ConnectionEntry) -> v1::Session {
     let bytes = |of: Option<Fingerprint>| of.map(|of| of.0.to_vec()).unwrap_or_default().into();
     let secret = |kind: SecretKind| {
-        let secret = entry.principal.secret.filter(|secret| secret.kind == kind);
+        let secret = entry.principal.secret.as_ref().filter(|secret| secret.kind == kind);
         secret.map(|secret| secret.fingerprint)
     };
     v1::Session {
@@ -203,11 +232,14 @@ fn describe(context: &WatchContext, entry: &ConnectionEntry) -> v1::Session {
         fingerprint: bytes(entry.principal.certificate()),
         password: bytes(secret(SecretKind::Password)),
         token: bytes(secret(SecretKind::Token)),
+        jwt_issuer: entry.principal.jwt().map(|jwt| jwt.issuer.to_string()).unwrap_or_default(),
+        jwt_id: entry.principal.jwt().map(|jwt| jwt.id.clone()).unwrap_or_default(),
         authority: authority_of(&entry.principal).to_owned(),
         address: entry.address.to_string(),
         protocol: protocol(entry.version).to_owned(),
         transport: entry.transport.name().to_owned(),
         connected_ms: entry.connected.0,
+        activity: None,
     }
 }
 

@@ -22,6 +22,8 @@ pub(super) const BLOCK: &str = "mosquitto-user-";
 const DEVICE: &str = "${device}";
 /// Denies every topic to a device with a wildcard in its name, to which mosquitto applies no pattern.
 const WILDCARD_GUARD: &str = "$mosquitto/${device}";
+/// The same for a wildcard in the client identifier.
+const CLIENT_ID_GUARD: &str = "$mosquitto/${client_id.escaped}";
 
 /// A policy with its only attachment.
 #[derive(Clone, Debug)]
@@ -140,10 +142,12 @@ fn expanded_patterns(acl: &Acl, user: &User, findings: &mut Findings) -> Vec<Rul
 /// Substitutes `%c` and `%u`. Patterns with `%u` do not apply to a client without a username.
 fn patterns(acl: &Acl, username: Option<&str>) -> Vec<Rule> {
     let applying = acl.patterns.iter().filter(|rule| username.is_some() || !rule.filter.contains("%u"));
-    ordered(applying.map(|rule| {
+    let needs_guard = !acl.is_unrestricted && applying.clone().any(|rule| !rule.filter.contains("%c"));
+    let rules = applying.map(|rule| {
         let filter = rule.filter.replace("%c", "${client_id}").replace("%u", username.unwrap_or_default());
         Rule { access: rule.access, filter }
-    }))
+    });
+    ordered(rules.chain(needs_guard.then(|| deny(CLIENT_ID_GUARD))))
 }
 
 /// Denies every topic that `rules` allow.

@@ -67,7 +67,7 @@ fn apply(cluster: &mut ClusterState, step: Step) {
     match step {
         Step::CreateTenant => cluster.has_tenant = true,
         Step::ApplyPolicy { name, text, clients } => {
-            drop(cluster.policies.insert(name, (text, vec![clients])))
+            drop(cluster.policies.insert(name, (text, vec![clients])));
         }
         Step::DeletePolicy { name } => drop(cluster.policies.remove(&name).expect("exists")),
         Step::CreateDevice { name, labels } => {

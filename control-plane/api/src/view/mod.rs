@@ -12,6 +12,7 @@ mod events;
 mod expiry;
 mod fence;
 mod issuing;
+mod jwts;
 mod keys;
 mod messages;
 mod nodes;
@@ -28,6 +29,7 @@ mod target;
 mod times;
 mod tokens;
 mod topic_maps;
+mod webhooks;
 
 pub use bulk::{BulkRevocationResult, CertificatesImported};
 pub use changes::{CommittedChange, IssuedCertificateView, TransitionResult, plural};
@@ -44,6 +46,7 @@ pub use events::{AuditEntry, CredentialEvent};
 pub use expiry::CertificateExpiry;
 pub use fence::{Fence, FenceNodeProgress};
 pub use issuing::{AuthoritySigningRequest, PublishedCrl};
+pub use jwts::{JwtChange, JwtCheck, JwtIssuer, JwtSigningKey, RevokedJwt};
 pub use keys::{ClusterKeys, ReplicaKeys};
 pub use messages::{
     Base64, FollowedMessage, MessagePayloadView, PublishedMessage, RateLimitedMessages, UnfollowedNodes,
@@ -65,6 +68,7 @@ pub use target::{CommandTarget, IssuerName};
 pub use times::parse_time;
 pub use tokens::{Token, TokenCreated};
 pub use topic_maps::{TopicMap, TopicMapChange};
+pub use webhooks::{Webhook, WebhookChange};
 
 use std::fmt;
 

@@ -116,6 +116,12 @@ impl Policy {
         Policy { tenant, name, text, clients_count: count.max(clients.len()), clients }
     }
 
+    /// Formats the first attachments and a count of the rest.
+    #[must_use]
+    pub fn attached_to(&self) -> String {
+        abbreviate_attachments(&self.clients, self.clients_count)
+    }
+
     /// Formats the policy as a file for `policy apply`.
     #[must_use]
     pub fn file(&self) -> String {
@@ -206,6 +212,10 @@ pub struct PolicyTestResult {
     pub by: Option<PolicyStatement>,
     /// The tenant has no policy in force, so the client is unrestricted.
     pub is_open: bool,
+    /// The subscription is accepted, but only some of its messages, or none, are delivered. `by` is then the
+    /// denying statement. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_filtered: bool,
     /// The revision at which the policies were evaluated.
     pub revision: u64,
 }
@@ -214,6 +224,7 @@ impl From<v1::TestPolicyResponse> for PolicyTestResult {
     fn from(wire: v1::TestPolicyResponse) -> PolicyTestResult {
         PolicyTestResult {
             allowed: wire.allowed,
+            is_filtered: wire.is_filtered,
             by: wire.by.map(PolicyStatement::from),
             is_open: wire.is_open,
             revision: wire.revision,
@@ -228,8 +239,14 @@ impl PolicyTestResult {
         let why = match &self.by {
             Some(by) => format!("policy {}, attached to {}: {}", by.policy, by.clients, by.text),
             None if self.is_open => "the tenant has no attached policy, so everything is allowed".to_owned(),
+            None if self.is_filtered => "no statement allows all of these topics".to_owned(),
             None => "no statement in the device's policies matches".to_owned(),
         };
-        format!("{}: {why} (at revision {})", if self.allowed { "yes" } else { "no" }, self.revision)
+        let verdict = match (self.allowed, self.is_filtered) {
+            (true, true) => "yes, but deliveries are filtered",
+            (true, false) => "yes",
+            (false, _) => "no",
+        };
+        format!("{verdict}: {why} (at revision {})", self.revision)
     }
 }

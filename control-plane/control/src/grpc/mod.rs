@@ -6,6 +6,7 @@ mod backups;
 mod enrolment;
 mod identity;
 mod join_tokens;
+mod jwt_login;
 mod node;
 mod placement;
 mod requirement;
@@ -26,7 +27,9 @@ use revoq_proto::v1::enrolment_server::EnrolmentServer;
 use revoq_proto::v1::expiry_reports_server::ExpiryReportsServer;
 use revoq_proto::v1::founding_server::FoundingServer;
 use revoq_proto::v1::joining_server::JoiningServer;
+use revoq_proto::v1::jwt_login_server::JwtLoginServer;
 use revoq_proto::v1::node_server::NodeServer;
+use revoq_proto::v1::peer_jwks_server::PeerJwksServer;
 use revoq_proto::v1::peer_keys_server::PeerKeysServer;
 use revoq_proto::v1::peer_server::PeerServer;
 use revoq_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_MAX};
@@ -100,7 +103,9 @@ pub(crate) fn serve(
     let routes = admin::routes(&services.api)
         .add_service(node)
         .add_service(EnrolmentServer::new(EnrolmentService(services.nodes.clone())))
+        .add_service(JwtLoginServer::new(jwt_login::JwtLoginService(services.nodes.clone())))
         .add_service(peer)
+        .add_service(PeerJwksServer::new(services.plane.jwks.clone()))
         .add_service(ExpiryReportsServer::from_arc(services.plane.expiry.reports.clone()))
         .add_service(PeerKeysServer::new(PeerKeysService(services.plane.cluster.clone())))
         .add_service(MessagesService::server(messages, &state.counts))

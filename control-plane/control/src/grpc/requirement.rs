@@ -20,6 +20,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Node", Anyone, &["Join"]),
     ("revoq.v1.Node", Broker, &["Watch", "FirstUse", "IssueServerCertificate", "Leave", "ReportExit"]),
     ("revoq.v1.Node", Broker, &["LookUp", "LookUpPassword", "LookUpUser", "LookUpDetails"]),
+    ("revoq.v1.JwtLogin", Broker, &["Verify"]),
     ("revoq.v1.Enrolment", Broker, &["Enrol", "Issuers"]),
     ("revoq.v1.Messages", Broker, &["Serve", "Resume", "Pages", "Retained", "Statistics"]),
     // Callers of these methods authenticate with a shared secret.
@@ -32,6 +33,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.PeerKeys", Replica, &["Store", "Fetch", "Inventory"]),
     ("revoq.v1.ExpiryReports", Broker, &["Report"]),
     ("revoq.v1.ExpiryReports", Replica, &["Collect"]),
+    ("revoq.v1.PeerJwks", Replica, &["ReportUnknownKey"]),
     ("grpc.health.v1.Health", Anyone, &["Check", "List", "Watch"]),
     ("grpc.reflection.v1.ServerReflection", Anyone, &["ServerReflectionInfo"]),
     ("grpc.reflection.v1alpha.ServerReflection", Anyone, &["ServerReflectionInfo"]),

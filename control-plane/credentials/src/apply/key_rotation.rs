@@ -82,6 +82,8 @@ fn reseal(transaction: &mut CommandTransaction<'_>, value: &SealedValue, new: &[
                 transaction.put(key, &AuthorityRequest { sealed_key: new.to_vec(), ..row });
             }
         }
+        SealedTable::Webhooks => super::webhooks::reseal(transaction, value, new)?,
+        SealedTable::JwtIssuers => super::jwt::reseal(transaction, tenant, name.as_str(), sealed, new)?,
         SealedTable::Authorities => {
             let key = keys::authority(tenant, name);
             let row = query::row::<Authority>(transaction, &key)?;

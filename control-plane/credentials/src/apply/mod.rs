@@ -28,6 +28,7 @@ mod expiry;
 mod first_use;
 mod idempotency;
 mod incomplete;
+mod jwt;
 mod kept_fences;
 mod key_rotation;
 mod labels;
@@ -49,6 +50,7 @@ mod tenants;
 mod tokens;
 mod transitions;
 mod usage;
+mod webhooks;
 
 use crate::command::{COMMAND_VERSION, Command, Operation};
 use crate::event::Event;
@@ -160,6 +162,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         }
         WithholdPayloads { before } => settings::withhold_payloads(txn, before.as_deref()),
         SetControlSetting(change) => settings::set_control(txn, change),
+        SetEvents(change) => settings::set_events(txn, change),
         SetCrlDiscovery { tenant, enabled } => crl_discovery::set(txn, tenant, *enabled),
         RecordUsage { used, time } => usage::record(txn, used, *time),
         CreateJoinToken { token } => nodes::create_token(txn, token),
@@ -177,14 +180,9 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         LinkCertificates { tenant, authority, certificates: ids } => links::link(txn, tenant, authority, ids),
         SetNodeAddress { node, address } => nodes::set_address(txn, *node, address.as_deref()),
         AddToken { token } => tokens::add(txn, token),
-        ApplyPolicy { tenant, policy, attachment, beside } => {
-            policies::apply(txn, tenant, policy, attachment.as_ref(), beside.as_ref())
+        ApplyPolicy { .. } | SetAttachment { .. } | SetTopicMap { .. } | DeletePolicy { .. } => {
+            dispatch_policy(txn, operation)
         }
-        SetAttachment { tenant, policy, attachment, attached } => {
-            policies::set_attachment(txn, tenant, policy, attachment, *attached)
-        }
-        SetTopicMap { tenant, map, set } => policies::set_topic_map(txn, tenant, map, *set),
-        DeletePolicy { tenant, policy } => policies::delete(txn, tenant, policy),
         SetFirstUse { tenant, authority: ca, first_use: to } => first_use::set(txn, tenant, ca, to.as_ref()),
         FoundMessages { replica } => nodes::bootstrap_message_log(txn, *replica),
         Resize { replicas } => nodes::resize(txn, replicas),
@@ -199,7 +197,9 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),
         Crl { tenant, source, step } => crls::step(txn, tenant, source, step),
+        Jwt { tenant, issuer, step } => jwt::step(txn, tenant, issuer, step),
         Subordinate(step) => subordinates::apply(txn, step),
+        Webhook(operation) => webhooks::apply(txn, operation),
         PublishCrl(new) => publication::add_edition(txn, new),
         Renewal { command } => renewals::apply(txn, command),
         Expiry(command) => expiry::apply(txn, command),
@@ -210,6 +210,24 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
         RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),
         UseFeature { .. } => Ok(OperationResult::default()),
+    }
+}
+
+fn dispatch_policy(
+    txn: &mut CommandTransaction<'_>,
+    operation: &Operation,
+) -> Result<OperationResult, Error> {
+    use Operation::*;
+    match operation {
+        ApplyPolicy { tenant, policy, attachment, beside } => {
+            policies::apply(txn, tenant, policy, attachment.as_ref(), beside.as_ref())
+        }
+        SetAttachment { tenant, policy, attachment, attached } => {
+            policies::set_attachment(txn, tenant, policy, attachment, *attached)
+        }
+        SetTopicMap { tenant, map, set } => policies::set_topic_map(txn, tenant, map, *set),
+        DeletePolicy { tenant, policy } => policies::delete(txn, tenant, policy),
+        _ => unreachable!("`dispatch` passes only the operations above"),
     }
 }
 
@@ -231,6 +249,7 @@ fn is_about_credentials(operation: &Operation) -> bool {
         Operation::AddCertificate { .. }
             | Operation::SetPassword { .. }
             | Operation::AddToken { .. }
+            | Operation::Jwt { .. }
             | Operation::Transition { .. }
     )
 }

@@ -16,7 +16,7 @@ use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
 use super::{
-    OperationResult, certificates, check_length, compromised, crls, enrolment_tokens, links, passwords,
+    OperationResult, certificates, check_length, compromised, crls, enrolment_tokens, jwt, links, passwords,
     policies, successors, tenants, tokens,
 };
 
@@ -105,8 +105,13 @@ fn change_tenant(
             return Err(Refusal::precondition(subject, problem, "delete those first").into());
         }
         transaction.count(|counts| counts.tenants -= 1)?;
+        if transaction.uses(Feature::Events)? {
+            transaction.delete(keys::event_setting(Some(&name)));
+        }
         policies::remove_all_of_tenant(transaction, &name)?;
+        jwt::remove_all_of_tenant(transaction, &name)?;
         crls::remove_all_of_tenant(transaction, &name)?;
+        super::webhooks::remove_all_of_tenant(transaction, &name)?;
         super::subordinates::remove_requests_of_tenant(transaction, &name)?;
     }
     transaction.put(keys::tenant(&name), &tenant);
@@ -222,6 +227,7 @@ pub(super) fn deny(
         DeviceCredential::Certificate(certificate) => certificates::deny(transaction, certificate, device),
         DeviceCredential::Password(password) => passwords::deny(transaction, password, device),
         DeviceCredential::Token(token) => tokens::deny(transaction, token, device),
+        DeviceCredential::Jwt(identity) => jwt::identities::deny(transaction, identity, device),
     }
 }
 
@@ -238,6 +244,9 @@ fn set_status(
         }
         DeviceCredential::Password(password) => passwords::set_status(transaction, *password, status, device),
         DeviceCredential::Token(token) => tokens::set_status(transaction, *token, status, device),
+        DeviceCredential::Jwt(identity) => {
+            jwt::identities::set_status(transaction, *identity, status, device)
+        }
     }
 }
 
@@ -300,6 +309,7 @@ fn short_name(credential: &DeviceCredential) -> String {
         DeviceCredential::Certificate(certificate) => format!("certificate {}", certificate.id),
         DeviceCredential::Password(password) => format!("password {}/{}", password.tenant, password.username),
         DeviceCredential::Token(token) => format!("token {}", token.id()),
+        DeviceCredential::Jwt(_) => credential.to_string(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod device_name;
 mod label_value;
+mod username;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -10,6 +11,7 @@ use minicbor::{Decode, Decoder, decode};
 
 pub use device_name::DeviceName;
 pub use label_value::LabelValue;
+pub use username::Username;
 
 /// Labels of a device; at most [`LABELS_PER_DEVICE_MAX`](crate::limits::LABELS_PER_DEVICE_MAX).
 pub type Labels = BTreeMap<LabelKey, LabelValue>;
@@ -73,10 +75,6 @@ fn alphanumeric(byte: u8) -> bool {
 
 fn mixed_name(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"._:@-".contains(&byte)
-}
-
-fn username(byte: u8) -> bool {
-    byte.is_ascii_graphic() && byte != b'/'
 }
 
 fn label_key(byte: u8) -> bool {
@@ -185,14 +183,19 @@ name!(
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
-    /// The name of a policy within its tenant.
-    PolicyName, "policy", 1..=64, lower_or_digit, lower_name,
+    /// The name of a webhook within its tenant.
+    WebhookName, "webhook", 1..=64, lower_or_digit, lower_name,
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
-    /// The name of a password within its tenant. It is ASCII, so `SASLprep` (RFC 4013) does not change it.
-    Username, "username", 1..=128, username, username,
-    "1 to 128 printable ASCII characters, except space and /"
+    /// The name of a JWT issuer within its tenant.
+    JwtIssuerName, "JWT issuer", 1..=64, lower_or_digit, lower_name,
+    "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
+);
+name!(
+    /// The name of a policy within its tenant.
+    PolicyName, "policy", 1..=64, lower_or_digit, lower_name,
+    "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
     /// The name of a person or API client that administers the cluster.
@@ -209,17 +212,6 @@ name!(
     LabelKey, "label key", 1..=63, label_key, label_key,
     "1 to 63 characters from A-Z a-z 0-9 . _ / -"
 );
-
-impl Username {
-    /// Parses a client's username: `tenant/username`, or a username in the `home` tenant. Returns `None` if
-    /// it is invalid.
-    pub fn within(text: &str, home: TenantName) -> Option<(TenantName, Username)> {
-        match text.split_once('/') {
-            Some((tenant, username)) => Some((tenant.parse().ok()?, username.parse().ok()?)),
-            None => Some((home, text.parse().ok()?)),
-        }
-    }
-}
 
 impl Default for TenantName {
     fn default() -> TenantName {

@@ -16,7 +16,8 @@
 //! ```
 //!
 //! - First `allow` or `deny`, then a comma-separated list of `connect`, `publish` and `subscribe` (any case).
-//! - Then a [topic filter](Pattern), unless `connect` is the only action. Enclose the filter in `"` if it
+//!   The action [`filtered-subscriptions`](Action::FilteredSubscriptions) stands alone or with `connect`.
+//! - Then a [topic filter](Pattern), if an action is `publish` or `subscribe`. Enclose the filter in `"` if it
 //!   contains white space or begins with `"`, and double any `"` inside it.
 //! - Then the conditions `qos 0`, `1` or `2` and `retain yes` or `no`, in any order; see [`Statement`].
 //! - `#` begins a comment at the start of a line, and at the start of any later word except the topic filter:
@@ -29,6 +30,7 @@
 //! force](TenantPolicies::are_in_force).
 
 mod attachment;
+mod events;
 mod filter;
 mod lint;
 mod pattern;
@@ -43,6 +45,7 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 pub use attachment::Attachment;
+pub use events::names_events;
 pub use lint::{PolicyWarning, lint};
 pub use pattern::Pattern;
 pub use policies::TenantPolicies;
@@ -52,6 +55,7 @@ pub use text::PolicyError;
 pub use topic_map::TopicMap;
 
 use crate::codec::numbered;
+use crate::features::Feature;
 use crate::limits::STATEMENTS_PER_POLICY_MAX;
 use crate::names::PolicyName;
 
@@ -84,6 +88,21 @@ impl Policy {
         &self.statements
     }
 
+    /// The size that counts toward the tenant's limit: the text of each statement, plus 128 bytes. The formula
+    /// is frozen because `apply` stores the total.
+    pub fn size(&self) -> u64 {
+        self.statements.iter().map(|statement| 128 + statement.to_string().len() as u64).sum()
+    }
+
+    /// The feature that the statements require, in addition to [`Feature::Policies`].
+    pub(crate) fn feature(&self) -> Option<Feature> {
+        let needs_it = |statement: &Statement| {
+            statement.actions.contains(&Action::FilteredSubscriptions)
+                || statement.filter.as_ref().is_some_and(Pattern::has_escaped_client_id)
+        };
+        self.statements.iter().any(needs_it).then_some(Feature::FilteredSubscriptions)
+    }
+
     /// Whether the policy's first `connect` statement is an allow.
     pub fn allows_connect(&self) -> bool {
         let first = self.statements.iter().find(|statement| statement.actions.contains(&Action::Connect));
@@ -107,7 +126,7 @@ pub struct Statement {
     pub effect: Effect,
     /// The actions that the statement applies to.
     pub actions: BTreeSet<Action>,
-    /// The topics that the statement applies to; `None` for CONNECT alone.
+    /// The topics that the statement applies to; `None` if no action has topics.
     pub filter: Option<Pattern>,
     /// An allow applies to this QoS and lower, a deny to this QoS and higher. A SUBSCRIBE is evaluated by its
     /// requested QoS.
@@ -130,6 +149,7 @@ impl Statement {
         let has_topics = actions.iter().any(|action| action.has_topics());
         let legal = !actions.is_empty()
             && filter.is_some() == has_topics
+            && !(has_topics && actions.contains(&Action::FilteredSubscriptions))
             && (has_topics || qos.is_none())
             && (actions.contains(&Action::Publish) || retain.is_none());
         legal.then_some(Statement { effect, actions, filter, qos, retain })
@@ -190,14 +210,22 @@ pub enum Action {
     Publish,
     /// Subscribing to a topic filter.
     Subscribe,
+    /// Holding a subscription that the `subscribe` statements reject. It grants no messages: those statements
+    /// then decide each delivery by its topic.
+    FilteredSubscriptions,
 }
 
-numbered!(Action, "action" { Connect = 1: "connect", Publish = 2: "publish", Subscribe = 3: "subscribe" });
+numbered!(Action, "action" {
+    Connect = 1: "connect",
+    Publish = 2: "publish",
+    Subscribe = 3: "subscribe",
+    FilteredSubscriptions = 245: "filtered-subscriptions",
+});
 
 impl Action {
     /// Whether the action involves a topic.
     pub fn has_topics(self) -> bool {
-        self != Action::Connect
+        matches!(self, Action::Publish | Action::Subscribe)
     }
 }
 

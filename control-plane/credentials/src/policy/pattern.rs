@@ -12,9 +12,9 @@ use crate::names::{LabelKey, NameError};
 /// A topic filter (MQTT 4.7) whose levels may hold variables: `devices/${device}/#`,
 /// `pumps/pump-${label.site}/+`.
 ///
-/// The variables are `${device}`, `${client_id}`, `${username}`, `${tenant}`, `${label.NAME}`, `${cert.cn}`
-/// and `${cert.san.uri}`; see [`Subject`]. `${` always begins a variable. A pattern has at most
-/// [`PATTERN_BYTES_MAX`] bytes.
+/// The variables are `${device}`, `${client_id}`, `${client_id.escaped}`, `${username}`, `${tenant}`,
+/// `${label.NAME}`, `${cert.cn}` and `${cert.san.uri}`; see [`Subject`]. `${` always begins a variable. A pattern
+/// has at most [`PATTERN_BYTES_MAX`] bytes.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Pattern(Vec<PatternPart>);
 
@@ -29,6 +29,7 @@ enum PatternPart {
 pub(super) enum PolicyVariable {
     Device,
     ClientId,
+    EscapedClientId,
     Username,
     Tenant,
     Label(LabelKey),
@@ -50,17 +51,27 @@ impl Pattern {
                     if filter.is_empty() && value.starts_with('$') {
                         return None;
                     }
-                    filter.push_str(value);
+                    filter.push_str(&value);
                 }
             }
         }
         Some(filter)
     }
 
+    pub(super) fn has_escaped_client_id(&self) -> bool {
+        self.0.contains(&PatternPart::Variable(PolicyVariable::EscapedClientId))
+    }
+
     /// Whether the pattern uses a variable other than `${device}`, `${client_id}` and `${tenant}`.
     pub(super) fn needs_details(&self) -> bool {
         let is_name = |variable: &PolicyVariable| {
-            matches!(variable, PolicyVariable::Device | PolicyVariable::ClientId | PolicyVariable::Tenant)
+            matches!(
+                variable,
+                PolicyVariable::Device
+                    | PolicyVariable::ClientId
+                    | PolicyVariable::EscapedClientId
+                    | PolicyVariable::Tenant
+            )
         };
         self.0.iter().any(|part| matches!(part, PatternPart::Variable(variable) if !is_name(variable)))
     }
@@ -134,6 +145,7 @@ impl FromStr for PolicyVariable {
         Ok(match name {
             "device" => PolicyVariable::Device,
             "client_id" => PolicyVariable::ClientId,
+            "client_id.escaped" => PolicyVariable::EscapedClientId,
             "username" => PolicyVariable::Username,
             "tenant" => PolicyVariable::Tenant,
             "cert.cn" => PolicyVariable::CertificateName,
@@ -156,6 +168,7 @@ impl fmt::Display for PolicyVariable {
         match self {
             PolicyVariable::Device => f.write_str("${device}"),
             PolicyVariable::ClientId => f.write_str("${client_id}"),
+            PolicyVariable::EscapedClientId => f.write_str("${client_id.escaped}"),
             PolicyVariable::Username => f.write_str("${username}"),
             PolicyVariable::Tenant => f.write_str("${tenant}"),
             PolicyVariable::Label(key) => write!(f, "${{label.{key}}}"),

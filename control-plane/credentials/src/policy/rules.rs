@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::events::{is_within_events, names_events};
 use super::filter::{FilterMatchProgress, SplitTopicFilter};
 use super::{Action, Effect, QoS, Statement, Subject};
 
@@ -17,6 +18,7 @@ pub struct CompiledPolicyRules {
     rules: Box<[CompiledPolicyRule]>,
     /// The levels of all the rules' topic filters, stored contiguously so that they occupy few cache lines.
     levels: Box<[u8]>,
+    filters_deliveries: bool,
 }
 
 /// One compiled statement.
@@ -28,6 +30,8 @@ struct CompiledPolicyRule {
     /// The range of its [`SplitTopicFilter`] in [`CompiledPolicyRules::levels`].
     levels: Range<usize>,
     is_open: bool,
+    /// Whether the statement names the event topics, before its variables are substituted.
+    grants_events: bool,
     /// The length of the prefix that this rule's levels share with those of the previous rule.
     shared: usize,
     /// The byte after the shared prefix, if a topic must match it exactly.
@@ -60,7 +64,10 @@ impl CompiledPolicyRules {
             let before = rules.last().map_or(0..0, |rule| rule.levels.clone());
             rules.push(CompiledPolicyRule::of(statement, subject, before, &mut levels));
         }
-        CompiledPolicyRules { rules: rules.into(), levels: levels.into() }
+        let filtering = kind(Action::FilteredSubscriptions, QoS::AtMostOnce, false);
+        let deciding = rules.iter().find(|rule| rule.kinds & filtering != 0);
+        let filters_deliveries = deciding.is_some_and(|rule| rule.effect == Effect::Allow);
+        CompiledPolicyRules { rules: rules.into(), levels: levels.into(), filters_deliveries }
     }
 
     /// Whether the client may connect.
@@ -103,12 +110,37 @@ impl CompiledPolicyRules {
     /// applies if it matches every topic of the filter. A deny statement applies if it matches at least one
     /// of those topics. For a shared subscription, the filter after the share name is evaluated.
     pub fn subscribe(&self, filter: impl AsRef<[u8]>, qos: QoS) -> AuthorizationDecision {
-        let (wanted, kind) =
-            (SplitTopicFilter::of_subscription(filter.as_ref()), kind(Action::Subscribe, qos, false));
+        self.read(SplitTopicFilter::of_subscription(filter.as_ref()), qos)
+    }
+
+    /// Whether the client may receive a message on this topic, at the QoS of the delivery.
+    pub fn receive(&self, topic: impl AsRef<[u8]>, qos: QoS) -> AuthorizationDecision {
+        self.read(SplitTopicFilter::of(topic.as_ref()), qos)
+    }
+
+    /// Whether the client may have filtered subscriptions, so that each delivery needs
+    /// [`receive`](CompiledPolicyRules::receive).
+    #[inline]
+    pub fn filters_deliveries(&self) -> bool {
+        self.filters_deliveries
+    }
+
+    /// Whether a subscription is accepted even if [`subscribe`](CompiledPolicyRules::subscribe) denies it. The
+    /// reserved topics under `$revoq` always need a statement.
+    pub fn accepts_filtered(&self, filter: impl AsRef<[u8]>) -> bool {
+        self.filters_deliveries
+            && !SplitTopicFilter::of(b"$revoq/#").overlaps(SplitTopicFilter::of_subscription(filter.as_ref()))
+    }
+
+    fn read(&self, wanted: SplitTopicFilter<'_>, qos: QoS) -> AuthorizationDecision {
+        let kind = kind(Action::Subscribe, qos, false);
         self.first(|rule| {
             rule.kinds & kind != 0
                 && match rule.effect {
-                    Effect::Allow => self.filter(rule).contains(wanted),
+                    Effect::Allow => {
+                        self.filter(rule).contains(wanted)
+                            && (rule.grants_events || !is_within_events(wanted))
+                    }
                     Effect::Deny => self.filter(rule).overlaps(wanted),
                 }
         })
@@ -153,6 +185,8 @@ impl CompiledPolicyRule {
             kinds,
             levels: start..levels.len(),
             is_open: filter.is_open,
+            grants_events: is_within_events(filter)
+                && statement.filter.as_ref().is_some_and(|pattern| names_events(pattern.to_string())),
             shared,
             next,
         }
@@ -182,7 +216,7 @@ fn applies_to(statement: &Statement, action: Action, qos: QoS, retain: bool) -> 
     let has_retain = statement.retain.is_none_or(|wanted| wanted == retain);
     statement.actions.contains(&action)
         && match action {
-            Action::Connect => true,
+            Action::Connect | Action::FilteredSubscriptions => true,
             Action::Publish => has_qos && has_retain,
             Action::Subscribe => has_qos,
         }

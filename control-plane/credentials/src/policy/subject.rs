@@ -1,5 +1,7 @@
 //! The client attributes that policy variables refer to.
 
+use std::borrow::Cow;
+
 use super::pattern::PolicyVariable;
 use crate::names::Labels;
 
@@ -60,10 +62,11 @@ impl Default for Subject<'_> {
 impl Subject<'_> {
     /// The value of a variable, if it is valid within one topic level. Any other value could make the filter
     /// match unintended topics.
-    pub(super) fn level(&self, variable: &PolicyVariable) -> Option<&str> {
+    pub(super) fn level(&self, variable: &PolicyVariable) -> Option<Cow<'_, str>> {
         let value = match variable {
             PolicyVariable::Device => self.device,
             PolicyVariable::ClientId => self.client_id,
+            PolicyVariable::EscapedClientId => return self.escaped_client_id(),
             PolicyVariable::Username => self.username,
             PolicyVariable::Tenant => self.tenant,
             PolicyVariable::Label(key) => {
@@ -73,8 +76,34 @@ impl Subject<'_> {
             PolicyVariable::CertificateUri => self.certificate_uri,
         };
         match value {
-            Value::Known(text) if !text.is_empty() && !text.contains(['/', '+', '#', '\0']) => Some(text),
+            Value::Known(text) if !text.is_empty() && !text.contains(['/', '+', '#', '\0']) => {
+                Some(text.into())
+            }
             _ => None,
+        }
+    }
+
+    /// `${client_id.escaped}`, which only a wildcard or a zero byte makes invalid.
+    fn escaped_client_id(&self) -> Option<Cow<'_, str>> {
+        match self.client_id {
+            Value::Known(id) if id.contains(['+', '#', '\0']) => None,
+            Value::Known(id) if !id.is_empty() => Some(id.replace('%', "%25").replace('/', "%2F").into()),
+            _ => Some("%00".into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_escaped_client_id_is_one_level_unless_it_has_a_wildcard() {
+        for (id, level) in
+            [("a/b", Some("a%2Fb")), ("a%2Fb", Some("a%252Fb")), ("", Some("%00")), ("a+", None), ("#", None)]
+        {
+            let subject = Subject { client_id: Value::Known(id), ..Subject::default() };
+            assert_eq!(subject.level(&PolicyVariable::EscapedClientId).as_deref(), level, "{id}");
         }
     }
 }

@@ -7,7 +7,9 @@
 mod admissions;
 mod certificates;
 pub mod crls;
+mod event_settings;
 pub mod expiry;
+pub mod jwt;
 mod kept_fences;
 mod page;
 mod passwords;
@@ -15,12 +17,14 @@ mod policies;
 mod quotas;
 pub(crate) mod renewals;
 mod sealing_keys;
+pub mod search;
 mod select;
 mod sign_ins;
 mod snapshot;
 mod subordinates;
 mod tokens;
 mod upkeep;
+mod webhooks;
 
 use minicbor::{Decode, Encode};
 
@@ -55,13 +59,15 @@ pub(crate) use certificates::{
     certificate_der, id_from_index_key, indexed, row_by_fingerprint, row_by_id, rows_of_index,
     stays_suspended,
 };
+pub use event_settings::{event_settings, events_since};
 pub(crate) use kept_fences::oldest_kept_fences;
 pub use kept_fences::{kept_fence, kept_fences};
 pub(crate) use page::successor;
 pub use page::{Page, PageToken};
 pub use passwords::{PasswordFilter, list_passwords, password, password_by_fingerprint, passwords_of_device};
 pub use policies::{
-    attached, attachment_count, attachments, policies, policies_in_force, policy, topic_maps,
+    attached, attachment_count, attachments, is_connect_allowed, policies, policies_in_force, policy,
+    policy_totals, topic_maps,
 };
 pub use quotas::{quota_settings, tenant_quota_settings};
 use revoq_rows::{ReadError, Reader, decode_row};
@@ -74,6 +80,7 @@ pub use subordinates::{authority_denial, authority_request, authority_requests};
 pub use tokens::{TokenFilter, list_tokens, token, token_by_id, tokens_of_device};
 pub(crate) use upkeep::{UpkeepRepairProgress, horizon, repair};
 pub use upkeep::{is_linked, is_migrated, needs_repair, next_to_link};
+pub use webhooks::{webhook, webhooks};
 
 /// The cluster's row counts, excluding deleted objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -129,6 +136,9 @@ pub(crate) fn credential_by_fingerprint(
     }
     if let Some(password) = password_by_fingerprint(reader, fingerprint)? {
         return Ok(Some(DeviceCredential::Password(Box::new(password))));
+    }
+    if let Some(identity) = jwt::identity_by_fingerprint(reader, fingerprint)? {
+        return Ok(Some(DeviceCredential::Jwt(Box::new(identity))));
     }
     Ok(token(reader, fingerprint)?.map(|token| DeviceCredential::Token(Box::new(token))))
 }

@@ -4,11 +4,13 @@ use minicbor::Decode;
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::{page, row};
+use crate::jwt::JwtKeyMaterial;
 use crate::key_rotation::{SealedTable, SealedValue, SealingKeyId, SealingKeys};
 use crate::keys;
 use crate::limits::PAGE_SIZE_MAX;
 use crate::records::Authority;
 use crate::subordinate::AuthorityRequest;
+use crate::webhook::Webhook;
 
 /// The key-encryption keys in use.
 pub fn sealing_keys(reader: &dyn Reader) -> Result<SealingKeys, ReadError> {
@@ -28,6 +30,35 @@ pub fn values_to_reseal(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadErr
             Some(SealedValue { table: SealedTable::Authorities, tenant, name, sealed: sealed_key? })
         },
     )?);
+    values.extend(outdated_values(
+        reader,
+        keys::WEBHOOKS,
+        |Webhook { tenant, name, sealed_secret, .. }| {
+            let name = name.as_str().parse().ok()?;
+            Some(SealedValue { table: SealedTable::Webhooks, tenant, name, sealed: sealed_secret })
+        },
+    )?);
+    values.extend(outdated_jwt_secrets(reader)?);
+    Ok(values)
+}
+
+fn outdated_jwt_secrets(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadError> {
+    let (current, mut values) = (sealing_keys(reader)?.current, Vec::new());
+    for issuer in super::jwt::all_issuers(reader)? {
+        for key in issuer.keys {
+            if let JwtKeyMaterial::Secret { sealed, .. } = key.material
+                && SealingKeyId::of(&sealed) != current
+            {
+                let name = issuer.name.as_str().parse().expect("issuers are named like authorities");
+                values.push(SealedValue {
+                    table: SealedTable::JwtIssuers,
+                    tenant: issuer.tenant.clone(),
+                    name,
+                    sealed,
+                });
+            }
+        }
+    }
     Ok(values)
 }
 

@@ -14,6 +14,7 @@ use crate::key_rotation::KeyRotationStep;
 use crate::records::AuditEntry;
 use crate::selector::Selector;
 use crate::settings::control::ControlSettingChange;
+use crate::settings::events::EventSettingChange;
 use crate::state::Transition;
 use crate::subordinate::SubordinateOperation;
 pub(crate) use entry_text::{denied as denial_from_text, operation as operation_from_text};
@@ -41,6 +42,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "initialize",
     "messages.found",
     "node.address",
+    "node.declare-dead",
     "node.drain",
     "node.fence",
     "node.join",
@@ -84,7 +86,8 @@ pub fn action_for(entry: &AuditEntry) -> Result<ReplayAction, DamagedAuditRecord
         Some(record) => Some(from_record(entry, record).ok_or(DamagedAuditRecord(entry.number))?),
         None => entry_text::operation(entry),
     };
-    let is_lost = operation.is_none() || entry.action == "password.set";
+    let lacks_secret = matches!(&operation, Some(Operation::Jwt { step, .. }) if step.has_secret());
+    let is_lost = lacks_secret || operation.is_none() || entry.action == "password.set";
     Ok(ReplayAction { operation, is_lost })
 }
 
@@ -108,6 +111,9 @@ pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
             Some(revoq_rows::encode(&Operation::RemoveNode { node: *node }))
         }
         Operation::Renewal { command } => command.record().as_ref().map(revoq_rows::encode),
+        Operation::Jwt { tenant, issuer, step } => {
+            Some(revoq_rows::encode(&step.for_replay().on(tenant, issuer)))
+        }
         Operation::Crl { tenant, source, step } => {
             Some(revoq_rows::encode(&step.for_replay()?.on(tenant, source)))
         }
@@ -132,6 +138,7 @@ fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {
             Operation::SetQuota { tenant, key, value, before: None }
         }
         Operation::WithholdPayloads { .. } => Operation::WithholdPayloads { before: None },
+        Operation::SetEvents(change) => Operation::SetEvents(EventSettingChange { before: None, ..change }),
         Operation::SetControlSetting(change) => {
             Operation::SetControlSetting(ControlSettingChange { before: None, ..change })
         }
@@ -148,6 +155,7 @@ fn agrees(entry: &AuditEntry, operation: &Operation) -> bool {
             Some(Fingerprint::of(&certificate.der))
         }
         Operation::CreateAuthority { authority } => Some(Fingerprint::of(&authority.der)),
+        Operation::Jwt { step, .. } => Some(step.digest()),
         Operation::Crl { step, .. } => Some(step.digest()),
         Operation::Subordinate(SubordinateOperation::Complete(_, _, chain)) => Some(chain.digest()),
         Operation::AddAdministrator { administrator }

@@ -1,6 +1,8 @@
 //! Replicated settings: a typed registry. Each has a key, a default, a parser and a range.
 
 pub mod control;
+pub mod events;
+mod kind;
 pub mod quota;
 mod values;
 
@@ -10,6 +12,7 @@ use std::time::Duration;
 use crate::duration;
 use crate::features::Feature;
 use crate::outcome::Refusal;
+pub use kind::ValueKind;
 pub use values::format_duration;
 use values::{boolean, keywords, range};
 
@@ -156,6 +159,7 @@ pub struct SettingDefinition {
     feature: Option<Feature>,
     /// A description of the setting and its values.
     pub description: &'static str,
+    kind: fn() -> ValueKind,
     set: fn(&mut Settings, &str) -> Result<(), String>,
     show: fn(&Settings) -> String,
 }
@@ -187,6 +191,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         description: "How to handle clients without a credential: refuse, allow, or unchecked, which also \
                       ignores the username and password in CONNECT. Changing to refuse cuts anonymous \
                       sessions.",
+        kind: ValueKind::keywords::<AnonymousClientPolicy>,
         set: |settings, text| values::word(text, &mut settings.anonymous),
         show: |settings| settings.anonymous.to_string(),
     },
@@ -198,6 +203,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         description: "Whether clients present a certificate: off, optional or required. Changing to \
                       required cuts sessions without one. With off or optional, `anonymous` decides whether \
                       clients without a credential are accepted.",
+        kind: ValueKind::keywords::<ClientCertificateMode>,
         set: |settings, text| values::word(text, &mut settings.client_certificate),
         show: |settings| settings.client_certificate.to_string(),
     },
@@ -208,6 +214,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         feature: None,
         description: "How long a client has to close the socket of a cut session before it is reset: 10ms \
                       to 1m.",
+        kind: || ValueKind::duration(&[]),
         set: |settings, text| range(text, 10..=60_000, &mut settings.cut_deadline),
         show: |settings| format_duration(settings.cut_deadline),
     },
@@ -218,6 +225,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         feature: Some(Feature::Policies),
         description: "How to handle a denied PUBLISH from an MQTT 3.1 or 3.1.1 client, which cannot be \
                       notified: acknowledge (and drop the message) or disconnect.",
+        kind: ValueKind::keywords::<DeniedPublishPolicy>,
         set: |settings, text| values::word(text, &mut settings.denied_publish),
         show: |settings| settings.denied_publish.to_string(),
     },
@@ -228,6 +236,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         feature: None,
         description: "How long a broker node may use its view without hearing from the leader: 100ms to 5m. \
                       It adds to the worst-case time of every fence.",
+        kind: || ValueKind::duration(&[]),
         set: |settings, text| range(text, 100..=300_000, &mut settings.lease),
         show: |settings| format_duration(settings.lease),
     },
@@ -239,6 +248,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         description: "Administrators' access to messages. allow: operators may follow and publish them. \
                       refuse: nobody may, but retained payloads can be read. withhold: no payload can be \
                       read. The audit log never contains a payload.",
+        kind: ValueKind::keywords::<MessageAccess>,
         set: |settings, text| values::word(text, &mut settings.message_access),
         show: |settings| settings.message_access.to_string(),
     },
@@ -250,6 +260,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         description: "Where sessions and retained messages are stored. replicated: in the message log, so \
                       that they survive the loss of any broker node. node: in the memory of one broker \
                       node.",
+        kind: ValueKind::keywords::<SessionStorageMode>,
         set: |settings, text| values::word(text, &mut settings.sessions),
         show: |settings| settings.sessions.to_string(),
     },
@@ -260,6 +271,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         feature: None,
         description: "How long a broker node keeps serving its sessions after its lease expires: 0s to 7d, \
                       or never to serve them indefinitely, which leaves fences unconfirmed.",
+        kind: || ValueKind::duration(&["never"]),
         set: |settings, text| values::grace(text, &mut settings.stale_grace),
         show: |settings| settings.stale_grace.to_string(),
     },
@@ -269,6 +281,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         unset: "refuse",
         feature: None,
         description: "How a broker node handles new sessions after its lease expires: refuse or serve.",
+        kind: ValueKind::keywords::<ExpiredLeaseConnectPolicy>,
         set: |settings, text| values::word(text, &mut settings.stale_new),
         show: |settings| settings.stale_new.to_string(),
     },
@@ -278,6 +291,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         unset: "6h",
         feature: None,
         description: "How often TLS session ticket keys are rotated: 1s to 7d.",
+        kind: || ValueKind::duration(&[]),
         set: |settings, text| range(text, 1_000..=604_800_000, &mut settings.ticket_rotation),
         show: |settings| format_duration(settings.ticket_rotation),
     },
@@ -287,6 +301,7 @@ static DEFINITIONS: [SettingDefinition; 11] = [
         unset: "true",
         feature: None,
         description: "Whether the will of a cut session is published: true or false.",
+        kind: ValueKind::boolean,
         set: |settings, text| boolean(text, &mut settings.will_on_cut),
         show: |settings| settings.will_on_cut.to_string(),
     },
@@ -297,12 +312,28 @@ pub fn definitions() -> &'static [SettingDefinition] {
     &DEFINITIONS
 }
 
+/// Whether a tenant can have its own value of a setting.
+pub fn is_per_tenant(key: &str) -> bool {
+    key == events::KEY || quota::definition(key).is_some_and(quota::QuotaDefinition::is_per_tenant)
+}
+
+/// Whether a tenant's own administrators may change its value. They cannot change its limits.
+pub fn is_chosen_by_tenant(key: &str) -> bool {
+    [events::KEY, quota::OVERFLOW].contains(&key)
+}
+
 /// The feature that a setting needs; `None` if every release supports it or the key is unknown.
 pub(crate) fn feature(key: &str) -> Option<Feature> {
     DEFINITIONS.iter().find(|definition| definition.key == key)?.feature
 }
 
 impl Settings {
+    /// Whether a client without any credential is accepted.
+    pub fn admits_anonymous(&self) -> bool {
+        self.client_certificate != ClientCertificateMode::Required
+            && self.anonymous != AnonymousClientPolicy::Refuse
+    }
+
     /// Parses and sets a value. `None` restores the default. An error leaves the settings unchanged.
     pub fn set(&mut self, key: &str, value: Option<&str>) -> Result<(), SettingError> {
         let error =

@@ -2,7 +2,7 @@
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{STEP_ROWS, publishing, queues, sessions};
+use super::{STEP_ROWS, events, publishing, queues, sessions};
 use crate::command::{Client, DiscardTarget, SweepQueueCommand};
 use crate::keys;
 use crate::records::SessionRow;
@@ -34,6 +34,7 @@ fn delete_tenant(
     tenant: &str,
     until: Position,
 ) -> Result<Outcome, ReadError> {
+    super::webhooks::remove_all_of_tenant(transaction, tenant)?;
     let mut room = STEP_ROWS;
     for (key, row) in transaction.scan_prefix(keys::sessions(tenant), room)? {
         let mut session: SessionRow = decode_row(&key, &row)?;
@@ -87,6 +88,7 @@ fn end(
         if !disconnects {
             return Ok(Outcome::TakenOver);
         }
+        events::disconnected(transaction, (&key, session.claim), "ordered")?;
         transaction.effects.push(Effect::TakenOver { from, claim: session.claim });
     }
     sessions::end(transaction, &key, &session)?;

@@ -3,7 +3,7 @@
 
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{STEP_ROWS, claims, discards, groups, publishing, queues, quotas, sessions, wills};
+use super::{STEP_ROWS, claims, discards, events, groups, publishing, queues, quotas, sessions, wills};
 use crate::Outcome;
 use crate::command::{LogCommand, PurgeCredentialCommand};
 use crate::keys;
@@ -33,8 +33,14 @@ pub(super) fn perform(
         LogCommand::DecideWills(decisions) => wills::decide(transaction, decisions),
         LogCommand::SetQuotas(limits) => quotas::set(transaction, limits),
         LogCommand::SetTenantQuota { tenant, settings } => quotas::set_tenant(transaction, tenant, settings),
+        LogCommand::Webhook(command) => super::webhooks::perform(transaction, command),
         LogCommand::Evict(evict) => quotas::evict(transaction, evict),
         LogCommand::EndTakeovers(takeovers) => claims::end_takeovers(transaction, takeovers),
+        LogCommand::SetEvents { tenant, is_enabled } => {
+            transaction.set_events(tenant, *is_enabled);
+            Ok(Outcome::Done)
+        }
+        LogCommand::PublishEvents(batch) => events::publish_batch(transaction, batch),
         _ => Ok(Outcome::Unknown),
     }
 }
@@ -66,6 +72,7 @@ fn tick(transaction: &mut LogEntryTransaction<'_>) -> Result<Outcome, ReadError>
         match keys::table(target) {
             Some(b'S') => sessions::handle_timer(transaction, target, at)?,
             Some(b'W') => claims::handle_timer(transaction, target)?,
+            Some(b'E') => events::handle_timer(transaction, target)?,
             Some(b'M') => queues::expire(transaction, target)?,
             Some(b'C') => groups::redistribute(transaction, target)?,
             Some(b'R') => publishing::expire(transaction, target, at)?,
@@ -87,6 +94,7 @@ fn handle_process_lost(
         transaction.delete(index.clone());
         let session = transaction.row::<SessionRow>(key)?;
         if let Some(session) = session.filter(|session| session.holder.as_ref() == Some(process)) {
+            events::disconnected(transaction, (key, session.claim), "node_lost")?;
             sessions::go_offline(transaction, key, session)?;
         }
     }
@@ -105,6 +113,9 @@ fn purge(
         let key = &index[prefix.len()..];
         transaction.delete(index.clone());
         if let Some(mut session) = transaction.row::<SessionRow>(key)? {
+            if session.holder.is_some() {
+                events::disconnected(transaction, (key, session.claim), "denied")?;
+            }
             if !purge.publishes_wills {
                 session.will = None;
             }

@@ -7,6 +7,7 @@
 mod claims;
 mod copies;
 mod discards;
+mod events;
 mod groups;
 mod handovers;
 mod maintenance;
@@ -17,6 +18,7 @@ mod quotas;
 mod rejections;
 mod sessions;
 mod subscriptions;
+mod webhooks;
 mod wills;
 
 use bytes::Bytes;
@@ -73,6 +75,7 @@ pub fn apply(reader: &dyn revoq_rows::Reader, index: u64, entry: &Bytes) -> Resu
             None => apply_leader_batch(&mut transaction, batch)?,
         }
     }
+    events::publish_presence(&mut transaction)?;
     let (writes, effects) = transaction.finish();
     Ok(AppliedEntry { writes, effects })
 }
@@ -213,6 +216,9 @@ fn perform<'b>(
         | LogCommand::SetQuotas(_)
         | LogCommand::SetTenantQuota { .. }
         | LogCommand::EndTakeovers(_)
+        | LogCommand::SetEvents { .. }
+        | LogCommand::PublishEvents(_)
+        | LogCommand::Webhook(_)
         | LogCommand::Evict(_) => Ok(Outcome::Unknown),
     }
 }

@@ -23,6 +23,7 @@ use revoq_lease::{
 };
 
 use crate::query::{SharedSubscription, UnconfirmedWill};
+use crate::webhook::WebhookCommand;
 use crate::wire::{FrameDecoder, LeaderToNode, NodeToLeader};
 use crate::{
     COMMAND_BYTES_PORTABLE, ClientKey, Effect, LogCommand, Outcome, Position, Process, Takeover, TenantLimits,
@@ -75,6 +76,8 @@ pub struct LogLeader {
     /// Subscription responses that are held until every node knows the filter, by the index that the nodes
     /// must acknowledge.
     fenced: BTreeMap<u64, Vec<CommandResponse>>,
+    /// As `fenced`, for the position of the latest subscription of a webhook.
+    fenced_webhooks: BTreeMap<u64, Position>,
     handovers: PendingHandovers,
     /// The connection taken over by the command whose response comes next.
     taken_over: Option<(Process, Position)>,
@@ -133,6 +136,7 @@ impl LogLeader {
             interest: applied,
             elected_at: applied,
             fenced: BTreeMap::new(),
+            fenced_webhooks: BTreeMap::new(),
             handovers: PendingHandovers::default(),
             taken_over: None,
             handover: None,
@@ -376,7 +380,7 @@ impl LogLeader {
         match effect {
             Effect::Answer { to: None, number, outcome, .. } => {
                 self.taken_over = None;
-                self.batcher.handle_own_outcome(*number, *outcome);
+                self.handle_own_outcome(*number, *outcome);
             }
             Effect::Answer { to: Some(to), number, position, outcome } => {
                 self.respond(CommandResponse {
@@ -433,14 +437,21 @@ impl LogLeader {
         }
     }
 
+    fn handle_own_outcome(&mut self, number: u64, outcome: Outcome) {
+        self.batcher.handle_own_outcome(number, outcome);
+        if let Outcome::Subscribed { since, .. } = outcome {
+            let latest = self.fenced_webhooks.entry(self.interest).or_default();
+            *latest = since.max(*latest);
+        }
+    }
+
     /// Asks one node to publish a will, which that node forwards to all others. The node is the one that is
     /// waiting for the will, or else the one that is most likely to be alive.
     fn dispatch_will(&mut self, claimant: Option<u64>, tenant: &str, position: Position, message: &[u8]) {
         let last_heard = || self.streams.iter().max_by_key(|(_, stream)| stream.heard).map(|(node, _)| *node);
         let node = claimant.filter(|node| self.streams.contains_key(node)).or_else(last_heard);
         if let Some(stream) = node.and_then(|node| self.streams.get_mut(&node)) {
-            stream.send(&LeaderToNode::Will { tenant, position, message });
-            stream.wills.insert(position);
+            stream.send_will(tenant, position, message);
         }
     }
 
@@ -531,6 +542,11 @@ impl LogLeader {
             if !expired.is_empty() {
                 self.ending_takeovers = self.batcher.push_own(&LogCommand::EndTakeovers(expired));
             }
+        }
+        while let Some(first) = self.fenced_webhooks.first_entry()
+            && self.leases.pending_nodes(self.now, *first.key()).nodes == 0
+        {
+            self.batcher.push_own(&LogCommand::Webhook(WebhookCommand::Confirm(first.remove())));
         }
         while let Some(first) = self.fenced.first_entry()
             && self.leases.pending_nodes(self.now, *first.key()).nodes == 0
@@ -628,7 +644,7 @@ impl LogLeader {
     /// When [`handle_timeout`](LogLeader::handle_timeout) is due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<MonotonicTime> {
-        let interest = self.fenced.keys().next().copied();
+        let interest = self.fenced.keys().take(1).chain(self.fenced_webhooks.keys().take(1)).min().copied();
         let fence = interest.and_then(|interest| self.leases.pending_nodes(self.now, interest).next);
         let takeover =
             self.handovers.next_timeout().filter(|_| !self.batcher.is_pending(self.ending_takeovers));

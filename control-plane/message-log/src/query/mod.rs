@@ -1,5 +1,6 @@
 //! Read-only queries, which any replica can serve. Each sees the reader's single consistent state.
 
+mod events;
 mod groups;
 mod maintenance;
 mod offline;
@@ -8,6 +9,7 @@ mod persistent;
 mod quotas;
 mod resume;
 mod retained;
+pub mod webhooks;
 mod wills;
 
 use revoq_mqtt::TopicFilter;
@@ -20,6 +22,7 @@ pub use crate::quota::TenantUsage;
 pub use crate::records::WillAuthor;
 use crate::records::{QueueRow, SessionRow, SharedSubscriptionRow};
 use crate::{Position, Process};
+pub use events::{audit_cursor, event_settings, has_events};
 pub(crate) use groups::in_flight_qos2;
 pub use groups::offline_member_messages;
 pub use maintenance::{

@@ -165,7 +165,7 @@ fn run(steps: &[(u8, usize)]) -> (Vec<Value>, Option<u64>) {
                 end(&mut log, node, &session, "connection_lost");
             }
             (2, Some(Session { claim, .. })) => {
-                _ = log.request(node, LogCommand::Reattach { client: client("c"), claim })
+                _ = log.request(node, LogCommand::Reattach { client: client("c"), claim });
             }
             (3, _) => _ = log.apply_as_leader(LogCommand::ProcessLost(node)),
             (4, _) => log.tick(2),

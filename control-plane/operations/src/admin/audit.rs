@@ -24,8 +24,45 @@ const ENTRIES_PER_COMMAND_MAX: usize = 20;
 
 const VERIFY_PAGE_SIZE: usize = 1_000;
 
+/// Actions that occur in normal operation without anyone's decision, or that change nothing for devices.
+const ROUTINE_ACTIONS: &[&str] = &[
+    "activate",
+    "authority.crl",
+    "authority.link",
+    "console.link",
+    "console.sign-in",
+    "console.sign-out",
+    "crl.begin",
+    "crl.sweep",
+    "feature.use",
+    "initialize",
+    "messages.found",
+    "node.address",
+    "node.join",
+    "node.renew",
+    "renew",
+    "ticket-keys.rotate",
+];
+
 impl AdminOperations {
-    /// Returns the entries whose actor, action or subject contains `text`, newest first. Unless `before` is
+    /// Returns the newest entries that are not routine, newest first.
+    pub(super) async fn notable_changes(
+        &self,
+        caller: &AuthenticatedCaller,
+        rows: usize,
+    ) -> Result<Vec<v1::AuditEntry>, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListAudit)?;
+        let (reader, scope) = (self.read(permit).await?, permit.tenant().cloned());
+        run_blocking(move || {
+            let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
+            let filter = |entry| visible(entry, scope.as_ref()).filter(|entry| !is_routine(entry));
+            let (entries, until) = latest_entries(&reader, last + 1, rows, filter)?;
+            Ok(page(&entries, reader.applied(), last, until, scope.as_ref()).entries)
+        })
+        .await
+    }
+
+    /// Returns the entries whose actor, action, subject or detail contains `text`, newest first. Unless `before` is
     /// 0, only entries with a lower number are returned.
     pub(crate) async fn latest_audit(
         &self,
@@ -39,7 +76,9 @@ impl AdminOperations {
         let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
         let before = if before == 0 { last + 1 } else { before.min(last + 1) };
         let has_text = |entry: &AuditEntry| {
-            [&entry.actor, &entry.action, &entry.subject].iter().any(|part| part.contains(text))
+            [&entry.actor, &entry.action, &entry.subject, &entry.detail]
+                .iter()
+                .any(|part| part.contains(text))
         };
         let filter = |entry| visible(entry, permit.tenant()).filter(has_text);
         let (entries, until) = latest_entries(&reader, before, rows, filter)?;
@@ -115,6 +154,16 @@ impl AdminOperations {
             }
         };
         Ok(page(&entries, reader.applied(), last, until, tenant))
+    }
+}
+
+fn is_routine(entry: &AuditEntry) -> bool {
+    match entry.action.as_str() {
+        // The control plane writes the initial settings, and creates join tokens for its own nodes.
+        "setting.set" | "token.create" => entry.actor == revoq_replica::cluster::ACTOR,
+        // A broker node leaves and joins at every restart.
+        "node.remove" => revoq_api::is_broker_node(&entry.actor),
+        action => ROUTINE_ACTIONS.contains(&action),
     }
 }
 

@@ -18,6 +18,7 @@ mod cluster;
 mod conflicts;
 mod control_settings;
 mod crls;
+mod device_queries;
 mod devices;
 mod discarded_sessions;
 mod dispatch;
@@ -26,17 +27,21 @@ mod expiry;
 mod explain;
 mod first_use;
 mod idempotency;
+mod jwts;
 mod keys;
 mod links;
 mod messages;
 mod nodes;
+mod operator_queries;
 mod overlaps;
 mod pages;
 mod passwords;
 mod persistent_sessions;
 mod policies;
 mod policy_evaluation;
+mod policy_preview;
 mod precautions;
+mod proposed_state;
 mod published_crls;
 mod queues;
 mod renewals;
@@ -54,6 +59,7 @@ mod topic_maps;
 mod transitions;
 mod warnings;
 mod web;
+mod webhooks;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -74,6 +80,7 @@ use revoq_replica::cluster::Cluster;
 use revoq_replica::crl_sources::CrlLoader;
 use revoq_replica::expiry::ExpiryMonitor;
 use revoq_replica::fence::Fencing;
+use revoq_replica::jwks::JwksFetcher;
 use revoq_replica::message_log::MessageLogHost;
 use revoq_replica::plane::ControlPlane;
 use revoq_replica::state::CredentialState;
@@ -102,6 +109,7 @@ pub struct AdminOperations {
     pub(crate) cluster: Arc<Cluster>,
     brokers: Arc<BrokerNodes>,
     crls: CrlLoader,
+    pub(crate) jwks: JwksFetcher,
     messages: Arc<MessageLogHost>,
     expiry: Arc<ExpiryMonitor>,
     /// Cancelling this restarts the replica for a forced recovery.
@@ -135,6 +143,7 @@ impl AdminOperations {
             cluster: plane.cluster.clone(),
             brokers: plane.brokers.clone(),
             crls: plane.crls.clone(),
+            jwks: plane.jwks.clone(),
             messages: plane.messages.clone(),
             expiry: plane.expiry.clone(),
             ended: plane.ended.clone(),

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_api::{AdminAction, AuthenticatedCaller, PolicyChange};
+use revoq_credentials::limits::POLICIES_PER_TENANT_INITIAL;
 use revoq_credentials::policy::lint;
-use revoq_credentials::{Attachment, Operation, Policy, PolicyName, TenantName, query};
+use revoq_credentials::{Attachment, Feature, Operation, Policy, PolicyName, TenantName, query};
 use revoq_proto::convert::policies::{policy, to_policy};
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
@@ -32,16 +33,24 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ApplyPolicyRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        let source = request.policy.ok_or(ConvertError::missing("policy"))?;
-        let (tenant, policy) = policy(&source)?;
-        let attachment = request.clients.map(Attachment::try_from).transpose()?;
-        let beside = request.beside.map(beside).transpose()?;
-        let permit = self.access.permit_in(caller, AdminAction::ApplyPolicy, &tenant)?;
-        let operation = Operation::ApplyPolicy { tenant: tenant.clone(), policy, attachment, beside };
-        let mut change = self.change_policies(permit, &tenant, operation).await?;
-        // Only the source text has line numbers.
-        change.warnings.extend(lint(&source.text).iter().map(ToString::to_string));
-        Ok(change)
+        self.change_policies(caller, PolicyChange::Apply(request)).await
+    }
+
+    /// Enables the feature that raises the limit on policies, if a new policy with this name needs it.
+    async fn raise_policy_limit(
+        &self,
+        permit: AuthorizationProof<'_>,
+        tenant: &TenantName,
+        name: &PolicyName,
+    ) -> Result<(), Error> {
+        let (feature, reader) = (Feature::FilteredSubscriptions, self.read(permit).await?);
+        if !query::is_in_use(&reader, feature)?
+            && query::policy(&reader, tenant, name)?.is_none()
+            && query::policy_totals(&reader, tenant)?.0 >= POLICIES_PER_TENANT_INITIAL as u64
+        {
+            self.change(permit, Operation::UseFeature { name: feature.name().to_owned() }).await?;
+        }
+        Ok(())
     }
 
     /// Lists policies. Those beyond the response size limit are returned without their statements.
@@ -92,12 +101,7 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::AttachPolicyRequest,
     ) -> Result<v1::ChangeResponse, Error> {
-        let (tenant, policy) = (parse("tenant", &request.tenant)?, parse("policy", &request.policy)?);
-        let attachment = request.clients.ok_or(ConvertError::missing("clients"))?.try_into()?;
-        let attached = !request.detach;
-        let permit = self.access.permit_in(caller, AdminAction::AttachPolicy, &tenant)?;
-        let operation = Operation::SetAttachment { tenant: tenant.clone(), policy, attachment, attached };
-        self.change_policies(permit, &tenant, operation).await
+        self.change_policies(caller, PolicyChange::Attach(request)).await
     }
 
     pub(super) async fn delete_policy(
@@ -105,26 +109,72 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::PolicyName,
     ) -> Result<v1::ChangeResponse, Error> {
-        let (tenant, policy) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
-        let permit = self.access.permit_in(caller, AdminAction::DeletePolicy, &tenant)?;
-        self.change_policies(permit, &tenant, Operation::DeletePolicy { tenant: tenant.clone(), policy })
-            .await
+        self.change_policies(caller, PolicyChange::Delete(request)).await
     }
 
     async fn change_policies(
         &self,
-        permit: AuthorizationProof<'_>,
-        tenant: &TenantName,
-        operation: Operation,
+        caller: &AuthenticatedCaller,
+        change: PolicyChange,
     ) -> Result<v1::ChangeResponse, Error> {
+        let PolicyOperation { action, tenant, operation, lints } = PolicyOperation::parse(change)?;
+        let permit = self.access.permit_in(caller, action, &tenant)?;
+        if let Operation::ApplyPolicy { policy, .. } = &operation {
+            self.raise_policy_limit(permit, &tenant, &policy.name).await?;
+        }
         let revision = self.change_idempotently(permit, operation).await?.revision.0;
-        let check = async { Ok::<_, Error>(warnings::of_policies(&self.read(permit).await?, tenant)?) };
+        let check = async { Ok::<_, Error>(warnings::of_policies(&self.read(permit).await?, &tenant)?) };
         // The change is committed, so a failed check must not fail the request.
         let warning = check.await.unwrap_or_else(|error| {
             warn!(%error, "failed to check the policies after a change");
             Some("the change was applied without checking that a policy allows `connect`".to_owned())
         });
-        Ok(v1::ChangeResponse { revision, warnings: warning.into_iter().collect() })
+        Ok(v1::ChangeResponse { revision, warnings: warning.into_iter().chain(lints).collect() })
+    }
+}
+
+/// A parsed [`PolicyChange`].
+pub(super) struct PolicyOperation {
+    pub(super) action: AdminAction,
+    pub(super) tenant: TenantName,
+    pub(super) operation: Operation,
+    /// The warnings about the source text, which alone has line numbers.
+    pub(super) lints: Vec<String>,
+}
+
+impl PolicyOperation {
+    pub(super) fn parse(change: PolicyChange) -> Result<PolicyOperation, Error> {
+        let mut lints = Vec::new();
+        let (action, tenant, operation) = match change {
+            PolicyChange::Apply(request) => {
+                let source = request.policy.ok_or(ConvertError::missing("policy"))?;
+                let (tenant, policy) = policy(&source)?;
+                let attachment = request.clients.map(Attachment::try_from).transpose()?;
+                let beside = request.beside.map(beside).transpose()?;
+                lints.extend(lint(&source.text).iter().map(ToString::to_string));
+                (
+                    AdminAction::ApplyPolicy,
+                    tenant.clone(),
+                    Operation::ApplyPolicy { tenant, policy, attachment, beside },
+                )
+            }
+            PolicyChange::Attach(request) => {
+                let tenant: TenantName = parse("tenant", &request.tenant)?;
+                let (policy, attached) = (parse("policy", &request.policy)?, !request.detach);
+                let attachment = request.clients.ok_or(ConvertError::missing("clients"))?.try_into()?;
+                (
+                    AdminAction::AttachPolicy,
+                    tenant.clone(),
+                    Operation::SetAttachment { tenant, policy, attachment, attached },
+                )
+            }
+            PolicyChange::Delete(request) => {
+                let tenant: TenantName = parse("tenant", &request.tenant)?;
+                let policy = parse("name", &request.name)?;
+                (AdminAction::DeletePolicy, tenant.clone(), Operation::DeletePolicy { tenant, policy })
+            }
+        };
+        Ok(PolicyOperation { action, tenant, operation, lints })
     }
 }
 

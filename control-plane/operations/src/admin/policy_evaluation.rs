@@ -2,15 +2,17 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::CLIENT_ID_BYTES_MAX;
-use revoq_credentials::policy::{Action, Value};
+use revoq_credentials::policy::{Value, names_events};
 use revoq_credentials::{CompiledPolicyRules, DeviceName, Millis, Subject, TenantName, Username, query};
 use revoq_mqtt::TopicMaps;
 use revoq_proto::convert::{ConvertError, parse, parse_optional};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::state::client_attributes::ClientAttributes;
-use revoq_rows::Reader;
+use revoq_rows::{Reader, Write};
 
+use super::client_request::unknown_action;
+use super::proposed_state::ProposedState;
 use super::{AdminOperations, PolicyTestRequest, ensure_tenant_exists};
 
 /// The client to evaluate. Its other attributes are taken from its device.
@@ -28,32 +30,50 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::TestPolicyRequest,
     ) -> Result<v1::TestPolicyResponse, Error> {
+        self.test_policies_after(caller, request, Vec::new()).await
+    }
+
+    /// Evaluates a request as if the writes of a dry run had been committed.
+    pub(super) async fn test_policies_after(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::TestPolicyRequest,
+        writes: Vec<Write>,
+    ) -> Result<v1::TestPolicyResponse, Error> {
         let client = client(request.subject)?;
-        let action = u8::try_from(request.action)
-            .ok()
-            .and_then(Action::from_code)
-            .ok_or_else(|| Error::invalid("action", request.action, "give connect, publish or subscribe"))?;
+        let action =
+            v1::PolicyAction::try_from(request.action).map_err(|_| unknown_action(request.action))?;
         let request = PolicyTestRequest::new(action, &request.topic, request.qos, request.retain)?;
         let permit = self.access.permit_in(caller, AdminAction::TestPolicies, &client.tenant)?;
         let reader = self.read(permit).await?;
         let ClientPermissions { statements, rules, maps, is_open } =
-            resolve_permissions(&reader, &client, self.now())?;
-        // `None` if the topic maps make the topic unavailable to this client.
+            resolve_permissions(&ProposedState::new(&reader, writes), &client, self.now())?;
+        let (mut accepts_filtered, mut reads_events) = (false, false);
+        // `None` if the topic is unavailable to this client, because of a topic map or because it is an event.
         let decision = match &request {
             PolicyTestRequest::Connect => Some(rules.connect()),
             PolicyTestRequest::Publish { topic, qos, retain } => {
                 let topic = maps.meant_topic(topic).name(topic.clone());
-                topic.map(|topic| rules.publish(topic, *qos, *retain))
+                topic.filter(|topic| !topic.is_event()).map(|topic| rules.publish(topic, *qos, *retain))
+            }
+            PolicyTestRequest::Receive { topic, qos } => {
+                let topic = maps.meant_topic(topic).name(topic.clone());
+                reads_events = topic.as_ref().is_some_and(names_events);
+                topic.map(|topic| rules.receive(topic, *qos))
             }
             PolicyTestRequest::Subscribe { filter, qos } => {
                 let filter = maps.meant_filter(filter).name(filter.clone());
+                reads_events = filter.as_ref().is_some_and(names_events);
+                accepts_filtered = filter.as_ref().is_some_and(|filter| rules.accepts_filtered(filter));
                 filter.map(|filter| rules.subscribe(filter, *qos))
             }
         };
-        let is_open = is_open && decision.is_some();
+        let is_open = is_open && decision.is_some() && !reads_events;
         let by = decision.and_then(|decision| decision.by);
+        let allowed = is_open || decision.is_some_and(|decision| decision.allowed);
         Ok(v1::TestPolicyResponse {
-            allowed: is_open || decision.is_some_and(|decision| decision.allowed),
+            allowed: allowed || accepts_filtered,
+            is_filtered: !allowed && accepts_filtered,
             by: by.and_then(|by| statements.into_iter().nth(by)),
             is_open,
             revision: reader.applied(),

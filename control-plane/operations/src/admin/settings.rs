@@ -1,10 +1,14 @@
 //! Replicated settings.
 
+use std::time::Duration;
+
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::settings::{SettingError, control, definitions, quota};
-use revoq_credentials::{
-    AnonymousClientPolicy, AppliedCommand, Change, ClientCertificateMode, Operation, Refusal, Settings, query,
+use revoq_credentials::settings::events::{self, EventSettingChange};
+use revoq_credentials::settings::{
+    SettingError, control, definitions, is_chosen_by_tenant, is_per_tenant, quota,
 };
+use revoq_credentials::{AppliedCommand, Change, ClientCertificateMode, Operation, Refusal, Settings, query};
+use revoq_credentials::{SessionStorageMode, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
@@ -12,18 +16,22 @@ use revoq_replica::brokers::sessions::SessionFilter;
 use super::{AdminOperations, control_settings, warnings};
 use crate::access::AccessTarget;
 
+/// How long a change of `events` waits for the message log to apply it, and how often it checks.
+const EVENTS_TIMEOUT: Duration = Duration::from_secs(3);
+const EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const EVENTS_PENDING: &str =
+    "the message log has not applied this change yet; check `revoqctl cluster status`";
+const EVENTS_PAUSED: &str = "events are enabled, but none are published while `sessions` is node";
+
 /// Returns a filter for the sessions that the `current` settings accept and the `proposed` settings reject.
 fn newly_rejected_sessions(current: &Settings, proposed: &Settings) -> Option<SessionFilter> {
     let needs_certificate =
         |settings: &Settings| settings.client_certificate == ClientCertificateMode::Required;
-    let needs_credential = |settings: &Settings| {
-        needs_certificate(settings) || settings.anonymous == AnonymousClientPolicy::Refuse
-    };
     match () {
         () if needs_certificate(proposed) && !needs_certificate(current) => {
             Some(SessionFilter::WithoutCertificate)
         }
-        () if needs_credential(proposed) && !needs_credential(current) => {
+        () if current.admits_anonymous() && !proposed.admits_anonymous() => {
             Some(SessionFilter::WithoutCredential)
         }
         () => None,
@@ -33,7 +41,7 @@ fn newly_rejected_sessions(current: &Settings, proposed: &Settings) -> Option<Se
 /// Rewrites the error for an invalid setting to list all valid keys or values. The refusal from `apply` lists
 /// only those that every release supports.
 fn with_all_valid_values(error: Error, key: &str, value: Option<&str>) -> Error {
-    let quotas = quota::DEFINITIONS.iter().map(|definition| definition.key);
+    let quotas = quota::DEFINITIONS.iter().map(|definition| definition.key).chain([events::KEY]);
     let keys: Vec<_> = quotas.chain(control::DEFINITIONS.iter().map(|definition| definition.key)).collect();
     match (error, Settings::default().set(key, value)) {
         (Error::Refused(Refusal::Invalid { .. }), Err(mut invalid)) if !keys.contains(&key) => {
@@ -48,19 +56,22 @@ fn with_all_valid_values(error: Error, key: &str, value: Option<&str>) -> Error 
 }
 
 /// Returns the required scope of access and the operation for a change. A call that is limited to a tenant
-/// changes that tenant's quota.
+/// changes that tenant's own value.
 fn change_of<'a>(
     caller: &'a AuthenticatedCaller,
     key: &str,
     value: Option<String>,
     before: Option<String>,
 ) -> (AccessTarget<'a>, Operation) {
-    let is_per_tenant = quota::definition(key).is_some_and(quota::QuotaDefinition::is_per_tenant);
-    let Some(tenant) = caller.scope().filter(|_| is_per_tenant) else {
+    let Some(tenant) = caller.scope().filter(|_| is_per_tenant(key)) else {
         return (AccessTarget::Cluster, Operation::set_setting(key.to_owned(), value, before));
     };
+    if key == events::KEY {
+        let change = EventSettingChange { tenant: Some(tenant.clone()), value, before };
+        return (AccessTarget::Tenant(tenant), Operation::SetEvents(change));
+    }
     // A tenant chooses its overflow policy, but not its limits.
-    let reach = if key == quota::OVERFLOW {
+    let reach = if is_chosen_by_tenant(key) {
         AccessTarget::Tenant(tenant)
     } else {
         AccessTarget::TenantItself(tenant)
@@ -90,6 +101,8 @@ impl AdminOperations {
         for definition in &quota::DEFINITIONS {
             add(definition.key, quotas.show(definition), definition.default, definition.description);
         }
+        let has_events = query::events_since(&reader, permit.tenant())?.is_some();
+        add(events::KEY, events::show(has_events).to_owned(), events::OFF, events::DESCRIPTION);
         // These describe the cluster's infrastructure, which a tenant must not see.
         for definition in control::DEFINITIONS.iter().filter(|_| caller.bound_to().is_none()) {
             let value = query::control_setting(&reader, definition)?;
@@ -149,7 +162,30 @@ impl AdminOperations {
         let changed = self.change(permit, operation).await;
         let revision =
             changed.map_err(|error| with_all_valid_values(error, &key, value.as_deref()))?.revision;
-        let warnings = warnings::of_settings(&query::settings(&self.read(permit).await?)?);
+        let reader = self.read(permit).await?;
+        let settings = query::settings(&reader)?;
+        let mut warnings = warnings::of_settings(&settings);
+        if settings.sessions == SessionStorageMode::Node {
+            let is_paused =
+                key == "sessions" && query::event_settings(&reader)?.values().any(Option::is_some);
+            warnings.extend(is_paused.then(|| EVENTS_PAUSED.to_owned()));
+        } else if key == events::KEY {
+            let is_enabled = query::events_since(&reader, caller.scope())?.is_some();
+            let applied =
+                tokio::time::timeout(EVENTS_TIMEOUT, self.until_events_are(caller.scope(), is_enabled));
+            warnings.extend(applied.await.is_err().then(|| EVENTS_PENDING.to_owned()));
+        }
         Ok(v1::ChangeResponse { revision: revision.0, warnings })
+    }
+
+    /// Waits until the message log applies a value of `events`, so that it holds for the next connection.
+    async fn until_events_are(&self, tenant: Option<&TenantName>, is_enabled: bool) {
+        let applied = || {
+            let log = self.messages.group()?.reader().ok()?;
+            revoq_message_log::query::has_events(&log, tenant.map_or("", TenantName::as_str)).ok()
+        };
+        while applied() != Some(is_enabled) {
+            tokio::time::sleep(EVENTS_POLL_INTERVAL).await;
+        }
     }
 }

@@ -81,6 +81,43 @@ impl BrokerNodes {
         BrokerResponses { items: refusals.collect(), missing }
     }
 
+    /// Returns the TCP and TLS listeners of the broker nodes that respond, in the order of the nodes' ids.
+    pub async fn listeners(&self) -> Vec<v1::MqttListener> {
+        // Older nodes ignore the action and evaluate the filter, so it must be cheap.
+        let nothing = SessionFilter::Credentials(Vec::new());
+        let (replies, _) = self.query_brokers(nothing, Action::Listeners, 0).await;
+        replies.into_iter().flat_map(|reply| reply.listeners).collect()
+    }
+
+    /// Returns the `limit` live sessions with the largest queues, with their activity, and the total number.
+    pub async fn inspect_sessions(&self, filter: SessionFilter, limit: u32) -> v1::ListSessionsResponse {
+        let (replies, missing) = self.query_brokers(filter, Action::Inspect, limit).await;
+        let total = replies.iter().map(|reply| reply.count).sum();
+        let mut sessions: Vec<_> = replies.into_iter().flat_map(|reply| reply.sessions).collect();
+        let backlog = |session: &v1::Session| session.activity.as_ref().map(|of| (of.queued, of.dropped));
+        sessions.sort_by(|a, b| backlog(b).cmp(&backlog(a)).then_with(|| a.client_id.cmp(&b.client_id)));
+        sessions.truncate(limit as usize);
+        v1::ListSessionsResponse { sessions, total, missing }
+    }
+
+    /// Returns the recent traffic of one tenant, or of all, newest first. The nodes' samples are matched by
+    /// age, so their clocks need not agree.
+    pub async fn traffic(&self, tenant: Option<&TenantName>) -> BrokerResponses<v1::TrafficSample> {
+        let filter = tenant.cloned().map_or(SessionFilter::All, SessionFilter::Tenant);
+        let (replies, missing) = self.query_brokers(filter, Action::Traffic, 0).await;
+        let longest = replies.iter().map(|reply| reply.traffic.len()).max().unwrap_or(0);
+        let mut items = vec![v1::TrafficSample::default(); longest];
+        for reply in replies {
+            for (sum, sample) in items.iter_mut().zip(reply.traffic) {
+                sum.connections += sample.connections;
+                sum.received += sample.received;
+                sum.sent += sample.sent;
+                sum.dropped += sample.dropped;
+            }
+        }
+        BrokerResponses { items, missing }
+    }
+
     /// Returns one count per broker node.
     pub async fn count_sessions(&self, filter: SessionFilter) -> BrokerResponses<v1::SessionCount> {
         let (replies, missing) = self.query_brokers(filter, Action::Count, 0).await;
@@ -202,6 +239,8 @@ async fn query_broker(
         sessions,
         away: answer.offline_sessions,
         waiting: answer.queued_messages,
+        traffic: answer.traffic,
+        listeners: answer.listeners,
         refusals,
     })
 }

@@ -1,7 +1,9 @@
 //! Counters for the watch streams and the limits.
 
 mod crls;
+mod jwks;
 mod message_log;
+mod webhooks;
 
 use std::sync::atomic::AtomicU64;
 
@@ -70,6 +72,10 @@ pub enum LimitKind {
     RetainedStates,
     /// CRLs that were too large.
     CrlBytes,
+    /// JWK Sets that were too large.
+    JwksBytes,
+    /// API requests that waited to fetch a JWKS.
+    JwksFetches,
     /// CRL and OCSP connections that waited for a free slot.
     RevocationConnections,
     /// CRL and OCSP requests above the rate limit.
@@ -97,11 +103,14 @@ pub struct ReplicaCounters {
     /// The size of the responses to reads of the message log that have not been sent yet.
     pub(crate) response_bytes: Gauge,
     pub(crate) crls: crls::CrlMetrics,
+    pub(crate) jwks: jwks::JwksMetrics,
+    pub(crate) webhooks: webhooks::WebhookMetrics,
 }
 
 impl ReplicaCounters {
     pub fn register(&self, registry: &mut Registry) {
-        let ReplicaCounters { snapshots, crls, cut_off, limits, messages, response_bytes } = self;
+        let ReplicaCounters { webhooks, snapshots, crls, jwks, cut_off, limits, messages, response_bytes } =
+            self;
         registry.register(
             "messages_response_bytes",
             "Bytes of unsent responses to reads of the message log",
@@ -109,6 +118,8 @@ impl ReplicaCounters {
         );
         messages.register(registry);
         crls.register(registry);
+        jwks.register(registry);
+        webhooks.register(registry);
         registry.register("watch_snapshots", "Snapshots sent to broker nodes, by reason", snapshots.clone());
         registry.register(
             "watch_cut_off",
@@ -154,6 +165,8 @@ impl ReplicaCounters {
             LimitKind::Responses => "responses",
             LimitKind::RetainedStates => "retained_states",
             LimitKind::CrlBytes => "crl_bytes",
+            LimitKind::JwksBytes => "jwks_bytes",
+            LimitKind::JwksFetches => "jwks_fetches",
             LimitKind::RevocationConnections => "revocation_connections",
             LimitKind::RevocationRequests => "revocation_requests",
         };

@@ -20,6 +20,7 @@ mod fences;
 mod guard;
 mod issue;
 mod issuing;
+mod jwts;
 mod keys;
 mod labels;
 mod map_entries;
@@ -42,6 +43,7 @@ mod states;
 mod texts;
 mod topic_maps;
 mod transitions;
+mod webhooks;
 
 pub(crate) use api_tokens::{Role, remove_api_token};
 pub(crate) use states::RevocationReasonParameter;
@@ -90,6 +92,8 @@ fn routes() -> OpenApiRouter<RestState> {
         fences: fence;
         create: create_tenant, create_device, set_password, create_token;
         labels: set_labels;
+        jwts: jwt_issuers, put_jwt_issuer, refresh_jwt_issuer, put_jwt_issuer_state, remove_jwt_key,
+            revoke_jwt, revoked_jwts, check_jwt;
         crls: crl_sources, put_crl_source, import_crl, refresh_crl_source, reset_crl_source,
             remove_crl_source, put_crl_discovery;
         bulk: import_certificates, bulk_revoke;
@@ -115,6 +119,7 @@ fn routes() -> OpenApiRouter<RestState> {
         events: events;
         keys: keys, rotate_key;
         backups: backup;
+        webhooks: webhooks, webhook, create_webhook, update_webhook, delete_webhook;
     }
 }
 

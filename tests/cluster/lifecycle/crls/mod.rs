@@ -2,7 +2,7 @@
 
 mod failover;
 mod files;
-mod restore;
+pub(crate) mod restore;
 mod server;
 mod tools;
 mod urls;
@@ -18,20 +18,20 @@ use serde_json::Value;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `revoqctl` with space-separated arguments, and returns its JSON output.
-async fn ctl(cluster: &ClusterAccess, line: &str) -> Result<Value> {
+pub(super) async fn ctl(cluster: &ClusterAccess, line: &str) -> Result<Value> {
     let arguments: Vec<_> = line.split(' ').chain(["--output", "json"]).collect();
     let out = cluster.revoqctl_ok(&arguments).await?;
     serde_json::from_str(&out).context(out)
 }
 
 /// Checks that `revoqctl` fails with this cause.
-async fn fails(cluster: &ClusterAccess, line: &str, cause: &str) -> Result<()> {
+pub(super) async fn fails(cluster: &ClusterAccess, line: &str, cause: &str) -> Result<()> {
     let done = cluster.revoqctl(&line.split(' ').collect::<Vec<_>>()).await?;
     ensure!(done.code != 0 && done.err.contains(cause), "{line} should fail with {cause:?}: {done:?}");
     Ok(())
 }
 
-fn write(cluster: &ClusterAccess, name: &str, content: impl AsRef<[u8]>) -> Result<()> {
+pub(super) fn write(cluster: &ClusterAccess, name: &str, content: impl AsRef<[u8]>) -> Result<()> {
     Ok(std::fs::write(cluster.directory().join(name), content)?)
 }
 

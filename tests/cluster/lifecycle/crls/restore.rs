@@ -10,7 +10,7 @@ use revoq_tests::{FleetConfig, LeafCertificate, ProcessFleet, until};
 use super::{TIMEOUT, connect, ctl, session, trust, write};
 use crate::backup::{run, succeed};
 
-async fn lose_and_restore(fleet: &ProcessFleet) -> Result<()> {
+pub(crate) async fn lose_and_restore(fleet: &ProcessFleet) -> Result<()> {
     write(fleet, "audit.json", succeed(fleet, "audit list --all --output json").await?.out)?;
     fleet.broker_process(0).terminate(TIMEOUT).await?;
     fleet.replica_process(0).terminate(TIMEOUT).await?;

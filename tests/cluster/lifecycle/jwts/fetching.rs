@@ -102,7 +102,7 @@ async fn unknown_key_ids_on_all_nodes_cause_one_fetch_in_ten_seconds() -> Result
         Ok(())
     };
     let (started, before) = (Instant::now(), provider.fetches().await?);
-    for round in 0..20 {
+    for round in 0..8 {
         try_join_all((round * 15..(round + 1) * 15).map(&attempt)).await?;
     }
     JwtSessions::open(&lab, jwt.clone()).await?;

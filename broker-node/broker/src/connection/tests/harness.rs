@@ -131,7 +131,7 @@ impl TestBroker {
                     data_streams_max > 0,
                     crate::transport::ListenerRules::default(),
                 )
-                .await
+                .await;
             });
             address
         };

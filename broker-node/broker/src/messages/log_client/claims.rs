@@ -90,12 +90,14 @@ pub(crate) struct SessionClaim {
     /// The session expiry interval to report when the connection ends, in seconds.
     expiry_s: u32,
     will: WillReport,
+    /// See [`DetachCommand::reason`].
+    pub(crate) reason: Option<&'static str>,
     streams_opened: u32,
     /// Set if the log stores the session.
     queue_reader: Option<Arc<QueueReader>>,
-    /// Set if the client was accepted before its id was claimed. Passes the will report to the task that
-    /// waits for the claim.
-    provisional: Option<oneshot::Sender<WillReport>>,
+    /// Set if the client was accepted before its id was claimed. Passes the will report and the reason to the
+    /// task that waits for the claim.
+    provisional: Option<oneshot::Sender<(WillReport, Option<&'static str>)>>,
 }
 
 /// A resumed session: its subscriptions, and its state for the session core.
@@ -219,7 +221,8 @@ impl LogClient {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let will = request.will.as_ref().map(|(will, delay_s)| (self.epoch.encode(will), *delay_s));
         let will = will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s });
-        let fingerprints = entry.principal.fingerprints().map(|fingerprint| Fingerprint(fingerprint.0));
+        let fingerprints =
+            entry.principal.session_fingerprints().map(|fingerprint| Fingerprint(fingerprint.0));
         let command = LogCommand::Claim(ClaimCommand {
             client: client(entry),
             clean_start: request.clean_start,
@@ -286,6 +289,7 @@ impl SessionClaim {
             will,
             streams_opened,
             queue_reader,
+            reason: None,
             provisional: None,
         })
     }
@@ -307,7 +311,11 @@ impl SessionClaim {
                     log.start_claim(&claimant, &ClaimRequest { yields_after: None, ..request }, None).await;
             }
             match claimed {
-                Ok(Ok(session_claim)) => session_claim.release(0, end.await.unwrap_or(WillReport::VOID), 0),
+                Ok(Ok(mut session_claim)) => {
+                    let (will, reason) = end.await.unwrap_or((WillReport::VOID, None));
+                    session_claim.reason = reason;
+                    session_claim.release(0, will, 0);
+                }
                 Ok(Err(_)) => _ = claimant.cut(DisconnectCause::Lapsed),
                 Err(_) => {}
             }
@@ -325,6 +333,7 @@ impl SessionClaim {
             will: WillReport::VOID,
             streams_opened: 0,
             queue_reader: None,
+            reason: None,
             provisional: Some(ended),
         }
     }
@@ -400,7 +409,7 @@ impl SessionClaim {
 impl Drop for SessionClaim {
     fn drop(&mut self) {
         if let Some(provisional) = self.provisional.take() {
-            let _ = provisional.send(self.will);
+            let _ = provisional.send((self.will, self.reason));
             return;
         }
         if let Some(queue_reader) = &self.queue_reader {
@@ -415,6 +424,7 @@ impl Drop for SessionClaim {
             expiry_s: self.expiry_s,
             is_will_void: self.will.is_void,
             will_check: self.will.check,
+            reason: self.reason,
             streams_opened: self.streams_opened,
         }));
     }

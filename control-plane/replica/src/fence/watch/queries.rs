@@ -25,6 +25,8 @@ pub(crate) struct SessionQueryResponse {
     pub(crate) queued_messages: u64,
     /// The most recently rejected clients.
     pub refusals: Vec<v1::Refusal>,
+    pub(crate) traffic: Vec<v1::TrafficSample>,
+    pub(crate) listeners: Vec<v1::MqttListener>,
 }
 
 #[derive(Debug)]
@@ -76,6 +78,8 @@ impl PendingSessionQueries {
         open.answer.count = open.answer.count.max(reply.count);
         (open.answer.offline_sessions, open.answer.queued_messages) = (reply.away, reply.waiting);
         open.answer.refusals = reply.refusals;
+        open.answer.traffic = reply.traffic;
+        open.answer.listeners = reply.listeners;
         let room = RESPONSE_SESSIONS_MAX - open.answer.sessions.len();
         let left_out = reply.sessions.len().saturating_sub(room);
         open.answer.sessions.extend(reply.sessions.into_iter().take(room));

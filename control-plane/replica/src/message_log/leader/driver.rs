@@ -21,8 +21,10 @@ use tracing::{debug, warn};
 use super::drops::DroppedMessageLogger;
 use super::reads::{self, InitialStreamStatePart, PeriodicCheckResult};
 use super::streams::{BrokerStreamEvent, BrokerStreamHandle, StreamEventReceiver};
+use super::webhooks::{self, WebhookSenders};
 use super::{
-    AppliedEffects, LeaderCommand, LeaderContext, PRE_QUOTA_LIMITS, frames, purges, quotas, rules, wills,
+    AppliedEffects, LeaderCommand, LeaderContext, PRE_QUOTA_LIMITS, events, frames, purges, quotas, rules,
+    wills,
 };
 use crate::blocking::run_blocking;
 use crate::clock::moment;
@@ -92,6 +94,7 @@ pub(super) struct LeaderDriver {
     tasks: JoinSet<LeaderTaskResult>,
     announcing: Arc<Semaphore>,
     drops: DroppedMessageLogger,
+    webhooks: Arc<WebhookSenders>,
     is_checking: bool,
     is_sweeping: bool,
 }
@@ -136,11 +139,17 @@ impl LeaderDriver {
         tasks.spawn(
             quotas::evict(Arc::clone(&context), own_commands.0.clone()).map(LeaderTaskResult::TaskEnded),
         );
+        tasks.spawn(
+            events::follow(Arc::clone(&context), own_commands.0.clone()).map(LeaderTaskResult::TaskEnded),
+        );
         tasks.spawn(rules::enable(Arc::clone(&context), urgent.clone()).map(LeaderTaskResult::TaskEnded));
         tasks.spawn(
             wills::authorize(Arc::clone(&context), Arc::clone(&will_fired), urgent)
                 .map(LeaderTaskResult::TaskEnded),
         );
+        let webhooks = WebhookSenders::new();
+        let senders = webhooks::run(Arc::clone(&context), Arc::clone(&webhooks), own_commands.0.clone());
+        tasks.spawn(senders.map(LeaderTaskResult::TaskEnded));
         Ok(LeaderDriver {
             context,
             term,
@@ -155,6 +164,7 @@ impl LeaderDriver {
             tasks,
             announcing: Arc::new(Semaphore::new(CONCURRENT_ANNOUNCEMENTS_MAX)),
             drops: DroppedMessageLogger::default(),
+            webhooks,
             is_checking: false,
             is_sweeping: false,
         })
@@ -302,6 +312,7 @@ impl LeaderDriver {
         let (now, metrics) = (moment(), &self.context.cluster.state.counts.messages);
         for (index, effects) in entries.iter().filter(|(index, _)| *index > self.applied) {
             self.leader.handle_applied(now, *index, effects);
+            self.webhooks.handle_effects(effects);
             let is_answer = |effect: &&Effect| matches!(effect, Effect::Answer { to: Some(_), .. });
             for effect in effects {
                 match effect {

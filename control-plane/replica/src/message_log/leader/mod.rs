@@ -13,12 +13,14 @@
 mod disks;
 mod driver;
 mod drops;
+mod events;
 mod frames;
 mod purges;
 mod quotas;
 mod reads;
 mod rules;
 mod streams;
+mod webhooks;
 mod wills;
 
 use std::sync::Arc;
@@ -26,6 +28,8 @@ use std::time::Duration;
 
 use revoq_consensus::Group;
 use revoq_credentials::settings::quota::QuotaSettings;
+use revoq_message_log::events::EventBatch;
+use revoq_message_log::webhook::WebhookCommand;
 use revoq_message_log::{
     ClusterQuotas, DiscardTarget, EvictCommand, LogCommand, Position, PurgeCredentialCommand,
     SweepQueueCommand, TenantLimits, UpgradeRule, WillDecision,
@@ -82,6 +86,12 @@ enum LeaderCommand {
         settings: QuotaSettings,
     },
     Evict(EvictCommand),
+    Webhook(WebhookCommand),
+    SetEvents {
+        tenant: String,
+        is_enabled: Option<bool>,
+    },
+    PublishEvents(EventBatch),
 }
 
 impl LeaderCommand {
@@ -101,6 +111,11 @@ impl LeaderCommand {
             LeaderCommand::SetTenantQuota { tenant, settings } => {
                 LogCommand::SetTenantQuota { tenant, settings: *settings }
             }
+            LeaderCommand::SetEvents { tenant, is_enabled } => {
+                LogCommand::SetEvents { tenant, is_enabled: *is_enabled }
+            }
+            LeaderCommand::PublishEvents(batch) => LogCommand::PublishEvents(batch.clone()),
+            LeaderCommand::Webhook(command) => LogCommand::Webhook(command.clone()),
             LeaderCommand::Evict(evict) => LogCommand::Evict(evict.clone()),
         }
     }
