@@ -125,7 +125,7 @@ async fn stalled_large_requests_are_limited_and_block_no_small_ones() -> Result<
     }
     publisher.publish_acknowledged("large", &"l".repeat(256 * 1024)).await?;
     let metrics = lab.cluster.layout().replicas[0].http;
-    until("the fifth request waits", TIMEOUT, || async {
+    until("a request waits", TIMEOUT, || async {
         Ok((http::metric(metrics, "revoq_control_webhook_waits_total", "").await? > 0.0).then_some(()))
     })
     .await?;

@@ -1,5 +1,6 @@
 //! Driver: keeps the subscriptions of webhooks in step with their configuration, and runs their senders.
 
+mod large_requests;
 mod sender;
 mod shared;
 

@@ -9,10 +9,10 @@ use revoq_credentials::webhook::Webhook;
 use revoq_message_log::Position;
 use revoq_message_log::query::webhooks as log;
 use revoq_message_log::webhook::WebhookSubscription;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
+use super::large_requests::LargeRequestPermit;
 use super::{LeaderContext, WebhookSenders};
 use crate::blocking::run_blocking;
 use crate::error::Error;
@@ -59,7 +59,7 @@ enum NextRequest {
     None,
     /// The next message is large, and no permit is free.
     NeedsPermit,
-    Ready(SentBatch, Result<SignedRequest, String>, Option<OwnedSemaphorePermit>),
+    Ready(SentBatch, Result<SignedRequest, String>, Option<LargeRequestPermit>),
 }
 
 impl WebhookSender {
@@ -105,7 +105,7 @@ impl WebhookSender {
                 NextRequest::None => _ = timeout(IDLE_INTERVAL, queued.changed()).await,
                 NextRequest::NeedsPermit => {
                     self.context.cluster.state.counts.webhooks.waits.inc();
-                    granted = Arc::clone(&self.shared.large_requests).acquire_owned().await.ok();
+                    granted = Some(self.shared.large_requests.acquire(&self.webhook.tenant).await);
                 }
                 NextRequest::Ready(batch, request, _permit) => {
                     // The batch may contain messages that were published after a change.
@@ -143,11 +143,11 @@ impl WebhookSender {
     }
 
     /// Reads, encodes and signs the next batch, off the runtime of the message log.
-    async fn prepare(&self, permit: Option<OwnedSemaphorePermit>) -> Result<NextRequest, Error> {
+    async fn prepare(&self, permit: Option<LargeRequestPermit>) -> Result<NextRequest, Error> {
         let (context, webhook) = (Arc::clone(&self.context), Arc::clone(&self.webhook));
         let (queue, after) = (self.queue, self.delivery.progress().until);
         let limits = (self.delivery.batch_limit().min(webhook.batch_size as usize), BATCH_BYTES_MAX);
-        let large_requests = Arc::clone(&self.shared.large_requests);
+        let shared = Arc::clone(&self.shared);
         let _turn = self.shared.reads.acquire().await;
         run_blocking(move || {
             let (mut messages, mut batch, mut permit) = (Vec::new(), SentBatch::default(), permit);
@@ -156,7 +156,7 @@ impl WebhookSender {
                     log::messages(&context.group.reader()?, (webhook.tenant.as_str(), queue), after, limits)?;
                 let Some(last) = messages.last() else { return Ok(NextRequest::None) };
                 if last.message.encoded_len() > BATCH_BYTES_MAX && permit.is_none() {
-                    let Ok(free) = large_requests.try_acquire_owned() else {
+                    let Some(free) = shared.large_requests.try_acquire(&webhook.tenant) else {
                         return Ok(NextRequest::NeedsPermit);
                     };
                     permit = Some(free);

@@ -10,12 +10,12 @@ use revoq_message_log::{Effect, Position};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::sleep;
 
+use super::large_requests::LargeRequests;
+
 /// How long progress is collected for one command. A new leader sends the unreported messages again.
 const REPORT_DELAY: Duration = Duration::from_millis(25);
 /// The maximum number of batches that are read and encoded at once. Each uses a thread.
 const READS_MAX: usize = 2;
-/// The maximum number of concurrent requests whose single message is larger than a batch.
-const LARGE_REQUESTS_MAX: usize = 4;
 
 pub(crate) struct WebhookSenders {
     /// Signals new messages, by queue number.
@@ -23,7 +23,7 @@ pub(crate) struct WebhookSenders {
     unreported: Mutex<BTreeMap<WebhookId, WebhookProgress>>,
     progressed: Notify,
     pub(super) reads: Semaphore,
-    pub(super) large_requests: Arc<Semaphore>,
+    pub(super) large_requests: LargeRequests,
 }
 
 impl WebhookSenders {
@@ -33,7 +33,7 @@ impl WebhookSenders {
             unreported: Mutex::default(),
             progressed: Notify::new(),
             reads: Semaphore::new(READS_MAX),
-            large_requests: Arc::new(Semaphore::new(LARGE_REQUESTS_MAX)),
+            large_requests: LargeRequests::new(),
         })
     }
 
