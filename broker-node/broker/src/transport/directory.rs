@@ -6,7 +6,7 @@ use std::sync::Arc;
 use revoq_proto::v1;
 
 use super::tls::ServerCertificate;
-use crate::config::{Config, Listener, ListenerKind};
+use crate::config::{Config, Listener, ListenerKind, LoginMode};
 
 /// The node's TCP and TLS listeners.
 pub(crate) struct ListenerDirectory {
@@ -36,6 +36,8 @@ impl ListenerDirectory {
             requests_certificate: listener.request_certificate.unwrap_or(true),
             proxy_protocol: listener.proxy_protocol.unwrap_or(config.proxy_protocol),
             topic_token: listener.topic_token.as_ref().map(ToString::to_string).unwrap_or_default(),
+            rejects_token: listener.require_certificate || listener.login == LoginMode::Ignored,
+            rejects_certificate: listener.login == LoginMode::Required,
             tenant: listener.tenant.as_ref().map(ToString::to_string).unwrap_or_default(),
         });
         ListenerDirectory {

@@ -28,7 +28,9 @@ pub(super) fn select<'a>(
     credential: ClientCredential<'_>,
 ) -> Option<&'a v1::MqttListener> {
     let is_token = matches!(credential, ClientCredential::Token(_));
-    listeners.filter(|one| is_token || one.tls).min_by_key(|one| {
+    let usable = listeners
+        .filter(|one| if is_token { !one.rejects_token } else { one.tls && !one.rejects_certificate });
+    usable.min_by_key(|one| {
         (!one.tls, !is_token && !one.requests_certificate, one.proxy_protocol, !one.topic_token.is_empty())
     })
 }
@@ -112,5 +114,10 @@ mod tests {
         assert!(command(3, ClientCredential::Token("x")).contains("-p 2 --tls-use-os-certs -u x "));
         assert!(command(3, ClientCredential::PemFiles).contains("-p 3 --cafile ca.pem --cert "));
         assert_eq!(command(1, ClientCredential::PemFiles), "");
+        let needs_both =
+            [v1::MqttListener { rejects_token: true, rejects_certificate: true, ..all[2].clone() }];
+        for credential in [ClientCredential::Token("x"), ClientCredential::PemFiles] {
+            assert_eq!(select(needs_both.iter(), credential), None);
+        }
     }
 }
