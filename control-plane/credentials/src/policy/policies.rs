@@ -75,13 +75,8 @@ impl TenantPolicies {
     /// name. A policy attached several times appears only at its first position, since a later occurrence
     /// could never be the first match. Clients without a device get the tenant's policies.
     pub fn of<'a>(&'a self, device: Option<&DeviceName>, labels: &Labels) -> Vec<(Attachment, &'a Policy)> {
-        let labels = labels.iter().flat_map(|(key, value)| {
-            [Attachment::Label(key.clone(), Some(value.clone())), Attachment::Label(key.clone(), None)]
-        });
-        let attachments =
-            device.cloned().map(Attachment::Device).into_iter().chain(labels).chain([Attachment::Tenant]);
         let (mut found, mut names) = (Vec::new(), BTreeSet::new());
-        for attachment in attachments {
+        for attachment in TenantPolicies::attachments_of(device, labels) {
             for name in self.attached.get(&attachment).into_iter().flatten() {
                 if let Some(policy) = self.policies.get(name).filter(|_| names.insert(name)) {
                     found.push((attachment.clone(), &**policy));
@@ -89,6 +84,18 @@ impl TenantPolicies {
             }
         }
         found
+    }
+
+    /// The attachments that select a client, in evaluation order.
+    pub(crate) fn attachments_of(
+        device: Option<&DeviceName>,
+        labels: &Labels,
+    ) -> impl Iterator<Item = Attachment> {
+        let labels = labels.iter().flat_map(|(key, value)| {
+            [Attachment::Label(key.clone(), Some(value.clone())), Attachment::Label(key.clone(), None)]
+        });
+
+        device.cloned().map(Attachment::Device).into_iter().chain(labels).chain([Attachment::Tenant])
     }
 
     /// Whether authorizing a device's clients needs its labels or credential fields, in addition to the

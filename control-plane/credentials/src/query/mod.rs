@@ -66,8 +66,8 @@ pub(crate) use page::successor;
 pub use page::{Page, PageToken};
 pub use passwords::{PasswordFilter, list_passwords, password, password_by_fingerprint, passwords_of_device};
 pub use policies::{
-    attached, attachment_count, attachments, is_connect_allowed, policies, policies_in_force, policy,
-    policy_totals, topic_maps,
+    attached, attachment_count, attachments, is_connect_allowed, policies, policies_in_force,
+    policies_of_client, policy, policy_totals, topic_maps,
 };
 pub use quotas::{quota_settings, tenant_quota_settings};
 use revoq_rows::{ReadError, Reader, decode_row};

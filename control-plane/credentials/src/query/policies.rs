@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::keys;
 use crate::limits::{POLICIES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX};
-use crate::names::{PolicyName, TenantName};
+use crate::names::{DeviceName, Labels, PolicyName, TenantName};
 use crate::policy::{Attachment, Policy, TenantPolicies, TopicMap};
 use revoq_rows::{ReadError, Reader};
 
@@ -97,4 +97,30 @@ pub fn policies_in_force(reader: &dyn Reader, tenant: &TenantName) -> Result<Ten
         all.set_map(map);
     }
     Ok(all)
+}
+
+/// The part of [`policies_in_force`] that decides for one client. Its cost does not depend on other clients.
+pub fn policies_of_client(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: Option<&DeviceName>,
+    labels: &Labels,
+) -> Result<TenantPolicies, ReadError> {
+    let mut part = TenantPolicies::default();
+    for map in topic_maps(reader, tenant)? {
+        part.set_map(map);
+    }
+    // Any attachment restricts every client of the tenant.
+    let mut first: Vec<(Attachment, PolicyName)> = rows(reader, keys::attachments(tenant), 1)?;
+    let Some((attachment, name)) = first.pop() else { return Ok(part) };
+    part.attach(name, attachment);
+    for attachment in TenantPolicies::attachments_of(device, labels) {
+        for name in attached(reader, tenant, &attachment)? {
+            if let Some(policy) = policy(reader, tenant, &name)? {
+                part.set(policy);
+            }
+            part.attach(name, attachment.clone());
+        }
+    }
+    Ok(part)
 }

@@ -60,6 +60,26 @@ fn a_policy_is_applied_attached_changed_and_deleted() {
 }
 
 #[test]
+fn the_policies_of_one_client_are_read_without_those_of_others() {
+    let mut plane = TestControlPlane::new();
+    let site = |value: &str| -> Labels { [(name("site"), name(value))].into_iter().collect() };
+    let read = |plane: &TestControlPlane, labels: &Labels| {
+        query::policies_of_client(&plane.store, &TenantName::default(), None, labels).expect("reads")
+    };
+    assert!(!read(&plane, &site("b")).are_in_force());
+    for value in ["a", "b"] {
+        let clients = Attachment::Label(name("site"), Some(name(value)));
+        plane.run(apply(value, "allow connect", Some(clients))).expect("applies");
+    }
+    assert!(read(&plane, &site("c")).are_in_force());
+    plane.run(apply("all", "deny connect", Some(Attachment::Tenant))).expect("applies");
+    let (part, whole) =
+        (read(&plane, &site("b")), plane.view.policies(&TenantName::default()).expect("exist"));
+    assert_eq!(part.of(None, &site("b")), whole.of(None, &site("b")));
+    assert_eq!(part.of(None, &site("a")).len(), 1, "only the policy of the whole tenant");
+}
+
+#[test]
 fn deleting_a_device_removes_its_attachments() {
     let mut plane = TestControlPlane::new();
     let unknown = apply("own", "allow connect", Some(Attachment::Device(name("d1"))));

@@ -133,7 +133,8 @@ fn resolve_permissions(
         certificate_name: value(attributes.common_name.as_deref()),
         certificate_uri: value(attributes.uri.as_deref()),
     };
-    let policies = query::policies_in_force(reader, &client.tenant)?;
+    let policies =
+        query::policies_of_client(reader, &client.tenant, client.device.as_ref(), &attributes.labels)?;
     let (mut sources, mut statements) = (Vec::new(), Vec::new());
     for (clients, policy) in policies.of(client.device.as_ref(), &attributes.labels) {
         sources.extend(policy.statements());

@@ -8,20 +8,21 @@ use revoq_credentials::policy::Value;
 use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::will::WillDenial;
 use revoq_credentials::{
-    AdmissionVerdict, Certificate, CompiledPolicyRules, DeviceCredential, DeviceName, Fingerprint, Millis,
-    Password, Principal, SecretCredential, Subject, TenantName, TenantPolicies, Token, TransportCredential,
-    Username, query, will,
+    AdmissionVerdict, Certificate, CompiledPolicyRules, DeviceCredential, DeviceName, Fingerprint, Labels,
+    Millis, Password, Principal, SecretCredential, Subject, TenantName, TenantPolicies, Token,
+    TransportCredential, Username, query, will,
 };
 use revoq_message_log::query::{PendingWill, WillAuthor};
 use revoq_rows::{ReadError, Reader};
 
 use crate::state::client_attributes::ClientAttributes;
 
-/// Authorizes a batch of wills. It reads each tenant's state once.
+/// Authorizes a batch of wills.
 pub(super) struct WillAuthorizer<'a> {
     state: &'a dyn Reader,
     now: Millis,
     admissions: AdmissionEvaluator<'a>,
+    /// All policies of the tenants in which an author was deleted.
     policies: BTreeMap<TenantName, TenantPolicies>,
 }
 
@@ -54,10 +55,6 @@ impl<'a> WillAuthorizer<'a> {
         let Ok(tenant) = will.tenant.parse::<TenantName>() else { return Ok(Err(WillDenial::Undecidable)) };
         let state = self.state;
         self.admissions.load_tenant(&tenant)?;
-        let policies = match self.policies.entry(tenant.clone()) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(query::policies_in_force(state, &tenant)?),
-        };
         let client = will.author.as_ref().map(|author| ResolvedWillAuthor::read(state, &tenant, author));
         let client = client.transpose()?.flatten();
         let is_admitted =
@@ -69,14 +66,35 @@ impl<'a> WillAuthorizer<'a> {
             topic,
             client.as_ref().map(|client| client.id).zip(is_admitted),
         );
+        let policies =
+            self.policies_of(&tenant, client.as_ref().and_then(|client| client.device.as_ref()))?;
         if checked.is_err() || !policies.are_in_force() {
             return Ok(checked);
         }
-        let rules = client.map(|client| client.rules(state, policies)).transpose()?.flatten();
+        let rules = client.map(|client| client.rules(state, &policies)).transpose()?.flatten();
         Ok(match rules.map(|rules| rules.publish(topic.as_bytes(), qos, retain).allowed) {
             Some(true) => Ok(()),
             Some(false) => Err(WillDenial::Policy),
             None => Err(WillDenial::Undecidable),
+        })
+    }
+
+    fn policies_of(
+        &mut self,
+        tenant: &TenantName,
+        device: Option<&DeviceName>,
+    ) -> Result<TenantPolicies, ReadError> {
+        let labels = match device {
+            Some(name) => query::device(self.state, tenant, name)?.map(|device| device.labels),
+            None => Some(Labels::new()),
+        };
+        if let Some(labels) = labels {
+            return query::policies_of_client(self.state, tenant, device, &labels);
+        }
+        // A deleted device may have had any label.
+        Ok(match self.policies.entry(tenant.clone()) {
+            Entry::Occupied(known) => known.get().clone(),
+            Entry::Vacant(new) => new.insert(query::policies_in_force(self.state, tenant)?).clone(),
         })
     }
 }
