@@ -65,8 +65,17 @@ impl From<v1::Webhook> for Webhook {
 }
 
 impl Tabular for Webhook {
-    const COLUMNS: &'static [&'static str] =
-        &["name", "state", "filter", "backlog", "delivered", "skipped", "dropped", "last_error"];
+    const COLUMNS: &'static [&'static str] = &[
+        "name",
+        "state",
+        "filter",
+        "backlog",
+        "delivered",
+        "skipped",
+        "dropped",
+        "last_error_time",
+        "last_error",
+    ];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         fields!(self: name, tenant, filter, url, batch_size, state, [reason], backlog, backlog_bytes, oldest,
