@@ -33,7 +33,7 @@ pub(super) async fn page(
 fn render_disabled_notice(browser: &ConsoleSession, address: &str) -> Markup {
     let enable = link::with("/settings/message_access", &[("value", "allow"), ("back", address)]);
     html! {
-        p .warning { "Viewing device messages is disabled in this cluster. An administrator can enable it for operators." }
+        p .warning { "Viewing device messages is disabled in this cluster. A cluster administrator can enable it for operators." }
         @if browser.may_set("message_access") { p .actions { a .button href=(enable) { "Enable message access" } } }
     }
 }

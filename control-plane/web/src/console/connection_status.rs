@@ -14,7 +14,7 @@ pub(super) fn explain_status(
         let since = since(session.connected, now);
         let more = match sessions.total {
             0 | 1 => String::new(),
-            total => format!(", with {}", plural(total, "session")),
+            total => format!(", with {} in the cluster", plural(total, "session")),
         };
         return (true, format!("Connected to {} for {since}{more}.", session.node_name));
     }
@@ -169,6 +169,6 @@ mod tests {
             explain_status((&Reported::Known(State::Active), &[]), &sessions(total), None, Millis(NOW)).1
         };
         assert_eq!(says(1), "Connected to b1 for 1m 1s.");
-        assert_eq!(says(3), "Connected to b1 for 1m 1s, with 3 sessions.");
+        assert_eq!(says(3), "Connected to b1 for 1m 1s, with 3 sessions in the cluster.");
     }
 }

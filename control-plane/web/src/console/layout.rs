@@ -2,7 +2,9 @@
 
 use maud::{DOCTYPE, Markup, html};
 use revoq_api::AdminAction;
+use revoq_credentials::TenantName;
 
+use super::link;
 use super::response::{HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
 
@@ -56,11 +58,20 @@ impl ConsoleSession {
             }
             nav aria-label="Pages" {
                 @for (to, address, name) in MENU {
-                    @if has(to) { a href=(address) aria-current=[(to == place).then_some("page")] { (name) } }
+                    @if has(to) { a href=(self.menu_link(to, address)) aria-current=[(to == place).then_some("page")] { (name) } }
                 }
             }
         };
         html_response(document(title, top, content))
+    }
+
+    /// Keeps the selected tenant, for callers who can switch tenants.
+    fn menu_link(&self, to: MenuItem, address: &str) -> String {
+        use MenuItem::{Authorities, Clients, Credentials, Devices, Policies, Retained};
+        let has_selector = matches!(to, Devices | Clients | Retained | Credentials | Authorities | Policies);
+        let selected = self.selected_tenant.as_ref().filter(|tenant| **tenant != TenantName::default());
+        let kept = selected.filter(|_| has_selector && self.may(AdminAction::ShowCluster));
+        link::with(address, &[("tenant", kept.map_or("", TenantName::as_str))])
     }
 }
 

@@ -1,6 +1,8 @@
 //! Builds page URLs.
 
+use axum::http::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use revoq_credentials::TenantName;
 
 /// Everything except the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -12,7 +14,17 @@ pub(super) fn escaped(text: &str) -> impl std::fmt::Display + '_ {
 
 /// Returns the URL of a device's page.
 pub(super) fn device(tenant: &str, name: &str) -> String {
-    format!("/devices/{}/{}", escaped(tenant), escaped(name))
+    // Browsers resolve dot segments, even percent-encoded ones. Parsing the name trims the space.
+    let padding = if matches!(name, "." | "..") { "%20" } else { "" };
+    format!("/devices/{}/{}{padding}", escaped(tenant), escaped(name))
+}
+
+/// Returns the tenant that a page's URL names.
+pub(super) fn tenant_of(uri: &Uri) -> Option<TenantName> {
+    if let Some(rest) = uri.path().strip_prefix("/devices/") {
+        return rest.split_once('/')?.0.parse().ok();
+    }
+    form_urlencoded::parse(uri.query()?.as_bytes()).find(|(name, _)| name == "tenant")?.1.parse().ok()
 }
 
 /// Returns the URL of a client's page. The identifier is not in the path, because it can be `..`.
@@ -36,5 +48,15 @@ mod tests {
         assert_eq!(device("default", "Pumpe 7/ä?"), "/devices/default/Pumpe%207%2F%C3%A4%3F");
         assert_eq!(with("/devices", &[("label", "a=b&c"), ("cursor", "")]), "/devices?label=a%3Db%26c");
         assert_eq!(with("/devices", &[]), "/devices");
+        assert_eq!(device("default", ".."), "/devices/default/..%20");
+    }
+
+    #[test]
+    fn the_tenant_comes_from_the_path_or_the_query() {
+        let tenant = |uri| tenant_of(&Uri::from_static(uri)).map(|name| name.to_string()).unwrap_or_default();
+        assert_eq!(
+            ["/devices/acme/pump", "/clients?a=b&tenant=acme", "/devices"].map(tenant),
+            ["acme", "acme", ""]
+        );
     }
 }

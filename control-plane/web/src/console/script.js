@@ -138,7 +138,7 @@ const WINDOW_MS = 5 * 60_000;
 const ROWS_MAX = 100;
 const POINTS_MAX = 3_000;
 const CHART = `<div class="chart" aria-hidden="true"><div class="y-axis"><span></span><span></span></div>
-<svg viewBox="0 0 300 100" preserveAspectRatio="none"><polyline/></svg>
+<svg viewBox="0 0 300 100" preserveAspectRatio="none"><polyline/><path class="latest"/></svg>
 <div class="x-axis"><span></span><span></span></div></div>`;
 
 const clock = (time) => `${new Date(time).toISOString().slice(11, 19)} UTC`;
@@ -165,9 +165,9 @@ function draw({ row, points }, now) {
   row.querySelectorAll(".chart span").forEach((label, place) => (label.textContent = labels[place]));
   const x = (time) => 300 * (1 - (now - time) / span);
   const y = (value) => 100 - (100 * (value - low.value)) / (range || 1);
-  // The first point is repeated, so that a single one is drawn as a dot.
-  const line = [points[0], ...points].map((point) => `${x(point.time).toFixed(1)},${y(point.value).toFixed(1)}`);
+  const line = points.map((point) => `${x(point.time).toFixed(1)},${y(point.value).toFixed(1)}`);
   row.querySelector("polyline").setAttribute("points", line.join(" "));
+  row.querySelector(".latest").setAttribute("d", `M${line.at(-1)}h0`);
 }
 
 for (const part of document.querySelectorAll("[data-values]")) {

@@ -8,13 +8,13 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use revoq_api::{Api, ApiError, AuthenticatedCaller, BrowserSession};
-use revoq_credentials::{SessionStorageMode, Settings};
+use revoq_credentials::{SessionStorageMode, Settings, TenantName};
 use revoq_proto::convert::parse_optional;
 use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::response::{ConsoleFormExtractor, HtmlResult, html_response};
-use super::{Problem, WebConsoleState, guard, layout};
+use super::{Problem, WebConsoleState, guard, layout, link};
 
 /// The session cookie: host-only, sent only over TLS or to loopback, and hidden from scripts.
 const COOKIE: &str = "revoq-console";
@@ -25,6 +25,8 @@ pub(super) struct ConsoleSession {
     pub(super) console: WebConsoleState,
     browser: Arc<BrowserSession>,
     secret: String,
+    /// The tenant in the URL of the request.
+    pub(super) selected_tenant: Option<TenantName>,
 }
 
 impl ConsoleSession {
@@ -81,7 +83,12 @@ impl FromRequestParts<WebConsoleState> for ConsoleSession {
             console.api.record_activity(&browser);
         }
         console.api.count_call(&format!("console/{} {path}", parts.method));
-        Ok(ConsoleSession { console: console.clone(), browser: Arc::new(browser), secret: secret.to_owned() })
+        Ok(ConsoleSession {
+            console: console.clone(),
+            browser: Arc::new(browser),
+            secret: secret.to_owned(),
+            selected_tenant: link::tenant_of(&parts.uri),
+        })
     }
 }
 

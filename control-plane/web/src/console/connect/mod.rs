@@ -103,7 +103,7 @@ fn token_in_topic(listeners: &[v1::MqttListener], token: &str, client_id: String
                 p { "Port " (listener.port) " reads the token from topics that match " code { (listener.topic_token) } ":" }
                 (parts::command(&command::publish(listener, None, &TestMessage { client_id, topic })))
             } @else {
-                p { "These clients need a listener of their own. Add one to each broker node's configuration file, and restart the node:" }
+                p { "These clients need a listener of their own. Add one to each broker node's configuration file, adjust the addresses, and restart the node:" }
                 (parts::command(TOPIC_TOKEN_LISTENER))
             }
         }
