@@ -122,10 +122,16 @@ impl Attempt {
         source: &Installation,
         n: usize,
     ) -> Result<Option<MqttTestClient<TransportStream>>> {
-        // mosquitto applies no pattern to a client identifier with a wildcard.
-        let wildcard = if n % 7 == 6 { "+" } else { "" };
-        let (version, client_id) =
-            ([Version::V5, Version::V311, Version::V5][n % 3], format!("c{n}{wildcard}").parse()?);
+        self.connect_as(source, [Version::V5, Version::V311, Version::V5][n % 3], &format!("c{n}")).await
+    }
+
+    async fn connect_as(
+        &self,
+        source: &Installation,
+        version: Version,
+        client_id: &str,
+    ) -> Result<Option<MqttTestClient<TransportStream>>> {
+        let client_id = client_id.parse()?;
         let connect = match self.login {
             Some((username, password)) => Connect { client_id, ..login(version, username, Some(password))? },
             None => Connect::new(version, client_id),
@@ -152,8 +158,16 @@ pub(super) async fn observe(
             None => transcript.lines.extend([format!("! {name} is rejected")]),
         }
     }
+    // No pattern applies to a client identifier with a wildcard. Such clients cannot receive the marker, so
+    // they only publish.
+    let mut publishers = Vec::new();
+    for (n, attempt) in attempts.iter().enumerate().step_by(6) {
+        let name = format!("c{n}+");
+        let connection = attempt.connect_as(source, Version::V5, &name).await?;
+        publishers.extend(connection.map(|connection| Client { name, connection }));
+    }
     transcript.subscribe(&mut clients).await?;
-    for (n, client) in clients.iter_mut().enumerate() {
+    for (n, client) in clients.iter_mut().chain(&mut publishers).enumerate() {
         for (m, topic) in TOPICS.into_iter().enumerate() {
             transcript.publish(client, topic, n % 5 == m % 5).await?;
         }
