@@ -1,4 +1,4 @@
-//! Who may create webhooks, and when they may send.
+//! Authorization of webhooks and their requests.
 
 use anyhow::{Result, ensure};
 use revoq_proto::v1::administrators_client::AdministratorsClient;

@@ -49,7 +49,7 @@ impl JwtLookupResult {
 }
 
 impl CredentialLookupClient {
-    /// Has the control plane verify a JWT. `now` is boot time.
+    /// Requests the verification of a JWT from the control plane. `now` is boot time.
     pub(crate) async fn find_jwt(
         &self,
         tenant: &TenantName,

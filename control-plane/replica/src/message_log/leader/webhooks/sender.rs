@@ -44,7 +44,7 @@ pub(super) struct WebhookSender {
     logged: Option<Instant>,
 }
 
-/// What the configuration permits.
+/// The result of checking the configuration before a request.
 #[derive(PartialEq, Eq)]
 enum Clearance {
     Send,
@@ -59,7 +59,7 @@ enum NextRequest {
     None,
     /// The next message is large, and no permit is free.
     NeedsPermit,
-    Ready(SentBatch, Result<SignedRequest, String>, Option<LargeRequestPermit>),
+    Ready(SentBatch, Box<Result<SignedRequest, String>>, Option<LargeRequestPermit>),
 }
 
 impl WebhookSender {
@@ -110,7 +110,7 @@ impl WebhookSender {
                 NextRequest::Ready(batch, request, _permit) => {
                     // The batch may contain messages that were published after a change.
                     if self.refresh()? == Clearance::Send {
-                        let response = self.post(request).await;
+                        let response = self.post(*request).await;
                         self.record(&batch, response);
                     }
                 }
@@ -168,7 +168,7 @@ impl WebhookSender {
                     SignedRequest::new(&webhook, &secret, &messages, context.cluster.state.clock.now())
                 })
                 .map_err(|error| format!("cannot decrypt the secret: {error}"));
-            Ok(NextRequest::Ready(batch, request, permit))
+            Ok(NextRequest::Ready(batch, Box::new(request), permit))
         })
         .await
     }
