@@ -22,7 +22,7 @@ pub(super) async fn page(
     ConsolePathExtractor((tenant, name)): ConsolePathExtractor<(String, String)>,
 ) -> HtmlResult {
     browser.require(AdminAction::Follow)?;
-    let address = format!("/values/{}/{}", link::escaped(&tenant), link::escaped(&name));
+    let address = link::about_device("values", &tenant, &name);
     let content = match browser.broker_settings().await?.message_access {
         MessageAccess::Allow => chart(&tenant, &name, &format!("/live{address}")),
         MessageAccess::Refuse | MessageAccess::Withhold => render_disabled_notice(&browser, &address),

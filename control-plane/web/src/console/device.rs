@@ -19,7 +19,7 @@ use super::connection_status::explain_status;
 use super::layout::MenuItem;
 use super::response::{ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, badge, device_form, labels, link, live, parts};
+use super::{Problem, badge, labels, link, live, parts};
 
 const SESSIONS_SHOWN: u32 = 20;
 /// The number of refusals fetched per broker node, across all devices of the tenant.
@@ -92,8 +92,8 @@ fn actions(browser: &ConsoleSession, device: &Device) -> Markup {
     let may_change = TransitionTargetKind::Device.is_changeable_by(browser);
     html! {
         p .actions {
-            @if browser.may(AdminAction::Follow) { a .button href=(device_form::url("values", tenant, name)) { "Live data" } }
-            @if browser.may(AdminAction::SetLabels) { a .button href=(device_form::url("labels", tenant, name)) { "Edit labels" } }
+            @if browser.may(AdminAction::Follow) { a .button href=(link::about_device("values", tenant, name)) { "Live data" } }
+            @if browser.may(AdminAction::SetLabels) { a .button href=(link::about_device("labels", tenant, name)) { "Edit labels" } }
             @if may_change && *state == State::Active {
                 a .button .danger #stop href=(change(Suspend)) { "Suspend this device" }
                 a .button href=(change(Revoke)) { "Revoke permanently" }
@@ -108,11 +108,11 @@ fn actions(browser: &ConsoleSession, device: &Device) -> Markup {
 fn credential_actions(browser: &ConsoleSession, Device { tenant, name, .. }: &Device) -> Markup {
     let issue = link::with("/issue", &[("tenant", tenant), ("device", name)]);
     let all = [
-        (AdminAction::CreateToken, device_form::url("token", tenant, name), "Add an access token"),
+        (AdminAction::CreateToken, link::about_device("token", tenant, name), "Add an access token"),
         (AdminAction::IssueCertificate, issue, "Issue a certificate"),
         (
             AdminAction::RegisterCertificate,
-            device_form::url("register", tenant, name),
+            link::about_device("register", tenant, name),
             "Register its own certificate",
         ),
     ];

@@ -10,11 +10,6 @@ use super::response::{HtmlResult, html_response};
 use super::signed_in::ConsoleSession;
 use super::{Problem, link};
 
-/// Returns the URL of a page about a device, such as `/labels/TENANT/NAME`.
-pub(super) fn url(page: &str, tenant: &str, name: &str) -> String {
-    format!("/{page}/{}/{}", link::escaped(tenant), link::escaped(name))
-}
-
 pub(super) async fn load(
     browser: &ConsoleSession,
     (tenant, name): (String, String),

@@ -12,7 +12,7 @@ use super::connect::{self, ClientCredential};
 use super::layout::MenuItem;
 use super::response::{ConsoleFormExtractor, ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{device_form, issue, parts, prerequisites};
+use super::{device_form, issue, link, parts, prerequisites};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -32,7 +32,7 @@ pub(super) async fn page(
     let content = html! {
         p { "The device sends the token as its MQTT username, and needs no certificate of its own." }
         (prerequisites::for_tokens(&browser).await?)
-        form .tall method="post" action=(device_form::url("token", &device.tenant, &device.name)) data-part="issued" {
+        form .tall method="post" action=(link::about_device("token", &device.tenant, &device.name)) data-part="issued" {
             label { "Token" input name="token" placeholder="Leave empty to generate one" autocomplete="off" spellcheck="false"; }
             label { "Valid for" input name="valid_for" placeholder="Unlimited, or a duration such as 90d"; }
             (device_form::actions("Create token", &device.tenant, &device.name))

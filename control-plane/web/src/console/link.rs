@@ -14,15 +14,22 @@ pub(super) fn escaped(text: &str) -> impl std::fmt::Display + '_ {
 
 /// Returns the URL of a device's page.
 pub(super) fn device(tenant: &str, name: &str) -> String {
+    about_device("devices", tenant, name)
+}
+
+/// Returns the URL of a page about a device, such as `/labels/TENANT/NAME`.
+pub(super) fn about_device(page: &str, tenant: &str, name: &str) -> String {
     // Browsers resolve dot segments, even percent-encoded ones. Parsing the name trims the space.
     let padding = if matches!(name, "." | "..") { "%20" } else { "" };
-    format!("/devices/{}/{}{padding}", escaped(tenant), escaped(name))
+    format!("/{page}/{}/{}{padding}", escaped(tenant), escaped(name))
 }
 
 /// Returns the tenant that a page's URL names.
 pub(super) fn tenant_of(uri: &Uri) -> Option<TenantName> {
-    if let Some(rest) = uri.path().strip_prefix("/devices/") {
-        return rest.split_once('/')?.0.parse().ok();
+    if let ["", "devices" | "labels" | "register" | "token" | "values", tenant, _] =
+        uri.path().split('/').collect::<Vec<_>>()[..]
+    {
+        return tenant.parse().ok();
     }
     form_urlencoded::parse(uri.query()?.as_bytes()).find(|(name, _)| name == "tenant")?.1.parse().ok()
 }

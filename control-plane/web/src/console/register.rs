@@ -11,7 +11,7 @@ use super::connect::{self, ClientCredential};
 use super::layout::MenuItem;
 use super::response::{ConsoleFormExtractor, ConsolePathExtractor, HtmlResult};
 use super::signed_in::ConsoleSession;
-use super::{Problem, device_form, parts, prerequisites};
+use super::{Problem, device_form, link, parts, prerequisites};
 
 const SELF_SIGN: &str = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 365 \
                          -subj /CN=device -keyout client.key -out client.crt";
@@ -31,7 +31,7 @@ pub(super) async fn page(
         p { "Paste the device's own certificate, followed by any intermediates. It may be self-signed." }
         (prerequisites::for_certificates(&browser).await?)
         details #self-sign { summary { "Create a self-signed certificate" } (parts::command(SELF_SIGN)) }
-        form .tall method="post" action=(device_form::url("register", &device.tenant, &device.name)) data-part="issued" {
+        form .tall method="post" action=(link::about_device("register", &device.tenant, &device.name)) data-part="issued" {
             label {
                 "Certificate (PEM)"
                 textarea name="certificate" rows="10" required spellcheck="false" placeholder="-----BEGIN CERTIFICATE-----" {}

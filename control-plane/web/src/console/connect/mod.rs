@@ -8,7 +8,7 @@ use revoq_api::ApiError;
 use revoq_proto::{pem, v1};
 
 use super::signed_in::ConsoleSession;
-use super::{Problem, device_form, link, parts, prerequisites};
+use super::{Problem, link, parts, prerequisites};
 pub(super) use command::ClientCredential;
 use command::{TestMessage, UNKNOWN_HOST};
 
@@ -42,7 +42,7 @@ pub(super) async fn instructions(
             (pending)
             p {
                 "To watch the message arrive, open "
-                a href=(device_form::url("values", tenant, device)) target="_blank" { "Live data" }
+                a href=(link::about_device("values", tenant, device)) target="_blank" { "Live data" }
                 " in a new tab. Then run this command in the directory with the downloaded files:"
             }
             @match commands {
