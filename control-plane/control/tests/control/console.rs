@@ -223,7 +223,7 @@ async fn certificate_hold_warns_and_a_repeat_redirects_to_the_fence() -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocation_works_while_the_message_log_has_no_quorum() -> Result<()> {
-    let replicas = TestCluster::start_with(3, |config| {
+    let mut replicas = TestCluster::start_with(3, |config| {
         config.web_listen = "127.0.0.1:0".parse().ok();
         config.settings.push(("sessions".to_owned(), "replicated".to_owned()));
     })
@@ -266,7 +266,9 @@ async fn revocation_works_while_the_message_log_has_no_quorum() -> Result<()> {
     expect("/api/v1/status", &["-H", &authorization], 200, r#""safe_to_stop":false"#).await?;
     let body = r#"{"state": "revoked", "selector": {"device": "two"}}"#;
     let arguments = ["-H", &authorization, "-H", "content-type: application/json", "-d", body];
-    expect("/api/v1/transitions", &arguments, 200, "").await
+    expect("/api/v1/transitions", &arguments, 200, "").await?;
+    replicas.stop().await;
+    Ok(())
 }
 
 fn tone(state: &str) -> &str {
