@@ -218,7 +218,7 @@ impl Replica {
         self.await_leadership().await?;
         let local = AuthenticatedCaller::Local.to_string();
         self.plane.cluster.propose(&local, initialize).await??;
-        self.plane.cluster.migrate().await?;
+        self.plane.cluster.migrate_to_format_4().await?;
         revoq_replica::cluster::node_fencing::enable(&self.plane.cluster).await?;
         self.plane.cluster.index_expiry().await?;
         let settings = config.settings.iter().cloned();

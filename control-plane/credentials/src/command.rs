@@ -612,6 +612,9 @@ pub enum Operation {
     /// Runs the next step of the repair; see [`query::needs_repair`](crate::query::needs_repair).
     #[n(33)]
     Repair {},
+    /// Runs the next step of the migration to format 4; see [`query::has_format_4`](crate::query::has_format_4).
+    #[n(300)]
+    MigrateToFormat4 {},
     /// Records that an authority is linked to all its certificates that were registered before it was
     /// trusted.
     #[n(34)]
@@ -841,7 +844,7 @@ impl Operation {
             Self::Rebalance { .. } => "node.rebalance",
             Self::Restore { .. } => "restore",
             Self::Recall { .. } | Self::RestoreCertificate { .. } => "recall",
-            Self::Repair {} => "repair",
+            Self::Repair {} | Self::MigrateToFormat4 {} => "repair",
             Self::NoteReplay { .. } => "replay",
             Self::SignIn { step: SignInStep::Offer { .. } } => "console.link",
             Self::SignIn { step: SignInStep::Redeem { .. } } => "console.sign-in",
@@ -918,7 +921,8 @@ impl Operation {
             Self::Resize { .. } => "replicas".to_owned(),
             Self::SetDrain { node, .. } => format!("node {node}"),
             Self::Rebalance { .. } => "broker nodes".to_owned(),
-            Self::Restore { .. } | Self::NoteReplay { .. } | Self::Repair {} => "cluster".to_owned(),
+            Self::Restore { .. } | Self::NoteReplay { .. } => "cluster".to_owned(),
+            Self::Repair {} | Self::MigrateToFormat4 {} => "cluster".to_owned(),
             Self::SignIn { .. } => "console".to_owned(),
             Self::KeepFences { .. } => "fences".to_owned(),
             Self::Expiry(command) => command.subject(),
@@ -1049,6 +1053,7 @@ impl Operation {
             | Operation::FinishLinking { .. }
             | Operation::RevokeSerial { .. }
             | Operation::RestoreCertificate { .. } => Some(Feature::DurableRevocation),
+            Operation::MigrateToFormat4 {} => Some(Feature::DerivedDenials),
             Operation::UseFeature { name } => Feature::ALL.into_iter().find(|feature| feature.name() == name),
             _ => None,
         }

@@ -106,6 +106,8 @@ features! {
     FilteredSubscriptions = "filtered-subscriptions",
     /// A first-use rule can accept existing devices, and can exclude intermediates.
     FirstUseOptions = "first-use-options",
+    /// Denials of devices, predecessors and issuers also reach credentials that have no row, or that come later.
+    DerivedDenials = "derived-denials",
 }
 
 /// The names of all supported features, as announced to other nodes.

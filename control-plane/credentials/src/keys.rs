@@ -72,6 +72,7 @@
 //! | `dp` | notAfter, fingerprint | a [`Denial`](crate::Denial) that was pruned from the denied set |
 //! | `dh` | | the pruning horizon |
 //! | `rp` | | progress of the migration to format 3 |
+//! | `r4` | | progress of the migration to format 4 |
 //! | `se` | key | value |
 //! | `sd` | tenant | –; tenants that follow the CRL distribution points in their certificates |
 //! | `so` | key | the value of a [`ControlSetting`](crate::settings::control::ControlSetting) |
@@ -602,6 +603,10 @@ pub(crate) fn horizon() -> Vec<u8> {
 
 pub(crate) fn labels_changed() -> Vec<u8> {
     table(*b"lc")
+}
+
+pub(crate) fn format_4() -> Vec<u8> {
+    table(*b"r4")
 }
 
 pub(crate) fn repair() -> Vec<u8> {

@@ -26,6 +26,7 @@ mod drain;
 mod enrolment_tokens;
 mod expiry;
 mod first_use;
+mod format_4;
 mod idempotency;
 mod incomplete;
 mod jwt;
@@ -196,6 +197,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         SignIn { step } => sign_ins::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),
+        MigrateToFormat4 {} => format_4::step(txn),
         Crl { tenant, source, step } => crls::step(txn, tenant, source, step),
         Jwt { tenant, issuer, step } => jwt::step(txn, tenant, issuer, step),
         Subordinate(step) => subordinates::apply(txn, step),

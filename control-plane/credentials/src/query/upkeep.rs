@@ -46,6 +46,28 @@ pub fn needs_repair(reader: &dyn Reader, now: Millis) -> Result<bool, ReadError>
     Ok(!is_migrated(reader)? || horizon(reader)? > now)
 }
 
+/// The progress of the migration to format 4.
+#[derive(Debug, Default, Encode, Decode)]
+pub(crate) struct MigrationProgress {
+    /// The number of finished passes.
+    #[n(0)]
+    pub(crate) passes: usize,
+    /// The next key of the current pass.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub(crate) next: Vec<u8>,
+    #[n(2)]
+    pub(crate) is_complete: bool,
+}
+
+pub(crate) fn format_4_progress(reader: &dyn Reader) -> Result<MigrationProgress, ReadError> {
+    Ok(row(reader, &keys::format_4())?.unwrap_or_default())
+}
+
+/// Whether the migration to format 4 is complete.
+pub fn has_format_4(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(format_4_progress(reader)?.is_complete)
+}
+
 /// The pruning horizon; see [`Change::Horizon`](crate::Change::Horizon).
 pub(crate) fn horizon(reader: &dyn Reader) -> Result<Millis, ReadError> {
     Ok(row(reader, &keys::horizon())?.unwrap_or_default())

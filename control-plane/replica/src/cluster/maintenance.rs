@@ -3,7 +3,7 @@
 //! The leader repairs the rows of earlier releases, which also puts [`Feature::DurableRevocation`] in use,
 //! and then links certificates to the authorities that were trusted after them. An operation that depends on
 //! either task completes that task first.
-//! Finally, it indexes the certificates of earlier releases by expiry time.
+//! Finally, it indexes the certificates of earlier releases by expiry time, and migrates to format 4.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +62,7 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
         return Ok(true);
     }
     let Some(authority) = query::next_to_link(&cluster.state.stale_read()?, None)? else {
-        return index_expiry(cluster).await;
+        return Ok(index_expiry(cluster).await? || migrate_to_format_4(cluster).await?);
     };
     cluster.link(ACTOR, &authority, usize::MAX).await?;
     Ok(true)
@@ -74,6 +74,16 @@ async fn index_expiry(cluster: &Cluster) -> Result<bool, Error> {
         return Ok(false);
     }
     cluster.index_expiry().await?;
+    Ok(true)
+}
+
+async fn migrate_to_format_4(cluster: &Cluster) -> Result<bool, Error> {
+    let is_migrated = query::has_format_4(&cluster.state.stale_read()?)?;
+    if is_migrated || !may_enable(cluster, Feature::DerivedDenials).await {
+        return Ok(false);
+    }
+    cluster.migrate_to_format_4().await?;
+    info!("migrated the credential state to format 4");
     Ok(true)
 }
 
@@ -104,6 +114,15 @@ impl Cluster {
     pub async fn migrate(&self) -> Result<(), Error> {
         while !query::is_migrated(&self.state.read().await?)? {
             self.repair().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns once the rows are in format 4. Fails if a node does not support it.
+    pub async fn migrate_to_format_4(&self) -> Result<(), Error> {
+        self.migrate().await?;
+        while !query::has_format_4(&self.state.read().await?)? {
+            self.propose(ACTOR, Operation::MigrateToFormat4 {}).await??;
         }
         Ok(())
     }

@@ -1,0 +1,39 @@
+//! The migration to format 4, which puts [`Feature::DerivedDenials`](crate::Feature) in use.
+//!
+//! Each pass visits one table, [`REPAIR_MAX`] rows per command, so that a revocation never waits for long.
+//! Commands that run in between already write the new rows, so every visit must be idempotent.
+
+use crate::keys;
+use crate::limits::REPAIR_MAX;
+use crate::outcome::Error;
+use crate::query::{self, successor};
+use crate::transaction::CommandTransaction;
+use revoq_rows::{ReadError, Reader};
+
+use super::OperationResult;
+
+/// Migrates a row, given its key and value.
+type Visit = fn(&mut CommandTransaction<'_>, &[u8], &[u8]) -> Result<(), ReadError>;
+
+/// The stored progress counts these passes, so their order is part of the format.
+const PASSES: &[([u8; 2], Visit)] = &[];
+
+pub(super) fn step(transaction: &mut CommandTransaction<'_>) -> Result<OperationResult, Error> {
+    let mut progress = query::format_4_progress(transaction)?;
+    let mut left = REPAIR_MAX;
+    while left > 0
+        && let Some((table, visit)) = PASSES.get(progress.passes)
+    {
+        let (start, end) = revoq_rows::prefix(keys::table(*table));
+        for (key, bytes) in transaction.scan(&start.max(progress.next.clone()), &end, left)? {
+            visit(transaction, &key, &bytes)?;
+            (progress.next, left) = (successor(&key), left - 1);
+        }
+        if left > 0 {
+            (progress.passes, progress.next) = (progress.passes + 1, Vec::new());
+        }
+    }
+    progress.is_complete = progress.passes == PASSES.len();
+    transaction.put(keys::format_4(), &progress);
+    Ok(OperationResult { announce: !transaction.changes.is_empty(), ..OperationResult::one() })
+}
