@@ -15,6 +15,8 @@ use crate::process::run_with;
 pub const FIRST: &str = "0965c52";
 /// The second release, 0.2.0.
 pub const SECOND: &str = "17c233c";
+/// The third release, 0.3.0.
+pub const THIRD: &str = "f75ae69";
 
 /// The binaries of a release.
 pub struct UnpackedRelease {
