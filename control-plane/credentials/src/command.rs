@@ -60,12 +60,22 @@ pub struct Command {
     /// Makes the request idempotent: a retry changes nothing and returns the original outcome.
     #[n(4)]
     pub idempotency: Option<IdempotentRequest>,
+    /// For a replayed transition, [when it first took effect](crate::replay::original_time).
+    #[n(5)]
+    pub original_time: Option<Millis>,
 }
 
 impl Command {
     /// Creates a command with this build's version.
     pub fn new(actor: impl Into<String>, time: Millis, operation: Operation) -> Command {
-        Command { version: COMMAND_VERSION, actor: actor.into(), time, operation, idempotency: None }
+        Command {
+            version: COMMAND_VERSION,
+            actor: actor.into(),
+            time,
+            operation,
+            idempotency: None,
+            original_time: None,
+        }
     }
 
     /// The features that a replica needs to apply the command.
@@ -74,7 +84,12 @@ impl Command {
             Operation::Batch { operations, .. } => operations.iter().flat_map(Operation::features).collect(),
             _ => Default::default(),
         };
-        self.operation.features().chain(batched).chain(self.idempotency.map(|_| Feature::Access))
+        let of_replay = self.original_time.map(|_| Feature::DerivedDenials);
+        self.operation
+            .features()
+            .chain(batched)
+            .chain(self.idempotency.map(|_| Feature::Access))
+            .chain(of_replay)
     }
 
     /// Encodes the command as a log entry.

@@ -16,6 +16,8 @@ pub(crate) struct CommandTransaction<'a> {
     pending: WriteBuffer,
     pub(crate) revision: Revision,
     pub(crate) time: Millis,
+    /// When the change first took effect. It differs from `time` only in a replayed transition.
+    pub(crate) effective_time: Millis,
     pub(crate) changes: Vec<Change>,
     pub(crate) entries: Vec<AuditEntryDraft>,
 }
@@ -56,6 +58,7 @@ impl<'a> CommandTransaction<'a> {
             pending: WriteBuffer::default(),
             revision,
             time,
+            effective_time: time,
             changes: Vec::new(),
             entries: Vec::new(),
         }

@@ -45,7 +45,7 @@ fn entry(
         subject: text(&draft.subject),
         before: text(&draft.before),
         after: text(&draft.after),
-        detail: text(&draft.detail),
+        detail: text(&replay::dated_detail(command.original_time, &draft.detail)),
         outcome: text(if draft.outcome.is_empty() { "ok" } else { &draft.outcome }),
         previous_hash: head.hash,
         hash: audit::GENESIS,

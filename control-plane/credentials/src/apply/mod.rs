@@ -124,6 +124,7 @@ fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result
         return Ok(AppliedCommand { writes: Vec::new(), result: Ok(outcome), event: None });
     }
     let mut transaction = CommandTransaction::new(reader, revision, command.time);
+    transaction.effective_time = command.original_time.unwrap_or(command.time);
     let done = perform(&mut transaction, command)?;
     Ok(finish(transaction, command, &done)?)
 }

@@ -9,7 +9,7 @@ mod entry_text;
 
 use crate::command::Operation;
 use crate::expiry::ExpiryCommand;
-use crate::ids::Fingerprint;
+use crate::ids::{Fingerprint, Millis};
 use crate::key_rotation::KeyRotationStep;
 use crate::records::AuditEntry;
 use crate::selector::Selector;
@@ -89,6 +89,17 @@ pub fn action_for(entry: &AuditEntry) -> Result<ReplayAction, DamagedAuditRecord
     let lacks_secret = matches!(&operation, Some(Operation::Jwt { step, .. }) if step.has_secret());
     let is_lost = lacks_secret || operation.is_none() || entry.action == "password.set";
     Ok(ReplayAction { operation, is_lost })
+}
+
+/// When the transition of an entry first took effect, even if the entry is itself the result of a replay.
+pub fn original_time(entry: &AuditEntry) -> Millis {
+    let stated = || Millis::parse(entry.detail.strip_prefix("as of ")?.split_once(": ")?.0);
+    stated().unwrap_or(entry.time)
+}
+
+/// States the original time at the start of a detail, where no comment can imitate it. The text is frozen.
+pub(crate) fn dated_detail(original_time: Option<Millis>, detail: &str) -> String {
+    original_time.map_or_else(|| detail.to_owned(), |time| format!("as of {time}: {detail}"))
 }
 
 /// The record for the audit entry of a successful operation. `replaces` is true if the entry has a previous

@@ -44,7 +44,7 @@ fn versions_and_actors() {
         [(1, "a", true), (0, "a", false), (2, "a", false), (1, &*"a".repeat(257), false)]
     {
         let operation = Operation::CreateTenant { name: name("t1") };
-        let command = Command { version, actor: actor.to_owned(), time: START, operation, idempotency: None };
+        let command = Command { version, ..Command::new(actor, START, operation) };
         let applied = apply(&plane.store, Revision(9), &command).expect("reads");
         assert_eq!(applied.result.is_ok(), ok, "{version} {}", actor.len());
     }

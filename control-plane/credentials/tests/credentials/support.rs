@@ -62,8 +62,11 @@ impl TestControlPlane {
     }
 
     pub(crate) fn run_unchecked(&mut self, operation: Operation) -> Result<Outcome, Refusal> {
+        self.run_command(&Command::new("alice", self.time, operation))
+    }
+
+    pub(crate) fn run_command(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         self.revision.0 += 1;
-        let command = Command::new("alice", self.time, operation);
         let command = Command::decode(&command.encode()).expect("decodes what it encodes");
         let applied = apply(&self.store, self.revision, &command).expect("the store is readable");
         self.store.commit(&applied.writes);

@@ -3,8 +3,8 @@
 use revoq_api::{AdminAction, AuthenticatedCaller, ResponseStream};
 use revoq_credentials::audit::AuditChainVerifier;
 use revoq_credentials::query::AuditHead;
-use revoq_credentials::replay::action_for;
-use revoq_credentials::{AuditEntry, Certificate, Operation, Refusal, ReplayProgress, query};
+use revoq_credentials::replay::{action_for, original_time};
+use revoq_credentials::{AuditEntry, Certificate, Feature, Operation, Refusal, ReplayProgress, query};
 use revoq_proto::v1;
 use revoq_proto::v1::replay_response::Unfinished;
 use revoq_replica::Error;
@@ -111,7 +111,9 @@ impl AdminOperations {
                     precautions::REMEDY.to_owned(),
                 ));
             }
-            done = self.replay_operation(permit, operation).await;
+            let original_time = self.state.is_in_use(Feature::DerivedDenials).then(|| original_time(&entry));
+            done =
+                AdminOperations { original_time, ..self.clone() }.replay_operation(permit, operation).await;
         }
         let reason = match done {
             Ok(()) if redo.is_lost => "the audit log lacks its data: repeat it manually".to_owned(),

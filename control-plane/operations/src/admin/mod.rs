@@ -126,6 +126,8 @@ pub struct AdminOperations {
     console: Arc<OnceLock<String>>,
     /// Identifies the current request, if it has an idempotency key.
     once: Option<IdempotentRequest>,
+    /// When the transition that is being replayed first took effect.
+    original_time: Option<Millis>,
 }
 
 impl AdminOperations {
@@ -155,6 +157,7 @@ impl AdminOperations {
             secret,
             console,
             once: None,
+            original_time: None,
         }
     }
 
@@ -185,8 +188,9 @@ impl AdminOperations {
             // suspension yet.
             self.read(permit).await?;
         }
+        let original_time = self.original_time.filter(|_| matches!(operation, Operation::Transition { .. }));
         let (revision, done) =
-            self.cluster.propose_once(&permit.caller().to_string(), operation, once).await?;
+            self.cluster.propose_once(&permit.caller().to_string(), operation, once, original_time).await?;
         if let Err(Refusal::Limit { name, .. }) = &done {
             self.state.counts.state_limit(name);
         }

@@ -19,7 +19,7 @@ mod upkeep;
 use std::sync::Arc;
 
 use revoq_consensus::Status;
-use revoq_credentials::{Command, IdempotentRequest, Operation, Outcome, Refusal, Revision, query};
+use revoq_credentials::{Command, IdempotentRequest, Millis, Operation, Outcome, Refusal, Revision, query};
 use revoq_pki::Keyring;
 use revoq_proto::v1;
 
@@ -60,7 +60,7 @@ impl Cluster {
         actor: &str,
         operation: Operation,
     ) -> Result<Result<Outcome, Refusal>, Error> {
-        self.propose_once(actor, operation, None).await.map(|(_, done)| done)
+        self.propose_once(actor, operation, None, None).await.map(|(_, done)| done)
     }
 
     /// Proposes the command of a request that may be retried, and returns the revision at which it was
@@ -70,11 +70,18 @@ impl Cluster {
         actor: &str,
         operation: Operation,
         once: Option<IdempotentRequest>,
+        original_time: Option<Millis>,
     ) -> Result<(Revision, Result<Outcome, Refusal>), Error> {
         self.state.verify_time().await;
         let time = self.state.clock.stamp();
-        let command =
-            Command { version: COMMAND_VERSION, actor: actor.to_owned(), time, operation, idempotency: once };
+        let command = Command {
+            version: COMMAND_VERSION,
+            actor: actor.to_owned(),
+            time,
+            operation,
+            idempotency: once,
+            original_time,
+        };
         for feature in command.features() {
             self.require_feature(feature).await?;
         }

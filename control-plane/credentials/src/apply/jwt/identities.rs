@@ -58,7 +58,7 @@ pub(in crate::apply) fn set_status(
         let revision = transaction.revision;
         return deny(transaction, &JwtIdentity { status, revision, ..identity }, device).map(drop);
     }
-    let successor = identity.successor(transaction.time);
+    let successor = identity.successor(transaction.effective_time);
     transaction.put(keys::jwt_identity(&identity.tenant, &identity.device), &successor);
     transaction.delete(keys::jwt_fingerprint(&identity.fingerprint()));
     withdraw(transaction, identity.fingerprint(), State::Deleted, status.reason).map(drop)

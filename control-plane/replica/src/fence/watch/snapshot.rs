@@ -114,6 +114,7 @@ pub(super) mod tests {
                 time: Millis(revision),
                 operation,
                 idempotency: None,
+                original_time: None,
             };
             let applied = apply(&store, Revision(revision), &command).expect("readable");
             applied.result.expect("a valid command");
