@@ -195,6 +195,7 @@ fn handshaker(
         timeout: limits.handshake_timeout,
         packet_size_max: limits.packet_size_max,
         trust: trust.clone(),
+        view: access.view.clone(),
         refusals: access.refusals.clone(),
         metrics: metrics.clone(),
     }

@@ -10,7 +10,8 @@ use crate::authority_path::{AuthorityHierarchy, CertificateChain, PathDenial, Re
 use crate::event::Denial;
 use crate::ids::Millis;
 use crate::jwt::JwtBasis;
-use crate::names::AuthorityName;
+use crate::lineage::LineageId;
+use crate::names::{AuthorityName, TenantName};
 use crate::principal::{Principal, SecretCredential, SecretKind, TransportCredential};
 use crate::settings::{AnonymousClientPolicy, ClientCertificateMode};
 use crate::state::State;
@@ -43,6 +44,12 @@ pub enum RejectionCause {
     JwtWithdrawn,
     /// An authority on the certificate's path is suspended or revoked.
     Authority(State),
+    /// An authority on the path of one of the certificate's predecessors is suspended, revoked or deleted.
+    Predecessor(State),
+    /// The device is suspended or revoked, and the credential has no denial of its own.
+    Device(State),
+    /// A recovery may have lost the certificate's row. The control plane must record it first.
+    Unrecorded,
     /// The tenant is suspended, revoked or deleted.
     Tenant(State),
     /// An authority on the certificate's path is deleted or unknown.
@@ -71,6 +78,11 @@ impl fmt::Display for RejectionCause {
             RejectionCause::JwtIssuer(state) => write!(f, "JWT issuer {state}"),
             RejectionCause::JwtWithdrawn => f.write_str("JWT signing key removed or issuer reconfigured"),
             RejectionCause::Authority(state) => write!(f, "authority {state}"),
+            RejectionCause::Predecessor(state) => write!(f, "predecessor's authority {state}"),
+            RejectionCause::Device(state) => write!(f, "device {state}"),
+            RejectionCause::Unrecorded => {
+                f.write_str("certificate not recorded since the cluster's recovery")
+            }
             RejectionCause::Tenant(state) => write!(f, "tenant {state}"),
             RejectionCause::AuthorityUnknown => f.write_str("authority unknown"),
             RejectionCause::NotYetValid => f.write_str("certificate not valid yet"),
@@ -99,11 +111,13 @@ impl From<&PathDenial> for RejectionCause {
 
 impl View {
     /// Decides whether a principal may have a session now. The checks run in this order, and the first
-    /// failure is the cause: tenant, secret, authority path, certificate, validity period, key. A
-    /// client without a certificate is checked against the settings `client_certificate` and `anonymous`.
+    /// failure is the cause: tenant, secret, authority path, certificate, validity period, key, device,
+    /// lineage. A client without a certificate is checked against the settings `client_certificate` and
+    /// `anonymous`.
     pub fn verdict(&self, principal: &Principal, now: Millis) -> AdmissionVerdict {
         // A credential whose denial was pruned counts as expired, even if the local clock is behind.
         self.check(principal, now.max(self.horizon()))
+            .and_then(|()| self.check_origin(principal))
             .map_or_else(AdmissionVerdict::Deny, |()| AdmissionVerdict::Allow)
     }
 
@@ -137,6 +151,41 @@ impl View {
             .as_ref()
             .and_then(|chain| chain.unusable_key)
             .map_or(Ok(()), |key| Err(RejectionCause::UnusableKey(key)))
+    }
+
+    fn check_origin(&self, principal: &Principal) -> Result<(), RejectionCause> {
+        let (device, _) = self.device(principal);
+        deny_if(device.state.is_denied(), RejectionCause::Device(device.state))?;
+        if let Some(denial) = self.predecessor_denial(principal) {
+            return Err(RejectionCause::Predecessor(denial.state()));
+        }
+        deny_if(self.may_be_unrecorded(principal), RejectionCause::Unrecorded)
+    }
+
+    /// Whether the principal has an issued certificate whose row a recovery may have lost.
+    pub fn may_be_unrecorded(&self, principal: &Principal) -> bool {
+        let TransportCredential::Certificate { authority: Some(_), chain: None, not_before, .. } =
+            &principal.credential
+        else {
+            return false;
+        };
+        let (_, was_deleted) = self.device(principal);
+        (was_deleted || self.gaps().iter().any(|gap| gap.covers(*not_before)))
+            && self.lineage_of(principal).is_none()
+    }
+
+    /// The most severe denial that the principal's certificate inherits from the authority paths of its
+    /// predecessors.
+    pub fn predecessor_denial(&self, principal: &Principal) -> Option<PathDenial> {
+        self.lineage_denial(&principal.tenant, self.lineage_of(principal)?)
+    }
+
+    pub(crate) fn lineage_denial(&self, tenant: &TenantName, id: LineageId) -> Option<PathDenial> {
+        match self.lineages(tenant).zip(self.hierarchy(tenant)) {
+            _ if id == LineageId::EMPTY => None,
+            Some((lineages, hierarchy)) => lineages.denial(tenant, hierarchy, id),
+            None => Some(PathDenial::Undecided),
+        }
     }
 
     fn check_jwt(&self, jwt: &JwtBasis) -> Result<(), RejectionCause> {
@@ -232,8 +281,8 @@ impl View {
         })
     }
 
-    /// Whether the principal's persistent session must be deleted, because a credential, its authority path
-    /// or its tenant is permanently denied.
+    /// Whether the principal's persistent session must be deleted, because a credential, its authority path,
+    /// its lineage or its tenant is permanently denied.
     ///
     /// A suspension keeps the session. The session is also kept if the certificate is revoked as superseded,
     /// even if its authority is revoked afterwards: the device resumes the session with its new certificate.
@@ -241,6 +290,7 @@ impl View {
         let mut denials = principal.fingerprints().filter_map(|fingerprint| self.denied(&fingerprint));
         denials.any(|denial| denial.state.ends_sessions(denial.reason))
             || self.tenant(&principal.tenant).is_none_or(|state| state.ends_sessions(None))
+            || self.predecessor_denial(principal).is_some_and(|denial| denial.ends_sessions())
             || (!self.is_superseded(principal)
                 && self.path_denial(principal).is_some_and(|denial| denial.ends_sessions()))
     }

@@ -630,6 +630,13 @@ pub enum Operation {
     /// Runs the next step of the migration to format 4; see [`query::has_format_4`](crate::query::has_format_4).
     #[n(300)]
     MigrateToFormat4 {},
+    /// Records an issued certificate that a device presented, and whose row a recovery may have lost.
+    #[n(301)]
+    RecordCertificate {
+        /// The certificate. The proposer has verified that its authority signed it.
+        #[n(0)]
+        certificate: Box<NewCertificate>,
+    },
     /// Records that an authority is linked to all its certificates that were registered before it was
     /// trusted.
     #[n(34)]
@@ -858,7 +865,9 @@ impl Operation {
             Self::SetDrain { duration_ms: None, .. } => "node.undrain",
             Self::Rebalance { .. } => "node.rebalance",
             Self::Restore { .. } => "restore",
-            Self::Recall { .. } | Self::RestoreCertificate { .. } => "recall",
+            Self::Recall { .. } | Self::RestoreCertificate { .. } | Self::RecordCertificate { .. } => {
+                "recall"
+            }
             Self::Repair {} | Self::MigrateToFormat4 {} => "repair",
             Self::NoteReplay { .. } => "replay",
             Self::SignIn { step: SignInStep::Offer { .. } } => "console.link",
@@ -890,7 +899,9 @@ impl Operation {
             Self::CreateDevice { tenant, name, .. } | Self::SetLabels { tenant, name, .. } => {
                 format!("device {tenant}/{name}")
             }
-            Self::AddCertificate { certificate } | Self::RestoreCertificate { certificate, .. } => {
+            Self::AddCertificate { certificate }
+            | Self::RecordCertificate { certificate }
+            | Self::RestoreCertificate { certificate, .. } => {
                 certificate_subject(certificate.id, &certificate.tenant, &certificate.device)
             }
             Self::Transition { selector, .. } => selector.to_string(),
@@ -965,6 +976,7 @@ impl Operation {
             | Operation::SetLabels { .. }
             | Operation::AddCertificate { .. }
             | Operation::RestoreCertificate { .. }
+            | Operation::RecordCertificate { .. }
             | Operation::Recall { .. }
             | Operation::Transition { .. }
             | Operation::RevokeUnseenSerial { .. }
@@ -1068,7 +1080,9 @@ impl Operation {
             | Operation::FinishLinking { .. }
             | Operation::RevokeSerial { .. }
             | Operation::RestoreCertificate { .. } => Some(Feature::DurableRevocation),
-            Operation::MigrateToFormat4 {} => Some(Feature::DerivedDenials),
+            Operation::MigrateToFormat4 {} | Operation::RecordCertificate { .. } => {
+                Some(Feature::DerivedDenials)
+            }
             Operation::UseFeature { name } => Feature::ALL.into_iter().find(|feature| feature.name() == name),
             _ => None,
         }

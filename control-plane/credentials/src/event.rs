@@ -7,10 +7,12 @@ use minicbor::{Decode, Encode};
 
 use crate::authority_path::{IssuerHold, RevokedSerial};
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
+use crate::lineage::LineageChange;
 use crate::names::{DeviceName, NodeName, PolicyName, TenantName};
+use crate::packed_set::PackedEntry;
 use crate::policy::{Attachment, Policy, TopicMap};
 use crate::records::{AuthorityView, Drained, Node, NodeKind, SealedTicketKeys};
-use crate::state::{RevocationReason, State};
+use crate::state::{RevocationReason, State, Status};
 
 /// The changes made by one command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -158,6 +160,12 @@ pub enum Change {
     /// A revocation list changed which CA certificates it suspends.
     #[n(100)]
     IssuerHold(#[n(0)] Box<IssuerHold>),
+    /// A device was denied, reactivated or deleted.
+    #[n(300)]
+    Device(#[n(0)] DeviceDenial),
+    /// The origin of issued certificates changed, or its effect on them.
+    #[n(301)]
+    Lineage(#[n(0)] LineageChange),
 }
 
 /// A change of labels.
@@ -182,8 +190,8 @@ pub struct Rebalance {
     pub duration_ms: u64,
 }
 
-/// An entry in the denied set. The state is the credential's effective state: the more severe of its own and
-/// its device's. A replaced password is listed as suspended.
+/// An entry in the denied set. The state is the credential's effective state: the most severe of its own,
+/// its device's and its predecessors'. A replaced password is listed as suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Denial {
     /// The denied credential.
@@ -199,6 +207,46 @@ pub struct Denial {
     /// time of that change. Other passwords do not expire.
     #[n(3)]
     pub not_after: Millis,
+}
+
+/// The state, reason and expiry time of a [`Denial`], without padding.
+pub(crate) type PackedDenial = (State, Option<RevocationReason>, [u8; 8]);
+
+impl From<Denial> for PackedEntry<PackedDenial> {
+    fn from(Denial { fingerprint, state, reason, not_after }: Denial) -> Self {
+        PackedEntry { fingerprint, value: (state, reason, not_after.0.to_ne_bytes()) }
+    }
+}
+
+impl From<PackedEntry<PackedDenial>> for Denial {
+    fn from(PackedEntry { fingerprint, value: (state, reason, end) }: PackedEntry<PackedDenial>) -> Denial {
+        Denial { fingerprint, state, reason, not_after: Millis(u64::from_ne_bytes(end)) }
+    }
+}
+
+/// The state of a device, which applies to all its credentials, whether they have a row or not.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct DeviceDenial {
+    /// The tenant.
+    #[n(0)]
+    pub tenant: TenantName,
+    /// The device.
+    #[n(1)]
+    pub name: DeviceName,
+    /// Suspended or revoked; active if the device is not denied or does not exist.
+    #[n(2)]
+    pub status: Status,
+    /// Whether a device with this name was deleted after a recovery. Certificates for the name are then
+    /// accepted only if they are known to be recorded.
+    #[n(3)]
+    pub was_deleted: bool,
+}
+
+impl DeviceDenial {
+    /// Whether it denies nothing, and so is not stored.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.status.state.is_denied() && !self.was_deleted
+    }
 }
 
 /// A broker node in the mesh.

@@ -59,8 +59,16 @@
 //! | `yt` | fingerprint | tenant and device of an enrolment token |
 //! | `yr` | id | [`Succession`](crate::renewal::Succession) |
 //! | `ys` | id | the ids of the certificate's successors |
-//! | `ya` | tenant, authority | –; another authority has renewed a certificate below this one |
-//! | `yx` | tenant, SHA-256 of the issuer's DER, id | –; certificates with a successor from another issuer, until they are revoked with it |
+//! | `ya` | tenant, authority | –; before format 4: another authority has renewed a certificate below this one |
+//! | `yx` | tenant, SHA-256 of the issuer's DER, id | –; before format 4: certificates with a successor from another issuer, until they are revoked with it |
+//! | `yi` | id | [`Ancestry`](crate::renewal::Ancestry) |
+//! | `yv` | kind, key of the item | the last [`LineageChange`] of each item in the view |
+//! | `yn` | tenant, lineage | the numbers of certificates with that lineage |
+//! | `yz` | tenant, time of issue, id | –; deleted certificates that are kept for their successors |
+//! | `ym` | fingerprint | during the migration to format 4, the audit entry of a certificate without a row |
+//! | `gp` | | the [gaps](crate::lineage::HistoryGap) in the history |
+//! | `gj` | tenant, device (empty: any), SHA-256 of the selection | a transition that awaits lost certificates |
+//! | `dd` | tenant, device | [`DeviceDenial`](crate::DeviceDenial) |
 //! | `po` | tenant, policy | [`Policy`](crate::Policy) |
 //! | `px` | tenant, attachment, policy | attachment and name of the policy |
 //! | `np` | tenant | the number of attachments |
@@ -107,6 +115,7 @@ use sha2::{Digest, Sha256};
 use crate::authority_path::RevokedSerial;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, TokenId};
 use crate::jwt::JwtIssuer;
+use crate::lineage::{LineageChange, LineageId};
 use crate::names::{
     AdministratorName, AuthorityName, CrlSourceName, DeviceName, LabelKey, LabelValue, NodeName, PolicyName,
     TenantName, Username,
@@ -214,16 +223,16 @@ pub(crate) fn authority_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
 }
 
 pub(crate) fn devices(tenant: &TenantName) -> Vec<u8> {
-    RowKeyBuilder::of(b"de").text(tenant).end()
+    RowKeyBuilder::of(&DEVICES).text(tenant).end()
 }
 
 /// The key prefix of devices whose names start with `beginning`.
 pub(crate) fn devices_named(tenant: &TenantName, beginning: &str) -> Vec<u8> {
-    RowKeyBuilder::of(b"de").text(tenant).bytes(beginning.as_bytes()).end()
+    RowKeyBuilder::of(&DEVICES).text(tenant).bytes(beginning.as_bytes()).end()
 }
 
 pub(crate) fn device(tenant: &TenantName, name: &DeviceName) -> Vec<u8> {
-    RowKeyBuilder::of(b"de").text(tenant).text(name).end()
+    RowKeyBuilder::of(&DEVICES).text(tenant).text(name).end()
 }
 
 pub(crate) fn labelled(tenant: &TenantName, key: &LabelKey, value: &LabelValue) -> Vec<u8> {
@@ -784,6 +793,62 @@ pub(crate) fn enrolment_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
     RowKeyBuilder::of(&ENROLMENT_FINGERPRINTS).bytes(&fingerprint.0).end()
 }
 
+pub(crate) const DEVICES: [u8; 2] = *b"de";
+pub(crate) const DENIED_DEVICES: [u8; 2] = *b"dd";
+
+pub(crate) fn denied_device(tenant: &TenantName, name: &DeviceName) -> Vec<u8> {
+    RowKeyBuilder::of(&DENIED_DEVICES).text(tenant).text(name).end()
+}
+
+pub(crate) fn ancestry(id: &CertificateId) -> Vec<u8> {
+    RowKeyBuilder::of(b"yi").bytes(&id.0).end()
+}
+
+pub(crate) const LINEAGE_VIEW: [u8; 2] = *b"yv";
+
+pub(crate) fn lineages(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&LINEAGE_VIEW).bytes(b"d").text(tenant).end()
+}
+
+pub(crate) fn exemptions(tenant: Option<&TenantName>) -> Vec<u8> {
+    tenant.into_iter().fold(RowKeyBuilder::of(&LINEAGE_VIEW).bytes(b"e"), RowKeyBuilder::text).end()
+}
+
+/// The key of the item that a change concerns.
+pub(crate) fn lineage_item(change: &LineageChange) -> Vec<u8> {
+    let key = match change {
+        LineageChange::Certificate(of, _) => RowKeyBuilder::of(&LINEAGE_VIEW).bytes(b"c").bytes(&of.0),
+        LineageChange::Definition(tenant, id, _) => RowKeyBuilder(lineages(tenant)).number(id.0),
+        LineageChange::Exemption(tenant, subject, _) => {
+            RowKeyBuilder(exemptions(Some(tenant))).bytes(&Sha256::digest(subject))
+        }
+        LineageChange::Gaps(_) => RowKeyBuilder::of(&LINEAGE_VIEW).bytes(b"g"),
+    };
+    key.end()
+}
+
+pub(crate) fn lineage_counts(tenant: &TenantName, id: LineageId) -> Vec<u8> {
+    RowKeyBuilder::of(b"yn").text(tenant).number(id.0).end()
+}
+
+pub(crate) fn deleted_predecessors(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(b"yz").text(tenant).end()
+}
+
+pub(crate) const AUDITED_CERTIFICATES: [u8; 2] = *b"ym";
+
+pub(crate) fn audited_certificate(fingerprint: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(&AUDITED_CERTIFICATES).bytes(&fingerprint.0).end()
+}
+
+pub(crate) fn history_gaps() -> Vec<u8> {
+    table(*b"gp")
+}
+
+pub(crate) fn pending_transitions(tenant: &TenantName, device: Option<&DeviceName>) -> Vec<u8> {
+    RowKeyBuilder::of(b"gj").text(tenant).text(device.map_or("", DeviceName::as_str)).end()
+}
+
 pub(crate) fn succession(id: &CertificateId) -> Vec<u8> {
     RowKeyBuilder::of(b"yr").bytes(&id.0).end()
 }
@@ -792,13 +857,14 @@ pub(crate) fn successors(id: &CertificateId) -> Vec<u8> {
     RowKeyBuilder::of(b"ys").bytes(&id.0).end()
 }
 
-pub(crate) fn exchanged_in(tenant: Option<&TenantName>) -> Vec<u8> {
-    tenant.into_iter().fold(RowKeyBuilder::of(b"yx"), RowKeyBuilder::text).end()
+pub(crate) const EXCHANGED: [u8; 2] = *b"yx";
+
+pub(crate) fn exchanged_in(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&EXCHANGED).text(tenant).end()
 }
 
-/// Certificates of an issuer (DER) that have a successor from another issuer; the id follows.
 pub(crate) fn exchanged(tenant: &TenantName, issuer: &[u8]) -> Vec<u8> {
-    RowKeyBuilder(exchanged_in(Some(tenant))).bytes(&Sha256::digest(issuer)).end()
+    RowKeyBuilder(exchanged_in(tenant)).bytes(&Sha256::digest(issuer)).end()
 }
 
 pub(crate) fn renewed_elsewhere(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {

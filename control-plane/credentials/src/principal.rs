@@ -48,6 +48,11 @@ impl Principal {
         self.presented_fingerprints().chain(self.twin()).chain(of_jwt)
     }
 
+    /// The keys by which a change finds the principal: its fingerprints, and one for its device.
+    pub fn index_keys(&self) -> impl Iterator<Item = Fingerprint> + use<> {
+        self.fingerprints().chain(self.device.as_ref().map(|device| device_key(&self.tenant, device)))
+    }
+
     /// The fingerprints that the message log stores with a session, to purge it and to authorize its will.
     pub fn session_fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
         self.fingerprints().chain(self.jwt().and(self.not_after()).map(jwt::expiry_marker))
@@ -70,6 +75,11 @@ impl Principal {
         let of_secret = self.secret.as_ref().and_then(|secret| secret.not_after);
         of_certificate.into_iter().chain(of_secret).min()
     }
+}
+
+/// The key of a device among [`Principal::index_keys`].
+pub(crate) fn device_key(tenant: &TenantName, device: &DeviceName) -> Fingerprint {
+    Fingerprint::of(["device", tenant.as_str(), device.as_str()].join("\0").as_bytes())
 }
 
 /// A password, token or JWT, sent separately from the transport handshake.

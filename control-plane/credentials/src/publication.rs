@@ -1,7 +1,9 @@
 //! The revocation status that issuing authorities publish through CRLs and OCSP.
 //!
-//! The status is derived from the denied set and the authority path, so it agrees with admission. Only the
-//! times of denials and the header of each authority's latest CRL are stored.
+//! The status is derived from the denied set, the authority path and the lineage, so it agrees with admission.
+//! Only the times of denials and the header of each authority's latest CRL are stored.
+
+use std::collections::BTreeMap;
 
 use crate::authority_path::PathDenial;
 pub use crate::crl_edition::{CRL_VALIDITY_MS, CrlEdition, NewCrlEdition, Revocation};
@@ -9,6 +11,7 @@ use crate::event::Denial;
 use crate::ids::{Millis, Revision, Serial};
 use crate::keys;
 use crate::limits::{DENIED_AFTER_EXPIRY_MS, PAGE_SIZE_MAX};
+use crate::lineage::LineageId;
 use crate::names::{AuthorityName, TenantName};
 use crate::query::{self, row};
 use crate::records::{Authority, Certificate};
@@ -58,9 +61,8 @@ impl DatedDenial {
         Ok(state.is_denied().then_some(DatedDenial { state, reason, since }))
     }
 
-    fn of_path(reader: &dyn Reader, authority: &Authority) -> Result<Option<DatedDenial>, ReadError> {
-        let Some(denial) = query::authority_denial(reader, authority)? else { return Ok(None) };
-        let (reason, since) = match &denial {
+    fn of_path(reader: &dyn Reader, denial: &PathDenial) -> Result<DatedDenial, ReadError> {
+        let (reason, since) = match denial {
             PathDenial::Authority { tenant, name, .. } => {
                 let key = keys::authority(tenant, name);
                 let denied: Option<Authority> = row(reader, &key)?;
@@ -75,7 +77,7 @@ impl DatedDenial {
             Some(RevocationReason::KeyCompromise) => Some(RevocationReason::CaCompromise),
             other => other,
         };
-        Ok(Some(DatedDenial { state: denial.state(), reason, since }))
+        Ok(DatedDenial { state: denial.state(), reason, since })
     }
 
     fn published_reason(self) -> RevocationReason {
@@ -93,7 +95,7 @@ fn denied_since(reader: &dyn Reader, row_key: &[u8]) -> Result<Option<Millis>, R
 }
 
 /// The first permanent denial, or else the first suspension.
-fn decisive(denials: [Option<DatedDenial>; 2]) -> Option<DatedDenial> {
+fn decisive<const N: usize>(denials: [Option<DatedDenial>; N]) -> Option<DatedDenial> {
     denials.into_iter().flatten().min_by_key(|denial| denial.state == State::Suspended)
 }
 
@@ -105,6 +107,8 @@ pub struct StatusReader<'a> {
     subject: Vec<u8>,
     /// The denial that applies to all its certificates.
     inherited: Option<DatedDenial>,
+    /// The denials that some of them inherit from the authorities of their predecessors.
+    lineages: BTreeMap<LineageId, PathDenial>,
     /// Certificates that expired before this time are not published, because their denials may be pruned.
     expired_before: Millis,
 }
@@ -116,11 +120,14 @@ impl<'a> StatusReader<'a> {
         let subject =
             parsed.map_err(|error| ReadError(format!("authority {}: {error}", authority.name)))?.subject;
         let inherited = decisive([
-            DatedDenial::of_path(reader, authority)?,
+            query::authority_denial(reader, authority)?
+                .map(|of| DatedDenial::of_path(reader, &of))
+                .transpose()?,
             DatedDenial::of_tenant(reader, &authority.tenant)?,
         ]);
         let expired_before = now.minus(DENIED_AFTER_EXPIRY_MS).max(query::horizon(reader)?);
-        Ok(StatusReader { reader, authority, subject, inherited, expired_before })
+        let lineages = query::lineages::denied(reader, &authority.tenant, &authority.name)?;
+        Ok(StatusReader { reader, authority, subject, inherited, lineages, expired_before })
     }
 
     /// The status of a serial number.
@@ -141,7 +148,9 @@ impl<'a> StatusReader<'a> {
     pub fn entries(&self, limit: usize) -> Result<Option<Vec<(Serial, Revocation)>>, ReadError> {
         // The candidates are the cluster's denied set or the issuer's certificates, whichever is smaller.
         let issued = query::authority_count(self.reader, &self.authority.tenant, &self.authority.name)?;
-        let scans_denials = self.inherited.is_none() && query::counts(self.reader)?.denied < issued;
+        let scans_denials = self.inherited.is_none()
+            && self.lineages.is_empty()
+            && query::counts(self.reader)?.denied < issued;
         let (mut from, to) = revoq_rows::prefix(if scans_denials {
             keys::table(keys::DENIED)
         } else {
@@ -185,7 +194,10 @@ impl<'a> StatusReader<'a> {
             }),
             None => None,
         };
-        Ok(decisive([own, self.inherited]).map_or(PublishedStatus::Good, |denial| {
+        let lineage = query::lineages::of_certificate(self.reader, fingerprint)?;
+        let of_lineage = lineage.and_then(|id| self.lineages.get(&id));
+        let of_lineage = of_lineage.map(|denial| DatedDenial::of_path(self.reader, denial)).transpose()?;
+        Ok(decisive([own, self.inherited, of_lineage]).map_or(PublishedStatus::Good, |denial| {
             let time = denial.since.map_or(*issued, |since| since.max(*issued));
             PublishedStatus::Revoked(Revocation { time, reason: denial.published_reason() })
         }))

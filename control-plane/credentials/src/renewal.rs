@@ -5,8 +5,10 @@
 //! superseded. Every other denial of a certificate also denies its successors, so that renewing a stolen
 //! certificate does not escape its revocation.
 
-pub use crate::command::renewal::{EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession};
+pub use crate::command::renewal::{
+    Ancestry, EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession,
+};
 pub use crate::query::renewals::{
-    RenewalApplicant, applicant, has_successors_elsewhere, list_tokens, outlived_issuers, policy, succession,
-    successors, supersessions, token,
+    RenewalApplicant, applicant, denied_predecessor, has_exchanged_certificates, has_successors_elsewhere,
+    list_tokens, policy, succession, successors, supersessions, token,
 };

@@ -5,23 +5,25 @@
 //! maps, so a broker node can publish a clone after each event and read it without a lock. The view has no
 //! clock: `now` is an argument.
 //!
-//! The view holds denials, not all credentials. A certificate issued here is valid unless it is in the denied
-//! set. The broker node looks up registered leaves and passwords before it consults the view.
+//! The view holds denials, not all credentials. A certificate issued here is valid unless it, its device or
+//! its [lineage](crate::lineage) is denied. The broker node looks up registered leaves and passwords before it
+//! consults the view.
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 
 use crate::authority_path::AuthorityHierarchy;
-use crate::denied_set::{DeniedSet, DeniedSetBuilder};
-use crate::event::{Change, Denial, Event, Peer};
+use crate::event::{Change, Denial, DeviceDenial, Event, PackedDenial, Peer};
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
-use crate::names::{NodeName, TenantName};
+use crate::lineage::{HistoryGap, LineageChange, LineageId, TenantLineages};
+use crate::names::{DeviceName, NodeName, TenantName};
+use crate::packed_set::{PackedEntry, PackedSet, PackedSetBuilder};
 use crate::policy::TenantPolicies;
-use crate::principal::Principal;
+use crate::principal::{Principal, device_key};
 use crate::records::{AuthorityView, Drained, SealedTicketKeys};
 use crate::settings::Settings;
-use crate::state::State;
+use crate::state::{State, Status};
 
 /// The principals whose verdict may have changed. Their sessions must be reevaluated and their cached lookups
 /// invalidated.
@@ -29,7 +31,7 @@ use crate::state::State;
 pub enum AffectedPrincipals {
     /// All principals.
     All,
-    /// The principals with this credential, or the lookups of a username whose password was set.
+    /// The principals with this credential or device, or the lookups of a username whose password was set.
     Credential(Fingerprint),
     /// The principals of a tenant.
     Tenant(TenantName),
@@ -47,7 +49,7 @@ impl AffectedPrincipals {
         match self {
             AffectedPrincipals::All | AffectedPrincipals::Settings => true,
             AffectedPrincipals::Credential(fingerprint) => {
-                principal.fingerprints().any(|own| own == *fingerprint)
+                principal.index_keys().any(|own| own == *fingerprint)
             }
             AffectedPrincipals::Tenant(tenant) => principal.tenant == *tenant,
             AffectedPrincipals::Certificates(tenant) => {
@@ -65,7 +67,14 @@ pub struct View {
     tenants: OrdMap<TenantName, State>,
     /// Has entries only for tenants whose hierarchy is not empty.
     hierarchies: OrdMap<TenantName, Arc<AuthorityHierarchy>>,
-    denied: DeniedSet,
+    denied: PackedSet<PackedDenial>,
+    /// The status and [`DeviceDenial::was_deleted`]. Has no empty maps.
+    devices: OrdMap<TenantName, OrdMap<DeviceName, (Status, bool)>>,
+    /// Has no empty entries.
+    lineages: OrdMap<TenantName, TenantLineages>,
+    /// The lineage id of each certificate that has one.
+    descendants: PackedSet<[u8; 8]>,
+    gaps: Arc<[HistoryGap]>,
     /// Credentials that expired before this time may be missing from `denied`.
     horizon: Millis,
     settings: Settings,
@@ -128,12 +137,9 @@ impl View {
                 Some(AffectedPrincipals::Credential(*fingerprint))
             }
             Change::Registered(fingerprint) => Some(AffectedPrincipals::Credential(*fingerprint)),
-            Change::Tenant { name, state: State::Deleted, .. } => {
-                self.tenants.remove(name);
-                self.policies.remove(name);
-                self.hierarchies.remove(name);
-                Some(AffectedPrincipals::Tenant(name.clone()))
-            }
+            Change::Device(device) => self.change_device(device),
+            Change::Lineage(change) => self.change_lineage(change),
+            Change::Tenant { name, state: State::Deleted, .. } => Some(self.remove_tenant(name)),
             Change::Tenant { name, state, .. } => {
                 self.tenants.insert(name.clone(), *state);
                 Some(AffectedPrincipals::Tenant(name.clone()))
@@ -187,6 +193,62 @@ impl View {
         }
     }
 
+    fn remove_tenant(&mut self, name: &TenantName) -> AffectedPrincipals {
+        self.tenants.remove(name);
+        self.policies.remove(name);
+        self.hierarchies.remove(name);
+        self.devices.remove(name);
+        self.lineages.remove(name);
+        AffectedPrincipals::Tenant(name.clone())
+    }
+
+    fn change_device(&mut self, device: &DeviceDenial) -> Option<AffectedPrincipals> {
+        let DeviceDenial { tenant, name, status, was_deleted } = device;
+        self.tenants.get(tenant)?;
+        let mut devices = self.devices.remove(tenant).unwrap_or_default();
+        match device.is_empty() {
+            true => devices.remove(name),
+            false => devices.insert(name.clone(), (*status, *was_deleted)),
+        };
+        if !devices.is_empty() {
+            self.devices.insert(tenant.clone(), devices);
+        }
+        Some(AffectedPrincipals::Credential(device_key(tenant, name)))
+    }
+
+    fn change_lineage(&mut self, change: &LineageChange) -> Option<AffectedPrincipals> {
+        match change {
+            LineageChange::Certificate(fingerprint, Some(id)) => {
+                self.descendants.insert(descendant(*fingerprint, *id));
+                Some(AffectedPrincipals::Credential(*fingerprint))
+            }
+            LineageChange::Certificate(fingerprint, None) => {
+                self.descendants.remove(fingerprint);
+                None
+            }
+            LineageChange::Definition(tenant, id, lineage) => {
+                self.change_lineages(tenant, |lineages| lineages.define(*id, lineage.as_deref()));
+                None
+            }
+            LineageChange::Exemption(tenant, subject, exemption) => {
+                self.change_lineages(tenant, |lineages| lineages.exempt(subject, *exemption));
+                Some(AffectedPrincipals::Certificates(tenant.clone()))
+            }
+            LineageChange::Gaps(gaps) => {
+                self.gaps = gaps.as_slice().into();
+                Some(AffectedPrincipals::All)
+            }
+        }
+    }
+
+    fn change_lineages(&mut self, tenant: &TenantName, change: impl FnOnce(&mut TenantLineages)) {
+        let mut lineages = self.lineages.remove(tenant).unwrap_or_default();
+        change(&mut lineages);
+        if !lineages.is_empty() && self.tenants.contains_key(tenant) {
+            self.lineages.insert(tenant.clone(), lineages);
+        }
+    }
+
     /// Affects no verdict, because policies are evaluated on each operation.
     fn change_policies(
         &mut self,
@@ -218,6 +280,39 @@ impl View {
 
     pub(crate) fn hierarchy(&self, tenant: &TenantName) -> Option<&AuthorityHierarchy> {
         self.hierarchies.get(tenant).map(Arc::as_ref)
+    }
+
+    pub(crate) fn lineages(&self, tenant: &TenantName) -> Option<&TenantLineages> {
+        self.lineages.get(tenant)
+    }
+
+    /// The lineage of the principal's certificate, if it has one or is marked as recorded.
+    pub fn lineage_of(&self, principal: &Principal) -> Option<LineageId> {
+        let mut fingerprints = principal.certificate().into_iter().chain(principal.twin());
+        let entry: PackedEntry<[u8; 8]> = fingerprints.find_map(|one| self.descendants.get(&one))?;
+        Some(LineageId(u64::from_ne_bytes(entry.value)))
+    }
+
+    /// The status of the principal's device, and [`DeviceDenial::was_deleted`].
+    pub(crate) fn device(&self, principal: &Principal) -> (Status, bool) {
+        let find = || self.devices.get(&principal.tenant)?.get(principal.device.as_ref()?).copied();
+        find().unwrap_or((Status::ACTIVE, false))
+    }
+
+    /// The devices that are suspended or revoked, or were deleted after a recovery.
+    pub fn denied_devices(&self) -> impl Iterator<Item = DeviceDenial> {
+        self.devices.iter().flat_map(|(tenant, devices)| {
+            devices.iter().map(|(name, &(status, was_deleted))| DeviceDenial {
+                tenant: tenant.clone(),
+                name: name.clone(),
+                status,
+                was_deleted,
+            })
+        })
+    }
+
+    pub(crate) fn gaps(&self) -> &[HistoryGap] {
+        &self.gaps
     }
 
     pub(crate) fn horizon(&self) -> Millis {
@@ -280,13 +375,18 @@ impl View {
 #[derive(Debug)]
 pub struct ViewBuilder {
     view: View,
-    denied: DeniedSetBuilder,
+    denied: PackedSetBuilder<PackedDenial>,
+    descendants: PackedSetBuilder<[u8; 8]>,
 }
 
 impl ViewBuilder {
     /// Starts an empty view, which will share the memory of unchanged denials with `previous`.
     pub fn new(previous: &View) -> ViewBuilder {
-        ViewBuilder { view: View::new(), denied: DeniedSetBuilder::new(previous.denied.clone()) }
+        ViewBuilder {
+            view: View::new(),
+            denied: PackedSetBuilder::new(previous.denied.clone()),
+            descendants: PackedSetBuilder::new(previous.descendants.clone()),
+        }
     }
 
     /// Applies the next change of the snapshot.
@@ -294,14 +394,22 @@ impl ViewBuilder {
         match change {
             Change::Denied(denial) => self.denied.insert(*denial),
             Change::Allowed(fingerprint) => self.denied.remove(fingerprint),
+            Change::Lineage(LineageChange::Certificate(fingerprint, id)) => match id {
+                Some(id) => self.descendants.insert(descendant(*fingerprint, *id)),
+                None => self.descendants.remove(fingerprint),
+            },
             other => _ = self.view.change(other),
         }
     }
 
     /// Returns the view, at the revision of the snapshot.
     pub fn finish(self, revision: Revision) -> View {
-        View { revision, denied: self.denied.finish(), ..self.view }
+        View { revision, denied: self.denied.finish(), descendants: self.descendants.finish(), ..self.view }
     }
+}
+
+fn descendant(fingerprint: Fingerprint, id: LineageId) -> PackedEntry<[u8; 8]> {
+    PackedEntry { fingerprint, value: id.0.to_ne_bytes() }
 }
 
 /// Discards the previous value of a change that affects no principal.

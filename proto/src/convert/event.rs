@@ -41,6 +41,8 @@ pub fn change_for_broker(
         Change::Allowed(fingerprint) => {
             Wire::Allowed(v1::change::Allowed { fingerprint: to_bytes(&fingerprint.0) })
         }
+        Change::Device(device) => Wire::Device(device.into()),
+        Change::Lineage(change) => Wire::Lineage(change.into()),
         Change::Tenant { name, state, created } => Wire::Tenant(v1::Tenant {
             name: name.to_string(),
             state: v1::State::from(*state).into(),
@@ -126,6 +128,8 @@ impl TryFrom<v1::Change> for Change {
         Ok(match wire.change.ok_or(ConvertError::missing("change"))? {
             Wire::Denied(denied) => Change::Denied(denied.try_into()?),
             Wire::Allowed(of) => Change::Allowed(fingerprint("allowed.fingerprint", &of.fingerprint)?),
+            Wire::Device(device) => Change::Device(device.try_into()?),
+            Wire::Lineage(change) => Change::Lineage(change.try_into()?),
             Wire::Tenant(tenant) => Change::Tenant {
                 name: parse("tenant.name", &tenant.name)?,
                 state: state("tenant.state", tenant.state)?,

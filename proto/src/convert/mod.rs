@@ -14,6 +14,7 @@ mod event;
 mod expiry;
 mod first_use;
 mod issuer_hold;
+mod lineage;
 pub mod policies;
 mod records;
 #[cfg(test)]

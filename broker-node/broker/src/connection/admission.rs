@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use revoq_credentials::{
-    AdmissionVerdict, DeviceName, Principal, RejectionCause, SecretKind, State, TenantName,
-    TransportCredential,
+    AdmissionVerdict, DeviceName, Fingerprint, Principal, RejectionCause, SecretKind, State, TenantName,
+    TransportCredential, UnregisteredCertificate, View,
 };
 use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, map_will};
@@ -60,7 +60,9 @@ impl ConnectRejection {
     }
 
     pub(super) fn denied(cause: RejectionCause) -> ConnectRejection {
-        ConnectRejection::new(ReasonCode::NotAuthorized, cause.to_string())
+        let is_temporary = cause == RejectionCause::Unrecorded;
+        let reason = if is_temporary { ReasonCode::ServerUnavailable } else { ReasonCode::NotAuthorized };
+        ConnectRejection::new(reason, cause.to_string())
     }
 }
 
@@ -243,11 +245,7 @@ async fn claim(
     let mut claimed =
         server.sessions.claim(registered.entry(), claim_request.clone(), rights.clone(), is_abandoned).await;
     if matches!(claimed, Err(ClaimError::CredentialsChanged)) {
-        let is_later = || server.access.view.load().revision().0 > revision;
-        let end = Instant::now() + REVISION_WAIT_TIMEOUT;
-        while !is_later() && Instant::now() < end {
-            tokio::time::sleep(REVISION_POLL_INTERVAL).await;
-        }
+        await_view(&server.access, |view| view.revision().0 > revision).await;
         claim_request.revision = check_against_view(server, registered)?;
         claimed = server.sessions.claim(registered.entry(), claim_request, rights, is_abandoned).await;
     }
@@ -294,6 +292,35 @@ fn check_against_view(server: &MqttServer, registered: &RegistrationGuard) -> Re
     }
 }
 
+/// Waits briefly for a change that is known to be committed.
+async fn await_view(access: &AccessControl, has_arrived: impl Fn(&View) -> bool) {
+    let end = Instant::now() + REVISION_WAIT_TIMEOUT;
+    while !has_arrived(&access.view.load()) && Instant::now() < end {
+        tokio::time::sleep(REVISION_POLL_INTERVAL).await;
+    }
+}
+
+/// Has the control plane record an issued certificate, unless it is denied anyway. The view then decides.
+async fn record(
+    access: &AccessControl,
+    principal: &Principal,
+    certificate: &UnregisteredCertificate,
+) -> Result<(), ConnectRejection> {
+    let now = clock::now();
+    let is_decided = |view: &View| {
+        view.verdict(principal, now.millis()) != AdmissionVerdict::Deny(RejectionCause::Unrecorded)
+    };
+    if !is_decided(&access.view.load()) {
+        let fingerprint = Fingerprint::of(&certificate.leaf);
+        let recorded = access.lookups.register_on_first_use(fingerprint, Ok(certificate), now.boot).await;
+        if let CertificateLookupResult::Rejected { why, device } = recorded.map_err(login::lookup_failure)? {
+            return Err(ConnectRejection { device, ..ConnectRejection::with_remedy(why) });
+        }
+        await_view(access, is_decided).await;
+    }
+    Ok(())
+}
+
 /// Identifies a client from its transport handshake.
 pub(super) async fn principal(
     access: &AccessControl,
@@ -312,6 +339,9 @@ pub(super) async fn principal(
             return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "certificate not valid"));
         }
         HandshakeIdentity::Issued(principal) => return Ok(principal.clone()),
+        HandshakeIdentity::Unrecorded(principal, certificate) => {
+            return Box::pin(record(access, principal, certificate)).await.map(|()| principal.clone());
+        }
         HandshakeIdentity::UnknownLeaf { fingerprint, not_after, candidate } => {
             (*fingerprint, *not_after, candidate)
         }

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::{DeviceName, TenantName};
+use arc_swap::ArcSwap;
+use revoq_credentials::{DeviceName, TenantName, UnregisteredCertificate, View};
 use rustls::pki_types::CertificateDer;
 use rustls::{HandshakeKind, ProtocolVersion, ServerConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -41,6 +42,7 @@ pub(crate) struct ClientHandshakeContext {
     pub(crate) packet_size_max: u32,
     /// Identifies clients by certificate.
     pub(crate) trust: Arc<ClientTrustStore>,
+    pub(crate) view: Arc<ArcSwap<View>>,
     /// Records failed handshakes.
     pub(crate) refusals: Arc<RefusalLog>,
     pub(crate) metrics: Arc<Metrics>,
@@ -108,6 +110,10 @@ impl ClientHandshakeContext {
             return HandshakeIdentity::Anonymous;
         };
         match self.trust.identify(leaf, clock::now().millis()) {
+            Ok(CertificateIdentity::Issued(principal)) if self.view.load().may_be_unrecorded(&principal) => {
+                let certificate = UnregisteredCertificate { leaf: leaf.to_vec(), intermediates: Vec::new() };
+                HandshakeIdentity::Unrecorded(principal, Box::new(certificate))
+            }
             Ok(CertificateIdentity::Issued(principal)) => HandshakeIdentity::Issued(principal),
             Ok(CertificateIdentity::Unknown { fingerprint, not_after }) => HandshakeIdentity::UnknownLeaf {
                 fingerprint,

@@ -15,7 +15,7 @@ pub(crate) mod websocket;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use revoq_credentials::{Fingerprint, Millis, Principal};
+use revoq_credentials::{Fingerprint, Millis, Principal, UnregisteredCertificate};
 use rustls::CertificateError;
 use tokio::net::TcpStream;
 
@@ -99,6 +99,8 @@ pub(crate) enum HandshakeIdentity {
     Anonymous,
     /// The client holds the key of a certificate issued by one of our authorities.
     Issued(Principal),
+    /// Likewise, but a recovery may have lost the row of this certificate.
+    Unrecorded(Principal, Box<UnregisteredCertificate>),
     /// The client holds the key of some other certificate, which may be registered.
     UnknownLeaf {
         fingerprint: Fingerprint,

@@ -192,6 +192,10 @@ fn matches(view: &View, filter: &Filter, principal: &Principal, client_id: &Clie
         Filter::Authority(authority) => {
             principal.tenant.as_ref() == authority.tenant && view.is_below(principal, &authority.name)
         }
+        Filter::Lineages(wanted) => {
+            principal.tenant.as_ref() == wanted.tenant
+                && view.lineage_of(principal).is_some_and(|id| wanted.lineages.binary_search(&id.0).is_ok())
+        }
         Filter::Serial(serial) => {
             RevokedSerial::try_from(serial).is_ok_and(|serial| view.is_below_serial(principal, &serial))
         }

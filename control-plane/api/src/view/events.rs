@@ -35,7 +35,7 @@ pub struct EventChange {
     /// `peer_gone`, `policy`, `policy_gone`, `policy_attached`, `policy_detached`, `topic_map`,
     /// `topic_map_gone`, `drained`, `undrained`, `rebalance`, `serial_revoked`, `issuer_hold`,
     /// `horizon`, `ticket_keys`,
-    /// `labels`.
+    /// `labels`, `device`, `lineage`.
     #[schema(value_type = String)]
     pub kind: ChangeKind,
     /// A fingerprint or a name.
@@ -69,6 +69,21 @@ fn held(hold: &v1::IssuerHold) -> String {
     }
 }
 
+fn lineage(wire: v1::LineageChange) -> (ChangeKind, String, String) {
+    use v1::lineage_change::Change;
+    let (subject, value) = match wire.change {
+        Some(Change::Definition(of)) => (format!("{}/{:x}", of.tenant, of.lineage), of.issuer),
+        Some(Change::Certificate(of)) => {
+            (hex(&of.fingerprint), of.lineage.map(|id| format!("{id:x}")).unwrap_or_default())
+        }
+        Some(Change::Exemption(of)) if of.state == 0 => (of.subject, "applies to successors".to_owned()),
+        Some(Change::Exemption(of)) => (of.subject, format!("successors {}", state(of.state))),
+        Some(Change::Gaps(of)) => ("recoveries".to_owned(), of.gaps.len().to_string()),
+        None => Default::default(),
+    };
+    (ChangeKind::Lineage, subject, value)
+}
+
 impl From<WireChange> for EventChange {
     fn from(wire: WireChange) -> EventChange {
         let state = |number| state(number).to_string();
@@ -77,6 +92,10 @@ impl From<WireChange> for EventChange {
         let (kind, subject, value) = match wire {
             WireChange::Denied(denied) => (ChangeKind::Denied, hex(&denied.fingerprint), state(denied.state)),
             WireChange::Allowed(allowed) => (ChangeKind::Allowed, hex(&allowed.fingerprint), nothing()),
+            WireChange::Device(of) => {
+                (ChangeKind::Device, format!("{}/{}", of.tenant, of.name), state(of.state))
+            }
+            WireChange::Lineage(of) => lineage(of),
             WireChange::Tenant(tenant) => (ChangeKind::Tenant, tenant.name, state(tenant.state)),
             WireChange::Authority(of) => {
                 (ChangeKind::Authority, format!("{}/{}", of.tenant, of.name), state(of.state))

@@ -4,22 +4,24 @@ use crate::command::NewCertificate;
 use crate::event::Change;
 use crate::features::Feature;
 use crate::first_use::Taken;
-use crate::ids::{Fingerprint, Millis};
+use crate::ids::{CertificateId, Fingerprint, Millis};
 use crate::keys;
 use crate::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATES_PER_DEVICE_MAX, DISTINGUISHED_NAME_BYTES_MAX};
 use crate::names::{AuthorityName, Labels};
 use crate::outcome::{Error, Refusal};
+use crate::query::renewals::deleted_predecessor_key;
 use crate::query::{self, expect_found};
 use crate::records::{Certificate, Device, Registration};
+use crate::renewal::Ancestry;
 use crate::selector::Issuer;
-use crate::state::{State, Status};
+use crate::state::{RevocationReason, State, Status};
 use crate::transaction::CommandTransaction;
 use crate::x509::normal_form;
 use revoq_rows::ReadError;
 
 use super::{
-    OperationResult, check_length, check_limit, compromised, crls, denials, expiry, first_use, incomplete,
-    links, successors, tenants,
+    OperationResult, ancestry, check_length, check_limit, compromised, crls, denials, expiry, first_use,
+    format_3_successors, incomplete, lineages, links, lost_certificates, tenants,
 };
 
 pub(super) fn add(
@@ -62,6 +64,30 @@ pub(super) fn restore(
     insert_and_match(transaction, new, &certificate)
 }
 
+/// Brings back the rows of a certificate that an earlier release deleted although it had successors.
+pub(super) fn restore_deleted(
+    transaction: &mut CommandTransaction<'_>,
+    old: &NewCertificate,
+    issued: Millis,
+) -> Result<Certificate, ReadError> {
+    let stored: Option<Certificate> = query::row(transaction, &keys::certificate(&old.id))?;
+    // Any other reason has already revoked the successors.
+    let status = Status::from_parts(State::Deleted, None, Some(RevocationReason::Superseded));
+    let status = status.expect("a deleted certificate can have a reason");
+    let certificate = stored.unwrap_or_else(|| Certificate { issued, ..row(transaction, old, status) });
+    transaction.put(keys::certificate(&old.id), &certificate);
+    transaction.put_bytes(keys::certificate_der(&old.id), old.der.clone());
+    for key in serial_keys(&certificate).into_iter().chain([deleted_predecessor_key(&certificate)]) {
+        transaction.put_index_entry(key);
+    }
+    if let Some(registration) = &old.registration {
+        transaction.put(keys::registration(&old.id), registration);
+        links::index_intermediates(transaction, &certificate)?;
+    }
+    crls::match_certificate(transaction, &old.id, old)?;
+    query::row_by_id(transaction, &old.id)
+}
+
 /// Replaces an incomplete certificate with the complete one, keeping its id, state and times.
 fn complete(
     transaction: &mut CommandTransaction<'_>,
@@ -69,7 +95,8 @@ fn complete(
     known: &Certificate,
 ) -> Result<OperationResult, Error> {
     unlink(transaction, known)?;
-    remove_rows(transaction, known);
+    forget(transaction, known)?;
+    remove_rows(transaction, known)?;
     let Certificate { id, issued, first_used, last_used, .. } = *known;
     let certificate =
         Certificate { id, issued, first_used, last_used, ..row(transaction, new, known.status) };
@@ -104,6 +131,14 @@ fn insert(
         links::add(transaction, certificate, &registration)?;
     }
     incomplete::index_if_incomplete(transaction, certificate)?;
+    if query::derives_denials(transaction)? {
+        if query::denied(transaction, &certificate.fingerprint)?.is_some() {
+            ancestry::relink(transaction, certificate)?;
+        }
+        lineages::pass_on(transaction, certificate)?;
+        lost_certificates::link_uncertain_successors(transaction, certificate)?;
+        lost_certificates::mark_if_needed(transaction, certificate)?;
+    }
     announce(transaction, certificate, &device)
 }
 
@@ -334,33 +369,88 @@ pub(super) fn set_status(
     status: Status,
     device: Status,
 ) -> Result<(), ReadError> {
-    certificate.status = status;
+    let before = std::mem::replace(&mut certificate.status, status).state;
     certificate.revision = transaction.revision;
     transaction.put(keys::certificate(&certificate.id), &certificate);
-    if status.state == State::Deleted {
-        unlink(transaction, &certificate)?;
+    if before == State::Suspended {
+        ancestry::keep_hold(transaction, &certificate.id, status.reason)?;
+    }
+    if status.state != State::Deleted || before == State::Deleted {
+        return deny(transaction, &certificate, device).map(drop);
+    }
+    unlink(transaction, &certificate)?;
+    if !query::derives_denials(transaction)? {
+        forget(transaction, &certificate)?;
+        return deny(transaction, &certificate, device).map(drop);
     }
     deny(transaction, &certificate, device)?;
-    Ok(())
+    lost_certificates::pending::note_deletion(transaction, &certificate)?;
+    if is_registered(transaction, &certificate)? {
+        // It can be registered again, even while its row is kept for its successors.
+        transaction.delete(keys::certificate_fingerprint(&certificate.fingerprint));
+    }
+    transaction.put_index_entry(deleted_predecessor_key(&certificate));
+    ancestry::release(transaction, &certificate)
 }
 
-/// Updates the denied set, and the compromised keys, from a certificate and the status of its device.
+/// Updates the denials of a certificate and its successors, and returns whether its own changed.
 pub(super) fn deny(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
     device: Status,
 ) -> Result<bool, ReadError> {
-    let Certificate { fingerprint, status, not_after, .. } = *certificate;
-    if [status, device].into_iter().any(|status| compromised::is_compromised(status, false)) {
-        let der = query::certificate_der(transaction, &certificate.id)?;
+    if query::derives_denials(transaction)? {
+        ancestry::refresh_successors(transaction, &certificate.id)?;
+    } else {
+        format_3_successors::follow(
+            transaction,
+            certificate,
+            query::crls::hold(transaction, &certificate.id)?,
+        )?;
+    }
+    update_denial(transaction, certificate, device)
+}
+
+/// Updates the denied set, and the compromised keys, from a certificate and everything that it inherits.
+pub(super) fn update_denial(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+    device: Status,
+) -> Result<bool, ReadError> {
+    let Certificate { id, fingerprint, status, not_after, .. } = *certificate;
+    let Ancestry { inherited, lineage, .. } = query::renewals::ancestry(transaction, &id)?;
+    if [status, device].into_iter().chain(inherited).any(|status| compromised::is_compromised(status, false))
+    {
+        let der = query::certificate_der(transaction, &id)?;
         compromised::record_key(transaction, &certificate.tenant, &der)?;
     }
+    if status.state == State::Deleted && is_registered_again(transaction, certificate)? {
+        return Ok(false);
+    }
+    let severity = |status: &Status| (status.state, status.state.ends_sessions(status.reason));
+    let held = query::crls::hold(transaction, &id)?;
+    let own = held.into_iter().chain(inherited).chain([status]).max_by_key(severity).unwrap_or(status);
     let above = links::inherited_status(transaction, certificate, device)?;
-    let above = successors::with_hold(transaction, &certificate.id, above)?;
-    let hold = query::crls::hold(transaction, &certificate.id)?;
-    let above = hold.filter(|_| !above.state.is_denied()).unwrap_or(above);
-    successors::follow(transaction, certificate, hold)?;
-    denials::set(transaction, fingerprint, denials::denial(fingerprint, status, above, not_after))
+    let is_changed =
+        denials::set(transaction, fingerprint, denials::denial(fingerprint, own, above, not_after))?;
+    if lineage.is_some() {
+        lineages::announce(transaction, certificate, lineage)?;
+    }
+    Ok(is_changed)
+}
+
+fn is_registered(transaction: &CommandTransaction<'_>, certificate: &Certificate) -> Result<bool, ReadError> {
+    Ok(certificate.authority.is_none() || transaction.exists(&keys::registration(&certificate.id))?)
+}
+
+/// Whether the fingerprint of a deleted certificate now belongs to another row.
+fn is_registered_again(
+    transaction: &CommandTransaction<'_>,
+    deleted: &Certificate,
+) -> Result<bool, ReadError> {
+    let id: Option<CertificateId> =
+        query::row(transaction, &keys::certificate_fingerprint(&deleted.fingerprint))?;
+    Ok(id.is_some_and(|id| id != deleted.id))
 }
 
 /// Makes `authority` the authority of a registered certificate that it signed.
@@ -377,19 +467,14 @@ pub(super) fn adopt(
     transaction.put(keys::certificate(&certificate.id), certificate);
 }
 
-/// Removes a deleted certificate from the indexes and counts. An issued certificate keeps its row to explain
-/// its denial. A registered leaf keeps only the denial.
+/// Removes a deleted certificate from the indexes and counts.
 fn unlink(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
     for key in live_keys(certificate) {
         transaction.delete(key);
     }
     incomplete::unindex(transaction, certificate)?;
-    crls::forget_certificate(transaction, &certificate.id)?;
     expiry::unindex(transaction, certificate)?;
-    let is_registered = links::remove(transaction, certificate)? || certificate.authority.is_none();
-    if is_registered {
-        remove_rows(transaction, certificate);
-    }
+    links::unlink(transaction, certificate)?;
     count(transaction, certificate, |count| count - 1)?;
     if let Some(mut device) = query::device(transaction, &certificate.tenant, &certificate.device)? {
         device.certificates -= 1;
@@ -398,12 +483,34 @@ fn unlink(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -
     Ok(())
 }
 
+/// Removes what only the successors of a deleted certificate need. An issued certificate keeps its row for as
+/// long as its denial, to explain that. A registered leaf keeps only the denial.
+pub(super) fn forget(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    crls::forget_certificate(transaction, &certificate.id)?;
+    let is_pruned = query::derives_denials(transaction)?
+        && query::denied(transaction, &certificate.fingerprint)?.is_none();
+    if is_pruned || is_registered(transaction, certificate)? {
+        links::remove(transaction, certificate)?;
+        remove_rows(transaction, certificate)?;
+    }
+    Ok(())
+}
+
 /// Removes the rows of a deleted certificate.
-pub(super) fn remove_rows(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) {
+pub(super) fn remove_rows(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
     transaction.delete(keys::certificate(&certificate.id));
     transaction.delete(keys::certificate_der(&certificate.id));
-    transaction.delete(keys::certificate_fingerprint(&certificate.fingerprint));
+    if !is_registered_again(transaction, certificate)? {
+        transaction.delete(keys::certificate_fingerprint(&certificate.fingerprint));
+    }
     for key in serial_keys(certificate) {
         transaction.delete(key);
     }
+    Ok(())
 }

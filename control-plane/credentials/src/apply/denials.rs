@@ -6,7 +6,7 @@ use crate::ids::{Fingerprint, Millis};
 use crate::keys;
 use crate::limits::{DENIED_AFTER_EXPIRY_MS, REPAIR_MAX};
 use crate::query::{self, effective_state};
-use crate::state::{State, Status};
+use crate::state::Status;
 use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader, decode_row};
 
@@ -86,8 +86,10 @@ pub(super) fn prune(transaction: &mut CommandTransaction<'_>, limit: usize) -> R
     for Denial { fingerprint, .. } in pruned {
         set(transaction, fingerprint, None)?;
         let certificate = query::row_by_fingerprint(transaction, &fingerprint)?;
-        if let Some(certificate) = certificate.filter(|found| found.status.state == State::Deleted) {
-            certificates::remove_rows(transaction, &certificate);
+        if let Some(certificate) = certificate
+            && !query::renewals::is_deniable(transaction, &certificate)?
+        {
+            certificates::remove_rows(transaction, &certificate)?;
         }
     }
     Ok(())

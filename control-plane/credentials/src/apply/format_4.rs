@@ -10,16 +10,26 @@ use crate::query::{self, successor};
 use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader};
 
-use super::OperationResult;
+use super::{OperationResult, exemptions, format_4_history, lost_certificates};
 
 /// Migrates a row, given its key and value.
 type Visit = fn(&mut CommandTransaction<'_>, &[u8], &[u8]) -> Result<(), ReadError>;
 
 /// The stored progress counts these passes, so their order is part of the format.
-const PASSES: &[([u8; 2], Visit)] = &[];
+const PASSES: &[([u8; 2], Visit)] = &[
+    (keys::AUDIT, format_4_history::audit_entry),
+    (keys::AUDITED_CERTIFICATES, format_4_history::discard),
+    (keys::EXCHANGED, format_4_history::discard),
+    (keys::CERTIFICATES, format_4_history::certificate),
+    (keys::DEVICES, format_4_history::device),
+];
 
 pub(super) fn step(transaction: &mut CommandTransaction<'_>) -> Result<OperationResult, Error> {
     let mut progress = query::format_4_progress(transaction)?;
+    if !query::derives_denials(transaction)? {
+        transaction.put(keys::format_4(), &progress);
+        exemptions::exempt_earlier_denials(transaction)?;
+    }
     let mut left = REPAIR_MAX;
     while left > 0
         && let Some((table, visit)) = PASSES.get(progress.passes)
@@ -35,5 +45,6 @@ pub(super) fn step(transaction: &mut CommandTransaction<'_>) -> Result<Operation
     }
     progress.is_complete = progress.passes == PASSES.len();
     transaction.put(keys::format_4(), &progress);
+    lost_certificates::announce_gaps(transaction)?;
     Ok(OperationResult { announce: !transaction.changes.is_empty(), ..OperationResult::one() })
 }

@@ -54,22 +54,31 @@ pub(super) fn add(
     count(transaction, certificate, registration, |count| count + 1)
 }
 
-/// Removes a certificate's registration, and returns whether it had one.
+/// Removes a deleted certificate from the indexes and counts of its authorities.
+pub(super) fn unlink(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    let Some(registration) = query::registration(transaction, &certificate.id)? else { return Ok(()) };
+    for name in &registration.authorities {
+        transaction.delete(keys::with_id(keys::linked(&certificate.tenant, name), &certificate.id));
+        unindex_by_time(transaction, certificate, name)?;
+    }
+    count(transaction, certificate, &registration, |count| count - 1)
+}
+
+/// Removes the registration of an unlinked certificate, with its intermediates.
 pub(super) fn remove(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
-) -> Result<bool, ReadError> {
-    let Some(registration) = query::registration(transaction, &certificate.id)? else { return Ok(false) };
+) -> Result<(), ReadError> {
+    let Some(registration) = query::registration(transaction, &certificate.id)? else { return Ok(()) };
     transaction.delete(keys::registration(&certificate.id));
     let intermediates = intermediate_keys(transaction, certificate, &registration)?;
     for key in index_keys(certificate, &registration).into_iter().chain(intermediates) {
         transaction.delete(key);
     }
-    for name in &registration.authorities {
-        unindex_by_time(transaction, certificate, name)?;
-    }
-    count(transaction, certificate, &registration, |count| count - 1)?;
-    Ok(true)
+    Ok(())
 }
 
 /// Indexes a certificate by time of issue under every authority that it is linked to.
@@ -259,6 +268,10 @@ fn link_one(
         certificates::adopt(transaction, &mut certificate, name);
     }
     index_by_time(transaction, &certificate)?;
+    // A self-signed certificate had no path to pass on until now.
+    if certificate.subject_text == certificate.issuer_text && query::derives_denials(transaction)? {
+        super::lineages::pass_on(transaction, &certificate)?;
+    }
     update_denial(transaction, &certificate)?;
     Ok(true)
 }

@@ -14,6 +14,7 @@
 //! [`DENIED_AFTER_EXPIRY_MS`]: crate::limits::DENIED_AFTER_EXPIRY_MS
 
 mod administrators;
+mod ancestry;
 mod audit_entries;
 mod audit_retention;
 mod batch;
@@ -22,18 +23,24 @@ mod compromised;
 mod crl_discovery;
 mod crls;
 mod denials;
+mod device_denials;
 mod drain;
 mod enrolment_tokens;
+mod exemptions;
 mod expiry;
 mod first_use;
+mod format_3_successors;
 mod format_4;
+mod format_4_history;
 mod idempotency;
 mod incomplete;
 mod jwt;
 mod kept_fences;
 mod key_rotation;
 mod labels;
+mod lineages;
 mod links;
+mod lost_certificates;
 mod node_fences;
 mod nodes;
 mod passwords;
@@ -46,7 +53,6 @@ mod serials;
 mod settings;
 mod sign_ins;
 mod subordinates;
-mod successors;
 mod tenants;
 mod tokens;
 mod transitions;
@@ -193,6 +199,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         Restore { node, replicas, ticket_keys, revision, time } => {
             restore::restore(txn, node, replicas, ticket_keys, (*revision, *time))
         }
+        RecordCertificate { certificate } => lost_certificates::record(txn, certificate),
         Recall { certificate } => restore::recall(txn, certificate),
         NoteReplay { until, is_complete, progress } => restore::advance(txn, *until, *is_complete, *progress),
         SignIn { step } => sign_ins::step(txn, step),

@@ -18,8 +18,8 @@ use crate::x509::key_id;
 use revoq_rows::ReadError;
 
 use super::{
-    OperationResult, certificates, check_limit, denials, enrolment_tokens, restore, successors, tenants,
-    transitions,
+    OperationResult, ancestry, certificates, check_limit, denials, enrolment_tokens, format_3_successors,
+    restore, tenants, transitions,
 };
 
 pub(super) fn apply(
@@ -119,19 +119,10 @@ fn record_proof(
     let RenewalProof::Certificate(fingerprint) = proof else { return Ok(()) };
     // A replay that skips missing entries may lack the predecessor.
     let Some(predecessor) = query::row_by_fingerprint(transaction, fingerprint)? else { return Ok(()) };
-    let linked = query::registration(transaction, &predecessor.id)?.unwrap_or_default().authorities;
-    for authority in linked.iter().chain(&predecessor.authority) {
-        if Some(authority) != new.authority.as_ref() {
-            transaction.put_index_entry(keys::renewed_elsewhere(&new.tenant, authority));
-        }
+    if !query::derives_denials(transaction)? {
+        return format_3_successors::link(transaction, &predecessor, new, id);
     }
-    // The issuer of a certificate that was restored without its DER is a guess, which may change.
-    let has_known_ca = predecessor.issuer_text != predecessor.subject_text
-        && !query::certificate_der(transaction, &predecessor.id)?.is_empty();
-    if has_known_ca && predecessor.issuer != new.issuer {
-        transaction.put_index_entry(successors::exchange_key(&predecessor));
-    }
-    successors::link(transaction, &predecessor, id)
+    ancestry::link_renewal(transaction, &predecessor, id)
 }
 
 /// Deletes the device's issued certificates that are superseded and expired. While the device has room, they
@@ -158,8 +149,7 @@ fn prune(
     Ok(())
 }
 
-/// Superseding a suspended certificate would lift the hold on its successors, and a denied successor cannot
-/// replace anything.
+/// A denied certificate is left to the operator, and a denied successor cannot replace anything.
 fn supersede(
     transaction: &mut CommandTransaction<'_>,
     certificate: CertificateId,

@@ -27,6 +27,7 @@ pub(super) fn restore(
     ticket_keys: &SealedTicketKeys,
     (revision, time): (Revision, Millis),
 ) -> Result<OperationResult, Error> {
+    super::lost_certificates::begin_gap(transaction)?;
     for lost in query::nodes(transaction)?.iter().filter(|node| node.kind == NodeKind::Replica) {
         transaction.delete(keys::node(lost.id));
         transaction.delete(keys::node_fingerprint(&lost.fingerprint));

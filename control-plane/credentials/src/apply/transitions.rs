@@ -1,8 +1,10 @@
 //! Transitions of credentials, devices, authorities and tenants.
 
+use std::collections::BTreeSet;
+
 use crate::authority_path::PathCertificate;
 use crate::device_credential::DeviceCredential;
-use crate::event::Change;
+use crate::event::{Change, Denial};
 use crate::features::Feature;
 use crate::keys;
 use crate::limits::COMMENT_BYTES_MAX;
@@ -15,9 +17,10 @@ use crate::state::{IllegalTransition, RevocationReason, State, Status, Transitio
 use crate::transaction::{AuditEntryDraft, CommandTransaction};
 use revoq_rows::ReadError;
 
+use super::lost_certificates::pending;
 use super::{
-    OperationResult, certificates, check_length, compromised, crls, enrolment_tokens, jwt, links, passwords,
-    policies, successors, tenants, tokens,
+    OperationResult, ancestry, certificates, check_length, compromised, crls, device_denials,
+    enrolment_tokens, exemptions, jwt, links, passwords, policies, tenants, tokens,
 };
 
 pub(super) fn change(
@@ -27,7 +30,7 @@ pub(super) fn change(
     comment: &str,
 ) -> Result<OperationResult, Error> {
     check_length("comment", comment.len(), COMMENT_BYTES_MAX)?;
-    let (done, mut draft) = match select(transaction, selector)? {
+    let (done, mut draft) = match resolve(transaction, selector, transition)? {
         SelectorMatches::Tenant(tenant) => change_tenant(transaction, tenant, transition)?,
         SelectorMatches::Authority(authority) => change_authority(transaction, *authority, transition)?,
         SelectorMatches::Credentials { device: Some(device), credentials } => {
@@ -40,6 +43,32 @@ pub(super) fn change(
     draft.detail = detail(transition, &done, comment);
     transaction.entries.push(draft);
     Ok(done)
+}
+
+/// Resolves a selector. A transition can also reach what a query does not find: lost certificates, and the
+/// successors that outlived a deleted authority.
+fn resolve(
+    transaction: &mut CommandTransaction<'_>,
+    selector: &Selector,
+    transition: Transition,
+) -> Result<SelectorMatches, Error> {
+    let found = select(transaction, selector);
+    let is_pending =
+        pending::note(transaction, selector, transition, (transaction.revision, transaction.effective_time))?;
+    match selector {
+        _ if !matches!(found, Err(Error::Refused(Refusal::NotFound { .. }))) => found,
+        Selector::Label { .. } | Selector::IssuedBefore { .. } if is_pending => {
+            Ok(SelectorMatches::Credentials { device: None, credentials: Vec::new() })
+        }
+        Selector::Authority { tenant, name } if transition != Transition::Delete => {
+            let Some(deleted) = query::row(transaction, &keys::authority(tenant, name))? else {
+                return found;
+            };
+            let exemption = query::lineages::exemption(transaction, tenant, &exemptions::subject(&deleted))?;
+            exemption.map_or(found, |_| Ok(SelectorMatches::Authority(Box::new(deleted))))
+        }
+        _ => found,
+    }
 }
 
 pub(super) fn detail(transition: Transition, done: &OperationResult, comment: &str) -> String {
@@ -60,11 +89,14 @@ pub(super) fn next(
     status: Status,
     transition: Transition,
 ) -> Result<Result<Status, IllegalTransition>, ReadError> {
-    if (status.state, status.reason) == (State::Revoked, Some(RevocationReason::Superseded))
-        && matches!(transition, Transition::Revoke(reason) if reason != RevocationReason::Superseded)
-        && transaction.uses(Feature::Renewal)?
+    if let Transition::Revoke(reason) = transition
+        && status.reason == Some(RevocationReason::Superseded)
+        && reason != RevocationReason::Superseded
+        && (query::derives_denials(transaction)?
+            || (status.state == State::Revoked && transaction.uses(Feature::Renewal)?))
+        && let Some(raised) = Status::from_parts(status.state, None, Some(reason))
     {
-        return Ok(Status::ACTIVE.apply(transition));
+        return Ok(Ok(raised));
     }
     Ok(match status.escalate(transition) {
         Some(raised) if transaction.uses(Feature::DurableRevocation)? => Ok(raised),
@@ -132,12 +164,20 @@ fn change_authority(
     mut authority: Authority,
     transition: Transition,
 ) -> Result<(OperationResult, AuditEntryDraft), Error> {
-    let subject = format!("authority {}/{}", authority.tenant, authority.name);
-    let before = authority.status.state;
-    authority.status =
-        next(transaction, authority.status, transition)?.map_err(|error| illegal(&subject, error))?;
+    let (subject, before) = (exemptions::subject(&authority), authority.status.state);
+    let reaches_successors = exemptions::follow_authority(transaction, &authority, transition)?;
+    authority.status = match next(transaction, authority.status, transition)? {
+        Ok(status) => status,
+        Err(_) if reaches_successors => {
+            return Ok((
+                OperationResult { announce: true, ..OperationResult::default() },
+                draft(subject, before, before),
+            ));
+        }
+        Err(error) => return Err(illegal(&subject, error).into()),
+    };
     let state = authority.status.state;
-    if transaction.uses(Feature::DurableRevocation)? {
+    if transaction.uses(Feature::DurableRevocation)? && before != State::Deleted {
         authority.changed = Some(transaction.revision);
         check_stays_denied(transaction, &subject, &authority)?;
     }
@@ -145,7 +185,7 @@ fn change_authority(
         compromised::record_key(transaction, &authority.tenant, &authority.der)?;
     }
     let below = query::authority_count(transaction, &authority.tenant, &authority.name)?;
-    if state == State::Deleted {
+    if state == State::Deleted && before != State::Deleted {
         authority.sealed_key = None;
         transaction.delete(keys::authority_fingerprint(&authority.fingerprint));
         transaction.count(|counts| counts.authorities -= 1)?;
@@ -214,6 +254,7 @@ fn change_device(
     if state == State::Deleted {
         tenants::remove_device(transaction, &device)?;
     }
+    device_denials::set(transaction, &device.tenant, &device.name, device.status)?;
     Ok((done, draft(subject, before.state, state)))
 }
 
@@ -274,6 +315,21 @@ fn change_credentials(
     let mut draft = AuditEntryDraft { subject: selector.to_string(), ..AuditEntryDraft::default() };
     let first_change = transaction.changes.len();
     for credential in found {
+        // A label selects the successors themselves.
+        if let DeviceCredential::Certificate(certificate) = &credential
+            && !matches!((selector, transition), (Selector::Label { .. }, Transition::Suspend))
+            && let Some(is_changed) = ancestry::change_hold(transaction, certificate, transition)?
+        {
+            if is_changed {
+                done.changed += 1
+            } else {
+                done.unchanged += 1
+            }
+            if !several {
+                draft.subject = audit_subject(selector, &credential);
+            }
+            continue;
+        }
         match next(transaction, credential.status(), transition)? {
             Err(error) if !several => {
                 return Err(illegal(&short_name(&credential), error).into());
@@ -298,9 +354,18 @@ fn change_credentials(
         }
     }
     enrolment_tokens::remove_selected(transaction, selector, transition)?;
-    done.changed = done.changed.max(successors::count_affected(&transaction.changes[first_change..]));
+    done.changed = done.changed.max(count_affected(&transaction.changes[first_change..]));
     done.announce = done.changed > 0;
     Ok((done, draft))
+}
+
+/// The number of credentials, successors included, whose denial these changes concern.
+fn count_affected(changes: &[Change]) -> u64 {
+    let fingerprints = changes.iter().filter_map(|change| match change {
+        Change::Denied(Denial { fingerprint, .. }) | Change::Allowed(fingerprint) => Some(fingerprint),
+        _ => None,
+    });
+    fingerprints.collect::<BTreeSet<_>>().len() as u64
 }
 
 /// Names a credential without its device.

@@ -124,22 +124,34 @@ impl AuthorityHierarchy {
         issuer: Option<&AuthorityName>,
         chain: Option<&CertificateChain>,
     ) -> Option<PathDenial> {
-        let denied = |name: &AuthorityName, state: State| {
-            state.is_denied().then(|| PathDenial::Authority {
-                tenant: tenant.clone(),
-                name: name.clone(),
-                state,
-            })
-        };
         let (is_issued_here, empty) = (chain.is_none(), CertificateChain::default());
         if is_issued_here {
             let own = self.authority(issuer?);
             let state = own.map_or(State::Deleted, |own| own.state);
             if state >= State::Revoked || own.is_some_and(|own| own.issuers.is_none()) {
-                return denied(issuer?, state);
+                return authority_denial(tenant, issuer?, state);
             }
         }
         let chain = chain.unwrap_or(&empty);
+        let is_undecided = || match chain {
+            _ if is_issued_here => false,
+            CertificateChain { is_partial: true, .. } => self.has_unlisted_denial(Revision(0)),
+            CertificateChain { leaf: None, registered, .. } => self.has_unlisted_denial(*registered),
+            _ => false,
+        };
+        self.denial_on_path(tenant, issuer, chain, &Some)
+            .or_else(|| is_undecided().then_some(PathDenial::Undecided))
+    }
+
+    /// The most severe denial on the known part of a path. `effect` can weaken or drop each denial.
+    pub(crate) fn denial_on_path(
+        &self,
+        tenant: &TenantName,
+        issuer: Option<&AuthorityName>,
+        chain: &CertificateChain,
+        effect: &impl Fn(PathDenial) -> Option<PathDenial>,
+    ) -> Option<PathDenial> {
+        let denied = |name: &AuthorityName, state| authority_denial(tenant, name, state);
         let linked = || issuer.into_iter().chain(&chain.authorities);
         if let Some(missing) = linked().find(|name| self.node(name).is_none()) {
             return denied(missing, State::Deleted);
@@ -158,17 +170,15 @@ impl AuthorityHierarchy {
                 walk.certificates.iter().find_map(|on_path| hold.denial(on_path, matching))
             });
             // The first of the most severe denials.
-            authorities.chain(serials).chain(holds).min_by_key(|denial| std::cmp::Reverse(denial.state()))
+            authorities
+                .chain(serials)
+                .chain(holds)
+                .filter_map(effect)
+                .min_by_key(|denial| std::cmp::Reverse(denial.state()))
         };
         // Signatures are verified only if a denial is found by name.
         let found = worst(IssuerMatching::Name).and_then(|_| worst(IssuerMatching::Signature));
-        let is_undecided = || match chain {
-            _ if is_issued_here => false,
-            CertificateChain { is_partial: true, .. } => self.has_unlisted_denial(Revision(0)),
-            CertificateChain { leaf: None, registered, .. } => self.has_unlisted_denial(*registered),
-            _ => false,
-        };
-        found.or_else(|| is_undecided().then_some(PathDenial::Undecided))
+        found
     }
 
     /// The authorities on the path of a certificate that are not deleted, starting with `issuer`.
@@ -271,6 +281,10 @@ impl AuthorityHierarchy {
     fn position(&self, name: &AuthorityName) -> Result<usize, usize> {
         self.nodes.binary_search_by(|node| node.authority.name.cmp(name))
     }
+}
+
+fn authority_denial(tenant: &TenantName, name: &AuthorityName, state: State) -> Option<PathDenial> {
+    state.is_denied().then(|| PathDenial::Authority { tenant: tenant.clone(), name: name.clone(), state })
 }
 
 fn has_issuer_key(certificate: &PathCertificate, revoked: &RevokedSerial, matching: IssuerMatching) -> bool {

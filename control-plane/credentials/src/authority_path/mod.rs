@@ -44,6 +44,16 @@ impl PathCertificate {
         })
     }
 
+    /// Reads a certificate that stands for all those of its issuer, so it has no serial number. Unless they are
+    /// known to share a signer, it has no signature either, and any CA with the issuer's name may be above it.
+    pub(crate) fn sample(der: &[u8], has_known_signer: bool) -> Option<PathCertificate> {
+        Some(PathCertificate {
+            der: if has_known_signer { der.into() } else { Box::default() },
+            outline: CertificateSummary { serial: None, ..CertificateSummary::of(der)? },
+            verified: Mutex::default(),
+        })
+    }
+
     pub(crate) fn der(&self) -> &[u8] {
         &self.der
     }

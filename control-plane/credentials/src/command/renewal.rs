@@ -7,10 +7,11 @@ use minicbor::{Decode, Encode};
 
 use crate::command::{NewCertificate, Operation};
 use crate::ids::{CertificateId, Fingerprint, Millis};
+use crate::lineage::LineageId;
 use crate::names::{AuthorityName, DeviceName, TenantName};
 use crate::selector::Selector;
 use crate::settings::format_duration;
-use crate::state::{RevocationReason, Transition};
+use crate::state::{RevocationReason, Status, Transition};
 
 /// A tenant's renewal settings. The devices of a tenant without them can neither renew nor enrol.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -60,12 +61,32 @@ pub struct EnrolmentToken {
 /// The link from a successor to its predecessor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Succession {
-    /// The nearest predecessor that is not deleted.
+    /// The nearest predecessor that has a row.
     #[n(0)]
     pub predecessor: CertificateId,
-    /// Whether this or an earlier predecessor is suspended, which suspends the successor too.
+    /// Before format 4, whether this or an earlier predecessor is suspended. See [`Ancestry::inherited`].
     #[n(1)]
     pub is_held: bool,
+}
+
+/// What a certificate inherits from its predecessors, and passes on to its successors.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Ancestry {
+    /// The most severe denial of any predecessor, apart from those of authority paths.
+    #[n(0)]
+    pub inherited: Option<Status>,
+    /// The authority paths of the predecessors.
+    #[n(1)]
+    pub lineage: Option<LineageId>,
+    /// Whether the certificate is suspended as well as superseded, which suspends its successors.
+    #[n(2)]
+    pub holds_successors: bool,
+    /// Predecessors besides that of the [`Succession`]. They pass on denials, but are not superseded.
+    #[n(3)]
+    pub other_predecessors: Vec<CertificateId>,
+    /// Whether a recovery lost the certificate's predecessor, so that any older certificate may be one.
+    #[n(4)]
+    pub is_uncertain: bool,
 }
 
 /// The credential with which a device requests a certificate.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use crate::authority_path::{CertificateChain, PathCertificate};
 use crate::device_credential::DeviceCredential;
-use crate::event::{Change, Denial};
+use crate::event::{Change, Denial, DeviceDenial};
 use crate::ids::{Fingerprint, Millis};
 use crate::jwt::{JwtIdentity, VerifiedJwt};
 use crate::keys;
+use crate::lineage::{LineageChange, LineageId};
 use crate::names::TenantName;
 use crate::principal::{Principal, SecretCredential, SecretKind, TransportCredential};
 use crate::records::{Authority, AuthorityView, Certificate, Registration, Tenant};
@@ -17,7 +18,8 @@ use crate::view::View;
 use revoq_rows::{ReadError, Reader};
 
 use super::{
-    certificate_der, credential_by_fingerprint, denied, horizon, registration, rows, settings, tenant,
+    certificate_der, credential_by_fingerprint, denied, horizon, lineages, registration, row, rows, settings,
+    tenant,
 };
 
 /// The part of a broker node's view that some credentials need, loaded from the rows on demand. Verdicts then
@@ -26,6 +28,7 @@ pub struct AdmissionEvaluator<'a> {
     reader: &'a dyn Reader,
     view: View,
     tenants: BTreeSet<TenantName>,
+    lineages: BTreeSet<(TenantName, LineageId)>,
 }
 
 impl<'a> AdmissionEvaluator<'a> {
@@ -36,7 +39,7 @@ impl<'a> AdmissionEvaluator<'a> {
         for (key, value) in settings(reader)?.iter() {
             view.change(&Change::Setting { key: key.to_owned(), value });
         }
-        Ok(AdmissionEvaluator { reader, view, tenants: BTreeSet::new() })
+        Ok(AdmissionEvaluator { reader, view, tenants: BTreeSet::new(), lineages: BTreeSet::new() })
     }
 
     /// The view. It is complete for the principals returned so far.
@@ -48,6 +51,10 @@ impl<'a> AdmissionEvaluator<'a> {
     pub fn principal(&mut self, credential: &DeviceCredential) -> Result<Principal, ReadError> {
         let (tenant, fingerprint) = (credential.tenant(), credential.fingerprint());
         self.load(tenant, &fingerprint)?;
+        if let Some(device) = row(self.reader, &keys::denied_device(tenant, credential.device()))? {
+            // A credential with a row is recorded, so neither deletions nor gaps apply to it.
+            self.view.change(&Change::Device(DeviceDenial { was_deleted: false, ..device }));
+        }
         let secret = |kind, not_after| {
             (TransportCredential::Anonymous, Some(SecretCredential { kind, fingerprint, not_after }))
         };
@@ -144,7 +151,20 @@ impl<'a> AdmissionEvaluator<'a> {
 
     fn load(&mut self, tenant: &TenantName, fingerprint: &Fingerprint) -> Result<(), ReadError> {
         self.load_denial(fingerprint)?;
-        self.load_tenant(tenant)
+        self.load_tenant(tenant)?;
+        if let Some(id) = lineages::of_certificate(self.reader, fingerprint)? {
+            self.load_lineage(tenant, id)?;
+            self.view.change(&Change::Lineage(LineageChange::Certificate(*fingerprint, Some(id))));
+        }
+        Ok(())
+    }
+
+    fn load_lineage(&mut self, tenant: &TenantName, id: LineageId) -> Result<(), ReadError> {
+        if self.lineages.insert((tenant.clone(), id)) {
+            let lineage = lineages::lineage(self.reader, tenant, id)?;
+            self.view.change(&Change::Lineage(LineageChange::Definition(tenant.clone(), id, lineage)));
+        }
+        Ok(())
     }
 
     fn load_denial(&mut self, fingerprint: &Fingerprint) -> Result<(), ReadError> {
@@ -174,6 +194,9 @@ impl<'a> AdmissionEvaluator<'a> {
         }
         for hold in rows(self.reader, keys::issuer_holds(name), usize::MAX)? {
             self.view.change(&Change::IssuerHold(hold));
+        }
+        for exemption in rows(self.reader, keys::exemptions(Some(name)), usize::MAX)? {
+            self.view.change(&Change::Lineage(exemption));
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ mod event_settings;
 pub mod expiry;
 pub mod jwt;
 mod kept_fences;
+pub mod lineages;
 mod page;
 mod passwords;
 mod policies;
@@ -78,8 +79,8 @@ pub use sign_ins::{sign_in, sign_ins};
 pub use snapshot::{SnapshotCursor, snapshot};
 pub use subordinates::{authority_denial, authority_request, authority_requests};
 pub use tokens::{TokenFilter, list_tokens, token, token_by_id, tokens_of_device};
-pub(crate) use upkeep::{MigrationProgress, UpkeepRepairProgress, format_4_progress, horizon, repair};
-pub use upkeep::{has_format_4, is_linked, is_migrated, needs_repair, next_to_link};
+pub(crate) use upkeep::{UpkeepRepairProgress, format_4_progress, horizon, repair};
+pub use upkeep::{derives_denials, has_format_4, is_linked, is_migrated, needs_repair, next_to_link};
 pub use webhooks::{webhook, webhooks};
 
 /// The cluster's row counts, excluding deleted objects.

@@ -1,17 +1,21 @@
 //! Queries about renewal. The refusals here are frozen because `apply` writes them to the audit log.
 
+use std::collections::BTreeSet;
+
 use crate::admission::AdmissionVerdict;
-use crate::authority_path::PathDenial;
 use crate::command::Operation;
-use crate::command::renewal::{EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession};
+use crate::command::renewal::{
+    Ancestry, EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession,
+};
 use crate::device_credential::DeviceCredential;
 use crate::ids::{CertificateId, Fingerprint, Millis};
 use crate::keys;
+use crate::limits::PAGE_SIZE_MAX;
 use crate::names::{AuthorityName, DeviceName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, AdmissionEvaluator, expect_found, row, row_by_id};
 use crate::records::Certificate;
-use crate::state::RevocationReason;
+use crate::state::{RevocationReason, State, Status};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::page::{self, Page, PageToken};
@@ -60,12 +64,12 @@ pub fn succession(reader: &dyn Reader, id: &CertificateId) -> Result<Option<Succ
     row(reader, &keys::succession(id))
 }
 
-/// A certificate's direct successors that are not deleted.
+/// A certificate's direct successors that have a row.
 pub fn successors(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<CertificateId>, ReadError> {
     Ok(row(reader, &keys::successors(id))?.unwrap_or_default())
 }
 
-/// Whether a certificate below this authority was ever renewed by another authority.
+/// Before format 4, whether a certificate below this authority was ever renewed by another authority.
 pub fn has_successors_elsewhere(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -74,24 +78,104 @@ pub fn has_successors_elsewhere(
     Ok(reader.get(&keys::renewed_elsewhere(tenant, authority))?.is_some())
 }
 
-/// Finds CAs that are revoked or on hold by serial number, although their certificates have successors from
-/// another issuer. Returns each one's tenant and name. Examines one certificate for each issuer name.
-pub fn outlived_issuers(
+/// Before format 4, whether any certificate of a tenant has a successor from another issuer.
+pub fn has_exchanged_certificates(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(!reader.scan_prefix(keys::exchanged_in(tenant), 1)?.is_empty())
+}
+
+pub(crate) fn ancestry(reader: &dyn Reader, id: &CertificateId) -> Result<Ancestry, ReadError> {
+    if let Some(stored) = row(reader, &keys::ancestry(id))? {
+        return Ok(stored);
+    }
+    let is_held = succession(reader, id)?.is_some_and(|succession| succession.is_held);
+    Ok(Ancestry { inherited: is_held.then_some(Status::SUSPENDED_UNUSED), ..Ancestry::default() })
+}
+
+/// A certificate's direct predecessors. There are several if the real one is uncertain.
+pub(crate) fn predecessors(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<CertificateId>, ReadError> {
+    let renewed = succession(reader, id)?.map(|succession| succession.predecessor);
+    Ok(renewed.into_iter().chain(ancestry(reader, id)?.other_predecessors).collect())
+}
+
+/// The successors that a certificate is known to have requested itself.
+fn requested_by(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<CertificateId>, ReadError> {
+    let mut requested = Vec::new();
+    for successor in successors(reader, id)? {
+        let is_own = succession(reader, &successor)?.is_some_and(|link| link.predecessor == *id);
+        requested.extend(is_own.then_some(successor));
+    }
+    Ok(requested)
+}
+
+/// The denial that a certificate's own state imposes on its successors. Only `superseded` spares them.
+pub(crate) fn imposed_by(
     reader: &dyn Reader,
-    tenant: Option<&TenantName>,
-) -> Result<Vec<(TenantName, String)>, ReadError> {
-    const ISSUERS_MAX: usize = 1_000;
-    let (mut from, to) = revoq_rows::prefix(keys::exchanged_in(tenant));
+    certificate: &Certificate,
+) -> Result<Option<Status>, ReadError> {
+    let Status { state, reason, .. } = certificate.status;
+    if state >= State::Revoked && reason != Some(RevocationReason::Superseded) {
+        return Ok(Status::from_parts(State::Revoked, None, Some(reason.unwrap_or_default())));
+    }
+    let is_held = state == State::Suspended
+        || ancestry(reader, &certificate.id)?.holds_successors
+        || query::crls::hold(reader, &certificate.id)?.is_some();
+    Ok(is_held.then_some(Status::SUSPENDED_UNUSED))
+}
+
+/// The predecessor from which a certificate inherits a denial, and that denial.
+pub fn denied_predecessor(
+    reader: &dyn Reader,
+    id: &CertificateId,
+) -> Result<Option<(CertificateId, Status)>, ReadError> {
+    let Some(inherited) = ancestry(reader, id)?.inherited else { return Ok(None) };
+    let (mut unvisited, mut visited) = (predecessors(reader, id)?, BTreeSet::new());
+    while let Some(id) = unvisited.pop() {
+        if visited.insert(id) {
+            if imposed_by(reader, &row_by_id(reader, &id)?)? == Some(inherited) {
+                return Ok(Some((id, inherited)));
+            }
+            unvisited.extend(predecessors(reader, &id)?);
+        }
+    }
+    Ok(None)
+}
+
+/// The entry in the index of deleted certificates that are kept for their successors.
+pub(crate) fn deleted_predecessor_key(certificate: &Certificate) -> Vec<u8> {
+    let prefix = keys::issued(keys::deleted_predecessors(&certificate.tenant), certificate.issued);
+    keys::with_id(prefix, &certificate.id)
+}
+
+/// Whether a denial of a certificate can have an effect: it is not deleted, or it is kept for its successors.
+pub(crate) fn is_deniable(reader: &dyn Reader, certificate: &Certificate) -> Result<bool, ReadError> {
+    Ok(certificate.status.state != State::Deleted
+        || reader.get(&deleted_predecessor_key(certificate))?.is_some())
+}
+
+/// The deleted predecessors that were issued before `time`. Stops once there are more than `limit`.
+pub(super) fn deleted_predecessors(
+    reader: &dyn Reader,
+    (tenant, authority): (&TenantName, Option<&AuthorityName>),
+    time: Millis,
+    limit: usize,
+) -> Result<Vec<Certificate>, ReadError> {
+    let mut from = keys::deleted_predecessors(tenant);
+    let to = keys::issued(from.clone(), time);
     let (mut admissions, mut found) = (AdmissionEvaluator::new(reader)?, Vec::new());
-    for _ in 0..ISSUERS_MAX {
-        let Some(sample) = query::rows_of_index(reader, (from, to.clone()), 1)?.pop() else { break };
-        (_, from) = revoq_rows::prefix(keys::exchanged(&sample.tenant, &sample.issuer));
-        let principal = admissions.principal(&DeviceCredential::Certificate(Box::new(sample.clone())))?;
-        let is_denied = match admissions.view().path_denial(&principal) {
-            Some(PathDenial::IssuerSerial(revoked)) => revoked.reason != RevocationReason::Superseded,
-            other => matches!(other, Some(PathDenial::Hold { lockout: None, .. })),
-        };
-        found.extend(is_denied.then_some((sample.tenant, sample.issuer_text)));
+    while found.len() <= limit
+        && let page @ [.., last] = &query::rows_of_index(reader, (from, to.clone()), PAGE_SIZE_MAX)?[..]
+    {
+        from = page::successor(&deleted_predecessor_key(last));
+        for one in page {
+            if let Some(name) = authority.filter(|name| one.authority.as_ref() != Some(name)) {
+                let principal =
+                    admissions.principal(&DeviceCredential::Certificate(Box::new(one.clone())))?;
+                if !admissions.view().is_below(&principal, name.as_str()) {
+                    continue;
+                }
+            }
+            found.push(one.clone());
+        }
     }
     Ok(found)
 }
@@ -105,7 +189,7 @@ pub fn supersessions(reader: &dyn Reader, used: &Fingerprint) -> Result<Vec<Oper
         && query::denied(reader, used)?.is_none()
         && query::restored(reader)?.is_none()
     {
-        for certificate in successors(reader, &predecessor)?.into_iter().chain([predecessor]) {
+        for certificate in requested_by(reader, &predecessor)?.into_iter().chain([predecessor]) {
             let replaced = row_by_id(reader, &certificate)?;
             if certificate != successor && !is_denied(reader, &replaced)? {
                 let Certificate { tenant, device, .. } = replaced;
@@ -165,7 +249,7 @@ fn certificate_holder(reader: &dyn Reader, fingerprint: &Fingerprint) -> Result<
         );
     }
     policy.authority = policy.authority.or(issuer.map(|issuer| issuer.name));
-    let obtained = successors(reader, &id)?;
+    let obtained = requested_by(reader, &id)?;
     Ok(RenewalApplicant { tenant, device, policy, predecessor: Some(predecessor), obtained })
 }
 

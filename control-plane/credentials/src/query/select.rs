@@ -13,6 +13,7 @@ use revoq_rows::{ReadError, Reader, decode_row};
 use super::certificates::{row_by_fingerprint, rows_by_serial, rows_of_device, rows_of_index};
 use super::page::successor;
 use super::passwords::{password, passwords_of_device};
+use super::renewals::deleted_predecessors;
 use super::tokens::{token_by_id, tokens_of_device};
 use super::{authority, device, row, tenant};
 
@@ -94,7 +95,14 @@ fn find(reader: &dyn Reader, selector: &Selector) -> Result<Vec<DeviceCredential
                 None => keys::of_tenant(tenant),
             };
             let to = keys::issued(prefix.clone(), *time);
-            rows_of_index(reader, (prefix, to), SELECTOR_MATCH_MAX + 1)?
+            let mut found = rows_of_index(reader, (prefix, to), SELECTOR_MATCH_MAX + 1)?;
+            found.extend(deleted_predecessors(
+                reader,
+                (tenant, authority.as_ref()),
+                *time,
+                SELECTOR_MATCH_MAX,
+            )?);
+            found
         }
         Selector::Password { tenant, username } => {
             let password = password(reader, tenant, username)?;

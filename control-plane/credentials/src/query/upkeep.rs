@@ -63,6 +63,11 @@ pub(crate) fn format_4_progress(reader: &dyn Reader) -> Result<MigrationProgress
     Ok(row(reader, &keys::format_4())?.unwrap_or_default())
 }
 
+/// Whether the migration to format 4 has begun. From then on, successors inherit denials as in that format.
+pub fn derives_denials(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(reader.get(&keys::format_4())?.is_some())
+}
+
 /// Whether the migration to format 4 is complete.
 pub fn has_format_4(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(format_4_progress(reader)?.is_complete)

@@ -162,9 +162,9 @@ fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {
 fn agrees(entry: &AuditEntry, operation: &Operation) -> bool {
     let action = if entry.action == "password.set" { "delete" } else { &entry.action };
     let fingerprint = match operation {
-        Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
-            Some(Fingerprint::of(&certificate.der))
-        }
+        Operation::AddCertificate { certificate }
+        | Operation::RecordCertificate { certificate }
+        | Operation::RestoreCertificate { certificate, .. } => Some(Fingerprint::of(&certificate.der)),
         Operation::CreateAuthority { authority } => Some(Fingerprint::of(&authority.der)),
         Operation::Jwt { step, .. } => Some(step.digest()),
         Operation::Crl { step, .. } => Some(step.digest()),

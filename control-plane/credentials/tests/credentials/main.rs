@@ -16,6 +16,7 @@ mod imported_hashes;
 mod jwt;
 mod key_rotation;
 mod limits;
+mod lineage;
 mod links;
 mod messages;
 mod model;

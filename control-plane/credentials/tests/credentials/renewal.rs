@@ -11,7 +11,19 @@ const WITHDRAW: Transition = Transition::Revoke(RevocationReason::PrivilegeWithd
 const TOKEN: Fingerprint = Fingerprint([7; 32]);
 
 /// Returns a control plane with renewal enabled, and the first certificate of the device `pump`.
-fn start() -> (TestControlPlane, NewCertificate) {
+pub(crate) fn start() -> (TestControlPlane, NewCertificate) {
+    let (mut plane, first) = start_in_format_3();
+    migrate(&mut plane);
+    (plane, first)
+}
+
+pub(crate) fn migrate(plane: &mut TestControlPlane) {
+    while !query::has_format_4(&plane.store).expect("reads") {
+        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+    }
+}
+
+pub(crate) fn start_in_format_3() -> (TestControlPlane, NewCertificate) {
     let mut plane = TestControlPlane::new();
     plane.run_unchecked(Operation::Repair {}).expect("enables audit records");
     let policy = Some(RenewalPolicy { authority: None, ttl_ms: DAY, accepts_external: true });
@@ -22,23 +34,23 @@ fn start() -> (TestControlPlane, NewCertificate) {
 }
 
 fn issue(plane: &mut TestControlPlane, proof: RenewalProof) -> Result<NewCertificate, Refusal> {
-    let number = u32::try_from(plane.revision.0).expect("a small revision");
+    let number = u32::try_from(plane.revision.0 % (1 << 32)).expect("32 bits");
     let new = certificate("default", "pump", number, Some("ca"), plane.time);
     plane.run_unchecked(RenewalCommand::Issue { certificate: Box::new(new.clone()), proof }.into())?;
     Ok(new)
 }
 
-fn renew(plane: &mut TestControlPlane, old: &NewCertificate) -> Result<NewCertificate, Refusal> {
+pub(crate) fn renew(plane: &mut TestControlPlane, old: &NewCertificate) -> Result<NewCertificate, Refusal> {
     issue(plane, RenewalProof::Certificate(old.fingerprint))
 }
 
-fn connect(plane: &mut TestControlPlane, used: &NewCertificate) {
+pub(crate) fn connect(plane: &mut TestControlPlane, used: &NewCertificate) {
     for operation in renewal::supersessions(&plane.store, &used.fingerprint).expect("reads") {
         plane.run_unchecked(operation).expect("supersedes");
     }
 }
 
-fn renew_and_connect(plane: &mut TestControlPlane, old: &NewCertificate) -> NewCertificate {
+pub(crate) fn renew_and_connect(plane: &mut TestControlPlane, old: &NewCertificate) -> NewCertificate {
     let new = renew(plane, old).expect("renews");
     connect(plane, &new);
     new
@@ -63,7 +75,10 @@ fn owners() -> Vec<Selector> {
 #[test]
 fn a_denial_stops_later_renewals_and_reaches_earlier_ones() {
     let (_, first) = start();
-    for selector in owners().into_iter().chain([Selector::Id(first.id)]) {
+    let selectors = owners().into_iter().chain([Selector::Id(first.id)]);
+    for (selector, start) in
+        selectors.flat_map(|of| [start, start_in_format_3].map(|start| (of.clone(), start)))
+    {
         for transition in [Transition::Suspend, WITHDRAW, Transition::Delete] {
             if matches!((&selector, transition), (Selector::Tenant(_), Transition::Delete)) {
                 continue;
@@ -129,9 +144,10 @@ fn revocation_reaches_the_end_of_the_longest_chain_also_after_pruning() {
     for (mut plane, last) in [(plane, last), (pruned, latest)] {
         assert!(is_allowed(&plane, &last));
         plane.transition(Selector::Id(manufacturers.id), WITHDRAW).expect("revokes");
-        assert_eq!(plane.state(&last), State::Revoked);
+        assert_eq!(plane.verdict(&last), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Revoked)));
         plane.transition(device("pump"), Transition::Delete).expect("deletes");
-        assert!(!plane.store.rows().any(|(key, _)| key.starts_with(b"y") && !key.starts_with(b"yp")));
+        // The renewal policy and the list of gaps remain.
+        assert_eq!(plane.store.rows().filter(|(key, _)| key.starts_with(b"y")).count(), 2);
     }
 }
 

@@ -40,8 +40,16 @@ impl AdminOperations {
         let common_name = non_empty(common_name(&request.common_name)?);
         let names = names(&request.subject_alternative_names)?;
         let (ttl_ms, public_key) = (ttl(request.ttl_ms, 0, TTL_MAX_MS)?, key.public());
-        let request =
-            DeviceSigningRequest { tenant, device, authority, common_name, ttl_ms, names, public_key };
+        let request = DeviceSigningRequest {
+            tenant,
+            device,
+            authority,
+            common_name,
+            ttl_ms,
+            names,
+            public_key,
+            predecessor: None,
+        };
         let issued = self.sign_and_add(permit, request).await?;
         Ok(v1::IssueCertificateResponse { private_key: key.private().to_vec().into(), ..issued })
     }
@@ -65,8 +73,16 @@ impl AdminOperations {
             given => non_empty(given),
         };
         let (ttl_ms, public_key) = (ttl(request.ttl_ms, 0, TTL_MAX_MS)?, csr.public_key);
-        let request =
-            DeviceSigningRequest { tenant, device, authority, common_name, ttl_ms, names, public_key };
+        let request = DeviceSigningRequest {
+            tenant,
+            device,
+            authority,
+            common_name,
+            ttl_ms,
+            names,
+            public_key,
+            predecessor: None,
+        };
         self.sign_and_add(permit, request).await
     }
 

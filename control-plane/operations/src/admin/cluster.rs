@@ -12,7 +12,7 @@ use revoq_replica::clock::millis;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::cluster::survey::{RaftGroupSurvey, SurveyedReplica};
 
-use super::{AdminOperations, DAY_MS, changed, expiry, renewals, ttl, warnings};
+use super::{AdminOperations, DAY_MS, changed, expiry, ttl, warnings};
 
 /// The default lifetime of a join token.
 const TOKEN_TTL_MS: u64 = 60 * 60 * 1_000;
@@ -46,7 +46,7 @@ impl AdminOperations {
         warnings.extend(warnings::of_full_mesh(&brokers));
         warnings.extend(warnings::of_drained(&reader)?);
         warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
-        warnings.extend(renewals::status_warning(&reader, caller.scope())?);
+        warnings.extend(super::successors::status_warning(&reader, caller.scope())?);
         warnings.extend(self.state.clock_warnings());
         warnings.extend(summaries.iter().filter_map(expiry::warning));
         let mut nodes = replicas(&query::nodes(&reader)?, &survey.credentials, &group);

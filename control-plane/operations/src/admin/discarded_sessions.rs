@@ -150,7 +150,9 @@ fn filter_matches(
 ) -> Result<bool, ReadError> {
     let owner = match filter {
         SessionFilter::Tenant(name) => return Ok(name.as_str() == tenant),
-        SessionFilter::Authority(of, _) | SessionFilter::Serial(RevokedSerial { tenant: of, .. })
+        SessionFilter::Authority(of, _)
+        | SessionFilter::Lineages(of, _)
+        | SessionFilter::Serial(RevokedSerial { tenant: of, .. })
             if of.as_str() == tenant =>
         {
             admissions.session_owner(of, credential)?
@@ -162,6 +164,9 @@ fn filter_matches(
         && match filter {
             SessionFilter::Authority(_, name) => view.is_below(&owner, name.as_str()),
             SessionFilter::Serial(serial) => view.is_below_serial(&owner, serial),
+            SessionFilter::Lineages(_, ids) => {
+                view.lineage_of(&owner).is_some_and(|id| ids.binary_search(&id).is_ok())
+            }
             _ => false,
         })
 }

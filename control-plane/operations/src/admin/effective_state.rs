@@ -1,5 +1,5 @@
 //! The effective state of credentials: the most restrictive state among those of the credential, its tenant,
-//! its device and its authorities.
+//! its device, its authorities and its predecessors.
 
 use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::{
@@ -28,8 +28,10 @@ pub(super) fn certificate(
     let holds =
         query::crls::listings(reader, &certificate.id)?.into_iter().filter(crl::CertificateListing::is_hold);
     above.extend(holds.map(|hold| (crl::subject(&certificate.tenant, &hold.source), State::Suspended)));
-    let held = renewal::succession(reader, &certificate.id)?.filter(|succession| succession.is_held);
-    above.extend(held.map(|held| (format!("predecessor {}", held.predecessor), State::Suspended)));
+    let predecessor = renewal::denied_predecessor(reader, &certificate.id)?;
+    above.extend(predecessor.map(|(id, status)| (format!("predecessor {id}"), status.state)));
+    let of_lineage = admissions.view().predecessor_denial(&principal);
+    above.extend(of_lineage.map(|denial| (format!("predecessor's {denial}"), denial.state())));
     let denied_by = most_restrictive_denial(certificate.status.state, above);
     Ok(WithInheritedDenial { item: certificate, denied_by })
 }

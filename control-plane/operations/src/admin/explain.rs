@@ -4,8 +4,8 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::x509::SUPPORTED_KEYS;
 use revoq_credentials::{
-    AdmissionVerdict, Certificate, DeviceCredential, DeviceName, Millis, PathDenial, Principal,
-    RejectionCause, Selector, State, Status, TenantName, View, crl, query, renewal,
+    AdmissionVerdict, Certificate, CertificateId, DeviceCredential, DeviceName, Millis, PathDenial,
+    Principal, RejectionCause, Selector, State, Status, TenantName, View, crl, query, renewal,
 };
 use revoq_proto::v1;
 use revoq_proto::v1::explain_response::Check;
@@ -80,15 +80,7 @@ fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result
         }
     }
     all.push(state(format!("certificate {id}"), Some(standing.certificate)));
-    if let Some(renewal::Succession { predecessor, is_held }) = renewal::succession(reader, id)? {
-        let finding =
-            if is_held { "it or an earlier predecessor is suspended" } else { "renewed by the device" };
-        all.push(Check {
-            subject: format!("predecessor {predecessor}"),
-            finding: finding.to_owned(),
-            passed: !is_held,
-        });
-    }
+    all.extend(predecessor(reader, view, &principal, id)?);
     let end = view.certificate_end(&principal).unwrap_or(*not_after);
     let check = |subject: &str, finding, passed| Check { subject: subject.to_owned(), finding, passed };
     let valid = || check("validity", format!("valid until {end}"), true);
@@ -144,6 +136,27 @@ fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<C
         Some(PathDenial::Undecided) | None => {}
     }
     Ok(checks)
+}
+
+/// Returns the check of a renewed certificate's predecessors.
+fn predecessor(
+    reader: &dyn Reader,
+    view: &View,
+    principal: &Principal,
+    id: &CertificateId,
+) -> Result<Option<Check>, ReadError> {
+    if let Some((denied, status)) = renewal::denied_predecessor(reader, id)? {
+        return Ok(Some(state(format!("predecessor {denied}"), Some(status))));
+    }
+    if let Some(denial) = view.predecessor_denial(principal) {
+        let (subject, finding) = (format!("predecessor's {denial}"), denial.state().to_string());
+        return Ok(Some(Check { subject, finding, passed: false }));
+    }
+    Ok(renewal::succession(reader, id)?.map(|link| Check {
+        subject: format!("predecessor {}", link.predecessor),
+        finding: "renewed by the device".to_owned(),
+        passed: true,
+    }))
 }
 
 fn state(subject: String, status: Option<Status>) -> Check {

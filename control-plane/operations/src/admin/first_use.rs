@@ -2,9 +2,10 @@
 //! registered when their device first connects.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_consensus::StateReader;
 use revoq_credentials::{
-    AuthorityView, DeviceName, Fingerprint, Millis, NotTaken, Operation, Refusal, Taken, TenantName,
-    UnregisteredCertificate, query, x509,
+    AuthorityView, DeviceName, Fingerprint, Millis, NewCertificate, NotTaken, Operation, Refusal, Taken,
+    TenantName, UnregisteredCertificate, query, x509,
 };
 use revoq_pki::signer::device;
 use revoq_proto::convert::parse;
@@ -57,7 +58,7 @@ impl AdminOperations {
     }
 
     /// Registers a certificate that is unknown to a broker node, if the rule of an external authority accepts
-    /// it.
+    /// it, or if this cluster issued it.
     ///
     /// Verifies the chain itself. Returns `None` if the certificate is now registered, whether by this call
     /// or another.
@@ -68,6 +69,9 @@ impl AdminOperations {
     ) -> Result<Option<RejectedFirstUseCertificate>, Error> {
         let permit = AuthorizationProof::node(caller);
         let reader = self.read(permit).await?;
+        if let Some(issued) = device::describe_issued(&reader, &newcomer.leaf)? {
+            return self.record_issued(permit, &reader, issued).await;
+        }
         if query::certificate_by_fingerprint(&reader, &Fingerprint::of(&newcomer.leaf))?.is_some() {
             return Ok(None);
         }
@@ -83,6 +87,25 @@ impl AdminOperations {
             Err(not_taken) => {
                 Ok(Some(RejectedFirstUseCertificate { why: not_taken.to_string(), device: None }))
             }
+        }
+    }
+
+    /// Records an issued certificate whose row a recovery may have lost.
+    async fn record_issued(
+        &self,
+        permit: AuthorizationProof<'_>,
+        reader: &StateReader,
+        issued: NewCertificate,
+    ) -> Result<Option<RejectedFirstUseCertificate>, Error> {
+        let device = Some((issued.tenant.clone(), issued.device.clone()));
+        if query::restored(reader)?.is_some() || !query::has_format_4(reader)? {
+            return Err(Error::Unavailable("the cluster is being restored or upgraded".to_owned()));
+        }
+        let operation = Operation::RecordCertificate { certificate: Box::new(issued) };
+        match self.dry_run_operation(reader, permit, operation.clone())?.result {
+            Err(refusal) => Ok(Some(RejectedFirstUseCertificate { why: refusal.to_string(), device })),
+            Ok(outcome) if outcome.changed == 0 => Ok(None),
+            Ok(_) => self.change(permit, operation).await.map(|_| None),
         }
     }
 

@@ -53,6 +53,7 @@ mod serials;
 mod sessions;
 mod settings;
 mod sign_ins;
+mod successors;
 mod tenants;
 mod tokens;
 mod topic_maps;

@@ -2,17 +2,13 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::renewal::{self, RenewalCommand, RenewalPolicy};
-use revoq_credentials::{
-    DeviceName, Fingerprint, Labels, Operation, Refusal, Selector, TenantName, Transition, query,
-};
+use revoq_credentials::{DeviceName, Fingerprint, Labels, Operation, Refusal, TenantName, query};
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_rows::{ReadError, Reader};
 
 use super::tokens::random_text;
-use super::warnings::format_truncated_list;
 use super::{
     AdminOperations, DAY_MS, PageRequest, TTL_MAX_MS, YEAR_MS, changed, ensure_tenant_exists, pages, ttl,
 };
@@ -127,52 +123,4 @@ impl AdminOperations {
         let permit = self.access.permit_in(caller, AdminAction::DeleteEnrolmentToken, &tenant)?;
         self.change(permit, RenewalCommand::DeleteToken { tenant, device }.into()).await.map(changed)
     }
-}
-
-/// Warns of successors that a denial does not reach.
-pub(super) fn successors_warning(
-    reader: &dyn Reader,
-    operation: &Operation,
-) -> Result<Option<String>, ReadError> {
-    if let Operation::Transition {
-        selector: Selector::IssuedBefore { tenant, .. },
-        transition: Transition::Suspend,
-        ..
-    } = operation
-    {
-        let text = "a superseded certificate cannot be suspended, so devices that have completed a renewal since \
-                    that time are not affected; suspend those devices, or revoke instead";
-        return Ok(renewal::policy(reader, tenant)?.map(|_| text.to_owned()));
-    }
-    let Operation::Transition {
-        selector: Selector::Authority { tenant, name },
-        transition: Transition::Suspend | Transition::Revoke(_),
-        ..
-    } = operation
-    else {
-        return Ok(None);
-    };
-    Ok(renewal::has_successors_elsewhere(reader, tenant, name)?.then(|| {
-        format!(
-            "devices have exchanged certificates of {name} for those of another authority, which stay valid; to \
-             revoke them too, run `revoqctl certificate revoke --authority {name} --issued-before now`"
-        )
-    }))
-}
-
-/// Warns of successors that outlive a CA which a revocation list may have denied without any command.
-pub(super) fn status_warning(
-    reader: &dyn Reader,
-    scope: Option<&TenantName>,
-) -> Result<Option<String>, ReadError> {
-    let issuers = renewal::outlived_issuers(reader, scope)?;
-    let names =
-        format_truncated_list(issuers.iter().map(|(tenant, name)| format!("`{name}` in tenant {tenant}")));
-    Ok((!issuers.is_empty()).then(|| {
-        format!(
-            "devices have exchanged certificates of denied CAs for others that stay valid: {names}. To revoke \
-             those too, add each CA with `revoqctl authority trust` if it is not an authority yet, and run \
-             `revoqctl certificate revoke --authority NAME --issued-before now`"
-        )
-    }))
 }

@@ -22,7 +22,7 @@ use revoq_replica::fence::may_serve;
 use tracing::warn;
 
 use super::serials::parse_selector;
-use super::{AdminOperations, RequestedSelector, audit, overlaps, renewals, sessions, warnings};
+use super::{AdminOperations, RequestedSelector, audit, overlaps, sessions, successors, warnings};
 use crate::access::AuthorizationProof;
 
 /// The result of a transition.
@@ -91,7 +91,7 @@ impl AdminOperations {
         check_comment(&comment)?;
         let (serial, done) = match self.operation(permit, requested, transition, comment, dry_run).await {
             Ok((serial, operation)) => {
-                (serial, Box::pin(self.change_state(permit, operation, dry_run)).await)
+                (serial, Box::pin(self.change_with_successors(permit, operation, dry_run)).await)
             }
             Err(error) => (None, Err(error)),
         };
@@ -165,6 +165,45 @@ impl AdminOperations {
         Ok(events)
     }
 
+    /// Changes a state, and accounts for the successors that inherit it from a predecessor's authority path.
+    async fn change_with_successors(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+        dry_run: bool,
+    ) -> Result<TransitionOutcome, Error> {
+        let is_reachable = self.prepare_successors(&operation, dry_run).await?;
+        let concerns_ca = matches!(
+            operation,
+            Operation::Transition { selector: Selector::Authority { .. }, .. }
+                | Operation::RevokeSerial { .. }
+        );
+        let is_counted = concerns_ca && self.state.is_in_use(Feature::Renewal);
+        let before = if is_counted { self.read(permit).await? } else { self.state.stale_read()? };
+        let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
+        match (is_reachable, dry_run) {
+            (false, false) => {
+                return Err(Error::Precondition(format!(
+                    "the change is committed, but {}",
+                    successors::NOT_REACHED
+                )));
+            }
+            (false, true) => done.warnings.push(successors::NOT_REACHED.to_owned()),
+            (true, false) => {
+                done.revision = self.reach_successors(done.revision, query::has_format_4(&before)?).await?
+            }
+            (true, true) => {}
+        }
+        // Done afterwards, so that it does not delay the change.
+        if is_counted {
+            let (event, mut cut) = (self.dry_run_operation(&before, permit, operation)?.event, Vec::new());
+            let count = successors::count(&before, event.as_ref(), &mut cut)?;
+            done.credentials += count;
+            done.warnings.extend(successors::warning(count).filter(|_| !cut.is_empty()));
+        }
+        Ok(done)
+    }
+
     async fn change_state(
         &self,
         permit: AuthorizationProof<'_>,
@@ -175,7 +214,6 @@ impl AdminOperations {
         let is_denial =
             !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. });
         let mut warnings = Vec::new();
-        warnings.extend(renewals::successors_warning(&self.state.stale_read()?, &operation)?);
         warnings.extend(warnings::of_hold(&self.state.stale_read()?, &operation)?);
         if let Operation::RevokeSerial { serial, .. } = &operation {
             warnings.push(format!(
@@ -295,12 +333,13 @@ impl AdminOperations {
     ) -> Result<TransitionOutcome, Error> {
         let reader = self.read(permit).await?;
         let dry_run_result = self.dry_run_operation(&reader, permit, operation)?;
+        let mut filters = dry_run_result.event.as_ref().map(denied_session_filters).unwrap_or_default();
+        successors::count(&reader, dry_run_result.event.as_ref(), &mut filters)?;
         drop(reader);
         let outcome = match dry_run_result.result {
             Err(refusal) => accept_repeat_with_pending_links(refusal, &unlinked)?,
             Ok(outcome) => outcome,
         };
-        let mut filters = dry_run_result.event.as_ref().map(denied_session_filters).unwrap_or_default();
         if !unlinked.is_empty() {
             let discards = filters.iter().any(|(_, discards)| *discards);
             filters.push((

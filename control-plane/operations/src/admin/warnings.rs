@@ -118,9 +118,17 @@ pub(super) fn of_hold(reader: &dyn Reader, operation: &Operation) -> Result<Opti
         return Ok(None);
     };
     for credential in credentials {
-        if let DeviceCredential::Certificate(certificate) = credential
-            && let Some(hold) =
-                query::crls::listings(reader, &certificate.id)?.first().filter(|one| one.is_hold())
+        let DeviceCredential::Certificate(certificate) = credential else { continue };
+        if let Some((id, status)) = revoq_credentials::renewal::denied_predecessor(reader, &certificate.id)?
+            && status.reason.is_none()
+        {
+            return Ok(Some(format!(
+                "certificate {} stays suspended with its predecessor: run `revoqctl certificate reactivate {id}`",
+                certificate.id
+            )));
+        }
+        if let Some(hold) =
+            query::crls::listings(reader, &certificate.id)?.first().filter(|one| one.is_hold())
         {
             return Ok(Some(format!(
                 "revocation list {}/{} keeps certificate {} on hold: have its CA lift the hold",

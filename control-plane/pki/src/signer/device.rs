@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use revoq_credentials::lineage::tagged_serial;
 use revoq_credentials::settings::control::REVOCATION_URL;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::x509::{DeviceUri, ParsedCertificate, SUPPORTED_KEYS, X509Error};
 use revoq_credentials::{
-    Authority, AuthorityName, DeviceName, Millis, NewCertificate, State, TenantName, query, x509,
+    Authority, AuthorityName, DeviceName, Fingerprint, Millis, NewCertificate, State, TenantName, query, x509,
 };
 use revoq_rows::Reader;
 
@@ -30,6 +31,8 @@ pub struct DeviceSigningRequest {
     pub ttl_ms: u64,
     pub names: Vec<SubjectAltName>,
     pub public_key: PublicKey,
+    /// The certificate that the device renews.
+    pub predecessor: Option<Fingerprint>,
 }
 
 /// A signed certificate, not yet added to the cluster.
@@ -61,7 +64,7 @@ pub fn sign(
     let status_url = query::control_setting(reader, &REVOCATION_URL)?;
     let (not_after, ends_with_authority) = not_after(&authority, request.ttl_ms, now)?;
     let leaf = LeafProfile {
-        serial: random_serial()?,
+        serial: tagged_serial(random_serial()?, request.predecessor.as_ref()),
         subject: subject(&request),
         names: names(&request)?,
         public_key: request.public_key,
@@ -131,6 +134,15 @@ pub fn describe(
         registration: None,
         taken: None,
     })
+}
+
+/// Builds the row for a certificate, if an issuing authority of the tenant that it names signed it.
+pub fn describe_issued(reader: &dyn Reader, der: &[u8]) -> Result<Option<NewCertificate>, Error> {
+    let uri = x509::parse(der).ok().and_then(|parsed| parsed.uris.iter().find_map(|uri| uri.parse().ok()));
+    let Some(DeviceUri { tenant, device }) = uri else { return Ok(None) };
+    let mut authorities = query::list_authorities(reader, &tenant)?.into_iter();
+    let issuer = authorities.find(|one| one.sealed_key.is_some() && x509::is_signed_by(der, &one.der));
+    issuer.map(|issuer| describe(tenant, device, Some(issuer.name), der.to_vec())).transpose()
 }
 
 /// Parses a certificate strictly.
@@ -283,6 +295,7 @@ mod tests {
         let profile = AuthorityProfile { common_name: "a".into(), not_before, not_after, path_length: 0 };
         let authority = signer.new_authority(&profile, None)?;
         let request = DeviceSigningRequest {
+            predecessor: None,
             tenant: TenantName::default(),
             device: device.parse().expect("a name"),
             authority: None,

@@ -5,6 +5,7 @@ use rcgen::{
     KeyUsagePurpose, SerialNumber,
 };
 use revoq_credentials::Millis;
+pub use revoq_credentials::lineage::BACKDATED_MS;
 use time::OffsetDateTime;
 
 use super::{PublicKey, StatusUrls, SubjectAltName, random_serial};
@@ -12,9 +13,6 @@ use crate::error::Error;
 
 /// The maximum length of a common name or organization, in characters (X.520).
 pub const SUBJECT_CHARACTERS_MAX: usize = 64;
-
-/// How far certificates are backdated, to allow for devices whose clock is behind.
-pub const BACKDATED_MS: u64 = 5 * 60 * 1_000;
 
 /// Returns the start of validity for a certificate issued at `now`, in whole seconds.
 pub fn not_before(now: Millis) -> Millis {

@@ -28,9 +28,18 @@ pub fn signing_request(
     let public_key = public_key(csr)?;
     let authority = device::authority(reader, &tenant, policy.authority.as_ref())?;
     let ttl_ms = jitter(policy.ttl_ms.min(authority.not_after.0.saturating_sub(now.0)))?;
-    let (common_name, names) = predecessor.and_then(|old| names(&old.der)).unwrap_or_default();
-    let authority = Some(authority.name);
-    Ok(DeviceSigningRequest { tenant, device, authority, common_name, ttl_ms, names, public_key })
+    let (common_name, names) = predecessor.as_ref().and_then(|old| names(&old.der)).unwrap_or_default();
+    let (authority, predecessor) = (Some(authority.name), predecessor.map(|old| old.fingerprint));
+    Ok(DeviceSigningRequest {
+        tenant,
+        device,
+        authority,
+        common_name,
+        ttl_ms,
+        names,
+        public_key,
+        predecessor,
+    })
 }
 
 /// Verifies a CSR in DER, PEM or base64 with any white space (RFC 8951), and returns its key.

@@ -39,6 +39,8 @@ pub enum SessionFilter {
     Serial(revoq_credentials::RevokedSerial),
     /// Sessions that authenticated with one of these credentials.
     Credentials(Vec<Fingerprint>),
+    /// Sessions whose certificate has one of these sorted lineages.
+    Lineages(TenantName, Vec<revoq_credentials::lineage::LineageId>),
     ClientId(String),
     /// Needs [`Feature::TenantScope`](revoq_credentials::Feature::TenantScope).
     TenantClient(TenantName, String),
@@ -253,6 +255,10 @@ impl From<SessionFilter> for v1::SessionFilter {
             SessionFilter::Authority(tenant, name) => {
                 Filter::Authority(v1::AuthorityName { tenant: tenant.to_string(), name: name.to_string() })
             }
+            SessionFilter::Lineages(tenant, ids) => Filter::Lineages(v1::session_filter::Lineages {
+                tenant: tenant.to_string(),
+                lineages: ids.iter().map(|id| id.0).collect(),
+            }),
             SessionFilter::Serial(serial) => Filter::Serial((&serial).into()),
             SessionFilter::Credentials(list) => {
                 let fingerprints = list.iter().map(|fingerprint| fingerprint.0.to_vec().into()).collect();

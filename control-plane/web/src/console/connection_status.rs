@@ -63,7 +63,13 @@ fn denial_text(credential: &DeviceCredential, cause: RejectionCause) -> String {
         }
         RejectionCause::Authority(state) => format!("an authority in its certificate chain is {state}"),
         RejectionCause::AuthorityUnknown => "an authority in its certificate chain is deleted".to_owned(),
-        RejectionCause::JwtIssuer(_) | RejectionCause::JwtWithdrawn => cause.to_string(),
+        RejectionCause::Predecessor(state) => {
+            format!("its certificate was obtained with one whose authority is {state}")
+        }
+        RejectionCause::Device(_)
+        | RejectionCause::Unrecorded
+        | RejectionCause::JwtIssuer(_)
+        | RejectionCause::JwtWithdrawn => cause.to_string(),
         RejectionCause::Tenant(state) => format!("its tenant is {state}"),
         RejectionCause::NotYetValid => "its certificate is not valid yet".to_owned(),
         RejectionCause::Expired | RejectionCause::TokenExpired => format!("its {noun} has expired"),

@@ -127,7 +127,7 @@ async fn a_manufacturers_certificate_enrols_and_its_denials_reach_the_successor(
     wait_until_superseded(lab, &birth).await?;
 
     let advice = "certificate revoke --authority maker --issued-before now";
-    expect_text(&lab.revoqctl(&["authority", "revoke", "maker", "--yes", "--wait"]).await?.err, advice)?;
+    ctl(lab, "authority revoke maker --reason superseded --yes --wait").await?;
     session.ping().await?;
     ctl(lab, &format!("{advice} --yes --wait")).await?;
     session.ended().await?;
@@ -154,7 +154,7 @@ revoqctl renewal enable --accept-external
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crl_revokes_the_successor_of_a_leaf_and_reports_those_of_an_intermediate() -> Result<()> {
+async fn a_crl_revokes_the_successors_of_a_leaf_and_of_an_intermediate() -> Result<()> {
     let est = EstCluster::start().await?;
     est.shell(MANUFACTURER).await?;
     let exchange = async |name: &str| {
@@ -169,16 +169,9 @@ async fn a_crl_revokes_the_successor_of_a_leaf_and_reports_those_of_an_intermedi
     let (pump, mut valve) = (exchange("pump").await?, exchange("valve").await?);
     ctl(&est.lab, "crl import line line.crl --wait").await?;
     pump.ended().await?;
-    let warns =
-        async || anyhow::Ok(est.lab.status(0).await?.warnings.concat().contains("`CN=line` in tenant"));
-    ensure!(!warns().await?);
-    ctl(&est.lab, "crl import maker maker.crl --wait").await?;
-    ensure!(warns().await?);
     valve.ping().await?;
-    ctl(&est.lab, "authority trust line --certificate line.pem").await?;
-    ctl(&est.lab, "certificate revoke --authority line --issued-before now --yes --wait").await?;
+    ctl(&est.lab, "crl import maker maker.crl --wait").await?;
     valve.ended().await?;
-    ensure!(!warns().await?);
     est.lab.cluster.shutdown().await;
     Ok(())
 }

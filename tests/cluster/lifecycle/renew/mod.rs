@@ -2,6 +2,7 @@
 
 mod est;
 mod mqtt;
+mod successors;
 
 use std::time::Duration;
 

@@ -119,7 +119,7 @@ impl ConnectionRegistry {
     pub(crate) fn register(self: &Arc<ConnectionRegistry>, new: NewConnection) -> RegistrationGuard {
         let entry = Arc::new(ConnectionEntry::new(self.next.fetch_add(1, Ordering::Relaxed), new));
         self.id_shard(entry.id).lock().insert(entry.id, entry.clone());
-        for fingerprint in entry.principal.fingerprints() {
+        for fingerprint in entry.principal.index_keys() {
             self.fingerprint_shard(&fingerprint).lock().insert((fingerprint, entry.id), entry.clone());
         }
         RegistrationGuard { registry: self.clone(), entry }
@@ -127,7 +127,7 @@ impl ConnectionRegistry {
 
     fn remove(&self, entry: &Arc<ConnectionEntry>) {
         self.id_shard(entry.id).lock().remove(&entry.id);
-        for fingerprint in entry.principal.fingerprints() {
+        for fingerprint in entry.principal.index_keys() {
             self.fingerprint_shard(&fingerprint).lock().remove(&(fingerprint, entry.id));
         }
     }

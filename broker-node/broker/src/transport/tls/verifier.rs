@@ -98,9 +98,11 @@ impl ClientCertificateVerifier {
 fn is_temporary(cause: &RejectionCause) -> bool {
     let (RejectionCause::Certificate(state)
     | RejectionCause::Authority(state)
+    | RejectionCause::Predecessor(state)
+    | RejectionCause::Device(state)
     | RejectionCause::Tenant(state)) = cause
     else {
-        return false;
+        return *cause == RejectionCause::Unrecorded;
     };
     *state == State::Suspended
 }
@@ -111,9 +113,11 @@ fn certificate_error(cause: &RejectionCause) -> CertificateError {
         RejectionCause::Expired => CertificateError::Expired,
         RejectionCause::NotYetValid => CertificateError::NotValidYet,
         RejectionCause::AuthorityUnknown => CertificateError::UnknownIssuer,
-        RejectionCause::Certificate(_) | RejectionCause::Authority(_) | RejectionCause::Tenant(_) => {
-            CertificateError::Revoked
-        }
+        RejectionCause::Certificate(_)
+        | RejectionCause::Authority(_)
+        | RejectionCause::Predecessor(_)
+        | RejectionCause::Device(_)
+        | RejectionCause::Tenant(_) => CertificateError::Revoked,
         _ => CertificateError::ApplicationVerificationFailure,
     }
 }

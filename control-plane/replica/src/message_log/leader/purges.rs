@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use revoq_consensus::Group;
+use revoq_credentials::lineage::LineageChange;
 use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::{AuthorityView, Change, Event, Fingerprint, TenantName, query};
 use revoq_message_log::PurgeCredentialCommand;
@@ -97,7 +98,9 @@ async fn purge(event: &Event, commands: &mpsc::Sender<LeaderCommand>) -> bool {
             Change::Tenant { state, .. } | Change::Authority(AuthorityView { state, .. }) => {
                 is_wide |= state.ends_sessions(None);
             }
-            Change::SerialRevoked(_) => is_wide = true,
+            // The gaps are also announced when the migration has given every successor its lineage.
+            Change::SerialRevoked(_)
+            | Change::Lineage(LineageChange::Exemption(.., None) | LineageChange::Gaps(_)) => is_wide = true,
             _ => {}
         }
     }

@@ -1,11 +1,10 @@
-//! Links certificates to their successors, and passes denials along these links.
+//! Successors before format 4, in which denials are copied to them. Replicas must write the same rows as
+//! release 0.3.0 until the migration begins; [`ancestry`](super::ancestry) takes over from then on.
 //!
 //! A chain of successors can be as long as a device's limit of certificates. Each function here walks it in a
 //! loop, and in such an order that the nested calls of [`follow`] find nothing left to do.
 
-use std::collections::BTreeSet;
-
-use crate::event::{Change, Denial};
+use crate::command::NewCertificate;
 use crate::ids::CertificateId;
 use crate::keys;
 use crate::query::{self, row_by_id};
@@ -21,19 +20,27 @@ use super::{certificates, transitions};
 pub(super) fn link(
     transaction: &mut CommandTransaction<'_>,
     predecessor: &Certificate,
+    new: &NewCertificate,
     successor: CertificateId,
 ) -> Result<(), ReadError> {
+    let linked = query::registration(transaction, &predecessor.id)?.unwrap_or_default().authorities;
+    for authority in linked.iter().chain(&predecessor.authority) {
+        if Some(authority) != new.authority.as_ref() {
+            transaction.put_index_entry(keys::renewed_elsewhere(&new.tenant, authority));
+        }
+    }
+    // The issuer of a certificate that was restored without its DER is a guess, which may change.
+    let has_known_ca = predecessor.issuer_text != predecessor.subject_text
+        && !query::certificate_der(transaction, &predecessor.id)?.is_empty();
+    if has_known_ca && predecessor.issuer != new.issuer {
+        transaction.put_index_entry(exchange_key(predecessor));
+    }
     let mut all = successors(transaction, &predecessor.id)?;
     all.push(successor);
     transaction.put(keys::successors(&predecessor.id), &all);
     transaction
         .put(keys::succession(&successor), &Succession { predecessor: predecessor.id, is_held: false });
     update_denial(transaction, predecessor)
-}
-
-/// Returns `above`, or a suspension if a predecessor of the certificate is suspended and that is more severe.
-pub(super) fn with_hold(reader: &dyn Reader, id: &CertificateId, above: Status) -> Result<Status, ReadError> {
-    Ok(if !above.state.is_denied() && is_held(reader, id)? { Status::SUSPENDED_UNUSED } else { above })
 }
 
 /// Applies a certificate's status to its successors. `listed` is its status according to revocation lists.
@@ -58,17 +65,8 @@ pub(super) fn follow(
     if is_deleted { unlink(transaction, certificate) } else { Ok(()) }
 }
 
-/// The number of credentials, successors included, whose denial these changes concern.
-pub(super) fn count_affected(changes: &[Change]) -> u64 {
-    let fingerprints = changes.iter().filter_map(|change| match change {
-        Change::Denied(Denial { fingerprint, .. }) | Change::Allowed(fingerprint) => Some(fingerprint),
-        _ => None,
-    });
-    fingerprints.collect::<BTreeSet<_>>().len() as u64
-}
-
 /// The index entry of a certificate that has a successor from another issuer.
-pub(super) fn exchange_key(certificate: &Certificate) -> Vec<u8> {
+fn exchange_key(certificate: &Certificate) -> Vec<u8> {
     keys::with_id(keys::exchanged(&certificate.tenant, &certificate.issuer), &certificate.id)
 }
 

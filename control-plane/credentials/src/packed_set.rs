@@ -1,54 +1,60 @@
-//! The denied set of a view, which is its only part that grows with the fleet.
+//! Sets for the parts of a view that grow with the fleet, such as the denied set.
 //!
-//! Denials are packed into sorted, immutable chunks. Clones share the chunks, and a change copies one chunk.
+//! Entries are packed into sorted, immutable chunks. Clones share the chunks, and a change copies one chunk.
 //!
 //! A fingerprint itself determines whether it starts a chunk. Two sets therefore have equal chunks wherever
-//! their denials are equal, so a snapshot can share them with the view that it replaces. Chunk sizes also keep
+//! their entries are equal, so a snapshot can share them with the view that it replaces. Chunk sizes also keep
 //! their distribution as the set grows, so the allocator can reuse freed chunks.
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::event::Denial;
-use crate::ids::{Fingerprint, Millis};
-use crate::state::{RevocationReason, State};
+use crate::ids::Fingerprint;
 
-/// The mean number of denials per chunk.
+/// The mean number of entries per chunk.
 const CHUNK_LEN_MEAN: u8 = 32;
 /// Bounds the cost of a change, even if a tenant chooses its certificates by their fingerprints.
 const CHUNK_LEN_MAX: usize = 256;
 
-/// Denials by fingerprint. Cheap to clone.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct DeniedSet {
+/// A value with its key. The value should have an alignment of one, so that there is no padding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PackedEntry<V> {
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) value: V,
+}
+
+/// Entries by fingerprint. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct PackedSet<V> {
     /// Keyed by their first fingerprint. Chunks are never empty and do not overlap.
-    chunks: OrdMap<Fingerprint, Arc<[PackedDenial]>>,
+    chunks: OrdMap<Fingerprint, Arc<[PackedEntry<V>]>>,
     len: usize,
 }
 
-impl DeniedSet {
+impl<V: Copy + PartialEq> PackedSet<V> {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn get(&self, fingerprint: &Fingerprint) -> Option<Denial> {
+    pub(crate) fn get<T: From<PackedEntry<V>>>(&self, fingerprint: &Fingerprint) -> Option<T> {
         let (_, chunk) = self.chunks.get_prev(fingerprint)?;
         Some(chunk[search(chunk, fingerprint).ok()?].into())
     }
 
-    /// Adds or replaces a denial.
-    pub(crate) fn insert(&mut self, denial: Denial) {
-        let chunk = self.take_chunk_at(&denial.fingerprint).or_else(|| {
+    /// Adds or replaces an entry.
+    pub(crate) fn insert(&mut self, entry: impl Into<PackedEntry<V>>) {
+        let entry = entry.into();
+        let chunk = self.take_chunk_at(&entry.fingerprint).or_else(|| {
             let first = self.chunks.get_min()?.0;
             self.take_chunk_at(&first)
         });
         let chunk = chunk.as_deref().unwrap_or_default();
-        let (before, after) = match search(chunk, &denial.fingerprint) {
+        let (before, after) = match search(chunk, &entry.fingerprint) {
             Ok(at) => (&chunk[..at], &chunk[at + 1..]),
             Err(at) => chunk.split_at(at),
         };
-        self.store(&[before, &[PackedDenial::from(denial)], after].concat());
+        self.store(&[before, &[entry], after].concat());
     }
 
     pub(crate) fn remove(&mut self, fingerprint: &Fingerprint) {
@@ -64,16 +70,16 @@ impl DeniedSet {
     }
 
     /// Removes the last chunk that starts at or before `fingerprint`.
-    fn take_chunk_at(&mut self, fingerprint: &Fingerprint) -> Option<Arc<[PackedDenial]>> {
+    fn take_chunk_at(&mut self, fingerprint: &Fingerprint) -> Option<Arc<[PackedEntry<V>]>> {
         let first = *self.chunks.get_prev(fingerprint)?.0;
         let chunk = self.chunks.remove(&first)?;
         self.len -= chunk.len();
         Some(chunk)
     }
 
-    /// Adds sorted denials that overlap no chunk.
-    fn store(&mut self, denials: &[PackedDenial]) {
-        for run in denials.chunk_by(|_, next| !starts_chunk(&next.fingerprint)) {
+    /// Adds sorted entries that overlap no chunk.
+    fn store(&mut self, entries: &[PackedEntry<V>]) {
+        for run in entries.chunk_by(|_, next| !starts_chunk(&next.fingerprint)) {
             let parts = run.len().div_ceil(CHUNK_LEN_MAX);
             for chunk in run.chunks(run.len().div_ceil(parts)) {
                 self.add_chunk(chunk.into());
@@ -81,48 +87,55 @@ impl DeniedSet {
         }
     }
 
-    fn add_chunk(&mut self, chunk: Arc<[PackedDenial]>) {
+    fn add_chunk(&mut self, chunk: Arc<[PackedEntry<V>]>) {
         self.len += chunk.len();
         self.chunks.insert(chunk[0].fingerprint, chunk);
     }
 
-    fn iter(&self) -> impl Iterator<Item = &PackedDenial> {
+    fn iter(&self) -> impl Iterator<Item = &PackedEntry<V>> {
         self.chunks.values().flat_map(|chunk| chunk.iter())
     }
 }
 
-impl PartialEq for DeniedSet {
-    fn eq(&self, other: &DeniedSet) -> bool {
+impl<V> Default for PackedSet<V> {
+    fn default() -> PackedSet<V> {
+        PackedSet { chunks: OrdMap::new(), len: 0 }
+    }
+}
+
+impl<V: Copy + PartialEq> PartialEq for PackedSet<V> {
+    fn eq(&self, other: &PackedSet<V>) -> bool {
         self.len == other.len && self.iter().eq(other.iter())
     }
 }
 
-/// Builds a set. It accepts denials in any order, but only ascending fingerprints are fast and share chunks.
+/// Builds a set. It accepts entries in any order, but only ascending fingerprints are fast and share chunks.
 #[derive(Debug)]
-pub(crate) struct DeniedSetBuilder {
-    previous: DeniedSet,
-    set: DeniedSet,
-    /// The next chunk, which follows all denials in `set`.
-    pending: Vec<PackedDenial>,
+pub(crate) struct PackedSetBuilder<V> {
+    previous: PackedSet<V>,
+    set: PackedSet<V>,
+    /// The next chunk, which follows all entries in `set`.
+    pending: Vec<PackedEntry<V>>,
     highest: Option<Fingerprint>,
 }
 
-impl DeniedSetBuilder {
+impl<V: Copy + PartialEq> PackedSetBuilder<V> {
     /// Starts an empty set that will share its unchanged chunks with `previous`.
-    pub(crate) fn new(previous: DeniedSet) -> DeniedSetBuilder {
-        DeniedSetBuilder { previous, set: DeniedSet::default(), pending: Vec::new(), highest: None }
+    pub(crate) fn new(previous: PackedSet<V>) -> PackedSetBuilder<V> {
+        PackedSetBuilder { previous, set: PackedSet::default(), pending: Vec::new(), highest: None }
     }
 
-    pub(crate) fn insert(&mut self, denial: Denial) {
-        if Some(denial.fingerprint) <= self.highest {
+    pub(crate) fn insert(&mut self, entry: impl Into<PackedEntry<V>>) {
+        let entry = entry.into();
+        if Some(entry.fingerprint) <= self.highest {
             self.flush();
-            return self.set.insert(denial);
+            return self.set.insert(entry);
         }
-        if starts_chunk(&denial.fingerprint) || self.pending.len() == CHUNK_LEN_MAX {
+        if starts_chunk(&entry.fingerprint) || self.pending.len() == CHUNK_LEN_MAX {
             self.flush();
         }
-        self.highest = Some(denial.fingerprint);
-        self.pending.push(denial.into());
+        self.highest = Some(entry.fingerprint);
+        self.pending.push(entry);
     }
 
     pub(crate) fn remove(&mut self, fingerprint: &Fingerprint) {
@@ -130,7 +143,7 @@ impl DeniedSetBuilder {
         self.set.remove(fingerprint);
     }
 
-    pub(crate) fn finish(mut self) -> DeniedSet {
+    pub(crate) fn finish(mut self) -> PackedSet<V> {
         self.flush();
         self.set
     }
@@ -146,33 +159,12 @@ impl DeniedSetBuilder {
     }
 }
 
-/// A [`Denial`] without padding.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct PackedDenial {
-    fingerprint: Fingerprint,
-    state: State,
-    reason: Option<RevocationReason>,
-    not_after: [u8; 8],
-}
-
-impl From<Denial> for PackedDenial {
-    fn from(Denial { fingerprint, state, reason, not_after }: Denial) -> PackedDenial {
-        PackedDenial { fingerprint, state, reason, not_after: not_after.0.to_ne_bytes() }
-    }
-}
-
-impl From<PackedDenial> for Denial {
-    fn from(PackedDenial { fingerprint, state, reason, not_after }: PackedDenial) -> Denial {
-        Denial { fingerprint, state, reason, not_after: Millis(u64::from_ne_bytes(not_after)) }
-    }
-}
-
 fn starts_chunk(fingerprint: &Fingerprint) -> bool {
     fingerprint.0[31].is_multiple_of(CHUNK_LEN_MEAN)
 }
 
-fn search(chunk: &[PackedDenial], fingerprint: &Fingerprint) -> Result<usize, usize> {
-    chunk.binary_search_by(|denial| denial.fingerprint.cmp(fingerprint))
+fn search<V>(chunk: &[PackedEntry<V>], fingerprint: &Fingerprint) -> Result<usize, usize> {
+    chunk.binary_search_by(|entry| entry.fingerprint.cmp(fingerprint))
 }
 
 #[cfg(test)]
@@ -180,6 +172,11 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::event::{Denial, PackedDenial};
+    use crate::ids::Millis;
+    use crate::state::{RevocationReason, State};
+
+    type DeniedSet = PackedSet<PackedDenial>;
 
     fn denial(number: u64) -> Denial {
         let (fingerprint, reason) = (Fingerprint::of(&number.to_be_bytes()), RevocationReason::Superseded);
@@ -190,7 +187,7 @@ mod tests {
     fn load(previous: &DeniedSet, denials: impl Iterator<Item = Denial>) -> DeniedSet {
         let mut denials: Vec<_> = denials.collect();
         denials.sort_by_key(|denial| denial.fingerprint);
-        let mut builder = DeniedSetBuilder::new(previous.clone());
+        let mut builder = PackedSetBuilder::new(previous.clone());
         for denial in denials {
             builder.insert(denial);
             assert!(builder.pending.len() <= CHUNK_LEN_MAX);
@@ -200,12 +197,13 @@ mod tests {
 
     /// The bytes of the chunks, with their reference counts and their entries in half-full tree nodes.
     fn bytes(set: &DeniedSet) -> usize {
-        let overhead = 2 * size_of::<usize>() + 2 * size_of::<(Fingerprint, Arc<[PackedDenial]>)>();
+        let overhead =
+            2 * size_of::<usize>() + 2 * size_of::<(Fingerprint, Arc<[PackedEntry<PackedDenial>]>)>();
         set.chunks.values().map(|chunk| size_of_val(&chunk[..]) + overhead).sum()
     }
 
     fn unshared_chunks(set: &DeniedSet, other: &DeniedSet) -> usize {
-        let is_shared = |chunk: &Arc<[PackedDenial]>| {
+        let is_shared = |chunk: &Arc<[PackedEntry<PackedDenial>]>| {
             other.chunks.get(&chunk[0].fingerprint).is_some_and(|theirs| Arc::ptr_eq(chunk, theirs))
         };
         set.chunks.values().filter(|chunk| !is_shared(chunk)).count()
@@ -215,14 +213,14 @@ mod tests {
     fn the_set_agrees_with_a_map_whether_some_all_or_no_fingerprints_start_a_chunk() {
         for last_byte in [None, Some(0), Some(1)] {
             let (mut set, mut map) = (DeniedSet::default(), BTreeMap::new());
-            let mut builder = DeniedSetBuilder::new(DeniedSet::default());
+            let mut builder = PackedSetBuilder::new(DeniedSet::default());
             for step in 0..20_000 {
                 let [high, low, action, ..] = denial(step).fingerprint.0;
                 let number = u64::from(u16::from_be_bytes([high, low]) % 3_000);
                 let mut denial = Denial { not_after: Millis(step), ..denial(number) };
                 denial.fingerprint.0[31] = last_byte.unwrap_or(denial.fingerprint.0[31]);
                 let expected = map.remove(&denial.fingerprint);
-                assert_eq!(set.get(&denial.fingerprint), expected);
+                assert_eq!(set.get::<Denial>(&denial.fingerprint), expected);
                 if action < 85 {
                     set.remove(&denial.fingerprint);
                     builder.remove(&denial.fingerprint);
@@ -238,7 +236,7 @@ mod tests {
             let clone = set.clone();
             for (fingerprint, denial) in map {
                 set.remove(&fingerprint);
-                assert_eq!((set.get(&fingerprint), clone.get(&fingerprint)), (None, Some(denial)));
+                assert_eq!((set.get::<Denial>(&fingerprint), clone.get(&fingerprint)), (None, Some(denial)));
             }
             assert!(set.chunks.is_empty());
         }

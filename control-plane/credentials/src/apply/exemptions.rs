@@ -1,0 +1,105 @@
+//! [Exemptions](Exemption): the denials of CAs that do not reach successors from other authorities.
+
+use revoq_rows::{ReadError, Reader, decode_row};
+
+use super::lineages;
+use crate::authority_path::{IssuerHold, LockoutCause, RevokedSerial};
+use crate::crl;
+use crate::features::Feature;
+use crate::keys;
+use crate::lineage::{Exemption, LineageChange};
+use crate::names::TenantName;
+use crate::query;
+use crate::records::Authority;
+use crate::state::{RevocationReason, State, Transition};
+use crate::transaction::CommandTransaction;
+
+pub(super) fn subject(authority: &Authority) -> String {
+    format!("authority {}/{}", authority.tenant, authority.name)
+}
+
+/// Updates an authority's exemption for a transition, and returns whether it changed. `authority` still has
+/// its previous status.
+///
+/// A retired authority cannot change its own state any more, but a transition still reaches its successors.
+pub(super) fn follow_authority(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+    transition: Transition,
+) -> Result<bool, ReadError> {
+    let (tenant, subject, own) = (&authority.tenant, subject(authority), authority.status.state);
+    let old = query::lineages::exemption(transaction, tenant, &subject)?;
+    let inherited = old.map_or(own, |old| old.state);
+    if inherited >= State::Revoked || !query::derives_denials(transaction)? {
+        return Ok(false);
+    }
+    let exempt = |state| Some(Exemption { state, is_from_upgrade: false });
+    let has_successors = !transaction.scan_prefix(keys::lineages(tenant), 1)?.is_empty();
+    let new = match transition {
+        Transition::Revoke(RevocationReason::Superseded) => exempt(inherited),
+        Transition::Revoke(_) => None,
+        _ if own < State::Revoked => None,
+        Transition::Suspend if has_successors => exempt(State::Suspended),
+        Transition::Reactivate if inherited == State::Suspended => exempt(State::Active),
+        Transition::Suspend | Transition::Reactivate | Transition::Delete => old,
+    };
+    lineages::publish(transaction, LineageChange::Exemption(tenant.clone(), subject, new))?;
+    Ok(new != old)
+}
+
+/// Returns whether a revocation of a serial number has an effect although that number is already revoked: the
+/// earlier revocation spared successors. Ends its exemption.
+pub(super) fn revises(
+    transaction: &mut CommandTransaction<'_>,
+    new: &RevokedSerial,
+) -> Result<bool, ReadError> {
+    let was_exempt = end(transaction, &new.tenant, new.to_string())?;
+    let old: Option<RevokedSerial> = query::row(transaction, &keys::revoked_serial(new))?;
+    let is_raised =
+        old.is_some_and(|old| old.reason == RevocationReason::Superseded && new.reason != old.reason);
+    Ok(was_exempt || (is_raised && query::derives_denials(transaction)?))
+}
+
+/// Ends an exemption, and returns whether there was one.
+pub(super) fn end(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    subject: String,
+) -> Result<bool, ReadError> {
+    let was_exempt = query::lineages::exemption(transaction, tenant, &subject)?.is_some();
+    lineages::publish(transaction, LineageChange::Exemption(tenant.clone(), subject, None))
+        .map(|()| was_exempt)
+}
+
+/// Exempts the denials from before format 4, except those for a compromise. An operator could then retire a CA
+/// without giving a reason, and must not lose the fleet to an upgrade.
+pub(super) fn exempt_earlier_denials(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
+    use RevocationReason::{AaCompromise, CaCompromise, KeyCompromise, Superseded};
+    if !transaction.uses(Feature::Renewal)? && !transaction.uses(Feature::Restore)? {
+        return Ok(());
+    }
+    let mut denials = Vec::new();
+    for (key, bytes) in transaction.scan_prefix(keys::table(keys::AUTHORITIES), usize::MAX)? {
+        let authority: Authority = decode_row(&key, &bytes)?;
+        if authority.status.state.is_denied() {
+            denials.push((subject(&authority), authority.tenant, authority.status.reason));
+        }
+    }
+    for (key, bytes) in transaction.scan_prefix(keys::table(keys::REVOKED_SERIALS), usize::MAX)? {
+        let revoked: RevokedSerial = decode_row(&key, &bytes)?;
+        denials.push((revoked.to_string(), revoked.tenant, Some(revoked.reason)));
+    }
+    for (key, bytes) in transaction.scan_prefix(keys::table(keys::ISSUER_HOLDS), usize::MAX)? {
+        let IssuerHold { tenant, source, lockout, .. } = decode_row(&key, &bytes)?;
+        if lockout != Some(LockoutCause::Restored) {
+            denials.push((crl::subject(&tenant, &source), tenant, None));
+        }
+    }
+    for (subject, tenant, reason) in denials {
+        if !matches!(reason, Some(KeyCompromise | CaCompromise | AaCompromise)) {
+            let exemption = Exemption { state: State::Active, is_from_upgrade: reason != Some(Superseded) };
+            lineages::publish(transaction, LineageChange::Exemption(tenant, subject, Some(exemption)))?;
+        }
+    }
+    Ok(())
+}

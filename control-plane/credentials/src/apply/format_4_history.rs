@@ -1,0 +1,154 @@
+//! The passes of the [migration to format 4](super::format_4) that derive denials for existing certificates.
+//!
+//! Earlier releases kept no rows about recoveries or deleted predecessors, so those come from the audit log.
+
+use revoq_rows::{ReadError, decode_row};
+
+use super::lost_certificates::{self, pending};
+use super::{ancestry, certificates, device_denials, lineages};
+use crate::command::{NewCertificate, Operation};
+use crate::features::Feature;
+use crate::ids::{Fingerprint, Revision};
+use crate::keys;
+use crate::lineage::HistoryGap;
+use crate::query::{self, row};
+use crate::records::{AuditEntry, Certificate, Device};
+use crate::renewal::{RenewalCommand, RenewalProof, succession};
+use crate::replay;
+use crate::selector::Selector;
+use crate::state::{State, Status, Transition};
+use crate::transaction::CommandTransaction;
+
+pub(super) fn audit_entry(
+    transaction: &mut CommandTransaction<'_>,
+    key: &[u8],
+    bytes: &[u8],
+) -> Result<(), ReadError> {
+    let entry: AuditEntry = decode_row(key, bytes)?;
+    if follows_gap(transaction, &entry)? {
+        let from = lost_certificates::entry_time(transaction, entry.number - 1)?;
+        lost_certificates::add_gap(
+            transaction,
+            HistoryGap { revision: entry.revision, from, until: entry.time },
+        )?;
+    }
+    match operation(&entry) {
+        Some(Operation::Transition { selector, transition, .. }) => {
+            past_transition(transaction, &entry, &selector, transition)
+        }
+        Some(other) if transaction.uses(Feature::Renewal)? => {
+            let Some((new, predecessor)) = added_certificate(other) else { return Ok(()) };
+            match query::row_by_fingerprint(transaction, &new.fingerprint)? {
+                Some(known) if known.status.state != State::Deleted => {
+                    restore_predecessors(transaction, known, predecessor)?
+                }
+                _ => transaction.put(keys::audited_certificate(&new.fingerprint), &entry.number),
+            }
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether an entry may be the first after a recovery. A forced recovery began by removing the other replicas.
+fn follows_gap(transaction: &CommandTransaction<'_>, entry: &AuditEntry) -> Result<bool, ReadError> {
+    let restored: Option<Revision> = row(transaction, &keys::feature(Feature::Restore.name()))?;
+    let is_restore_pruned = restored.is_some_and(|restored| restored < entry.revision)
+        && entry.number == query::audit_pruned(transaction)?.number + 1;
+    let removes_replica = entry.action == "node.remove"
+        && entry.actor == "control-plane"
+        && entry.before.starts_with("replica ");
+    Ok(is_restore_pruned || removes_replica || entry.action == "restore")
+}
+
+fn operation(entry: &AuditEntry) -> Option<Operation> {
+    replay::action_for(entry).ok()?.operation
+}
+
+fn past_transition(
+    transaction: &mut CommandTransaction<'_>,
+    entry: &AuditEntry,
+    selector: &Selector,
+    transition: Transition,
+) -> Result<(), ReadError> {
+    if query::lineages::gaps(transaction)?.first().is_some_and(|gap| gap.revision < entry.revision)
+        && pending::note(transaction, selector, transition, (entry.revision, replay::original_time(entry)))?
+        && let Selector::Device { tenant, name } = selector
+        && query::device(transaction, tenant, name)?.is_none()
+        && let Ok(deleted) = Status::ACTIVE.apply(transition)
+    {
+        device_denials::set(transaction, tenant, name, deleted)?;
+    }
+    Ok(())
+}
+
+/// The certificate that a replayed operation adds, and its predecessor.
+fn added_certificate(operation: Operation) -> Option<(Box<NewCertificate>, Option<Fingerprint>)> {
+    match operation {
+        Operation::Renewal {
+            command: RenewalCommand::Restore { certificate, proof: RenewalProof::Certificate(old), .. },
+        } => Some((certificate, Some(old))),
+        Operation::Renewal { command: RenewalCommand::Restore { certificate, .. } }
+        | Operation::RestoreCertificate { certificate, .. } => Some((certificate, None)),
+        _ => None,
+    }
+}
+
+/// Links a certificate to the predecessors that an earlier release forgot when they were deleted.
+fn restore_predecessors(
+    transaction: &mut CommandTransaction<'_>,
+    mut successor: Certificate,
+    mut next: Option<Fingerprint>,
+) -> Result<(), ReadError> {
+    while let Some(fingerprint) = next.take() {
+        let number: Option<u64> = row(transaction, &keys::audited_certificate(&fingerprint))?;
+        let entry: Option<AuditEntry> =
+            number.map(|of| row(transaction, &keys::audit(of))).transpose()?.flatten();
+        let audited = entry.and_then(|entry| Some((added_certificate(operation(&entry)?)?, entry.time)));
+        let predecessor = match audited {
+            Some(((old, earlier), issued)) if old.tenant == successor.tenant => {
+                next = earlier;
+                Some(certificates::restore_deleted(transaction, &old, issued)?)
+            }
+            // It may have been deleted and registered again.
+            _ if succession(transaction, &successor.id)?.is_none() => {
+                query::row_by_fingerprint(transaction, &fingerprint)?
+                    .filter(|old| old.tenant == successor.tenant && old.status.state != State::Deleted)
+            }
+            _ => None,
+        };
+        let Some(predecessor) = predecessor else { break };
+        ancestry::link(transaction, &predecessor, successor.id)?;
+        successor = predecessor;
+    }
+    Ok(())
+}
+
+pub(super) fn certificate(
+    transaction: &mut CommandTransaction<'_>,
+    key: &[u8],
+    bytes: &[u8],
+) -> Result<(), ReadError> {
+    let certificate: Certificate = decode_row(key, bytes)?;
+    lineages::pass_on(transaction, &certificate)?;
+    ancestry::refresh_successors(transaction, &certificate.id)?;
+    lost_certificates::mark_if_needed(transaction, &certificate)
+}
+
+pub(super) fn device(
+    transaction: &mut CommandTransaction<'_>,
+    key: &[u8],
+    bytes: &[u8],
+) -> Result<(), ReadError> {
+    let Device { tenant, name, status, .. } = decode_row(key, bytes)?;
+    device_denials::set(transaction, &tenant, &name, status)
+}
+
+pub(super) fn discard(
+    transaction: &mut CommandTransaction<'_>,
+    key: &[u8],
+    _: &[u8],
+) -> Result<(), ReadError> {
+    transaction.delete(key.to_vec());
+    Ok(())
+}
