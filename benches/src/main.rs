@@ -3,6 +3,7 @@
 //! It starts its own cluster on loopback, with real TLS, real fsync and clients in separate processes, and
 //! prints a table and one line of JSON. Only `cluster` and `cleanup` use an existing cluster.
 
+mod admission;
 mod client;
 mod clock;
 mod connections;
@@ -26,6 +27,7 @@ mod sessions;
 mod start;
 mod statistics;
 mod storm;
+mod successors;
 mod suite;
 mod traffic;
 mod usage;
@@ -52,6 +54,10 @@ enum BenchCommand {
     /// Measure the time from a suspension until sessions are cut and sockets are closed, compared with a
     /// baseline from the same run.
     Revoke(revoke::RevokeArguments),
+    /// Compare the CPU time of handshakes and the time to the fence with another release.
+    Admission(admission::AdmissionArguments),
+    /// Count the rows and changes of denying a CA above a million renewed certificates.
+    Successors(successors::SuccessorsArguments),
     /// Measure the import of a large CRL, suspensions meanwhile, and the same CRL with one more entry.
     Crl(lifecycle::crl::CrlArguments),
     /// Measure the import of many certificates, their revocation from a file, and suspensions meanwhile.
@@ -109,6 +115,8 @@ async fn main() -> anyhow::Result<()> {
         .init();
     match BenchArguments::parse().command {
         BenchCommand::Revoke(arguments) => revoke::run(&arguments).await,
+        BenchCommand::Admission(arguments) => Box::pin(admission::run(&arguments)).await,
+        BenchCommand::Successors(arguments) => successors::run(&arguments),
         BenchCommand::Crl(arguments) => Box::pin(lifecycle::crl::run(&arguments)).await,
         BenchCommand::Bulk(arguments) => Box::pin(lifecycle::bulk::run(&arguments)).await,
         BenchCommand::Watch(arguments) => Box::pin(watch::run(&arguments)).await,
