@@ -1,10 +1,11 @@
 //! The released `revoqctl` binaries administer a current cluster.
 
 use anyhow::{Result, ensure};
+use rcgen::RevocationReason;
 use revoq_mqtt::Version;
 use revoq_proto::pem;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::released::{FIRST, SECOND, UnpackedRelease};
+use revoq_tests::released::{FIRST, SECOND, THIRD, UnpackedRelease};
 use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -69,6 +70,18 @@ pub(super) const SINCE_SECOND: Commands = Commands {
     lists: &["access list", "policy list", "retained list", "token list", "topic-map list"],
 };
 
+pub(super) const SINCE_THIRD: Commands = Commands {
+    changes: &[
+        "device label lab-7 hall=3",
+        "crl import partner partner.crl",
+        "renewal enable --accept-external",
+        "renewal token create pump-5",
+        "jwt trust sso --issuer sso --audience mqtt --secret-file jwt.secret --create-devices",
+        "jwt revoke sso --jti stolen --yes --wait",
+    ],
+    lists: &["crl list", "jwt list", "renewal token list"],
+};
+
 pub(super) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
@@ -79,10 +92,13 @@ pub(super) async fn populate(
     fleet: &ProcessFleet,
     commands: &[Commands],
 ) -> Result<()> {
-    for name in ["self-signed", "partner"] {
-        std::fs::write(fleet.directory().join(format!("{name}.pem")), ExternalAuthority::root(name)?.pem())?;
-    }
-    std::fs::write(fleet.directory().join("password"), "kiosk-password")?;
+    let write = |name: &str, content: &[u8]| std::fs::write(fleet.directory().join(name), content);
+    let partner = ExternalAuthority::root("partner")?;
+    write("self-signed.pem", ExternalAuthority::root("self-signed")?.pem().as_bytes())?;
+    write("partner.pem", partner.pem().as_bytes())?;
+    write("partner.crl", &partner.crl(1, [(7, RevocationReason::KeyCompromise)])?)?;
+    write("password", b"kiosk-password")?;
+    write("jwt.secret", &[b's'; 64])?;
     for line in commands.iter().flat_map(|commands| commands.changes) {
         release.revoqctl_ok(fleet, &words(line)).await?;
     }
@@ -150,4 +166,9 @@ async fn revoqctl_of_the_first_release_administers_a_current_cluster() -> Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoqctl_of_the_second_release_administers_a_current_cluster() -> Result<()> {
     administer(SECOND, &[SINCE_FIRST, SINCE_SECOND]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoqctl_of_the_third_release_administers_a_current_cluster() -> Result<()> {
+    administer(THIRD, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD]).await
 }

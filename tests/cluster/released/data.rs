@@ -5,11 +5,13 @@ use revoq_local::{Layout, Ports};
 use revoq_mqtt::{Connect, Version};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
-use revoq_tests::released::{FIRST, SECOND, UnpackedRelease};
+use revoq_tests::released::{FIRST, SECOND, THIRD, UnpackedRelease};
 use revoq_tests::{MqttTestClient, ProcessFleet, until};
 use serde_json::Value;
 
-use super::commands::{Commands, SINCE_FIRST, SINCE_SECOND, expect_admission, leaf, populate, words};
+use super::commands::{
+    Commands, SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, expect_admission, leaf, populate, words,
+};
 use super::{TIMEOUT, current, start_released};
 
 /// Fields with human-readable text, which may be reworded between releases.
@@ -81,6 +83,7 @@ async fn upgrade_without_loss(
         lists.push((arguments, then));
     }
     restart(fleet).await?;
+    fleet.wait_feature("derived-denials").await?;
     for (arguments, then) in lists {
         let now: Value = serde_json::from_str(&fleet.revoqctl_ok(&arguments).await?)?;
         ensure!(contains_all(&now["items"], &then["items"]), "{arguments:?}: expected {then:#}\ngot {now:#}");
@@ -101,7 +104,6 @@ async fn the_data_of_the_first_release_opens_without_loss_and_can_switch_to_repl
     fleet.upgrade_broker(0).await?;
     let is_present = connect_persistent(&fleet, "archive").await?.is_session_present();
     ensure!(!is_present, "the upgrade switched to replicated sessions");
-    fleet.wait_feature("durable-revocation").await?;
     fleet.revoqctl_ok(&words("setting set sessions replicated --wait")).await?;
     enqueue(&fleet).await?;
     restart(&fleet).await?;
@@ -136,11 +138,26 @@ async fn the_data_of_the_second_release_opens_without_loss_and_is_migrated() -> 
 
     upgrade_without_loss(&release, &fleet, &commands).await?;
     expect_queued(&fleet).await?;
-    fleet.wait_feature("durable-revocation").await?;
     let client = connect().await?.context("the device was refused")?;
     // Only the migrated index lists the certificate under the root.
     fleet.revoqctl_ok(&words("certificate suspend --authority root --issued-before now --wait")).await?;
     client.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_the_third_release_opens_without_loss() -> Result<()> {
+    let (release, commands) = (UnpackedRelease::find(THIRD)?, [SINCE_FIRST, SINCE_SECOND, SINCE_THIRD]);
+    let fleet = start_released(&release, current(3)).await?;
+    fleet.wait_message_log().await?;
+    populate(&release, &fleet, &commands).await?;
+    enqueue(&fleet).await?;
+    until("the certificate is activated", TIMEOUT, || async {
+        let log = release.revoqctl_ok(&fleet, &words("audit list --all --output json")).await?;
+        Ok(log.contains("\"activate\"").then_some(()))
+    })
+    .await?;
+    upgrade_without_loss(&release, &fleet, &commands).await?;
+    expect_queued(&fleet).await
 }
 
 #[test]

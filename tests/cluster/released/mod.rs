@@ -6,6 +6,7 @@
 mod commands;
 mod data;
 mod rest;
+mod rolling;
 
 use std::time::Duration;
 

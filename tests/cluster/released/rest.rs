@@ -1,9 +1,9 @@
-//! Every REST route of the second release responds as it did: with the same status and at least the same fields.
+//! Released REST routes respond as they did: with the same status and at least the same fields.
 
 use anyhow::{Context, Result, ensure};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::released::{SECOND, UnpackedRelease};
+use revoq_tests::released::{SECOND, THIRD, UnpackedRelease};
 use revoq_tests::{ProcessFleet, TestClusterHost};
 use serde_json::Value;
 
@@ -14,6 +14,8 @@ use super::{TIMEOUT, current, start_released};
 ///
 /// `{id}` is the first item of the latest list, and `{pem}` is a new self-signed certificate.
 const CALLS: &str = include_str!("calls.txt");
+/// Calls of routes that the third release added. They follow [`CALLS`].
+const THIRD_CALLS: &str = include_str!("third_calls.txt");
 const PARAMETERS: [(&str, &str); 4] =
     [("{name}", "example"), ("{username}", "example"), ("{key}", "stale_grace"), ("{revision}", "1")];
 
@@ -78,8 +80,24 @@ fn has_fields(now: &Value, then: &Value) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_released_route_responds_as_it_did() -> Result<()> {
-    let (release, mut config) = (UnpackedRelease::find(SECOND)?, current(1));
+async fn every_route_of_the_second_release_responds_as_it_did() -> Result<()> {
+    for (method, path) in compare(SECOND, CALLS).await? {
+        let route = [&*method.to_uppercase(), path.trim_start_matches("/api/v1")];
+        let is_called = CALLS.lines().any(|line| line.split([' ', '?']).take(2).eq(route));
+        ensure!(is_called, "add {method} {path} to calls.txt");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn routes_of_the_third_release_respond_as_they_did() -> Result<()> {
+    compare(THIRD, &[CALLS, THIRD_CALLS].concat()).await.map(drop)
+}
+
+/// Makes the calls to a release and to the current binaries. Returns the method and path of the release's
+/// routes, all of which must still be described.
+async fn compare(commit: &str, calls: &str) -> Result<Vec<(String, String)>> {
+    let (release, mut config) = (UnpackedRelease::find(commit)?, current(1));
     config.settings.extend([("sessions", "replicated"), ("message_access", "allow")]);
     config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
     let mut old = RestClient::new(&release, start_released(&release, config.clone()).await?).await?;
@@ -88,15 +106,14 @@ async fn every_released_route_responds_as_it_did() -> Result<()> {
     let _sessions = (live(&old.fleet).await?, live(&new.fleet).await?);
 
     let (then, now) = (old.call("GET /openapi.json").await?.1, new.call("GET /openapi.json").await?.1);
+    let mut routes = Vec::new();
     for (path, methods) in then["paths"].as_object().context("the release describes no paths")? {
         for method in methods.as_object().context("a path has no methods")?.keys() {
             ensure!(now["paths"][path][method].is_object(), "{method} {path} is no longer described");
-            let route = [&*method.to_uppercase(), path.trim_start_matches("/api/v1")];
-            let is_called = CALLS.lines().any(|line| line.split([' ', '?']).take(2).eq(route));
-            ensure!(is_called, "add {method} {path} to calls.txt");
+            routes.push((method.clone(), path.clone()));
         }
     }
-    for line in CALLS.lines() {
+    for line in calls.lines() {
         let (status_then, then) = old.call(line).await.context("calling the release")?;
         let (status, now) = new.call(line).await?;
         ensure!(
@@ -106,5 +123,5 @@ async fn every_released_route_responds_as_it_did() -> Result<()> {
             "{line}: expected {status_then} {then:#}\ngot {status} {now:#}"
         );
     }
-    Ok(())
+    Ok(routes)
 }

@@ -1,0 +1,141 @@
+//! A rolling upgrade from the third release. Replicas of both releases write the same rows, and the migration to
+//! format 4 keeps every denial.
+
+use anyhow::{Context, Result, ensure};
+use rcgen::RevocationReason::{CertificateHold, KeyCompromise};
+use rcgen::{CertificateParams, KeyPair};
+use revoq_credentials::Fingerprint;
+use revoq_mqtt::Version;
+use revoq_proto::pem;
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::released::{THIRD, UnpackedRelease};
+use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet, until};
+use rustls::pki_types::PrivatePkcs8KeyDer;
+
+use super::commands::words;
+use super::{TIMEOUT, current, start_released};
+
+const FEATURE: &str = "derived-denials";
+
+/// A device that has exchanged its manufacturer's certificate.
+struct RenewedDevice {
+    name: String,
+    predecessor: Fingerprint,
+    successor: LeafCertificate,
+}
+
+async fn run(fleet: &ProcessFleet, line: &str) -> Result<String> {
+    fleet.revoqctl_ok(&words(line)).await
+}
+
+async fn connect(fleet: &ProcessFleet, leaf: &LeafCertificate) -> Result<Option<MqttTestClient>> {
+    Ok(MqttTestClient::connect(fleet.broker(0), fleet.tls(Some(leaf))?, Version::V5, "").await?.ok())
+}
+
+async fn session(fleet: &ProcessFleet, device: &RenewedDevice) -> Result<MqttTestClient> {
+    until(&format!("{} is accepted", device.name), TIMEOUT, || connect(fleet, &device.successor)).await
+}
+
+async fn expect_rejected(fleet: &ProcessFleet, devices: &[RenewedDevice]) -> Result<()> {
+    for device in devices {
+        ensure!(connect(fleet, &device.successor).await?.is_none(), "{} is accepted", device.name);
+    }
+    Ok(())
+}
+
+/// Trusts a new CA. Its devices are called `NAME-1`, `NAME-2` and so on, after their serial numbers.
+async fn manufacture(
+    fleet: &ProcessFleet,
+    name: &str,
+    count: u64,
+) -> Result<(ExternalAuthority, Vec<RenewedDevice>)> {
+    let (authority, mut devices) = (ExternalAuthority::root(name)?, Vec::new());
+    std::fs::write(fleet.directory().join("ca.pem"), authority.pem())?;
+    run(fleet, &format!("authority trust {name} --certificate ca.pem")).await?;
+    for serial in 1..=count {
+        let name = format!("{name}-{serial}");
+        let leaf = authority.leaf(&name, serial)?;
+        fleet.register(&name, &leaf.chain[0]).await?;
+        let successor = renew(fleet, &leaf).await?;
+        devices.push(RenewedDevice { name, predecessor: Fingerprint::of(&leaf.chain[0]), successor });
+    }
+    Ok((authority, devices))
+}
+
+async fn renew(fleet: &ProcessFleet, leaf: &LeafCertificate) -> Result<LeafCertificate> {
+    let key = KeyPair::generate()?;
+    let csr = CertificateParams::default().serialize_request(&key)?.pem()?;
+    let response = until("the renewal is answered", TIMEOUT, || async {
+        let Some(mut client) = connect(fleet, leaf).await? else { return Ok(None) };
+        client.publish("$revoq/certificate/renew", &csr).await?;
+        let response = String::from_utf8(client.next_message().await?.payload.to_vec())?;
+        Ok((!response.starts_with("unavailable:")).then_some(response))
+    })
+    .await?;
+    let chain = pem::decode_all("chain", pem::CERTIFICATE, &response).with_context(|| response.clone())?;
+    let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
+    Ok(LeafCertificate { chain: chain.into_iter().map(Into::into).collect(), key })
+}
+
+/// Denies renewed devices in each way whose rows differ in format 4, and returns them.
+async fn renew_and_deny(fleet: &ProcessFleet, name: &str) -> Result<Vec<RenewedDevice>> {
+    let (authority, devices) = manufacture(fleet, name, 8).await?;
+    let crl = authority.crl(1, [(7, KeyCompromise), (8, CertificateHold)])?;
+    std::fs::write(fleet.directory().join("ca.crl"), crl)?;
+    for line in [
+        format!("certificate suspend --fingerprint {}", devices[0].predecessor),
+        format!("certificate revoke --fingerprint {} --yes", devices[1].predecessor),
+        format!("certificate delete --fingerprint {} --yes", devices[2].predecessor),
+        format!("device suspend {name}-4"),
+        format!("device revoke {name}-5 --yes"),
+        format!("device delete {name}-6 --yes"),
+        format!("crl import {name} ca.crl --wait"),
+    ] {
+        run(fleet, &line).await?;
+    }
+    expect_rejected(fleet, &devices).await?;
+    fleet.wait_for_agreement(TIMEOUT).await?;
+    ensure!(!fleet.status(0).await?.features.iter().any(|name| name == FEATURE), "an old replica still runs");
+    Ok(devices)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mixed_cluster_renews_and_denies_without_diverging_and_then_migrates() -> Result<()> {
+    let release = UnpackedRelease::find(THIRD)?;
+    let fleet = start_released(&release, current(3)).await?;
+    run(&fleet, "renewal enable --accept-external").await?;
+    run(&fleet, "setting set client_certificate optional").await?;
+    std::fs::write(fleet.directory().join("jwt.secret"), [b's'; 64])?;
+    let (_, current) = manufacture(&fleet, "current", 1).await?;
+    let (_, retired) = manufacture(&fleet, "retired", 1).await?;
+    let (_, mut denied) = manufacture(&fleet, "stolen", 1).await?;
+    run(&fleet, "authority revoke retired --yes").await?;
+    run(&fleet, "authority revoke stolen --reason ca-compromise --yes --wait").await?;
+
+    fleet.upgrade_replica(0).await?;
+    session(&fleet, &current[0]).await?;
+    denied.extend(renew_and_deny(&fleet, "early").await?);
+    fleet.upgrade_replica(1).await?;
+    fleet.upgrade_broker(0).await?;
+    // In a tenant with a JWT issuer, denying a device writes further rows.
+    run(&fleet, "jwt trust sso --issuer sso --audience mqtt --secret-file jwt.secret").await?;
+    denied.extend(renew_and_deny(&fleet, "late").await?);
+
+    fleet.upgrade_replica(2).await?;
+    fleet.wait_feature(FEATURE).await?;
+    let live = session(&fleet, &current[0]).await?;
+    run(&fleet, "authority suspend current --wait").await?;
+    live.ended().await?;
+    expect_rejected(&fleet, &denied).await?;
+    // The upgrade does not lock out the successors of a CA that was retired without a reason.
+    session(&fleet, &retired[0]).await?;
+    // Suspensions from before the migration can still be lifted.
+    run(&fleet, &format!("certificate reactivate --fingerprint {}", denied[1].predecessor)).await?;
+    run(&fleet, "device reactivate early-4").await?;
+    run(&fleet, "crl remove early --yes").await?;
+    for serial in [1, 4, 8] {
+        session(&fleet, &denied[serial]).await?;
+    }
+    fleet.wait_for_agreement(TIMEOUT).await?;
+    release.revoqctl_ok(&fleet, &["audit", "verify"]).await.map(drop)
+}
