@@ -10,6 +10,7 @@ use minicbor::{Decode, Encode};
 use crate::authority_path::RevokedSerial;
 use crate::crl::{self, CrlStep};
 use crate::crl_edition::NewCrlEdition;
+use crate::epoch::RecoveryStep;
 use crate::expiry::ExpiryCommand;
 use crate::features::Feature;
 use crate::first_use::{FirstUse, Taken};
@@ -782,6 +783,9 @@ pub enum Operation {
         #[n(0)]
         command: RenewalCommand,
     },
+    /// A step of a forced recovery.
+    #[n(330)]
+    Recovery(#[n(0)] RecoveryStep),
 }
 
 impl JwtStep {
@@ -876,6 +880,7 @@ impl Operation {
             Self::SignIn { step: SignInStep::End { .. } } => "console.sign-out",
             Self::KeepFences { .. } => "fences.keep",
             Self::UseFeature { .. } => "feature.use",
+            Self::Recovery(step) => step.action(),
             Self::Subordinate(step) => step.action(),
             Self::Webhook(operation) => operation.action(),
             Self::PublishCrl(_) => "authority.crl",
@@ -954,6 +959,7 @@ impl Operation {
             Self::Expiry(command) => command.subject(),
             Self::PruneAudit { .. } => "audit log".to_owned(),
             Self::UseFeature { name } => format!("feature {name}"),
+            Self::Recovery(step) => step.subject(),
             Self::Subordinate(step) => step.subject(),
             Self::Webhook(operation) => operation.subject(),
             Self::PublishCrl(new) => format!("authority {}/{}", new.tenant, new.authority),
@@ -982,6 +988,7 @@ impl Operation {
             | Operation::RevokeUnseenSerial { .. }
             | Operation::RevokeSerial { .. }
             | Operation::SetSetting { .. }
+            | Operation::Recovery(RecoveryStep::Deny(_) | RecoveryStep::AwaitCrl(..))
             | Operation::SetQuota { .. }
             | Operation::SetCrlDiscovery { .. }
             | Operation::SetControlSetting(_)
@@ -1063,6 +1070,7 @@ impl Operation {
             Operation::Resize { .. } => Some(Feature::Resize),
             Operation::RotateKey { .. } => Some(Feature::KeyRotation),
             Operation::Subordinate(_) => Some(Feature::SubordinateAuthorities),
+            Operation::Recovery(step) => step.feature(),
             Operation::Webhook(_) => Some(Feature::Webhooks),
             Operation::PublishCrl(_) => Some(Feature::PublishedRevocation),
             Operation::Renewal { .. } => Some(Feature::Renewal),

@@ -96,6 +96,9 @@
 //! | `fk` | revision | [`KeptFence`](crate::KeptFence) |
 //! | `fh` | | [`StoredFenceRange`](crate::StoredFenceRange) |
 //! | `mf` | | the replica that bootstraps the message log |
+//! | `ep` | first revision | [`Epoch`](crate::epoch::Epoch) |
+//! | `ed` | fingerprint | a [`Denial`](crate::Denial) of a lost history, while its credential has no row |
+//! | `ec` | id in a lost history | the certificate's fingerprint |
 //! | `rb` | | [`RestoreState`](crate::RestoreState), until the audit log of the lost cluster was replayed |
 //! | `rq` | idempotency key | the request's outcome |
 //! | `rx` | expiry time of the outcome, idempotency key | – |
@@ -714,6 +717,20 @@ pub(crate) fn message_log_bootstrap_replica() -> Vec<u8> {
 
 pub(crate) fn restored() -> Vec<u8> {
     table(*b"rb")
+}
+
+pub(crate) const EPOCHS: [u8; 2] = *b"ep";
+
+pub(crate) fn epoch(first: Revision) -> Vec<u8> {
+    RowKeyBuilder::of(&EPOCHS).number(first.0).end()
+}
+
+pub(crate) fn lost_denial(fingerprint: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(b"ed").bytes(&fingerprint.0).end()
+}
+
+pub(crate) fn lost_certificate_id(id: &CertificateId) -> Vec<u8> {
+    RowKeyBuilder::of(b"ec").bytes(&id.0).end()
 }
 
 pub(crate) fn desired_replicas() -> Vec<u8> {

@@ -28,6 +28,7 @@ mod crl_edition;
 pub mod crl_import;
 mod device_credential;
 pub mod duration;
+pub mod epoch;
 pub mod event;
 pub mod expiry;
 mod external_authorities;

@@ -92,7 +92,7 @@ impl<V: Copy + PartialEq> PackedSet<V> {
         self.chunks.insert(chunk[0].fingerprint, chunk);
     }
 
-    fn iter(&self) -> impl Iterator<Item = &PackedEntry<V>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &PackedEntry<V>> {
         self.chunks.values().flat_map(|chunk| chunk.iter())
     }
 }

@@ -365,6 +365,27 @@ impl View {
         self.denied.get(fingerprint)
     }
 
+    /// Everything that the view denies, causes before their effects. The view keeps no deleted tenants, so only
+    /// those in `tenants` are considered.
+    pub fn denials(&self, tenants: &[TenantName]) -> impl Iterator<Item = Change> {
+        let tenants = tenants.iter().filter_map(|name| {
+            let state = self.tenant(name).unwrap_or(State::Deleted);
+            state.is_denied().then(|| Change::Tenant { name: name.clone(), state, created: Millis(0) })
+        });
+        let paths = || self.hierarchies.values().flat_map(|hierarchy| hierarchy.denials());
+        let exemptions = paths().filter_map(|change| {
+            let Change::Authority(AuthorityView { tenant, name, state, .. }) = change else { return None };
+            let subject = format!("authority {tenant}/{name}");
+            let exemption = self.lineages(&tenant).and_then(|lineages| lineages.exemption_of(&subject));
+            (state >= State::Revoked)
+                .then_some(Change::Lineage(LineageChange::Exemption(tenant, subject, exemption)))
+        });
+        let devices =
+            self.denied_devices().filter(|device| device.status.state.is_denied()).map(Change::Device);
+        let credentials = self.denied.iter().map(|entry| Change::Denied((*entry).into()));
+        tenants.chain(exemptions).chain(paths()).chain(devices).chain(credentials)
+    }
+
     /// The size of the denied set.
     pub fn denied_len(&self) -> usize {
         self.denied.len()

@@ -46,6 +46,7 @@ mod nodes;
 mod passwords;
 mod policies;
 mod publication;
+mod recovery;
 mod renewals;
 mod repair;
 mod restore;
@@ -202,6 +203,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         RecordCertificate { certificate } => lost_certificates::record(txn, certificate),
         Recall { certificate } => restore::recall(txn, certificate),
         NoteReplay { until, is_complete, progress } => restore::advance(txn, *until, *is_complete, *progress),
+        Recovery(step) => recovery::step(txn, step),
         SignIn { step } => sign_ins::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),

@@ -13,7 +13,7 @@ use crate::state::Status;
 use crate::transaction::CommandTransaction;
 use crate::x509;
 
-use super::{OperationResult, certificates, crls, enrolment_tokens, first_use, nodes, settings};
+use super::{OperationResult, certificates, crls, enrolment_tokens, first_use, nodes, recovery, settings};
 
 /// The lost cluster may have assigned node ids after the backup. Skipping this many avoids reusing them.
 const NODE_IDS_SKIPPED: u64 = 1_000_000;
@@ -27,7 +27,7 @@ pub(super) fn restore(
     ticket_keys: &SealedTicketKeys,
     (revision, time): (Revision, Millis),
 ) -> Result<OperationResult, Error> {
-    super::lost_certificates::begin_gap(transaction)?;
+    recovery::begin_epoch(transaction, revision, None)?;
     for lost in query::nodes(transaction)?.iter().filter(|node| node.kind == NodeKind::Replica) {
         transaction.delete(keys::node(lost.id));
         transaction.delete(keys::node_fingerprint(&lost.fingerprint));

@@ -7,6 +7,7 @@ use imbl::OrdMap;
 
 use super::walk::{AuthorityNode, CertificatePathSearch, IssuerMatching};
 use super::{CertificateChain, IssuerHold, LockoutCause, PathCertificate, RevokedSerial};
+use crate::event::Change;
 use crate::ids::{Fingerprint, Revision, Serial};
 use crate::names::{AuthorityName, CrlSourceName, TenantName};
 use crate::records::AuthorityView;
@@ -104,6 +105,14 @@ impl AuthorityHierarchy {
             true => self.holds.remove(&hold.source),
             false => self.holds.insert(hold.source.clone(), Arc::new(hold.clone())),
         };
+    }
+
+    /// See [`View::denials`](crate::View::denials).
+    pub(crate) fn denials(&self) -> impl Iterator<Item = Change> {
+        let authorities = self.nodes.iter().map(|node| &node.authority).filter(|one| one.state.is_denied());
+        let serials = self.serials.values().flat_map(OrdMap::values).cloned().map(Change::SerialRevoked);
+        let holds = self.holds.values().map(|hold| Change::IssuerHold(Box::new(IssuerHold::clone(hold))));
+        authorities.cloned().map(Change::Authority).chain(serials).chain(holds)
     }
 
     /// The authorities that are not deleted, by name.

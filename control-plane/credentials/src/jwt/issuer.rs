@@ -121,7 +121,7 @@ impl JwtIssuer {
         self.removed_keys.contains(&key.thumbprint())
     }
 
-    pub(super) fn key_fingerprint(&self, key: &JwtKey) -> Fingerprint {
+    pub(crate) fn key_fingerprint(&self, key: &JwtKey) -> Fingerprint {
         fingerprint("key", (self.fingerprint(), &key.id, key.algorithm, key.thumbprint()))
     }
 

@@ -26,6 +26,10 @@ impl TenantLineages {
         self.chains.insert(id, paths.iter().map(chain).chain(issued).collect());
     }
 
+    pub(crate) fn exemption_of(&self, subject: &str) -> Option<Exemption> {
+        self.exemptions.get(subject).copied()
+    }
+
     pub(crate) fn exempt(&mut self, subject: &str, exemption: Option<Exemption>) {
         match exemption {
             Some(exemption) => self.exemptions.insert(subject.to_owned(), exemption),

@@ -175,7 +175,7 @@ pub(crate) fn row<T: for<'b> Decode<'b, ()>>(
 }
 
 /// Decodes at most `limit` rows under a prefix.
-fn rows<T: for<'b> Decode<'b, ()>>(
+pub(crate) fn rows<T: for<'b> Decode<'b, ()>>(
     reader: &dyn Reader,
     prefix: Vec<u8>,
     limit: usize,

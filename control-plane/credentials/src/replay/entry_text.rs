@@ -16,6 +16,16 @@ pub(crate) fn denied(entry: &AuditEntry) -> Option<Selector> {
     matches!(entry.action.as_str(), "suspend" | "revoke" | "delete").then(|| selector(&entry.subject))?
 }
 
+/// The device in `password acme/pump of device acme/pump`. Both names may contain spaces, but a device name
+/// contains no slash.
+pub(super) fn owner(entry: &AuditEntry) -> Option<Selector> {
+    let (rest, name) = entry.subject.rsplit_once('/')?;
+    Some(Selector::Device {
+        tenant: rest.rsplit_once(" of device ")?.1.parse().ok()?,
+        name: name.parse().ok()?,
+    })
+}
+
 /// The operation that repeats an entry, as far as its text allows.
 pub(crate) fn operation(entry: &AuditEntry) -> Option<Operation> {
     let AuditEntry { action, subject, before, after, detail, .. } = entry;

@@ -7,10 +7,14 @@
 
 mod entry_text;
 
+use revoq_rows::{ReadError, Reader};
+
 use crate::command::Operation;
 use crate::expiry::ExpiryCommand;
 use crate::ids::{Fingerprint, Millis};
 use crate::key_rotation::KeyRotationStep;
+use crate::names::Labels;
+use crate::query;
 use crate::records::AuditEntry;
 use crate::selector::Selector;
 use crate::settings::control::ControlSettingChange;
@@ -49,6 +53,8 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "node.rebalance",
     "node.renew",
     "node.undrain",
+    "recovery.force",
+    "recovery.report",
     "repair",
     "replay",
     "restore",
@@ -74,6 +80,20 @@ pub struct ReplayAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the record of entry {0} is damaged or was changed; replay an intact export of the audit log")]
 pub struct DamagedAuditRecord(pub u64);
+
+/// Creates the device that an entry denies or has created implicitly, if it is missing. This must precede the
+/// entry's own action: a password or token cannot be replayed, but the denials of its device must be.
+pub fn missing_device(reader: &dyn Reader, entry: &AuditEntry) -> Result<Option<Operation>, ReadError> {
+    let selector = match entry.action.as_str() {
+        _ if entry.outcome != "ok" => None,
+        // In an open cluster, the device may have been deleted since.
+        "password.set" | "token.add" if query::restored(reader)?.is_some() => entry_text::owner(entry),
+        _ => entry_text::denied(entry),
+    };
+    let Some(Selector::Device { tenant, name }) = selector else { return Ok(None) };
+    let is_missing = query::device(reader, &tenant, &name)?.is_none();
+    Ok(is_missing.then(|| Operation::CreateDevice { tenant, name, labels: Labels::new() }))
+}
 
 /// The work that repeats an entry.
 pub fn action_for(entry: &AuditEntry) -> Result<ReplayAction, DamagedAuditRecord> {

@@ -8,6 +8,7 @@ mod cluster_time;
 mod console;
 mod drain;
 mod encoding;
+mod epochs;
 mod expiry;
 mod external;
 mod first_use;

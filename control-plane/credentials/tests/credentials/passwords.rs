@@ -12,7 +12,7 @@ fn verifier(number: u8) -> Verifier {
     Verifier::new(vec![number; 16], 4_096, [number; 32], [!number; 32]).expect("in range")
 }
 
-fn set(username: &str, device: &str, number: u8) -> Operation {
+pub(crate) fn set(username: &str, device: &str, number: u8) -> Operation {
     let new = NewPassword {
         tenant: TenantName::default(),
         username: name(username),

@@ -2,7 +2,7 @@
 //! credentials as the lost cluster.
 
 use revoq_credentials::query::AuditHead;
-use revoq_credentials::replay::action_for;
+use revoq_credentials::replay::{action_for, missing_device};
 use revoq_credentials::*;
 
 use crate::support::*;
@@ -36,6 +36,9 @@ pub(crate) fn replay(restored: &mut TestControlPlane, lost: &TestControlPlane) -
     let from = query::restored(&restored.store).expect("reads").expect("replay is pending").replayed;
     let mut left = Vec::new();
     for entry in query::audit(&lost.store, from.number, 1_000).expect("reads") {
+        if let Some(create) = missing_device(&restored.store, &entry).expect("reads") {
+            restored.run(create).expect("creates the device");
+        }
         let redo = action_for(&entry).expect("the entry is intact");
         let is_refused = redo.operation.is_some_and(|operation| restored.run(operation).is_err());
         if redo.is_lost || is_refused {

@@ -9,7 +9,7 @@ fn fingerprint(number: u8) -> Fingerprint {
     Fingerprint([number; 32])
 }
 
-fn add(number: u8, device: &str, not_after: Option<Millis>) -> Operation {
+pub(crate) fn add(number: u8, device: &str, not_after: Option<Millis>) -> Operation {
     let (tenant, device) = (TenantName::default(), name(device));
     let token = NewToken { fingerprint: fingerprint(number), tenant, device, not_after };
     Operation::AddToken { token: Box::new(token) }

@@ -18,7 +18,7 @@ use crate::query::crls::expect_source;
 use crate::transaction::CommandTransaction;
 pub(super) use entries::forget_certificate;
 pub(super) use registrations::{admit_authority, check_certificate, match_certificate};
-pub(super) use sources::{await_reload, remove_all_of_tenant};
+pub(super) use sources::{await_reload, await_reload_of, remove_all_of_tenant};
 pub(super) use unseen::revoke_unseen;
 
 pub(super) fn step(

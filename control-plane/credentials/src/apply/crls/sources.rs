@@ -248,12 +248,16 @@ pub(super) fn update_lockout(
 
 /// Suspends the certificates below every source after a restore. The audit log cannot rebuild the lists.
 pub(in crate::apply) fn await_reload(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
-    for mut source in crls::sources(transaction, None)? {
-        source.awaited.get_or_insert_default();
-        source.expect(source.newest.map(|list| list.version()).unwrap_or_default());
-        save(transaction, &source)?;
-    }
-    Ok(())
+    crls::sources(transaction, None)?.into_iter().try_for_each(|source| await_reload_of(transaction, source))
+}
+
+pub(in crate::apply) fn await_reload_of(
+    transaction: &mut CommandTransaction<'_>,
+    mut source: CrlSource,
+) -> Result<(), ReadError> {
+    source.awaited.get_or_insert_default();
+    source.expect(source.newest.map(|list| list.version()).unwrap_or_default());
+    save(transaction, &source)
 }
 
 pub(super) fn expect(

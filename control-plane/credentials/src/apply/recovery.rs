@@ -1,0 +1,131 @@
+//! Begins [epochs](crate::epoch), and applies the steps of a forced recovery.
+
+use revoq_rows::ReadError;
+
+use super::{OperationResult, crls, denials, jwt, lost_certificates};
+use crate::epoch::{self, Epoch, RecoveryStep};
+use crate::event::Denial;
+use crate::ids::Revision;
+use crate::node_fence::{NodeFence, NodeFencing};
+use crate::outcome::{Error, Refusal};
+use crate::records::{AuditEntry, AuditHead, Certificate};
+use crate::restored::RestoreState;
+use crate::state::{State, Status, Transition};
+use crate::transaction::CommandTransaction;
+use crate::{keys, query};
+
+pub(super) fn step(txn: &mut CommandTransaction<'_>, step: &RecoveryStep) -> Result<OperationResult, Error> {
+    let detail = match step {
+        RecoveryStep::Force { kept } => return force(txn, *kept),
+        RecoveryStep::Deny(denial) => {
+            deny(txn, denial)?;
+            Some(format!("{} in the lost history", denial.state))
+        }
+        RecoveryStep::AwaitCrl(tenant, source) => {
+            let source = query::crls::expect_source(txn, tenant, source)?;
+            crls::await_reload_of(txn, source)?;
+            Some("a lost list had CA certificates on hold: load the current list".to_owned())
+        }
+        RecoveryStep::NoteReport { repeated, failed } => {
+            update(txn, |old| Epoch {
+                repeated: old.repeated + repeated,
+                failed: old.failed + failed,
+                ..old
+            })?;
+            Some(format!("{repeated} lost denials repeated, {failed} failed"))
+        }
+        RecoveryStep::NoteCertificate(id, fingerprint) => {
+            txn.put(keys::lost_certificate_id(id), fingerprint);
+            None
+        }
+        RecoveryStep::NoteReplay(lost_log) => {
+            update(txn, |old| Epoch { lost_log: *lost_log, ..old })?;
+            lost_log.is_none().then(|| "the forced recovery is finished".to_owned())
+        }
+    };
+    let Some(detail) = detail else { return Ok(OperationResult::default()) };
+    txn.audit(step.subject()).detail(detail);
+    Ok(OperationResult::one())
+}
+
+/// Begins an epoch at the transaction's revision. Every recovery calls this; a forced one has a `lost_log`.
+pub(super) fn begin_epoch(
+    transaction: &mut CommandTransaction<'_>,
+    kept: Revision,
+    lost_log: Option<RestoreState>,
+) -> Result<(), Error> {
+    let (first, time, is_forced) = (transaction.revision, transaction.time, lost_log.is_some());
+    let last_entry = query::audit_head(transaction)?.map_or(0, |head| head.number);
+    let epoch = Epoch { first, kept, time, last_entry, is_forced, lost_log, repeated: 0, failed: 0 };
+    transaction.put(keys::epoch(first), &epoch);
+    lost_certificates::begin_gap(transaction)?;
+    // A fenced node may have returned in the lost history, and may hold a lease again.
+    for fence in query::node_fences(transaction)? {
+        if fence.state == NodeFencing::Fenced {
+            let pending = NodeFence { state: NodeFencing::Pending, revision: first, ..fence };
+            transaction.put(keys::node_fence(pending.node), &pending);
+        }
+    }
+    Ok(())
+}
+
+fn force(transaction: &mut CommandTransaction<'_>, kept: Revision) -> Result<OperationResult, Error> {
+    // The survivor's uncommitted entries may differ from those that the lost replicas committed.
+    let mut replayed = query::audit_head(transaction)?.unwrap_or(query::audit_pruned(transaction)?);
+    let mut is_repeated = false;
+    while let Some(entry) = query::row::<AuditEntry>(transaction, &keys::audit(replayed.number))? {
+        if entry.revision <= kept {
+            is_repeated = transaction.exists(&keys::epoch(entry.revision))?;
+            break;
+        }
+        replayed = AuditHead { number: entry.number - 1, hash: entry.previous_hash };
+    }
+    // A recovery that was interrupted and runs again has lost nothing more.
+    let interrupted = epoch::current(transaction)?.and_then(|epoch| epoch.lost_log).filter(|_| is_repeated);
+    let lost_log = RestoreState { revision: kept, time: transaction.time, replayed, progress: None };
+    transaction.audit("cluster".to_owned()).detail(format!("changes after revision {kept} may be lost"));
+    begin_epoch(transaction, kept, interrupted.or(Some(lost_log)))?;
+    Ok(OperationResult::one())
+}
+
+fn update(
+    transaction: &mut CommandTransaction<'_>,
+    change: impl FnOnce(Epoch) -> Epoch,
+) -> Result<(), Error> {
+    let refusal = || Refusal::precondition("the cluster", "was never recovered", "nothing was lost");
+    let epoch = change(epoch::current(transaction)?.ok_or_else(refusal)?);
+    transaction.put(keys::epoch(epoch.first), &epoch);
+    Ok(())
+}
+
+fn deny(transaction: &mut CommandTransaction<'_>, denial: &Denial) -> Result<(), ReadError> {
+    let fingerprint = denial.fingerprint;
+    if let Some(identity) = query::jwt::identity_by_fingerprint(transaction, &fingerprint)? {
+        let transition = if denial.state == State::Deleted { Transition::Delete } else { transition(denial) };
+        let status = identity.status.apply(transition).unwrap_or(identity.status);
+        let device = query::device_status(transaction, &identity.tenant, &identity.device)?;
+        return jwt::identities::set_status(transaction, identity, status, device);
+    }
+    if query::denied(transaction, &fingerprint)?.is_none_or(|own| own.state < denial.state) {
+        // The fingerprint may be that of a revoked JWT ID, whose lost row would have outlived the denial.
+        let denial = Denial { not_after: denials::NEVER_EXPIRES, ..*denial };
+        transaction.put(keys::lost_denial(&fingerprint), &denial);
+        denials::set(transaction, fingerprint, Some(denial))?;
+    }
+    Ok(())
+}
+
+fn transition(denial: &Denial) -> Transition {
+    denial.reason.map_or(Transition::Suspend, Transition::Revoke)
+}
+
+/// The status of a certificate's new row. It takes over a denial that was repeated while there was no row.
+pub(super) fn take_lost_denial(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<Status, ReadError> {
+    let key = keys::lost_denial(&certificate.fingerprint);
+    let Some(denial) = query::row::<Denial>(transaction, &key)? else { return Ok(certificate.status) };
+    transaction.delete(key);
+    Ok(certificate.status.apply(transition(&denial)).unwrap_or(certificate.status))
+}

@@ -1,0 +1,169 @@
+//! A recovery begins an epoch, and takes back the denials of the history that it lost.
+
+use revoq_credentials::epoch::{LiftedDenials, RecoveryStep};
+use revoq_credentials::*;
+
+use crate::replay::{copy, restore};
+use crate::support::*;
+use crate::{passwords, tokens};
+
+fn migrated() -> TestControlPlane {
+    let mut plane = TestControlPlane::new();
+    for operation in [Operation::Repair {}, Operation::MigrateToFormat4 {}] {
+        plane.run_unchecked(operation).expect("migrates");
+    }
+    plane
+}
+
+fn force(survivor: &mut TestControlPlane) {
+    let kept = survivor.revision;
+    survivor.time = survivor.time.plus(60_000);
+    survivor.revision.0 = epoch::first_revision(&survivor.store, kept, survivor.time).expect("reads").0 - 1;
+    survivor.run(RecoveryStep::Force { kept }.into()).expect("recovers");
+}
+
+fn report(survivor: &mut TestControlPlane, view: &View, lifted: &LiftedDenials) {
+    let tenants = epoch::kept_tenants(&survivor.store).expect("reads");
+    for denial in view.denials(&tenants).filter(|denial| !lifted.contains(denial)) {
+        for step in 0.. {
+            let Some(operation) = epoch::repeat_denial(&survivor.store, &denial).expect("reads") else {
+                break;
+            };
+            assert!(step < epoch::STEPS_PER_DENIAL_MAX, "{denial:?}");
+            survivor.run(operation).expect("repeats the denial");
+        }
+    }
+}
+
+#[test]
+fn each_recovery_from_the_same_state_starts_higher() {
+    // The last two states are from a recovered cluster, whose clock was correct or a year ahead.
+    for last in [100, START.0 * epoch::INDEXES_PER_MS, START.plus(365 * DAY).0 * epoch::INDEXES_PER_MS] {
+        let [first, second] = [1_000, 2_000].map(|ms| epoch::first_index((last, START), START.plus(ms)));
+        assert!(first > last + 50_000 && second > first + 50_000, "{last}, {first}, {second}");
+        assert!(epoch::first_index((last, START), Millis(0)) > last + 50_000, "the clock was reset");
+    }
+}
+
+#[test]
+fn lost_revisions_stay_lost_through_later_recoveries() {
+    let mut plane = migrated();
+    let kept = plane.revision;
+    force(&mut plane);
+    let (first, lost_log) =
+        (plane.revision, epoch::current(&plane.store).expect("reads").expect("began").lost_log);
+    force(&mut plane);
+    let is_lost = |revision| epoch::lost_by(&plane.store, Revision(revision)).expect("reads").is_some();
+    assert_eq!([kept.0, kept.0 + 1, first.0, first.0 + 1].map(is_lost), [false, true, false, true]);
+    assert!(epoch::is_earlier(&plane.store, first).expect("reads"));
+    assert_eq!(epoch::current(&plane.store).expect("reads").expect("began").lost_log, lost_log);
+}
+
+#[test]
+fn every_denial_in_a_view_is_repeated() {
+    let mut before = migrated();
+    before.run(create_authority("default", "plant")).expect("creates");
+    let pump = before.add("pump", 1, Some("plant"));
+    for selector in [
+        Selector::Id(pump.id),
+        device("pump"),
+        authority_selector("plant"),
+        Selector::Tenant(name("default")),
+    ] {
+        for transition in [Transition::Suspend, REVOKE, Transition::Delete] {
+            let (mut lost, mut survivor) = (copy(&before), copy(&before));
+            // The default tenant cannot be deleted.
+            _ = lost.transition(selector.clone(), transition);
+            force(&mut survivor);
+            report(&mut survivor, &lost.view, &LiftedDenials::default());
+            assert_eq!(survivor.verdict(&pump), lost.verdict(&pump), "{transition} {selector}");
+            assert_eq!(survivor.state(&pump), lost.state(&pump), "{transition} {selector}");
+        }
+    }
+}
+
+#[test]
+fn a_replaced_password_and_a_certificate_without_a_row_stay_denied() {
+    let mut lost = migrated();
+    lost.run(passwords::set("user", "pump", 1)).expect("sets");
+    let mut survivor = copy(&lost);
+    lost.run(passwords::set("user", "pump", 2)).expect("replaces");
+    let leaf = lost.add("valve", 1, None);
+    lost.transition(Selector::Id(leaf.id), REVOKE).expect("revokes");
+    force(&mut survivor);
+    report(&mut survivor, &lost.view, &LiftedDenials::default());
+    assert_eq!(query::password(&survivor.store, &name("default"), &name("user")).expect("reads"), None);
+    assert_eq!(survivor.verdict(&leaf), lost.verdict(&leaf));
+    survivor.add("valve", 1, None);
+    assert_eq!(survivor.state(&leaf), State::Revoked);
+}
+
+#[test]
+fn a_late_report_does_not_undo_a_reactivation() {
+    let mut lost = migrated();
+    let [pump, valve] = [lost.add("pump", 1, None), lost.add("valve", 2, None)];
+    for name in ["pump", "valve"] {
+        lost.transition(device(name), Transition::Suspend).expect("suspends");
+    }
+    let (mut survivor, mut lifted) = (copy(&lost), LiftedDenials::default());
+    lost.transition(device("valve"), REVOKE).expect("revokes");
+    force(&mut survivor);
+    for name in ["pump", "valve"] {
+        survivor.transition(device(name), Transition::Reactivate).expect("reactivates");
+        lifted.record(survivor.event.as_ref().expect("an event"));
+    }
+    report(&mut survivor, &lost.view, &lifted);
+    assert_eq!(survivor.verdict(&pump), AdmissionVerdict::Allow);
+    assert_eq!(survivor.verdict(&valve), lost.verdict(&valve));
+}
+
+#[test]
+fn replay_denies_devices_that_were_created_implicitly() {
+    for create in
+        [passwords::set("a/b of device c", "x of device y", 1), tokens::add(1, "x of device y", None)]
+    {
+        let mut lost = migrated();
+        let backup = copy(&lost);
+        lost.run(create).expect("creates");
+        let state = |lost: &TestControlPlane| {
+            let mut restored = restore(&backup);
+            assert_eq!(crate::replay::replay(&mut restored, lost).len(), 1, "the secret is listed");
+            let device = query::device(&restored.store, &name("default"), &name("x of device y"));
+            device.expect("reads").expect("exists").status.state
+        };
+        assert_eq!(state(&lost), State::Active);
+        lost.transition(device("x of device y"), REVOKE).expect("revokes");
+        assert_eq!(state(&lost), State::Revoked);
+    }
+}
+
+#[test]
+fn a_superseded_authority_is_repeated_with_its_reason() {
+    let mut lost = migrated();
+    lost.run(create_authority("default", "plant")).expect("creates");
+    let mut survivor = copy(&lost);
+    lost.transition(authority_selector("plant"), Transition::Revoke(RevocationReason::Superseded))
+        .expect("retires");
+    force(&mut survivor);
+    report(&mut survivor, &lost.view, &LiftedDenials::default());
+    let plant = query::authority(&survivor.store, &name("default"), &name("plant")).expect("reads");
+    assert_eq!(plant.expect("exists").status.reason, Some(RevocationReason::Superseded));
+}
+
+#[test]
+fn a_saved_log_revokes_a_certificate_by_its_lost_id() {
+    let mut lost = migrated();
+    let mut survivor = copy(&lost);
+    let leaf = lost.add("valve", 1, None);
+    lost.transition(Selector::Id(leaf.id), REVOKE).expect("revokes");
+    force(&mut survivor);
+    let pending = epoch::current(&survivor.store).expect("reads").and_then(|epoch| epoch.lost_log);
+    for entry in query::audit(&lost.store, pending.expect("is pending").replayed.number, 100).expect("reads")
+    {
+        let action = replay::action_for(&entry).expect("is intact");
+        let action = epoch::only_denial(&survivor.store, &entry, action).expect("reads");
+        survivor.run_unchecked(action.operation.expect("has an operation")).expect("applies");
+    }
+    assert_eq!(survivor.certificate(&leaf), None, "a registration is a grant");
+    assert_eq!(survivor.verdict(&leaf), lost.verdict(&leaf));
+}
