@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "renewal",
         "jwt_login",
         "backup",
+        "recovery",
         "webhooks",
     ]
     .map(|f| format!("revoq/v1/{f}.proto"));

@@ -77,6 +77,10 @@ pub const NO_LINK_TO_MAX: usize = 64;
 /// lets a client that started at the current revision resume on another replica before it has seen any event.
 pub const WATCH_REVISION: &str = "revoq-revision";
 
+/// The response metadata key of `Node.Watch` that holds the first revision since the latest recovery, or 0 if
+/// there was none. Replicas of release 0.3.0 and earlier omit it.
+pub const WATCH_EPOCH: &str = "revoq-epoch";
+
 /// Request metadata that limits a call to one tenant. The response carries the same key with the tenant that
 /// the call was limited to, either because the request named that tenant or because the caller is bound to
 /// it. Replicas without the feature `tenant-scope` ignore the key and do not return it.

@@ -11,9 +11,10 @@ use crate::Error;
 use crate::config::Config;
 use crate::log::LogStore;
 use crate::machine::Machine;
+use crate::reader::StateReader;
 use crate::state::{SharedMachineState, StateMachine};
 use crate::store::Store;
-use crate::types::{LogEntry, LogId, Vote, single_member};
+use crate::types::{LogEntry, LogId, OpaquePayload, Vote, single_member};
 
 /// Makes replica `node` the only member of its group. The store must not be open.
 ///
@@ -46,40 +47,51 @@ async fn append_membership(store: &Store, group: u32, node: u64, address: &str) 
     log.append_durably(LogEntry { log_id, payload }).await.map_err(failed)
 }
 
-/// The minimum number of indexes skipped after the old log. It exceeds any plausible replication lag.
+/// The number of indexes skipped after the old log if the requested index is not beyond it. It exceeds any
+/// plausible replication lag.
 const SKIPPED_MIN: u64 = 1_000_000_000;
 
-/// Makes this replica the only member of its group, and continues its log in a term after `term`, at `index`
-/// or later. The group must not be running. Its log may be empty.
+/// Makes this replica the only member of its group, and continues its log in a term after `term`. The group
+/// must not be running. Its log may be empty.
 ///
-/// Every entry in the replica's log is applied, including entries that were not committed. Indexes are
-/// skipped so that no index from a lost replica's log is reused, and so that every other replica receives a
-/// snapshot.
+/// Every entry in the replica's log is applied, including entries that were not committed. `begin` receives the
+/// resulting state and the last index that was known to be committed. It returns the index at which the log
+/// continues, which must be above any in a lost replica's log, and optionally a command to apply there. Every
+/// other replica receives the result as a snapshot.
 ///
 /// # Errors
-/// Fails if the store cannot be read or written. The operation can be repeated.
-pub async fn restart_as_single_member<M: Machine>(
+/// Fails if `begin` fails, or the store cannot be read or written. The operation can be repeated.
+pub async fn restart_as_single_member<M: Machine, E: From<Error>>(
     store: &Store,
     config: &Config,
     machine: Arc<M>,
-    address: &str,
-    (term, index): (u64, u64),
-) -> Result<(), Error> {
+    (address, term): (&str, u64),
+    begin: impl FnOnce(&StateReader, u64) -> Result<(u64, Option<Vec<u8>>), E>,
+) -> Result<(), E> {
+    let failed = |error: io::Error| store.shared.database.classify_error(error.to_string());
     let rows = Arc::new(store.group(config.group)?);
     crate::group::shutdown::check_not_diverged(&rows)?;
     let mut log = LogStore::open(Arc::clone(&rows))?;
-    let restart = async {
-        let mut state = StateMachine::open(SharedMachineState::open(rows, config.changes_kept)?, machine)?;
-        let term = term.max(log.vote().map_or(0, |vote| vote.leader_id.term)) + 1;
-        log.save_vote(&Vote::new(term, config.node)).await?;
-        let next = apply_log(&mut log, &mut state).await?;
-        let log_id = LogId::new_term_index(term, index.max(next + SKIPPED_MIN));
-        let payload = EntryPayload::Membership(single_member(config.node, address));
-        state.apply(stream::iter([Ok((LogEntry { log_id, payload }, None))])).await?;
-        log.purge(log_id).await?;
-        store.shared.flusher.flushed().await
-    };
-    restart.await.map_err(|error: io::Error| store.shared.database.classify_error(error.to_string()))
+    let shared = SharedMachineState::open(Arc::clone(&rows), config.changes_kept).map_err(failed)?;
+    let mut state = StateMachine::open(Arc::clone(&shared), machine).map_err(failed)?;
+    let term = term.max(log.vote().map_or(0, |vote| vote.leader_id.term)) + 1;
+    log.save_vote(&Vote::new(term, config.node)).await.map_err(failed)?;
+    state.replay(&mut log).await.map_err(failed)?;
+    let committed = shared.state_meta().index();
+    let next = apply_log(&mut log, &mut state).await.map_err(failed)?;
+    let (index, command) = begin(&StateReader::new(&rows).map_err(failed)?, committed)?;
+    let index = if index > next { index } else { next + SKIPPED_MIN };
+    let command = command.map(|command| LogEntry {
+        log_id: LogId::new_term_index(term, index),
+        payload: EntryPayload::Normal(OpaquePayload(command.into())),
+    });
+    let log_id = LogId::new_term_index(term, index + 1);
+    let payload = EntryPayload::Membership(single_member(config.node, address));
+    let entries: Vec<_> =
+        command.into_iter().chain([LogEntry { log_id, payload }]).map(|entry| Ok((entry, None))).collect();
+    state.apply(stream::iter(entries)).await.map_err(failed)?;
+    log.purge(log_id).await.map_err(failed)?;
+    Ok(store.shared.flusher.flushed().await.map_err(failed)?)
 }
 
 /// Applies the rest of the log, and returns the index after its end.

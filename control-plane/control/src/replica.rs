@@ -17,7 +17,7 @@ use revoq_replica::clock::{Clock, millis};
 use revoq_replica::cluster::backup::restore;
 use revoq_replica::cluster::bootstrap::{InitialMajority, Roster};
 use revoq_replica::cluster::join::JoiningReplica;
-use revoq_replica::cluster::{bootstrap, join};
+use revoq_replica::cluster::{bootstrap, join, recovery};
 use revoq_replica::memory::MemoryBudget;
 use revoq_replica::message_log::MessageLog;
 use revoq_replica::peers::{MutualTlsDialer, ReplicaIdentity};
@@ -104,7 +104,8 @@ impl Replica {
         }
         let is_forced_recovery = data.is_forced_recovery_pending();
         if is_forced_recovery {
-            force_recovery(&data, &startup.member).await?;
+            let group = group(&config, &startup.member);
+            Box::pin(recovery::force(&data, &group, &startup.member.address, clock.now())).await?;
         }
         let replica = Replica::run(&config, data, startup.member.clone(), clock, listener, address).await?;
         match startup.initialize {
@@ -519,16 +520,6 @@ async fn begin(
         }
         None => bootstrap_cluster(config, data, member, clock).await,
     }
-}
-
-/// Makes this replica the only member of its groups.
-async fn force_recovery(data: &DataDirectory, member: &ReplicaMetadata) -> Result<(), Error> {
-    for (store, group) in [(data.state(), GROUP), (data.messages(), revoq_replica::state::MESSAGES_GROUP)] {
-        if Store::is_in(&store) {
-            revoq_consensus::force_single_member(store, group, member.node, &member.address).await?;
-        }
-    }
-    Ok(())
 }
 
 async fn bootstrap_cluster(

@@ -48,6 +48,7 @@ const INTERNAL: &[&str] = &[
     "Node.LookUpUser",
     "Node.ReportExit",
     "Node.Watch",
+    "Recovery.Report",
     "Peer.Brokers",
     "Peer.Clock",
     "Peer.Disk",

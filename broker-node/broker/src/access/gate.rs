@@ -35,7 +35,8 @@ pub(crate) enum DisconnectCause {
     TopicMap = 11,
     /// An administrator drained the node or rebalanced sessions.
     Moved = 12,
-    /// The message log was replaced by one that does not have the current state of the client's session.
+    /// The message log was replaced by one that does not have the current state of the client's session, or
+    /// a recovery may have lost the client's credential.
     LogReplaced = 13,
 }
 

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use prost::Message as _;
-use revoq_credentials::{AffectedPrincipals, Change, Event, Revision, View, ViewBuilder};
+use revoq_credentials::{
+    AffectedPrincipals, Change, Event, LabelChange, Revision, TransportCredential, View, ViewBuilder,
+};
 use revoq_proto::{NO_LINK_TO_MAX, v1};
 use v1::broker_message::Cut;
 
 use super::{Sweep, WatchContext};
-use crate::access::ConnectionSweepResult;
+use crate::access::{ConnectionSweepResult, DisconnectCause};
 use crate::clock::since_boot;
 use crate::messages::mesh;
 
@@ -153,6 +155,22 @@ impl AppliedChanges {
         }
         self.sweeps.push(swept);
         self.credentials.extend(affected);
+    }
+
+    /// Drops what was looked up in another epoch, and shuts the gates that rely on it. The rows of those
+    /// credentials may be lost, and no later denial would find their sessions.
+    pub(super) fn forget_lookups(&mut self, context: &WatchContext) {
+        let access = &context.access;
+        access.lookups.invalidate_all();
+        access.record_label_changes([&Change::Labels(LabelChange {
+            revision: Revision(self.revision),
+            device: None,
+        })]);
+        self.sweeps.push(access.registry.sweep(&[AffectedPrincipals::All], |principal| {
+            let is_registered =
+                matches!(principal.credential, TransportCredential::Certificate { chain: Some(_), .. });
+            (is_registered || principal.secret.is_some()).then_some(DisconnectCause::LogReplaced)
+        }));
     }
 
     /// Notifies subscribers that the gates are shut, so that they can measure the latency.

@@ -2,6 +2,7 @@
 //! behind handshakes.
 
 mod apply;
+mod epoch;
 mod inspection;
 mod lease;
 mod messages;
@@ -131,12 +132,12 @@ impl WatchDriver {
             }
         };
         let (mut pause, mut unknown_since) = (BACKOFF_MIN, None);
-        let (mut sequence, mut pauses) = (0, PauseDetector::default());
+        let (mut sequence, mut pauses, mut epoch) = (0, PauseDetector::default(), epoch::EpochId::default());
         loop {
             channel.skip_missing().await;
             let (address, replica) = channel.current();
             let ended = tokio::select! {
-                ended = stream::watch(self, replica, &mut sequence, &mut pauses) => ended,
+                ended = stream::watch(self, replica, &mut sequence, &mut pauses, &mut epoch) => ended,
                 () = self.give_up() => return,
             };
             match ended {

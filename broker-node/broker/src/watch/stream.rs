@@ -15,6 +15,7 @@ use v1::broker_message::{Ack, Farewell, Hello, Message as Outbound, Renew, Usage
 use v1::control_message::{Grant, Message as Inbound, SnapshotChunk};
 
 use super::apply::{self, AppliedChanges, PartialSnapshot};
+use super::epoch::{EpochId, report_denials};
 use super::{WatchDriver, messages, sessions};
 use crate::clock::{self, ClockReading, duration_millis};
 
@@ -51,6 +52,11 @@ struct WatchStream<'a> {
     /// The sequence number of this process's last renewal, on any stream.
     sequence: &'a mut u64,
     pauses: &'a mut PauseDetector,
+    /// The replica's epoch.
+    epoch: EpochId,
+    epoch_of_view: &'a mut EpochId,
+    /// The view is from another epoch, and awaits its snapshot.
+    changes_epoch: bool,
     snapshot: Option<PartialSnapshot>,
     taps: messages::RequestedTaps,
     last_received: Instant,
@@ -71,14 +77,17 @@ pub(super) async fn watch(
     replica: Channel,
     sequence: &mut u64,
     pauses: &mut PauseDetector,
+    epoch_of_view: &mut EpochId,
 ) -> WatchEndReason {
-    let (out, outbound) = mpsc::channel(OUTBOUND_MAX);
     let mut stream = WatchStream {
         driver,
-        out,
+        out: mpsc::channel(1).0,
         renewals: VecDeque::new(),
         sequence,
         pauses,
+        epoch: EpochId::default(),
+        epoch_of_view,
+        changes_epoch: false,
         snapshot: None,
         taps: messages::RequestedTaps::default(),
         last_received: Instant::now(),
@@ -87,7 +96,7 @@ pub(super) async fn watch(
         served: false,
         is_removed: false,
     };
-    match stream.run(replica, outbound).await {
+    match stream.run(replica).await {
         Ok(()) => WatchEndReason::Farewell,
         Err(_) if stream.is_removed => WatchEndReason::Removed,
         Err(status) => WatchEndReason::Lost {
@@ -99,17 +108,14 @@ pub(super) async fn watch(
 }
 
 impl WatchStream<'_> {
-    async fn run(
-        &mut self,
-        replica: Channel,
-        outbound: mpsc::Receiver<v1::BrokerMessage>,
-    ) -> Result<(), Status> {
-        let context = &self.driver.context;
+    async fn open(&mut self, replica: Channel) -> Result<Streaming<v1::ControlMessage>, Status> {
+        let (out, outbound) = mpsc::channel(OUTBOUND_MAX);
+        self.out = out;
         // Queue the hello before opening the stream, because a server may wait for the first message before
         // responding.
         self.send(Outbound::Hello(Hello {
             incarnation: self.driver.incarnation.to_vec().into(),
-            revision: context.access.view.load().revision().0,
+            revision: self.revision(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             features: features::known(),
             address: self.driver.mesh_address().await,
@@ -118,8 +124,28 @@ impl WatchStream<'_> {
         let mut client =
             v1::node_client::NodeClient::new(replica).max_decoding_message_size(GRPC_MESSAGE_MAX);
         let opening = client.watch(ReceiverStream::new(outbound));
-        let inbound = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
-        let mut inbound = inbound.map_err(|_| Status::unavailable("no response to Watch"))??.into_inner();
+        let response = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
+        let response = response.map_err(|_| Status::unavailable("no response to Watch"))??;
+        self.epoch = EpochId::of(response.metadata());
+        Ok(response.into_inner())
+    }
+
+    /// The revision that this node confirms. A view of another epoch confirms nothing.
+    fn revision(&self) -> u64 {
+        if self.changes_epoch { 0 } else { self.driver.context.access.view.load().revision().0 }
+    }
+
+    async fn run(&mut self, replica: Channel) -> Result<(), Status> {
+        let context = &self.driver.context;
+        let mut inbound = self.open(replica.clone()).await?;
+        self.changes_epoch = self.epoch.excludes(&context.access.view.load(), *self.epoch_of_view);
+        if self.changes_epoch {
+            // The snapshot on this stream would lack the reported denials.
+            drop(inbound);
+            self.out = mpsc::channel(1).0;
+            report_denials(&context.access.view.load_full(), replica.clone()).await?;
+            inbound = self.open(replica).await?;
+        }
         context.metrics.watch_streams.inc();
         self.last_received = Instant::now();
         (self.renewed, self.renew_at) = (tokio::time::Instant::now(), tokio::time::Instant::now());
@@ -174,7 +200,7 @@ impl WatchStream<'_> {
         *self.sequence += 1;
         let renew = Renew {
             sequence: *self.sequence,
-            revision: context.access.view.load().revision().0,
+            revision: self.revision(),
             sessions: context.access.registry.len() as u64,
             no_link_to: context.no_link_to(),
             is_leaving: context.access.is_leaving(),
@@ -267,7 +293,11 @@ impl WatchStream<'_> {
             snapshot.push(change.try_into().map_err(|error| decode_error(&format!("snapshot: {error}")))?);
         }
         let Some(snapshot) = self.snapshot.take_if(|_| chunk.last) else { return Ok(()) };
-        let applied = apply::snapshot(&self.driver.context, Revision(chunk.revision), snapshot, received);
+        let mut applied = apply::snapshot(&self.driver.context, Revision(chunk.revision), snapshot, received);
+        if std::mem::take(&mut self.changes_epoch) {
+            applied.forget_lookups(&self.driver.context);
+        }
+        *self.epoch_of_view = self.epoch;
         self.acknowledge(applied).await
     }
 

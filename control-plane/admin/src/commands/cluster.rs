@@ -214,6 +214,11 @@ async fn status(app: &CommandContext<'_>) -> Result<ClusterStatusView, Error> {
 async fn restore(app: &mut CommandContext<'_>) -> Result<(), Error> {
     let response = app.api()?.change(v1::RestoreRequest {}, rpc!(ClusterClient::restore)).await?;
     let restored = ForceRecoverResult { replica: response.replica, revision: response.revision };
+    app.warn(&[format!(
+        "revocations and other changes after revision {} are lost. Keep the broker nodes running, so that they \
+         report the denials that they know, and pass any saved audit log to `revoqctl audit replay`",
+        restored.revision
+    )]);
     app.output.document_or_text(&restored, || {
         let ForceRecoverResult { replica, revision } = &restored;
         format!("replica {replica} restarts as the only replica, from revision {revision}\n")

@@ -21,7 +21,7 @@ const BATCH_ENTRIES_MAX: usize = 100;
 /// The maximum size of the records in one request, unless a single record is larger. This leaves room in a
 /// gRPC message for the text of the entries.
 const BATCH_RECORD_BYTES_MAX: usize = 1024 * 1024;
-const OPEN: &str = "open the cluster with `revoqctl audit replay --finish`";
+const OPEN: &str = "run `revoqctl audit replay --finish`";
 
 /// The arguments of `audit replay`.
 #[derive(Debug, Args)]
@@ -104,7 +104,7 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
     app.output.document_or_text(&replayed, || replayed.text())?;
     match obstacle {
         Some(obstacle) if finish && !replayed.finished => Err(Status::failed_precondition(format!(
-            "the cluster stays closed, because {obstacle}. Resolve this, then {OPEN}"
+            "the replay is not finished, because {obstacle}. A restored cluster stays closed. Resolve this, then {OPEN}"
         ))
         .into()),
         _ => Ok(()),

@@ -38,6 +38,16 @@ pub(crate) struct GrpcAccess {
     pub(crate) metrics: OperationMetrics,
 }
 
+/// The calls of broker nodes that a closed cluster accepts. They carry no credentials and no messages. `Watch`
+/// is rejected after its hello.
+const SERVED_WHILE_CLOSED: &[&str] = &[
+    "/revoq.v1.ExpiryReports/Report",
+    "/revoq.v1.Node/IssueServerCertificate",
+    "/revoq.v1.Node/Leave",
+    "/revoq.v1.Node/ReportExit",
+    "/revoq.v1.Node/Watch",
+];
+
 impl GrpcAccess {
     /// Identifies the caller and checks that it may call `path`.
     fn authorize(&self, path: &str, peer: Option<&PeerCertificate>) -> Result<AuthenticatedCaller, Status> {
@@ -54,12 +64,11 @@ impl GrpcAccess {
             Err(refused) => self.refused(path, peer, refused),
         }
         let caller = decision?;
-        // Until the replay, a snapshot would remove later denials from a broker node that may still be serving.
-        if path == "/revoq.v1.Node/Watch" {
-            let reader = self.state.stale_read()?;
-            if query::restored(&reader).map_err(Error::from)?.is_some() {
-                return Err(Status::unavailable(AWAITS_REPLAY));
-            }
+        if requirement == CallerRequirement::Broker
+            && !SERVED_WHILE_CLOSED.contains(&path)
+            && !self.state.is_open()
+        {
+            return Err(Status::unavailable(AWAITS_REPLAY));
         }
         Ok(caller)
     }

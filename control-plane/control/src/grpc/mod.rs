@@ -9,6 +9,7 @@ mod join_tokens;
 mod jwt_login;
 mod node;
 mod placement;
+mod recovery;
 mod requirement;
 mod uploads;
 
@@ -32,6 +33,7 @@ use revoq_proto::v1::node_server::NodeServer;
 use revoq_proto::v1::peer_jwks_server::PeerJwksServer;
 use revoq_proto::v1::peer_keys_server::PeerKeysServer;
 use revoq_proto::v1::peer_server::PeerServer;
+use revoq_proto::v1::recovery_server::RecoveryServer;
 use revoq_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_MAX};
 use revoq_replica::Error;
 use revoq_replica::cluster::keys::PeerKeysService;
@@ -105,6 +107,7 @@ pub(crate) fn serve(
         .add_service(EnrolmentServer::new(EnrolmentService(services.nodes.clone())))
         .add_service(JwtLoginServer::new(jwt_login::JwtLoginService(services.nodes.clone())))
         .add_service(peer)
+        .add_service(RecoveryServer::new(recovery::RecoveryService(services.nodes.clone())))
         .add_service(PeerJwksServer::new(services.plane.jwks.clone()))
         .add_service(ExpiryReportsServer::from_arc(services.plane.expiry.reports.clone()))
         .add_service(PeerKeysServer::new(PeerKeysService(services.plane.cluster.clone())))

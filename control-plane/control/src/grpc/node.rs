@@ -33,7 +33,11 @@ impl Node for NodeService {
         else {
             return Err(Status::permission_denied("only broker nodes may call Node.Watch"));
         };
-        Ok(Response::new(Box::pin(self.fencing.clone().watch(node, messages))))
+        let epoch = self.fencing.state.epoch()?;
+        let mut response: Response<Self::WatchStream> =
+            Response::new(Box::pin(self.fencing.clone().watch(node, messages)));
+        response.metadata_mut().insert(revoq_proto::WATCH_EPOCH, epoch.0.into());
+        Ok(response)
     }
 
     async fn look_up(

@@ -7,6 +7,7 @@
 //! [`UpgradeRule`](crate::UpgradeRule).
 
 mod audit;
+mod rewind;
 
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
@@ -17,6 +18,7 @@ use serde::Serialize;
 
 use crate::Position;
 pub use audit::next_batch;
+pub use rewind::rewind;
 
 /// The maximum number of events in one [`EventBatch`].
 pub const EVENTS_MAX: usize = 256;

@@ -1,10 +1,16 @@
 //! Backups, and the audit log replay that opens a restored cluster.
 
+use std::time::Duration;
+
 use revoq_api::{AdminAction, AuthenticatedCaller, ResponseStream};
 use revoq_credentials::audit::AuditChainVerifier;
+use revoq_credentials::epoch::{self, RecoveryStep};
 use revoq_credentials::query::AuditHead;
-use revoq_credentials::replay::{action_for, original_time};
-use revoq_credentials::{AuditEntry, Certificate, Feature, Operation, Refusal, ReplayProgress, query};
+use revoq_credentials::replay::{ReplayAction, action_for, missing_device, original_time};
+use revoq_credentials::{
+    AuditEntry, Certificate, Feature, NodeKind, Operation, Refusal, ReplayProgress, RestoreState, Revision,
+    query,
+};
 use revoq_proto::v1;
 use revoq_proto::v1::replay_response::Unfinished;
 use revoq_replica::Error;
@@ -15,6 +21,9 @@ use crate::access::AuthorizationProof;
 
 const NO_MESSAGE_LOG: &str = "this cluster has no message log, because its broker nodes keep sessions in memory \
      (`sessions = node`): back it up without --messages";
+
+/// A running broker node tries to connect at least once in this time.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 
 impl AdminOperations {
     /// Streams an encrypted backup of the credential state, and optionally of the message log.
@@ -47,17 +56,19 @@ impl AdminOperations {
         let v1::ReplayRequest { entries, skips_missing, is_complete } = request;
         let mut entries = entries.into_iter().map(AuditEntry::try_from).collect::<Result<Vec<_>, _>>()?;
         let permit = self.access.permit(caller, AdminAction::Replay)?;
-        let restored = query::restored(&self.read(permit).await?)?;
-        let restored = restored.ok_or_else(|| {
-            let text = "there is nothing to replay: the cluster was not restored, or its replay has finished";
-            Error::Precondition(text.to_owned())
-        })?;
-        self.cluster.migrate().await?;
-        let note = |until, is_complete, progress| {
-            self.change(permit, Operation::NoteReplay { until, is_complete, progress: Some(progress) })
+        let (restored, forced) = self.begin_replay(permit).await?;
+        let note = |until, is_complete: bool, progress| {
+            let progress = Some(progress);
+            let pending = (!is_complete).then_some(RestoreState { replayed: until, progress, ..restored });
+            let operation = match forced {
+                Some(_) => RecoveryStep::NoteReplay(pending).into(),
+                None => Operation::NoteReplay { until, is_complete, progress },
+            };
+            self.change(permit, operation)
         };
         let (mut until, mut progress) = (restored.replayed, restored.progress.unwrap_or_default());
-        entries.retain(|entry| entry.number > until.number);
+        entries
+            .retain(|entry| entry.number > until.number && forced.is_none_or(|first| entry.revision < first));
         if let Some(last) = entries.last() {
             // Recorded first, so that any kind of failure leaves a trace.
             progress.submitted = progress.submitted.max(last.number);
@@ -89,12 +100,67 @@ impl AdminOperations {
         Ok(v1::ReplayResponse { until: until.number, unfinished, unfinished_total, submitted })
     }
 
+    /// Migrates the state. Returns the pending replay and, after a forced recovery, the first revision since.
+    async fn begin_replay(
+        &self,
+        permit: AuthorizationProof<'_>,
+    ) -> Result<(RestoreState, Option<Revision>), Error> {
+        let state = self.read(permit).await?;
+        let Some(restored) = query::restored(&state)? else {
+            let forced = epoch::current(&state)?.and_then(|epoch| Some((epoch.lost_log?, Some(epoch.first))));
+            let text = "there is nothing to replay: the cluster was not restored, or its replay has finished";
+            let forced = forced.ok_or_else(|| Error::Precondition(text.to_owned()))?;
+            self.cluster.migrate_to_format_4().await?;
+            return Ok(forced);
+        };
+        self.cluster.migrate().await?;
+        if !query::has_format_4(&state)? {
+            // A running node of release 0.3.0 postpones the migration, which would lock it out.
+            if restored.progress.is_none()
+                && query::nodes(&state)?.iter().any(|node| node.kind == NodeKind::Broker)
+            {
+                tokio::time::sleep(RECONNECT_INTERVAL).await;
+            }
+            match self.cluster.migrate_to_format_4().await {
+                Ok(()) | Err(Error::Precondition(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok((restored, None))
+    }
+
+    /// Creates the device that an entry needs, and returns the work that repeats the entry.
+    async fn prepare_redo(
+        &self,
+        permit: AuthorizationProof<'_>,
+        entry: &AuditEntry,
+    ) -> Result<ReplayAction, Error> {
+        let action = action_for(entry).map_err(|damaged| Error::Precondition(damaged.to_string()))?;
+        if action.operation.is_none() && !action.is_lost {
+            return Ok(action);
+        }
+        let state = self.read(permit).await?;
+        let create = missing_device(&state, entry)?;
+        if let Some(create) = create {
+            match self.change(permit, create).await {
+                // Without the device, the entry itself fails and is listed.
+                Ok(_) | Err(Error::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(if query::restored(&state)?.is_some() {
+            action
+        } else {
+            epoch::only_denial(&state, entry, action)?
+        })
+    }
+
     async fn redo(
         &self,
         permit: AuthorizationProof<'_>,
         entry: AuditEntry,
     ) -> Result<Vec<Unfinished>, Error> {
-        let redo = action_for(&entry).map_err(|damaged| Error::Precondition(damaged.to_string()))?;
+        let redo = self.prepare_redo(permit, &entry).await?;
         let unfinished = |subject, reason| Unfinished {
             number: entry.number,
             action: entry.action.clone(),
@@ -116,10 +182,22 @@ impl AdminOperations {
                 AdminOperations { original_time, ..self.clone() }.replay_operation(permit, operation).await;
         }
         let reason = match done {
-            Ok(()) if redo.is_lost => "the audit log lacks its data: repeat it manually".to_owned(),
+            _ if redo.is_lost && done.as_ref().err().is_none_or(needs_no_replay) => {
+                match self.state.is_open() {
+                    true => {
+                        "only denials are replayed after a forced recovery: repeat it manually".to_owned()
+                    }
+                    false => "the audit log lacks its data: repeat it manually".to_owned(),
+                }
+            }
             Ok(()) => return Ok(left),
             Err(Error::Refused(Refusal::NotFound { what, .. })) if what == "authority" => {
                 "the authority is not in the backup: if you add it again, repeat this change".to_owned()
+            }
+            Err(Error::NotFound { .. } | Error::Refused(Refusal::NotFound { .. }))
+                if matches!(entry.action.as_str(), "suspend" | "revoke" | "jwt.revoke" | "jwt.keys") =>
+            {
+                "its target was lost: if you add it again, repeat this change".to_owned()
             }
             Err(error) if needs_no_replay(&error) => return Ok(left),
             Err(error @ (Error::Refused(_) | Error::Precondition(_) | Error::Invalid { .. })) => {

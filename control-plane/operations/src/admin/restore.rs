@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_consensus::StateReader;
+use revoq_credentials::epoch::{self, Epoch};
 use revoq_credentials::{NodeId, Operation, query};
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -89,6 +91,25 @@ impl AdminOperations {
         })?;
         Ok(recovery)
     }
+}
+
+/// Warns of a forced recovery, until an administrator has finished its replay.
+pub(super) fn status_warning(reader: &StateReader) -> Result<Option<String>, Error> {
+    let Some(Epoch { time, last_entry, repeated, failed, lost_log: Some(lost), .. }) =
+        epoch::current(reader)?
+    else {
+        return Ok(None);
+    };
+    let reported = match repeated + failed {
+        0 => String::new(),
+        _ => format!(" Lost denials that broker nodes reported: {repeated} in force again, {failed} failed."),
+    };
+    Ok(Some(format!(
+        "the forced recovery at {time} may have lost revocations and other changes after revision {}.{reported} \
+         Review `revoqctl audit list --after {last_entry}`, pass any saved audit log to `revoqctl audit replay`, \
+         and then run `revoqctl audit replay --finish`",
+        lost.revision
+    )))
 }
 
 /// Chooses the survivor and the replicas to remove, or returns why the log must not be recovered now.

@@ -6,6 +6,7 @@ mod enrolment;
 mod join;
 mod jwts;
 mod lookups;
+mod recovery;
 
 use crate::admin::AdminOperations;
 

@@ -44,7 +44,8 @@ impl Cluster {
     /// Returns the features of the brokers that this replica serves.
     fn local_broker_features(&self) -> NodeFeatures {
         let brokers = self.fencing.watchers.all();
-        NodeFeatures(brokers.iter().map(|watcher| (watcher.node.0, watcher.features.clone())).collect())
+        let served = brokers.iter().map(|watcher| (watcher.node.0, watcher.features.clone()));
+        NodeFeatures(self.fencing.watchers.waiting().into_iter().chain(served).collect())
     }
 
     /// Builds the response to another replica's query.

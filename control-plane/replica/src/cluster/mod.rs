@@ -10,6 +10,7 @@ pub mod maintenance;
 pub mod membership;
 pub(crate) mod mesh;
 pub mod node_fencing;
+pub mod recovery;
 pub(crate) mod removal;
 pub(crate) mod stored_fences;
 mod supersession;

@@ -2,12 +2,13 @@
 use std::sync::Arc;
 
 use revoq_consensus::Group;
-use revoq_credentials::{Event, SealedTicketKeys};
+use revoq_credentials::{Event, Revision, SealedTicketKeys, epoch, query};
 use revoq_proto::v1;
 
 use crate::clock::moment;
 use crate::error::Error;
 use crate::fence::watch::{AppliedState, ChangeRowSource, ChangeRows, ViewSnapshotReader};
+use crate::state::AWAITS_REPLAY;
 use crate::state::feed::FeedEvent;
 use crate::state::machine::CredentialStateMachine;
 
@@ -45,6 +46,14 @@ impl AppliedState for AppliedCredentialState {
 
     fn open(&self, sealed: &SealedTicketKeys) -> Option<v1::TicketKeys> {
         self.machine.open(sealed)
+    }
+
+    fn why_closed(&self) -> Result<Option<&'static str>, Error> {
+        Ok(query::restored(&self.group.reader()?)?.map(|_| AWAITS_REPLAY))
+    }
+
+    fn is_of_earlier_epoch(&self, revision: u64) -> Result<bool, Error> {
+        Ok(epoch::is_earlier(&self.group.reader()?, Revision(revision))?)
     }
 
     async fn barrier(&self) -> Result<u64, Error> {

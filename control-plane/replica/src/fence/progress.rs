@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use futures_util::future::ready;
 use futures_util::stream::{Stream, once, unfold};
-use revoq_credentials::Revision;
+use revoq_credentials::{Revision, epoch};
 use revoq_proto::v1;
 use tokio::time::{Instant, sleep};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
 use tracing::debug;
 
+use crate::error::Error;
 use crate::fence::Fencing;
 use crate::fence::stored::stored_fence;
 
@@ -32,7 +33,7 @@ struct FenceSubscription {
 }
 
 impl Fencing {
-    /// Streams the fence of a revision. Fails immediately if the revision is not committed.
+    /// Streams the fence of a revision. Fails immediately if the revision is not committed, or was lost.
     pub async fn fence(
         self: &Arc<Self>,
         Revision(revision): Revision,
@@ -86,6 +87,13 @@ fn is_retryable(status: &Status) -> bool {
 async fn open_updates(fencing: &Fencing, revision: u64) -> Result<FenceUpdateStream, Status> {
     if let Some(over) = stored_fence(&fencing.state, revision)? {
         return Ok(Box::pin(once(ready(Ok(over)))));
+    }
+    let lost = epoch::lost_by(&fencing.state.stale_read()?, Revision(revision)).map_err(Error::from)?;
+    if let Some(epoch::Epoch { time, kept, .. }) = lost {
+        return Err(Status::out_of_range(format!(
+            "revision {revision} was lost when the cluster was recovered from revision {kept} at {time}; check \
+             whether the change is in force, and repeat it if not"
+        )));
     }
     let end = Instant::now() + LEADER_WAIT_TIMEOUT;
     loop {

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use revoq_consensus::{Error as Fault, Group, Store, restart_as_single_member, service};
+use revoq_credentials::epoch::INDEXES_PER_MS;
 use revoq_credentials::{NodeId, Operation, SessionStorageMode, query};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -19,7 +20,6 @@ use super::{MessageLog, MessageLogHost, MessageLogHostingState, RunningMessageLo
 use crate::cluster::survey::SurveyedReplica;
 use crate::cluster::{ACTOR, Cluster, membership};
 use crate::error::Error;
-use crate::state::INDEXES_PER_MS;
 
 /// The delay between attempts to bootstrap the log.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -61,7 +61,8 @@ async fn host(
     nodes: watch::Receiver<u64>,
     stop: CancellationToken,
 ) {
-    let recovery = recovery.map(|term| (term, cluster.state.clock.now().0.saturating_mul(INDEXES_PER_MS)));
+    let by_clock = cluster.state.clock.now().0.saturating_mul(INDEXES_PER_MS);
+    let recovery = recovery.map(|term| (term, by_clock.max(cluster.state.epoch().unwrap_or_default().0)));
     // Not cancelled by `stop`, because `MessageLogHost::release` can only close a fully opened log.
     let (hosted, stream_events) = match log.open(recovery).await {
         Ok(opened) => opened,
@@ -80,7 +81,7 @@ async fn host(
     let leads = AbortOnDropHandle::new(leads);
     let group = group.clone();
     drop(hosted);
-    if let Some(Err(error)) = stop.run_until_cancelled(bootstrap(cluster, &group, founder)).await {
+    if let Some(Err(error)) = stop.run_until_cancelled(bootstrap(cluster, log, &group, founder)).await {
         error!(%error, "the message log cannot be bootstrapped");
     }
     let members = membership::run(Arc::clone(cluster), group, nodes, stop).instrument(info_span!("messages"));
@@ -130,7 +131,12 @@ async fn choose_bootstrap_replica(cluster: &Cluster) -> Result<Option<NodeId>, E
 }
 
 /// Bootstraps the log if this replica was chosen to do so, and the log does not exist yet.
-async fn bootstrap(cluster: &Cluster, group: &Group<MessageLog>, founder: NodeId) -> Result<(), Error> {
+async fn bootstrap(
+    cluster: &Cluster,
+    log: &MessageLogHost,
+    group: &Group<MessageLog>,
+    founder: NodeId,
+) -> Result<(), Error> {
     while founder.0 == group.status().node && !group.is_initialized() {
         // An empty store does not prove that there is no log: this replica may have lost its store, or missed
         // a recovery.
@@ -141,6 +147,11 @@ async fn bootstrap(cluster: &Cluster, group: &Group<MessageLog>, founder: NodeId
         if 2 * replicas.iter().filter(|replica| replica.is_reachable()).count() > replicas.len() {
             // A replica that was removed in the meantime bootstraps nothing.
             let Some(row) = query::node(&cluster.state.stale_read()?, founder)? else { break };
+            if cluster.state.epoch()?.0 > 0 {
+                // The lost cluster may have had a log, whose positions subscribers have seen in events.
+                log.recovery.send_replace(Some(0));
+                break;
+            }
             group.bootstrap(&row.address.unwrap_or_default()).await?;
             info!("this replica has bootstrapped the message log");
             break;
@@ -169,12 +180,18 @@ impl MessageLogHost {
             Ok::<_, Error>(store)
         });
         let store = opened.await.map_err(|error| Error::Unavailable(error.to_string()))??;
-        if let Some(after) = recovery {
+        if let Some((term, index)) = recovery {
             let address = self.data.member()?.map(|member| member.address).unwrap_or_default();
             let (store, config) = (store.clone(), self.config.clone());
             let restarted = workers.handle().spawn(async move {
-                restart_as_single_member(&store, &config, Arc::new(MessageLog::default()), &address, after)
-                    .await
+                restart_as_single_member(
+                    &store,
+                    &config,
+                    Arc::new(MessageLog::default()),
+                    (&address, term),
+                    |_, _| Ok::<_, Fault>((index, None)),
+                )
+                .await
             });
             restarted.await.map_err(|error| Error::Unavailable(error.to_string()))??;
             warn!(

@@ -10,7 +10,7 @@ pub mod machine;
 use std::sync::Arc;
 
 use revoq_consensus::{Features, Group, StateReader};
-use revoq_credentials::Feature;
+use revoq_credentials::{Feature, Revision, epoch, query};
 
 use crate::counts::ReplicaCounters;
 use crate::error::Error;
@@ -25,9 +25,9 @@ pub const GROUP: u32 = 0;
 /// The ID of the message log among the Raft groups of a process.
 pub const MESSAGES_GROUP: u32 = 1;
 
-/// A recovered log continues at cluster time multiplied by this. No log grows that fast, so positions never
-/// go backwards, even if every copy of the previous log is lost.
-pub(crate) const INDEXES_PER_MS: u64 = 64;
+/// Why a restored cluster is closed, and how to open it.
+pub const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and accepts no device until the later changes are \
+     replayed: run `revoqctl audit replay` with a replica's data directory as the context";
 
 /// Reads the credential state and cluster time.
 pub struct CredentialState {
@@ -55,6 +55,17 @@ impl CredentialState {
     pub fn stale_read(&self) -> Result<StateReader, Error> {
         self.group.fault().map_or(Ok(()), Err)?;
         Ok(self.group.reader()?)
+    }
+
+    /// Returns whether the cluster may serve devices and contact other systems. A restored cluster is closed
+    /// until its replay has finished.
+    pub fn is_open(&self) -> bool {
+        self.stale_read().is_ok_and(|state| matches!(query::restored(&state), Ok(None)))
+    }
+
+    /// Returns the first revision of the current epoch, or 0 if the cluster was never recovered.
+    pub fn epoch(&self) -> Result<Revision, Error> {
+        Ok(epoch::current(&self.stale_read()?)?.map_or(Revision(0), |epoch| epoch.first))
     }
 
     /// Returns whether the locally applied state already requires this feature.

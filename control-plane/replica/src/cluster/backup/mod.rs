@@ -18,7 +18,8 @@ mod restore;
 mod seal;
 mod take;
 
-pub use restore::{AWAITS_REPLAY, restore};
+pub use crate::state::AWAITS_REPLAY;
+pub use restore::restore;
 pub use take::{BackupContents, BackupStream, take};
 
 /// A chunk is closed as soon as it exceeds this size, in bytes.

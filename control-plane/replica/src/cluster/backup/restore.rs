@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::{Beginning, StateReader, Store};
-use revoq_credentials::{Command, Millis, NodeId, Operation, Outcome, Revision, apply, features, query};
+use revoq_credentials::{
+    Command, Millis, NodeId, Operation, Outcome, Revision, apply, epoch, features, query,
+};
 use revoq_pki::signer::{ClusterAuthority, ClusterRole, SealedKeySigner};
 use revoq_pki::{Keyring, fresh_ticket_keys};
 use revoq_proto::backup::Summary;
@@ -22,15 +24,7 @@ use crate::cluster::bootstrap::{IssuedIdentity, Roster};
 use crate::error::Error;
 use crate::memory::MemoryBudget;
 use crate::state::data::{DataDirectory, ReplicaMetadata};
-use crate::state::{GROUP, INDEXES_PER_MS};
-
-/// Why a restored cluster is closed, and how to open it.
-pub const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and accepts no device until the later changes are \
-     replayed: run `revoqctl audit replay` with a replica's data directory as the context";
-
-/// The restored credential log skips this many revisions, so that it starts above the last revision of the
-/// lost cluster.
-const REVISIONS_SKIPPED: u64 = 1_000_000_000;
+use crate::state::{AWAITS_REPLAY, GROUP};
 
 /// Fills the data directory of the first replica. Returns `member` with its node number and cluster name.
 pub async fn restore(
@@ -59,7 +53,7 @@ pub async fn restore(
         // Sessions still name their broker processes, which the leader declares lost, as after any crash.
         // Like a recovered log, the restored message log starts above the last index of the lost log, however
         // old the backup is.
-        let index = (now.max(summary.header.time).0 * INDEXES_PER_MS).max(applied + 1);
+        let index = epoch::first_index((applied, summary.header.time), now);
         let beginning =
             Beginning { index, node: member.node, address: member.address.clone(), writes: Vec::new() };
         let store = Store::open_with(data.messages(), memory.message_store())?;
@@ -143,7 +137,7 @@ impl RestoreBootstrapper<'_> {
         let node = replica.node(NodeId::default(), member, now)?;
         let replicas = roster.map(Roster::seats).unwrap_or_default();
         let (revision, time) = (Revision(summary.header.revision), summary.header.time);
-        let index = revision.0 + REVISIONS_SKIPPED;
+        let index = epoch::first_index((revision.0, time), now);
         let mut state = RestoredState { backup: reader, changes: WriteBuffer::default(), index, now };
         let restored = state.apply(Operation::Restore { node, replicas, ticket_keys, revision, time })?;
         let node = restored.node.unwrap_or_default();

@@ -32,6 +32,12 @@ pub trait AppliedState: ChangeRowSource {
     /// Decrypts ticket keys for brokers.
     fn open(&self, sealed: &SealedTicketKeys) -> Option<v1::TicketKeys>;
 
+    /// Returns why no broker may watch, if the cluster is closed.
+    fn why_closed(&self) -> Result<Option<&'static str>, crate::Error>;
+
+    /// Returns whether a revision predates the latest recovery.
+    fn is_of_earlier_epoch(&self, revision: u64) -> Result<bool, crate::Error>;
+
     /// Returns an index at or after every revision that any broker can have seen.
     async fn barrier(&self) -> Result<u64, crate::Error>;
 }

@@ -88,6 +88,14 @@ impl AppliedState for TestBackend {
         None
     }
 
+    fn why_closed(&self) -> Result<Option<&'static str>, Error> {
+        Ok(None)
+    }
+
+    fn is_of_earlier_epoch(&self, _: u64) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     async fn barrier(&self) -> Result<u64, Error> {
         Ok(self.commit.load(Ordering::SeqCst))
     }

@@ -17,6 +17,7 @@ use tonic::Status;
 use tracing::debug;
 
 use super::context::WatchContext;
+use super::history::EpochChange;
 use super::outbound::WatchStart;
 use super::watcher::{ACK_CUTS_MAX, BrokerWatcher};
 use crate::counts::LimitKind;
@@ -35,18 +36,18 @@ pub(crate) async fn inbound(
     gone: CancellationToken,
 ) {
     let mut messages = messages;
-    let hello = tokio::select! {
-        hello = timeout(HELLO_TIMEOUT, messages.next()) => read_hello(hello.ok().flatten()),
-        () = gone.cancelled() => return,
+    let opening = async {
+        let hello = read_hello(timeout(HELLO_TIMEOUT, messages.next()).await.ok().flatten())?;
+        open(&context, node, &hello).await
     };
-    let opening = hello.and_then(|hello| open(&context, node, &hello));
-    let watcher = opening.as_ref().ok().map(|opening| Arc::clone(&opening.watcher));
+    let Some(opening) = gone.run_until_cancelled(opening).await else { return };
+    let watcher = opening.as_ref().ok().map(|opening| (Arc::clone(&opening.watcher), opening.change));
     if opened.send(opening).is_err() {
         debug!(node = node.0, "a broker disconnected before its stream started");
     }
-    let Some(watcher) = watcher else { return };
+    let Some((watcher, change)) = watcher else { return };
     let reason = tokio::select! {
-        reason = read_messages(&context, &watcher, messages) => reason,
+        reason = read_messages(&context, &watcher, change, messages) => reason,
         () = gone.cancelled() => Status::cancelled("the broker disconnected"),
         () = watcher.closed.cancelled() => Status::cancelled("closed"),
     };
@@ -64,16 +65,22 @@ fn read_hello(first: Option<Result<BrokerMessage, Status>>) -> Result<Hello, Sta
     }
 }
 
-fn open(context: &WatchContext, node: NodeId, hello: &Hello) -> Result<WatchStart, Status> {
+async fn open(context: &WatchContext, node: NodeId, hello: &Hello) -> Result<WatchStart, Status> {
     let incarnation = IncarnationId::try_from(hello.incarnation.as_ref()).map_err(|_| {
         let length = hello.incarnation.len();
         Status::invalid_argument(format!("hello.incarnation has {length} bytes: it must have 16"))
     })?;
     check_mesh_address(&hello.address)?;
     context.admit(&hello.features)?;
+    // Until the replay, a snapshot would remove later denials from a broker node that may still be serving.
+    if let Some(reason) = context.stored.why_closed()? {
+        context.watchers.record_waiting(node, &hello.features);
+        return Err(Status::unavailable(reason));
+    }
+    let change = EpochChange::of(context, hello).await?;
     let watcher = Arc::new(BrokerWatcher::new(node, incarnation, hello));
     context.watchers.register(&watcher)?;
-    Ok(WatchStart { watcher, revision: hello.revision })
+    Ok(WatchStart { watcher, revision: hello.revision, change })
 }
 
 fn check_mesh_address(address: &str) -> Result<(), Status> {
@@ -88,10 +95,14 @@ fn check_mesh_address(address: &str) -> Result<(), Status> {
 async fn read_messages(
     context: &WatchContext,
     watcher: &BrokerWatcher,
+    mut change: EpochChange,
     mut messages: impl Stream<Item = Result<BrokerMessage, Status>> + Unpin,
 ) -> Status {
-    while let Some(message) = messages.next().await {
+    while let Some(mut message) = messages.next().await {
         watcher.record_received();
+        if let Ok(BrokerMessage { message: Some(message) }) = &mut message {
+            change.filter(message);
+        }
         if let Err(status) = message.and_then(|message| handle_message(context, watcher, message)) {
             return status;
         }

@@ -12,6 +12,7 @@
 //! ```
 mod context;
 mod events;
+mod history;
 mod inbound;
 mod outbound;
 mod queries;

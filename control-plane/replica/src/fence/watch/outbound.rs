@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use futures_util::stream::{Stream, unfold};
 use revoq_credentials::Change;
-use revoq_proto::v1::control_message::{Events, Grant, Message, Progress};
+use revoq_proto::v1::control_message::{Events, Grant, Message, Progress, SessionsQuery};
 use revoq_proto::v1::{ControlMessage, leader_message};
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::DropGuard;
 use tonic::Status;
 
 use super::context::WatchContext;
+use super::history::EpochChange;
 use super::source::{ChangeRowReadResult, read_next};
 use super::watcher::{BrokerWatcher, SnapshotInProgress};
 use crate::counts::{LimitKind, ResyncReason};
@@ -24,15 +25,13 @@ const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 /// How long a removed node has to acknowledge its removal before its stream is closed.
 const REMOVED_LINGER: Duration = Duration::from_secs(2);
 
-/// How long to spend verifying a resume point that is ahead of this replica before accepting it.
-const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The initial state of a stream.
 #[derive(Debug)]
 pub(crate) struct WatchStart {
     pub(crate) watcher: Arc<BrokerWatcher>,
     /// The broker's revision, or 0 if it has no view.
     pub revision: u64,
+    pub(crate) change: EpochChange,
 }
 
 /// Returns the stream of messages to one broker. `guard` notifies the inbound side when it is dropped.
@@ -45,7 +44,7 @@ pub(crate) fn outbound(
     unfold(begin, |stage| async move {
         let mut outbound = match stage {
             WatchStreamStage::Opening { context, opening, guard } => match opening.await {
-                Ok(Ok(opening)) => Box::new(OutboundWatchStream::open(context, opening, guard).await),
+                Ok(Ok(opening)) => Box::new(OutboundWatchStream::open(context, opening, guard)),
                 Ok(Err(status)) => return Some((Err(status), WatchStreamStage::Ended)),
                 Err(_) => return None,
             },
@@ -82,6 +81,7 @@ struct OutboundWatchStream {
     /// Fires at `progress_due`, or at the deadline of a removed node.
     timer: Pin<Box<Sleep>>,
     wants_snapshot: Option<ResyncReason>,
+    after_snapshot: Option<SessionsQuery>,
     /// A grant whose progress frame has been sent.
     granted: Option<leader_message::Grant>,
     /// The revision that removed this node, and the deadline for closing the stream.
@@ -90,9 +90,8 @@ struct OutboundWatchStream {
 }
 
 impl OutboundWatchStream {
-    async fn open(context: Arc<WatchContext>, opening: WatchStart, guard: DropGuard) -> OutboundWatchStream {
+    fn open(context: Arc<WatchContext>, opening: WatchStart, guard: DropGuard) -> OutboundWatchStream {
         let revision = opening.revision;
-        let known = revision <= context.feed.revision() || !from_another_history(&context, revision).await;
         OutboundWatchStream {
             applied: context.feed.applied(),
             watcher: opening.watcher,
@@ -102,8 +101,9 @@ impl OutboundWatchStream {
             timer: Box::pin(sleep_until(Instant::now())),
             wants_snapshot: match revision {
                 0 => Some(ResyncReason::New),
-                _ => (!known).then_some(ResyncReason::Foreign),
+                _ => (opening.change != EpochChange::None).then_some(ResyncReason::Foreign),
             },
+            after_snapshot: opening.change.query(),
             granted: None,
             removed: None,
             context,
@@ -179,6 +179,9 @@ impl OutboundWatchStream {
         // Closing discards a snapshot in progress, so nothing that depends on it may follow.
         if let Some(reason) = self.watcher.reason() {
             return Err(reason);
+        }
+        if let Some(query) = self.after_snapshot.take() {
+            return Ok(Some(Message::Sessions(query)));
         }
         if let Some(message) = self.next_grant() {
             return Ok(Some(message));
@@ -270,15 +273,5 @@ impl OutboundWatchStream {
         {
             self.watcher.close(Status::permission_denied("this node was removed from the cluster"));
         }
-    }
-}
-
-/// Returns whether this cluster never reached a resume point. The broker's view then belongs to a lost
-/// history and must be replaced. If that cannot be determined, the resume point is accepted, and nothing is
-/// sent or granted until this replica reaches it.
-async fn from_another_history(context: &WatchContext, revision: u64) -> bool {
-    match timeout(BARRIER_TIMEOUT, context.stored.barrier()).await {
-        Ok(Ok(index)) => revision > index,
-        Ok(Err(_)) | Err(_) => false,
     }
 }

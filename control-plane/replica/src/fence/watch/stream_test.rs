@@ -90,6 +90,16 @@ async fn a_view_from_a_lost_history_is_replaced_by_a_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_view_from_a_lost_history_confirms_nothing() {
+    let replica = TestReplica::new();
+    let mut broker = replica.broker(1, 5_000).await;
+    assert_eq!(broker.receive_summary().await, "snapshot 10");
+    broker.renew(1, 5_000).await;
+    while broker.receive_summary().await != "grant 1" {}
+    assert_eq!(replica.context.watchers.all()[0].acknowledged(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_second_stream_of_a_node_replaces_the_first() {
     let replica = TestReplica::new();
     let mut first = replica.broker(1, 0).await;

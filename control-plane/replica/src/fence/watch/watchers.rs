@@ -1,6 +1,7 @@
 //! The brokers that this replica serves.
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
 use revoq_credentials::NodeId;
@@ -14,17 +15,39 @@ use crate::fence::lease::LeaseGrantSink;
 /// The maximum number of brokers per replica. More are redirected to other replicas.
 pub(crate) const WATCHERS_MAX: usize = 4_096;
 
+/// A rejected broker that has not tried again for this long no longer counts as running.
+const WAITING_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The brokers that this replica serves, with one stream per node.
 pub struct WatcherRegistry {
     counts: ReplicaCounters,
     streams: RwLock<HashMap<NodeId, Arc<BrokerWatcher>>>,
     /// Why no more streams are accepted. Written under the write lock of `streams`.
     closed: OnceLock<Status>,
+    /// The features of the brokers that a closed cluster has rejected, and the times of their last attempts.
+    waiting: RwLock<HashMap<NodeId, (Vec<String>, Instant)>>,
 }
 
 impl WatcherRegistry {
     pub fn new(counts: ReplicaCounters) -> WatcherRegistry {
-        WatcherRegistry { counts, streams: RwLock::default(), closed: OnceLock::new() }
+        WatcherRegistry {
+            counts,
+            streams: RwLock::default(),
+            closed: OnceLock::new(),
+            waiting: RwLock::default(),
+        }
+    }
+
+    /// Records that a broker waits for the cluster to open, so that no feature locks it out meanwhile.
+    pub(super) fn record_waiting(&self, node: NodeId, features: &[String]) {
+        self.waiting.write().insert(node, (features.to_vec(), Instant::now()));
+    }
+
+    /// Returns the features of the brokers that wait for the cluster to open.
+    pub(crate) fn waiting(&self) -> Vec<(u64, Vec<String>)> {
+        let mut waiting = self.waiting.write();
+        waiting.retain(|_, (_, tried)| tried.elapsed() < WAITING_TIMEOUT);
+        waiting.iter().map(|(node, (features, _))| (node.0, features.clone())).collect()
     }
 
     /// Registers a stream, and closes any earlier stream of the same node. The process that opened the

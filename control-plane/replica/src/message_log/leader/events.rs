@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::settings::events::EventSettings;
-use revoq_credentials::{Feature, SessionStorageMode, query as credentials};
+use revoq_credentials::{Feature, SessionStorageMode, epoch, query as credentials};
 use revoq_message_log::{UpgradeRule, events, query};
 use revoq_rows::Reader;
 use tokio::sync::mpsc;
@@ -31,7 +31,7 @@ pub(super) async fn follow(
         state.mark_unchanged();
         log.mark_unchanged();
         let mut work = None;
-        if context.cluster.state.is_in_use(Feature::Events) {
+        if context.cluster.state.is_in_use(Feature::Events) && context.cluster.state.is_open() {
             let context = Arc::clone(&context);
             work = run_blocking(move || check(&context)).await?;
         }
@@ -53,6 +53,11 @@ fn check(context: &LeaderContext) -> Result<Option<Vec<LeaderCommand>>, Error> {
     let (log, state) = (context.group.reader()?, context.cluster.state.stale_read()?);
     if !query::is_enabled(&log, UpgradeRule::Ordering)? {
         return Ok(Some(Vec::new()));
+    }
+    if let Some(epoch) = epoch::current(&state)?.filter(|epoch| epoch.first.0 <= log.applied())
+        && let Some(batch) = events::rewind(&log, &epoch)?
+    {
+        return Ok(Some(vec![LeaderCommand::PublishEvents(batch)]));
     }
     let settings = credentials::event_settings(&state)?;
     let mut commands = setting_changes(&log, &settings)?;

@@ -39,8 +39,10 @@ pub(super) async fn run(
     shared: Arc<WebhookSenders>,
     commands: mpsc::Sender<LeaderCommand>,
 ) -> Result<(), Error> {
-    // Any row would make the group count as bootstrapped.
-    while !is_bootstrapped(&context.group, &context.cluster.state.group)? {
+    // Any row would make the group count as bootstrapped. In a closed cluster, the replay may still delete or
+    // change any webhook.
+    while !is_bootstrapped(&context.group, &context.cluster.state.group)? || !context.cluster.state.is_open()
+    {
         sleep(CHECK_INTERVAL_MIN).await;
     }
     let mut supervisor = WebhookSupervisor {

@@ -1,0 +1,33 @@
+//! Receives the denials that broker nodes know from a lost history.
+
+use revoq_api::AuthenticatedCaller;
+use revoq_credentials::{Change, Revision, epoch, query};
+use revoq_proto::v1;
+use revoq_replica::Error;
+
+use super::NodeOperations;
+
+impl NodeOperations {
+    /// Repeats the denials that a forced recovery lost. Only a node that joined before it can know any.
+    pub async fn report_denials(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ReportDenialsRequest,
+    ) -> Result<v1::ReportDenialsResponse, Error> {
+        let mut response = v1::ReportDenialsResponse::default();
+        let AuthenticatedCaller::Broker { node, .. } = caller else { return Ok(response) };
+        let state = self.operations.state.read().await?;
+        let joined = query::node(&state, *node)?.and_then(|node| node.revision).unwrap_or_default();
+        let lost = epoch::lost_by(&state, Revision(request.revision))?;
+        let Some(epoch) = lost.filter(|epoch| epoch.is_forced && joined < epoch.first) else {
+            return Ok(response);
+        };
+        response.wants_denials = true;
+        if request.denials.is_empty() {
+            response.tenants = epoch::kept_tenants(&state)?.iter().map(ToString::to_string).collect();
+        }
+        let denials = request.denials.into_iter().map(Change::try_from).collect::<Result<_, _>>()?;
+        Box::pin(self.operations.cluster.repeat_denials(&caller.to_string(), epoch.first, denials)).await?;
+        Ok(response)
+    }
+}

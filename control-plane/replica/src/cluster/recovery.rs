@@ -1,0 +1,111 @@
+//! Forced recovery: begins an [epoch] on the surviving replica, and repeats the denials that it had missed.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use revoq_api::AuthenticatedCaller;
+use revoq_consensus::{Config, StateReader, Store, force_single_member, restart_as_single_member};
+use revoq_credentials::epoch::{self, LiftedDenials, RecoveryStep, STEPS_PER_DENIAL_MAX};
+use revoq_credentials::{Change, Command, Feature, Millis, Operation, Revision};
+use tracing::{error, warn};
+
+use super::{ACTOR, Cluster};
+use crate::blocking::run_blocking;
+use crate::error::Error;
+use crate::fence::lease::LeaseBackend as _;
+use crate::state::MESSAGES_GROUP;
+use crate::state::data::DataDirectory;
+use crate::state::feed::EventFeed;
+use crate::state::machine::CredentialStateMachine;
+
+/// The number of denials that are proposed concurrently, so that they share a commit.
+const CONCURRENT_DENIALS: usize = 64;
+
+/// Makes a stopped replica the only member of its groups, in a new epoch. `config` is the credentials group's.
+pub async fn force(data: &DataDirectory, config: &Config, address: &str, now: Millis) -> Result<(), Error> {
+    let key = Arc::new(data.keyring()?);
+    let machine = CredentialStateMachine::new(Arc::new(EventFeed::new(0, 0)), key, Arc::default());
+    let begin = |state: &StateReader, committed| {
+        let step = RecoveryStep::Force { kept: Revision(committed) };
+        let command = Command::new(AuthenticatedCaller::Local.to_string(), now, step.into());
+        let first = epoch::first_revision(state, Revision(state.applied()), now)?;
+        Ok::<_, Error>((first.0, Some(command.encode())))
+    };
+    let store = Store::open(data.state())?;
+    let restarted = restart_as_single_member(&store, config, Arc::new(machine), (address, 0), begin).await;
+    store.close().await;
+    restarted?;
+    if Store::is_in(data.messages()) {
+        force_single_member(data.messages(), MESSAGES_GROUP, config.node, address).await?;
+    }
+    Ok(())
+}
+
+impl Cluster {
+    /// Puts denials in force that the broker node `actor` has from the history before the revision `first`.
+    /// When this returns, this replica has applied them.
+    pub async fn repeat_denials(
+        &self,
+        actor: &str,
+        first: Revision,
+        denials: Vec<Change>,
+    ) -> Result<(), Error> {
+        let (state, group) = (self.state.read().await?, self.state.group.clone());
+        let missing = run_blocking(move || {
+            let (mut missing, mut lifted) = (Vec::new(), LiftedDenials::default());
+            for denial in denials {
+                missing.extend(epoch::repeat_denial(&state, &denial)?.map(|_| denial));
+            }
+            if !missing.is_empty() {
+                group.each_event_after(first.0, &mut |event| lifted.record(event))?;
+            }
+            missing.retain(|denial| !lifted.contains(denial));
+            Ok(missing)
+        })
+        .await?;
+        // One kind at a time, because the denial of a device also denies its credentials.
+        let kinds = missing.chunk_by(|one, next| std::mem::discriminant(one) == std::mem::discriminant(next));
+        let batches: Vec<_> = kinds.flat_map(|kind| kind.chunks(CONCURRENT_DENIALS)).collect();
+        for batch in batches {
+            let results = try_join_all(batch.iter().map(|denial| self.repeat_denial(actor, denial))).await?;
+            let count = |wanted| results.iter().filter(|result| **result == wanted).count() as u64;
+            let (repeated, failed) = (count(Repetition::Done), count(Repetition::Failed));
+            if repeated + failed > 0 && self.state.is_in_use(Feature::DerivedDenials) {
+                self.propose(ACTOR, RecoveryStep::NoteReport { repeated, failed }.into()).await??;
+            }
+        }
+        Ok(())
+    }
+
+    async fn repeat_denial(&self, actor: &str, denial: &Change) -> Result<Repetition, Error> {
+        let (mut result, mut steps) = (Repetition::Unnecessary, 0);
+        loop {
+            let next = epoch::repeat_denial(&self.state.read().await?, denial)?;
+            let Some(operation) = next else { return Ok(result) };
+            let (action, subject) = (operation.action().to_owned(), operation.subject());
+            if steps == STEPS_PER_DENIAL_MAX || !operation.features().all(|one| self.state.is_in_use(one)) {
+                error!(
+                    action,
+                    subject, "cannot repeat a denial that the forced recovery lost; repeat it manually"
+                );
+                let (code, detail) =
+                    ("failed_precondition".to_owned(), "lost in a forced recovery: repeat it".to_owned());
+                self.propose(actor, Operation::RecordRefusal { action, subject, code, detail }).await??;
+                return Ok(Repetition::Failed);
+            }
+            // A refusal usually means that another node's report came first.
+            if self.propose(actor, operation).await?.is_ok() {
+                warn!(action, subject, "repeated a denial that the forced recovery lost");
+                result = Repetition::Done;
+            }
+            steps += 1;
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Repetition {
+    Unnecessary,
+    Done,
+    Failed,
+}

@@ -1,0 +1,85 @@
+//! Decides whether a broker's view belongs to this cluster's current epoch.
+use std::time::Duration;
+
+use revoq_credentials::Feature;
+use revoq_proto::v1::broker_message::{Hello, Message};
+use revoq_proto::v1::control_message::{Action, SessionsQuery};
+use revoq_proto::v1::{SessionFilter, session_filter};
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use super::context::WatchContext;
+
+/// How long to spend verifying a resume point that is ahead of this replica.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+const BARRIER_RETRY: Duration = Duration::from_millis(50);
+
+/// Other session queries are numbered from 1.
+const DISCONNECT_QUERY: u64 = 0;
+
+/// What a broker must do before the revisions that it reports count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EpochChange {
+    /// Nothing: it has no view, or one of this epoch.
+    None,
+    /// Acknowledge a snapshot.
+    Snapshot,
+    /// Take a snapshot and disconnect its clients. A release that knows no epochs would keep the sessions of
+    /// credentials that were lost, and that no selector finds.
+    SnapshotAndDisconnect,
+}
+
+impl EpochChange {
+    /// Fails if the view is ahead of this replica, and no leader can tell whether the cluster has reached it.
+    pub(super) async fn of(context: &WatchContext, hello: &Hello) -> Result<EpochChange, Status> {
+        let revision = hello.revision;
+        let is_foreign = revision > 0
+            && (context.stored.is_of_earlier_epoch(revision)?
+                || (revision > context.feed.revision() && revision > commit_index(context).await?));
+        let knows_epochs = hello.features.iter().any(|name| name == Feature::DerivedDenials.name());
+        Ok(match (is_foreign, knows_epochs) {
+            (false, _) => EpochChange::None,
+            (true, true) => EpochChange::Snapshot,
+            (true, false) => EpochChange::SnapshotAndDisconnect,
+        })
+    }
+
+    /// The query to send after the snapshot.
+    pub(super) fn query(self) -> Option<SessionsQuery> {
+        (self == EpochChange::SnapshotAndDisconnect).then(|| SessionsQuery {
+            query: DISCONNECT_QUERY,
+            filter: Some(SessionFilter { filter: Some(session_filter::Filter::All(true)) }),
+            action: Action::Disconnect.into(),
+            limit: 0,
+        })
+    }
+
+    /// Clears the revision in a message from the broker, until the change is complete.
+    pub(super) fn filter(&mut self, message: &mut Message) {
+        match (*self, message) {
+            (EpochChange::Snapshot, Message::Ack(_)) => *self = EpochChange::None,
+            (EpochChange::SnapshotAndDisconnect, Message::Sessions(reply))
+                if reply.query == DISCONNECT_QUERY =>
+            {
+                *self = EpochChange::None;
+            }
+            (EpochChange::SnapshotAndDisconnect, Message::Ack(ack)) => ack.revision = 0,
+            (change, Message::Renew(renew)) if change != EpochChange::None => renew.revision = 0,
+            _ => {}
+        }
+    }
+}
+
+async fn commit_index(context: &WatchContext) -> Result<u64, Status> {
+    let index = async {
+        loop {
+            match context.stored.barrier().await {
+                Ok(index) => return index,
+                Err(_) => sleep(BARRIER_RETRY).await,
+            }
+        }
+    };
+    let behind =
+        |_| Status::unavailable("this replica is behind the broker's view and has no leader; try another");
+    timeout(BARRIER_TIMEOUT, index).await.map_err(behind)
+}
