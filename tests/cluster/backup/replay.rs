@@ -2,7 +2,7 @@
 
 use super::*;
 
-async fn export(fleet: &ProcessFleet, name: &str) -> Result<serde_json::Value> {
+pub(super) async fn export(fleet: &ProcessFleet, name: &str) -> Result<serde_json::Value> {
     let text = succeed(fleet, "audit list --all --output json").await?.out;
     std::fs::write(fleet.directory().join(name), &text)?;
     Ok(serde_json::from_str(&text)?)

@@ -3,6 +3,7 @@
 mod access;
 mod changes;
 mod presence;
+mod recovery;
 
 use std::time::Duration;
 

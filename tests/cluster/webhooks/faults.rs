@@ -10,6 +10,7 @@ use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, TestClusterH
 use tokio::time::sleep;
 
 use super::{Receiver, TIMEOUT, allow, create, payload, succeed, wait_for_status};
+use crate::backup::{destroy_all_replicas, restore, single_replica_plan};
 use crate::lifecycle::crls::restore::lose_and_restore;
 
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(10);
@@ -127,5 +128,35 @@ async fn qos_0_is_dropped_and_counted_while_the_log_is_stalled() -> Result<()> {
     publisher.publish_acknowledged("data/a", "end").await?;
     let received = receiver.messages_until("end").await?.len() - 1;
     ensure!(dropped > 0.0 && received as f64 + dropped == 120.0, "{received} received, {dropped} dropped");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_closed_cluster_sends_no_backlog() -> Result<()> {
+    let fleet = ProcessFleet::start(single_replica_plan()).await?;
+    let address = fleet.hosts().listener(TestClusterHost::Test, 8080).await?;
+    allow(&fleet, &address.reached.ip().to_string()).await?;
+    let url = format!("http://{}", address.reached);
+    succeed(&fleet, &format!("webhook create deleted --filter data/# --url {url}/deleted")).await?;
+    create(&fleet, "data/#", &format!("{url}/kept")).await?;
+    let mut sensor = fleet.connect(0, &fleet.issue("sensor").await?, "sensor").await?;
+    sensor.publish_acknowledged("data/a", "backlog").await?;
+    succeed(&fleet, "cluster backup --messages state.backup").await?;
+    succeed(&fleet, "webhook delete deleted").await?;
+    super::write(&fleet, "audit.json", succeed(&fleet, "audit list --all --output json").await?.out)?;
+    destroy_all_replicas(&fleet).await?;
+
+    let receiver = Receiver::start(&fleet, &[&address.listen.to_string()]).await?;
+    let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
+    succeed(&fleet, &format!("{context} webhook show deleted")).await?;
+    // Lets the leader's timer for starting senders expire.
+    sleep(Duration::from_secs(2)).await;
+    ensure!(receiver.requests().unwrap_or_default().is_empty(), "the closed cluster sent a request");
+    succeed(&fleet, &format!("{context} audit replay audit.json --finish")).await?;
+    receiver.expect(&["backlog"]).await?;
+    ensure!(
+        receiver.requests()?.iter().all(|request| request["path"] == "/kept"),
+        "a deleted webhook was called"
+    );
     Ok(())
 }

@@ -1,0 +1,215 @@
+//! A recovered cluster neither reuses the revisions of its lost history, nor forgets the denials in it.
+
+use revoq_proto::v1;
+use revoq_tests::TestClusterHost;
+use revoq_tests::credential::{CredentialKind, TestCredential};
+use revoq_tests::released::{THIRD, UnpackedRelease};
+
+use super::replay::export;
+use super::*;
+
+/// The replica that survives.
+const SURVIVOR: usize = 0;
+
+/// Broker nodes keep their sessions through an outage.
+fn patient(plan: FleetConfig) -> FleetConfig {
+    let settings = vec![("stale_grace", "1h"), ("client_certificate", "optional"), ("sessions", "node")];
+    FleetConfig { settings, brokers: 1, ..plan }
+}
+
+async fn stop_survivor(fleet: &ProcessFleet) -> Result<()> {
+    fleet.wait_for_agreement(RESTORE_TIMEOUT).await?;
+    fleet.replica_process(SURVIVOR).terminate(RESTORE_TIMEOUT).await?;
+    fleet.leader().await.map(drop)
+}
+
+/// Runs `revoqctl` on a replica that will be lost.
+async fn in_lost_history(fleet: &ProcessFleet, line: &str) -> Result<String> {
+    Ok(succeed(fleet, &format!("--context {} {line}", fleet.data(1).display())).await?.out)
+}
+
+/// Loses the other replicas, and returns their last revision.
+async fn force_recovery(fleet: &ProcessFleet) -> Result<u64> {
+    let last = fleet.status(1).await?.revision;
+    for n in [1, 2] {
+        fleet.replica_process(n).kill().await?;
+    }
+    fleet.start_replica(SURVIVOR).await?;
+    until("the survivor responds", RESTORE_TIMEOUT, || async { Ok(fleet.status(SURVIVOR).await.ok()) })
+        .await?;
+    let line =
+        format!("--context {} cluster force-recover --others-are-lost", fleet.data(SURVIVOR).display());
+    let done = succeed(fleet, &line).await?;
+    ensure!(done.err.contains("are lost"), "{done:?}");
+    fleet.replica_process(SURVIVOR).wait_for_exit(RESTORE_TIMEOUT).await?;
+    fleet.start_replica(SURVIVOR).await?;
+    let is_ready = || async { Ok(fleet.replica_ready(SURVIVOR).await.then_some(())) };
+    until("the survivor is ready", RESTORE_TIMEOUT, is_ready).await?;
+    Ok(last)
+}
+
+async fn warnings(fleet: &ProcessFleet) -> Result<String> {
+    Ok(fleet.status(SURVIVOR).await?.warnings.join("\n"))
+}
+
+async fn expect_lost(fleet: &ProcessFleet, revision: u64) -> Result<()> {
+    ensure!(fleet.status(SURVIVOR).await?.revision > revision, "the revision fell");
+    let fence = run(fleet, &format!("cluster fence {revision}")).await?;
+    ensure!(fence.code != 0 && fence.err.contains("was lost"), "{fence:?}");
+    Ok(())
+}
+
+/// The broker node's revision is one that the survivor would reuse after its revocation.
+async fn revoke_behind_a_broker(fleet: &ProcessFleet) -> Result<()> {
+    let (stolen, honest) = (fleet.issue("stolen").await?, fleet.issue("honest").await?);
+    let mut session = resume(fleet, &stolen).await?;
+    stop_survivor(fleet).await?;
+    for change in ["suspend", "reactivate"].repeat(8) {
+        in_lost_history(fleet, &format!("device {change} honest --wait")).await?;
+    }
+    fleet.broker_process(0).pause().await?;
+    let last = force_recovery(fleet).await?;
+    let revoked = fleet.transition(SURVIVOR, v1::Transition::Revoke, stolen.selector(), false).await?;
+    for n in 0..20 {
+        fleet.issue(&format!("later-{n}")).await?;
+    }
+    fleet.broker_process(0).resume().await?;
+    let fence = fleet.fence(SURVIVOR, revoked.revision).await?;
+    ensure!(fence.nodes[0].state() == v1::FenceState::Confirmed, "{fence:?}");
+    ensure!(session.ping().await.is_err(), "the session outlived the fence");
+    resume(fleet, &honest).await?;
+    ensure!(!is_accepted(fleet, &stolen).await, "the revoked certificate is accepted");
+    expect_lost(fleet, last).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_that_is_ahead_of_the_survivor_takes_a_snapshot() -> Result<()> {
+    revoke_behind_a_broker(&ProcessFleet::start(patient(FleetConfig::default())).await?).await
+}
+
+/// Starts release 0.3.0, and upgrades only the replicas.
+async fn with_old_broker(plan: FleetConfig) -> Result<ProcessFleet> {
+    let released = UnpackedRelease::find(THIRD)?;
+    let replicas = (0..plan.replicas).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control")));
+    let binaries = replicas.chain([(TestClusterHost::Broker(0), released.path("revoq-broker"))]).collect();
+    let fleet = ProcessFleet::start(FleetConfig { binaries, ..patient(plan) }).await?;
+    for n in 0..fleet.replicas() {
+        fleet.upgrade_replica(n).await?;
+    }
+    fleet.wait_ready().await?;
+    Ok(fleet)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_broker_that_is_ahead_of_the_survivor_takes_a_snapshot_with_releases() -> Result<()> {
+    revoke_behind_a_broker(&with_old_broker(FleetConfig::default()).await?).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forced_recovery_keeps_the_denials_that_a_broker_knows() -> Result<()> {
+    let fleet = ProcessFleet::start(patient(FleetConfig::default())).await?;
+    let (stolen, honest) = (fleet.issue("stolen").await?, fleet.issue("honest").await?);
+    stop_survivor(&fleet).await?;
+    in_lost_history(&fleet, "device revoke stolen --yes --wait").await?;
+    force_recovery(&fleet).await?;
+    for change in ["suspend", "reactivate"] {
+        succeed(&fleet, &format!("device {change} honest --wait")).await?;
+    }
+    resume(&fleet, &honest).await?;
+    ensure!(!is_accepted(&fleet, &stolen).await, "the revocation was forgotten");
+    ensure!(fleet.issue("stolen").await.is_err(), "only the certificate is revoked, not the device");
+    let told = warnings(&fleet).await?;
+    ensure!(told.contains("1 in force again, 0 failed"), "{told}");
+    succeed(&fleet, "audit verify").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forced_recovery_takes_denials_but_no_grants_from_a_saved_audit_log() -> Result<()> {
+    let fleet = ProcessFleet::start(patient(FleetConfig::default())).await?;
+    let [stolen, paused, honest] =
+        [fleet.issue("stolen").await?, fleet.issue("paused").await?, fleet.issue("honest").await?];
+    succeed(&fleet, "device suspend paused").await?;
+    fleet.broker_process(0).terminate(RESTORE_TIMEOUT).await?;
+    stop_survivor(&fleet).await?;
+    for line in [
+        "device revoke stolen --yes",
+        "device reactivate paused",
+        "token create new",
+        "device revoke new --yes",
+    ] {
+        in_lost_history(&fleet, line).await?;
+    }
+    let log = in_lost_history(&fleet, "audit list --all --output json").await?;
+    std::fs::write(fleet.directory().join("audit.json"), log)?;
+    force_recovery(&fleet).await?;
+    let replayed = succeed(&fleet, "audit replay audit.json").await?;
+    ensure!(replayed.out.contains("reactivate"), "{replayed:?}");
+    ensure!(warnings(&fleet).await?.contains("forced recovery"), "the operator is not told");
+    succeed(&fleet, "audit replay --finish").await?;
+    ensure!(!warnings(&fleet).await?.contains("forced recovery"), "the warning stays");
+    fleet.start_broker(0).await?;
+    fleet.broker_ready(0, RESTORE_TIMEOUT).await?;
+    resume(&fleet, &honest).await?;
+    ensure!(!is_accepted(&fleet, &stolen).await && !is_accepted(&fleet, &paused).await, "a denial is lost");
+    ensure!(succeed(&fleet, "device show new").await?.out.contains("revoked"), "a new device is not revoked");
+    Ok(())
+}
+
+/// Restores one backup twice. Each lost history has a password that the broker node has looked up.
+async fn restore_twice(fleet: &ProcessFleet) -> Result<()> {
+    let honest = fleet.issue("honest").await?;
+    succeed(fleet, "cluster backup state.backup").await?;
+    for _ in 0..2 {
+        let password = TestCredential::new(fleet, CredentialKind::Password, "lost").await?;
+        let connect = || async {
+            let packet = password.connect(Version::V5, "lost")?;
+            Ok(MqttTestClient::connect_with(fleet.broker(0), fleet.tls(None)?, packet).await?.ok())
+        };
+        let mut session = until("the password is accepted", RESTORE_TIMEOUT, connect).await?;
+        let last = fleet.status(0).await?.revision;
+        destroy_all_replicas(fleet).await?;
+        let offset = fleet.broker_process(0).log_length();
+        let context = restore(fleet, &fleet.directory().join("state.backup")).await?;
+        let waits =
+            || async { Ok(fleet.broker_process(0).log_since(offset).contains("audit replay").then_some(())) };
+        until("the broker reaches the restored replica", RESTORE_TIMEOUT, waits).await?;
+        succeed(fleet, &format!("{context} audit replay --finish")).await?;
+        fleet.set("anonymous", "refuse").await?;
+        ensure!(session.ping().await.is_err(), "the session of a lost password continues");
+        resume(fleet, &honest).await?;
+        ensure!(connect().await?.is_none(), "a lost password is accepted");
+        expect_lost(fleet, last).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_restore_of_a_backup_begins_an_epoch() -> Result<()> {
+    restore_twice(&ProcessFleet::start(patient(single_replica_plan())).await?).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_broker_follows_each_restore_with_releases() -> Result<()> {
+    restore_twice(&with_old_broker(single_replica_plan()).await?).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replay_revokes_a_device_that_a_password_created() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..single_replica_plan() }).await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    TestCredential::new(&fleet, CredentialKind::Password, "kiosk").await?;
+    succeed(&fleet, "device revoke kiosk --yes").await?;
+    let token = TestCredential::new(&fleet, CredentialKind::Token, "meter").await?;
+    fleet.change(0, v1::Transition::Revoke, token.selector).await?;
+    export(&fleet, "audit.json").await?;
+    destroy_all_replicas(&fleet).await?;
+    let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
+    let replayed = succeed(&fleet, &format!("{context} audit replay audit.json")).await?;
+    ensure!(
+        replayed.out.contains("its target was lost"),
+        "the token's revocation is not listed: {replayed:?}"
+    );
+    succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    ensure!(succeed(&fleet, "device show kiosk").await?.out.contains("revoked"), "the revocation is dropped");
+    Ok(())
+}
