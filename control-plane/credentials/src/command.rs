@@ -1012,6 +1012,8 @@ impl Operation {
             Operation::ApplyPolicy { policy, .. } => policy.feature(),
             _ => None,
         };
+        let selects_clients =
+            matches!(self, Operation::ApplyPolicy { policy, .. } if policy.has_anonymous_condition());
         let of_rule = self.is_about_first_use().then_some(Feature::FirstUse);
         let is_conditional = matches!(self, Operation::SetSetting { before: Some(_), .. });
         let needs_stored_fences = matches!(self, Operation::SetEvents(_));
@@ -1024,6 +1026,7 @@ impl Operation {
             .chain(of_values)
             .chain(of_name)
             .chain(of_content)
+            .chain(selects_clients.then_some(Feature::AnonymousCondition))
             .chain(of_rule)
             .chain(self.has_first_use_options().then_some(Feature::FirstUseOptions))
             .chain(of_condition)

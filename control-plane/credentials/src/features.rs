@@ -106,6 +106,8 @@ features! {
     FilteredSubscriptions = "filtered-subscriptions",
     /// A first-use rule can accept existing devices, and can exclude intermediates.
     FirstUseOptions = "first-use-options",
+    /// A policy statement can apply only to anonymous clients, or only to devices.
+    AnonymousCondition = "anonymous-condition",
     /// Denials of devices, predecessors and issuers also reach credentials that have no row, or that come later.
     DerivedDenials = "derived-denials",
 }

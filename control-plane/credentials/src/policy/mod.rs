@@ -20,6 +20,7 @@
 //! - Then a [topic filter](Pattern), if an action is `publish` or `subscribe`. Enclose the filter in `"` if it
 //!   contains white space or begins with `"`, and double any `"` inside it.
 //! - Then the conditions `qos 0`, `1` or `2` and `retain yes` or `no`, in any order; see [`Statement`].
+//! - Any statement can have the condition `anonymous yes` or `no`.
 //! - `#` begins a comment at the start of a line, and at the start of any later word except the topic filter:
 //!   there `#` is the filter that matches every topic.
 //!
@@ -103,10 +104,18 @@ impl Policy {
         self.statements.iter().any(needs_it).then_some(Feature::FilteredSubscriptions)
     }
 
-    /// Whether the policy's first `connect` statement is an allow.
+    /// Whether a statement needs [`Feature::AnonymousCondition`].
+    pub fn has_anonymous_condition(&self) -> bool {
+        self.statements.iter().any(|statement| statement.anonymous.is_some())
+    }
+
+    /// Whether the policy's first `connect` statement for devices, or for anonymous clients, is an allow.
     pub fn allows_connect(&self) -> bool {
-        let first = self.statements.iter().find(|statement| statement.actions.contains(&Action::Connect));
-        first.is_some_and(|statement| statement.effect == Effect::Allow)
+        [false, true].into_iter().any(|is_anonymous| {
+            let mut own = self.statements.iter().filter(|statement| statement.is_for(is_anonymous));
+            let first = own.find(|statement| statement.actions.contains(&Action::Connect));
+            first.is_some_and(|statement| statement.effect == Effect::Allow)
+        })
     }
 }
 
@@ -133,6 +142,8 @@ pub struct Statement {
     pub qos: Option<QoS>,
     /// Matches only messages with this RETAIN flag. Subscriptions have no such flag and always match.
     pub retain: Option<bool>,
+    /// Matches only clients without a device if `true`, and only clients with one if `false`.
+    pub anonymous: Option<bool>,
 }
 
 impl Statement {
@@ -152,7 +163,12 @@ impl Statement {
             && !(has_topics && actions.contains(&Action::FilteredSubscriptions))
             && (has_topics || qos.is_none())
             && (actions.contains(&Action::Publish) || retain.is_none());
-        legal.then_some(Statement { effect, actions, filter, qos, retain })
+        legal.then_some(Statement { effect, actions, filter, qos, retain, anonymous: None })
+    }
+
+    /// Whether the statement applies to this kind of client.
+    pub fn is_for(&self, is_anonymous: bool) -> bool {
+        self.anonymous.is_none_or(|wanted| wanted == is_anonymous)
     }
 
     /// Whether the filter depends on labels or credential fields.
@@ -173,19 +189,23 @@ struct EncodedStatement {
     qos: Option<QoS>,
     #[n(4)]
     retain: Option<bool>,
+    #[n(5)]
+    anonymous: Option<bool>,
 }
 
 impl<C> Encode<C> for Statement {
     fn encode<W: encode::Write>(&self, e: &mut Encoder<W>, c: &mut C) -> Result<(), encode::Error<W::Error>> {
-        let Statement { effect, actions, filter, qos, retain } = self.clone();
-        EncodedStatement { effect, actions, filter, qos, retain }.encode(e, c)
+        let Statement { effect, actions, filter, qos, retain, anonymous } = self.clone();
+        EncodedStatement { effect, actions, filter, qos, retain, anonymous }.encode(e, c)
     }
 }
 
 impl<'b, C> Decode<'b, C> for Statement {
     fn decode(d: &mut Decoder<'b>, c: &mut C) -> Result<Self, decode::Error> {
-        let EncodedStatement { effect, actions, filter, qos, retain } = EncodedStatement::decode(d, c)?;
+        let EncodedStatement { effect, actions, filter, qos, retain, anonymous } =
+            EncodedStatement::decode(d, c)?;
         Statement::from_parts(effect, actions, filter, qos, retain)
+            .map(|statement| Statement { anonymous, ..statement })
             .ok_or_else(|| decode::Error::message("the statement has inconsistent fields"))
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::events::{is_within_events, names_events};
 use super::filter::{FilterMatchProgress, SplitTopicFilter};
-use super::{Action, Effect, QoS, Statement, Subject};
+use super::{Action, Effect, QoS, Statement, Subject, Value};
 
 /// A client's statements with its variables substituted. Compiled once per client; decisions do not allocate.
 ///
@@ -12,7 +12,7 @@ use super::{Action, Effect, QoS, Statement, Subject};
 ///
 /// A variable may be unset, secret or empty, or contain `/`, `+`, `#` or a zero byte. The statement's topics
 /// are then unknown: an allow matches nothing, and a deny matches every request for its actions, regardless
-/// of its conditions.
+/// of its `qos` and `retain` conditions.
 #[derive(Debug, Clone)]
 pub struct CompiledPolicyRules {
     rules: Box<[CompiledPolicyRule]>,
@@ -169,6 +169,7 @@ impl CompiledPolicyRule {
         let effect = statement.effect;
         let resolved = statement.filter.as_ref().map(|pattern| pattern.resolve(subject));
         let kinds = match (&resolved, effect) {
+            _ if !statement.is_for(subject.device == Value::Unset) => 0,
             (Some(None), Effect::Allow) => 0,
             (Some(None), Effect::Deny) => kinds(|action, _, _| statement.actions.contains(&action)),
             _ => kinds(|action, qos, retain| applies_to(statement, action, qos, retain)),

@@ -8,6 +8,8 @@ use super::{Action, Effect, Pattern, Policy, QoS, Statement};
 use crate::limits::STATEMENTS_PER_POLICY_MAX;
 use crate::names::shorten;
 
+const ANONYMOUS_REMEDY: &str = "give yes or no after anonymous";
+
 /// A syntax error in a policy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, at {found}: {remedy}")]
@@ -46,6 +48,7 @@ fn statement(effect: &str, line: &mut PolicyLineParser<'_>) -> Result<Statement,
         keyword(effect, &Effect::ALL).ok_or_else(|| line.error(effect, "begin with allow or deny"))?;
     let actions = actions(line)?;
     let has_topics = actions.iter().any(|action| action.has_topics());
+    let anonymous = if has_topics { None } else { anonymous(line)? };
     if actions.contains(&Action::FilteredSubscriptions) && (has_topics || line.word().is_some()) {
         let remedy = "this action has no topic filter; put it on a line of its own";
         return Err(line.error(&Action::FilteredSubscriptions.to_string(), remedy));
@@ -55,7 +58,7 @@ fn statement(effect: &str, line: &mut PolicyLineParser<'_>) -> Result<Statement,
             "end the line after connect; topics need publish or subscribe, as in allow connect,publish a/#";
         return match line.word() {
             Some(word) => Err(line.error(word, remedy)),
-            None => Ok(Statement { effect, actions, filter: None, qos: None, retain: None }),
+            None => Ok(Statement { effect, actions, filter: None, qos: None, retain: None, anonymous }),
         };
     }
     let is_misquoted = line.rest.trim_start().starts_with(|first| first != '"' && QUOTES.contains(&first));
@@ -67,8 +70,18 @@ fn statement(effect: &str, line: &mut PolicyLineParser<'_>) -> Result<Statement,
         error
     };
     let filter = Some(filter(line).map_err(explain)?);
-    let (qos, retain) = conditions(line, actions.contains(&Action::Publish)).map_err(explain)?;
-    Ok(Statement { effect, actions, filter, qos, retain })
+    conditions(line, Statement { effect, actions, filter, qos: None, retain: None, anonymous })
+        .map_err(explain)
+}
+
+/// Parses the condition `anonymous`, if it comes next.
+fn anonymous(line: &mut PolicyLineParser<'_>) -> Result<Option<bool>, PolicyError> {
+    let rest = line.rest;
+    if line.word().is_some_and(|word| word.eq_ignore_ascii_case("anonymous")) {
+        return line.value(yes_or_no, ANONYMOUS_REMEDY).map(Some);
+    }
+    line.rest = rest;
+    Ok(None)
 }
 
 /// Parses a comma-separated list of actions. White space may follow a comma.
@@ -124,23 +137,23 @@ fn quoted<'a>(mut rest: &'a str, line: &mut PolicyLineParser<'a>) -> Result<Stri
 }
 
 /// Parses the conditions after a topic filter: each at most once, in any order.
-fn conditions(
-    line: &mut PolicyLineParser<'_>,
-    is_publish: bool,
-) -> Result<(Option<QoS>, Option<bool>), PolicyError> {
-    let (mut qos, mut retain) = (None, None);
+fn conditions(line: &mut PolicyLineParser<'_>, statement: Statement) -> Result<Statement, PolicyError> {
+    let is_publish = statement.actions.contains(&Action::Publish);
+    let (mut qos, mut retain, mut anonymous) = (None, None, None);
     while let Some(word) = line.word() {
         if qos.is_none() && word.eq_ignore_ascii_case("qos") {
             qos = Some(line.value(|word| keyword(word, &QoS::ALL), "give 0, 1 or 2 after qos")?);
         } else if retain.is_none() && is_publish && word.eq_ignore_ascii_case("retain") {
             retain = Some(line.value(yes_or_no, "give yes or no after retain")?);
+        } else if anonymous.is_none() && word.eq_ignore_ascii_case("anonymous") {
+            anonymous = Some(line.value(yes_or_no, ANONYMOUS_REMEDY)?);
         } else {
-            let remedy = "after the topic filter, only qos and (for publish) retain are allowed, once each; \
-                          put a topic filter with spaces in double quotes";
+            let remedy = "after the topic filter, only qos, anonymous and (for publish) retain are allowed, \
+                          once each; put a topic filter with spaces in double quotes";
             return Err(line.error(word, remedy));
         }
     }
-    Ok((qos, retain))
+    Ok(Statement { qos, retain, anonymous, ..statement })
 }
 
 fn keyword<T: Copy + ToString>(word: &str, all: &[T]) -> Option<T> {
@@ -213,9 +226,11 @@ impl fmt::Display for Statement {
         if let Some(qos) = self.qos {
             write!(f, " qos {qos}")?;
         }
-        match self.retain {
-            Some(retain) => write!(f, " retain {}", if retain { "yes" } else { "no" }),
-            None => Ok(()),
+        for (name, condition) in [("retain", self.retain), ("anonymous", self.anonymous)] {
+            if let Some(wanted) = condition {
+                write!(f, " {name} {}", if wanted { "yes" } else { "no" })?;
+            }
         }
+        Ok(())
     }
 }

@@ -90,8 +90,8 @@ fn compare(
 /// A tenant's policies before and after a change.
 struct PolicyComparison<'a> {
     states: [&'a TenantPolicies; 2],
-    /// The effect for each combination of policies, which most devices share.
-    known: BTreeMap<[Vec<&'a PolicyName>; 2], Option<PolicyEffect>>,
+    /// The effect by whether the client is anonymous and by its policies, which most devices share.
+    known: BTreeMap<(bool, [Vec<&'a PolicyName>; 2]), Option<PolicyEffect>>,
 }
 
 impl PolicyComparison<'_> {
@@ -100,12 +100,17 @@ impl PolicyComparison<'_> {
             self.states.map(|state| state.of(device, labels).into_iter().map(|(_, policy)| policy).collect());
         let names = policies.each_ref().map(|all| all.iter().map(|&policy| &policy.name).collect());
         let [before, after] = [0, 1].map(|n| self.states[n].are_in_force().then_some(&policies[n][..]));
-        *self.known.entry(names).or_insert_with(|| effect(before, after))
+        *self.known.entry((device.is_none(), names)).or_insert_with(|| effect(device, before, after))
     }
 }
 
 /// Compares a client's policies. `None` means that the tenant has none in force.
-fn effect(before: Option<&[&Policy]>, after: Option<&[&Policy]>) -> Option<PolicyEffect> {
+fn effect(
+    device: Option<&DeviceName>,
+    before: Option<&[&Policy]>,
+    after: Option<&[&Policy]>,
+) -> Option<PolicyEffect> {
+    let may_connect = |policies: &[&Policy]| may_connect(device, policies);
     match (before.is_none_or(may_connect), after.is_none_or(may_connect)) {
         _ if before == after => None,
         _ if after.is_none() => Some(PolicyEffect::Unrestricted),
@@ -115,10 +120,10 @@ fn effect(before: Option<&[&Policy]>, after: Option<&[&Policy]>) -> Option<Polic
     }
 }
 
-/// `connect` has no topic, so the decision does not depend on the client's attributes.
-fn may_connect(policies: &[&Policy]) -> bool {
+/// `connect` has no topic, so the decision depends only on whether the client has a device.
+fn may_connect(device: Option<&DeviceName>, policies: &[&Policy]) -> bool {
     let anyone = Subject {
-        device: Value::Unset,
+        device: device.map(DeviceName::as_str).into(),
         client_id: Value::Unset,
         username: Value::Unset,
         tenant: Value::Unset,

@@ -141,3 +141,21 @@ fn filtered_subscriptions_grant_no_messages() {
         revoq_credentials::Policy::parse(name("p"), text).expect_err(text);
     }
 }
+
+#[test]
+fn the_anonymous_condition_selects_the_clients_of_a_statement() {
+    let text = "deny connect anonymous no\nallow connect,filtered-subscriptions anonymous yes\n\
+                deny publish ${device} anonymous no\nallow publish # qos 1 anonymous yes\n";
+    let parsed = policy(text);
+    assert_eq!(parsed.to_string(), text);
+    assert!(parsed.allows_connect() && parsed.has_anonymous_condition());
+    for (device, expected) in
+        [(Value::Unset, (allowed(1), true, allowed(3))), (Value::Known("pump"), (denied(0), false, NO_MATCH))]
+    {
+        let rules = rules(text, &Subject { device, ..Subject::default() });
+        assert_eq!(
+            (rules.connect(), rules.filters_deliveries(), rules.publish("a", QOS[0], false)),
+            expected
+        );
+    }
+}

@@ -53,7 +53,7 @@ fn errors_name_the_line_the_token_and_a_remedy() {
         ("allow publish a b/#", "at `b/#`: after the topic filter, only qos"),
         ("allow publish # all", "at `all`: after the topic filter"),
         ("allow publish a qos 1 qos 1", "at `qos`: after the topic filter"),
-        ("allow subscribe a retain yes", "at `retain`: after the topic filter, only qos and (for publish)"),
+        ("allow subscribe a retain yes", "at `retain`: after the topic filter, only qos, anonymous and"),
         ("allow publish a qos", "at end of line: give 0, 1 or 2 after qos"),
         ("allow publish a qos 3", "at `3`: give 0, 1 or 2 after qos"),
         ("allow publish a retain 1", "at `1`: give yes or no after retain"),
