@@ -5,7 +5,8 @@ mod clients;
 mod installation;
 
 use anyhow::{Context, Result, ensure};
-use revoq_tests::{InProcessTestCluster, LeafCertificate, is_long};
+use revoq_mqtt::Version;
+use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient, is_long};
 use serde_json::{Value, json};
 
 use clients::{Attempt, observe};
@@ -139,6 +140,45 @@ async fn an_import_that_affects_other_clients_changes_nothing() -> Result<()> {
     let audit = lab.revoqctl_ok(&["audit", "list"]).await?;
     ensure!(!["plant", "mosquitto", "optional"].iter().any(|word| audit.contains(word)), "{audit}");
     ensure!(!lab.directory().join("broker.toml").exists());
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+/// Imports an anonymous local listener, and another one with the user `ann` and an ACL.
+async fn import_site(lab: &InProcessTestCluster) -> Result<Installation> {
+    let source = Installation::new(lab)?;
+    let config = "per_listener_settings true\nlistener 1883 localhost\nallow_anonymous true\n\
+                  listener 1884\npassword_file passwd\nacl_file acl";
+    source.write("mosquitto.conf", config)?;
+    source.write("acl", "pattern own/%u")?;
+    source.write_passwords(&["ann:one".to_owned()]).await?;
+    import(lab, &["--allow-wider-access"]).await?;
+    Ok(source)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_device_does_not_get_the_rights_of_anonymous_clients() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    import_site(&lab).await?;
+    let pump = lab.issue("pump").await?;
+    let expect_open = async |is_open: bool| {
+        let warnings = lab.status(0).await?.warnings.concat();
+        ensure!(warnings.contains("revoqctl import mosquitto") == is_open, "{warnings}");
+        ensure!(lab.try_connect(0, &pump, "pump").await?.is_ok() == is_open);
+        let anonymous = MqttTestClient::connect(lab.broker(0), lab.tls(None)?, Version::V5, "local").await?;
+        let mut anonymous = anonymous.ok().context("the anonymous client is rejected")?;
+        anonymous.subscribe("#").await?;
+        anonymous.publish("any", "").await?;
+        anonymous.next_message().await.map(drop)
+    };
+    expect_open(false).await?;
+
+    let released = "allow connect,filtered-subscriptions\nallow publish,subscribe #";
+    std::fs::write(lab.directory().join("released"), released)?;
+    lab.revoqctl_ok(&["policy", "apply", "mosquitto-anonymous-01", "released", "--wait"]).await?;
+    expect_open(true).await?;
+    import(&lab, &[]).await?;
+    expect_open(false).await?;
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Translates ACLs into policies.
 //!
-//! A client's statements are, in order: its `user` block, the patterns, the rules of anonymous clients, and
-//! [`DEFAULT`]. A device's statements end in denials that hide the rules of anonymous clients from it.
+//! A device's statements are, in order: its `user` block, the patterns, and [`DEFAULT`]. An anonymous client has
+//! its own rules, and then [`DEFAULT`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,22 +51,25 @@ impl Policies {
     ) -> Policies {
         let anonymous =
             of_anonymous.map(|acl| [ordered(acl.anonymous.clone()), patterns(acl, None)].concat());
-        let ending = denials_of(anonymous.as_deref().unwrap_or_default());
         let (mut blocks, mut shared) = (Vec::new(), Vec::new());
         if let Some(acl) = of_users {
-            blocks = translate_blocks(acl, &ending, users, findings);
+            blocks = translate_blocks(acl, users, findings);
             let needs_guard =
                 !acl.is_unrestricted && acl.patterns.iter().any(|rule| !rule.filter.contains("%u"));
             let guard = needs_guard.then(|| deny(WILDCARD_GUARD));
-            let rules = [guard.as_slice(), &patterns(acl, Some(DEVICE)), &ending].concat();
+            let rules = [guard.as_slice(), &patterns(acl, Some(DEVICE))].concat();
             let policies = split(PATTERNS, &statements(&rules), &label(USER_LABEL, PLAIN));
             shared.extend(findings.require(policies).unwrap_or_default());
         }
         if let Some(rules) = anonymous {
-            let policies = split(ANONYMOUS, &statements(&rules), &Attachment::Tenant);
+            let own: Vec<_> = statements(&rules).into_iter().map(|it| it + " anonymous yes").collect();
+            let policies = split(ANONYMOUS, &own, &Attachment::Tenant);
             shared.extend(findings.require(policies).unwrap_or_default());
         }
-        let policy = Policy::parse(DEFAULT.parse().expect("a name"), "deny connect").expect("a policy");
+        // This policy is applied first, so a cluster that lacks the condition refuses before any rule is removed.
+        let text =
+            if of_anonymous.is_some() { "deny connect anonymous no\ndeny connect" } else { "deny connect" };
+        let policy = Policy::parse(DEFAULT.parse().expect("a name"), text).expect("a policy");
         Policies { default: AttachedPolicy { policy, clients: Attachment::Tenant }, blocks, shared }
     }
 
@@ -87,7 +90,6 @@ pub(super) fn attachment_of(name: &str) -> Option<Attachment> {
 
 fn translate_blocks(
     acl: &Acl,
-    ending: &[Rule],
     users: &mut BTreeMap<DeviceName, User>,
     findings: &mut Findings,
 ) -> Vec<AttachedPolicy> {
@@ -101,7 +103,7 @@ fn translate_blocks(
             }
             ordered(own.into_iter().map(|rule| generalize(rule, &user.name)))
         } else {
-            [&ordered(own)[..], &expanded_patterns(acl, user, findings), ending].concat()
+            [&ordered(own)[..], &expanded_patterns(acl, user, findings)].concat()
         };
         let statements = statements(&rules);
         let id = digest(statements.join("\n"));
@@ -148,13 +150,6 @@ fn patterns(acl: &Acl, username: Option<&str>) -> Vec<Rule> {
         Rule { access: rule.access, filter }
     });
     ordered(rules.chain(needs_guard.then(|| deny(CLIENT_ID_GUARD))))
-}
-
-/// Denies every topic that `rules` allow.
-fn denials_of(rules: &[Rule]) -> Vec<Rule> {
-    let is_system = |filter: &str| filter.starts_with('$') && !filter.starts_with("${");
-    let allowed = rules.iter().filter(|rule| rule.access != Access::Deny);
-    ordered(allowed.map(|rule| deny(if is_system(&rule.filter) { &rule.filter } else { "#" })))
 }
 
 fn deny(filter: &str) -> Rule {

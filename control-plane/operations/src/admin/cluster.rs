@@ -44,6 +44,7 @@ impl AdminOperations {
             warnings.extend(super::restore::status_warning(&reader)?);
             warnings.extend(warnings::of_tenants(&reader, has_policies)?);
         }
+        warnings.extend(super::imported_policies::warning(&reader, caller.scope())?);
         warnings.extend(warnings::of_full_mesh(&brokers));
         warnings.extend(warnings::of_drained(&reader)?);
         warnings.extend(warnings::of_certificates(&reader, caller.scope())?);

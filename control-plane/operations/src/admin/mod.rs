@@ -27,6 +27,7 @@ mod expiry;
 mod explain;
 mod first_use;
 mod idempotency;
+mod imported_policies;
 mod jwts;
 mod keys;
 mod links;
