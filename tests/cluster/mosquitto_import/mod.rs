@@ -182,3 +182,45 @@ async fn a_new_device_does_not_get_the_rights_of_anonymous_clients() -> Result<(
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denied_user_who_leaves_and_returns_stays_denied() -> Result<()> {
+    let lab = InProcessTestCluster::start(1, 1).await?;
+    let source = import_site(&lab).await?;
+    let users = ["ann", "bob", "cy", "di", "ed"];
+    source.write_passwords(&users.map(|user| format!("{user}:one"))).await?;
+    let everyone = std::fs::read_to_string(lab.directory().join("config/passwd"))?;
+    let accepted = async || {
+        let mut accepted = Vec::new();
+        for user in users {
+            let connect = revoq_tests::mqtt::login(Version::V5, user, Some("one"))?;
+            let attempt = MqttTestClient::connect_with(lab.broker(0), lab.tls(None)?, connect).await?;
+            accepted.extend(attempt.is_ok().then_some(user));
+        }
+        anyhow::Ok(accepted)
+    };
+    let import_users = async |passwords: &str| {
+        source.write("passwd", passwords)?;
+        import(&lab, &[]).await?;
+        ensure!(import(&lab, &[]).await?["changes"] == json!([]));
+        accepted().await
+    };
+    ensure!(import_users(&everyone).await? == users);
+    for denial in [
+        ["password", "suspend", "ann"],
+        ["password", "revoke", "bob"],
+        ["device", "suspend", "cy"],
+        ["device", "revoke", "di"],
+        ["password", "suspend", "ed"],
+    ] {
+        lab.revoqctl_ok(&denial).await?;
+    }
+    import_users("").await?;
+    lab.revoqctl_ok(&["password", "reactivate", "ed", "--wait"]).await?;
+    ensure!(accepted().await?.is_empty(), "a removed user is accepted");
+    ensure!(import_users(&everyone).await? == ["ed"]);
+    lab.revoqctl_ok(&["password", "reactivate", "ann", "--wait"]).await?;
+    ensure!(accepted().await? == ["ann", "ed"]);
+    lab.cluster.shutdown().await;
+    Ok(())
+}

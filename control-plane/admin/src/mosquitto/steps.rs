@@ -15,6 +15,10 @@ use super::Installation;
 use super::policies::{ANONYMOUS, AttachedPolicy, BLOCK, PATTERNS, attachment_of};
 use super::users::{ACL_LABEL, PASSWORD_LABEL, USER_LABEL};
 
+/// The values of [`PASSWORD_LABEL`] while a password is being replaced, and after it is disabled.
+const CHANGING: &str = "changing";
+const REMOVED: &str = "removed";
+
 /// Labels by key.
 pub(crate) type LabelTexts = BTreeMap<String, String>;
 
@@ -56,6 +60,10 @@ impl ClusterState {
     /// name is derived from it.
     pub(crate) fn needs_text(policy: &str) -> bool {
         !policy.starts_with(BLOCK) && attachment_of(policy).is_some()
+    }
+
+    fn is_revoked(&self, device: &str) -> bool {
+        self.devices.get(device).is_some_and(|it| it.state() == v1::State::Revoked)
     }
 
     fn has(&self, wanted: &AttachedPolicy) -> bool {
@@ -103,6 +111,11 @@ pub(crate) enum Step {
     DeletePassword {
         username: String,
     },
+    /// Replaces a password by one that nothing matches, and keeps its state.
+    DisablePassword {
+        username: String,
+        device: String,
+    },
     TrustAuthority {
         name: String,
         #[serde(skip)]
@@ -141,7 +154,7 @@ pub(crate) fn plan(source: &Installation, cluster: &ClusterState) -> Vec<Vec<Ste
 
     let mut batches = one_by_one((!cluster.has_tenant).then_some(Step::CreateTenant));
     batches.extend(one_by_one(missing(&policies.default)));
-    batches.push(removed_passwords(source, cluster));
+    batches.extend(removed_passwords(source, cluster));
     batches.extend(one_by_one(authorities(source, cluster)));
     batches.extend(one_by_one(old_shared.into_iter().filter(|_| replaces_shared).map(|name| delete(name))));
     batches.push(policies.blocks.iter().filter_map(missing).collect());
@@ -171,27 +184,47 @@ fn delete(name: &str) -> Step {
     Step::DeletePolicy { name: name.to_owned() }
 }
 
-/// Deletes the passwords of imported users that have left the password file. Revoked ones stay revoked.
-fn removed_passwords(source: &Installation, cluster: &ClusterState) -> Vec<Step> {
-    let is_removed = |password: &&v1::Password| {
-        cluster.label(&password.device, PASSWORD_LABEL).is_some()
-            && password.state() != v1::State::Revoked
-            && source.users.get(password.device.as_str()).is_none_or(|user| user.verifier.is_none())
-    };
-    let removed = cluster.passwords.values().filter(is_removed);
-    removed.map(|password| Step::DeletePassword { username: password.username.clone() }).collect()
+/// Withdraws the passwords of imported users that have left the password file, in three batches.
+///
+/// Deleting a denied password would forget its denial, so it is kept. A suspended one is replaced by one that
+/// nothing matches, so that a reactivation does not admit a removed user.
+fn removed_passwords(source: &Installation, cluster: &ClusterState) -> [Vec<Step>; 3] {
+    let (mut before, mut passwords, mut after) = (Vec::new(), Vec::new(), Vec::new());
+    for password @ v1::Password { username, device, .. } in cluster.passwords.values() {
+        let is_removed = source.users.get(device.as_str()).is_none_or(|user| user.verifier.is_none());
+        let Some(label) = cluster.label(device, PASSWORD_LABEL).filter(|_| is_removed) else { continue };
+        match password.state() {
+            v1::State::Revoked => {}
+            v1::State::Suspended if label == REMOVED || cluster.is_revoked(device) => {}
+            v1::State::Suspended => {
+                before.push(label_password(device, CHANGING));
+                passwords.push(Step::DisablePassword { username: username.clone(), device: device.clone() });
+                after.push(label_password(device, REMOVED));
+            }
+            _ => passwords.push(Step::DeletePassword { username: username.clone() }),
+        }
+    }
+    [before, passwords, after]
+}
+
+fn label_password(device: &str, value: &str) -> Step {
+    let set = [(PASSWORD_LABEL.to_owned(), value.to_owned())].into();
+    Step::LabelDevice { name: device.to_owned(), set, remove: Vec::new() }
 }
 
 /// Returns three batches: the devices, their passwords, and their final labels.
 fn devices(source: &Installation, cluster: &ClusterState) -> [Vec<Step>; 3] {
     let (mut before, mut passwords, mut after) = (Vec::new(), Vec::new(), Vec::new());
+    let suspended = cluster.passwords.values().filter(|it| it.state() == v1::State::Suspended);
+    let kept: BTreeSet<_> = suspended.map(|it| it.device.as_str()).collect();
+    let relabel = |name: &str, labels| relabel(cluster, name, labels, kept.contains(name));
     for (device, user) in &source.users {
         let name = device.to_string();
         let labels: LabelTexts =
             user.labels.iter().map(|(key, value)| ((*key).into(), value.clone())).collect();
         let (existing, password) = (cluster.devices.get(&name), cluster.passwords.get(&user.name));
-        let is_revoked = existing.is_some_and(|it| it.state() == v1::State::Revoked)
-            || password.is_some_and(|it| it.state() == v1::State::Revoked);
+        let is_revoked =
+            cluster.is_revoked(&name) || password.is_some_and(|it| it.state() == v1::State::Revoked);
         let is_current = password.is_some()
             && cluster.label(&name, PASSWORD_LABEL) == labels.get(PASSWORD_LABEL).map(String::as_str);
         if let Some(verifier) = user.verifier.as_ref().filter(|_| !is_revoked && !is_current) {
@@ -199,27 +232,30 @@ fn devices(source: &Installation, cluster: &ClusterState) -> [Vec<Step>; 3] {
             passwords.push(Step::SetPassword { username, device: name.clone(), verifier });
             if password.is_some() {
                 // The old password must not get the new rights, and the label must not vouch for either.
-                let set = [(PASSWORD_LABEL.to_owned(), "changing".to_owned())].into();
-                before.push(Step::LabelDevice { name: name.clone(), set, remove: Vec::new() });
-                after.extend(relabel(cluster, &name, labels));
+                before.push(label_password(&name, CHANGING));
+                after.extend(relabel(&name, labels));
                 continue;
             }
         }
         match existing {
-            Some(_) => before.extend(relabel(cluster, &name, labels)),
+            Some(_) => before.extend(relabel(&name, labels)),
             None => before.push(Step::CreateDevice { name, labels }),
         }
     }
     let others = cluster.devices.keys().filter(|name| !source.users.contains_key(name.as_str()));
     let imported = others.filter(|name| cluster.label(name, USER_LABEL).is_some());
-    after.extend(imported.filter_map(|name| relabel(cluster, name, LabelTexts::new())));
+    after.extend(imported.filter_map(|name| relabel(name, LabelTexts::new())));
     [before, passwords, after]
 }
 
-fn relabel(cluster: &ClusterState, name: &str, mut set: LabelTexts) -> Option<Step> {
+fn relabel(cluster: &ClusterState, name: &str, mut set: LabelTexts, keeps_password: bool) -> Option<Step> {
     let is_obsolete = |key: &&str| cluster.label(name, key).is_some() && !set.contains_key(*key);
-    let remove: Vec<_> =
-        [ACL_LABEL, PASSWORD_LABEL].into_iter().filter(is_obsolete).map(String::from).collect();
+    let remove: Vec<_> = [ACL_LABEL]
+        .into_iter()
+        .chain((!keeps_password).then_some(PASSWORD_LABEL))
+        .filter(is_obsolete)
+        .map(String::from)
+        .collect();
     set.retain(|key, value| cluster.label(name, key) != Some(value.as_str()));
     (!set.is_empty() || !remove.is_empty()).then(|| Step::LabelDevice { name: name.to_owned(), set, remove })
 }

@@ -1,6 +1,7 @@
 //! Runs the steps of an import.
 
 use futures_util::{StreamExt as _, stream};
+use revoq_credentials::Verifier;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
 use revoq_proto::v1::credentials_client::CredentialsClient;
@@ -72,6 +73,13 @@ async fn send(api: &ControlPlaneClient, tenant: String, step: Step) -> Result<Op
         }
         Step::SetPassword { username, device, verifier } => {
             let verifier = Some(*verifier);
+            let request = v1::SetPasswordRequest { tenant, username, device, verifier, ..Default::default() };
+            api.change(request, rpc!(PasswordsClient::set)).await?.revision
+        }
+        Step::DisablePassword { username, device } => {
+            // No password has a stored key of zeros.
+            let unusable = Verifier::new(vec![0; 16], 10_000, [0; 32], [0; 32]).expect("within the limits");
+            let verifier = Some((&unusable).into());
             let request = v1::SetPasswordRequest { tenant, username, device, verifier, ..Default::default() };
             api.change(request, rpc!(PasswordsClient::set)).await?.revision
         }

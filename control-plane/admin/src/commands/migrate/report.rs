@@ -73,6 +73,7 @@ fn describe(step: &Step) -> String {
         Step::CreateDevice { name, .. } => format!("create device {name}"),
         Step::LabelDevice { name, .. } => format!("change the labels of device {name}"),
         Step::SetPassword { username, .. } => format!("set the password of {username}"),
+        Step::DisablePassword { username, .. } => format!("disable the suspended password of {username}"),
         Step::DeletePassword { username } => format!("delete the password of {username}"),
         Step::TrustAuthority { name, certificate } => {
             format!(
