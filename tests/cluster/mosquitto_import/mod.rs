@@ -147,7 +147,7 @@ async fn an_import_that_affects_other_clients_changes_nothing() -> Result<()> {
 /// Imports an anonymous local listener, and another one with the user `ann` and an ACL.
 async fn import_site(lab: &InProcessTestCluster) -> Result<Installation> {
     let source = Installation::new(lab)?;
-    let config = "per_listener_settings true\nlistener 1883 localhost\nallow_anonymous true\n\
+    let config = "per_listener_settings true\nprotocol mqtt\nlistener 1883 localhost\nallow_anonymous true\n\
                   listener 1884\npassword_file passwd\nacl_file acl";
     source.write("mosquitto.conf", config)?;
     source.write("acl", "pattern own/%u")?;

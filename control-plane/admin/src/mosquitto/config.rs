@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::SourceFiles;
 use super::directives::{Scope, Treatment, treatment};
-use super::findings::{Finding, Findings, Place};
+use super::findings::{DEFAULT_LISTENER_ONLY, Finding, Findings, Place};
 
 /// The index of the default listener, which `port` and `bind_address` configure.
 const DEFAULT_LISTENER: usize = 0;
@@ -84,20 +84,18 @@ pub(super) struct Configuration {
     pub(super) broker: Section,
     /// Never empty. A listener without an opening directive is the one of mosquitto's local-only mode.
     pub(super) listeners: Vec<Section>,
+    /// How many directives of the default listener precede the first `listener` line.
+    leading: usize,
 }
 
 impl Configuration {
     pub(super) fn read(files: &dyn SourceFiles, path: &Path, findings: &mut Findings) -> Configuration {
-        let mut config = Configuration { broker: Section::default(), listeners: vec![Section::default()] };
+        let mut config =
+            Configuration { broker: Section::default(), listeners: vec![Section::default()], leading: 0 };
         config.read_file(files, path, false, findings);
         if config.listeners.len() > 1 && config.listeners[DEFAULT_LISTENER].opening().is_none() {
-            for stray in config.listeners.remove(DEFAULT_LISTENER).0 {
-                let finding = stray
-                    .finding("it belongs to no listener; move it below a `listener` line in the same file");
-                match treatment(&stray.name) {
-                    Some(Treatment::Number(_)) => findings.skip(finding),
-                    _ => findings.refuse(finding),
-                }
+            for (index, stray) in config.listeners.remove(DEFAULT_LISTENER).0.iter().enumerate() {
+                report_stray(stray, index < config.leading, findings);
             }
         }
         config
@@ -124,6 +122,9 @@ impl Configuration {
                     }
                 }
                 "listener" => {
+                    if let [default] = &self.listeners[..] {
+                        self.leading = default.0.len();
+                    }
                     current = self.listeners.len();
                     self.listeners.push(Section::default());
                     self.add(directive, current, findings);
@@ -164,6 +165,25 @@ impl Configuration {
             return findings.refuse(directive.finding(format!("it is already set at {}", first.place)));
         }
         section.0.push(directive);
+    }
+}
+
+/// Reports a directive of a default listener that neither `port` nor `bind_address` opens. It does not apply to
+/// the other listeners, but most values make mosquitto 2.0 open port 1883 for it.
+fn report_stray(stray: &Directive, is_leading: bool, findings: &mut Findings) {
+    let treatment = treatment(&stray.name);
+    let has_no_effect =
+        matches!((&*stray.name, stray.word()), ("protocol", "mqtt") | ("max_connections", "-1"))
+            || (matches!(treatment, Some(Treatment::Flag(Scope::Listener))) && stray.flag() == Some(false));
+    if has_no_effect {
+        findings.skip(stray.finding("it has no effect outside a listener"));
+    } else if is_leading || matches!(treatment, Some(Treatment::Number(_))) {
+        findings.skip(stray.finding(DEFAULT_LISTENER_ONLY));
+    } else {
+        // It may be meant to restrict a listener of an earlier file.
+        findings.refuse(
+            stray.finding("it belongs to no listener; move it below a `listener` line in the same file"),
+        );
     }
 }
 

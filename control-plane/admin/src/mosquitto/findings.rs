@@ -11,6 +11,10 @@ use crate::view::plural;
 /// The name under which a line of a password file is reported.
 pub(super) const PASSWORD_LINE: &str = "password line";
 
+/// The reason to skip a directive that is outside every `listener` section.
+pub(super) const DEFAULT_LISTENER_ONLY: &str = "it applies only to mosquitto's default listener, which is left \
+    out; add `port 1883` to import that listener, or move the line below a `listener` line";
+
 /// A line of a file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Place {
@@ -72,7 +76,8 @@ impl Findings {
             let count = plural(omitted.len() as u64, noun);
             Some(format!("the clients of {count} cannot connect, starting with {}", omitted.first()?))
         };
-        kinds.into_iter().filter_map(warning).collect()
+        let strays = self.not_imported.iter().filter(|it| it.reason == DEFAULT_LISTENER_ONLY);
+        kinds.into_iter().filter_map(warning).chain(strays.map(ToString::to_string)).collect()
     }
 
     pub(super) fn skip(&mut self, finding: Finding) {

@@ -257,3 +257,21 @@ fn anonymous_clients_are_refused_before_certificates_become_optional() {
         [.., Step::SetSetting { value: "refuse", .. }, Step::SetSetting { value: "optional", .. }]
     ));
 }
+
+#[test]
+fn options_above_the_first_listener_do_not_apply_to_it() {
+    for (line, warnings) in [
+        ("protocol mqtt", 0),
+        ("require_certificate false", 0),
+        ("max_connections -1", 0),
+        ("protocol websockets", 1),
+        ("socket_domain ipv4", 1),
+        ("cafile ca.pem", 1),
+        ("use_username_as_clientid true", 1),
+    ] {
+        let (source, findings) = read(&format!("{line}\nlistener 9\nallow_anonymous true"), &[]);
+        assert!(findings.errors.is_empty() && lists(&findings, "main:1:"), "{findings:?}");
+        assert_eq!(findings.warnings().len(), warnings, "{line}");
+        assert_eq!(source.listeners(), ["tcp [::]:9: anonymous"]);
+    }
+}
