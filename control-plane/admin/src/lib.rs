@@ -20,6 +20,7 @@ pub mod parse;
 pub mod password_list;
 pub mod progress;
 pub mod scram;
+mod yaml;
 
 pub use revoq_api::view;
 

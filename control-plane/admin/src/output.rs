@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::error::Error;
 use crate::view::{List, Tabular, printable};
+use crate::yaml::to_yaml;
 
 /// A value of `--output`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -160,8 +161,4 @@ fn trimmed(table: &Table) -> String {
 fn to_json<T: Serialize + ?Sized>(value: &T, pretty: bool) -> String {
     let text = if pretty { serde_json::to_string_pretty(value) } else { serde_json::to_string(value) };
     text.expect("output types always serialize")
-}
-
-fn to_yaml<T: Serialize + ?Sized>(value: &T) -> String {
-    serde_yaml_ng::to_string(value).expect("output types always serialize")
 }

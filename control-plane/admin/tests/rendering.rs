@@ -426,3 +426,27 @@ fn output_matches_the_golden_file() {
     }
     assert_eq!(output.0.lines().count(), expected.lines().count());
 }
+
+#[test]
+fn pyyaml_reads_every_string_as_that_string() {
+    let examples = "no|NO|Yes|on|Off|y|~|null|<<|=|.inf|-.INF|.NaN|2026-01-01|2026-01-01T10:00:00.25Z|\
+                    2026-1-1 1:00:00 -5|2026-13-45|10:11:22:33:44:55|1:30.5|1_000|0x_fF|1.0e+3|@a|a\nno\n|10.0.0.1";
+    let mut texts = vec![String::new()];
+    for _ in 0..4 {
+        texts =
+            texts.iter().flat_map(|start| "019_.:-bx".chars().map(move |c| format!("{start}{c}"))).collect();
+        texts.push(String::new());
+    }
+    texts.extend(examples.split('|').map(str::to_owned));
+    let document: std::collections::BTreeMap<_, _> = texts.iter().map(|text| (text, [text])).collect();
+    let files = [OutputFormat::Yaml, OutputFormat::Json].map(|format| {
+        let mut file = tempfile::NamedTempFile::new().expect("a file");
+        OutputPrinter::new(&mut file, format).document(&document).expect("written");
+        file.into_temp_path()
+    });
+    let script = "import json, sys, yaml\n\
+                  found, expected = yaml.safe_load(open(sys.argv[1])), json.load(open(sys.argv[2]))\n\
+                  assert found == expected, [key for key in expected if found.get(key) != [key]]";
+    let status = std::process::Command::new("/usr/bin/python3").args(["-c", script]).args(&files).status();
+    assert!(status.expect("Python runs").success());
+}
