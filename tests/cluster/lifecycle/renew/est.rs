@@ -69,6 +69,29 @@ async fn strongswan_enrols_and_renews_as_in_the_manual() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_certificate_renews_although_a_used_token_is_sent() -> Result<()> {
+    let (est, first) = (EstCluster::start().await?, new_csr()?);
+    ctl(&est.lab, "renewal enable").await?;
+    let login = format!("--user pump:{}", ctl(&est.lab, "renewal token create pump").await?.trim());
+    let (both, mut seen) = (format!("{login} --cert current.pem"), Vec::new());
+    for ((key, csr), options) in [(&first, &login), (&first, &both), (&first, &both), (&new_csr()?, &both)] {
+        let response = est.post("simpleenroll", csr, options).await?;
+        let issued = fingerprint(&leaf(&response, key)?);
+        ensure!(!seen.contains(&issued), "an earlier certificate is returned");
+        ensure!(
+            est.post("simpleenroll", csr, options).await? == response,
+            "a retry gets another certificate"
+        );
+        est.write("current.pem", &(response + key))?;
+        seen.push(issued);
+    }
+    ctl(&est.lab, &format!("certificate suspend {} --wait", seen[3])).await?;
+    expect_text(&est.post("simpleenroll", &new_csr()?.1, &both).await?, "403 denied")?;
+    est.lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_enrols_one_key_in_its_own_tenant() -> Result<()> {
     let (est, (key, csr)) = (EstCluster::start().await?, new_csr()?);
     for line in ["tenant create acme", "authority create plant --tenant acme", "renewal enable --tenant acme"]

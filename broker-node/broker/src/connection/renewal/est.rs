@@ -17,14 +17,16 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use revoq_credentials::Principal;
 use revoq_credentials::limits::CSR_BYTES_MAX;
+use revoq_credentials::{Principal, TransportCredential, x509};
 use revoq_mqtt::ReasonCode;
 use revoq_proto::v1::enrol_request::Proof;
 
 use super::{NO_CONTROL_PLANE, RenewalError, RenewalResult};
 use crate::connection::{MqttServer, admission};
-use crate::transport::{ConnectionPermit, EstOptions, IncomingConnection, PeerInfo, TransportStream};
+use crate::transport::{
+    ConnectionPermit, EstOptions, HandshakeIdentity, IncomingConnection, PeerInfo, TransportStream,
+};
 
 /// The maximum size of a request's line and headers.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
@@ -96,14 +98,34 @@ impl EstClient<'_> {
         let (renewals, mut client) = (&self.server.renewals, None);
         let request = async {
             let csr = to_bytes(body, CSR_BYTES_MAX).await.map_err(|_| RenewalError::TooLarge)?;
-            match token {
-                Some(token) => renewals.enrol(None, Proof::Token(token), tenant, csr).await,
-                None => renewals.renew(client.insert(self.principal().await?), tenant, csr).await,
+            let Some(token) = token else {
+                return renewals.renew(client.insert(self.principal().await?), tenant, csr).await;
+            };
+            let enrolled = renewals.enrol(None, Proof::Token(token), tenant, csr.clone()).await;
+            if !self.is_renewal(&enrolled) {
+                return enrolled;
+            }
+            match renewals.renew(client.insert(self.principal().await?), tenant, csr).await {
+                // A denied certificate does not invalidate the token.
+                Err(RenewalError::Denied(_)) if enrolled.is_ok() => enrolled,
+                renewed => renewed,
             }
         };
         let result = request.await;
         self.server.record_renewal(self.peer.address, None, client.as_ref(), &result);
         Ok(result?.into_iter().take(1).collect())
+    }
+
+    /// Whether a client with a certificate gained nothing by its token. Some clients send their used token
+    /// with every renewal. If they also keep their key, the token yields their first certificate again.
+    fn is_renewal(&self, enrolled: &RenewalResult) -> bool {
+        match (enrolled, &self.peer.identity) {
+            (Err(RenewalError::Denied(_)), identity) => !matches!(identity, HandshakeIdentity::Anonymous),
+            (Ok(chain), HandshakeIdentity::Issued(client)) => {
+                chain.first().is_some_and(|leaf| is_current_or_earlier(leaf, client))
+            }
+            _ => false,
+        }
     }
 
     /// Identifies the client as MQTT does, which registers a manufacturer's certificate on first use.
@@ -114,6 +136,19 @@ impl EstClient<'_> {
             _ => NO_CONTROL_PLANE,
         })
     }
+}
+
+/// Whether `leaf` belongs to the client's device, and is no newer than the certificate that it presented.
+fn is_current_or_earlier(leaf: &[u8], client: &Principal) -> bool {
+    let (Ok(leaf), TransportCredential::Certificate { not_before, .. }) =
+        (x509::parse(leaf), &client.credential)
+    else {
+        return false;
+    };
+    leaf.not_before <= *not_before
+        && leaf
+            .device_uri()
+            .is_some_and(|uri| uri.tenant == client.tenant && Some(uri.device) == client.device)
 }
 
 /// Splits a path into the tenant, which may be empty, and the operation. The tenant is the label of RFC 7030
