@@ -10,6 +10,7 @@ mod console_devices;
 mod console_operations;
 mod cut;
 mod draining;
+mod dry_runs;
 mod events;
 mod external_authorities;
 mod fences;

@@ -111,11 +111,13 @@ async fn change(
     let map = v1::TopicMap { tenant: app.tenant().await?.to_string(), theirs, ours };
     if !how.dry_run && !how.yes && is_interactive() {
         let preview = request_change(&api, &map, true).await?;
-        if preview.sessions_away > Some(0) {
+        app.warn(&preview.warnings);
+        if preview.sessions_away > Some(0) || !preview.warnings.is_empty() {
             confirm_irreversible(app, &preview.summary())?;
         }
     }
     let mut changed = request_change(&api, &map, how.dry_run).await?;
+    app.warn(&changed.warnings);
     let mut failed = None;
     if let Some(revision) = changed.revision {
         // The change is committed even if waiting fails.

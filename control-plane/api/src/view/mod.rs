@@ -58,7 +58,7 @@ pub use policies::{Policy, PolicyClientSelector, PolicyStatement, PolicyTestResu
 pub use queues::{MessageQueueStats, QueueList, TenantUsage};
 pub use renewals::{EnrolmentToken, EnrolmentTokenCreated, RenewalSettings};
 pub use retained::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
-pub use sessions::{NodeSessionCount, Refusal, Session, SessionList};
+pub use sessions::{NodeSessionCount, Refusal, Session, SessionList, uncounted_nodes_warning};
 pub use states::{
     AdministratorCredential, AuthorityKind, ChangeKind, FenceNodeState, NodeState, QueueState,
     RegistrationMode, Reported,

@@ -90,6 +90,18 @@ pub struct NodeSessionCount {
     pub sessions: u64,
 }
 
+/// Warns that a dry run lacks the session counts of these broker nodes, if there are any.
+#[must_use]
+pub fn uncounted_nodes_warning(names: &[String]) -> Option<String> {
+    (!names.is_empty()).then(|| {
+        format!(
+            "the session counts of {} are missing, because no response arrived; the change applies there too. \
+             See `revoqctl cluster nodes`",
+            names.join(", ")
+        )
+    })
+}
+
 impl From<v1::SessionCount> for NodeSessionCount {
     fn from(wire: v1::SessionCount) -> NodeSessionCount {
         NodeSessionCount { node: wire.node, node_name: wire.node_name, sessions: wire.sessions }

@@ -41,6 +41,9 @@ pub struct TopicMapChange {
     /// Dry run: messages queued in those sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages_waiting: Option<u64>,
+    /// Dry run: the counts that are missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The fence, with `--wait`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
@@ -51,10 +54,13 @@ impl TopicMapChange {
     #[must_use]
     pub fn new(dry_run: bool, wire: &v1::SetTopicMapResponse) -> TopicMapChange {
         let sum = |of: fn(&v1::SessionCount) -> u64| dry_run.then(|| wire.sessions.iter().map(of).sum());
+        let missing = wire.sessions.iter().filter(|node| node.sessions == 0 && node.away == 0);
+        let missing: Vec<_> = missing.map(|node| node.node_name.clone()).collect();
         TopicMapChange {
             revision: (!dry_run).then_some(wire.revision),
             sessions_away: sum(|node| node.away),
             messages_waiting: sum(|node| node.waiting),
+            warnings: super::uncounted_nodes_warning(&missing).into_iter().collect(),
             fence: None,
         }
     }

@@ -172,9 +172,8 @@ impl AdminOperations {
             let (revision, actor, action) = Default::default();
             let filters =
                 denied_session_filters(&Event { revision, time: self.now(), actor, action, changes });
-            let in_the_log = self.count_discarded(permit, &filters).await?;
-            (response.revision, response.sessions) =
-                (0, self.count_affected_sessions(filters, in_the_log).await?);
+            response.revision = 0;
+            response.sessions = self.count_for_dry_run(permit, filters, &mut response.warnings).await;
         }
         Ok(response)
     }

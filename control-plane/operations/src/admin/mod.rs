@@ -5,6 +5,7 @@
 //! revision at which they were read.
 
 mod administrators;
+mod affected_sessions;
 mod audit;
 mod audit_retention;
 mod authorities;

@@ -56,9 +56,12 @@ impl AdminOperations {
         let outcome = self.dry_run_operation(&self.read(permit).await?, permit, operation)?.result?;
         let filters = if outcome.changed == 0 { Vec::new() } else { vec![(filter, true)] };
         let in_the_log = self.count_discarded(permit, &filters).await?;
+        let counted = self.count_affected_sessions(filters, in_the_log).await;
+        let missing =
+            counted.missing.into_iter().map(|node_name| v1::SessionCount { node_name, ..Default::default() });
         Ok(v1::SetTopicMapResponse {
             revision: 0,
-            sessions: self.count_affected_sessions(filters, in_the_log).await?,
+            sessions: counted.items.into_iter().chain(missing).collect(),
         })
     }
 

@@ -1,6 +1,5 @@
 //! State transitions, the fence, and the event stream.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
@@ -16,13 +15,12 @@ use revoq_proto::convert::{event_for_administrator, transition};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter};
+use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
-use revoq_replica::fence::may_serve;
 use tracing::warn;
 
 use super::serials::parse_selector;
-use super::{AdminOperations, RequestedSelector, audit, overlaps, sessions, successors, warnings};
+use super::{AdminOperations, RequestedSelector, audit, overlaps, successors, warnings};
 use crate::access::AuthorizationProof;
 
 /// The result of a transition.
@@ -347,72 +345,13 @@ impl AdminOperations {
                 discards,
             ));
         }
-        let sessions = self.count_for_dry_run(permit, filters, warnings).await?;
+        let sessions = self.count_for_dry_run(permit, filters, warnings).await;
         Ok(TransitionOutcome {
             credentials: outcome.changed + unlinked.len() as u64,
             unchanged: outcome.unchanged,
             sessions,
             ..Default::default()
         })
-    }
-
-    /// Counts the affected sessions on the broker nodes and, if possible, in the message log.
-    pub(super) async fn count_for_dry_run(
-        &self,
-        permit: AuthorizationProof<'_>,
-        filters: Vec<(SessionFilter, bool)>,
-        warnings: &mut Vec<String>,
-    ) -> Result<Vec<v1::SessionCount>, Error> {
-        // revoqctl and the console do a dry run before every revocation, so the dry run must succeed without
-        // the message log.
-        let in_the_log = self.count_discarded(permit, &filters).await.unwrap_or_else(|error| {
-            warnings.push(format!(
-                "offline sessions are not counted, because the message log is unavailable: {error}"
-            ));
-            None
-        });
-        self.count_affected_sessions(filters, in_the_log).await
-    }
-
-    /// Counts, per node, the live sessions that would be cut and the persistent sessions that would be
-    /// discarded.
-    pub(super) async fn count_affected_sessions(
-        &self,
-        filters: Vec<(SessionFilter, bool)>,
-        in_the_log: Option<v1::SessionCount>,
-    ) -> Result<Vec<v1::SessionCount>, Error> {
-        let mut nodes: BTreeMap<u64, v1::SessionCount> = BTreeMap::new();
-        for (filter, discards) in filters {
-            let BrokerResponses { items: counts, missing } = self.brokers.count_sessions(filter).await;
-            self.ensure_complete_count(&missing).await?;
-            for v1::SessionCount { node, node_name, sessions, away, waiting } in counts {
-                let none = v1::SessionCount { node, node_name, ..Default::default() };
-                let known = nodes.entry(node).or_insert(none);
-                known.sessions += sessions;
-                if discards {
-                    known.away += away;
-                    known.waiting += waiting;
-                }
-            }
-        }
-        Ok(nodes.into_values().chain(in_the_log).filter(sessions::has_sessions).collect())
-    }
-
-    /// Fails if a broker node that may be serving clients did not respond, because the count would be wrong.
-    async fn ensure_complete_count(&self, missing: &[String]) -> Result<(), Error> {
-        if missing.is_empty() {
-            return Ok(());
-        }
-        let brokers = self.fencing.broker_status().await;
-        let serves = |name: &&String| brokers.iter().any(|broker| broker.name == **name && may_serve(broker));
-        let silent: Vec<&str> = missing.iter().filter(serves).map(String::as_str).collect();
-        if silent.is_empty() {
-            return Ok(());
-        }
-        Err(Error::Unavailable(format!(
-            "cannot count the live sessions of {}; nothing changed, try again in a few seconds",
-            silent.join(", ")
-        )))
     }
 }
 

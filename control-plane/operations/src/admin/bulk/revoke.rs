@@ -122,14 +122,8 @@ impl AdminOperations {
             Ok((filters, response))
         });
         let (filters, mut response) = applied.await?;
-        let in_the_log = self.count_discarded(permit, &filters).await.unwrap_or_else(|error| {
-            response.warnings.push(format!("offline sessions are not counted: {error}"));
-            None
-        });
-        Ok(v1::BulkRevokeResponse {
-            sessions: self.count_affected_sessions(filters, in_the_log).await?,
-            ..response
-        })
+        response.sessions = self.count_for_dry_run(permit, filters, &mut response.warnings).await;
+        Ok(response)
     }
 }
 

@@ -90,7 +90,7 @@ impl AdminOperations {
         let applied = self.dry_run_operation(&self.read(permit).await?, permit, operation)?;
         let (changed, mut warnings) = (applied.result?.changed > 0, Vec::new());
         let filters = applied.event.as_ref().map(denied_session_filters).unwrap_or_default();
-        let sessions = self.count_for_dry_run(permit, filters, &mut warnings).await?;
+        let sessions = self.count_for_dry_run(permit, filters, &mut warnings).await;
         Ok(v1::JwtChangeResponse { revision: 0, changed, sessions, warnings })
     }
 }
