@@ -4,10 +4,11 @@
 use anyhow::{Result, bail, ensure};
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{ConnAck, Connect, Packet, ReasonCode, Version};
+use revoq_tests::mqtt::login;
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::{self, METHOD, ScramChallenge, ScramClient, auth, expect_auth, set_password};
 use revoq_tests::transports::open;
-use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet};
 
 /// Starts two broker nodes with the given `client_certificate` setting.
 async fn fleet(client_certificate: &'static str) -> Result<ProcessFleet> {
@@ -247,4 +248,25 @@ async fn a_password_combined_with_a_certificate_needs_both_to_be_valid() -> Resu
     fleet.set("client_certificate", "required").await?;
     bare.disconnected(ReasonCode::NotAuthorized).await?;
     with.expect_quiet().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn guessing_a_password_in_use_is_slowed_while_its_site_reconnects() -> Result<()> {
+    let fleet = fleet("optional").await?;
+    set_password(&fleet, "site", "site", "pencil").await?;
+    let is_accepted = async |client_id: &str, password: &str| {
+        let connect =
+            Connect { client_id: client_id.parse()?, ..login(Version::V5, "site", Some(password))? };
+        anyhow::Ok(MqttTestClient::connect_with(fleet.broker(0), fleet.tls(None)?, connect).await?.is_ok())
+    };
+    for device in 0..20 {
+        ensure!(is_accepted(&format!("device-{device}"), "pencil").await?);
+    }
+    // The one guess that each known identifier gains raises the penalty to its maximum without waiting.
+    for guess in 0..50 {
+        ensure!(!is_accepted(&format!("device-{}", guess % 15), &format!("guess-{guess}")).await?);
+    }
+    ensure!(!is_accepted("guesser", "pencil").await? && !is_accepted("device-0", "pencil").await?);
+    ensure!(is_accepted("device-19", "pencil").await?);
+    Ok(())
 }

@@ -2,6 +2,7 @@
 
 mod command;
 mod gate;
+mod guesses;
 mod hashing_budget;
 mod lookup;
 mod password_verifier;
@@ -26,17 +27,17 @@ use tokio_util::sync::CancellationToken;
 use crate::clock::{self, ClockReading};
 pub(crate) use command::{DRAINED, NodeCommand, NodeCommandChannel};
 pub(crate) use gate::{DisconnectCause, DisconnectCounters};
+pub(crate) use guesses::{LoginClient, PasswordVerdict};
 pub(crate) use lookup::{
     CertificateLookupResult, ClientDetails, CredentialLookupClient, JwtLookupResult, LookupError,
     PasswordLookupResult, StoredPassword, StoredToken, UsernameLookupResult,
 };
-pub(crate) use password_verifier::{PasswordVerdict, PasswordVerifier};
+pub(crate) use password_verifier::PasswordVerifier;
 pub(crate) use refusals::{RefusalLog, RefusedClient};
 pub(crate) use registry::{
     ClientTransportKind, ConnectionEntry, ConnectionRegistry, ConnectionSweepResult, EnqueueResult,
     NewConnection, RegistrationGuard,
 };
-pub(crate) use replaced_passwords::ScramClient;
 pub(crate) use rights::{ClientRights, RightsUpdate};
 pub(crate) use usage::CredentialUsageTracker;
 

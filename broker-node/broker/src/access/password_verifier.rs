@@ -6,11 +6,9 @@
 //! still checked each time, in case the password has been denied.
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, SHA512, digest};
@@ -21,37 +19,19 @@ use parking_lot::{Condvar, Mutex};
 use revoq_credentials::{Fingerprint, MosquittoAlgorithm, MosquittoHash, ScramVerifier, Verifier};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
+use super::guesses::{GuessThrottle, LoginClient, PasswordVerdict};
 use super::hashing_budget::HashingBudget;
-use super::replaced_passwords::{ReplacedPasswords, ScramClient};
+use super::replaced_passwords::ReplacedPasswords;
 use crate::cache::SharedCache;
 use crate::clock;
 
-/// The number of wrong passwords that one address may send for one username without a penalty. After that,
-/// each wrong password blocks further attempts for twice as long as the previous wrong password did.
-const FREE_ATTEMPTS: u32 = 5;
-/// The first and the maximum penalty, in milliseconds.
-const PENALTY_MS: u64 = 1_000;
-const PENALTY_MS_MAX: u64 = 60_000;
-/// The count of wrong passwords is reset after this many milliseconds without a wrong password.
-const RESET_AFTER_MS: u64 = 600_000;
-/// The number of distinct wrong passwords that are recognized when they are repeated.
-const RECENT_WRONG_MAX: usize = 4;
-/// The maximum number of address and username pairs whose wrong passwords are counted.
-const GUESSERS_MAX: usize = 65_536;
+/// bcrypt ignores the rest of a password.
+const BCRYPT_BYTES_MAX: usize = 72;
+/// Longer than any password that can be set. It bounds the normalization on connection threads.
+const NORMALIZED_BYTES_MAX: usize = 4_096;
 /// The nice value of the verifier threads. They use the CPU time that connection threads leave idle, and
 /// about a tenth under full load.
 const NICENESS: i32 = 10;
-
-/// The result of verifying a password.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PasswordVerdict {
-    Correct,
-    Wrong,
-    /// The password was not checked, because too many were wrong. The client may retry after this time.
-    Throttled(Duration),
-    /// The password was not checked, because too many imported hashes are waiting.
-    Busy,
-}
 
 /// Verifies passwords, and throttles clients that guess them.
 pub(crate) struct PasswordVerifier {
@@ -63,11 +43,18 @@ pub(crate) struct PasswordVerifier {
 struct PasswordVerifierState {
     queue: Mutex<VerificationQueue>,
     arrived: Condvar,
-    /// The HMAC of each verified password, by the password's fingerprint. `None` if it was verified by SCRAM,
-    /// which does not reveal the password.
-    proven: SharedCache<Option<[u8; 32]>>,
+    /// By the password's fingerprint.
+    proven: SharedCache<ProvenPassword>,
     key: hmac::Key,
-    guesses: SharedCache<FailedPasswordAttempts, (IpAddr, Fingerprint)>,
+    guesses: GuessThrottle,
+}
+
+/// The HMACs of a verified password.
+#[derive(Clone, Copy)]
+struct ProvenPassword {
+    exact: [u8; 32],
+    /// See [`significant_part`].
+    significant: [u8; 32],
 }
 
 /// The requests that are waiting for a verifier thread.
@@ -82,23 +69,10 @@ struct VerificationRequest {
     fingerprint: Fingerprint,
     verifier: Verifier,
     password: Bytes,
-    network: IpAddr,
+    client: LoginClient,
     reply: oneshot::Sender<PasswordVerdict>,
     /// Held until the hash is computed, even if the client has disconnected.
     _reservation: Option<OwnedSemaphorePermit>,
-}
-
-/// Wrong passwords from one address for one username.
-#[derive(Clone, Copy, Default)]
-struct FailedPasswordAttempts {
-    count: u32,
-    /// The time of the last wrong password, in milliseconds since boot.
-    last: u64,
-    blocked_until: u64,
-    /// Keyed hashes of the latest wrong passwords, newest first. A repeat of one of these passwords does not
-    /// count as another guess. A device that retries an old password therefore does not lock out other
-    /// devices with the same address and username.
-    wrong: [u64; RECENT_WRONG_MAX],
 }
 
 impl PasswordVerifier {
@@ -111,7 +85,7 @@ impl PasswordVerifier {
             arrived: Condvar::new(),
             proven: SharedCache::new(proven_max),
             key,
-            guesses: SharedCache::new(GUESSERS_MAX),
+            guesses: GuessThrottle::new(proven_max),
         });
         for number in 0..threads.max(1) {
             let shared = shared.clone();
@@ -125,16 +99,23 @@ impl PasswordVerifier {
         PasswordVerifier { shared, budget, replaced: ReplacedPasswords::new() }
     }
 
-    /// Verifies a password. Wrong passwords are counted against `network`.
+    /// Verifies a password. Wrong passwords are counted against `client`.
     pub(crate) async fn check(
         &self,
         fingerprint: Fingerprint,
         verifier: &Verifier,
         password: &Bytes,
-        network: IpAddr,
+        client: LoginClient,
     ) -> PasswordVerdict {
-        if self.shared.is_proven(&fingerprint, password) {
-            return PasswordVerdict::Correct;
+        let tag = self.shared.tag(password);
+        if let Some(is_correct) = self.shared.compare_with_cache(&fingerprint, verifier, password, &tag) {
+            return self.guesses().attempt(
+                &client,
+                fingerprint,
+                Some(shorten(tag)),
+                clock::now().boot,
+                || is_correct,
+            );
         }
         let reservation = match verifier {
             Verifier::Imported(hash) => match self.budget.reserve(hash.memory_kib()).await {
@@ -148,7 +129,7 @@ impl PasswordVerifier {
             fingerprint,
             verifier: verifier.clone(),
             password: password.clone(),
-            network,
+            client,
             reply,
             _reservation: reservation,
         };
@@ -163,33 +144,18 @@ impl PasswordVerifier {
     /// password for twice the longest penalty.
     pub(crate) fn previous_to_check(
         &self,
-        client: &ScramClient,
+        client: &LoginClient,
         username: Fingerprint,
         current: Fingerprint,
         now: u64,
     ) -> Option<ScramVerifier> {
-        let failed = self.shared.guesses.find(&(client.network, current))?;
-        let is_throttled = failed.count >= FREE_ATTEMPTS && now < failed.last + 2 * PENALTY_MS_MAX;
-        self.replaced.previous(client, username, current).filter(|_| is_throttled)
+        let is_exhausted = self.guesses().is_exhausted(client, current, now);
+        self.replaced.previous(client, username, current).filter(|_| is_exhausted)
     }
 
-    /// Applies the same throttling to the outcome of a SCRAM exchange. `now` is boot time.
-    pub(crate) fn record_scram_result(
-        &self,
-        fingerprint: Fingerprint,
-        is_proved: bool,
-        network: IpAddr,
-        now: u64,
-    ) -> PasswordVerdict {
-        let PasswordVerifierState { proven, .. } = &*self.shared;
-        if is_proved && proven.find(&fingerprint).is_some() {
-            return PasswordVerdict::Correct;
-        }
-        let verdict = self.shared.guess((network, fingerprint), now, None, || is_proved);
-        if verdict == PasswordVerdict::Correct {
-            proven.insert(fingerprint, None);
-        }
-        verdict
+    /// The throttle, which SCRAM exchanges share.
+    pub(crate) fn guesses(&self) -> &GuessThrottle {
+        &self.shared.guesses
     }
 }
 
@@ -228,46 +194,38 @@ impl PasswordVerifierState {
     }
 
     fn verify(&self, request: &VerificationRequest, now: u64) -> PasswordVerdict {
-        let VerificationRequest { fingerprint, verifier, password, network, .. } = request;
-        // Another connection of the device may have verified the same password in the meantime.
-        if self.is_proven(fingerprint, password) {
-            return PasswordVerdict::Correct;
-        }
-        let (pair, tag) = ((*network, *fingerprint), self.tag(password));
-        let short = u64::from_be_bytes(std::array::from_fn(|index| tag[index]));
-        if self.guesses.find(&pair).is_some_and(|guesses| guesses.wrong.contains(&short)) {
-            return PasswordVerdict::Wrong;
-        }
-        let verdict = self.guess(pair, now, Some(short), || is_correct(verifier, password));
-        if verdict == PasswordVerdict::Correct {
-            self.proven.insert(*fingerprint, Some(tag));
-        }
-        verdict
+        let VerificationRequest { fingerprint, verifier, password, client, .. } = request;
+        let exact = self.tag(password);
+        self.guesses.attempt(client, *fingerprint, Some(shorten(exact)), now, || {
+            // Another connection may have verified the password in the meantime.
+            self.compare_with_cache(fingerprint, verifier, password, &exact).unwrap_or_else(|| {
+                let is_correct = is_correct(verifier, password);
+                if is_correct {
+                    let significant = self.tag(&significant_part(verifier, password));
+                    self.proven.insert(*fingerprint, ProvenPassword { exact, significant });
+                }
+                is_correct
+            })
+        })
     }
 
-    /// Checks a password unless the address is blocked, and counts it if it is wrong. `tag` identifies the
-    /// password, if the client sent it.
-    fn guess(
+    /// Whether a password with the HMAC `tag` is correct, or `None` if only its hash can tell.
+    ///
+    /// Wrong passwords are decided here too. If they waited for a thread, a client could send many at once,
+    /// and the right one would be accepted before the others were counted.
+    fn compare_with_cache(
         &self,
-        pair: (IpAddr, Fingerprint),
-        now: u64,
-        tag: Option<u64>,
-        is_correct: impl FnOnce() -> bool,
-    ) -> PasswordVerdict {
-        let guesses = self.guesses.find(&pair).unwrap_or_default();
-        if now < guesses.blocked_until {
-            return PasswordVerdict::Throttled(Duration::from_millis(guesses.blocked_until - now));
-        }
-        if is_correct() {
-            return PasswordVerdict::Correct;
-        }
-        self.guesses.update(pair, |guesses| guesses.add(now, tag));
-        PasswordVerdict::Wrong
-    }
-
-    fn is_proven(&self, fingerprint: &Fingerprint, password: &[u8]) -> bool {
-        let proven = self.proven.find(fingerprint).flatten();
-        proven.is_some_and(|tag| verify_slices_are_equal(&tag, &self.tag(password)).is_ok())
+        fingerprint: &Fingerprint,
+        verifier: &Verifier,
+        password: &[u8],
+        tag: &[u8; 32],
+    ) -> Option<bool> {
+        let proven = self.proven.find(fingerprint)?;
+        // Always computed, so that a blocked client cannot tell the right password by the response time.
+        let significant = self.tag(&significant_part(verifier, password));
+        let is_similar = verify_slices_are_equal(&proven.significant, &significant).is_ok();
+        let is_same = verify_slices_are_equal(&proven.exact, tag).is_ok();
+        (is_same == is_similar).then_some(is_same)
     }
 
     fn tag(&self, password: &[u8]) -> [u8; 32] {
@@ -277,26 +235,18 @@ impl PasswordVerifierState {
     }
 }
 
-impl FailedPasswordAttempts {
-    fn add(&mut self, now: u64, tag: Option<u64>) {
-        if now.saturating_sub(self.last) > RESET_AFTER_MS {
-            *self = FailedPasswordAttempts::default();
-        }
-        if let Some(tag) = tag {
-            // Another thread may have checked the same password at the same time.
-            if self.wrong.contains(&tag) {
-                return;
-            }
-            self.wrong.rotate_right(1);
-            self.wrong[0] = tag;
-        }
-        self.count = self.count.saturating_add(1);
-        self.last = now;
-        if self.count > FREE_ATTEMPTS {
-            let doubled = PENALTY_MS.saturating_mul(1 << (self.count - FREE_ATTEMPTS - 1).min(16));
-            self.blocked_until = now + doubled.min(PENALTY_MS_MAX);
-        }
+fn shorten(tag: [u8; 32]) -> u64 {
+    u64::from_be_bytes(std::array::from_fn(|index| tag[index]))
+}
+
+/// Returns what the accepted spellings of a password have in common: SCRAM normalizes it, bcrypt truncates it,
+/// and PBKDF2 pads it with zeros.
+fn significant_part(verifier: &Verifier, password: &[u8]) -> Vec<u8> {
+    if let Verifier::Scram(_) = verifier {
+        let text = std::str::from_utf8(password).ok().filter(|text| text.len() <= NORMALIZED_BYTES_MAX);
+        return text.and_then(|text| stringprep::saslprep(text).ok()).unwrap_or_default().as_bytes().to_vec();
     }
+    password.iter().copied().take(BCRYPT_BYTES_MAX).take_while(|byte| *byte != 0).collect()
 }
 
 /// Lowers the priority of the current thread. On Linux, priorities are per thread.
@@ -345,6 +295,11 @@ fn matches_mosquitto(stored: &MosquittoHash, password: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+    use std::time::Duration;
+
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     const PUMP: Fingerprint = Fingerprint([1; 32]);
@@ -358,8 +313,12 @@ mod tests {
         Verifier::new(salt, 4_096, stored_key, [0; 32]).expect("in range")
     }
 
+    fn at(network: IpAddr) -> LoginClient {
+        LoginClient { network, client_id: None }
+    }
+
     async fn check(passwords: &PasswordVerifier, password: &'static str, network: IpAddr) -> PasswordVerdict {
-        passwords.check(PUMP, &verifier(), &Bytes::from(password), network).await
+        passwords.check(PUMP, &verifier(), &Bytes::from(password), at(network)).await
     }
 
     #[tokio::test]
@@ -375,7 +334,7 @@ mod tests {
             assert_eq!(check(&passwords, wrong, HERE).await, PasswordVerdict::Wrong, "{wrong:?}");
         }
         let invalid = Bytes::from_static(b"\xff");
-        assert_eq!(passwords.check(PUMP, &verifier(), &invalid, HERE).await, PasswordVerdict::Wrong);
+        assert_eq!(passwords.check(PUMP, &verifier(), &invalid, at(HERE)).await, PasswordVerdict::Wrong);
     }
 
     #[tokio::test(start_paused = true)]
@@ -383,10 +342,10 @@ mod tests {
         let passwords = PasswordVerifier::new(10, 1, 1024);
         let imported = Verifier::Imported(format!("$2b$04${}", ".".repeat(53)).parse().expect("a hash"));
         let running = passwords.budget.reserve(0).await;
-        assert_eq!(passwords.check(PUMP, &imported, &Bytes::new(), HERE).await, PasswordVerdict::Busy);
+        assert_eq!(passwords.check(PUMP, &imported, &Bytes::new(), at(HERE)).await, PasswordVerdict::Busy);
         assert_eq!(check(&passwords, "pencil", HERE).await, PasswordVerdict::Correct);
         drop(running);
-        assert_eq!(passwords.check(PUMP, &imported, &Bytes::new(), HERE).await, PasswordVerdict::Wrong);
+        assert_eq!(passwords.check(PUMP, &imported, &Bytes::new(), at(HERE)).await, PasswordVerdict::Wrong);
     }
 
     #[test]
@@ -399,7 +358,7 @@ mod tests {
                 fingerprint: PUMP,
                 verifier: verifier(),
                 password,
-                network,
+                client: at(network),
                 reply,
                 _reservation: None,
             };
@@ -410,7 +369,14 @@ mod tests {
         }
         assert_eq!(verify("pencil", HERE), PasswordVerdict::Throttled(Duration::from_secs(1)));
         assert_eq!(verify("pencil", elsewhere), PasswordVerdict::Correct, "another address");
-        assert_eq!(verify("pencil", HERE), PasswordVerdict::Correct, "the password is cached");
+        assert!(matches!(verify("pencil", HERE), PasswordVerdict::Throttled(_)), "although it is cached");
+    }
+
+    #[tokio::test]
+    async fn guesses_at_a_cached_password_are_counted_without_waiting() {
+        let passwords = PasswordVerifier::new(10, 1, 1024);
+        assert_eq!(check(&passwords, "pencil", HERE).await, PasswordVerdict::Correct);
+        assert_eq!(check(&passwords, "pen", HERE).now_or_never(), Some(PasswordVerdict::Wrong));
     }
 
     #[tokio::test]
@@ -420,35 +386,5 @@ mod tests {
             assert_eq!(check(&passwords, old, HERE).await, PasswordVerdict::Wrong);
         }
         assert_eq!(check(&passwords, "pencil", HERE).await, PasswordVerdict::Correct);
-    }
-
-    #[tokio::test]
-    async fn wrong_scram_proofs_count_as_wrong_passwords() {
-        let passwords = PasswordVerifier::new(10, 1, 1024);
-        let record = |is_proved, now| passwords.record_scram_result(PUMP, is_proved, HERE, now);
-        let now = clock::now().boot;
-        for _ in 0..FREE_ATTEMPTS {
-            assert_eq!(record(false, now), PasswordVerdict::Wrong);
-        }
-        assert_eq!(check(&passwords, "wrong", HERE).await, PasswordVerdict::Wrong);
-        assert!(matches!(record(true, now), PasswordVerdict::Throttled(_)), "the password is not cached");
-        let later = now + RESET_AFTER_MS / 2;
-        assert_eq!(record(true, later), PasswordVerdict::Correct);
-        assert_eq!(record(false, later), PasswordVerdict::Wrong);
-        assert!(matches!(record(false, later), PasswordVerdict::Throttled(_)));
-        assert_eq!(record(true, later), PasswordVerdict::Correct, "the password is cached");
-    }
-
-    #[test]
-    fn the_penalty_doubles_until_the_count_is_reset() {
-        let mut guesses = FailedPasswordAttempts::default();
-        let costs = |guesses: &mut FailedPasswordAttempts, now| {
-            guesses.add(now, None);
-            guesses.blocked_until.saturating_sub(now)
-        };
-        let first: Vec<_> = (0..8).map(|_| costs(&mut guesses, 1)).collect();
-        assert_eq!(first, [0, 0, 0, 0, 0, 1_000, 2_000, 4_000]);
-        assert_eq!((0..100).map(|_| costs(&mut guesses, 2)).max(), Some(PENALTY_MS_MAX));
-        assert_eq!(costs(&mut guesses, 3 + RESET_AFTER_MS), 0);
     }
 }

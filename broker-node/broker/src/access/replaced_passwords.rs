@@ -5,26 +5,21 @@
 //! whether the client still has that password. Only the other clients may then try the current one.
 
 use std::hash::{BuildHasher, RandomState};
-use std::net::IpAddr;
 
 use revoq_credentials::{Fingerprint, ScramVerifier};
-use revoq_mqtt::ClientId;
 
+use super::guesses::LoginClient;
 use crate::cache::SharedCache;
 
 /// The maximum number of usernames, and of clients, that are remembered.
 const ENTRIES_MAX: usize = 65_536;
 
-/// A client that authenticates with SCRAM.
-#[derive(Clone, Debug, Hash)]
-pub(crate) struct ScramClient {
-    pub(crate) network: IpAddr,
-    pub(crate) client_id: Option<ClientId>,
-}
+/// The last two passwords of a username that this node verified with SCRAM, newest first.
+type VerifiedPasswords = [Option<(Fingerprint, ScramVerifier)>; 2];
 
 pub(crate) struct ReplacedPasswords {
-    /// The password that this node last verified with SCRAM, by the lookup key of its username.
-    verified: SharedCache<(Fingerprint, ScramVerifier)>,
+    /// By the lookup key of the username.
+    verified: SharedCache<VerifiedPasswords>,
     /// The clients that do not have the previous password, by a hash of the client and the current password.
     updated: SharedCache<(), u64>,
     hasher: RandomState,
@@ -46,22 +41,31 @@ impl ReplacedPasswords {
         password: Fingerprint,
         verifier: &ScramVerifier,
     ) {
-        self.verified.insert(username, (password, verifier.clone()));
+        self.verified.update(username, |[newest, previous]| {
+            if newest.as_ref().is_none_or(|(known, _)| *known != password) {
+                *previous = newest.replace((password, verifier.clone()));
+            }
+        });
     }
 
     /// Records that a client failed the challenge for the previous password.
-    pub(crate) fn record_updated(&self, client: &ScramClient, current: Fingerprint) {
+    pub(crate) fn record_updated(&self, client: &LoginClient, current: Fingerprint) {
         self.updated.insert(self.hasher.hash_one((client, current)), ());
     }
 
     /// Returns the previous password of a username, unless the client is known not to have it.
     pub(super) fn previous(
         &self,
-        client: &ScramClient,
+        client: &LoginClient,
         username: Fingerprint,
         current: Fingerprint,
     ) -> Option<ScramVerifier> {
-        let (_, verifier) = self.verified.find(&username).filter(|(password, _)| *password != current)?;
+        let (_, verifier) = self
+            .verified
+            .find(&username)?
+            .into_iter()
+            .flatten()
+            .find(|(password, _)| *password != current)?;
         self.updated.find(&self.hasher.hash_one((client, current))).is_none().then_some(verifier)
     }
 }

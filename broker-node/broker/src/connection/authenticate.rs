@@ -19,7 +19,7 @@ use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause};
 
 use super::admission::{ConnectRejection, principal};
 use super::{MqttConnection, login};
-use crate::access::{AccessControl, PasswordLookupResult, ScramClient, StoredPassword};
+use crate::access::{AccessControl, LoginClient, PasswordLookupResult, StoredPassword};
 use crate::clock::{self, ClockReading};
 use crate::scram::{self, ClientFirstMessage};
 use crate::transport::{PeerInfo, network};
@@ -48,7 +48,7 @@ struct ScramChallenge {
     scram: scram::ScramExchange,
     challenge: Bytes,
     password: Arc<PasswordLookupResult>,
-    client: ScramClient,
+    client: LoginClient,
     /// The lookup key of the username, if it is valid.
     username: Option<Fingerprint>,
     /// Present if the challenge is for the username's previous password.
@@ -131,7 +131,7 @@ impl MqttConnection {
         let Some(address) = self.address() else {
             return ScramStage::Rejected(not_authorized("admission is already in progress"), None);
         };
-        let client = ScramClient { network: network(address.ip()), client_id };
+        let client = LoginClient { network: network(address.ip()), client_id };
         ScramStage::LookingUp(look_up(self.server.access.clone(), default_tenant, client, data).boxed())
     }
 
@@ -174,6 +174,7 @@ impl MqttConnection {
         };
         if previous.is_some() {
             if proof.is_some() {
+                passwords.guesses().record_wrong_proof(&client, known.fingerprint);
                 return Err(wrong("wrong password; the client still uses the previous password"));
             }
             passwords.replaced.record_updated(&client, known.fingerprint);
@@ -187,7 +188,7 @@ impl MqttConnection {
             return Err(wrong("re-authentication must use the session's password"));
         }
         let outcome =
-            passwords.record_scram_result(known.fingerprint, proof.is_some(), client.network, now.boot);
+            passwords.guesses().attempt(&client, known.fingerprint, None, now.boot, || proof.is_some());
         // Use one reason code for all failures, so as not to reveal which usernames exist.
         login::count_outcome(&self.server, outcome).map_err(|rejection| not_authorized(&rejection.text))?;
         passwords.replaced.record_verified(username, known.fingerprint, verifier);
@@ -257,7 +258,7 @@ fn not_authorized(text: &str) -> ConnectRejection {
 async fn look_up(
     access: Arc<AccessControl>,
     default_tenant: DefaultTenant,
-    client: ScramClient,
+    client: LoginClient,
     data: Bytes,
 ) -> Result<ScramChallenge, ConnectRejection> {
     let first = ClientFirstMessage::parse(&data).ok_or_else(|| not_authorized("malformed message"))?;

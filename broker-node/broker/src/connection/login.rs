@@ -9,7 +9,9 @@ use revoq_session::ConnectRequest;
 
 use super::MqttServer;
 use super::admission::ConnectRejection;
-use crate::access::{LookupError, PasswordVerdict, StoredPassword, StoredToken, UsernameLookupResult};
+use crate::access::{
+    LoginClient, LookupError, PasswordVerdict, StoredPassword, StoredToken, UsernameLookupResult,
+};
 use crate::clock;
 use crate::transport::{PeerInfo, network};
 
@@ -160,7 +162,8 @@ async fn verify_password(
     request: &ConnectRequest,
 ) -> Result<(), ConnectRejection> {
     let password = request.password.clone().unwrap_or_default();
-    let network = network(peer_info.address.ip());
+    let client =
+        LoginClient { network: network(peer_info.address.ip()), client_id: request.client_id.clone() };
     // Skip verification for a password that is known to be denied, because rejected clients retry immediately
     // and indefinitely.
     if let Some(denial) = server.access.view.load().denied(&known.fingerprint) {
@@ -168,7 +171,7 @@ async fn verify_password(
     }
     count_outcome(
         server,
-        server.access.passwords.check(known.fingerprint, &known.verifier, &password, network).await,
+        server.access.passwords.check(known.fingerprint, &known.verifier, &password, client).await,
     )
 }
 

@@ -16,6 +16,9 @@ use crate::error::Error;
 use crate::view::{List, Token, TokenCreated};
 use crate::{files, parse};
 
+/// Wrong tokens are not throttled, so importing a shorter one causes a warning.
+const UNGUESSABLE_LENGTH: usize = 16;
+
 /// Manage device tokens, which devices send as the username in CONNECT
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
@@ -116,6 +119,12 @@ async fn create(app: &mut CommandContext<'_>, arguments: &CreateTokenArgs) -> Re
     };
     let answer = app.api()?.change(request, rpc!(TokensClient::create)).await?;
     let created = TokenCreated::new(answer).ok_or(Error::IncompleteResponse("the token"))?;
+    if given.is_some_and(|given| given.as_str().len() < UNGUESSABLE_LENGTH) {
+        app.warn(&[format!(
+            "a token with fewer than {UNGUESSABLE_LENGTH} characters may be guessed; use a generated token, or \
+             set connect_rate_per_address_max on the broker nodes"
+        )]);
+    }
     if created.text.is_some() {
         app.note(&format!(
             "Token {} of device {}; it is not shown again:",

@@ -157,7 +157,7 @@ async fn password_lookup_fails_without_the_control_plane() {
 }
 
 #[tokio::test]
-async fn guesses_are_rate_limited_but_a_cached_password_is_accepted() {
+async fn guesses_are_rate_limited_although_the_password_is_in_use() {
     let clock = FrozenClock::new();
     let broker = broker(Limits::default());
     let guesses = &broker.node.metrics.limits.guesses;
@@ -167,11 +167,13 @@ async fn guesses_are_rate_limited_but_a_cached_password_is_accepted() {
     assert!(guesses.get() > 0, "further guesses should be rate limited");
     clock.advance(Duration::from_secs(1)).await;
     assert_eq!(log_in(&broker, "pump", RIGHT).await, 0, "the penalty has passed");
+    assert_eq!(log_in_as(&broker, "other", "pump", RIGHT).await, 0);
     let before = guesses.get();
     while guesses.get() == before {
         assert_eq!(log_in(&broker, "pump", WRONG).await, 0x87);
     }
-    assert_eq!(log_in(&broker, "pump", RIGHT).await, 0, "the verified password should be cached");
+    assert_eq!(log_in(&broker, "pump", RIGHT).await, 0x87, "the guessing client is blocked");
+    assert_eq!(log_in_as(&broker, "other", "pump", RIGHT).await, 0);
 }
 
 #[tokio::test]
@@ -220,11 +222,12 @@ async fn devices_that_retry_the_previous_password_do_not_lock_out_an_updated_one
     );
     assert_eq!(log_in_as(&broker, "device-4", "pump", RIGHT).await, 0x87);
     assert_eq!(log_in_as(&broker, "device-3", "pump", new).await, 0);
-    assert_eq!(
-        log_in_as(&broker, "device-4", "pump", new).await,
-        0,
-        "the node has verified the new password"
-    );
+    for _ in 0..20 {
+        assert_eq!(log_in_as(&broker, "device-5", "pump", RIGHT).await, 0x87);
+    }
+    for expected in [0x87, 0] {
+        assert_eq!(log_in_as(&broker, "device-4", "pump", new).await, expected);
+    }
     assert_eq!(log_in_as(&broker, "device-5", "pump", RIGHT).await, 0x87);
 }
 
@@ -236,5 +239,5 @@ async fn guessing_is_throttled_after_a_password_change() {
         assert_eq!(log_in_as(&broker, &format!("guesser-{}", guess % 5), "pump", [guess; 32]).await, 0x87);
     }
     let checked = broker.node.metrics.authentications.wrong.get();
-    assert!((6..=10).contains(&checked), "{checked} guesses were checked");
+    assert!((6..=12).contains(&checked), "{checked} guesses were checked");
 }
