@@ -30,7 +30,7 @@ struct LocalClusterArguments {
     #[arg(long)]
     free_ports: bool,
     /// Listen for MQTT over plain TCP too. These clients have no certificate, and are rejected until you run
-    /// `revoqctl setting set client_certificate optional`.
+    /// `revoqctl setting set anonymous refuse` and `revoqctl setting set client_certificate optional`.
     #[arg(long)]
     tcp: bool,
     /// Listen for certificate enrolment over EST too.
@@ -133,7 +133,7 @@ async fn wait_for_replay(cluster: &Cluster) {
 /// Explains why a listener without TLS rejects every client by default.
 const WITHOUT_TLS: &str = "\
 Clients without TLS have no certificate, and are rejected while the setting client_certificate is `required`, the default.
-To accept clients without a certificate on every listener: revoqctl setting set client_certificate optional --wait";
+To accept passwords and tokens on every listener: revoqctl setting set anonymous refuse && revoqctl setting set client_certificate optional --wait";
 
 fn serves_without_tls(cluster: &Cluster) -> bool {
     let mut kinds = cluster.brokers().flat_map(Broker::addresses).map(|(kind, _)| *kind);

@@ -1,6 +1,7 @@
 //! Checks the README and the manual against the real binaries.
 
 mod commands;
+mod guides;
 mod tutorials;
 
 use std::path::Path;

@@ -17,7 +17,8 @@ const TOPIC_TOKEN_LISTENER: &str = r#"tls_listen = "[::]:8883"
 [[listener]]
 kind = "tls"
 listen = "[::]:8884"
-topic_token = "kp1/+/+/{token}/#""#;
+topic_token = "kp1/+/+/{token}/#"
+topic_token_required = true"#;
 
 /// Renders the link that downloads the cluster's root certificate.
 pub(super) async fn root_download(browser: &ConsoleSession) -> Result<Markup, Problem> {
