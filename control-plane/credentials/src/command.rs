@@ -648,6 +648,9 @@ pub enum Operation {
         /// The authority.
         #[n(1)]
         authority: AuthorityName,
+        /// The revision at which the scan began. The authority stays queued if it was queued again since.
+        #[n(2)]
+        scanned: Option<Revision>,
     },
     /// Revokes a serial number that no registered certificate has.
     #[n(35)]
@@ -944,7 +947,7 @@ impl Operation {
             | Self::SetAttachment { tenant, policy, .. }
             | Self::DeletePolicy { tenant, policy } => format!("policy {tenant}/{policy}"),
             Self::LinkCertificates { tenant, authority, .. }
-            | Self::FinishLinking { tenant, authority }
+            | Self::FinishLinking { tenant, authority, .. }
             | Self::SetFirstUse { tenant, authority, .. } => {
                 format!("authority {tenant}/{authority}")
             }
@@ -1010,6 +1013,7 @@ impl Operation {
             Operation::SetPassword { password } => password.username.feature(),
             Operation::Transition { selector: Selector::Password { username, .. }, .. } => username.feature(),
             Operation::ApplyPolicy { policy, .. } => policy.feature(),
+            Operation::Crl { step, .. } => step.needs_format_4().then_some(Feature::DerivedDenials),
             _ => None,
         };
         let selects_clients =

@@ -5,7 +5,7 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::authority_path::{IssuerHold, RevokedSerial};
+use crate::authority_path::{IssuerHold, KnownIntermediate, RevokedSerial};
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
 use crate::lineage::LineageChange;
 use crate::names::{DeviceName, NodeName, PolicyName, TenantName};
@@ -166,6 +166,9 @@ pub enum Change {
     /// The origin of issued certificates changed, or its effect on them.
     #[n(301)]
     Lineage(#[n(0)] LineageChange),
+    /// A CA certificate became known that completes the paths of registered certificates.
+    #[n(310)]
+    Intermediate(#[n(0)] KnownIntermediate),
 }
 
 /// A change of labels.

@@ -84,6 +84,15 @@ impl ExternalAuthorities {
         Ok(nearest)
     }
 
+    /// The intermediates that may be registered with the leaf. An unverifiable signature counts for denial, and
+    /// later registrations reuse intermediates, so a client could otherwise tie other devices to its own fate.
+    pub fn verifiable_intermediates(&self, unregistered: &UnregisteredCertificate) -> Vec<Vec<u8>> {
+        let Some(leaf) = PathCertificate::new(&unregistered.leaf) else { return Vec::new() };
+        let common = unregistered.intermediates.iter().filter(|der| x509::has_common_signature(der));
+        let offered: Vec<_> = common.filter_map(|der| PathCertificate::new(der)).collect();
+        self.0.above(&leaf, &offered, None).intermediates.iter().map(|one| one.der().to_vec()).collect()
+    }
+
     /// The authorities on a certificate's path, nearest first.
     fn above(&self, unregistered: &UnregisteredCertificate) -> Vec<&AuthorityView> {
         let Some(leaf) = PathCertificate::new(&unregistered.leaf) else { return Vec::new() };

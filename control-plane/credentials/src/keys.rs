@@ -2,6 +2,9 @@
 //! numbers are big-endian. No name contains a zero byte, so keys are unambiguous and sort by their
 //! components.
 //!
+//! A *name* is a [`name_id`]. Rows that the migration to format 4 has not reached have the SHA-256 of the DER
+//! name instead. Functions that return two keys return those of format 4 and format 3, and readers try both.
+//!
 //! | table | key | row |
 //! |---|---|---|
 //! | `cl` | | [`Cluster`](crate::Cluster) |
@@ -21,8 +24,12 @@
 //! | `ci` | SHA-256 of the issuer's DER, serial, id | – |
 //! | `ct` | SHA-256 of the issuer's text in normal form, serial, id | – |
 //! | `cr` | id | [`Registration`](crate::Registration) |
-//! | `ck` | SHA-256 of the issuer's DER of an intermediate, id of the leaf registered with it | – |
-//! | `cs` | SHA-256 of the subject's DER of an intermediate, SHA-256 of tenant and intermediate, id | – |
+//! | `ck` | issuer name of an intermediate, id of the leaf registered with it | – |
+//! | `cs` | subject name of an intermediate, SHA-256 of tenant and intermediate, id | – |
+//! | `cj` | issuer name, serial, id | –; registered certificates |
+//! | `cq` | tenant, issuer name, CRL partition, inverted notAfter, id | –; registered certificates |
+//! | `ia` | tenant, subject name, fingerprint | [`KnownIntermediate`](crate::KnownIntermediate) |
+//! | `lq` | tenant | the revision at which its authorities were last queued for linking again |
 //! | `cb` | tenant, authority, id | –; registered certificates that are linked to the authority |
 //! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
 //! | `cu` | tenant, id | –; certificates that were restored without their DER |
@@ -30,13 +37,13 @@
 //! | `sr` | tenant, SHA-256 of the issuer's DER, serial, SHA-256 of its key | [`RevokedSerial`](crate::RevokedSerial) |
 //! | `ns` | tenant | the number of revoked serial numbers |
 //! | `ls` | tenant, source | [`CrlSource`](crate::crl::CrlSource) |
-//! | `li` | tenant, SHA-256 of the issuer's DER, source id | id and name of the source |
+//! | `li` | tenant, issuer name, source id | id and name of the source |
 //! | `le` | source id, serial with its sign | the reason of a list entry |
 //! | `lm` | id | the certificate's [listings](crate::crl::CertificateListing) |
 //! | `lo` | a key of `sr` | the source that revoked the serial number |
-//! | `lh` | tenant, source | [`IssuerHold`](crate::IssuerHold) |
+//! | `lh` | tenant, source, SHA-256 of the key unless it is the source's own | [`IssuerHold`](crate::IssuerHold) |
 //! | `lg` | source id | a removed source, until its entries are deleted |
-//! | `lu` | as in `sr` | a [`RevokedSerial`](crate::RevokedSerial) that broker nodes do not receive |
+//! | `lu` | tenant, issuer name, serial, SHA-256 of its key | a [`RevokedSerial`](crate::RevokedSerial) that broker nodes do not receive |
 //! | `ln` | tenant | the number of rows in `lu` |
 //! | `kc` | tenant, [key id](crate::x509::key_id) | –; compromised keys |
 //! | `cd` | tenant, device, id | –; this index and the next two omit deleted certificates |
@@ -124,7 +131,7 @@ use crate::names::{
     TenantName, Username,
 };
 use crate::policy::{Attachment, TopicMap};
-use crate::x509::CertificateSummary;
+use crate::x509::{CertificateSummary, CrlPartition, name_id};
 use revoq_rows::ReadError;
 
 /// A key under construction.
@@ -266,23 +273,54 @@ pub(crate) fn registration(id: &CertificateId) -> Vec<u8> {
     RowKeyBuilder::of(b"cr").bytes(&id.0).end()
 }
 
-/// Certificates that were registered with an intermediate from this issuer (DER); the id follows.
-pub(crate) fn companion_issuer(issuer: &[u8]) -> Vec<u8> {
-    RowKeyBuilder::of(b"ck").bytes(&Sha256::digest(issuer)).end()
+/// The hashes that stand for a DER name.
+pub(crate) fn name_hashes(name: &[u8]) -> [Fingerprint; 2] {
+    [name_id(name), Fingerprint::of(name)]
+}
+
+/// Certificates that were registered with an intermediate from this issuer; the id follows.
+pub(crate) fn companion_issuer(issuer: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(b"ck").bytes(&issuer.0).end()
+}
+
+pub(crate) fn partitions(tenant: &TenantName, issuer: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(b"cq").text(tenant).bytes(&issuer.0).end()
+}
+
+/// The id follows. The first certificate of a partition is the last to expire.
+pub(crate) fn partition(
+    tenant: &TenantName,
+    issuer: &[u8],
+    partition: &CrlPartition,
+    not_after: Millis,
+) -> Vec<u8> {
+    RowKeyBuilder(partitions(tenant, &name_id(issuer))).bytes(&partition.id.0).number(!not_after.0).end()
+}
+
+pub(crate) const ANNOUNCED_INTERMEDIATES: [u8; 2] = *b"ia";
+
+pub(crate) fn announced_intermediates(tenant: &TenantName, subject: Option<&Fingerprint>) -> Vec<u8> {
+    RowKeyBuilder::of(&ANNOUNCED_INTERMEDIATES).text(tenant).bytes(subject.map_or(&[], |name| &name.0)).end()
+}
+
+pub(crate) fn announced_intermediate(tenant: &TenantName, der: &[u8]) -> Option<Vec<u8>> {
+    let named = announced_intermediates(tenant, Some(&CertificateSummary::of(der)?.subject));
+    Some(RowKeyBuilder(named).bytes(&Sha256::digest(der)).end())
 }
 
 pub(crate) const INTERMEDIATES: [u8; 2] = *b"cs";
 
-/// Intermediates with a subject, given as the SHA-256 of its DER.
+/// Intermediates with a subject name.
 pub(crate) fn intermediates(subject: &Fingerprint) -> Vec<u8> {
     RowKeyBuilder::of(&INTERMEDIATES).bytes(&subject.0).end()
 }
 
 /// A tenant's certificates that were registered with this intermediate (DER); the id follows. `None` if the
 /// intermediate is malformed.
-pub(crate) fn intermediate(tenant: &TenantName, der: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn intermediate(tenant: &TenantName, der: &[u8]) -> Option<[Vec<u8>; 2]> {
     let digest = Sha256::new().chain_update(tenant.as_str()).chain_update([0]).chain_update(der).finalize();
-    Some(RowKeyBuilder(intermediates(&CertificateSummary::of(der)?.subject)).bytes(&digest).end())
+    let CertificateSummary { subject, exact_subject, .. } = CertificateSummary::of(der)?;
+    Some([subject, exact_subject].map(|name| RowKeyBuilder(intermediates(&name)).bytes(&digest).end()))
 }
 
 /// Registered certificates that are linked to an authority; the id follows.
@@ -310,6 +348,10 @@ pub(crate) fn linking_in(tenant: &TenantName) -> Vec<u8> {
 
 pub(crate) fn linking(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
     RowKeyBuilder(linking_in(tenant)).text(authority).end()
+}
+
+pub(crate) fn linking_restarted(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(b"lq").text(tenant).end()
 }
 
 pub(crate) const REVOKED_SERIALS: [u8; 2] = *b"sr";
@@ -348,7 +390,7 @@ pub(crate) fn webhook(tenant: &TenantName, name: &str) -> Vec<u8> {
     RowKeyBuilder(webhooks(tenant)).text(name).end()
 }
 
-/// Sources with an issuer, given as the SHA-256 of its DER.
+/// Sources with an issuer name.
 pub(crate) fn crl_issuer(tenant: &TenantName, issuer: &Fingerprint) -> Vec<u8> {
     RowKeyBuilder::of(b"li").text(tenant).bytes(&issuer.0).end()
 }
@@ -385,14 +427,22 @@ pub(crate) fn removed_crl_source(source: Revision) -> Vec<u8> {
     RowKeyBuilder::of(&REMOVED_CRL_SOURCES).number(source.0).end()
 }
 
-/// Revocations of a serial number; the SHA-256 of the issuer's key follows.
-pub(crate) fn unseen_serials(tenant: &TenantName, issuer: &Fingerprint, serial: &Serial) -> Vec<u8> {
-    RowKeyBuilder::of(b"lu").text(tenant).bytes(&issuer.0).serial(serial).end()
+pub(crate) const UNSEEN_SERIALS: [u8; 2] = *b"lu";
+
+pub(crate) fn unseen_serials_of(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(&UNSEEN_SERIALS).text(tenant).end()
 }
 
-pub(crate) fn unseen_serial(revoked: &RevokedSerial) -> Vec<u8> {
-    let prefix = unseen_serials(&revoked.tenant, &Fingerprint::of(&revoked.issuer), &revoked.serial);
-    RowKeyBuilder(prefix).bytes(&Sha256::digest(&revoked.issuer_key)).end()
+/// Revocations of a serial number; the SHA-256 of the issuer's key follows.
+pub(crate) fn unseen_serials(tenant: &TenantName, issuer: &Fingerprint, serial: &Serial) -> Vec<u8> {
+    RowKeyBuilder(unseen_serials_of(tenant)).bytes(&issuer.0).serial(serial).end()
+}
+
+pub(crate) fn unseen_serial(revoked: &RevokedSerial) -> [Vec<u8>; 2] {
+    name_hashes(&revoked.issuer).map(|name| {
+        let prefix = unseen_serials(&revoked.tenant, &name, &revoked.serial);
+        RowKeyBuilder(prefix).bytes(&Sha256::digest(&revoked.issuer_key)).end()
+    })
 }
 
 pub(crate) fn unseen_serial_count(tenant: &TenantName) -> Vec<u8> {
@@ -413,6 +463,20 @@ pub(crate) fn issuer(issuer: &[u8]) -> Vec<u8> {
 /// Certificates of an issuer (DER) and serial; the id follows.
 pub(crate) fn issuer_serial(issuer: &[u8], serial: &Serial) -> Vec<u8> {
     RowKeyBuilder(self::issuer(issuer)).serial(serial).end()
+}
+
+/// Registered certificates of an issuer (DER), however they encode its name; serial and id follow.
+pub(crate) fn registered_by(issuer: &[u8]) -> Vec<u8> {
+    RowKeyBuilder::of(b"cj").bytes(&name_id(issuer).0).end()
+}
+
+pub(crate) fn registered_serial(issuer: &[u8], serial: &Serial, id: &CertificateId) -> Vec<u8> {
+    with_id(with_serial(registered_by(issuer), serial), id)
+}
+
+/// Appends a serial number to an index prefix.
+pub(crate) fn with_serial(prefix: Vec<u8>, serial: &Serial) -> Vec<u8> {
+    RowKeyBuilder(prefix).serial(serial).end()
 }
 
 /// Certificates of an issuer (text in normal form) and serial; the id follows.

@@ -74,7 +74,7 @@ pub mod x509;
 pub use admission::{AdmissionVerdict, RejectionCause};
 pub use apply::{AppliedCommand, apply};
 pub use authority_path::{
-    CertificateChain, IssuerHold, LockoutCause, PathCertificate, PathDenial, RevokedSerial,
+    CertificateChain, IssuerHold, KnownIntermediate, LockoutCause, PathCertificate, PathDenial, RevokedSerial,
 };
 pub use command::{Command, NewCertificate, NewNode, NewPassword, NewToken, Operation};
 pub use device_credential::DeviceCredential;

@@ -135,6 +135,8 @@ pub const AUTHORITIES_WITH_DELETED_MAX: usize = count!(1_000, model: 3);
 pub const REVOKED_SERIALS_PER_TENANT_MAX: u64 = count!(10_000, model: 2);
 /// The maximum number of serial numbers per tenant that were revoked in bulk and matched no certificate.
 pub const UNSEEN_SERIALS_PER_TENANT_MAX: u64 = count!(5_000_000, model: 2);
+/// The maximum number of [known intermediates](crate::KnownIntermediate) per tenant.
+pub const ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX: u64 = 2_000;
 /// The maximum number of revocation list sources per tenant.
 pub const CRL_SOURCES_PER_TENANT_MAX: u64 = count!(1_000, model: 4);
 /// The maximum number of entries in all revocation lists of a tenant.

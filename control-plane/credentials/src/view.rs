@@ -150,6 +150,9 @@ impl View {
                 self.change_hierarchy(&revoked.tenant, |hierarchy| hierarchy.revoke_serial(revoked.clone()))
             }
             Change::IssuerHold(hold) => self.change_hierarchy(&hold.tenant, |paths| paths.set_hold(hold)),
+            Change::Intermediate(ca) => {
+                self.change_hierarchy(&ca.tenant, |all| all.add_intermediate(&ca.der))
+            }
             Change::Horizon(time) => affects_no_principal(std::mem::replace(&mut self.horizon, *time)),
             Change::Setting { key, value } => {
                 // Ignore a key or value that only a newer control plane supports.
@@ -175,12 +178,8 @@ impl View {
             Change::Policy(tenant, policy) => {
                 self.change_policies(tenant, |policies| policies.set(policy.clone()))
             }
-            Change::PolicyGone(tenant, name) => {
-                self.change_policies(tenant, |policies| policies.remove(name))
-            }
-            Change::TopicMap(tenant, map) => {
-                self.change_policies(tenant, |policies| policies.set_map(map.clone()))
-            }
+            Change::PolicyGone(tenant, name) => self.change_policies(tenant, |all| all.remove(name)),
+            Change::TopicMap(tenant, map) => self.change_policies(tenant, |all| all.set_map(map.clone())),
             Change::TopicMapGone(tenant, map) => {
                 self.change_policies(tenant, |policies| policies.remove_map(map.key()))
             }
@@ -264,7 +263,7 @@ impl View {
     }
 
     /// Ignores changes for deleted tenants, because a snapshot also contains the rows of such tenants.
-    fn change_hierarchy(
+    pub(crate) fn change_hierarchy(
         &mut self,
         tenant: &TenantName,
         change: impl FnOnce(&mut AuthorityHierarchy),

@@ -51,6 +51,7 @@ pub fn change_for_broker(
         Change::Authority(authority) => Wire::Authority(authority.into()),
         Change::SerialRevoked(revoked) => Wire::SerialRevoked(revoked.into()),
         Change::IssuerHold(hold) => Wire::IssuerHold(hold.as_ref().into()),
+        Change::Intermediate(ca) => Wire::Intermediate(ca.into()),
         Change::Horizon(time) => Wire::HorizonMs(time.0),
         Change::Labels(change) => Wire::LabelsChanged(change.into()),
         Change::Setting { key, value } => {
@@ -138,6 +139,7 @@ impl TryFrom<v1::Change> for Change {
             Wire::Authority(authority) => Change::Authority(AuthorityView::try_from(authority)?),
             Wire::SerialRevoked(revoked) => Change::SerialRevoked((&revoked).try_into()?),
             Wire::IssuerHold(hold) => Change::IssuerHold(Box::new((&hold).try_into()?)),
+            Wire::Intermediate(ca) => Change::Intermediate((&ca).try_into()?),
             Wire::HorizonMs(time) => Change::Horizon(Millis(time)),
             Wire::LabelsChanged(change) => Change::Labels(change.try_into()?),
             Wire::Setting(setting) => Change::Setting { key: setting.key, value: setting.value },

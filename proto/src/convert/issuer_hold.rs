@@ -1,6 +1,6 @@
-//! Conversions of the holds that revocation lists place on issuers.
+//! Conversions of the holds that revocation lists place on issuers, and of known intermediates.
 
-use revoq_credentials::{IssuerHold, LockoutCause};
+use revoq_credentials::{IssuerHold, KnownIntermediate, LockoutCause};
 
 use super::ConvertError;
 use super::values::{fingerprint, parse, serial, to_bytes};
@@ -36,6 +36,23 @@ impl TryFrom<&v1::IssuerHold> for IssuerHold {
                 .map(|one| serial("issuer_hold.serials", one))
                 .collect::<Result<_, _>>()?,
             lockout: wire.awaits_reload.then_some(LockoutCause::Restored).or(stale),
+        })
+    }
+}
+
+impl From<&KnownIntermediate> for v1::KnownIntermediate {
+    fn from(ca: &KnownIntermediate) -> v1::KnownIntermediate {
+        v1::KnownIntermediate { tenant: ca.tenant.to_string(), certificate: to_bytes(&ca.der) }
+    }
+}
+
+impl TryFrom<&v1::KnownIntermediate> for KnownIntermediate {
+    type Error = ConvertError;
+
+    fn try_from(wire: &v1::KnownIntermediate) -> Result<KnownIntermediate, ConvertError> {
+        Ok(KnownIntermediate {
+            tenant: parse("intermediate.tenant", &wire.tenant)?,
+            der: wire.certificate.to_vec(),
         })
     }
 }

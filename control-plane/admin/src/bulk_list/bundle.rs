@@ -15,8 +15,8 @@ const CANDIDATES_MAX: usize = 32;
 struct BundledCertificate {
     location: Location,
     der: Vec<u8>,
-    issuer: Vec<u8>,
-    subject: Vec<u8>,
+    issuer: Fingerprint,
+    subject: Fingerprint,
     is_ca: bool,
     is_version_1: bool,
 }
@@ -60,8 +60,8 @@ impl Bundle {
                 self.certificates.push(BundledCertificate {
                     location,
                     der,
-                    issuer,
-                    subject,
+                    issuer: x509::name_id(&issuer),
+                    subject: x509::name_id(&subject),
                     is_ca,
                     is_version_1: version == 1,
                 });
@@ -75,13 +75,13 @@ impl Bundle {
         findings.skipped(&self.unrelated, "PEM block", "without a certificate");
         findings.skipped(&self.duplicates, "duplicate", "of earlier certificates");
         let issued = self.certificates.iter().filter(|one| one.issuer != one.subject);
-        let names: HashSet<_> = issued.map(|one| one.issuer.clone()).collect();
+        let names: HashSet<_> = issued.map(|one| one.issuer).collect();
         let is_issuer =
             |one: &BundledCertificate| (one.is_ca || one.is_version_1) && names.contains(&one.subject);
         let (issuers, leaves): (Vec<_>, Vec<_>) = self.certificates.into_iter().partition(is_issuer);
         let locations: Vec<_> = issuers.iter().map(|one| one.location.clone()).collect();
         findings.skipped(&locations, "CA certificate", "used only to complete chains");
-        let mut by_subject: HashMap<&[u8], Vec<_>> = HashMap::new();
+        let mut by_subject: HashMap<&Fingerprint, Vec<_>> = HashMap::new();
         // A root links nothing, and would be stored again with every leaf.
         for issuer in issuers.iter().filter(|one| !x509::is_signed_by(&one.der, &one.der)) {
             by_subject.entry(&issuer.subject).or_default().push(issuer);
@@ -113,8 +113,8 @@ impl Bundle {
 
 /// Follows issuer names upwards. The control plane verifies the signatures.
 fn intermediates(
-    by_subject: &HashMap<&[u8], Vec<&BundledCertificate>>,
-    issuer: &[u8],
+    by_subject: &HashMap<&Fingerprint, Vec<&BundledCertificate>>,
+    issuer: &Fingerprint,
 ) -> Option<Arc<[Vec<u8>]>> {
     let (mut names, mut searched, mut found) = (vec![issuer], HashSet::new(), Vec::new());
     while let Some(name) = names.pop() {

@@ -16,7 +16,7 @@ use crate::commands::transition::{is_interactive, prompt_yes};
 use crate::error::Error;
 use crate::fence::{WaitArgs, require_effective, rows_of_batches};
 use crate::output::{OutputFormat, rows};
-use crate::view::{CrlImport, CrlSourceList};
+use crate::view::{CrlImport, CrlSource, CrlSourceList};
 use crate::{files, parse};
 
 /// Follow the certificate revocation lists (CRLs) of external authorities
@@ -218,6 +218,7 @@ async fn status(
     if let Some(value) = name.as_ref().map(ToString::to_string) {
         let found = list.items.iter().find(|source| source.name == value);
         let remedy = "`revoqctl crl status` shows all sources";
+        app.warn(found.and_then(partial_warning).as_slice());
         return app.output.one(found.ok_or(Error::NotFound { what: "CRL source", value, remedy })?);
     }
     app.output.document_or_text(&list, || rows(&list.items))?;
@@ -228,12 +229,20 @@ async fn status(
             .filter_map(|source| Some(format!("{}: {}", source.name, source.error.as_ref()?)));
         let uncovered =
             list.uncovered_issuers.iter().map(|issuer| format!("no CRL covers the issuer {issuer}"));
-        app.warn(&errors.chain(uncovered).collect::<Vec<_>>());
+        app.warn(
+            &errors.chain(list.items.iter().filter_map(partial_warning)).chain(uncovered).collect::<Vec<_>>(),
+        );
         if list.discovery {
             app.note("Discovery of distribution points is on.");
         }
     }
     Ok(())
+}
+
+fn partial_warning(source: &CrlSource) -> Option<String> {
+    source.problems.iter().any(|problem| problem == "partial").then(|| format!(
+            "{}: the followed CRLs may not cover every partition or key of {}; refresh or import this source to \
+             see what is missing", source.name, source.issuer))
 }
 
 async fn show_import(

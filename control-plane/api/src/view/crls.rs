@@ -14,7 +14,7 @@ pub struct CrlSource {
     pub name: String,
     /// The subject of the CA that signs the CRLs.
     pub issuer: String,
-    /// Any of `awaiting_reload`, `locked_out`, `failing`, `stale` and `incomplete`.
+    /// Any of `awaiting_reload`, `locked_out`, `failing`, `stale`, `incomplete` and `partial`.
     pub problems: Vec<String>,
     /// Why the last download or import failed.
     pub error: Option<String>,

@@ -62,6 +62,10 @@ impl From<v1::Event> for CredentialEvent {
     }
 }
 
+fn subject(der: &[u8]) -> String {
+    revoq_credentials::x509::parse(der).map(|parsed| parsed.subject_text).unwrap_or_default()
+}
+
 fn held(hold: &v1::IssuerHold) -> String {
     match hold.is_stale || hold.awaits_reload {
         true => "all certificates".to_owned(),
@@ -105,6 +109,7 @@ impl From<WireChange> for EventChange {
                     RevokedSerial::try_from(&of).map_or_else(|_| hex(&of.serial), |of| of.to_string());
                 (ChangeKind::SerialRevoked, subject, state(v1::State::Revoked.into()))
             }
+            WireChange::Intermediate(of) => (ChangeKind::Intermediate, of.tenant, subject(&of.certificate)),
             WireChange::IssuerHold(of) => {
                 (ChangeKind::IssuerHold, format!("{}/{}", of.tenant, of.source), held(&of))
             }

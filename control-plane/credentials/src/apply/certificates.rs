@@ -109,6 +109,7 @@ fn insert_and_match(
     new: &NewCertificate,
     certificate: &Certificate,
 ) -> Result<OperationResult, Error> {
+    crls::learn_from_registration(transaction, new)?;
     let done = insert(transaction, new, certificate)?;
     crls::match_certificate(transaction, &certificate.id, new)?;
     Ok(done)
@@ -508,6 +509,7 @@ pub(super) fn remove_rows(
 ) -> Result<(), ReadError> {
     transaction.delete(keys::certificate(&certificate.id));
     transaction.delete(keys::certificate_der(&certificate.id));
+    transaction.delete(keys::registered_serial(&certificate.issuer, &certificate.serial, &certificate.id));
     if !is_registered_again(transaction, certificate)? {
         transaction.delete(keys::certificate_fingerprint(&certificate.fingerprint));
     }

@@ -10,6 +10,7 @@ use crate::query::{self, successor};
 use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader};
 
+use super::crls::migration as issuers;
 use super::{OperationResult, exemptions, format_4_history, lost_certificates};
 
 /// Migrates a row, given its key and value.
@@ -22,6 +23,10 @@ const PASSES: &[([u8; 2], Visit)] = &[
     (keys::EXCHANGED, format_4_history::discard),
     (keys::CERTIFICATES, format_4_history::certificate),
     (keys::DEVICES, format_4_history::device),
+    (keys::UNSEEN_SERIALS, issuers::unseen_serial),
+    (keys::CERTIFICATES, issuers::certificate),
+    (keys::CRL_SOURCES, issuers::source),
+    (keys::AUTHORITIES, issuers::authority),
 ];
 
 pub(super) fn step(transaction: &mut CommandTransaction<'_>) -> Result<OperationResult, Error> {

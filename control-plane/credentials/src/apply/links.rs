@@ -4,7 +4,7 @@
 //! certificate's row. An authority then denies its linked certificates one by one, by fingerprint.
 
 use crate::features::Feature;
-use crate::ids::CertificateId;
+use crate::ids::{CertificateId, Revision};
 use crate::keys;
 use crate::limits::{
     AUTHORITIES_PER_TENANT_MAX, CERTIFICATE_BYTES_MAX, COMPANIONS_MAX, DISTINGUISHED_NAME_BYTES_MAX,
@@ -16,6 +16,7 @@ use crate::query::{self, expect_found, row, rows_of_index};
 use crate::records::{Authority, Certificate, Registration};
 use crate::state::{State, Status};
 use crate::transaction::CommandTransaction;
+use crate::x509::CrlPartition;
 use revoq_rows::{ReadError, Reader};
 
 use super::{OperationResult, certificates, check_length};
@@ -50,7 +51,7 @@ pub(super) fn add(
         transaction.put_index_entry(key);
     }
     index_by_time(transaction, certificate)?;
-    index_intermediates(transaction, certificate)?;
+    index_by_issuer(transaction, certificate, registration)?;
     count(transaction, certificate, registration, |count| count + 1)
 }
 
@@ -72,10 +73,14 @@ pub(super) fn remove(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
+    if let Some(key) = partition_key(transaction, certificate)? {
+        transaction.delete(key);
+    }
     let Some(registration) = query::registration(transaction, &certificate.id)? else { return Ok(()) };
     transaction.delete(keys::registration(&certificate.id));
     let intermediates = intermediate_keys(transaction, certificate, &registration)?;
-    for key in index_keys(certificate, &registration).into_iter().chain(intermediates) {
+    let by_name = companion_keys(certificate, &registration).into_iter().chain(intermediates).flatten();
+    for key in index_keys(certificate, &registration).into_iter().chain(by_name) {
         transaction.delete(key);
     }
     Ok(())
@@ -100,23 +105,52 @@ pub(super) fn index_intermediates(
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
     let registration = query::registration(transaction, &certificate.id)?.unwrap_or_default();
-    for key in intermediate_keys(transaction, certificate, &registration)? {
-        transaction.put_index_entry(key);
+    for keys in intermediate_keys(transaction, certificate, &registration)? {
+        transaction.put_migrated(keys, Vec::new())?;
     }
     Ok(())
+}
+
+/// Writes the index entries that contain the name of a CA.
+pub(super) fn index_by_issuer(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+    registration: &Registration,
+) -> Result<(), ReadError> {
+    for keys in companion_keys(certificate, registration) {
+        transaction.put_migrated(keys, Vec::new())?;
+    }
+    if transaction.uses(Feature::DerivedDenials)? {
+        let serial = keys::registered_serial(&certificate.issuer, &certificate.serial, &certificate.id);
+        for key in partition_key(transaction, certificate)?.into_iter().chain([serial]) {
+            transaction.put_index_entry(key);
+        }
+    }
+    index_intermediates(transaction, certificate)
+}
+
+fn partition_key(reader: &dyn Reader, certificate: &Certificate) -> Result<Option<Vec<u8>>, ReadError> {
+    let Certificate { id, tenant, issuer, not_after, .. } = certificate;
+    let partition = CrlPartition::of(&query::certificate_der(reader, id)?);
+    Ok(partition.map(|partition| keys::with_id(keys::partition(tenant, issuer, &partition, *not_after), id)))
+}
+
+fn companion_keys(certificate: &Certificate, registration: &Registration) -> Vec<[Vec<u8>; 2]> {
+    let key = |name| keys::with_id(keys::companion_issuer(&name), &certificate.id);
+    registration.companions.iter().map(|companion| keys::name_hashes(&companion.issuer).map(key)).collect()
 }
 
 fn intermediate_keys(
     transaction: &CommandTransaction<'_>,
     certificate: &Certificate,
     registration: &Registration,
-) -> Result<Vec<Vec<u8>>, ReadError> {
+) -> Result<Vec<[Vec<u8>; 2]>, ReadError> {
     if !transaction.uses(Feature::DurableRevocation)? {
         return Ok(Vec::new());
     }
     let prefixes =
         registration.companions.iter().filter_map(|one| keys::intermediate(&certificate.tenant, &one.der));
-    Ok(prefixes.map(|prefix| keys::with_id(prefix, &certificate.id)).collect())
+    Ok(prefixes.map(|both| both.map(|prefix| keys::with_id(prefix, &certificate.id))).collect())
 }
 
 /// Skips the certificate's own authority, whose index entry is removed together with the certificate's row.
@@ -146,13 +180,28 @@ pub(super) fn queue(
     Ok(())
 }
 
+/// Queues an authority because more paths lead to it now. Scans that are already running may miss those.
+pub(super) fn queue_again(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+) -> Result<(), ReadError> {
+    let revision = transaction.revision;
+    transaction.put(keys::linking_restarted(&authority.tenant), &revision);
+    queue(transaction, authority)
+}
+
 pub(super) fn finish(
     transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     name: &AuthorityName,
-) -> OperationResult {
+    scanned: Option<Revision>,
+) -> Result<OperationResult, Error> {
+    let restarted: Option<Revision> = row(transaction, &keys::linking_restarted(tenant))?;
+    if scanned.is_some() && scanned < restarted {
+        return Ok(OperationResult::one_if(false));
+    }
     transaction.delete(keys::linking(tenant, name));
-    OperationResult { changed: 1, ..OperationResult::default() }
+    Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 
 /// Updates the counts of the linked authorities, except the one in the certificate's row, which is counted
@@ -168,10 +217,8 @@ fn count(
 }
 
 fn index_keys(certificate: &Certificate, registration: &Registration) -> Vec<Vec<u8>> {
-    let companions =
-        registration.companions.iter().map(|companion| keys::companion_issuer(&companion.issuer));
     let authorities = registration.authorities.iter().map(|name| keys::linked(&certificate.tenant, name));
-    companions.chain(authorities).map(|prefix| keys::with_id(prefix, &certificate.id)).collect()
+    authorities.map(|prefix| keys::with_id(prefix, &certificate.id)).collect()
 }
 
 /// The most severe status that a certificate inherits: from its device, or from a linked authority that

@@ -218,7 +218,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         PruneAudit { until } => audit_retention::prune(txn, *until),
         Batch { .. } => Err(batch::nested()),
         RevokeUnseenSerial { serial, comment } => serials::revoke_unseen(txn, serial, comment),
-        FinishLinking { tenant, authority } => Ok(links::finish(txn, tenant, authority)),
+        FinishLinking { tenant, authority, scanned } => links::finish(txn, tenant, authority, *scanned),
         RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
         RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),
         UseFeature { .. } => Ok(OperationResult::default()),

@@ -12,6 +12,7 @@ use crate::ids::{Fingerprint, Revision, Serial};
 use crate::names::{AuthorityName, CrlSourceName, TenantName};
 use crate::records::AuthorityView;
 use crate::state::State;
+use crate::x509::name_id;
 
 /// A denial of a certificate by an authority or a revoked serial number on its path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,11 +80,18 @@ impl fmt::Display for PathDenial {
 pub(crate) struct AuthorityHierarchy {
     /// Sorted by name.
     nodes: Vec<Arc<AuthorityNode>>,
-    /// Keyed by the SHA-256 of the issuer's name and the serial number, then by the issuer's key.
-    serials: OrdMap<(Fingerprint, Serial), OrdMap<Vec<u8>, RevokedSerial>>,
-    /// Contains no empty hold.
-    holds: OrdMap<CrlSourceName, Arc<IssuerHold>>,
+    /// Keyed by the issuer's name id and the serial number.
+    serials: OrdMap<(Fingerprint, Serial), SerialsByIssuer>,
+    /// Keyed by source and issuer key. Contains no empty hold.
+    holds: OrdMap<(CrlSourceName, Vec<u8>), Arc<IssuerHold>>,
+    /// The [known intermediates](super::KnownIntermediate), keyed by subject and then by fingerprint.
+    intermediates: OrdMap<Fingerprint, OrdMap<Fingerprint, Arc<PathCertificate>>>,
+    /// Whether issuers must match exactly. Replicas set this while those of earlier releases apply the same log.
+    pub(crate) is_format_3: bool,
 }
+
+/// Keyed by the issuer's key and DER name.
+type SerialsByIssuer = OrdMap<(Vec<u8>, Vec<u8>), RevokedSerial>;
 
 impl AuthorityHierarchy {
     pub(crate) fn set_authority(&mut self, authority: AuthorityView) {
@@ -96,14 +104,25 @@ impl AuthorityHierarchy {
     }
 
     pub(crate) fn revoke_serial(&mut self, revoked: RevokedSerial) {
-        let key = (Fingerprint::of(&revoked.issuer), revoked.serial.clone());
-        self.serials.entry(key).or_default().insert(revoked.issuer_key.clone(), revoked);
+        let key = (name_id(&revoked.issuer), revoked.serial.clone());
+        self.serials
+            .entry(key)
+            .or_default()
+            .insert((revoked.issuer_key.clone(), revoked.issuer.clone()), revoked);
+    }
+
+    pub(crate) fn add_intermediate(&mut self, der: &[u8]) {
+        if let Some(certificate) = PathCertificate::new(der) {
+            let named = self.intermediates.entry(certificate.outline.subject).or_default();
+            named.insert(Fingerprint::of(der), Arc::new(certificate));
+        }
     }
 
     pub(crate) fn set_hold(&mut self, hold: &IssuerHold) {
+        let key = (hold.source.clone(), hold.issuer_key.clone());
         match hold.is_empty() {
-            true => self.holds.remove(&hold.source),
-            false => self.holds.insert(hold.source.clone(), Arc::new(hold.clone())),
+            true => self.holds.remove(&key),
+            false => self.holds.insert(key, Arc::new(hold.clone())),
         };
     }
 
@@ -186,8 +205,7 @@ impl AuthorityHierarchy {
                 .min_by_key(|denial| std::cmp::Reverse(denial.state()))
         };
         // Signatures are verified only if a denial is found by name.
-        let found = worst(IssuerMatching::Name).and_then(|_| worst(IssuerMatching::Signature));
-        found
+        worst(IssuerMatching::Name).and_then(|_| worst(self.matching()))
     }
 
     /// The authorities on the path of a certificate that are not deleted, starting with `issuer`.
@@ -196,7 +214,7 @@ impl AuthorityHierarchy {
         issuer: Option<&AuthorityName>,
         chain: &'a CertificateChain,
     ) -> Vec<&'a AuthorityView> {
-        let found = self.walk(issuer, chain, IssuerMatching::Signature).authorities.into_iter();
+        let found = self.walk(issuer, chain, self.matching()).authorities.into_iter();
         found.map(|node| &node.authority).filter(|authority| authority.state != State::Deleted).collect()
     }
 
@@ -207,8 +225,8 @@ impl AuthorityHierarchy {
         chain: &CertificateChain,
         serial: &RevokedSerial,
     ) -> bool {
-        let name = Fingerprint::of(&serial.issuer);
-        [IssuerMatching::Name, IssuerMatching::Signature].into_iter().all(|matching| {
+        let name = name_id(&serial.issuer);
+        [IssuerMatching::Name, self.matching()].into_iter().all(|matching| {
             self.walk(issuer, chain, matching).certificates.iter().any(|certificate| {
                 let outline = &certificate.outline;
                 (outline.issuer, outline.serial.as_ref()) == (name, Some(&serial.serial))
@@ -232,10 +250,41 @@ impl AuthorityHierarchy {
         // Other certificates for a key that is known to be on the path need no verification.
         for position in usize::from(chain.leaf.is_some())..walk.certificates.len() {
             let known = walk.certificates[position];
-            let renewed = named(known.outline.subject).filter(|node| node.has_subject_of(known));
+            let renewed = named(known.outline.subject).filter(|node| self.is_same_ca(node, known));
             renewed.for_each(|node| walk.add_authority(node));
         }
-        walk.ascend(named, Vec::new(), matching)
+        walk = walk.ascend(named, &mut Vec::new(), matching);
+        while let Some(intermediate) = self.missing_intermediate(&walk.certificates, chain, matching) {
+            walk.add_intermediate(intermediate);
+            walk = walk.ascend(named, &mut Vec::new(), matching);
+        }
+        walk
+    }
+
+    /// A known intermediate that extends a path. A chain's own certificate for the same CA takes precedence.
+    fn missing_intermediate(
+        &self,
+        path: &[&PathCertificate],
+        chain: &CertificateChain,
+        matching: IssuerMatching,
+    ) -> Option<&PathCertificate> {
+        path.iter().find_map(|certificate| {
+            let mut named = self.intermediates.get(&certificate.outline.issuer)?.values().map(Arc::as_ref);
+            named.find(|known| {
+                !path.contains(known)
+                    && !chain.intermediates.iter().any(|own| own.has_subject_of(known))
+                    && matching.is_issued_by(certificate, known)
+            })
+        })
+    }
+
+    fn matching(&self) -> IssuerMatching {
+        if self.is_format_3 { IssuerMatching::Exact } else { IssuerMatching::Possible }
+    }
+
+    fn is_same_ca(&self, node: &AuthorityNode, other: &PathCertificate) -> bool {
+        let is_exact = |own: &PathCertificate| own.outline.exact_subject == other.outline.exact_subject;
+        node.has_subject_of(other) && (!self.is_format_3 || node.certificate.iter().all(is_exact))
     }
 
     fn serial_denial(
@@ -271,7 +320,7 @@ impl AuthorityHierarchy {
             node.authority.state != State::Deleted
                 && deleted.authority.changed.or(node.authority.changed).is_some()
         });
-        deleted.certificate.as_ref().is_some_and(|deleted| present.any(|node| node.has_subject_of(deleted)))
+        deleted.certificate.as_ref().is_some_and(|deleted| present.any(|node| self.is_same_ca(node, deleted)))
     }
 
     /// Whether there is a denial whose certificates are not listed in the denied set: any revoked serial
@@ -297,5 +346,6 @@ fn authority_denial(tenant: &TenantName, name: &AuthorityName, state: State) -> 
 }
 
 fn has_issuer_key(certificate: &PathCertificate, revoked: &RevokedSerial, matching: IssuerMatching) -> bool {
-    revoked.issuer_key.is_empty() || matching.accepts(certificate, &revoked.issuer_key)
+    matching.accepts_name(certificate, &Fingerprint::of(&revoked.issuer))
+        && (revoked.issuer_key.is_empty() || matching.accepts(certificate, &revoked.issuer_key))
 }

@@ -11,7 +11,7 @@ use crate::ids::{Fingerprint, Serial};
 use crate::names::{CrlSourceName, TenantName};
 
 /// The certificates that one CRL source suspends together with everything below them. It replaces the
-/// source's previous hold.
+/// source's previous hold for the same key.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct IssuerHold {
     /// The only tenant in which the hold applies.
@@ -20,10 +20,10 @@ pub struct IssuerHold {
     /// The source.
     #[n(1)]
     pub source: CrlSourceName,
-    /// SHA-256 of the DER name of the list's issuer.
+    /// The [name id](crate::x509::name_id) of the list's issuer. In format 3, the SHA-256 of its DER name.
     #[n(2)]
     pub issuer: Fingerprint,
-    /// The contents of that issuer's `subjectPublicKey`.
+    /// The contents of one `subjectPublicKey` of that issuer.
     #[cbor(n(3), with = "minicbor::bytes")]
     pub issuer_key: Vec<u8>,
     /// The CA certificates that are on hold.
@@ -57,7 +57,7 @@ impl IssuerHold {
         matching: IssuerMatching,
     ) -> Option<PathDenial> {
         let outline = &certificate.outline;
-        let is_held = outline.issuer == self.issuer
+        let is_held = outline.issuer_hashes().contains(&self.issuer)
             && (self.lockout.is_some()
                 || outline.serial.as_ref().is_some_and(|own| self.serials.contains(own)))
             && matching.accepts(certificate, &self.issuer_key);

@@ -40,11 +40,17 @@ impl AuthorityIndex {
     /// The issuer names of the authorities with a subject.
     pub(crate) fn issuers_of(&self, subject: &Fingerprint) -> Vec<Fingerprint> {
         let nodes = self.by_subject.get(subject).into_iter().flatten().map(|position| &self.nodes[*position]);
-        nodes.flat_map(|node| &node.certificate).map(|certificate| certificate.outline.issuer).collect()
+        nodes
+            .flat_map(|node| &node.certificate)
+            .flat_map(|certificate| certificate.outline.issuer_hashes())
+            .collect()
     }
 
-    /// Finds all issuers above a leaf by verifying signatures, among the authorities of one tenant or of all
-    /// tenants. A path may lead through a deleted authority, which is omitted from the result.
+    /// Finds all issuers above a leaf, among the authorities of one tenant or of all tenants. A path may lead
+    /// through a deleted authority, which is omitted from the result.
+    ///
+    /// Within a tenant, issuers whose signatures cannot be verified follow the others. Across tenants they are
+    /// omitted, because anyone can create a certificate that names another tenant's CA.
     pub(crate) fn above<'a, 'node: 'a>(
         &'node self,
         leaf: &'a PathCertificate,
@@ -56,11 +62,12 @@ impl AuthorityIndex {
                 self.by_subject.get(&subject).into_iter().flatten().map(|position| &self.nodes[*position]);
             nodes.filter(move |node| tenant.is_none_or(|tenant| node.authority.tenant == *tenant))
         };
-        let mut walk = CertificatePathSearch::from_leaf(Some(leaf)).ascend(
-            named,
-            offered.iter().collect(),
-            IssuerMatching::Signature,
-        );
+        let (mut walk, mut offered) =
+            (CertificatePathSearch::from_leaf(Some(leaf)), offered.iter().collect());
+        let doubtful = tenant.map(|_| IssuerMatching::Possible);
+        for matching in [IssuerMatching::Exact, IssuerMatching::Verified].into_iter().chain(doubtful) {
+            walk = walk.ascend(named, &mut offered, matching);
+        }
         walk.authorities.retain(|node| node.authority.state != State::Deleted);
         walk
     }

@@ -18,11 +18,12 @@ use minicbor::{Decode, Encode};
 use crate::ids::{Fingerprint, Revision, Serial};
 use crate::names::{AuthorityName, TenantName};
 use crate::state::RevocationReason;
-use crate::x509::{self, CertificateSummary, PublicKeyType};
+use crate::x509::{self, CertificateSummary, PublicKeyType, SignatureCheck};
 pub(crate) use hierarchy::AuthorityHierarchy;
 pub use hierarchy::PathDenial;
 pub use hold::{IssuerHold, LockoutCause};
 pub(crate) use index::AuthorityIndex;
+pub(crate) use walk::IssuerMatching;
 
 /// A certificate on an authority path. It caches verification results, so each signature is verified once per
 /// key.
@@ -31,7 +32,7 @@ pub struct PathCertificate {
     der: Box<[u8]>,
     outline: CertificateSummary,
     /// The result of each verification so far, by the SHA-256 of the key.
-    verified: Mutex<Vec<(Fingerprint, bool)>>,
+    verified: Mutex<Vec<(Fingerprint, SignatureCheck)>>,
 }
 
 impl PathCertificate {
@@ -67,15 +68,15 @@ impl PathCertificate {
         self.outline.subject == other.outline.subject && self.outline.public_key == other.outline.public_key
     }
 
-    fn is_signed_with(&self, public_key: &[u8]) -> bool {
+    pub(crate) fn check_signature(&self, public_key: &[u8]) -> SignatureCheck {
         let key = Fingerprint::of(public_key);
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, is_signed)) = verified.iter().find(|(known, _)| *known == key) {
-            return *is_signed;
+        if let Some((_, check)) = verified.iter().find(|(known, _)| *known == key) {
+            return *check;
         }
-        let is_signed = x509::is_signed_with(&self.der, public_key);
-        verified.push((key, is_signed));
-        is_signed
+        let check = x509::check_signature(&self.der, public_key);
+        verified.push((key, check));
+        check
     }
 }
 
@@ -99,7 +100,7 @@ impl Hash for PathCertificate {
 pub struct CertificateChain {
     /// The leaf certificate. `None` if it was restored from an audit log that did not contain its DER.
     pub leaf: Option<Arc<PathCertificate>>,
-    /// The intermediates that were registered with the leaf. Their signatures were verified at registration.
+    /// The intermediates that were registered with the leaf. Their signatures were checked at registration.
     pub intermediates: Vec<Arc<PathCertificate>>,
     /// The authorities that the leaf is linked to.
     pub authorities: Vec<AuthorityName>,
@@ -121,6 +122,18 @@ impl CertificateChain {
             ..CertificateChain::default()
         }
     }
+}
+
+/// A CA certificate that completes the paths of certificates that were registered without it. It passes denials
+/// on, and admits nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct KnownIntermediate {
+    /// The only tenant whose paths it completes.
+    #[n(0)]
+    pub tenant: TenantName,
+    /// The certificate, in DER.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub der: Vec<u8>,
 }
 
 /// A revoked serial number. It denies that certificate and everything below it, whether registered or not.

@@ -3,6 +3,7 @@
 use super::PathCertificate;
 use crate::ids::Fingerprint;
 use crate::records::AuthorityView;
+use crate::x509::SignatureCheck;
 
 /// An authority with its certificate.
 #[derive(Debug, PartialEq)]
@@ -31,20 +32,36 @@ impl AuthorityNode {
 
 /// How a certificate is matched to its issuer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum IssuerMatching {
+pub(crate) enum IssuerMatching {
     /// By name only. This is fast, but gives false positives if two authorities share a name.
     Name,
-    /// By name and signature.
-    Signature,
+    /// By name, unless the signature rules the issuer out. Denials use this.
+    Possible,
+    /// By name and a verified signature.
+    Verified,
+    /// By the bytes of the name and a verified signature, as path validation and format 3 do.
+    Exact,
 }
 
 impl IssuerMatching {
-    pub(super) fn accepts(self, certificate: &PathCertificate, issuer_key: &[u8]) -> bool {
-        self == IssuerMatching::Name || certificate.is_signed_with(issuer_key)
+    /// `exact_name` is the SHA-256 of the issuer's DER name. The caller has compared the name ids.
+    pub(crate) fn accepts_name(self, certificate: &PathCertificate, exact_name: &Fingerprint) -> bool {
+        self != IssuerMatching::Exact || certificate.outline.exact_issuer == *exact_name
     }
 
-    fn is_issued_by(self, certificate: &PathCertificate, issuer: &PathCertificate) -> bool {
+    pub(crate) fn accepts(self, certificate: &PathCertificate, issuer_key: &[u8]) -> bool {
+        match self {
+            IssuerMatching::Name => true,
+            IssuerMatching::Possible => certificate.check_signature(issuer_key).is_possible(),
+            IssuerMatching::Verified | IssuerMatching::Exact => {
+                certificate.check_signature(issuer_key) == SignatureCheck::Valid
+            }
+        }
+    }
+
+    pub(super) fn is_issued_by(self, certificate: &PathCertificate, issuer: &PathCertificate) -> bool {
         certificate.outline.issuer == issuer.outline.subject
+            && self.accepts_name(certificate, &issuer.outline.exact_subject)
             && self.accepts(certificate, &issuer.outline.public_key)
     }
 }
@@ -93,13 +110,16 @@ impl<'a, 'node: 'a> CertificatePathSearch<'a, 'node> {
     pub(super) fn ascend<I: Iterator<Item = &'node AuthorityNode>>(
         mut self,
         named: impl Fn(Fingerprint) -> I,
-        mut offered: Vec<&'a PathCertificate>,
+        offered: &mut Vec<&'a PathCertificate>,
         matching: IssuerMatching,
     ) -> Self {
         let mut next = 0;
         while let Some(certificate) = self.certificates.get(next).copied() {
             next += 1;
             for node in named(certificate.outline.issuer) {
+                // Every signature of an issuing authority can be verified.
+                let is_certain = node.authority.signs && matching == IssuerMatching::Possible;
+                let matching = if is_certain { IssuerMatching::Verified } else { matching };
                 let is_issuer = |issuer| matching.is_issued_by(certificate, issuer);
                 if !self.contains(node) && node.certificate.as_ref().is_some_and(is_issuer) {
                     self.add_authority(node);

@@ -1,7 +1,9 @@
 //! Certificate revocation lists (RFC 5280 section 5) of external authorities.
 //!
-//! A [`CrlSource`] follows the lists of one issuer key and one scope. Every entry is stored, so that a listed
-//! certificate cannot be registered. Broker nodes receive only the effects on known certificates:
+//! A [`CrlSource`] follows the lists of one issuer key and one scope. They apply to the certificates of every
+//! key of that CA. Every entry is stored, so that a listed certificate cannot be registered.
+//!
+//! Broker nodes receive only the effects on known certificates:
 //!
 //! | | certificateHold | any other reason |
 //! |---|---|---|
@@ -17,5 +19,7 @@ mod step;
 
 pub use list::{CrlEntry, CrlHeader, CrlNumber, CrlVersion, ListedSerial, RevocationList};
 pub(crate) use sequence::ImportMode;
-pub use source::{CertificateListing, CrlFailure, CrlSource, CrlSourceConfig, PendingImport, subject};
+pub use source::{
+    CertificateListing, CrlFailure, CrlRematch, CrlSource, CrlSourceConfig, PendingImport, subject,
+};
 pub use step::{CrlBatch, CrlStep};

@@ -168,7 +168,7 @@ impl CrlSource {
 
     /// Prevents a rollback through a second source for the same lists.
     fn check_sibling(&self, header: &CrlHeader, other: &CrlSource) -> Result<(), Refusal> {
-        let has_same_issuer = other.issuer_name == self.issuer_name && other.issuer_key == self.issuer_key;
+        let has_same_issuer = self.has_issuer_of(other, self.coverage.is_some());
         let is_sibling = |full: &CrlHeader| has_same_issuer && full.scope == header.scope;
         other.check_not_older(header, other.full.filter(is_sibling).into_iter())
     }

@@ -1,13 +1,17 @@
 //! The stored rows of a source.
 
+use std::collections::BTreeSet;
+
+use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use super::{CrlEntry, CrlHeader, CrlVersion, ImportMode, ListedSerial};
-use crate::authority_path::{IssuerHold, LockoutCause, RevokedSerial};
+use crate::authority_path::{IssuerHold, IssuerMatching, LockoutCause, PathCertificate, RevokedSerial};
 use crate::ids::{Fingerprint, Millis, Revision};
 use crate::names::{CrlSourceName, TenantName};
+use crate::outcome::Refusal;
 use crate::state::RevocationReason;
-use crate::x509::{self, CertificateSummary};
+use crate::x509::{self, CertificateSummary, CrlScope};
 
 /// Names a source. This text is frozen because `apply` writes it to the audit log.
 pub fn subject(tenant: &TenantName, name: &CrlSourceName) -> String {
@@ -110,9 +114,112 @@ pub struct CrlSource {
     /// neither may remove the other's entries.
     #[n(19)]
     pub(crate) is_newest_tied: bool,
+    /// `None` in format 3, in which a source covers only certificates that match its issuer exactly.
+    #[n(20)]
+    pub(crate) coverage: Option<CrlCoverage>,
+}
+
+/// The certificates to which the lists of a source apply.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct CrlCoverage {
+    /// The issuer's other keys. None is ever removed, because that would lift denials.
+    #[n(0)]
+    pub(crate) other_keys: BTreeSet<ByteVec>,
+    /// Set while stored entries may name certificates to which they have not been applied.
+    #[n(1)]
+    pub(crate) rematch: Option<CrlRematch>,
+    /// The revision of the last step of a rematch.
+    #[n(2)]
+    pub(crate) matched: Revision,
+    /// The revision of the last change of the settings, or reset.
+    #[n(3)]
+    pub(crate) configured: Revision,
+    /// The contents of the issuing distribution point. A header has only its digest.
+    #[n(4)]
+    pub(crate) scope: Option<CrlScope>,
+}
+
+/// The progress of matching the stored entries again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct CrlRematch {
+    #[n(0)]
+    pub(crate) begun: Revision,
+    /// The last entry that was matched.
+    #[n(1)]
+    pub(crate) after: Option<ListedSerial>,
 }
 
 impl CrlSource {
+    pub(crate) fn new(
+        tenant: &TenantName,
+        name: &CrlSourceName,
+        config: &CrlSourceConfig,
+        id: Revision,
+        created: Millis,
+    ) -> Result<CrlSource, Refusal> {
+        let issuer_name = x509::parse(&config.issuer)?.subject;
+        let issuer = CertificateSummary::of(&config.issuer)
+            .ok_or_else(|| Refusal::invalid("issuer", "DER", "give an X.509 certificate"))?;
+        Ok(CrlSource {
+            tenant: tenant.clone(),
+            name: name.clone(),
+            id,
+            config: config.clone(),
+            created,
+            issuer_name,
+            issuer_key: issuer.public_key.into(),
+            full: None,
+            delta: None,
+            newest: None,
+            pending: None,
+            imported: None,
+            next_update: None,
+            entries: 0,
+            failure: None,
+            awaited: None,
+            is_locked_out: false,
+            held_issuers: Vec::new(),
+            swept: None,
+            is_newest_tied: false,
+            coverage: None,
+        })
+    }
+
+    /// The revision at which the source was last configured or reset.
+    pub fn configured(&self) -> Revision {
+        self.coverage.as_ref().map_or(self.id, |coverage| coverage.configured.max(self.id))
+    }
+
+    /// The progress of applying the stored entries to certificates that the source did not cover at first.
+    pub fn rematch(&self) -> Option<CrlRematch> {
+        self.coverage.as_ref()?.rematch
+    }
+
+    pub(crate) fn start_rematch(&mut self, begun: Revision) {
+        self.coverage_mut().rematch = Some(CrlRematch { begun, after: None });
+    }
+
+    /// Converts the source to format 4, if necessary.
+    pub(crate) fn coverage_mut(&mut self) -> &mut CrlCoverage {
+        self.coverage.get_or_insert_default()
+    }
+
+    /// Whether the full list has an issuing distribution point.
+    pub(crate) fn is_scoped(&self) -> bool {
+        self.full.is_some_and(|full| full.scope.is_some())
+    }
+
+    /// The issuing distribution point of the full list, if it has been recorded.
+    pub(crate) fn scope(&self) -> Option<&CrlScope> {
+        let digest = self.full?.scope?;
+        self.coverage.as_ref()?.scope.as_ref().filter(|scope| scope.digest == digest)
+    }
+
+    /// Whether this is the scope of the full list, and has not been recorded.
+    pub fn lacks_scope(&self, scope: &CrlScope) -> bool {
+        self.scope().is_none() && self.full.is_some_and(|full| full.scope == Some(scope.digest))
+    }
+
     /// Whether the next list is overdue.
     pub fn is_stale(&self, now: Millis) -> bool {
         self.next_update.is_some_and(|due| now > due)
@@ -127,39 +234,68 @@ impl CrlSource {
         subject(&self.tenant, &self.name)
     }
 
-    /// Whether a CA certificate has the issuer's name and key.
+    /// The issuer's keys, starting with the one that signs the lists.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let others = self.coverage.iter().flat_map(|coverage| &coverage.other_keys);
+        std::iter::once(self.issuer_key.as_slice()).chain(others.map(|key| key.as_slice()))
+    }
+
+    /// The hash of the issuer's name, in the source's format.
+    fn issuer_hash(&self) -> Fingerprint {
+        if self.coverage.is_some() {
+            x509::name_id(&self.issuer_name)
+        } else {
+            Fingerprint::of(&self.issuer_name)
+        }
+    }
+
+    /// Whether a CA certificate has the issuer's name and one of its keys.
     pub(crate) fn has_issuer(&self, ca: &CertificateSummary) -> bool {
-        *ca.public_key == *self.issuer_key && ca.subject == Fingerprint::of(&self.issuer_name)
+        self.keys().any(|key| *key == *ca.public_key)
+            && [ca.subject, ca.exact_subject].contains(&self.issuer_hash())
     }
 
-    /// Whether the issuer signed a DER certificate. Two CAs can share a name and serial numbers.
+    /// Whether the same name and key sign the lists of both sources.
+    pub(crate) fn has_issuer_of(&self, other: &CrlSource, compares_ids: bool) -> bool {
+        let hash = if compares_ids { x509::name_id } else { Fingerprint::of };
+        self.issuer_key == other.issuer_key && hash(&self.issuer_name) == hash(&other.issuer_name)
+    }
+
+    /// Whether the issuer may have signed a DER certificate. Two CAs can share a name and serial numbers.
     pub(crate) fn covers(&self, der: &[u8]) -> bool {
-        CertificateSummary::of(der).is_some_and(|signed| signed.issuer == Fingerprint::of(&self.issuer_name))
-            && x509::is_signed_with(der, &self.issuer_key)
+        PathCertificate::new(der).is_some_and(|certificate| self.is_issuer_of(&certificate))
     }
 
-    /// The denial of a listed CA certificate, if the entry is a permanent revocation.
-    pub(crate) fn revoked_serial(&self, entry: CrlEntry) -> Option<RevokedSerial> {
-        entry.revocation().map(|reason| RevokedSerial {
+    pub(crate) fn is_issuer_of(&self, certificate: &PathCertificate) -> bool {
+        let matching = if self.coverage.is_some() { IssuerMatching::Possible } else { IssuerMatching::Exact };
+        certificate.outline().issuer_hashes().contains(&self.issuer_hash())
+            && self.keys().any(|key| matching.accepts(certificate, key))
+    }
+
+    /// The denials of a listed CA certificate, one for each key, if the entry is a permanent revocation.
+    pub(crate) fn revoked_serials(&self, entry: CrlEntry) -> Vec<RevokedSerial> {
+        let Some(reason) = entry.revocation() else { return Vec::new() };
+        let revoked = |key: &[u8]| RevokedSerial {
             tenant: self.tenant.clone(),
             issuer: self.issuer_name.clone(),
             serial: entry.serial.unsigned(),
-            issuer_key: self.issuer_key.clone(),
+            issuer_key: key.to_vec(),
             reason,
-        })
+        };
+        self.keys().map(revoked).collect()
     }
 
-    /// The part of the source that broker nodes need.
-    pub(crate) fn hold(&self) -> IssuerHold {
+    /// The part of the source that broker nodes need, for each key.
+    pub(crate) fn holds(&self) -> impl Iterator<Item = IssuerHold> {
         let stale = self.is_locked_out.then_some(LockoutCause::Stale);
-        IssuerHold {
+        self.keys().map(move |key| IssuerHold {
             tenant: self.tenant.clone(),
             source: self.name.clone(),
-            issuer: Fingerprint::of(&self.issuer_name),
-            issuer_key: self.issuer_key.clone(),
+            issuer: self.issuer_hash(),
+            issuer_key: key.to_vec(),
             serials: self.held_issuers.iter().map(ListedSerial::unsigned).collect(),
             lockout: self.awaited.map(|_| LockoutCause::Restored).or(stale),
-        }
+        })
     }
 }
 

@@ -2,8 +2,9 @@
 
 use minicbor::{Decode, Encode};
 
-use super::{CrlEntry, CrlHeader, CrlSourceConfig, CrlVersion};
+use super::{CrlEntry, CrlHeader, CrlRematch, CrlSourceConfig, CrlVersion};
 use crate::ids::{Fingerprint, Revision};
+use crate::x509::CrlScope;
 
 /// A change to a source.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -82,6 +83,36 @@ pub enum CrlStep {
         #[n(0)]
         batch: CrlBatch,
     },
+    /// Applies stored entries to certificates that the source did not cover when they were written.
+    #[n(310)]
+    Rematch {
+        /// The progress that the proposer read.
+        #[n(0)]
+        from: CrlRematch,
+        /// The progress after this step; `None` after the last step, whose batch is empty.
+        #[n(1)]
+        to: Option<CrlRematch>,
+        /// The entries.
+        #[n(2)]
+        batch: CrlBatch,
+    },
+    /// Records the contents of the current list's issuing distribution point.
+    #[n(311)]
+    DescribeScope {
+        /// The contents.
+        #[n(0)]
+        scope: CrlScope,
+    },
+    /// Applies a step that follows a download or a scan, unless a later command has changed the source.
+    #[n(312)]
+    IfUnchanged {
+        /// The source's [last change](super::CrlSource::configured); `None` if it did not exist.
+        #[n(0)]
+        configured: Option<Revision>,
+        /// The step.
+        #[n(1)]
+        step: Box<CrlStep>,
+    },
 }
 
 /// Changes to the stored entries of a source.
@@ -96,6 +127,10 @@ pub struct CrlBatch {
 }
 
 impl CrlStep {
+    pub(crate) fn needs_format_4(&self) -> bool {
+        matches!(self, CrlStep::Rematch { .. } | CrlStep::DescribeScope { .. } | CrlStep::IfUnchanged { .. })
+    }
+
     /// The action in events and in the audit log. The text is frozen.
     pub(crate) fn action(&self) -> &'static str {
         match self {
@@ -104,8 +139,13 @@ impl CrlStep {
             CrlStep::Remove {} => "crl.remove",
             CrlStep::RecordFailure { .. } => "crl.failure",
             CrlStep::Begin { .. } | CrlStep::Expect { .. } => "crl.begin",
-            CrlStep::Write { .. } | CrlStep::Recall { .. } => "crl.entries",
-            CrlStep::Finish { .. } => "crl.import",
+            CrlStep::Write { .. } | CrlStep::Recall { .. } | CrlStep::Rematch { to: Some(_), .. } => {
+                "crl.entries"
+            }
+            CrlStep::Finish { .. } | CrlStep::Rematch { to: None, .. } | CrlStep::DescribeScope { .. } => {
+                "crl.import"
+            }
+            CrlStep::IfUnchanged { step, .. } => step.action(),
             CrlStep::UpdateLockout {} => "crl.lockout",
             CrlStep::Sweep { .. } => "crl.sweep",
         }
@@ -115,7 +155,10 @@ impl CrlStep {
     pub(crate) fn for_replay(&self) -> Option<CrlStep> {
         match self {
             CrlStep::Begin { header, .. } => Some(CrlStep::Expect { version: header.version() }),
-            CrlStep::Write { batch, .. } => Some(CrlStep::Recall { batch: batch.clone() }),
+            CrlStep::IfUnchanged { step, .. } => step.for_replay(),
+            CrlStep::Write { batch, .. } | CrlStep::Rematch { batch, .. } => {
+                Some(CrlStep::Recall { batch: batch.clone() })
+            }
             CrlStep::Configure { .. }
             | CrlStep::Reset {}
             | CrlStep::Remove {}
@@ -124,6 +167,7 @@ impl CrlStep {
             CrlStep::RecordFailure { .. }
             | CrlStep::Finish { .. }
             | CrlStep::UpdateLockout {}
+            | CrlStep::DescribeScope { .. }
             | CrlStep::Sweep { .. } => None,
         }
     }

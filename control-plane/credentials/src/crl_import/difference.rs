@@ -53,13 +53,13 @@ impl EntryDifference {
         source: &CrlSource,
     ) -> Result<Vec<CrlEntry>, ReadError> {
         let mut found = Vec::new();
-        for der in plan::known_issuers(reader, &source.tenant)? {
+        for der in plan::listable_issuers(reader, &source.tenant)? {
             let Some(serial) = ListedSerial::of_certificate(&der) else { continue };
             let entry = self.resulting_entry(reader, source, serial)?;
-            let is_due = match source.revoked_serial(entry) {
-                Some(revoked) => reader.get(&keys::revoked_serial(&revoked))?.is_none(),
-                None => entry.is_hold() && source.held_issuers.binary_search(&serial).is_err(),
-            };
+            let mut is_due = entry.is_hold() && source.held_issuers.binary_search(&serial).is_err();
+            for revoked in source.revoked_serials(entry) {
+                is_due |= reader.get(&keys::revoked_serial(&revoked))?.is_none();
+            }
             if is_due && source.covers(&der) {
                 found.push(entry);
             }

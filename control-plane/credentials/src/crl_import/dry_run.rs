@@ -31,8 +31,9 @@ impl CrlImport {
             }
             while let Some(operation) = self.poll_operation() {
                 // Later commands do not depend on batches of leaves, whose writes could exhaust the memory.
-                let outcome =
-                    state.apply(operation, matches!(self.in_flight, Effect::Begin | Effect::DenyIssuers))?;
+                let keeps_writes =
+                    matches!(self.in_flight, Effect::Begin | Effect::DenyIssuers) || is_rematch(&operation);
+                let outcome = state.apply(operation, keeps_writes)?;
                 self.handle_result(Ok(outcome))?;
             }
         };
@@ -40,8 +41,8 @@ impl CrlImport {
         let held_before =
             crls::source(reader, &self.tenant, &self.source)?.map(|old| old.held_issuers).unwrap_or_default();
         let held = source.held_issuers.iter().filter(|serial| held_before.binary_search(serial).is_err());
-        let cut = held.filter_map(|&serial| {
-            source.revoked_serial(CrlEntry { serial, reason: Some(RevocationReason::Superseded) })
+        let cut = held.flat_map(|&serial| {
+            source.revoked_serials(CrlEntry { serial, reason: Some(RevocationReason::Superseded) })
         });
         state.denials.extend(cut.map(Change::SerialRevoked));
         Ok((CrlImportReport { revision: applied, ..report }, state.denials))
@@ -76,6 +77,10 @@ impl CrlImport {
         }
         Ok(state)
     }
+}
+
+fn is_rematch(operation: &Operation) -> bool {
+    matches!(operation, Operation::Crl { step, .. } if matches!(**step, CrlStep::Rematch { .. }))
 }
 
 struct UncommittedState<'a> {

@@ -2,6 +2,7 @@
 
 mod difference;
 mod dry_run;
+mod rematch;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use crate::query::crls;
 use crate::selector::Selector;
 use crate::state::Transition;
 use difference::EntryDifference;
+pub use rematch::due_rematches;
 
 /// The batch size for entries of known certificates. Each costs a signature verification and an audit entry,
 /// and other commands wait while a batch is applied.
@@ -34,7 +36,7 @@ const RESTARTS_MAX: u32 = 3;
 ///
 /// ```text
 /// Begin ─▶ compare ─▶ CA certificates ─▶ known leaves ─▶ other entries
-///                  ─▶ CA certificates that became known meanwhile ─▶ removals ─▶ Finish
+///                  ─▶ CA certificates that became known meanwhile ─▶ removals ─▶ Finish ─▶ Rematch, if due
 /// ```
 ///
 /// An import can be abandoned at any point: the next one compares again. Concurrent imports of one list write
@@ -50,6 +52,8 @@ pub struct CrlImport {
     /// The effect of the command that was polled last.
     in_flight: Effect,
     starts: u32,
+    /// The source's last change before the list was obtained.
+    configured: Option<Revision>,
     report: CrlImportReport,
 }
 
@@ -98,8 +102,15 @@ impl CrlImport {
             queue: VecDeque::new(),
             in_flight: Effect::Begin,
             starts: 0,
+            configured: None,
             report: CrlImportReport { is_unchanged: true, ..CrlImportReport::default() },
         }
+    }
+
+    /// Makes the import fail if the source was [configured](CrlSource::configured) after this revision.
+    #[must_use]
+    pub fn unless_changed_since(self, configured: Option<Revision>) -> CrlImport {
+        CrlImport { configured, ..self }
     }
 
     /// Queues the next commands, or returns the report if none are left. May read all stored entries.
@@ -107,6 +118,19 @@ impl CrlImport {
     /// # Errors
     /// A refusal if the list is outdated, has another scope, lacks its base, or exceeds a limit.
     pub fn plan(&mut self, reader: &dyn Reader) -> Result<Option<CrlImportReport>, Error> {
+        let Some(mut report) = self.plan_list(reader)? else { return Ok(None) };
+        if let Some(source) = crls::source(reader, &self.tenant, &self.source)? {
+            if let Some((step, effect)) = rematch::next_step(reader, &source)? {
+                self.queue_step(step, effect);
+                return Ok(None);
+            }
+            let coverage = source.coverage.unwrap_or_default();
+            report.revision = report.revision.max(coverage.matched).max(coverage.configured);
+        }
+        Ok(Some(report))
+    }
+
+    fn plan_list(&mut self, reader: &dyn Reader) -> Result<Option<CrlImportReport>, Error> {
         if self.report.revision > Revision(0) {
             return Ok(Some(self.report));
         }
@@ -171,7 +195,11 @@ impl CrlImport {
             return Err(source.refusal("kept changing during this import", "try again").into());
         }
         self.starts += 1;
-        self.queue_step(CrlStep::Begin { header, entries }, Effect::Begin);
+        let mut begin = CrlStep::Begin { header, entries };
+        if self.configured.is_some() {
+            begin = crls::if_unchanged(reader, &self.tenant, &self.source, self.configured, begin)?;
+        }
+        self.queue_step(begin, Effect::Begin);
         Ok(None)
     }
 

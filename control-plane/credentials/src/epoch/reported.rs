@@ -102,7 +102,8 @@ fn authority_in(subject: &str) -> Option<AuthorityName> {
 
 /// If the source itself was lost, the operation is refused, which tells the operator.
 fn of_hold(reader: &dyn Reader, lost: &IssuerHold) -> Result<Option<Operation>, ReadError> {
-    let own = query::crls::source(reader, &lost.tenant, &lost.source)?.map(|source| source.hold());
+    let own =
+        query::crls::source(reader, &lost.tenant, &lost.source)?.and_then(|source| source.holds().next());
     let is_held = own.is_some_and(|own| own.lockout.is_some() || lost.serials.is_subset(&own.serials));
     Ok((!is_held).then(|| RecoveryStep::AwaitCrl(lost.tenant.clone(), lost.source.clone()).into()))
 }

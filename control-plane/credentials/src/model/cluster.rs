@@ -68,7 +68,12 @@ impl ModelCluster {
             return false;
         };
         self.link(&authority);
-        self.commit(Operation::FinishLinking { tenant: authority.tenant, authority: authority.name }).is_ok()
+        self.commit(Operation::FinishLinking {
+            tenant: authority.tenant,
+            authority: authority.name,
+            scanned: None,
+        })
+        .is_ok()
     }
 
     /// Returns whether every link was written.

@@ -16,6 +16,7 @@ use crate::state::State;
 use crate::x509;
 use revoq_rows::{ReadError, Reader};
 
+use super::intermediates::add_announced;
 use super::{all_authorities, companions};
 
 /// A missing link between a certificate and an authority above it.
@@ -83,7 +84,8 @@ pub(super) fn links_of(
     let Some(leaf) = PathCertificate::new(&query::certificate_der(reader, &certificate.id)?) else {
         return Ok(Vec::new());
     };
-    let offered = companions(&registration.unwrap_or_default());
+    let mut offered = companions(&registration.unwrap_or_default());
+    add_announced(reader, index, &certificate.tenant, &leaf, &mut offered)?;
     let own = index.above(&leaf, &offered, Some(&certificate.tenant)).authorities;
     let mut foreign = index.above(&leaf, &offered, None).authorities;
     foreign.retain(|node| node.authority.tenant != certificate.tenant);
@@ -103,7 +105,7 @@ pub(super) fn links_of(
     Ok(links)
 }
 
-fn is_linked(
+pub(super) fn is_linked(
     reader: &dyn Reader,
     certificate: &Certificate,
     tenant: &TenantName,
@@ -136,12 +138,19 @@ impl MissingLinkScan {
         let others = query::all_authorities(reader)?.into_iter().filter(|other| !is_it(other));
         let index = AuthorityIndex::new(others.chain([AuthorityView::from(authority)]));
         let mut searches = Vec::new();
-        for node in index.nodes() {
-            let Some(certificate) = &node.certificate else { continue };
-            let is_below = || {
-                index.above(certificate, &[], None).authorities.iter().any(|above| is_it(&above.authority))
+        let announced = query::crls::announced(reader, &authority.tenant, None)?;
+        let announced: Vec<_> = announced.iter().filter_map(|der| PathCertificate::new(der)).collect();
+        for certificate in index.nodes().iter().flat_map(|node| &node.certificate).chain(&announced) {
+            let is_below = |tenant| {
+                index
+                    .above(certificate, &announced, tenant)
+                    .authorities
+                    .iter()
+                    .any(|above| is_it(&above.authority))
             };
-            if (is_it(&node.authority) || (!certificate.outline().is_self_issued() && is_below()))
+            if (certificate.der() == authority.der
+                || (!certificate.outline().is_self_issued()
+                    && (is_below(None) || is_below(Some(&authority.tenant)))))
                 && let Ok(parsed) = x509::parse(certificate.der())
                 && !searches.iter().any(|(name, _)| *name == parsed.subject)
             {

@@ -1,8 +1,11 @@
 //! The reads that prepare a command about certificates and authorities.
 //!
 //! Paths are built and verified here, by the replica that proposes a command. [`apply`](crate::apply())
-//! verifies a signature only to confirm that a denial which matches by name applies.
+//! verifies a signature only to confirm that a denial which matches by name applies, and to relate a new CA
+//! certificate to the known ones.
 
+mod cas;
+mod coverage;
 mod gaps;
 mod intermediates;
 mod issuers;
@@ -11,9 +14,13 @@ mod overlaps;
 mod precautions;
 mod registration;
 mod serials;
+mod unmigrated;
 
+pub(crate) use cas::KnownCas;
+pub use coverage::{coverage_gaps, import_warnings};
 pub use gaps::{UnknownIssuers, gaps};
-pub use issuers::{known_issuers, uncovered_issuers};
+pub(crate) use intermediates::registered_issuers_of;
+pub use issuers::{known_issuers, listable_issuers, uncovered_issuers};
 pub use links::{
     MissingAuthorityLink, MissingLinkScan, exceeds_listed_denials, has_indirect_links, link_operations,
     missing_links,
@@ -22,6 +29,7 @@ pub use overlaps::{CrossTenantOverlap, crosses_tenants, overlaps};
 pub use precautions::{incomplete_certificates, precautions};
 pub use registration::{CertificatePlacement, CertificatePlacer, place_certificate, revoked_predecessor};
 pub use serials::{SerialIssuer, serial_issuers};
+pub use unmigrated::{denied_only_in_format_4, unindexed_links};
 
 use crate::authority_path::{AuthorityIndex, PathCertificate};
 use crate::query;

@@ -16,7 +16,7 @@ use crate::x509;
 use revoq_rows::{ReadError, Reader};
 
 use super::all_authorities;
-use super::intermediates::KnownIntermediates;
+use super::intermediates::{KnownIntermediates, add_announced};
 use super::links::{MissingAuthorityLink, links_of};
 
 /// The position of a leaf among the authorities.
@@ -76,10 +76,11 @@ impl IntermediateCandidates {
         given: &[Vec<u8>],
     ) -> Result<IntermediateCandidates, ReadError> {
         let offered = distinct(leaf.der(), given.iter());
-        let issuers = offered.iter().chain([leaf]).map(|one| one.outline().issuer).collect();
+        let issuers = offered.iter().chain([leaf]).flat_map(|one| one.outline().issuer_hashes()).collect();
         let known = KnownIntermediates::find(reader, issuers, |subject| index.issuers_of(subject))?;
-        let [completed, all] =
+        let [mut completed, all] =
             [Some(tenant), None].map(|of| distinct(leaf.der(), given.iter().chain(known.of(of))));
+        add_announced(reader, index, tenant, leaf, &mut completed)?;
         Ok(IntermediateCandidates { offered, completed, all, is_truncated: known.is_truncated })
     }
 }
@@ -133,7 +134,7 @@ impl CertificatePlacer {
         }
         // The candidates exclude the leaf, so a leaf that may be among them does not share them.
         let is_candidate = is_ca || leaf.outline().is_self_issued() || given.iter().any(|one| one == der);
-        let key = if is_candidate { Fingerprint::of(der) } else { leaf.outline().issuer };
+        let key = if is_candidate { Fingerprint::of(der) } else { leaf.outline().exact_issuer };
         let IntermediateCandidates { offered, completed, all, is_truncated } =
             match self.candidates.entry((key, given.to_vec())) {
                 Entry::Occupied(cached) => cached.into_mut(),
@@ -186,6 +187,7 @@ fn hierarchy(reader: &dyn Reader, tenant: &TenantName) -> Result<AuthorityHierar
     let mut admissions = AdmissionEvaluator::new(reader)?;
     admissions.load_tenant(tenant)?;
     let mut hierarchy = admissions.view().hierarchy(tenant).cloned().unwrap_or_default();
+    hierarchy.is_format_3 = false;
     for authority in query::revoked_and_deleted(reader, tenant)? {
         hierarchy.set_authority(AuthorityView { changed: Some(Revision(u64::MAX)), ..(&authority).into() });
     }

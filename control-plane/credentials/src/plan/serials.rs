@@ -1,5 +1,7 @@
 //! The issuer of a serial number that no registered certificate has.
 
+use std::collections::BTreeSet;
+
 use crate::authority_path::PathCertificate;
 use crate::names::TenantName;
 use crate::records::AuthorityView;
@@ -52,7 +54,13 @@ pub fn serial_issuers(
                 return Ok(Vec::new());
             };
             let same = index.nodes().iter().filter(|node| node.has_subject_of(&issuer));
-            let related = same.chain(index.above(&issuer, &[], None).authorities).map(|node| &node.authority);
+            let tenants: BTreeSet<_> = index.nodes().iter().map(|node| &node.authority.tenant).collect();
+            let above = tenants
+                .into_iter()
+                .map(Some)
+                .chain([None])
+                .flat_map(|of| index.above(&issuer, &[], of).authorities);
+            let related = same.chain(above).map(|node| &node.authority);
             let in_tenant = |authority: &AuthorityView| SerialIssuer {
                 tenant: authority.tenant.clone(),
                 name: parsed.subject.clone(),
@@ -61,14 +69,15 @@ pub fn serial_issuers(
             related.filter(counts).map(in_tenant).collect()
         }
     };
-    found.sort();
-    found.dedup();
+    let identity = |one: &SerialIssuer| (one.tenant.clone(), x509::name_id(&one.name), one.key.clone());
+    found.sort_by_cached_key(identity);
+    found.dedup_by_key(|one| identity(one));
     Ok(found)
 }
 
 fn has_name(authority: &x509::ParsedCertificate, name: &Issuer) -> bool {
     match name {
-        Issuer::Der(der) => authority.subject == *der,
+        Issuer::Der(der) => x509::name_id(&authority.subject) == x509::name_id(der),
         Issuer::Text(text) => {
             let subject = normal_form(&authority.subject_text);
             let mut spellings = x509::spellings(text).into_iter().chain([text.clone()]);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::authority_path::{CertificateChain, PathCertificate};
 use crate::device_credential::DeviceCredential;
 use crate::event::{Change, Denial, DeviceDenial};
+use crate::features::Feature;
 use crate::ids::{Fingerprint, Millis};
 use crate::jwt::{JwtIdentity, VerifiedJwt};
 use crate::keys;
@@ -197,6 +198,12 @@ impl<'a> AdmissionEvaluator<'a> {
         }
         for exemption in rows(self.reader, keys::exemptions(Some(name)), usize::MAX)? {
             self.view.change(&Change::Lineage(exemption));
+        }
+        for intermediate in rows(self.reader, keys::announced_intermediates(name, None), usize::MAX)? {
+            self.view.change(&Change::Intermediate(intermediate));
+        }
+        if !super::is_in_use(self.reader, Feature::DerivedDenials)? {
+            self.view.change_hierarchy(name, |hierarchy| hierarchy.is_format_3 = true);
         }
         Ok(())
     }

@@ -132,8 +132,8 @@ pub enum IssuerSearchKind {
     Companion,
 }
 
-/// The certificates of all tenants below an issuer (DER of the Name), without their DER. Includes deleted
-/// certificates.
+/// The registered certificates of all tenants below an issuer (DER of the Name), without their DER. May include
+/// deleted and issued certificates.
 pub fn certificates_of_issuer(
     reader: &dyn Reader,
     issuer: &[u8],
@@ -141,10 +141,13 @@ pub fn certificates_of_issuer(
     size: usize,
     token: Option<&PageToken>,
 ) -> Result<Page<Certificate>, ReadError> {
-    let prefix = match by {
-        IssuerSearchKind::Itself => keys::issuer(issuer),
-        IssuerSearchKind::Companion => keys::companion_issuer(issuer),
+    let [by_id, exact] = match by {
+        IssuerSearchKind::Itself => [keys::registered_by(issuer), keys::issuer(issuer)],
+        IssuerSearchKind::Companion => keys::name_hashes(issuer).map(|name| keys::companion_issuer(&name)),
     };
+    // A search that began before the migration was complete continues in its index.
+    let uses_ids = token.map_or(super::has_format_4(reader)?, |token| token.has_prefix(&by_id));
+    let prefix = if uses_ids { by_id } else { exact };
     page::list(reader, prefix, size, token, |key, _| row_by_id(reader, &id_from_index_key(key)?).map(Some))
 }
 
@@ -227,8 +230,8 @@ pub(super) fn rows_by_serial(
     issuer: &Issuer,
     serial: &Serial,
 ) -> Result<Vec<Certificate>, ReadError> {
-    let prefixes = match issuer {
-        Issuer::Der(der) => vec![keys::issuer_serial(der, serial)],
+    let prefixes: Vec<_> = match issuer {
+        Issuer::Der(der) => return rows_by_der_serial(reader, der, serial, SELECTOR_MATCH_MAX + 1),
         Issuer::Text(text) => {
             let mut spellings = vec![normal_form(text), reversed(text)];
             spellings.dedup();
@@ -240,6 +243,20 @@ pub(super) fn rows_by_serial(
         certificates.extend(rows_of_index(reader, revoq_rows::prefix(prefix), SELECTOR_MATCH_MAX + 1)?);
     }
     Ok(certificates)
+}
+
+/// The certificates with an issuer name, however they encode it, and a serial number. `limit` applies to each
+/// of two indexes.
+pub(super) fn rows_by_der_serial(
+    reader: &dyn Reader,
+    issuer: &[u8],
+    serial: &Serial,
+    limit: usize,
+) -> Result<Vec<Certificate>, ReadError> {
+    let read = |index| rows_of_index(reader, revoq_rows::prefix(keys::with_serial(index, serial)), limit);
+    let mut found = read(keys::issuer(issuer))?;
+    found.extend(read(keys::registered_by(issuer))?.into_iter().filter(|other| other.issuer != issuer));
+    Ok(found)
 }
 
 pub(super) fn rows_of_device(

@@ -2,17 +2,20 @@
 
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use super::{row, rows, rows_of_index, successor};
-use crate::authority_path::RevokedSerial;
+use super::certificates::rows_by_der_serial;
+use super::{is_in_use, row, rows, successor};
+use crate::authority_path::{KnownIntermediate, RevokedSerial};
 use crate::command::Operation;
 use crate::crl::{CertificateListing, CrlEntry, CrlSource, CrlStep, ListedSerial};
+use crate::features::Feature;
 use crate::ids::{CertificateId, Fingerprint, Millis, Revision, Serial};
 use crate::keys;
 use crate::limits::CRL_BATCH_MAX;
 use crate::names::{CrlSourceName, TenantName};
 use crate::outcome::{Error, Refusal};
-use crate::records::Certificate;
+use crate::records::{Authority, Certificate};
 use crate::state::{RevocationReason, State, Status};
+use crate::x509::{self, CertificateSummary};
 
 /// Looks up a source.
 pub fn source(
@@ -30,6 +33,48 @@ pub(crate) fn expect_source(
 ) -> Result<CrlSource, Error> {
     source(reader, tenant, name)?
         .ok_or_else(|| Refusal::not_found("revocation list", &format!("{tenant}/{name}")).into())
+}
+
+/// Makes a step conditional on the source's last change, and checks that condition now. While replicas of earlier
+/// releases may apply the step, this is the only check.
+pub fn if_unchanged(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &CrlSourceName,
+    configured: Option<Revision>,
+    step: CrlStep,
+) -> Result<CrlStep, Error> {
+    check_unchanged(reader, tenant, name, configured, &step)?;
+    let is_supported = is_in_use(reader, Feature::DerivedDenials)?;
+    Ok(if is_supported { CrlStep::IfUnchanged { configured, step: Box::new(step) } } else { step })
+}
+
+/// Refuses a step that was prepared before a later command changed the source; see [`CrlStep::IfUnchanged`].
+/// The refusal is frozen because `apply` writes it to the audit log.
+pub(crate) fn check_unchanged(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &CrlSourceName,
+    configured: Option<Revision>,
+    step: &CrlStep,
+) -> Result<(), Error> {
+    let is_current = match (source(reader, tenant, name)?, step) {
+        (Some(source), CrlStep::Configure { config }) if source.config == *config => true,
+        (None, CrlStep::Configure { config }) if config.is_discovered => {
+            configured.is_none() && reader.get(&keys::crl_discovery(tenant))?.is_some()
+        }
+        (source, _) => source.map(|source| source.configured()) == configured,
+    };
+    if is_current {
+        return Ok(());
+    }
+    let problem = "was changed, reset or removed while this list was being loaded";
+    Err(Refusal::precondition(
+        crate::crl::subject(tenant, name),
+        problem,
+        "check `revoqctl crl status`, and try again",
+    )
+    .into())
 }
 
 /// The sources of one tenant or of all tenants, by tenant and name.
@@ -61,13 +106,15 @@ pub(crate) fn hold(reader: &dyn Reader, id: &CertificateId) -> Result<Option<Sta
     Ok(listings(reader, id)?.iter().any(CertificateListing::is_hold).then_some(Status::SUSPENDED_UNUSED))
 }
 
-/// The id and name of each source whose issuer has a name, given as the SHA-256 of its DER.
+/// The id and name of each source with the name of a certificate's issuer.
 pub(crate) fn sources_named(
     reader: &dyn Reader,
     tenant: &TenantName,
-    issuer: &Fingerprint,
+    certificate: &CertificateSummary,
 ) -> Result<Vec<(Revision, CrlSourceName)>, ReadError> {
-    rows(reader, keys::crl_issuer(tenant, issuer), usize::MAX)
+    let [new, old] =
+        certificate.issuer_hashes().map(|name| rows(reader, keys::crl_issuer(tenant, &name), usize::MAX));
+    Ok([new?, old?].concat())
 }
 
 pub(crate) fn stored_reason(
@@ -95,16 +142,29 @@ pub(crate) fn entries_after(
 }
 
 /// Selects the sorted entries for which a certificate of any tenant has that issuer name and serial number.
-/// One read skips all entries up to the next certificate, so entries without one cost almost nothing.
 pub(crate) fn entries_with_certificates(
     reader: &dyn Reader,
     issuer: &[u8],
+    entries: &[CrlEntry],
+) -> Result<Vec<CrlEntry>, ReadError> {
+    let mut found = entries_in_index(reader, keys::issuer(issuer), entries)?;
+    let mut more = entries_in_index(reader, keys::registered_by(issuer), entries)?;
+    more.retain(|entry| found.binary_search_by_key(&entry.serial, |known| known.serial).is_err());
+    found.extend(more);
+    found.sort_by_key(|entry| entry.serial);
+    Ok(found)
+}
+
+/// One read skips all entries up to the next certificate, so entries without one cost almost nothing.
+fn entries_in_index(
+    reader: &dyn Reader,
+    index: Vec<u8>,
     mut entries: &[CrlEntry],
 ) -> Result<Vec<CrlEntry>, ReadError> {
-    let (prefix, to) = revoq_rows::prefix(keys::issuer(issuer));
+    let (prefix, to) = revoq_rows::prefix(index);
     let mut found = Vec::new();
     while let [first, rest @ ..] = entries {
-        let from = keys::issuer_serial(issuer, &first.serial.unsigned());
+        let from = keys::with_serial(prefix.clone(), &first.serial.unsigned());
         let Some((key, _)) = reader.scan(&from, &to, 1)?.pop() else { break };
         if key.starts_with(&from) {
             found.push(*first);
@@ -123,7 +183,7 @@ pub(crate) fn candidates(
     issuer: &[u8],
     serial: &Serial,
 ) -> Result<Vec<CertificateId>, ReadError> {
-    let all = rows_of_index(reader, revoq_rows::prefix(keys::issuer_serial(issuer, serial)), usize::MAX)?;
+    let all = rows_by_der_serial(reader, issuer, serial, usize::MAX)?;
     let is_wanted = |one: &&Certificate| one.tenant == *tenant && one.status.state != State::Deleted;
     Ok(all.iter().filter(is_wanted).map(|certificate| certificate.id).collect())
 }
@@ -132,8 +192,67 @@ pub(crate) fn candidates(
 pub(crate) fn unseen_revocations(
     reader: &dyn Reader,
     tenant: &TenantName,
-    issuer: &Fingerprint,
+    certificate: &CertificateSummary,
     serial: &Serial,
 ) -> Result<Vec<RevokedSerial>, ReadError> {
-    rows(reader, keys::unseen_serials(tenant, issuer, serial), usize::MAX)
+    let [new, old] = certificate
+        .issuer_hashes()
+        .map(|name| rows(reader, keys::unseen_serials(tenant, &name, serial), usize::MAX));
+    Ok([new?, old?].concat())
+}
+
+/// The stored entries that name a DER certificate, each with its source.
+pub(crate) fn entries_for(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<Vec<(CrlSource, CrlEntry)>, ReadError> {
+    let mut found = Vec::new();
+    if is_in_use(reader, Feature::RevocationLists)?
+        && let Some((summary, serial)) = CertificateSummary::of(der).zip(ListedSerial::of_certificate(der))
+    {
+        for (id, name) in sources_named(reader, tenant, &summary)? {
+            if let reason @ Some(_) = stored_reason(reader, id, serial)?
+                && let Some(source) = source(reader, tenant, &name)?.filter(|source| source.covers(der))
+            {
+                found.push((source, CrlEntry { serial, reason }));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// The DER certificates of a tenant's authorities, including deleted ones, and of the issuers stored with them.
+pub(crate) fn authority_certificates(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+) -> Result<Vec<Vec<u8>>, ReadError> {
+    let all = rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)?;
+    Ok(all.iter().flat_map(Authority::chain).map(<[u8]>::to_vec).collect())
+}
+
+/// The DER of a tenant's [`KnownIntermediate`]s: all, or those with a subject.
+pub(crate) fn announced(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    subject: Option<&Fingerprint>,
+) -> Result<Vec<Vec<u8>>, ReadError> {
+    let all = rows::<KnownIntermediate>(reader, keys::announced_intermediates(tenant, subject), usize::MAX)?;
+    Ok(all.into_iter().map(|intermediate| intermediate.der).collect())
+}
+
+/// Whether a DER certificate is an intermediate that the view has neither as such nor as an authority.
+pub(crate) fn is_unannounced(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<bool, ReadError> {
+    let Some(ca) = CertificateSummary::of(der) else { return Ok(false) };
+    if announced(reader, tenant, Some(&ca.subject))?.iter().any(|known| known == der) {
+        return Ok(false);
+    }
+    let authorities = rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)?;
+    let mut trusted = authorities.iter().filter_map(|authority| CertificateSummary::of(&authority.der));
+    Ok(!trusted.any(|other| other.subject == ca.subject && other.public_key == ca.public_key)
+        && !x509::is_signed_by(der, der))
 }

@@ -147,6 +147,7 @@ fn tenant_of_path_change(change: &Change) -> Option<&TenantName> {
         Change::Authority(authority) => Some(&authority.tenant),
         Change::SerialRevoked(revoked) => Some(&revoked.tenant),
         Change::IssuerHold(hold) => Some(&hold.tenant),
+        Change::Intermediate(intermediate) => Some(&intermediate.tenant),
         Change::Lineage(LineageChange::Exemption(tenant, ..)) => Some(tenant),
         _ => None,
     }

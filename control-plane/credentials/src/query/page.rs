@@ -39,6 +39,10 @@ impl<T> Page<T> {
 pub struct PageToken(Vec<u8>);
 
 impl PageToken {
+    pub(super) fn has_prefix(&self, prefix: &[u8]) -> bool {
+        self.0.starts_with(prefix)
+    }
+
     /// Whether the token continues a list of this table.
     pub(super) fn is_in(&self, table: [u8; 2]) -> bool {
         self.0.starts_with(&table)

@@ -21,6 +21,7 @@ pub struct SnapshotCursor {
 enum SnapshotTable {
     Tenants,
     Authorities,
+    Intermediates,
     RevokedSerials,
     IssuerHolds,
     Denied,
@@ -42,6 +43,7 @@ impl SnapshotTable {
         match self {
             SnapshotTable::Tenants => keys::TENANTS,
             SnapshotTable::Authorities => keys::AUTHORITIES,
+            SnapshotTable::Intermediates => keys::ANNOUNCED_INTERMEDIATES,
             SnapshotTable::RevokedSerials => keys::REVOKED_SERIALS,
             SnapshotTable::IssuerHolds => keys::ISSUER_HOLDS,
             SnapshotTable::Denied => keys::DENIED,
@@ -56,7 +58,8 @@ impl SnapshotTable {
     fn next(self) -> Option<SnapshotTable> {
         match self {
             SnapshotTable::Tenants => Some(SnapshotTable::Authorities),
-            SnapshotTable::Authorities => Some(SnapshotTable::RevokedSerials),
+            SnapshotTable::Authorities => Some(SnapshotTable::Intermediates),
+            SnapshotTable::Intermediates => Some(SnapshotTable::RevokedSerials),
             SnapshotTable::RevokedSerials => Some(SnapshotTable::IssuerHolds),
             SnapshotTable::IssuerHolds => Some(SnapshotTable::Denied),
             SnapshotTable::Denied => Some(SnapshotTable::Devices),
@@ -79,6 +82,7 @@ impl SnapshotTable {
             SnapshotTable::Authorities => {
                 Some(Change::Authority(AuthorityView::from(&decode_row::<Authority>(key, bytes)?)))
             }
+            SnapshotTable::Intermediates => Some(Change::Intermediate(decode_row(key, bytes)?)),
             SnapshotTable::RevokedSerials => Some(Change::SerialRevoked(decode_row(key, bytes)?)),
             SnapshotTable::IssuerHolds => Some(Change::IssuerHold(decode_row(key, bytes)?)),
             SnapshotTable::Denied => Some(Change::Denied(decode_row(key, bytes)?)),

@@ -96,7 +96,7 @@ impl fmt::Display for PublicKeyType {
 }
 
 /// The bit length of a big-endian number, ignoring leading zeros.
-fn bit_length(number: &[u8]) -> usize {
+pub(super) fn bit_length(number: &[u8]) -> usize {
     let start = number.iter().position(|&byte| byte != 0).unwrap_or(number.len());
     match &number[start..] {
         [] => 0,

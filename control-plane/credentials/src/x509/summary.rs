@@ -4,16 +4,21 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 use x509_parser::public_key::PublicKey;
 
+use super::name_id::id_of;
 use crate::ids::{Fingerprint, Serial};
 
 /// The names, serial number and key of a certificate. Much cheaper to obtain than a
 /// [`ParsedCertificate`](super::ParsedCertificate).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateSummary {
-    /// SHA-256 of the issuer name's DER.
+    /// The issuer's [name id](super::name_id).
     pub issuer: Fingerprint,
-    /// SHA-256 of the subject name's DER.
+    /// The subject's name id.
     pub subject: Fingerprint,
+    /// SHA-256 of the issuer name's DER, by which format 3 compares names.
+    pub(crate) exact_issuer: Fingerprint,
+    /// SHA-256 of the subject name's DER.
+    pub(crate) exact_subject: Fingerprint,
     /// The serial number; `None` if it is longer than RFC 5280 allows.
     pub serial: Option<Serial>,
     /// The contents of the `subjectPublicKey` bit string.
@@ -28,13 +33,20 @@ impl CertificateSummary {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let usage = certificate.key_usage();
         Some(CertificateSummary {
-            issuer: Fingerprint::of(certificate.issuer().as_raw()),
-            subject: Fingerprint::of(certificate.subject().as_raw()),
+            issuer: id_of(certificate.issuer()),
+            subject: id_of(certificate.subject()),
+            exact_issuer: Fingerprint::of(certificate.issuer().as_raw()),
+            exact_subject: Fingerprint::of(certificate.subject().as_raw()),
             serial: Serial::from_bytes(certificate.raw_serial()).ok(),
             public_key: certificate.public_key().subject_public_key.data.as_ref().into(),
             may_sign_certificates: usage
                 .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign())),
         })
+    }
+
+    /// The hashes that stand for the issuer's name in format 4 and in format 3.
+    pub(crate) fn issuer_hashes(&self) -> [Fingerprint; 2] {
+        [self.issuer, self.exact_issuer]
     }
 
     /// Whether issuer and subject are the same name, as in a root certificate.

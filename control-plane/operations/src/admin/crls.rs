@@ -55,7 +55,9 @@ impl AdminOperations {
         let reader = self.read(permit).await?;
         let entries =
             query::crls::source(&reader, &job.tenant, &job.name)?.map_or(0, |source| source.entries);
-        let operation = CrlStep::Configure { config: job.config }.on(&job.tenant, &job.name);
+        let step = CrlStep::Configure { config: job.config };
+        let operation = query::crls::if_unchanged(&reader, &job.tenant, &job.name, job.configured, step)?
+            .on(&job.tenant, &job.name);
         let revision = if job.dry_run {
             self.dry_run_operation(&reader, permit, operation)?.result.map(|_| 0)?
         } else {
@@ -91,8 +93,12 @@ impl AdminOperations {
         run_blocking(move || {
             ensure_tenant_exists(&reader, &tenant)?;
             let sources = query::crls::sources(&reader, Some(&tenant))?;
+            let gaps = plan::coverage_gaps(&reader, &sources, now)?;
             Ok(v1::ListCrlSourcesResponse {
-                sources: sources.into_iter().map(|source| to_source(source, now)).collect(),
+                sources: sources
+                    .into_iter()
+                    .map(|source| to_source(gaps.contains_key(&source.name), source, now))
+                    .collect(),
                 uncovered_issuers: plan::uncovered_issuers(&reader, &tenant)?,
                 discovery: query::crl_discovery_tenants(&reader)?.contains(&tenant),
                 revision: reader.applied(),
@@ -154,9 +160,10 @@ impl AdminOperations {
         let permit = self.access.permit_in(caller, action, &tenant)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
-        let stored = query::crls::source(&reader, &tenant, &name)?.map(|source| source.config);
+        let source = query::crls::source(&reader, &tenant, &name)?;
+        let (configured, stored) = source.map(|source| (source.configured(), source.config)).unzip();
         let config = stored.clone().unwrap_or_else(default_config);
-        Ok((permit, CrlJob { actor: caller.to_string(), tenant, name, stored, config, dry_run }))
+        Ok((permit, CrlJob { actor: caller.to_string(), tenant, name, stored, configured, config, dry_run }))
     }
 
     async fn load_crls(
@@ -165,7 +172,7 @@ impl AdminOperations {
         job: CrlJob,
         file: Option<Bytes>,
     ) -> Result<v1::CrlImportResponse, Error> {
-        let dry_run = job.dry_run;
+        let (tenant, dry_run) = (job.tenant.clone(), job.dry_run);
         let CrlOutcome { reports, changes, warnings, .. } = self.crls.load_for_request(job, file).await?;
         let mut response = v1::CrlImportResponse { warnings, ..totals(&reports) };
         if dry_run {
@@ -174,6 +181,8 @@ impl AdminOperations {
                 denied_session_filters(&Event { revision, time: self.now(), actor, action, changes });
             response.revision = 0;
             response.sessions = self.count_for_dry_run(permit, filters, &mut response.warnings).await;
+        } else {
+            self.ensure_issuers_match(permit, tenant).await?;
         }
         Ok(response)
     }
@@ -251,8 +260,8 @@ fn totals(reports: &[CrlImportReport]) -> v1::CrlImportResponse {
     }
 }
 
-fn to_source(source: CrlSource, now: Millis) -> v1::CrlSource {
-    let problems = problems(&source, now);
+fn to_source(has_gap: bool, source: CrlSource, now: Millis) -> v1::CrlSource {
+    let problems = problems(&source, has_gap, now);
     let CrlSource { config, full, delta, failure, imported, .. } = source;
     let number = |header: Option<CrlHeader>| Some(header?.number?.to_string());
     v1::CrlSource {

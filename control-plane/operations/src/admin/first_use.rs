@@ -31,6 +31,7 @@ struct FirstUseRuleMatch {
     by: AuthorityView,
     device: DeviceName,
     taken: Taken,
+    intermediates: Vec<Vec<u8>>,
 }
 
 impl AdminOperations {
@@ -81,7 +82,7 @@ impl AdminOperations {
         match matched {
             Ok(matched) => {
                 let device = Some((matched.by.tenant.clone(), matched.device.clone()));
-                let refusal = self.register_matched(permit, matched, newcomer).await?;
+                let refusal = self.register_matched(permit, matched, newcomer.leaf).await?;
                 Ok(refusal.map(|refusal| RejectedFirstUseCertificate { why: refusal.to_string(), device }))
             }
             Err(not_taken) => {
@@ -113,10 +114,10 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
         matched: FirstUseRuleMatch,
-        newcomer: UnregisteredCertificate,
+        leaf: Vec<u8>,
     ) -> Result<Option<Refusal>, Error> {
-        let FirstUseRuleMatch { by: AuthorityView { tenant, name, .. }, device, taken } = matched;
-        let UnregisteredCertificate { leaf, intermediates } = newcomer;
+        let FirstUseRuleMatch { by: AuthorityView { tenant, name, .. }, device, taken, intermediates } =
+            matched;
         let (nearest, mut registration) =
             match self.place_certificate(permit, &tenant, &leaf, intermediates).await {
                 Ok(placed) => (placed.authority, placed.registration),
@@ -160,7 +161,8 @@ fn match_first_use_rule(
         let (device, labels) = rule.describe(&newcomer.leaf)?;
         let twin = x509::twin(&newcomer.leaf).map(|twin| Fingerprint::of(&twin));
         let taken = Taken { needs_approval: rule.needs_approval(), labels, twin };
-        Ok(FirstUseRuleMatch { by: by.clone(), device, taken })
+        let intermediates = authorities.verifiable_intermediates(newcomer);
+        Ok(FirstUseRuleMatch { by: by.clone(), device, taken, intermediates })
     });
     Ok(described)
 }

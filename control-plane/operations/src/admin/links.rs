@@ -6,12 +6,15 @@
 
 use revoq_credentials::limits::LINKED_PER_AUTHORITY_MAX;
 use revoq_credentials::plan::MissingAuthorityLink;
-use revoq_credentials::{Authority, CertificateId, Feature, plan, query};
+use revoq_credentials::{
+    Authority, CertificateId, Feature, Operation, Selector, TenantName, Transition, plan, query,
+};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
 
 use super::AdminOperations;
+use super::serials::format_certificates;
 use crate::access::AuthorizationProof;
 
 /// The number of pages of certificates linked during a request. The leader links the rest in the background.
@@ -108,12 +111,37 @@ impl AdminOperations {
         // The leader is doing the same in the background, so a dry run changes nothing that would not change
         // anyway.
         self.cluster.migrate().await?;
+        self.cluster.finish_migration().await?;
+        let (reader, target) = (self.read(permit).await?, authority.clone());
+        let links = run_blocking(move || Ok(plan::unindexed_links(&reader, &target)?)).await?;
+        self.cluster.write_links(revoq_replica::cluster::ACTOR, links).await?;
         loop {
             let Some(next) = query::next_to_link(&self.read(permit).await?, Some(&authority.tenant))? else {
                 return Ok(());
             };
             self.cluster.link(revoq_replica::cluster::ACTOR, &next, usize::MAX).await?;
         }
+    }
+
+    /// Fails after a denial by issuer if the unfinished upgrade to format 4 would make its fence false.
+    pub(super) async fn ensure_issuers_match(
+        &self,
+        permit: AuthorizationProof<'_>,
+        tenant: TenantName,
+    ) -> Result<(), Error> {
+        if query::has_format_4(&self.state.stale_read()?)? {
+            return Ok(());
+        }
+        let reader = self.read(permit).await?;
+        let missed = run_blocking(move || Ok(plan::denied_only_in_format_4(&reader, &tenant)?)).await?;
+        if missed.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Precondition(format!(
+            "the change is committed, but until every node is upgraded and the state is migrated, denials by \
+             issuer miss {}: suspend or revoke those by id, or finish the upgrade, and then repeat this command",
+            format_certificates(missed.iter())
+        )))
     }
 
     /// Runs the migration, if needed, before a denial by authority. A cluster that an earlier release
@@ -163,5 +191,15 @@ impl AdminOperations {
             )),
             other => other,
         })
+    }
+}
+
+/// The tenant in which an operation denies certificates by their issuer.
+pub(super) fn tenant_of_issuer_denial(operation: &Operation) -> Option<TenantName> {
+    match operation {
+        Operation::Transition { transition: Transition::Reactivate, .. } => None,
+        Operation::Transition { selector: Selector::Authority { tenant, .. }, .. } => Some(tenant.clone()),
+        Operation::RevokeSerial { serial, .. } => Some(serial.tenant.clone()),
+        _ => None,
     }
 }

@@ -226,6 +226,7 @@ impl AdminOperations {
         let precautions =
             if is_denial { self.precautions_warning(permit, &operation, dry_run).await? } else { None };
         let denied = external.as_ref().filter(|_| is_denial).map(|external| external.authority.clone());
+        let by_issuer = super::links::tenant_of_issuer_denial(&operation).filter(|_| !dry_run);
         let done = if dry_run {
             let links = external.map(|external| external.links).unwrap_or_default();
             self.dry_run_transition(permit, operation, links, &mut warnings).await
@@ -242,6 +243,9 @@ impl AdminOperations {
             }
         };
         // Done afterwards, so that it does not delay the change.
+        if let Some(tenant) = by_issuer {
+            self.ensure_issuers_match(permit, tenant).await?;
+        }
         if let Some(authority) = denied {
             let reader = self.state.stale_read()?;
             warnings

@@ -2,6 +2,7 @@
 
 use revoq_credentials::Fingerprint;
 use revoq_credentials::limits::CERTIFICATE_BYTES_MAX;
+use revoq_credentials::x509::name_id;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{
     CRLDistributionPoint, CRLDistributionPoints, DistributionPointName, GeneralName,
@@ -16,7 +17,7 @@ pub(super) const FRESHEST_CRL: &[u8] = &[0x55, 29, 46];
 /// The distribution points in a certificate. Certificates with equal values are covered by the same CRLs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct DistributionPoints {
-    /// SHA-256 of the issuer name's DER.
+    /// The issuer's [`name_id`].
     pub issuer: Fingerprint,
     /// Distinguishes the keys of an issuer.
     key_identifier: Option<Fingerprint>,
@@ -36,7 +37,7 @@ impl DistributionPoints {
         };
         let urls = urls(value(CRL_DISTRIBUTION_POINTS)?)?;
         Some(DistributionPoints {
-            issuer: Fingerprint::of(certificate.issuer().as_raw()),
+            issuer: name_id(certificate.issuer().as_raw()),
             key_identifier: value(AUTHORITY_KEY_IDENTIFIER).map(Fingerprint::of),
             delta_url: value(FRESHEST_CRL).filter(|_| urls.len() == 1).and_then(delta_url),
             urls,

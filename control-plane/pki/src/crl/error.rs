@@ -1,6 +1,7 @@
 //! The reasons for rejecting a CRL.
 
 use revoq_credentials::Millis;
+use revoq_credentials::x509::PublicKeyType;
 use revoq_proto::CRL_BYTES_MAX;
 
 /// A CRL cannot be used.
@@ -38,9 +39,14 @@ pub enum CrlError {
     OtherIssuer { found: String, expected: String },
     #[error(
         "the CRL's signature algorithm {0} is not supported; have the CA sign with SHA-256, SHA-384, SHA-512 \
-         or Ed25519"
+         or Ed25519, and with RSA-PSS only if the salt is as long as the hash"
     )]
     Algorithm(String),
+    #[error(
+        "the CRL cannot be verified, because its issuer's key type ({0}) is not supported; check it with \
+         `openssl crl`, and revoke its serial numbers with `revoqctl certificate revoke --from`"
+    )]
+    Key(PublicKeyType),
     #[error(
         "the CRL's signature does not match the key of \"{0}\": the CRL is forged or damaged, or the CA has a \
          new key, which needs its own source"

@@ -2,6 +2,7 @@
 
 use revoq_credentials::Fingerprint;
 use revoq_credentials::crl::CrlNumber;
+use revoq_credentials::x509::CrlScope;
 
 use super::CrlError;
 use super::der::{Cursor, EXPLICIT_0, INTEGER, SEQUENCE};
@@ -26,6 +27,7 @@ pub(super) struct CrlExtensions {
     /// In a delta CRL, the number of the full CRL that it extends.
     pub(super) base: Option<CrlNumber>,
     pub(super) scope: Option<Fingerprint>,
+    pub(super) scope_contents: Option<CrlScope>,
     pub(super) delta_url: Option<String>,
 }
 
@@ -38,7 +40,10 @@ impl CrlExtensions {
             match extension.oid {
                 CRL_NUMBER => set_once(&mut found.number, number("cRLNumber", value)?)?,
                 DELTA_CRL_INDICATOR => set_once(&mut found.base, number("deltaCRLIndicator", value)?)?,
-                ISSUING_DISTRIBUTION_POINT => set_once(&mut found.scope, scope(value)?)?,
+                ISSUING_DISTRIBUTION_POINT => {
+                    set_once(&mut found.scope, scope(value)?)?;
+                    found.scope_contents = CrlScope::of(value);
+                }
                 FRESHEST_CRL => found.delta_url = delta_url(value),
                 AUTHORITY_KEY_IDENTIFIER | ISSUER_ALT_NAME => {}
                 _ => extension.ignore()?,

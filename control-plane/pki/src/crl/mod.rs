@@ -15,7 +15,7 @@ mod verify;
 use std::borrow::Cow;
 
 use revoq_credentials::limits::DISTINGUISHED_NAME_BYTES_MAX;
-use revoq_credentials::{Millis, x509};
+use revoq_credentials::{Fingerprint, Millis, x509};
 use revoq_proto::{CRL_BYTES_MAX, pem};
 use x509_parser::prelude::FromDer as _;
 use x509_parser::time::ASN1Time;
@@ -39,6 +39,7 @@ pub struct UnverifiedCrl<'a> {
     algorithm: &'a [u8],
     signature: &'a [u8],
     issuer: String,
+    issuer_id: Fingerprint,
     this_update: Millis,
     next_update: Option<Millis>,
     /// The contents of `revokedCertificates`.
@@ -61,7 +62,7 @@ impl<'a> UnverifiedCrl<'a> {
         if fields.required(SEQUENCE)?.contents != algorithm {
             return Err(CrlError::Malformed("signatureAlgorithm"));
         }
-        let issuer = name(fields.required(SEQUENCE)?).ok_or(CrlError::Malformed("issuer"))?;
+        let (issuer, issuer_id) = name(fields.required(SEQUENCE)?).ok_or(CrlError::Malformed("issuer"))?;
         let this_update = fields.time()?.and_then(millis).ok_or(CrlError::Malformed("thisUpdate"))?;
         let next_update = fields.time()?.map(|time| millis(time).ok_or(CrlError::Malformed("nextUpdate")));
         let next_update = next_update.transpose()?;
@@ -74,6 +75,7 @@ impl<'a> UnverifiedCrl<'a> {
             algorithm,
             signature,
             issuer,
+            issuer_id,
             this_update,
             next_update,
             entries,
@@ -109,8 +111,9 @@ fn outer_fields(der: &[u8]) -> Result<Cursor<'_>, CrlError> {
     Ok(Cursor::new("CertificateList", list.contents))
 }
 
-fn name(Value { der, .. }: Value<'_>) -> Option<String> {
-    (der.len() <= DISTINGUISHED_NAME_BYTES_MAX).then(|| x509::name_text_of(der))?
+fn name(Value { der, .. }: Value<'_>) -> Option<(String, Fingerprint)> {
+    (der.len() <= DISTINGUISHED_NAME_BYTES_MAX)
+        .then(|| Some((x509::name_text_of(der)?, x509::name_id(der))))?
 }
 
 fn millis(time: Value<'_>) -> Option<Millis> {

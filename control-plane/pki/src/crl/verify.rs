@@ -22,6 +22,8 @@ pub struct VerifiedCrl {
     pub delta_url: Option<String>,
     /// See [`CrlEntries::skipped`].
     pub skipped: u64,
+    /// The issuing distribution point.
+    pub scope: Option<x509::CrlScope>,
 }
 
 impl UnverifiedCrl<'_> {
@@ -42,6 +44,7 @@ impl UnverifiedCrl<'_> {
             issuer: issuer.to_vec(),
             delta_url,
             skipped,
+            scope: self.extensions.scope_contents.clone(),
         })
     }
 
@@ -51,7 +54,9 @@ impl UnverifiedCrl<'_> {
         for issuer in issuers {
             match self.verify(issuer, now) {
                 Err(CrlError::OtherIssuer { .. }) => {}
-                Err(error @ (CrlError::Signature(_) | CrlError::KeyUsage(_))) => closest = error,
+                Err(error @ (CrlError::Signature(_) | CrlError::KeyUsage(_) | CrlError::Key(_))) => {
+                    closest = error
+                }
                 result => return result,
             }
         }
@@ -62,8 +67,7 @@ impl UnverifiedCrl<'_> {
         let (_, issuer) =
             X509Certificate::from_der(issuer).map_err(|_| CrlError::Signature(self.issuer.clone()))?;
         let subject = x509::name_text(issuer.subject());
-        // Names match regardless of case and string type (RFC 5280 section 7.1).
-        if subject.to_lowercase() != self.issuer.to_lowercase() {
+        if x509::name_id(issuer.subject().as_raw()) != self.issuer_id {
             return Err(CrlError::OtherIssuer { found: self.issuer.clone(), expected: subject });
         }
         if !self.is_signed_by(&issuer)? {
@@ -84,6 +88,9 @@ impl UnverifiedCrl<'_> {
         }
         let key = issuer.public_key();
         let key_algorithm = Cursor::new("issuer", key.raw).sequence("issuer")?.required(SEQUENCE)?.contents;
+        if ALL_VERIFICATION_ALGS.iter().all(|known| *known.public_key_alg_id() != *key_algorithm) {
+            return Err(CrlError::Key(x509::PublicKeyType::of(key)));
+        }
         Ok(algorithms.filter(|known| *known.public_key_alg_id() == *key_algorithm).any(|known| {
             known.verify_signature(&key.subject_public_key.data, self.signed, self.signature).is_ok()
         }))

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_consensus::{Error as ConsensusError, StateReader};
-use revoq_credentials::crl::RevocationList;
-use revoq_credentials::crl_import::{CrlImport, CrlImportReport};
+use revoq_credentials::crl_import::{CrlImport, CrlImportReport, due_rematches};
 use revoq_credentials::query::crls;
-use revoq_credentials::{CrlSourceName, Feature, Millis, Revision, TenantName};
+use revoq_credentials::{Feature, Millis, Revision};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -24,16 +23,11 @@ const RETRIES_MAX: u32 = 5;
 impl Cluster {
     /// Imports a verified list. Only one of its commands is in the log at a time, so that other commands
     /// wait for at most one batch.
-    pub async fn import_crl(
-        &self,
-        actor: &str,
-        tenant: &TenantName,
-        source: &CrlSourceName,
-        list: Arc<RevocationList>,
-    ) -> Result<CrlImportReport, Error> {
+    pub async fn import_crl(&self, actor: &str, mut import: CrlImport) -> Result<CrlImportReport, Error> {
         // The migration indexes the intermediates that earlier releases registered.
         self.migrate().await?;
-        let (mut import, mut retries) = (CrlImport::new(tenant, source, list), 0);
+        self.finish_migration().await?;
+        let mut retries = 0;
         loop {
             let reader = match self.propose_queued(actor, &mut import).await {
                 Err(error) if is_leader_change(&error) && retries < RETRIES_MAX => {
@@ -92,7 +86,9 @@ impl Cluster {
             return Ok(false);
         }
         let (reader, now) = (self.state.stale_read()?, self.state.clock.stamp());
-        let due = run_blocking(move || Ok(crls::due_operations(&reader, now)?)).await?;
+        let due =
+            run_blocking(move || Ok([crls::due_operations(&reader, now)?, due_rematches(&reader)?].concat()))
+                .await?;
         let has_work = !due.is_empty();
         for operation in due {
             self.propose(ACTOR, operation).await??;

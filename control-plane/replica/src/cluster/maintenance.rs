@@ -127,6 +127,14 @@ impl Cluster {
         Ok(())
     }
 
+    /// Completes the migration to format 4 if it has begun, because the indexes by issuer are split until then.
+    pub async fn finish_migration(&self) -> Result<(), Error> {
+        if self.state.is_in_use(Feature::DerivedDenials) {
+            self.migrate_to_format_4().await?;
+        }
+        Ok(())
+    }
+
     /// Links the certificates below an authority, examining at most `pages_max` pages of them.
     pub async fn link(
         &self,
@@ -135,6 +143,8 @@ impl Cluster {
         pages_max: usize,
     ) -> Result<AuthorityLinkingResult, Error> {
         let mut linked = AuthorityLinkingResult::default();
+        self.finish_migration().await?;
+        let scanned = Some(Revision(self.state.read().await?.applied()));
         let mut scan = self.link_scan(authority).await?;
         for _ in 0..pages_max {
             let reader = self.state.read().await?;
@@ -150,7 +160,7 @@ impl Cluster {
         }
         if linked.is_complete && self.state.is_in_use(Feature::DurableRevocation) {
             let (tenant, authority) = (authority.tenant.clone(), authority.name.clone());
-            self.propose(actor, Operation::FinishLinking { tenant, authority }).await??;
+            self.propose(actor, Operation::FinishLinking { tenant, authority, scanned }).await??;
         }
         Ok(linked)
     }

@@ -1,7 +1,7 @@
 //! Driver: creates sources for the CRL distribution points in the certificates of tenants that opted in.
 //!
 //! The leader reads a tenant's certificates in the order of their registration, and then follows the end of
-//! that index. A distribution point counts only if a known CA has signed its certificate.
+//! that index. A distribution point counts only if a known CA may have signed its certificate.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use revoq_credentials::crl::{CrlSourceConfig, CrlStep};
 use revoq_credentials::query::{CertificateFilter, PageToken};
-use revoq_credentials::x509::{CertificateSummary, is_signed_by, key_id};
+use revoq_credentials::x509::{CertificateSummary, is_signed_by, key_id, may_be_signed_by};
 use revoq_credentials::{Command, Fingerprint, Millis, Refusal, Revision, TenantName, plan, query};
 use revoq_pki::crl::{DistributionPoints, is_http};
 use revoq_rows::Reader;
@@ -123,9 +123,9 @@ impl Scan {
         let Some(points) = DistributionPoints::of(der).filter(|points| !self.seen.contains(points)) else {
             return;
         };
-        let mut named =
-            self.issuers.iter().zip(&self.subjects).filter(|(_, name)| **name == Some(points.issuer));
-        let Some((issuer, _)) = named.find(|(issuer, _)| is_signed_by(der, issuer)) else { return };
+        let named = self.issuers.iter().zip(&self.subjects).filter(|(_, name)| **name == Some(points.issuer));
+        let possible = named.map(|(issuer, _)| issuer).filter(|issuer| may_be_signed_by(der, issuer));
+        let Some(issuer) = possible.min_by_key(|issuer| !is_signed_by(der, issuer)) else { return };
         self.found.extend(points.urls.iter().map(|url| CrlSourceConfig {
             issuer: issuer.clone(),
             url: Some(url.clone()),
@@ -155,8 +155,8 @@ async fn add_source(cluster: &Cluster, tenant: &TenantName, config: CrlSourceCon
     if exists || authority.is_some_and(|authority| authority.sealed_key.is_some()) {
         return Ok(());
     }
-    let command =
-        Command::new(ACTOR, cluster.state.clock.stamp(), CrlStep::Configure { config }.on(tenant, &name));
+    let step = query::crls::if_unchanged(&reader, tenant, &name, None, CrlStep::Configure { config })?;
+    let command = Command::new(ACTOR, cluster.state.clock.stamp(), step.on(tenant, &name));
     // A dry run keeps refusals from filling the audit log.
     if let Err(refusal) = revoq_credentials::apply(&reader, Revision(reader.applied() + 1), &command)?.result
     {

@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use revoq_credentials::crl::{CrlHeader, CrlSourceConfig, CrlStep};
+use revoq_credentials::crl::{CrlHeader, CrlSourceConfig, CrlStep, RevocationList};
 use revoq_credentials::crl_import::{CrlImport, CrlImportReport};
 use revoq_credentials::limits::AUDIT_TEXT_BYTES_MAX;
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
-use revoq_credentials::{Change, CrlSourceName, Millis, Refusal, TenantName, plan, query};
+use revoq_credentials::x509::CrlScope;
+use revoq_credentials::{Change, CrlSourceName, Feature, Millis, Refusal, Revision, TenantName, plan, query};
 use revoq_pki::crl::{self, CrlError, UnverifiedCrl, VerifiedCrl};
 use revoq_proto::CRL_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tracing::{debug, info, warn};
 
 use crate::blocking::run_blocking;
-use crate::cluster::Cluster;
+use crate::cluster::{ACTOR, Cluster};
 use crate::counts::LimitKind;
 use crate::error::{Error, STOPPED};
 use crate::outbound::{HttpClient, HttpError};
@@ -47,6 +48,8 @@ pub struct CrlJob {
     pub name: CrlSourceName,
     /// The stored configuration, or `None` for a new source.
     pub stored: Option<CrlSourceConfig>,
+    /// The revision of `stored`. The job fails if another command changes or resets the source.
+    pub configured: Option<Revision>,
     /// Replaces `stored` once a CRL is verified. An empty issuer is looked up among the tenant's CAs.
     pub config: CrlSourceConfig,
     pub dry_run: bool,
@@ -180,7 +183,7 @@ impl CrlLoader {
         outcome: &mut CrlOutcome,
     ) -> Result<(), Error> {
         let CrlFile { content, permit: _permit } = file;
-        let VerifiedCrl { list, issuer, delta_url, skipped } = self.verify(job, content).await?;
+        let VerifiedCrl { list, issuer, delta_url, skipped, scope } = self.verify(job, content).await?;
         (job.config.issuer, outcome.delta_url) = (issuer, delta_url);
         outcome.warnings.extend(warnings(
             list.header(),
@@ -195,7 +198,7 @@ impl CrlLoader {
             let (report, changes) = run_blocking(move || Ok(trial.dry_run(&reader, at, config)?)).await?;
             outcome.reports.push(report);
             outcome.changes.extend(changes);
-            return Ok(());
+            return self.check_coverage(job, list, scope, outcome).await;
         }
         if job.stored.is_none() {
             // A refused CRL must not leave an empty source behind, which would block first use.
@@ -206,13 +209,55 @@ impl CrlLoader {
         if job.stored.as_ref().is_none_or(|stored| stored.issuer != job.config.issuer) {
             self.store_config(job).await?;
         }
-        let report = self.cluster.import_crl(&job.actor, &job.tenant, &job.name, list).await?;
+        let import =
+            CrlImport::new(&job.tenant, &job.name, Arc::clone(&list)).unless_changed_since(job.configured);
+        let report = self.cluster.import_crl(&job.actor, import).await?;
         if !report.is_unchanged {
             let CrlImportReport { entries, revoked, held, released, .. } = report;
             info!(tenant = %job.tenant, source = %job.name, entries, revoked, held, released, "imported a CRL");
         }
-        outcome.reports.push(report);
-        self.store_config(job).await
+        self.store_config(job).await?;
+        let revision = report.revision.max(job.configured.unwrap_or_default());
+        outcome.reports.push(CrlImportReport { revision, ..report });
+        self.store_scope(job, scope.clone()).await?;
+        if report.is_unchanged && job.actor == ACTOR {
+            return Ok(());
+        }
+        self.check_coverage(job, list, scope, outcome).await
+    }
+
+    async fn store_scope(&self, job: &CrlJob, scope: Option<CrlScope>) -> Result<(), Error> {
+        let state = &self.cluster.state;
+        let Some(scope) = scope.filter(|_| state.is_in_use(Feature::DerivedDenials)) else { return Ok(()) };
+        let source = query::crls::source(&state.read().await?, &job.tenant, &job.name)?;
+        if source.is_some_and(|source| source.lacks_scope(&scope)) {
+            self.cluster
+                .propose(&job.actor, CrlStep::DescribeScope { scope }.on(&job.tenant, &job.name))
+                .await??;
+        }
+        Ok(())
+    }
+
+    /// Warns of certificates that the CRL seems to cover, but does not. A poll has no caller, so it logs them.
+    async fn check_coverage(
+        &self,
+        job: &CrlJob,
+        list: Arc<RevocationList>,
+        scope: Option<CrlScope>,
+        outcome: &mut CrlOutcome,
+    ) -> Result<(), Error> {
+        let (reader, now) = (self.cluster.state.read().await?, self.cluster.state.clock.now());
+        let (tenant, name, config) = (job.tenant.clone(), job.name.clone(), job.config.clone());
+        let find =
+            move || Ok(plan::import_warnings(&reader, (&tenant, &name), &config, (&list, scope), now)?);
+        for warning in run_blocking(find).await? {
+            if job.actor == ACTOR {
+                warn!(tenant = %job.tenant, source = %job.name, warning, "an imported CRL needs attention");
+            } else if !outcome.warnings.contains(&warning) {
+                outcome.warnings.push(warning);
+            }
+        }
+        Ok(())
     }
 
     async fn verify(&self, job: &CrlJob, content: Bytes) -> Result<VerifiedCrl, Error> {
@@ -235,15 +280,25 @@ impl CrlLoader {
     async fn store_config(&self, job: &mut CrlJob) -> Result<(), Error> {
         if job.stored.as_ref() != Some(&job.config) {
             let step = CrlStep::Configure { config: job.config.clone() };
-            self.cluster.propose(&job.actor, step.on(&job.tenant, &job.name)).await??;
+            let done = self.propose_if_unchanged(job, step).await?;
+            let source = query::crls::source(&self.cluster.state.read().await?, &job.tenant, &job.name)?;
+            // A change after this job's own must still fail the job.
+            job.configured = Some(source.map_or(done, |source| source.configured().min(done)));
             job.stored = Some(job.config.clone());
         }
         Ok(())
     }
 
+    async fn propose_if_unchanged(&self, job: &CrlJob, step: CrlStep) -> Result<Revision, Error> {
+        let CrlJob { actor, tenant, name, configured, .. } = job;
+        let step =
+            query::crls::if_unchanged(&self.cluster.state.read().await?, tenant, name, *configured, step)?;
+        Ok(self.cluster.propose(actor, step.on(tenant, name)).await??.revision)
+    }
+
     /// Counts a result, and stores it in the source if it differs from the previous one.
     async fn record(&self, job: &CrlJob, error: Option<&Error>) -> Result<(), Error> {
-        let CrlJob { actor, tenant, name, .. } = job;
+        let CrlJob { tenant, name, .. } = job;
         let metrics = &self.cluster.state.counts.crls;
         let counter = if error.is_some() { &metrics.failures } else { &metrics.loads };
         counter.inc();
@@ -255,15 +310,18 @@ impl CrlLoader {
         let problem = problem.map(|text| text[..text.floor_char_boundary(AUDIT_TEXT_BYTES_MAX)].to_owned());
         let source = query::crls::source(&self.cluster.state.read().await?, tenant, name)?;
         // The result says nothing about a source with another configuration.
-        let Some(source) = source.filter(|source| source.config == job.config) else { return Ok(()) };
+        let Some(source) = source
+            .filter(|source| source.config == job.config && Some(source.configured()) == job.configured)
+        else {
+            return Ok(());
+        };
         if source.failure.map(|failure| failure.problem) == problem {
             return Ok(());
         }
         if let Some(problem) = &problem {
             warn!(%tenant, source = %name, problem, "cannot load a CRL; the previous one stays in force");
         }
-        self.cluster.propose(actor, CrlStep::RecordFailure { problem }.on(tenant, name)).await??;
-        Ok(())
+        self.propose_if_unchanged(job, CrlStep::RecordFailure { problem }).await.map(drop)
     }
 
     async fn acquire(&self, permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {

@@ -7,11 +7,11 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use revoq_credentials::crl::{CrlSource, CrlSourceConfig};
-use revoq_credentials::{Feature, Millis, Revision, State, query};
-use tokio::time::{MissedTickBehavior, interval};
+use revoq_credentials::{Feature, Millis, Revision, State, plan, query};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::debug;
 
-use super::problems::PROBLEMS;
+use super::problems::{PARTIAL, PROBLEMS};
 use super::schedule::{PollSchedule, RETRY_MS_MAX};
 use super::{CrlJob, CrlLoader};
 use crate::blocking::run_blocking;
@@ -20,6 +20,8 @@ use crate::error::Error;
 use crate::state::CredentialState;
 
 const TICK: Duration = Duration::from_secs(1);
+/// Finding coverage gaps verifies signatures, so their gauge is updated less often.
+const COVERAGE_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Poller {
@@ -29,6 +31,18 @@ struct Poller {
 
 /// Runs until it is dropped.
 pub(crate) async fn run(loader: CrlLoader) {
+    let watch_coverage = async {
+        loop {
+            if let Err(error) = update_coverage_gauge(&loader.cluster.state).await {
+                debug!(%error, "cannot check the coverage of the CRL sources; retrying");
+            }
+            sleep(COVERAGE_INTERVAL).await;
+        }
+    };
+    tokio::join!(poll(&loader), watch_coverage);
+}
+
+async fn poll(loader: &CrlLoader) {
     let (state, mut poller, mut sources) = (&loader.cluster.state, Poller::default(), Vec::new());
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -45,7 +59,7 @@ pub(crate) async fn run(loader: CrlLoader) {
             },
         }
         if state.group.leadership().borrow().is_leader {
-            poller.start_due(&loader, &sources);
+            poller.start_due(loader, &sources);
         } else {
             // The next leader polls every source, which also completes interrupted imports.
             poller = Poller::default();
@@ -66,7 +80,8 @@ impl Poller {
             if self.schedule.try_start(source.id, &source.tenant, &source.config, now) {
                 let (CrlSource { id, tenant, name, config, .. }, loader) = (source.clone(), loader.clone());
                 let (actor, stored) = (ACTOR.to_owned(), Some(config.clone()));
-                let job = CrlJob { actor, tenant, name, stored, config, dry_run: false };
+                let configured = Some(source.configured());
+                let job = CrlJob { actor, tenant, name, stored, configured, config, dry_run: false };
                 self.polls.push(async move { (id, loader.poll(job).await) }.boxed());
             }
         }
@@ -108,4 +123,22 @@ fn update_gauges(state: &CredentialState, sources: &[CrlSource]) {
         let count = sources.iter().map(|source| i64::from(applies(source, now))).sum();
         metrics.problems.get_or_create(&[("problem", problem)]).set(count);
     }
+}
+
+async fn update_coverage_gauge(state: &CredentialState) -> Result<(), Error> {
+    let sources = read_sources(state).await?;
+    let mut count = 0;
+    for of_tenant in
+        sources.chunk_by(|one, next| one.tenant == next.tenant).map(<[_]>::to_vec).collect::<Vec<_>>()
+    {
+        let (reader, now) = (state.stale_read()?, state.clock.now());
+        count += run_blocking(move || Ok(plan::coverage_gaps(&reader, &of_tenant, now)?.len())).await?;
+    }
+    state
+        .counts
+        .crls
+        .problems
+        .get_or_create(&[("problem", PARTIAL)])
+        .set(count.try_into().unwrap_or(i64::MAX));
+    Ok(())
 }

@@ -5,7 +5,7 @@ use revoq_rows::ReadError;
 use super::sources;
 use crate::apply::{OperationResult, certificates, transitions};
 use crate::authority_path::RevokedSerial;
-use crate::crl::{CertificateListing, CrlBatch, CrlEntry, CrlSource, ListedSerial};
+use crate::crl::{CertificateListing, CrlBatch, CrlEntry, CrlRematch, CrlSource, ListedSerial};
 use crate::event::Change;
 use crate::ids::{CertificateId, Revision};
 use crate::keys;
@@ -41,6 +41,26 @@ pub(super) fn recall(
     }
     let entries = batch.entries.iter().copied().filter(|entry| entry.revocation().is_some()).collect();
     enforce(transaction, source, &CrlBatch { entries, ..*batch })
+}
+
+/// Does nothing if the progress or the entries have changed since the proposer read them.
+pub(super) fn rematch(
+    transaction: &mut CommandTransaction<'_>,
+    mut source: CrlSource,
+    (from, to): (CrlRematch, Option<CrlRematch>),
+    batch: &CrlBatch,
+) -> Result<OperationResult, Error> {
+    let mut is_current = source.rematch() == Some(from);
+    for entry in &batch.entries {
+        is_current &= crls::stored_reason(transaction, source.id, entry.serial)? == entry.reason;
+    }
+    if !is_current {
+        return Ok(OperationResult::one_if(false));
+    }
+    let coverage = source.coverage_mut();
+    (coverage.rematch, coverage.matched) = (to, transaction.revision);
+    sources::save(transaction, &source)?;
+    Ok(OperationResult { announce: to.is_none(), ..enforce(transaction, source, batch)? })
 }
 
 pub(super) fn sweep(
@@ -120,11 +140,11 @@ pub(super) fn list_issuer(
         (Err(position), true) => source.held_issuers.insert(position, entry.serial),
         _ => {}
     }
-    if let Some(revoked) = source.revoked_serial(entry)
-        && revoke_issuer(transaction, &revoked)?
-    {
-        transaction.put(keys::serial_origin(&revoked), &source.name);
-        is_changed = true;
+    for revoked in source.revoked_serials(entry) {
+        if revoke_issuer(transaction, &revoked)? {
+            transaction.put(keys::serial_origin(&revoked), &source.name);
+            is_changed = true;
+        }
     }
     if is_changed {
         let subject = format!("serial {} of tenant {}", entry.serial.unsigned(), source.tenant);

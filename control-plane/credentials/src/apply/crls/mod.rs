@@ -6,6 +6,8 @@
 //! about concurrent registrations.
 
 mod entries;
+mod issuers;
+pub(super) mod migration;
 mod registrations;
 mod sources;
 mod unseen;
@@ -14,9 +16,10 @@ use super::OperationResult;
 use crate::crl::CrlStep;
 use crate::names::{CrlSourceName, TenantName};
 use crate::outcome::Error;
-use crate::query::crls::expect_source;
+use crate::query::crls::{check_unchanged, expect_source};
 use crate::transaction::CommandTransaction;
 pub(super) use entries::forget_certificate;
+pub(super) use issuers::learn_from_registration;
 pub(super) use registrations::{admit_authority, check_certificate, match_certificate};
 pub(super) use sources::{await_reload, await_reload_of, remove_all_of_tenant};
 pub(super) use unseen::revoke_unseen;
@@ -40,6 +43,12 @@ pub(super) fn step(
         CrlStep::Sweep { id } => entries::sweep(txn, *id)?,
         CrlStep::Expect { version } => sources::expect(txn, source?, *version)?,
         CrlStep::Recall { batch } => entries::recall(txn, source?, batch)?,
+        CrlStep::Rematch { from, to, batch } => entries::rematch(txn, source?, (*from, *to), batch)?,
+        CrlStep::DescribeScope { scope } => sources::describe_scope(txn, source?, scope)?,
+        CrlStep::IfUnchanged { configured, step } => {
+            check_unchanged(txn, tenant, name, *configured, step)?;
+            return self::step(txn, tenant, name, step);
+        }
     };
     note_record(txn, step);
     done.announce |= !txn.changes.is_empty();

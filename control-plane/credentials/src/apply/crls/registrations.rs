@@ -2,27 +2,30 @@
 
 use revoq_rows::{ReadError, Reader};
 
-use super::{entries, sources, unseen};
-use crate::apply::audit_entries;
+use super::{entries, issuers, sources, unseen};
+use crate::apply::{audit_entries, certificates};
 use crate::command::{Command, NewCertificate};
 use crate::crl::{CrlBatch, CrlEntry, CrlSource, CrlStep, ListedSerial};
 use crate::features::Feature;
 use crate::ids::CertificateId;
+use crate::keys;
 use crate::names::TenantName;
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, crls};
 use crate::records::Authority;
+use crate::state::Transition;
 use crate::transaction::CommandTransaction;
 use crate::x509::CertificateSummary;
 
 /// Refuses an external certificate if it or one of its intermediates is listed.
 pub(in crate::apply) fn check_certificate(
-    transaction: &CommandTransaction<'_>,
+    transaction: &mut CommandTransaction<'_>,
     new: &NewCertificate,
 ) -> Result<(), Error> {
     if new.authority.is_some() && new.registration.is_none() {
         return Ok(());
     }
+    issuers::learn_from_registration(transaction, new)?;
     check_unlisted(transaction, &new.tenant, &new.der, "this certificate")?;
     for der in intermediates(new) {
         check_unlisted(transaction, &new.tenant, der, "a CA certificate above this certificate")?;
@@ -41,7 +44,7 @@ fn check_first_use(reader: &dyn Reader, new: &NewCertificate) -> Result<(), Erro
     }
     for der in [&new.der].into_iter().chain(intermediates(new)).chain(&authorities) {
         let Some(summary) = CertificateSummary::of(der) else { continue };
-        for (_, name) in crls::sources_named(reader, &new.tenant, &summary.issuer)? {
+        for (_, name) in crls::sources_named(reader, &new.tenant, &summary)? {
             let source = crls::expect_source(reader, &new.tenant, &name)?;
             if source.imported.is_none() && source.covers(der) {
                 let remedy =
@@ -59,16 +62,26 @@ pub(in crate::apply) fn admit_authority(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
 ) -> Result<(), Error> {
+    issuers::learn_from_authority(transaction, authority)?;
     for der in authority.chain() {
         if authority.sealed_key.is_some() && query::restored(transaction)?.is_none() {
             check_unlisted(transaction, &authority.tenant, der, "this CA certificate")?;
         }
-        for (source, entry) in entries_for(transaction, &authority.tenant, der)? {
-            record_revocation(transaction, &source, entry)?;
-        }
-        unaudited(transaction, |transaction| match_issuer(transaction, &authority.tenant, der))?;
+        deny_if_listed(transaction, &authority.tenant, der)?;
     }
     Ok(())
+}
+
+/// Applies the stored entries to a DER CA certificate.
+pub(super) fn deny_if_listed(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<(), Error> {
+    for (source, entry) in crls::entries_for(transaction, tenant, der)? {
+        record_revocation(transaction, &source, entry)?;
+    }
+    Ok(unaudited(transaction, |transaction| match_issuer(transaction, tenant, der))?)
 }
 
 /// Revokes a CA certificate with audit entries of its own, so that a replay does not depend on the list.
@@ -97,14 +110,36 @@ pub(in crate::apply) fn match_certificate(
     new: &NewCertificate,
 ) -> Result<(), ReadError> {
     unaudited(transaction, |transaction| {
-        for (source, entry) in entries_for(transaction, &new.tenant, &new.der)? {
+        for (source, entry) in crls::entries_for(transaction, &new.tenant, &new.der)? {
             entries::list_leaf(transaction, &source, id, entry)?;
         }
         if let Some(revoked) = unseen::revocation_of(transaction, &new.tenant, &new.der)? {
             entries::update_leaf(transaction, id, Some(revoked.reason))?;
         }
+        if new.der.is_empty() && transaction.uses(Feature::DerivedDenials)? {
+            suspend_if_listed(transaction, id)?;
+        }
         intermediates(new).try_for_each(|der| match_issuer(transaction, &new.tenant, der))
     })
+}
+
+/// Suspends an incomplete certificate if any list has its serial number, as a later import would.
+fn suspend_if_listed(transaction: &mut CommandTransaction<'_>, id: &CertificateId) -> Result<(), ReadError> {
+    let certificate = query::row_by_id(transaction, id)?;
+    let Ok(suspended) = certificate.status.apply(Transition::Suspend) else { return Ok(()) };
+    if !transaction.exists(&keys::with_id(keys::incomplete(&certificate.tenant), id))? {
+        return Ok(());
+    }
+    let serials = [false, true].map(|sign| ListedSerial::new(certificate.serial.as_bytes(), sign));
+    for source in crls::sources(transaction, Some(&certificate.tenant))? {
+        for serial in serials.into_iter().flatten() {
+            if crls::stored_reason(transaction, source.id, serial)?.is_some() {
+                let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
+                return certificates::set_status(transaction, certificate, suspended, device);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Discards the audit entries of `change`. They would carry the action of a registration, and a replay would
@@ -124,15 +159,12 @@ fn match_issuer(
     tenant: &TenantName,
     der: &[u8],
 ) -> Result<(), ReadError> {
-    for (mut source, entry) in entries_for(transaction, tenant, der)? {
+    for (mut source, entry) in crls::entries_for(transaction, tenant, der)? {
         if entries::list_issuer(transaction, &mut source, entry)? {
             sources::save(transaction, &source)?;
         }
     }
-    if let Some(revoked) = unseen::revocation_of(transaction, tenant, der)? {
-        entries::revoke_issuer(transaction, &revoked)?;
-    }
-    Ok(())
+    unseen::revoke_issuer(transaction, tenant, der)
 }
 
 fn check_unlisted(reader: &dyn Reader, tenant: &TenantName, der: &[u8], subject: &str) -> Result<(), Error> {
@@ -140,7 +172,7 @@ fn check_unlisted(reader: &dyn Reader, tenant: &TenantName, der: &[u8], subject:
     if let Some(revoked) = unseen::revocation_of(reader, tenant, der)? {
         return Err(Refusal::precondition(subject, format!("has the revoked {revoked}"), REPLACE).into());
     }
-    let worst = entries_for(reader, tenant, der)?.into_iter().max_by_key(|(_, entry)| entry.severity());
+    let worst = crls::entries_for(reader, tenant, der)?.into_iter().max_by_key(|(_, entry)| entry.severity());
     let Some((source, entry)) = worst else { return Ok(()) };
     let (problem, remedy) = match entry.revocation() {
         Some(reason) => (format!("is revoked by {} ({reason})", source.subject()), REPLACE),
@@ -149,27 +181,6 @@ fn check_unlisted(reader: &dyn Reader, tenant: &TenantName, der: &[u8], subject:
     Err(Refusal::precondition(subject, problem, remedy).into())
 }
 
-/// The stored entries that name a DER certificate, each with its source.
-fn entries_for(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    der: &[u8],
-) -> Result<Vec<(CrlSource, CrlEntry)>, ReadError> {
-    let mut found = Vec::new();
-    if query::is_in_use(reader, Feature::RevocationLists)?
-        && let Some((summary, serial)) = CertificateSummary::of(der).zip(ListedSerial::of_certificate(der))
-    {
-        for (id, name) in crls::sources_named(reader, tenant, &summary.issuer)? {
-            if let reason @ Some(_) = crls::stored_reason(reader, id, serial)?
-                && let Some(source) = crls::source(reader, tenant, &name)?.filter(|source| source.covers(der))
-            {
-                found.push((source, CrlEntry { serial, reason }));
-            }
-        }
-    }
-    Ok(found)
-}
-
-fn intermediates(new: &NewCertificate) -> impl Iterator<Item = &Vec<u8>> {
+pub(super) fn intermediates(new: &NewCertificate) -> impl Iterator<Item = &Vec<u8>> {
     new.registration.iter().flat_map(|registration| &registration.companions).map(|companion| &companion.der)
 }

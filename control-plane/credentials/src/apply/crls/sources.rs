@@ -2,10 +2,12 @@
 
 use revoq_rows::ReadError;
 
+use super::issuers;
 use crate::apply::{OperationResult, check_length, check_limit, tenants};
 use crate::authority_path::IssuerHold;
 use crate::crl::{self, CrlFailure, CrlHeader, CrlSource, CrlSourceConfig, CrlVersion, PendingImport};
 use crate::event::Change;
+use crate::features::Feature;
 use crate::ids::{Fingerprint, Revision};
 use crate::keys;
 use crate::limits::{AUDIT_TEXT_BYTES_MAX, CRL_SOURCES_PER_TENANT_MAX, URL_BYTES_MAX};
@@ -13,7 +15,7 @@ use crate::names::{CrlSourceName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, crls, row};
 use crate::transaction::CommandTransaction;
-use crate::x509::{self, CertificateSummary};
+use crate::x509::{CertificateSummary, CrlScope};
 
 pub(super) fn configure(
     transaction: &mut CommandTransaction<'_>,
@@ -27,61 +29,50 @@ pub(super) fn configure(
         .iter()
         .chain(&config.delta_url)
         .try_for_each(|url| check_length("url", url.len(), URL_BYTES_MAX))?;
-    let new = new_source(transaction, tenant, name, config)?;
+    let new = CrlSource::new(tenant, name, config, transaction.revision, transaction.time)?;
+    let compares_ids = transaction.uses(Feature::DerivedDenials)?;
     let old = crls::source(transaction, tenant, name)?;
     let before = old.as_ref().map(|old| describe(&old.config)).unwrap_or_default();
     let mut source = match old {
         None => add(transaction, new)?,
         Some(old) if old.config == *config => return Ok(OperationResult::one_if(false)),
-        Some(old) if old.issuer_name == new.issuer_name && old.issuer_key == new.issuer_key => {
-            CrlSource { config: new.config, ..old }
-        }
+        Some(old) if old.has_issuer_of(&new, compares_ids) => CrlSource { config: new.config, ..old },
         Some(old) => {
             let remedy = "add a source with another name for this issuer";
             return Err(old.refusal("follows an issuer with another name or key", remedy).into());
         }
     };
     source.is_locked_out = source.is_lockout_due(transaction.time);
+    note_configured(transaction, &mut source)?;
     save(transaction, &source)?;
     let detail = format!("issuer {}", Fingerprint::of(&config.issuer));
     transaction.audit(crl::subject(tenant, name)).before(before).after(describe(config)).detail(detail);
+    issuers::learn_from_source(transaction, &source)?;
     Ok(OperationResult::one())
 }
 
-fn new_source(
-    transaction: &CommandTransaction<'_>,
-    tenant: &TenantName,
-    name: &CrlSourceName,
-    config: &CrlSourceConfig,
-) -> Result<CrlSource, Refusal> {
-    let issuer_name = x509::parse(&config.issuer)?.subject;
-    let issuer = CertificateSummary::of(&config.issuer)
-        .ok_or_else(|| Refusal::invalid("issuer", "DER", "give an X.509 certificate"))?;
-    Ok(CrlSource {
-        tenant: tenant.clone(),
-        name: name.clone(),
-        id: transaction.revision,
-        config: config.clone(),
-        created: transaction.time,
-        issuer_name,
-        issuer_key: issuer.public_key.into(),
-        full: None,
-        delta: None,
-        newest: None,
-        pending: None,
-        imported: None,
-        next_update: None,
-        entries: 0,
-        failure: None,
-        awaited: None,
-        is_locked_out: false,
-        held_issuers: Vec::new(),
-        swept: None,
-        is_newest_tied: false,
-    })
+/// Invalidates the downloads that began earlier.
+fn note_configured(transaction: &CommandTransaction<'_>, source: &mut CrlSource) -> Result<(), ReadError> {
+    if transaction.uses(Feature::DerivedDenials)? {
+        source.coverage_mut().configured = transaction.revision;
+    }
+    Ok(())
 }
 
-fn add(transaction: &mut CommandTransaction<'_>, source: CrlSource) -> Result<CrlSource, Error> {
+pub(super) fn describe_scope(
+    transaction: &mut CommandTransaction<'_>,
+    mut source: CrlSource,
+    scope: &CrlScope,
+) -> Result<OperationResult, ReadError> {
+    if source.lacks_scope(scope) {
+        source.coverage_mut().scope = Some(scope.clone());
+        save(transaction, &source)?;
+    }
+    Ok(OperationResult::default())
+}
+
+fn add(transaction: &mut CommandTransaction<'_>, mut source: CrlSource) -> Result<CrlSource, Error> {
+    note_configured(transaction, &mut source)?;
     let existing = crls::sources(transaction, Some(&source.tenant))?.len() as u64;
     check_limit("crl_sources_per_tenant_max", existing, CRL_SOURCES_PER_TENANT_MAX, "remove unused sources")?;
     // A suspension is published as a hold, so following that list would make the suspension permanent.
@@ -93,12 +84,16 @@ fn add(transaction: &mut CommandTransaction<'_>, source: CrlSource) -> Result<Cr
             return Err(source.refusal(problem, "revoke those certificates directly").into());
         }
     }
-    transaction.put(index_key(&source), &(source.id, &source.name));
+    index(transaction, &source)?;
     Ok(source)
 }
 
-fn index_key(source: &CrlSource) -> Vec<u8> {
-    keys::crl_of_issuer(&source.tenant, &Fingerprint::of(&source.issuer_name), source.id)
+pub(super) fn index(transaction: &mut CommandTransaction<'_>, source: &CrlSource) -> Result<(), ReadError> {
+    transaction.put_migrated(index_keys(source), revoq_rows::encode(&(source.id, &source.name)))
+}
+
+fn index_keys(source: &CrlSource) -> [Vec<u8>; 2] {
+    keys::name_hashes(&source.issuer_name).map(|name| keys::crl_of_issuer(&source.tenant, &name, source.id))
 }
 
 /// Omits the query of a URL, which may contain an access token.
@@ -116,11 +111,24 @@ fn describe(config: &CrlSourceConfig) -> String {
 /// Writes a source, and notifies broker nodes if its hold has changed.
 pub(super) fn save(transaction: &mut CommandTransaction<'_>, source: &CrlSource) -> Result<(), ReadError> {
     transaction.put(keys::crl_source(&source.tenant, &source.name), source);
-    set_hold(transaction, source.hold())
+    set_holds(transaction, source)
 }
 
-fn set_hold(transaction: &mut CommandTransaction<'_>, hold: IssuerHold) -> Result<(), ReadError> {
-    let key = keys::issuer_hold(&hold.tenant, &hold.source);
+fn set_holds(transaction: &mut CommandTransaction<'_>, source: &CrlSource) -> Result<(), ReadError> {
+    source.holds().try_for_each(|hold| {
+        let mut key = keys::issuer_hold(&hold.tenant, &hold.source);
+        if hold.issuer_key != source.issuer_key {
+            key.extend(Fingerprint::of(&hold.issuer_key).0);
+        }
+        set_hold(transaction, key, hold)
+    })
+}
+
+fn set_hold(
+    transaction: &mut CommandTransaction<'_>,
+    key: Vec<u8>,
+    hold: IssuerHold,
+) -> Result<(), ReadError> {
     if row::<IssuerHold>(transaction, &key)?.map_or(hold.is_empty(), |old| old == hold) {
         return Ok(());
     }
@@ -139,6 +147,7 @@ pub(super) fn reset(
     let detail = "the next full list may have any number and scope".to_owned();
     transaction.audit(source.subject()).before(current_list(&source)).detail(detail);
     source.reset();
+    note_configured(transaction, &mut source)?;
     save(transaction, &source).map(|()| OperationResult::one())
 }
 
@@ -168,9 +177,11 @@ pub(in crate::apply) fn remove_all_of_tenant(
 fn retire(transaction: &mut CommandTransaction<'_>, source: CrlSource) -> Result<(), ReadError> {
     let source = CrlSource { awaited: None, is_locked_out: false, held_issuers: Vec::new(), ..source };
     transaction.delete(keys::crl_source(&source.tenant, &source.name));
-    transaction.delete(index_key(&source));
+    for key in index_keys(&source) {
+        transaction.delete(key);
+    }
     transaction.put(keys::removed_crl_source(source.id), &source);
-    set_hold(transaction, source.hold())
+    set_holds(transaction, &source)
 }
 
 /// Audits only the start and end of a series of failures, because the message may differ at every attempt.

@@ -6,13 +6,14 @@ use revoq_rows::{ReadError, Reader};
 use super::entries;
 use crate::apply::{check_length, check_limit};
 use crate::authority_path::RevokedSerial;
+use crate::features::Feature;
 use crate::keys;
 use crate::limits::{CERTIFICATE_BYTES_MAX, DISTINGUISHED_NAME_BYTES_MAX, UNSEEN_SERIALS_PER_TENANT_MAX};
 use crate::names::TenantName;
 use crate::outcome::Error;
 use crate::query::{self, crls, row};
 use crate::transaction::CommandTransaction;
-use crate::x509::{self, CertificateSummary};
+use crate::x509::{self, CertificateSummary, SignatureCheck};
 
 /// Stores a revocation, and returns whether it is new. Also revokes a leaf that was registered after the
 /// proposer looked for one.
@@ -22,7 +23,8 @@ pub(in crate::apply) fn revoke_unseen(
 ) -> Result<bool, Error> {
     check_length("issuer", revoked.issuer.len(), DISTINGUISHED_NAME_BYTES_MAX)?;
     check_length("issuer key", revoked.issuer_key.len(), CERTIFICATE_BYTES_MAX)?;
-    let (key, count_key) = (keys::unseen_serial(revoked), keys::unseen_serial_count(&revoked.tenant));
+    let (key, count_key) =
+        (transaction.current_key(keys::unseen_serial(revoked))?, keys::unseen_serial_count(&revoked.tenant));
     if transaction.exists(&key)? {
         return Ok(false);
     }
@@ -33,7 +35,7 @@ pub(in crate::apply) fn revoke_unseen(
     transaction.put(key, revoked);
     for id in crls::candidates(transaction, &revoked.tenant, &revoked.issuer, &revoked.serial)? {
         let der = query::certificate_der(transaction, &id)?;
-        if der.is_empty() || has_issuer_key(&der, revoked) {
+        if der.is_empty() || has_issuer_key(&der, revoked, transaction.uses(Feature::DerivedDenials)?) {
             entries::update_leaf(transaction, &id, Some(revoked.reason))?;
         }
     }
@@ -49,13 +51,31 @@ pub(super) fn revocation_of(
     if reader.get(&keys::unseen_serial_count(tenant))?.is_none() {
         return Ok(None);
     }
-    let Some(CertificateSummary { issuer, serial: Some(serial), .. }) = CertificateSummary::of(der) else {
+    let Some(summary @ CertificateSummary { serial: Some(serial), .. }) = &CertificateSummary::of(der) else {
         return Ok(None);
     };
-    let mut found = crls::unseen_revocations(reader, tenant, &issuer, &serial)?.into_iter();
-    Ok(found.find(|revoked| has_issuer_key(der, revoked)))
+    let accepts_doubt = query::is_in_use(reader, Feature::DerivedDenials)?;
+    let mut found = crls::unseen_revocations(reader, tenant, summary, serial)?.into_iter();
+    Ok(found.find(|revoked| has_issuer_key(der, revoked, accepts_doubt)))
 }
 
-fn has_issuer_key(der: &[u8], revoked: &RevokedSerial) -> bool {
-    revoked.issuer_key.is_empty() || x509::is_signed_with(der, &revoked.issuer_key)
+/// Sends the stored revocation of a DER CA certificate, if there is one, to broker nodes.
+pub(super) fn revoke_issuer(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<(), ReadError> {
+    if let Some(revoked) = revocation_of(transaction, tenant, der)? {
+        entries::revoke_issuer(transaction, &revoked)?;
+    }
+    Ok(())
+}
+
+fn has_issuer_key(der: &[u8], revoked: &RevokedSerial, accepts_doubt: bool) -> bool {
+    revoked.issuer_key.is_empty()
+        || match x509::check_signature(der, &revoked.issuer_key) {
+            SignatureCheck::Valid => true,
+            SignatureCheck::Unverifiable => accepts_doubt,
+            SignatureCheck::Invalid => false,
+        }
 }

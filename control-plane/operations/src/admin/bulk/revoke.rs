@@ -7,7 +7,7 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::DISTINGUISHED_NAME_BYTES_MAX;
 use revoq_credentials::plan::SerialIssuer;
 use revoq_credentials::query::SelectorMatches;
-use revoq_credentials::x509::CertificateSummary;
+use revoq_credentials::x509::{CertificateSummary, name_id};
 use revoq_credentials::{
     Command, DeviceCredential, Feature, Fingerprint, Issuer, Operation, Refusal, Revision, RevocationReason,
     RevokedSerial, Selector, Serial, TenantName, Transition, plan, query,
@@ -83,7 +83,7 @@ impl AdminOperations {
             return Ok(response);
         }
         // Read after the commit, when no further CA certificate with one of these numbers can be added.
-        let reader = self.read(permit).await?;
+        let (reader, tenant) = (self.read(permit).await?, planner.tenant.clone());
         for operation in run_blocking(move || planner.ca_revocations(&reader)).await? {
             response.warnings.push(ca_warning(&operation));
             match self.change(permit, operation).await {
@@ -91,6 +91,7 @@ impl AdminOperations {
                 Err(error) => return Err(error),
             }
         }
+        self.ensure_issuers_match(permit, tenant).await?;
         Ok(v1::BulkRevokeResponse { revision: self.read(permit).await?.applied(), ..response })
     }
 
@@ -235,13 +236,11 @@ impl RevocationPlanner {
     /// The operations for serial numbers of known CA certificates. Only these must reach the broker nodes,
     /// because certificates below them are already registered.
     fn ca_revocations(&self, reader: &dyn Reader) -> Result<Vec<Operation>, Error> {
-        let known = plan::known_issuers(reader, &self.tenant)?;
+        let known = plan::listable_issuers(reader, &self.tenant)?;
         let known = known.iter().filter_map(|der| CertificateSummary::of(der));
         let known: HashSet<_> = known.filter_map(|ca| Some((ca.issuer, ca.serial?))).collect();
-        let of_cas = self
-            .unseen
-            .iter()
-            .filter(|one| known.contains(&(Fingerprint::of(&one.issuer), one.serial.clone())));
+        let of_cas =
+            self.unseen.iter().filter(|one| known.contains(&(name_id(&one.issuer), one.serial.clone())));
         Ok(of_cas
             .map(|one| Operation::RevokeSerial { serial: one.clone(), comment: self.comment.clone() })
             .collect())
