@@ -14,6 +14,7 @@ mod external;
 mod first_use;
 mod idempotency;
 mod imported_hashes;
+mod issuers;
 mod jwt;
 mod key_rotation;
 mod limits;

@@ -2,6 +2,7 @@
 
 mod failover;
 mod files;
+mod issuers;
 pub(crate) mod restore;
 mod server;
 mod tools;

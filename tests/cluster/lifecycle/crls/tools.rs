@@ -13,7 +13,7 @@ use super::{TIMEOUT, ctl, fails, trust, wait_for_source, write};
 
 const EASY_RSA: &str = "/usr/share/easy-rsa/easyrsa --batch --use-algo=ec --curve=prime256v1";
 /// Without `crlnumber`, OpenSSL writes version 1 CRLs.
-const OPENSSL_CONFIG: &str = "
+pub(super) const OPENSSL_CONFIG: &str = "
 [ca]
 default_ca = own
 [own]
@@ -24,7 +24,7 @@ default_md = sha256
 default_crl_days = 1
 ";
 
-async fn shell(cluster: &ClusterAccess, script: &str) -> Result<String> {
+pub(super) async fn shell(cluster: &ClusterAccess, script: &str) -> Result<String> {
     let done = run_with(Command::new("sh").args(["-ec", script]).current_dir(cluster.directory())).await?;
     ensure!(done.code == 0, "{script}: {done:?}");
     Ok(done.out)
