@@ -84,6 +84,20 @@ class Chart(unittest.TestCase):
         result = helm("lint", {"backup": BACKUP, "podMonitor": {"enabled": True}})
         self.assertEqual(result.returncode, 0, result.stdout)
 
+    def test_names_stay_strings(self) -> None:
+        def manifests(name: str) -> str:
+            values = {
+                "existingSecret": name,
+                "image": {"pullSecrets": [name]},
+                "backup": {**BACKUP, "claim": name},
+                "control": {"storage": {"class": name}},
+                "broker": {"tlsSecret": name},
+            }
+            return json.dumps(render(values))
+
+        for name in ["no", "2026"]:
+            self.assertEqual(manifests(name), manifests("placeholder").replace("placeholder", name))
+
     def test_uninstall_keeps_the_generated_secret(self) -> None:
         annotations = render({})["Secret/revoq-secret"]["metadata"]["annotations"]
         self.assertEqual(annotations["helm.sh/resource-policy"], "keep")

@@ -47,7 +47,7 @@ volumes:
 {{- $listeners := include "revoq.listeners" . | fromYaml }}
 - {name: REVOQ_BROKER_CONTROL_PLANE, value: {{ include "revoq.replicas" (list . "possible") | quote }}}
 - name: REVOQ_BROKER_JOIN_SECRET
-  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: brokers}}
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: brokers}}
 - {name: REVOQ_BROKER_MESH_LISTEN, value: "[::]:7490"}
 - {name: REVOQ_BROKER_ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
 {{- range $kind := list "tls" "tcp" "wss" "ws" "quic" }}

@@ -36,12 +36,12 @@ containers:
 {{- if or .Values.control.web.tlsSecret .Values.control.restore }}
 volumes:
   {{- with .Values.control.web.tlsSecret }}
-  - {name: web, secret: {secretName: {{ . }}}}
+  - {name: web, secret: {secretName: {{ . | quote }}}}
   {{- end }}
   {{- if .Values.control.restore }}
   - name: backup
     persistentVolumeClaim:
-      claimName: {{ required "backup.claim is needed with control.restore" .Values.backup.claim }}
+      claimName: {{ required "backup.claim is needed with control.restore" .Values.backup.claim | quote }}
   {{- end }}
 {{- end }}
 {{- end }}
@@ -52,16 +52,16 @@ volumes:
 - {name: REVOQ_CONTROL_HTTP_LISTEN, value: "[::]:9441"}
 - {name: REVOQ_CONTROL_REPLICAS, value: {{ include "revoq.replicas" (list . "named") | quote }}}
 - name: REVOQ_CONTROL_SECRET
-  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: replicas}}
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: replicas}}
 - name: REVOQ_CONTROL_BROKER_SECRET
-  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: brokers}}
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: brokers}}
 # See docs/operations/rotation.md.
 - name: REVOQ_CONTROL_PREVIOUS_SECRET
-  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: previous-replicas, optional: true}}
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: previous-replicas, optional: true}}
 - name: REVOQ_CONTROL_PREVIOUS_BROKER_SECRET
-  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: previous-brokers, optional: true}}
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: previous-brokers, optional: true}}
 - name: REVOQ_CONTROL_RESTORE_SECRET
-  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: restore, optional: true}}
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: restore, optional: true}}
 # When all pods stop at once, the broker nodes need the replicas in order to leave the cluster.
 - {name: REVOQ_CONTROL_TIMINGS_BROKER_WAIT, value: {{ min 3600 (add .Values.broker.drainSeconds 30) }}s}
 # Lets revoqctl use the replica's credentials.

@@ -7,7 +7,7 @@ Templates that several manifests share. Those that depend on the component take 
 {{- define "revoq.selector" -}}
 {{- $root := index . 0 -}}
 app.kubernetes.io/name: revoq
-app.kubernetes.io/instance: {{ $root.Release.Name }}
+app.kubernetes.io/instance: {{ $root.Release.Name | quote }}
 app.kubernetes.io/component: {{ index . 1 }}
 {{- end }}
 
@@ -126,7 +126,7 @@ securityContext:
 {{- with $root.Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ . }}
+  - name: {{ . | quote }}
   {{- end }}
 {{- end }}
 topologySpreadConstraints:

@@ -19,11 +19,11 @@ containers:
       - /backup/{{ $backup.folder }}
     env:
       - name: REVOQ_CONTROL_SECRET
-        valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: replicas}}
+        valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: replicas}}
     volumeMounts:
       - {name: backup, mountPath: /backup}
 volumes:
-  - {name: backup, persistentVolumeClaim: {claimName: {{ $backup.claim }}}}
+  - {name: backup, persistentVolumeClaim: {claimName: {{ $backup.claim | quote }}}}
 {{- end }}
 
 {{- if .Values.backup.schedule }}

@@ -16,7 +16,7 @@ metadata:
   name: {{ $.Release.Name }}-broker
   labels: {{- include "revoq.labels" (list $ "broker") | nindent 4 }}
 spec:
-  secretName: {{ include "revoq.tls-secret" $ }}
+  secretName: {{ include "revoq.tls-secret" $ | quote }}
   issuerRef: {{- toYaml . | nindent 4 }}
   {{- with $dnsNames }}
   dnsNames: {{- toYaml . | nindent 4 }}

@@ -92,7 +92,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.control.storage.class }}
-        storageClassName: {{ . }}
+        storageClassName: {{ . | quote }}
         {{- end }}
         resources: {requests: {storage: {{ $size }}}}
 ---

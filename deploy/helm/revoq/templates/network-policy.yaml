@@ -12,7 +12,7 @@ spec:
   ingress:
     - from:
         - podSelector:
-            matchLabels: {app.kubernetes.io/name: revoq, app.kubernetes.io/instance: {{ .Release.Name }}}
+            matchLabels: {app.kubernetes.io/name: revoq, app.kubernetes.io/instance: {{ .Release.Name | quote }}}
       ports: [{port: grpc, protocol: TCP}]
     {{- if (.Values.control.adminService | default dict).type }}
     - ports: [{port: grpc, protocol: TCP}]

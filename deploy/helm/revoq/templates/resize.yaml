@@ -6,7 +6,7 @@ containers:
     command: [revoqctl, cluster, resize, {{ include "revoq.replicas" (list . "named") | quote }}]
     env:
       - name: REVOQ_CONTROL_SECRET
-        valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: replicas}}
+        valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: replicas}}
 {{- end }}
 
 {{- if .Values.control.resize }}
