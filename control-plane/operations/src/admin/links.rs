@@ -52,7 +52,7 @@ impl AdminOperations {
             return Ok(Vec::new());
         }
         if !links.is_empty() {
-            self.cluster.require_feature(Feature::LinkedCertificates).await?;
+            self.cluster.require_feature_for_change(Feature::LinkedCertificates, dry_run).await?;
         }
         Ok(links)
     }
@@ -179,7 +179,7 @@ impl AdminOperations {
     /// Enables [`Feature::DurableRevocation`], or explains why the operation must wait until it is enabled.
     async fn enable_durable_revocation(&self, authority: &Authority, dry_run: bool) -> Result<(), Error> {
         let upgraded = if dry_run {
-            self.cluster.require_feature(Feature::DurableRevocation).await
+            self.cluster.require_feature_for_change(Feature::DurableRevocation, dry_run).await
         } else {
             self.cluster.repair().await
         };

@@ -110,7 +110,7 @@ impl AdminOperations {
         if let Transition::Revoke(reason) = transition
             && let Some(serial) = self.unregistered_serial_revocation(permit, &requested, reason).await?
         {
-            self.cluster.require_feature(Feature::DurableRevocation).await?;
+            self.cluster.require_feature_for_change(Feature::DurableRevocation, dry_run).await?;
             return Ok((None, Operation::RevokeSerial { serial, comment }));
         }
         let resolved = match dry_run {

@@ -57,7 +57,7 @@ impl Cluster {
 
     /// Returns the state, its revision and the time for [`CrlImport::dry_run`] or [`CrlImport::check`].
     pub(crate) async fn read_for_crl(&self) -> Result<(StateReader, (Revision, Millis)), Error> {
-        self.require_feature(Feature::RevocationLists).await?;
+        self.require_feature_for_change(Feature::RevocationLists, true).await?;
         let reader = self.state.read().await?;
         let at = (Revision(reader.applied()), self.state.clock.stamp());
         Ok((reader, at))

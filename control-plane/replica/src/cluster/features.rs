@@ -98,6 +98,14 @@ impl Cluster {
         )))
     }
 
+    /// Like [`Cluster::require_feature`], but a dry run tolerates nodes that are down.
+    pub async fn require_feature_for_change(&self, feature: Feature, dry_run: bool) -> Result<(), Error> {
+        if dry_run && self.require_feature_for_query(feature).await.is_ok() {
+            return Ok(());
+        }
+        self.require_feature(feature).await
+    }
+
     /// Rejects a query that a running node would misread. Unlike [`Cluster::require_feature`], it
     /// tolerates nodes that are down, because a query leaves nothing in the log for them to apply.
     pub async fn require_feature_for_query(&self, feature: Feature) -> Result<(), Error> {

@@ -40,7 +40,7 @@ impl AdminOperations {
         self.check_entry_count(entries.len())?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
-        self.cluster.require_feature(Feature::Batches).await?;
+        self.cluster.require_feature_for_change(Feature::Batches, dry_run).await?;
         let (may_cross_tenants, time) = (overlaps::may_cross_tenants(permit), self.state.clock.stamp());
         let read_at = reader.applied();
         let planner = run_blocking(move || {

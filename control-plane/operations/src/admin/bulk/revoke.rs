@@ -40,7 +40,7 @@ impl AdminOperations {
         check_comment(&comment)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
-        self.cluster.require_feature(Feature::Batches).await?;
+        self.cluster.require_feature_for_change(Feature::Batches, dry_run).await?;
         let (plan, unseen, external) = Default::default();
         let mut planner = RevocationPlanner { tenant, reason, comment, issuers, external, plan, unseen };
         let planner = run_blocking(move || {

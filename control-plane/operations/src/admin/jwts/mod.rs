@@ -86,7 +86,7 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         operation: Operation,
     ) -> Result<v1::JwtChangeResponse, Error> {
-        self.cluster.require_feature(Feature::Jwt).await?;
+        self.cluster.require_feature_for_change(Feature::Jwt, true).await?;
         let applied = self.dry_run_operation(&self.read(permit).await?, permit, operation)?;
         let (changed, mut warnings) = (applied.result?.changed > 0, Vec::new());
         let filters = applied.event.as_ref().map(denied_session_filters).unwrap_or_default();
