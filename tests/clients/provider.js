@@ -8,7 +8,7 @@ const { createServer } = require('node:http');
 const https = require('node:https');
 const { Provider } = require('oidc-provider');
 
-const DEVICES = ['pump', 'valve'];
+const DEVICES = ['pump', 'valve', 'fan'];
 const SECRET = 'the secret of every test client';
 const KEY_TYPES = {
   RS256: ['rsa', { modulusLength: 2048 }],

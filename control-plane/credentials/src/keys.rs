@@ -61,6 +61,8 @@
 //! | `jd` | tenant, device | [`JwtIdentity`](crate::jwt::JwtIdentity), also of deleted devices |
 //! | `jf` | fingerprint | tenant and device of a JWT identity |
 //! | `jr` | tenant, SHA-256 of `iss`, SHA-256 of the JWT ID | [`RevokedJwt`](crate::jwt::RevokedJwt) |
+//! | `jk` | tenant, SHA-256 of `iss` | [`JwtKeyHistory`](crate::jwt::JwtKeyHistory) |
+//! | `jm` | tenant, issuer | its `iss` at the audit entry that the migration to format 4 has reached |
 //! | `yp` | tenant | [`RenewalPolicy`](crate::renewal::RenewalPolicy) |
 //! | `yd` | tenant, device | [`EnrolmentToken`](crate::renewal::EnrolmentToken) |
 //! | `yt` | fingerprint | tenant and device of an enrolment token |
@@ -567,14 +569,24 @@ pub(crate) const JWT_ISSUERS: [u8; 2] = *b"ji";
 pub(crate) const JWT_ISSUERS_CREATED: [u8; 2] = *b"jn";
 pub(crate) const JWT_IDENTITIES: [u8; 2] = *b"jd";
 pub(crate) const REVOKED_JWTS: [u8; 2] = *b"jr";
+pub(crate) const JWT_KEY_HISTORIES: [u8; 2] = *b"jk";
+pub(crate) const JWT_PAST_ISSUERS: [u8; 2] = *b"jm";
 
-/// A tenant's rows in one of the four tables above.
+/// A tenant's rows in one of the tables above.
 pub(crate) fn jwt_rows(table: [u8; 2], tenant: &TenantName) -> Vec<u8> {
     RowKeyBuilder::of(&table).text(tenant).end()
 }
 
 pub(crate) fn jwt_issuer(tenant: &TenantName, name: &str) -> Vec<u8> {
     RowKeyBuilder(jwt_rows(JWT_ISSUERS, tenant)).text(name).end()
+}
+
+pub(crate) fn jwt_key_history(tenant: &TenantName, iss: &str) -> Vec<u8> {
+    RowKeyBuilder(jwt_rows(JWT_KEY_HISTORIES, tenant)).bytes(&Sha256::digest(iss)).end()
+}
+
+pub(crate) fn jwt_past_issuer(tenant: &TenantName, name: &str) -> Vec<u8> {
+    RowKeyBuilder(jwt_rows(JWT_PAST_ISSUERS, tenant)).text(name).end()
 }
 
 pub(crate) fn jwt_identity(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {

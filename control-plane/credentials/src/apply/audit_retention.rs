@@ -1,6 +1,7 @@
 //! Prunes the oldest audit entries.
 
 use crate::audit;
+use crate::features::Feature;
 use crate::keys;
 use crate::limits::AUDIT_PRUNE_MAX;
 use crate::outcome::{Error, Refusal};
@@ -17,8 +18,10 @@ pub(super) fn prune(transaction: &mut CommandTransaction<'_>, until: u64) -> Res
         let remedy = "finish `revoqctl audit replay` first";
         return Err(Refusal::precondition("the cluster", "is being restored", remedy).into());
     }
-    // The migration reads the whole log.
-    if !query::is_migrated(transaction)? {
+    // Both migrations read the whole log.
+    if !query::is_migrated(transaction)?
+        || (transaction.uses(Feature::DerivedDenials)? && !query::has_format_4(transaction)?)
+    {
         return Err(Refusal::precondition("the cluster", "is migrating its data", "try again later").into());
     }
     let pruned = query::audit_pruned(transaction)?.number;

@@ -11,7 +11,7 @@ use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader};
 
 use super::crls::migration as issuers;
-use super::{OperationResult, exemptions, format_4_history, lost_certificates};
+use super::{OperationResult, exemptions, format_4_history, jwt, lost_certificates};
 
 /// Migrates a row, given its key and value.
 type Visit = fn(&mut CommandTransaction<'_>, &[u8], &[u8]) -> Result<(), ReadError>;
@@ -27,6 +27,9 @@ const PASSES: &[([u8; 2], Visit)] = &[
     (keys::CERTIFICATES, issuers::certificate),
     (keys::CRL_SOURCES, issuers::source),
     (keys::AUTHORITIES, issuers::authority),
+    (keys::AUDIT, jwt::migration::audit_entry),
+    (keys::JWT_PAST_ISSUERS, jwt::migration::past_issuer),
+    (keys::JWT_ISSUERS, jwt::migration::issuer),
 ];
 
 pub(super) fn step(transaction: &mut CommandTransaction<'_>) -> Result<OperationResult, Error> {

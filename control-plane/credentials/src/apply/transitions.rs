@@ -40,6 +40,7 @@ pub(super) fn change(
             change_credentials(transaction, selector, credentials, transition)?
         }
     };
+    jwt::identities::record_without_issuer(transaction, selector, transition)?;
     draft.detail = detail(transition, &done, comment);
     transaction.entries.push(draft);
     Ok(done)

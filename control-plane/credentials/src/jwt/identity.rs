@@ -8,7 +8,8 @@ use crate::names::{DeviceName, TenantName};
 use crate::state::Status;
 
 /// All JWTs that name a device. Every device of a tenant with an issuer has this credential, so that selectors
-/// also reach JWTs that were never presented. Its row is written at its first use or state change.
+/// also reach JWTs that were never presented. Its row is written at its first use or state change, even
+/// if the tenant has no issuer yet.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct JwtIdentity {
     /// The tenant.

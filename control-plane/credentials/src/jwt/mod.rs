@@ -9,6 +9,7 @@ mod basis;
 mod identity;
 mod issuer;
 mod key;
+mod key_history;
 mod step;
 mod token;
 
@@ -16,6 +17,7 @@ pub use basis::{JwtBasis, VerifiedJwt, expiry_marker, marked_expiry};
 pub use identity::JwtIdentity;
 pub use issuer::{JwtIssuer, JwtIssuerConfig, RevokedJwt};
 pub use key::{JwtAlgorithm, JwtKey, JwtKeyMaterial};
+pub use key_history::JwtKeyHistory;
 pub use step::{JwtStep, subject};
 pub use token::{InvalidJwt, UnverifiedJwt};
 

@@ -50,7 +50,7 @@ pub enum JwtStep {
         #[n(0)]
         problem: String,
     },
-    /// Removes a key permanently, under every `kid`.
+    /// Removes a key permanently, under every `kid`, whether or not the issuer has it now.
     #[n(4)]
     RemoveKey {
         /// The key's [thumbprint](JwtKey::thumbprint).

@@ -8,7 +8,7 @@ use super::page::{self, Page, PageToken};
 use super::{AdmissionEvaluator, device, row, rows};
 use crate::admission::{AdmissionVerdict, RejectionCause};
 use crate::ids::{Fingerprint, Millis};
-use crate::jwt::{InvalidJwt, JwtIdentity, JwtIssuer, RevokedJwt, UnverifiedJwt, VerifiedJwt};
+use crate::jwt::{InvalidJwt, JwtIdentity, JwtIssuer, JwtKeyHistory, RevokedJwt, UnverifiedJwt, VerifiedJwt};
 use crate::keys;
 use crate::limits::JWT_CONNECTION_MS_MAX;
 use crate::names::{DeviceName, JwtIssuerName, TenantName, shorten};
@@ -56,6 +56,11 @@ pub fn all_issuers(reader: &dyn Reader) -> Result<Vec<JwtIssuer>, ReadError> {
     rows(reader, keys::table(keys::JWT_ISSUERS), usize::MAX)
 }
 
+/// The keys that a tenant has trusted for a value of `iss`.
+pub fn key_history(reader: &dyn Reader, tenant: &TenantName, iss: &str) -> Result<JwtKeyHistory, ReadError> {
+    Ok(row(reader, &keys::jwt_key_history(tenant, iss))?.unwrap_or_default())
+}
+
 /// The revoked JWTs of an issuer, in no particular order.
 pub fn revoked(
     reader: &dyn Reader,
@@ -66,17 +71,20 @@ pub fn revoked(
     page::list(reader, keys::revoked_jwts(issuer), size, after, |key, bytes| decode_row(key, bytes).map(Some))
 }
 
-/// The JWT identity of a device; `None` if it has never had one and its tenant has no issuer.
+/// The JWT identity of a device, if it counts among the device's credentials: the tenant has an issuer, or it
+/// had one and the identity is stored.
 pub fn identity(
     reader: &dyn Reader,
     tenant: &TenantName,
     device: &DeviceName,
 ) -> Result<Option<JwtIdentity>, ReadError> {
+    if reader.get(&keys::jwt_rows(keys::JWT_ISSUERS_CREATED, tenant))?.is_none() {
+        return Ok(None);
+    }
     if let Some(stored) = row(reader, &keys::jwt_identity(tenant, device))? {
         return Ok(Some(stored));
     }
-    let has_issuer = reader.get(&keys::jwt_rows(keys::JWT_ISSUERS_CREATED, tenant))?.is_some()
-        && !reader.scan_prefix(keys::jwt_rows(keys::JWT_ISSUERS, tenant), 1)?.is_empty();
+    let has_issuer = !reader.scan_prefix(keys::jwt_rows(keys::JWT_ISSUERS, tenant), 1)?.is_empty();
     Ok(has_issuer.then(|| JwtIdentity::unused(tenant, device)))
 }
 
@@ -161,7 +169,10 @@ fn denial(
     let mut admissions = AdmissionEvaluator::new(reader)?;
     let principal = admissions.jwt_principal(identity, Some(jwt))?;
     Ok(match admissions.view().verdict(&principal, now) {
-        AdmissionVerdict::Allow | AdmissionVerdict::Deny(RejectionCause::CertificateRequired) => None,
+        AdmissionVerdict::Allow | AdmissionVerdict::Deny(RejectionCause::CertificateRequired) => {
+            // The denied set lacks an identity that was denied while the tenant had no issuer.
+            identity.status.state.is_denied().then_some(RejectionCause::Jwt(identity.status.state))
+        }
         AdmissionVerdict::Deny(cause) => Some(cause),
     })
 }

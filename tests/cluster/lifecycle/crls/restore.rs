@@ -11,6 +11,11 @@ use super::{TIMEOUT, connect, ctl, session, trust, write};
 use crate::backup::{run, succeed};
 
 pub(crate) async fn lose_and_restore(fleet: &ProcessFleet) -> Result<()> {
+    lose_and_replay(fleet, &["audit.json --finish"]).await
+}
+
+/// Restores the backup, and runs `audit replay` with each of these arguments.
+pub(crate) async fn lose_and_replay(fleet: &ProcessFleet, replays: &[&str]) -> Result<()> {
     write(fleet, "audit.json", succeed(fleet, "audit list --all --output json").await?.out)?;
     fleet.broker_process(0).terminate(TIMEOUT).await?;
     fleet.replica_process(0).terminate(TIMEOUT).await?;
@@ -23,7 +28,9 @@ pub(crate) async fn lose_and_restore(fleet: &ProcessFleet) -> Result<()> {
         Ok((is_complete && run(fleet, &format!("{context} audit list")).await?.code == 0).then_some(()))
     })
     .await?;
-    succeed(fleet, &format!("{context} audit replay audit.json --finish")).await?;
+    for arguments in replays {
+        succeed(fleet, &format!("{context} audit replay {arguments}")).await?;
+    }
     fleet.start_broker_with(0, &[("REVOQ_BROKER_JOIN_SECRET", BROKER_SECRET)]).await?;
     fleet.wait_ready().await
 }

@@ -3,10 +3,12 @@
 use anyhow::{Context, Result, ensure};
 use revoq_tests::process::run;
 use revoq_tests::wait::now_ms;
-use revoq_tests::{FleetConfig, ProcessFleet};
+use revoq_tests::{FleetConfig, InProcessTestCluster, ProcessFleet, until};
 
-use super::{JwtSessions, Provider, allow_jwts, change, check, ctl, expect_rejected, fails, start, write};
-use crate::lifecycle::crls::restore::lose_and_restore;
+use super::{
+    JwtSessions, Provider, TIMEOUT, allow_jwts, change, check, ctl, expect_rejected, fails, start, write,
+};
+use crate::lifecycle::crls::restore::lose_and_replay;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_denial_cuts_exactly_its_sessions_on_every_node() -> Result<()> {
@@ -113,10 +115,65 @@ async fn denials_after_a_backup_survive_the_restore() -> Result<()> {
         write(&fleet, "token.jwt", &sessions.jwt)?;
         denied.push((sessions.cut_by(&fleet, line, cause).await?, cause));
     }
-    lose_and_restore(&fleet).await?;
+    write(&fleet, "secret", "correct horse battery staple, twice")?;
+    change(&fleet, "jwt trust factory --issuer factory --audience revoq --secret-file secret").await?;
+    let issuer = ctl(&fleet, "jwt show factory").await?;
+    let thumbprint = issuer["keys"][0]["thumbprint"].as_str().context("a thumbprint")?;
+    change(&fleet, &format!("jwt remove-key factory --key {thumbprint}")).await?;
+
+    ctl(&fleet, "device create fan").await?;
+    let old = provider.token("fan", "ES256-a").await?;
+    change(&fleet, "device delete fan").await?;
+    ctl(&fleet, "device create fan").await?;
+    denied.push((old, "deleted"));
+    let new = until("the deletion is 10 s old", TIMEOUT, async || {
+        let jwt = provider.token("fan", "ES256-a").await?;
+        Ok((check(&fleet, &jwt).await?["accepted"] == true).then_some(jwt))
+    })
+    .await?;
+
+    // The lost secret needs attention, so finishing is a step of its own.
+    lose_and_replay(&fleet, &["audit.json", "--finish"]).await?;
+    fails(&fleet, "jwt set factory --secret-file secret", "removed permanently").await?;
+    JwtSessions::open_eventually(&fleet, new).await?;
     JwtSessions::open_eventually(&fleet, provider.token("pump", "ES256-a").await?).await?;
     for (jwt, cause) in denied {
         expect_rejected(&fleet, &jwt, cause).await?;
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn denials_reach_a_later_issuer_and_a_key_that_returns() -> Result<()> {
+    let (lab, provider) =
+        (InProcessTestCluster::start(1, 1).await?, Provider::start("ES256-a,ES256-b").await?);
+    allow_jwts(&lab).await?;
+    let (deleted, leaked) =
+        (provider.token("pump", "ES256-a").await?, provider.token("valve", "ES256-b").await?);
+    ctl(&lab, "device create pump").await?;
+    let trust = format!("{} --create-devices", provider.trust_command());
+    for line in ["device revoke pump", "device delete pump", &trust] {
+        change(&lab, line).await?;
+    }
+    expect_rejected(&lab, &deleted, "does not exist").await?;
+
+    JwtSessions::open(&lab, leaked.clone()).await?;
+    provider.publish("ES256-a").await?;
+    change(&lab, "jwt refresh sso").await?;
+    fails(&lab, "jwt remove-key sso --key ES256-typo", "signing key").await?;
+    for changed in [true, false] {
+        ensure!(ctl(&lab, "jwt remove-key sso --key ES256-b --wait").await?["changed"] == changed);
+    }
+    let unknown = ctl(&lab, &format!("jwt remove-key sso --key {}", "0".repeat(64))).await?;
+    ensure!(unknown["warnings"].to_string().contains("no known key"), "{unknown}");
+    provider.publish("ES256-a,ES256-b").await?;
+    change(&lab, "jwt refresh sso").await?;
+    expect_rejected(&lab, &leaked, "key").await?;
+
+    change(&lab, "jwt delete sso").await?;
+    change(&lab, &trust).await?;
+    expect_rejected(&lab, &leaked, "key").await?;
+    JwtSessions::open(&lab, provider.token("valve", "ES256-a").await?).await?;
+    lab.cluster.shutdown().await;
     Ok(())
 }

@@ -41,10 +41,15 @@ impl JwtLookupResult {
         JwtLookupResult::Rejected { why, device: None, missing: Missing::Issuer }
     }
 
-    /// Whether events have left an acceptance intact. Otherwise another key or audience may accept the JWT.
+    /// Whether events have left an acceptance intact. Otherwise another key, audience or identity may
+    /// accept the JWT.
     fn is_intact(&self, view: &View) -> bool {
         let JwtLookupResult::Accepted(jwt) = self else { return false };
-        jwt.basis.fingerprints().iter().all(|fingerprint| view.denied(fingerprint).is_none())
+        jwt.basis
+            .fingerprints()
+            .iter()
+            .chain([&jwt.identity])
+            .all(|fingerprint| view.denied(fingerprint).is_none())
     }
 }
 

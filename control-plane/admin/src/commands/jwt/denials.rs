@@ -27,7 +27,7 @@ pub struct IssuerTransitionArgs {
 /// The arguments of `jwt remove-key`.
 #[derive(Debug, Args)]
 pub struct RemoveKeyArgs {
-    /// The key's ID or thumbprint, from `jwt show`
+    /// The key's ID or thumbprint, from `jwt show`; the provider may have dropped the key
     #[arg(long, visible_alias = "kid", value_name = "ID", allow_hyphen_values = true)]
     key: String,
     /// Do not ask for confirmation

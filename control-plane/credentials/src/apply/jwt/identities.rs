@@ -1,14 +1,17 @@
 //! Writes the JWT identities of devices.
 
-use revoq_rows::ReadError;
+use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::{StepResult, described, withdraw};
-use crate::apply::{denials, tenants};
+use crate::apply::{denials, tenants, transitions};
+use crate::features::Feature;
+use crate::ids::Millis;
 use crate::jwt::{JwtIdentity, JwtIssuer};
 use crate::keys;
-use crate::names::{DeviceName, Labels};
+use crate::names::{DeviceName, Labels, TenantName};
 use crate::query::{self, expect_found};
-use crate::state::{State, Status};
+use crate::selector::Selector;
+use crate::state::{State, Status, Transition};
 use crate::transaction::CommandTransaction;
 
 pub(super) fn record_first_use(
@@ -62,4 +65,83 @@ pub(in crate::apply) fn set_status(
     transaction.put(keys::jwt_identity(&identity.tenant, &identity.device), &successor);
     transaction.delete(keys::jwt_fingerprint(&identity.fingerprint()));
     withdraw(transaction, identity.fingerprint(), State::Deleted, status.reason).map(drop)
+}
+
+/// Applies a transition to the identities that its selector omits because the tenant has no issuer. An issuer
+/// that is trusted later may already have signed JWTs for them. They have no sessions, so broker nodes need no
+/// denial.
+pub(in crate::apply) fn record_without_issuer(
+    transaction: &mut CommandTransaction<'_>,
+    selector: &Selector,
+    transition: Transition,
+) -> Result<(), ReadError> {
+    if !transaction.uses(Feature::DerivedDenials)? {
+        return Ok(());
+    }
+    match selector {
+        // Any other state is read from the device's row.
+        Selector::Device { tenant, name } if transition == Transition::Delete => {
+            record_omitted(transaction, tenant, name, transition)
+        }
+        Selector::Label { tenant, key, value } if query::jwt::issuers(transaction, tenant)?.is_empty() => {
+            let devices = transaction.scan_prefix(keys::labelled(tenant, key, value), usize::MAX)?;
+            devices.iter().try_for_each(|(key, name)| {
+                record_omitted(transaction, tenant, &decode_row(key, name)?, transition)
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn record_omitted(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    device: &DeviceName,
+    transition: Transition,
+) -> Result<(), ReadError> {
+    if query::jwt::identity(transaction, tenant, device)?.is_some() {
+        return Ok(());
+    }
+    let old = stored_or_unused(transaction, tenant, device)?;
+    let new = match transitions::next(transaction, old.status, transition)? {
+        Ok(status) if status.state == State::Deleted => old.successor(transaction.effective_time),
+        Ok(status) => JwtIdentity { status, revision: transaction.revision, ..old },
+        Err(_) => return Ok(()),
+    };
+    transaction.put(keys::jwt_identity(tenant, device), &new);
+    Ok(())
+}
+
+/// Rejects the JWTs from before a past deletion of a device, which may exist again.
+pub(super) fn record_past_deletion(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    device: &DeviceName,
+    time: Millis,
+) -> Result<(), ReadError> {
+    let old = stored_or_unused(transaction, tenant, device)?;
+    let JwtIdentity { generation, issued_after, .. } = old.successor(time);
+    if issued_after == old.issued_after {
+        return Ok(());
+    }
+    let (fingerprint, new) = (old.fingerprint(), JwtIdentity { generation, issued_after, ..old });
+    transaction.put(keys::jwt_identity(tenant, device), &new);
+    if transaction.exists(&keys::jwt_fingerprint(&fingerprint))? {
+        // Any session may have an old JWT. A suspension lets the others reconnect and resume.
+        let device = query::device_status(transaction, tenant, device)?;
+        let state = State::Suspended.max(new.status.state).max(device.state);
+        transaction.delete(keys::jwt_fingerprint(&fingerprint));
+        withdraw(transaction, fingerprint, state, new.status.reason.or(device.reason))?;
+        deny(transaction, &new, device)?;
+    }
+    Ok(())
+}
+
+fn stored_or_unused(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: &DeviceName,
+) -> Result<JwtIdentity, ReadError> {
+    let stored = query::row(reader, &keys::jwt_identity(tenant, device))?;
+    Ok(stored.unwrap_or_else(|| JwtIdentity::unused(tenant, device)))
 }

@@ -5,6 +5,7 @@ use revoq_rows::ReadError;
 use super::{StepResult, check_text, described, withdraw};
 use crate::apply::{OperationResult, check_length, check_limit, denials, key_rotation, tenants, transitions};
 use crate::event::Change;
+use crate::features::Feature;
 use crate::ids::{Fingerprint, Revision};
 use crate::jwt::{self, JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtKeyMaterial};
 use crate::keys;
@@ -68,13 +69,21 @@ pub(super) fn update(
         return Err(Refusal::exists("a JWT issuer for", &config.issuer, remedy).into());
     }
     let mut new = JwtIssuer { config: config.clone(), ..old.clone() };
+    inherit_removals(transaction, &mut new)?;
+    if config.issuer != old.config.issuer && new.removed_keys.len() > old.removed_keys.len() {
+        let (existing, remedy) = (new.removed_keys.len() as u64 - 1, "trust the new `iss` as another issuer");
+        check_limit("jwt_removed_keys_max", existing, JWT_REMOVED_KEYS_MAX, remedy)?;
+    }
     if new_keys.is_some() || config.jwks_url != old.config.jwks_url {
         let new_keys = new_keys.unwrap_or_default();
-        if let Some(key) = new_keys.iter().find(|key| config.jwks_url.is_none() && old.is_removed(key)) {
+        // A replay omits a removed key instead, because later denials depend on the rest of the change.
+        let is_replay = transaction.uses(Feature::DerivedDenials)? && query::restored(transaction)?.is_some();
+        let is_strict = config.jwks_url.is_none() && !is_replay;
+        if let Some(key) = new_keys.iter().find(|key| is_strict && new.is_removed(key)) {
             let remedy = "it was removed permanently; give a new key";
             return Err(Refusal::invalid("signing key", &key.label(), remedy).into());
         }
-        (new.keys, new.problem) = (usable_keys(transaction, old, new_keys)?, None);
+        (new.keys, new.problem) = (usable_keys(transaction, &new, new_keys)?, None);
     }
     let detail = format!("{}; {}", describe_config(config), describe_keys(&new));
     replace(transaction, old, new)?;
@@ -108,14 +117,16 @@ pub(super) fn remove_key(
         return Ok(None);
     }
     let key = old.keys.iter().find(|key| key.thumbprint() == *thumbprint);
-    let key = key.ok_or_else(|| Refusal::not_found("signing key", thumbprint))?;
+    if key.is_none() && !transaction.uses(Feature::DerivedDenials)? {
+        return Err(Refusal::not_found("signing key", thumbprint).into());
+    }
     let remedy = "suspend the issuer, or replace its keys";
     check_limit("jwt_removed_keys_max", old.removed_keys.len() as u64, JWT_REMOVED_KEYS_MAX, remedy)?;
     let mut new = old.clone();
     new.removed_keys.push(*thumbprint);
     new.keys.retain(|key| key.thumbprint() != *thumbprint);
     replace(transaction, old, new)?;
-    Ok(described(format!("removed key {}", key.label())))
+    Ok(described(format!("removed key {}", key.map_or_else(|| thumbprint.to_string(), JwtKey::label))))
 }
 
 pub(super) fn change_state(
@@ -133,6 +144,7 @@ pub(super) fn change_state(
     })?;
     let key = keys::jwt_issuer(&issuer.tenant, issuer.name.as_str());
     if status.state == State::Deleted {
+        record_keys(transaction, &issuer)?;
         transaction.delete(key);
         withdraw(transaction, fingerprint, State::Deleted, status.reason)?;
     } else {
@@ -150,7 +162,7 @@ pub(super) fn change_state(
 
 /// Stores new settings or keys. A withdrawn key or rule counts as suspended, so that a device can resume its
 /// persistent session with a new JWT.
-fn replace(
+pub(super) fn replace(
     transaction: &mut CommandTransaction<'_>,
     old: &JwtIssuer,
     mut new: JwtIssuer,
@@ -166,9 +178,47 @@ fn replace(
         new.keys_changed = transaction.time;
     }
     new.revision = transaction.revision;
+    record_keys(transaction, old)?;
+    record_keys(transaction, &new)?;
     transaction.put(keys::jwt_issuer(&new.tenant, new.name.as_str()), &new);
     // Invalidates cached rejections. No session has this fingerprint, so none is reevaluated.
     transaction.changes.push(Change::Registered(Fingerprint::of(&new.fingerprint().0)));
+    Ok(())
+}
+
+/// Removes the keys that were removed from any earlier issuer with the same `iss`.
+pub(super) fn inherit_removals(
+    transaction: &CommandTransaction<'_>,
+    issuer: &mut JwtIssuer,
+) -> Result<(), ReadError> {
+    for thumbprint in query::jwt::key_history(transaction, &issuer.tenant, &issuer.config.issuer)?.removed {
+        if !issuer.removed_keys.contains(&thumbprint) {
+            issuer.removed_keys.push(thumbprint);
+            issuer.keys.retain(|key| key.thumbprint() != thumbprint);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn record_keys(
+    transaction: &mut CommandTransaction<'_>,
+    issuer: &JwtIssuer,
+) -> Result<(), ReadError> {
+    extend_history(transaction, &issuer.tenant, &issuer.config.issuer, &issuer.keys, &issuer.removed_keys)
+}
+
+pub(super) fn extend_history(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    iss: &str,
+    listed: &[JwtKey],
+    removed: &[Fingerprint],
+) -> Result<(), ReadError> {
+    if transaction.uses(Feature::DerivedDenials)? {
+        let mut history = query::jwt::key_history(transaction, tenant, iss)?;
+        history.add(listed, removed);
+        transaction.put(keys::jwt_key_history(tenant, iss), &history);
+    }
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod identities;
 mod issuers;
+pub(super) mod migration;
 
 use revoq_rows::{ReadError, Reader};
 
@@ -125,7 +126,13 @@ pub(super) fn remove_all_of_tenant(
     for issuer in query::jwt::issuers(transaction, tenant)? {
         withdraw(transaction, issuer.fingerprint(), State::Deleted, None)?;
     }
-    for table in [keys::JWT_ISSUERS, keys::JWT_ISSUERS_CREATED, keys::JWT_IDENTITIES, keys::REVOKED_JWTS] {
+    for table in [
+        keys::JWT_ISSUERS,
+        keys::JWT_ISSUERS_CREATED,
+        keys::JWT_IDENTITIES,
+        keys::JWT_KEY_HISTORIES,
+        keys::REVOKED_JWTS,
+    ] {
         for (key, _) in transaction.scan_prefix(keys::jwt_rows(table, tenant), REMOVED_ROWS_MAX)? {
             transaction.delete(key);
         }

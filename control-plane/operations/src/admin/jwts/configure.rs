@@ -30,6 +30,9 @@ impl AdminOperations {
         let mut config = stored.map_or_else(default_config, |issuer| issuer.config.clone());
         set_rules(&mut config, &request)?;
         set_key_source(&mut config, &request)?;
+        if stored.is_none_or(|old| config.create_devices && !old.config.create_devices) {
+            self.require_jwt_history(request.dry_run).await?;
+        }
         let (keys, mut warnings) = match Box::pin(self.new_jwt_keys(&request, &config, stored)).await? {
             Some(KeySet { keys, skipped }) => (Some(keys), skipped),
             None => (None, Vec::new()),

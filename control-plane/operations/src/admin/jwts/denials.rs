@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, shortened};
-use revoq_credentials::jwt::{JwtIssuer, JwtKey, JwtStep, UnverifiedJwt};
-use revoq_credentials::{Fingerprint, Transition};
+use revoq_credentials::jwt::{JwtIssuer, JwtKey, JwtKeyHistory, JwtStep, UnverifiedJwt};
+use revoq_credentials::{Fingerprint, Transition, query};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
 use revoq_replica::Error;
 
 use crate::admin::transitions::check_comment;
 use crate::admin::{AdminOperations, warnings};
+
+const UNKNOWN_KEY: &str = "the issuer has no known key with this thumbprint, so check it: no session ends now, \
+     and the key is rejected if it appears";
 
 impl AdminOperations {
     pub(in crate::admin) async fn transition_jwt_issuer(
@@ -33,9 +36,15 @@ impl AdminOperations {
         let target =
             self.jwt_target(caller, AdminAction::RemoveJwtKey, &request.tenant, &request.name).await?;
         let issuer = target.issuer()?;
-        let thumbprint = find_key(issuer, &request.key)?;
+        if !is_in_row(issuer, &request.key) {
+            self.require_jwt_history(request.dry_run).await?;
+        }
+        let history =
+            query::jwt::key_history(&self.read(target.permit).await?, &issuer.tenant, &issuer.config.issuer)?;
+        let (thumbprint, warning) = find_key(issuer, &history, &request.key)?;
         let mut response =
             self.change_jwt_issuer(&target, JwtStep::RemoveKey { thumbprint }, request.dry_run).await?;
+        response.warnings.extend(warning);
         if issuer.keys.iter().all(|key| key.thumbprint() == thumbprint) {
             response.warnings.push(
                 "the issuer has no other key, so all its JWTs are rejected until it gets one".to_owned(),
@@ -61,20 +70,46 @@ impl AdminOperations {
     }
 }
 
-/// Thumbprints come first, because the provider chooses the IDs.
-fn find_key(issuer: &JwtIssuer, text: &str) -> Result<Fingerprint, Error> {
-    let mut known = issuer.keys.iter().map(JwtKey::thumbprint).chain(issuer.removed_keys.iter().copied());
-    if let Some(thumbprint) =
-        known.find(|known| text.parse::<Fingerprint>().is_ok_and(|given| given == *known))
-    {
-        return Ok(thumbprint);
+/// Whether `text` names a key that every release can find.
+fn is_in_row(issuer: &JwtIssuer, text: &str) -> bool {
+    issuer.keys.iter().any(|key| key.id.as_deref() == Some(text))
+        || text.parse().is_ok_and(|given| has_thumbprint(issuer, &given))
+}
+
+fn has_thumbprint(issuer: &JwtIssuer, thumbprint: &Fingerprint) -> bool {
+    issuer.removed_keys.contains(thumbprint) || issuer.keys.iter().any(|key| key.thumbprint() == *thumbprint)
+}
+
+/// Returns the thumbprint of a present or past key, with a warning if the caller may mean another key. Known
+/// thumbprints come first, because the provider chooses the IDs.
+fn find_key(
+    issuer: &JwtIssuer,
+    history: &JwtKeyHistory,
+    text: &str,
+) -> Result<(Fingerprint, Option<String>), Error> {
+    let given = text.parse::<Fingerprint>().ok();
+    if let Some(known) = given.filter(|given| has_thumbprint(issuer, given) || history.contains(given)) {
+        return Ok((known, None));
     }
-    let named = issuer.keys.iter().filter(|key| key.id.as_deref() == Some(text));
-    let named: BTreeSet<_> = named.map(JwtKey::thumbprint).collect();
-    if named.len() > 1 {
-        return Err(Error::invalid("key", text, "several keys have this ID; give a thumbprint"));
+    let current = issuer.keys.iter().filter(|key| key.id.as_deref() == Some(text));
+    let current: BTreeSet<_> = current.map(JwtKey::thumbprint).collect();
+    let mut past = history.with_id(text);
+    let named = if current.is_empty() { past.clone() } else { current.into_iter().collect() };
+    past.retain(|key| !named.contains(key) && !issuer.removed_keys.contains(key));
+    let list = |keys: &[Fingerprint]| keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    match (named.as_slice(), given) {
+        ([], None) => Err(Error::NotFound { what: "signing key", value: shortened(text) }),
+        ([], Some(unknown)) => Ok((unknown, Some(UNKNOWN_KEY.to_owned()))),
+        ([only], _) => {
+            let warning = format!("earlier keys had this ID too; remove them by thumbprint: {}", list(&past));
+            Ok((*only, (!past.is_empty()).then_some(warning)))
+        }
+        (several, _) => Err(Error::invalid(
+            "key",
+            text,
+            format!("several keys have this ID; give a thumbprint: {}", list(several)),
+        )),
     }
-    named.first().copied().ok_or_else(|| Error::NotFound { what: "signing key", value: shortened(text) })
 }
 
 /// Any ID can be revoked, so this rejects the mistakes that would revoke nothing. Errors omit the JWT.

@@ -71,6 +71,14 @@ impl AdminOperations {
         }
     }
 
+    /// Completes the migration that finds the deleted devices and past keys of earlier releases.
+    async fn require_jwt_history(&self, dry_run: bool) -> Result<(), Error> {
+        match dry_run {
+            true => self.cluster.require_feature_for_change(Feature::DerivedDenials, true).await,
+            false => Box::pin(self.cluster.migrate_to_format_4()).await,
+        }
+    }
+
     /// Responds with the current revision, whose fence covers every earlier change.
     async fn unchanged_jwt_issuer(
         &self,

@@ -1,5 +1,7 @@
 //! The validation of JWTs, and what the model test omits: secrets, limits, pruning and persistent sessions.
 
+mod history;
+
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -62,6 +64,14 @@ fn create() -> JwtStep {
 fn plane() -> TestControlPlane {
     let mut plane = TestControlPlane::new();
     run(&mut plane, create()).expect("creates the issuer");
+    plane
+}
+
+fn migrated(mut plane: TestControlPlane) -> TestControlPlane {
+    plane.run_unchecked(Operation::Repair {}).expect("repairs");
+    while !query::has_format_4(&plane.store).expect("reads") {
+        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+    }
     plane
 }
 
@@ -290,7 +300,7 @@ fn issuers_are_limited() {
 
 #[test]
 fn deleting_a_tenant_removes_its_rows() {
-    let (mut plane, tenant) = (TestControlPlane::new(), name::<TenantName>("acme"));
+    let (mut plane, tenant) = (migrated(TestControlPlane::new()), name::<TenantName>("acme"));
     plane.run(Operation::CreateTenant { name: tenant.clone() }).expect("creates");
     for step in [create(), revoke("1"), JwtStep::FirstUse { device: name("pump") }] {
         plane.run(step.on(&tenant, &name("idp"))).expect("applies");
