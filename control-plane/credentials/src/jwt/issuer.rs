@@ -62,7 +62,7 @@ pub struct JwtIssuer {
     /// The creation time.
     #[n(6)]
     pub created: Millis,
-    /// The revision of the last change, other than a failed fetch.
+    /// The revision of the last change or committed fetch, other than a failed one.
     #[n(7)]
     pub revision: Revision,
     /// When a key was last added or removed.

@@ -49,6 +49,9 @@ pub enum JwtStep {
         /// The cause.
         #[n(0)]
         problem: String,
+        /// The issuer's revision before the fetch.
+        #[n(1)]
+        expected: Option<Revision>,
     },
     /// Removes a key permanently, under every `kid`, whether or not the issuer has it now.
     #[n(4)]

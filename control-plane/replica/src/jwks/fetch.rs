@@ -1,4 +1,4 @@
-//! Driver: fetches one JWKS, and commits the result if it differs from the stored state.
+//! Driver: fetches one JWKS, and commits the result.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use tokio::sync::SemaphorePermit;
 use tracing::{info, warn};
 
 use super::JwksFetcher;
+use crate::cluster::ACTOR;
 use crate::counts::LimitKind;
 use crate::error::Error;
 use crate::outbound::{HttpClient, HttpError};
@@ -73,13 +74,13 @@ impl JwksFetcher {
             && current.problem.as_ref() != Some(problem)
         {
             warn!(%tenant, issuer = %name, problem, "cannot refresh a JWT issuer; its keys stay in force");
-            self.cluster
-                .propose(actor, JwtStep::FetchFailed { problem: problem.clone() }.on(tenant, name))
-                .await??;
+            let step = JwtStep::FetchFailed { problem: problem.clone(), expected: Some(issuer.revision) };
+            self.cluster.propose(actor, step.on(tenant, name)).await??;
         }
         let KeySet { keys, skipped: warnings } = fetched?;
         let (changed, mut revision) = (!current.has_keys(&keys), current.revision);
-        if changed || current.problem.is_some() {
+        // An administrator's refresh is always committed, so that no poll that began earlier can undo it.
+        if changed || current.problem.is_some() || actor != ACTOR {
             let step = JwtStep::Fetched { keys, expected: Some(issuer.revision) };
             revision = self.cluster.propose(actor, step.on(tenant, name)).await??.revision;
             info!(%tenant, issuer = %name, changed, ?warnings, "refreshed the keys of a JWT issuer");

@@ -63,12 +63,16 @@ impl JwksFetcher {
         });
     }
 
-    /// Omits the issuers of tenants that are revoked.
+    /// Omits the issuers of tenants that are revoked. A restored cluster polls none until its replay is
+    /// complete, because the replay would replace the fetched keys with earlier ones.
     async fn read_issuers(&self) -> Result<Vec<JwtIssuer>, Error> {
         if !self.cluster.state.is_in_use(Feature::Jwt) {
             return Ok(Vec::new());
         }
         let reader = self.cluster.state.stale_read()?;
+        if query::restored(&reader)?.is_some() {
+            return Ok(Vec::new());
+        }
         run_blocking(move || {
             let mut issuers = Vec::new();
             for issuer in query::jwt::all_issuers(&reader)? {

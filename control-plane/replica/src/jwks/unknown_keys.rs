@@ -58,8 +58,8 @@ impl JwksFetcher {
     fn polled_issuer(&self, tenant: &TenantName, name: &JwtIssuerName) -> Result<Option<JwtIssuer>, Error> {
         let is_leader = self.cluster.state.group.leadership().borrow().is_leader;
         let reader = self.cluster.state.stale_read()?;
-        let is_live =
-            query::tenant(&reader, tenant)?.is_some_and(|tenant| tenant.status.state < State::Revoked);
+        let is_live = query::restored(&reader)?.is_none()
+            && query::tenant(&reader, tenant)?.is_some_and(|tenant| tenant.status.state < State::Revoked);
         Ok(query::jwt::issuer(&reader, tenant, name)?
             .filter(|issuer| is_leader && is_live && is_polled(issuer)))
     }

@@ -9,6 +9,7 @@ use crate::ids::Millis;
 use crate::jwt::{JwtIdentity, JwtIssuer};
 use crate::keys;
 use crate::names::{DeviceName, Labels, TenantName};
+use crate::outcome::Refusal;
 use crate::query::{self, expect_found};
 use crate::selector::Selector;
 use crate::state::{State, Status, Transition};
@@ -21,6 +22,12 @@ pub(super) fn record_first_use(
 ) -> StepResult {
     let tenant = &issuer.tenant;
     tenants::expect_usable(transaction, tenant)?;
+    if issuer.status.state.is_denied() && transaction.uses(Feature::DerivedDenials)? {
+        let subject = crate::jwt::subject(tenant, &issuer.name);
+        return Err(
+            Refusal::precondition(subject, "was denied during the login", "its JWTs are rejected").into()
+        );
+    }
     let identity = query::jwt::usable_identity(transaction, issuer, name)?;
     let mut identity = expect_found(identity, "device", &format!("{tenant}/{name}"))?;
     if identity.first_used.is_some() {

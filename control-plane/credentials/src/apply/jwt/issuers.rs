@@ -11,7 +11,7 @@ use crate::jwt::{self, JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtKeyM
 use crate::keys;
 use crate::limits::{
     CERTIFICATE_BYTES_MAX, COMMENT_BYTES_MAX, JWT_AUDIENCES_MAX, JWT_ISSUERS_PER_TENANT_MAX, JWT_KEYS_MAX,
-    JWT_REMOVED_KEYS_MAX,
+    JWT_REMOVED_KEYS_MAX, JWT_TEXT_BYTES_MAX,
 };
 use crate::names::{JwtIssuerName, TenantName};
 use crate::outcome::{Error, Refusal};
@@ -96,8 +96,15 @@ pub(super) fn set_fetched(
     fetched: &[JwtKey],
     expected: Option<Revision>,
 ) -> StepResult {
-    check_unchanged(old, expected)?;
     let mut new = JwtIssuer { problem: None, ..old.clone() };
+    let is_current = check_unchanged(old, expected);
+    if old.has_keys(fetched) && transaction.uses(Feature::DerivedDenials)? {
+        // Confirming the keys outdates the fetches in progress, which may have received an earlier JWKS.
+        new.revision = transaction.revision;
+        new.problem = old.problem.clone().filter(|_| is_current.is_err());
+    } else {
+        is_current?;
+    }
     if old.has_keys(fetched) {
         transaction.put(keys::jwt_issuer(&new.tenant, new.name.as_str()), &new);
         return Ok(None);
@@ -106,6 +113,20 @@ pub(super) fn set_fetched(
     let detail = describe_keys(&new);
     replace(transaction, old, new)?;
     Ok(described(detail))
+}
+
+pub(super) fn set_problem(
+    transaction: &mut CommandTransaction<'_>,
+    issuer: JwtIssuer,
+    problem: &str,
+    expected: Option<Revision>,
+) -> StepResult {
+    if check_unchanged(&issuer, expected).is_ok() || !transaction.uses(Feature::DerivedDenials)? {
+        let problem = Some(problem[..problem.floor_char_boundary(JWT_TEXT_BYTES_MAX)].to_owned());
+        transaction
+            .put(keys::jwt_issuer(&issuer.tenant, issuer.name.as_str()), &JwtIssuer { problem, ..issuer });
+    }
+    Ok(None)
 }
 
 pub(super) fn remove_key(

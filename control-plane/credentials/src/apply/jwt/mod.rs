@@ -38,11 +38,7 @@ pub(super) fn step(
             issuers::update(txn, &issuer?, config, keys.as_deref(), *expected)
         }
         JwtStep::Fetched { keys, expected } => issuers::set_fetched(txn, &issuer?, keys, *expected),
-        JwtStep::FetchFailed { problem } => {
-            let problem = Some(problem[..problem.floor_char_boundary(JWT_TEXT_BYTES_MAX)].to_owned());
-            txn.put(keys::jwt_issuer(tenant, name.as_str()), &JwtIssuer { problem, ..issuer? });
-            Ok(None)
-        }
+        JwtStep::FetchFailed { problem, expected } => issuers::set_problem(txn, issuer?, problem, *expected),
         JwtStep::RemoveKey { thumbprint } => issuers::remove_key(txn, &issuer?, thumbprint),
         JwtStep::Transition { transition, comment } => {
             issuers::change_state(txn, issuer?, *transition, comment)

@@ -312,3 +312,24 @@ fn deleting_a_tenant_removes_its_rows() {
     }
     assert!(plane.store.rows().all(|(key, _)| !key.starts_with(b"j")));
 }
+
+#[test]
+fn a_slow_fetch_or_login_cannot_undo_a_later_command() {
+    let refresh = |secret: &[u8], expected| JwtStep::Fetched { keys: vec![secret_key(secret)], expected };
+    let (tenant, idp) = (TenantName::default(), name("idp"));
+    let stored = |plane: &TestControlPlane| {
+        query::jwt::issuer(&plane.store, &tenant, &idp).expect("reads").expect("exists")
+    };
+    let mut plane = migrated(plane());
+    for later in [refresh(SECRET, None), configure(config()), change(Transition::Suspend)] {
+        let expected = Some(stored(&plane).revision);
+        plane.run_unchecked(later.on(&tenant, &idp)).expect("applies");
+        let result = stored(&plane);
+        run(&mut plane, refresh(b"dropped since", expected)).expect_err("the fetch is outdated");
+        let failure = JwtStep::FetchFailed { problem: "timeout".to_owned(), expected };
+        plane.run_unchecked(failure.on(&tenant, &idp)).expect("is ignored");
+        assert_eq!(stored(&plane), result);
+        plane.run_unchecked(refresh(SECRET, expected).on(&tenant, &idp)).expect("equal keys do not conflict");
+    }
+    run(&mut plane, JwtStep::FirstUse { device: name("pump") }).expect_err("the issuer is suspended");
+}
