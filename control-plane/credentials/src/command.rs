@@ -409,6 +409,9 @@ pub enum Operation {
         /// The complete new list of keys.
         #[n(0)]
         keys: SealedTicketKeys,
+        /// If the list keeps earlier keys, the hash of the list that must still be in force.
+        #[n(1)]
+        replaces: Option<Fingerprint>,
     },
     /// Audits a request that was rejected before it became a command, for example because of the caller's
     /// role.

@@ -28,7 +28,10 @@ impl OperationGenerator<'_> {
             3 => (self.terms(), None),
             4 => (self.setting(), None),
             5 => (
-                Operation::RotateTicketKeys { keys: SealedTicketKeys(vec![self.rng.pick(&[1, 2, 3])]) },
+                Operation::RotateTicketKeys {
+                    keys: SealedTicketKeys(vec![self.rng.pick(&[1, 2, 3])]),
+                    replaces: None,
+                },
                 None,
             ),
             6 => (self.tenant_or_authority(), None),

@@ -182,7 +182,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         RemoveAdministrator { name } => administrators::remove(txn, name),
         AddAdministratorWithin { administrator } => administrators::add_within(txn, administrator),
         RemoveAdministratorWithin { tenant, name } => administrators::remove_in(txn, tenant.as_ref(), name),
-        RotateTicketKeys { keys } => settings::rotate_ticket_keys(txn, keys),
+        RotateTicketKeys { keys, replaces } => settings::replace_ticket_keys(txn, keys, *replaces),
         RotateKey { step } => key_rotation::step(txn, step),
         RecordRefusal { subject, code, detail, .. } => Ok(record_refusal(txn, subject, code, detail)),
         SetPassword { password } => passwords::set(txn, password),

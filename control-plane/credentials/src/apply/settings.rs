@@ -1,6 +1,8 @@
 //! Settings and ticket keys.
 
 use crate::event::Change;
+use crate::features::Feature;
+use crate::ids::Fingerprint;
 use crate::keys;
 use crate::limits::{SEALED_BYTES_MAX, SETTING_BYTES_MAX};
 use crate::names::TenantName;
@@ -178,4 +180,17 @@ pub(super) fn rotate_ticket_keys(
     transaction.changes.push(Change::TicketKeys(keys.clone()));
     transaction.audit("ticket keys".to_owned());
     Ok(OperationResult::one())
+}
+
+/// Ignores a periodic rotation that would bring back keys which were discarded after it read them.
+pub(super) fn replace_ticket_keys(
+    transaction: &mut CommandTransaction<'_>,
+    keys: &SealedTicketKeys,
+    replaces: Option<Fingerprint>,
+) -> Result<OperationResult, Error> {
+    let current = query::ticket_keys(transaction)?.map(|current| Fingerprint::of(&current.0));
+    if replaces.is_some() && replaces != current && transaction.uses(Feature::DerivedDenials)? {
+        return Ok(OperationResult::one_if(false));
+    }
+    rotate_ticket_keys(transaction, keys)
 }

@@ -223,10 +223,13 @@ fn administrators() {
 fn ticket_keys() {
     let mut plane = TestControlPlane::new();
     let keys = SealedTicketKeys(vec![9; 100]);
-    plane.run(Operation::RotateTicketKeys { keys: keys.clone() }).expect("rotates");
+    plane.run(Operation::RotateTicketKeys { keys: keys.clone(), replaces: None }).expect("rotates");
     assert_eq!(plane.view.ticket_keys(), Some(&keys));
     assert_eq!(plane.affected, []);
     assert_eq!(query::ticket_keys(&plane.store).expect("reads"), Some(keys));
     let keys = SealedTicketKeys(vec![9; 70_000]);
-    assert!(refused(&mut plane, Operation::RotateTicketKeys { keys }).contains("at most 65536 bytes"));
+    assert!(
+        refused(&mut plane, Operation::RotateTicketKeys { keys, replaces: None })
+            .contains("at most 65536 bytes")
+    );
 }

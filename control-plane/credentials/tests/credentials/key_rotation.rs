@@ -36,7 +36,7 @@ fn sealed_with(key: SealingKeyId) -> [Operation; 3] {
     [
         Operation::CreateAuthority { authority },
         Operation::Subordinate(SubordinateOperation::Request(request)),
-        Operation::RotateTicketKeys { keys: SealedTicketKeys(sealed()) },
+        Operation::RotateTicketKeys { keys: SealedTicketKeys(sealed()), replaces: None },
     ]
 }
 
@@ -80,4 +80,17 @@ fn resealing_covers_every_table_and_restores_no_deleted_key() {
     assert_eq!(query::values_to_reseal(&plane.store).expect("reads"), []);
     let deleted = query::authority(&plane.store, &TenantName::default(), &name("ca")).expect("reads");
     assert_eq!(deleted.and_then(|authority| authority.sealed_key), None);
+}
+
+#[test]
+fn a_periodic_rotation_cannot_bring_back_discarded_ticket_keys() {
+    let mut plane = TestControlPlane::new();
+    for operation in [Operation::Repair {}, Operation::MigrateToFormat4 {}] {
+        plane.run_unchecked(operation).expect("migrates");
+    }
+    for (new, read, expected) in [(4, None, 4), (5, Some(3), 4), (6, Some(4), 6)] {
+        let (keys, replaces) = (SealedTicketKeys(vec![new]), read.map(|read| Fingerprint::of(&[read])));
+        plane.run_unchecked(Operation::RotateTicketKeys { keys, replaces }).expect("applies");
+        assert_eq!(query::ticket_keys(&plane.store).expect("reads"), Some(SealedTicketKeys(vec![expected])));
+    }
 }

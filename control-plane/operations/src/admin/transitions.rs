@@ -319,7 +319,7 @@ impl AdminOperations {
     async fn invalidate_tls_tickets(&self, permit: AuthorizationProof<'_>) {
         let rotated = async {
             let keys = fresh_ticket_keys(self.key_encryption_key.as_ref(), None)?;
-            self.change(permit, Operation::RotateTicketKeys { keys }).await
+            self.change(permit, Operation::RotateTicketKeys { keys, replaces: None }).await
         };
         if let Err(error) = rotated.await {
             warn!(%error, "failed to rotate the ticket keys after an authority was denied");

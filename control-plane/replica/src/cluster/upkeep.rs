@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::key_rotation::SealingKeyId;
-use revoq_credentials::{Operation, query};
+use revoq_credentials::{Fingerprint, Operation, query};
 use revoq_pki::fresh_ticket_keys;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -39,7 +39,8 @@ impl Cluster {
         let Some(old) = query::ticket_keys(&self.state.stale_read()?)? else { return Ok(()) };
         // With the same key, the command is refused if a key rotation has just dropped the old list.
         let keys = fresh_ticket_keys(&self.seal.key(SealingKeyId::of(&old.0))?, Some(&old))?;
-        self.propose(ACTOR, Operation::RotateTicketKeys { keys }).await??;
+        let replaces = Some(Fingerprint::of(&old.0));
+        self.propose(ACTOR, Operation::RotateTicketKeys { keys, replaces }).await??;
         Ok(())
     }
 
