@@ -44,6 +44,18 @@ numbered!(JwtAlgorithm, "JWT algorithm" {
     EdDsa = 12: "EdDSA",
 });
 
+impl JwtAlgorithm {
+    /// The minimum length of an HMAC secret (RFC 7518 section 3.2); 0 for other algorithms.
+    pub fn secret_bytes_min(self) -> usize {
+        match self {
+            JwtAlgorithm::Hs256 => 32,
+            JwtAlgorithm::Hs384 => 48,
+            JwtAlgorithm::Hs512 => 64,
+            _ => 0,
+        }
+    }
+}
+
 impl FromStr for JwtAlgorithm {
     type Err = NameError;
 
@@ -128,6 +140,12 @@ impl JwtKey {
                 JwtKeyMaterial::Ed25519(_) => algorithm == EdDsa,
                 JwtKeyMaterial::Secret { .. } => matches!(algorithm, Hs256 | Hs384 | Hs512),
             }
+    }
+
+    /// Whether the key is a secret that is too short for an algorithm. `open` decrypts it.
+    pub fn is_too_short(&self, algorithm: JwtAlgorithm, open: &dyn Fn(&[u8]) -> Option<Vec<u8>>) -> bool {
+        let JwtKeyMaterial::Secret { sealed, .. } = &self.material else { return false };
+        open(sealed).is_none_or(|secret| secret.len() < algorithm.secret_bytes_min())
     }
 
     /// Refuses a key that is unusable or too large. Each key has one valid encoding, and so one thumbprint.

@@ -23,6 +23,10 @@ pub enum InvalidJwt {
     TooLarge,
     #[error("the JWT has a critical header parameter, and none is supported")]
     Critical,
+    #[error("the JWT's header parameter `{0}` is invalid or not supported")]
+    Header(&'static str),
+    #[error("the JWT's algorithm {0} needs a secret of at least {least} bytes", least = .0.secret_bytes_min())]
+    ShortSecret(JwtAlgorithm),
     #[error("the JWT's algorithm {0:?} is not accepted")]
     Algorithm(String),
     #[error("the JWT's signing key is unknown")]
@@ -31,6 +35,8 @@ pub enum InvalidJwt {
     Signature,
     #[error("the JWT's claim `{0}` is missing or invalid")]
     Claim(String),
+    #[error("the JWT's claim `{0}` must be in Unicode NFC, without white space around it")]
+    NotNormalized(String),
     #[error("the JWT's audience is not accepted")]
     Audience,
     #[error("the JWT is not valid yet: its `nbf` or `iat` is in the future")]
@@ -60,7 +66,7 @@ impl<'a> UnverifiedJwt<'a> {
             && password.split(|&byte| byte == b'.').count() == 3
     }
 
-    /// Parses a JWT, ignoring whitespace around it.
+    /// Parses a JWT, ignoring whitespace around it. Of duplicate members, the last counts (RFC 7519 section 4).
     pub fn parse(text: &'a [u8]) -> Result<UnverifiedJwt<'a>, InvalidJwt> {
         if text.len() > JWT_BYTES_MAX {
             return Err(InvalidJwt::TooLarge);
@@ -102,6 +108,9 @@ impl<'a> UnverifiedJwt<'a> {
         let config = &issuer.config;
         let named = &self.claims["aud"];
         let named = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
+        if !named.iter().all(Value::is_string) {
+            return Err(InvalidJwt::Audience);
+        }
         let audience =
             config.audiences.iter().find(|own| named.iter().any(|one| one.as_str() == Some(own.as_str())));
         let audience = audience.ok_or(InvalidJwt::Audience)?;
@@ -110,10 +119,7 @@ impl<'a> UnverifiedJwt<'a> {
             return Err(InvalidJwt::NotYetValid);
         }
         let not_after = self.time("exp")?.ok_or_else(|| invalid_claim("exp"))?.minus(1);
-        let device =
-            self.claims.get(&config.device_claim).or_else(|| self.claims.pointer(&config.device_claim));
-        let device = device.and_then(|name| name.as_str()?.parse().ok());
-        let device = device.ok_or_else(|| invalid_claim(&config.device_claim))?;
+        let device = self.device(&config.device_claim)?;
         // A `jti` that no revocation could name must not be accepted.
         let id = self.id();
         if id.len() > JWT_TEXT_BYTES_MAX || self.claims.get("jti").is_some_and(|id| !id.is_string()) {
@@ -136,9 +142,7 @@ impl<'a> UnverifiedJwt<'a> {
         issuer: &'k JwtIssuer,
         open: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
     ) -> Result<(JwtAlgorithm, &'k JwtKey), InvalidJwt> {
-        if self.header.get("crit").is_some() {
-            return Err(InvalidJwt::Critical);
-        }
+        self.check_header()?;
         let name = self.header["alg"].as_str().unwrap_or_default();
         let algorithm = name.parse().ok().filter(|algorithm| issuer.config.algorithms.contains(algorithm));
         let algorithm = algorithm.ok_or_else(|| InvalidJwt::Algorithm(shorten(name)))?;
@@ -147,7 +151,42 @@ impl<'a> UnverifiedJwt<'a> {
         let mut keys = issuer.keys.iter().filter(|key| has_id(key) && key.supports(algorithm)).peekable();
         keys.peek().ok_or(InvalidJwt::UnknownKey)?;
         let key = keys.find(|key| key.verifies(algorithm, self.signed, self.signature, open) == Some(true));
-        Ok((algorithm, key.ok_or(InvalidJwt::Signature)?))
+        let key = key.ok_or(InvalidJwt::Signature)?;
+        if key.is_too_short(algorithm, open) {
+            return Err(InvalidJwt::ShortSecret(algorithm));
+        }
+        Ok((algorithm, key))
+    }
+
+    /// Rejects a malformed `kid`, and a payload that is declared as nested, encrypted, compressed or unencoded.
+    fn check_header(&self) -> Result<(), InvalidJwt> {
+        let header = &self.header;
+        if header.get("crit").is_some() {
+            return Err(InvalidJwt::Critical);
+        }
+        let content = header["cty"].as_str().unwrap_or_default().to_ascii_lowercase();
+        let faults = [
+            ("kid", !matches!(header["kid"], Value::Null | Value::String(_))),
+            ("cty", matches!(content.as_str(), "jwt" | "application/jwt")),
+            ("enc", !header["enc"].is_null()),
+            ("zip", !header["zip"].is_null()),
+            ("b64", !matches!(header["b64"], Value::Null | Value::Bool(true))),
+        ];
+        faults
+            .into_iter()
+            .find(|(_, applies)| *applies)
+            .map_or(Ok(()), |(name, _)| Err(InvalidJwt::Header(name)))
+    }
+
+    /// Claims are compared code point by code point (RFC 7519 section 7.3), so normalizing one would merge
+    /// subjects that the issuer keeps apart.
+    fn device(&self, claim: &str) -> Result<DeviceName, InvalidJwt> {
+        let text = self.claims.get(claim).or_else(|| self.claims.pointer(claim)).and_then(Value::as_str);
+        match text.and_then(|text| text.parse::<DeviceName>().ok()) {
+            Some(device) if Some(device.as_str()) == text => Ok(device),
+            Some(_) => Err(InvalidJwt::NotNormalized(claim.to_owned())),
+            None => Err(invalid_claim(claim)),
+        }
     }
 
     /// Reads an optional `NumericDate`, which is in seconds and may have a fraction.

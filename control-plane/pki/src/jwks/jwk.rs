@@ -1,5 +1,7 @@
 //! One JSON Web Key (RFC 7517 section 4, RFC 7518 section 6, RFC 8037 section 2).
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use revoq_credentials::jwt::{JwtKey, JwtKeyMaterial};
@@ -11,11 +13,10 @@ use crate::Keyring;
 
 /// Without a keyring, symmetric keys are rejected.
 pub(super) fn parse(jwk: &Value, keyring: Option<&Keyring>) -> Result<JwtKey, KeyError> {
-    if !jwk["d"].is_null() {
+    if ["d", "p", "q", "dp", "dq", "qi", "oth"].into_iter().any(|member| !jwk[member].is_null()) {
         return Err(KeyError::Private);
     }
-    let may_verify = jwk["key_ops"].as_array().is_none_or(|all| all.iter().any(|one| one == "verify"));
-    if !may_verify || text(jwk, "use")?.is_some_and(|usage| usage != "sig") {
+    if !may_verify(jwk)? || text(jwk, "use")?.is_some_and(|usage| usage != "sig") {
         return Err(KeyError::Usage);
     }
     let material = match (text(jwk, "kty")?, text(jwk, "crv")?) {
@@ -31,6 +32,20 @@ pub(super) fn parse(jwk: &Value, keyring: Option<&Keyring>) -> Result<JwtKey, Ke
     };
     let algorithm = text(jwk, "alg")?.map(str::parse).transpose().map_err(|_| KeyError::Member("alg"))?;
     checked(JwtKey { id: text(jwk, "kid")?.map(str::to_owned), algorithm, material })
+}
+
+/// `key_ops` is an optional array of distinct strings.
+fn may_verify(jwk: &Value) -> Result<bool, KeyError> {
+    if jwk["key_ops"].is_null() {
+        return Ok(true);
+    }
+    let listed = jwk["key_ops"].as_array().ok_or(KeyError::Member("key_ops"))?;
+    let distinct: BTreeSet<_> = listed.iter().filter_map(Value::as_str).collect();
+    if distinct.len() == listed.len() {
+        Ok(distinct.contains("verify"))
+    } else {
+        Err(KeyError::Member("key_ops"))
+    }
 }
 
 fn text<'a>(jwk: &'a Value, member: &'static str) -> Result<Option<&'a str>, KeyError> {

@@ -126,6 +126,11 @@ fn unnamed(material: JwtKeyMaterial) -> Result<JwtKey, KeyError> {
 
 fn checked(key: JwtKey) -> Result<JwtKey, KeyError> {
     key.check().map_err(KeyError::other)?;
+    // `check` counts only whole bytes, and is frozen because `apply` calls it.
+    if matches!(&key.material, JwtKeyMaterial::Rsa { modulus, .. } if modulus.len() == 256 && modulus[0] < 0x80)
+    {
+        return Err(KeyError::other("an RSA key has 2048 to 8192 bits"));
+    }
     Ok(key)
 }
 

@@ -80,6 +80,10 @@ fn unusable_entries_are_skipped_and_reported() -> TestResult {
     for (entry, cause) in [
         (with("use", "enc"), "not for signatures"),
         (with("key_ops", vec!["encrypt"]), "not for signatures"),
+        (with("key_ops", "encrypt"), "`key_ops`"),
+        (with("key_ops", vec!["verify", "verify"]), "`key_ops`"),
+        (json!({"kty": "RSA", "e": "AQAB", "n": STANDARD.encode([0x7f; 256])}), "2048"),
+        (with("p", "AQAB"), "private key"),
         (with("d", "AQAB"), "private key"),
         (with("crv", "P-521"), "type is not supported"),
         (with("alg", "none"), "`alg`"),

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::{node, run_with};
 
-use super::{JwtSessions, Provider, allow_jwts, change, ctl, fails, write};
+use super::{JwtSessions, Provider, allow_jwts, change, ctl, expect_rejected, fails, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_key_type_verifies_from_a_jwks_and_from_pem() -> Result<()> {
@@ -43,9 +43,14 @@ async fn a_secret_is_never_shown_and_survives_key_rotation() -> Result<()> {
     write(&lab, "secret", format!("\u{feff}{SECRET}\r\n"))?;
     change(&lab, "jwt trust sso --issuer factory --audience revoq --secret-file secret --create-devices")
         .await?;
+    fails(&lab, "jwt set sso --algorithms HS512", "any of HS256").await?;
     ctl(&lab, "cluster rotate-key").await?;
     let lab = lab.restart().await?;
     let jwt = run_with(node()?.args(["-e", SIGN, SECRET])).await?.out;
+    for subject in ["Kiosk ", "\u{212a}iosk"] {
+        let other = run_with(node()?.args(["-e", &SIGN.replace("pump", subject), SECRET])).await?.out;
+        expect_rejected(&lab, &other, "NFC").await?;
+    }
     write(&lab, "token.jwt", &jwt)?;
     JwtSessions::open_eventually(&lab, jwt)
         .await?

@@ -82,7 +82,11 @@ fn sign(header: &Value, changes: &Value) -> String {
     all.extend(changes.as_object().cloned().expect("an object"));
     all.retain(|_, value| !value.is_null());
     let signed = [header, &claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET), signed.as_bytes());
+    with_signature(&signed, hmac::HMAC_SHA256, SECRET)
+}
+
+fn with_signature(signed: &str, algorithm: hmac::Algorithm, secret: &[u8]) -> String {
+    let signature = hmac::sign(&hmac::Key::new(algorithm, secret), signed.as_bytes());
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
@@ -127,6 +131,14 @@ fn claims_are_validated() {
         (json!({"iss": null}), "no JWT issuer"),
         (json!({"sub": null}), "`sub`"),
         (json!({"sub": "a/#"}), "`sub`"),
+        (json!({"sub": "Kiosk \u{e9}"}), "OK"),
+        (json!({"sub": "Kiosk "}), "NFC"),
+        (json!({"sub": "\u{a0}Kiosk"}), "NFC"),
+        (json!({"sub": "\u{212a}iosk"}), "NFC"),
+        (json!({"sub": "Kiosk e\u{301}"}), "NFC"),
+        (json!({"aud": ["mqtt", 1]}), "audience"),
+        (json!({"aud": []}), "audience"),
+        (json!({"exp": 1e300}), "`exp`"),
         (json!({"jti": 1}), "`jti`"),
         (json!({"jti": "j".repeat(JWT_TEXT_BYTES_MAX)}), "OK"),
         (json!({"jti": "j".repeat(JWT_TEXT_BYTES_MAX + 1)}), "`jti`"),
@@ -158,12 +170,56 @@ fn the_header_cannot_choose_how_a_key_is_used() {
         (json!({"alg": "HS512"}), "algorithm"),
         (json!({"alg": "EdDSA"}), "key is unknown"),
         (json!({"alg": "HS256", "crit": ["b64"]}), "critical"),
+        (json!({"alg": "HS256", "crit": []}), "critical"),
+        (json!({"alg": "hs256"}), "algorithm"),
+        (json!({"alg": "HS256", "kid": 1}), "`kid`"),
+        (json!({"alg": "HS256", "cty": "JWT"}), "`cty`"),
+        (json!({"alg": "HS256", "enc": "A128GCM"}), "`enc`"),
+        (json!({"alg": "HS256", "zip": "DEF"}), "`zip`"),
+        (json!({"alg": "HS256", "b64": false}), "`b64`"),
+        (json!({"alg": "HS256", "typ": "at+jwt", "cty": "json", "unknown": 1}), "OK"),
     ] {
         assert_result(&plane, &sign(&header, &json!({})), expected);
     }
     let public = JwtKey { id: None, algorithm: None, material: JwtKeyMaterial::Ed25519(SECRET.to_vec()) };
     run(&mut plane, set_keys(vec![public])).expect("sets");
     assert_result(&plane, &token(&json!({})), "key is unknown");
+}
+
+#[test]
+fn the_serialization_is_strict_and_the_last_duplicate_counts() {
+    let (plane, valid) = (plane(), token(&json!({})));
+    let claims = valid.split('.').nth(1).expect("three parts");
+    let encode = |text: &[u8]| URL_SAFE_NO_PAD.encode(text);
+    let header = encode(br#"{"alg": "HS256"}"#);
+    for (signed, expected) in [
+        (format!("{header}.{claims}"), "OK"),
+        (format!("{header}==.{claims}"), "not a signed JWT"),
+        (format!("{header}.\n{claims}"), "not a signed JWT"),
+        (format!("{header}...{claims}"), "not a signed JWT"),
+        (format!("{header}.{}", encode(valid.as_bytes())), "not a signed JWT"),
+        (format!("{header}.{}", encode(b"{\"iss\":\"\xff\"}")), "not a signed JWT"),
+        (format!("{header}.{}", encode(br#"{"iss":"provider","iss":"other"}"#)), "no JWT issuer"),
+        (format!("{}.{claims}", encode(br#"{"alg":"HS256","alg":"none"}"#)), "algorithm"),
+    ] {
+        assert_result(&plane, &with_signature(&signed, hmac::HMAC_SHA256, SECRET), expected);
+    }
+    assert_result(&plane, &format!("{valid}="), "signature is invalid");
+}
+
+#[test]
+fn a_secret_must_be_as_long_as_the_hash() {
+    let mut plane = plane();
+    for (alg, algorithm, least) in [("HS384", hmac::HMAC_SHA384, 48), ("HS512", hmac::HMAC_SHA512, 64)] {
+        for (secret, expected) in [(vec![7; least - 1], "needs a secret"), (vec![7; least], "OK")] {
+            let config = JwtIssuerConfig { algorithms: vec![name(alg)], ..config() };
+            let keys = Some(vec![secret_key(&secret)]);
+            run(&mut plane, JwtStep::Update { config, keys, expected: None }).expect("sets");
+            let token = sign(&json!({"alg": alg}), &json!({}));
+            let signed = token.rsplit_once('.').expect("three parts").0;
+            assert_result(&plane, &with_signature(signed, algorithm, &secret), expected);
+        }
+    }
 }
 
 proptest! {

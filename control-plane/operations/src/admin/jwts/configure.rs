@@ -6,9 +6,9 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::jwt::{JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtStep};
 use revoq_credentials::{Refusal, x509};
 use revoq_pki::jwks::{self, KeyError, KeySet};
+use revoq_pki::{Keyring, Seal as _};
 use revoq_proto::{pem, v1};
 use revoq_replica::Error;
-use revoq_replica::jwks::has_usable_key;
 
 use crate::admin::crls::{url, within};
 use crate::admin::{AdminOperations, DAY_MS};
@@ -39,7 +39,12 @@ impl AdminOperations {
         };
         if keys.is_some() || !request.algorithms.is_empty() {
             let in_force = keys.as_ref().or(stored.map(|issuer| &issuer.keys));
-            match_algorithms(&mut config, in_force.map_or(&[], Vec::as_slice), &warnings)?;
+            match_algorithms(
+                &mut config,
+                in_force.map_or(&[], Vec::as_slice),
+                &warnings,
+                &self.key_encryption_key,
+            )?;
         }
         if request.jwks_url.is_some() && config.jwks_url.as_ref().is_some_and(|url| url.starts_with("http:"))
         {
@@ -197,13 +202,20 @@ fn ca_certificates(text: &str) -> Result<String, Error> {
 }
 
 /// Defaults to the algorithms of the keys, and refuses a combination that would reject every JWT.
-fn match_algorithms(config: &mut JwtIssuerConfig, keys: &[JwtKey], skipped: &[String]) -> Result<(), Error> {
+fn match_algorithms(
+    config: &mut JwtIssuerConfig,
+    keys: &[JwtKey],
+    skipped: &[String],
+    keyring: &Keyring,
+) -> Result<(), Error> {
+    let open = |sealed: &[u8]| keyring.open(sealed).ok().map(|secret| secret.to_vec());
+    let suits = |key: &JwtKey, algorithm| key.supports(algorithm) && !key.is_too_short(algorithm, &open);
     let supported =
-        JwtAlgorithm::ALL.into_iter().filter(|algorithm| keys.iter().any(|key| key.supports(*algorithm)));
+        JwtAlgorithm::ALL.into_iter().filter(|algorithm| keys.iter().any(|key| suits(key, *algorithm)));
     if config.algorithms.is_empty() {
         config.algorithms = supported.clone().collect();
     }
-    if has_usable_key(config, keys) {
+    if supported.clone().any(|algorithm| config.algorithms.contains(&algorithm)) {
         return Ok(());
     }
     let problem = match supported.map(|algorithm| algorithm.to_string()).collect::<Vec<_>>().join(", ") {
