@@ -96,7 +96,7 @@ const RESTRICTED_LIBRARIES: &[(&str, &[&str])] = &[
     ("openraft", &["revoq-consensus"]),
     ("reqwest", &["revoq-replica"]),
     ("rocksdb", &["revoq-consensus"]),
-    ("rustls", &["revoq-broker", "revoq-control"]),
+    ("rustls", &["revoq-broker", "revoq-control", "revoq-replica"]),
     ("tokio-rustls", &["revoq-broker", "revoq-control"]),
     (
         "tonic",

@@ -8,13 +8,14 @@ mod allow_list;
 mod post;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 use std::error::Error as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use reqwest::header::LOCATION;
-use reqwest::{Certificate, Client, Response, StatusCode, Url, redirect};
+use reqwest::{Client, Response, StatusCode, Url, redirect};
 use revoq_credentials::limits::URL_BYTES_MAX;
 use tokio::net::lookup_host;
 use tokio::task::spawn_blocking;
@@ -59,11 +60,18 @@ impl From<reqwest::Error> for HttpError {
     }
 }
 
+impl From<rustls::Error> for HttpError {
+    fn from(error: rustls::Error) -> HttpError {
+        HttpError::Transport(error.to_string())
+    }
+}
+
 /// Sends requests within limits.
 #[derive(Clone)]
 pub struct HttpClient {
     pub allowed: AllowList,
-    /// CA certificates in DER that are trusted for HTTPS, in addition to those of the system.
+    /// CA certificates in DER that are trusted for HTTPS, in addition to those of the system. A server may
+    /// also present one of them as its own certificate.
     pub roots: Vec<Vec<u8>>,
     pub body_bytes_max: usize,
     /// The limit for a whole request, including redirects.
@@ -100,15 +108,17 @@ impl HttpClient {
             .user_agent(concat!("revoq/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(IDLE_TIMEOUT)
             .read_timeout(IDLE_TIMEOUT);
-        let builder = if url.scheme() == "https" {
-            builder.tls_certs_merge(self.roots.iter().filter_map(|der| Certificate::from_der(der).ok()))
-        } else {
-            // Plain HTTP must also work on a system without CA certificates.
-            builder.tls_certs_only([])
-        };
-        // Building a client reads the system's CA certificates.
-        let built = spawn_blocking(move || builder.build()).await;
-        Ok(built.map_err(|error| HttpError::Transport(error.to_string()))??)
+        let roots = (url.scheme() == "https").then(|| self.roots.clone());
+        // Configuring TLS reads the system's CA certificates.
+        let built = spawn_blocking(move || -> Result<Client, HttpError> {
+            let builder = match roots {
+                Some(roots) => builder.tls_backend_preconfigured(tls::client_config(roots)?),
+                // Plain HTTP must also work on a system without CA certificates.
+                None => builder.tls_certs_only([]),
+            };
+            Ok(builder.build()?)
+        });
+        built.await.map_err(|error| HttpError::Transport(error.to_string()))?
     }
 
     /// Returns the allowed addresses of a host, with port 0, which stands for the port of the URL.

@@ -9,6 +9,7 @@ use futures_util::future::try_join_all;
 use rcgen::{ExtendedKeyUsagePurpose, SanType};
 use revoq_proto::pem;
 use revoq_tests::external::ExternalAuthority;
+use revoq_tests::process::run;
 use revoq_tests::{InProcessTestCluster, http, until};
 use serde_json::json;
 
@@ -151,6 +152,41 @@ async fn a_url_is_stored_only_if_it_is_allowed_trusted_and_has_keys() -> Result<
     ensure!(change(&lab, &format!("jwt set sso --jwks-url {url} --jwks-ca company.pem")).await? == 0);
     provider.publish("ES256-b").await?;
     sessions.cut_by(&lab, "jwt refresh sso", "key").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_self_signed_server_must_be_trusted_current_and_name_the_host() -> Result<()> {
+    let (lab, provider) = (InProcessTestCluster::start(1, 1).await?, Provider::start("ES256-a").await?);
+    allow_jwts(&lab).await?;
+    change(&lab, &provider.trust_command()).await?;
+    let serve = async |certificate: &str, key: &str| {
+        write(&lab, "sso.pem", certificate)?;
+        write(&lab, "both.pem", [certificate, key].concat())?;
+        let url = provider.call(&format!("https?file={}/both.pem", lab.directory().display())).await?;
+        fails(&lab, &format!("jwt set sso --jwks-url {url}"), "certificate").await?;
+        anyhow::Ok(format!("jwt set sso --jwks-url {url} --jwks-ca sso.pem"))
+    };
+    let key = lab.directory().join("sso.key").display().to_string();
+    for (names, is_accepted) in [
+        ("/CN=127.0.0.1", true),
+        ("/CN=sso -addext subjectAltName=IP:127.0.0.1", true),
+        ("/CN=sso", false),
+        ("/CN=127.0.0.1 -addext subjectAltName=DNS:sso", false),
+    ] {
+        let line = format!("req -x509 -newkey rsa:2048 -nodes -subj {names} -keyout");
+        let certificate = run("openssl", line.split(' ').chain([key.as_str()])).await?.out;
+        let line = serve(&certificate, &std::fs::read_to_string(&key)?).await?;
+        match is_accepted {
+            true => change(&lab, &line).await.map(drop)?,
+            false => fails(&lab, &line, "not valid for name").await?,
+        }
+    }
+    let (mut params, key) =
+        (rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?, rcgen::KeyPair::generate()?);
+    params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    fails(&lab, &serve(&params.self_signed(&key)?.pem(), &key.serialize_pem()).await?, "Expired").await?;
     lab.cluster.shutdown().await;
     Ok(())
 }
