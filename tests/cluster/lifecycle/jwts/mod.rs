@@ -2,6 +2,7 @@
 
 mod denials;
 mod fetching;
+mod guide;
 mod key_files;
 mod provider;
 

@@ -9,7 +9,7 @@ use revoq_tests::process::{OutputFollower, node};
 use super::TIMEOUT;
 
 pub(super) struct Provider {
-    address: SocketAddr,
+    pub(super) address: SocketAddr,
     _process: OutputFollower,
 }
 
