@@ -994,7 +994,9 @@ impl Operation {
             | Operation::RevokeUnseenSerial { .. }
             | Operation::RevokeSerial { .. }
             | Operation::SetSetting { .. }
-            | Operation::Recovery(RecoveryStep::Deny(_) | RecoveryStep::AwaitCrl(..))
+            | Operation::Recovery(
+                RecoveryStep::Deny(_) | RecoveryStep::AwaitCrl(..) | RecoveryStep::Announce(_),
+            )
             | Operation::SetQuota { .. }
             | Operation::SetCrlDiscovery { .. }
             | Operation::SetControlSetting(_)

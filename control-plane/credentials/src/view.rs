@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::authority_path::AuthorityHierarchy;
+use crate::authority_path::{AuthorityHierarchy, KnownIntermediate};
 use crate::event::{Change, Denial, DeviceDenial, Event, PackedDenial, Peer};
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
 use crate::lineage::{HistoryGap, LineageChange, LineageId, TenantLineages};
@@ -371,7 +371,8 @@ impl View {
             let state = self.tenant(name).unwrap_or(State::Deleted);
             state.is_denied().then(|| Change::Tenant { name: name.clone(), state, created: Millis(0) })
         });
-        let paths = || self.hierarchies.values().flat_map(|hierarchy| hierarchy.denials());
+        let paths =
+            || self.hierarchies.iter().flat_map(|(tenant, hierarchy)| path_denials(tenant, hierarchy));
         let exemptions = paths().filter_map(|change| {
             let Change::Authority(AuthorityView { tenant, name, state, .. }) = change else { return None };
             let subject = format!("authority {tenant}/{name}");
@@ -430,6 +431,18 @@ impl ViewBuilder {
 
 fn descendant(fingerprint: Fingerprint, id: LineageId) -> PackedEntry<[u8; 8]> {
     PackedEntry { fingerprint, value: id.0.to_ne_bytes() }
+}
+
+/// The denials in a hierarchy, after the intermediates through which they pass.
+fn path_denials(tenant: &TenantName, hierarchy: &AuthorityHierarchy) -> impl Iterator<Item = Change> {
+    let known = move |der: &[u8]| KnownIntermediate { tenant: tenant.clone(), der: der.to_vec() };
+    hierarchy
+        .intermediates()
+        .map(known)
+        .map(Change::Intermediate)
+        .chain(hierarchy.denied_authorities().cloned().map(Change::Authority))
+        .chain(hierarchy.revoked_serials().cloned().map(Change::SerialRevoked))
+        .chain(hierarchy.issuer_holds().cloned().map(Box::new).map(Change::IssuerHold))
 }
 
 /// Discards the previous value of a change that affects no principal.

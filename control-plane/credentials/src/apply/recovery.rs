@@ -26,6 +26,10 @@ pub(super) fn step(txn: &mut CommandTransaction<'_>, step: &RecoveryStep) -> Res
             crls::await_reload_of(txn, source)?;
             Some("a lost list had CA certificates on hold: load the current list".to_owned())
         }
+        RecoveryStep::Announce(intermediate) => {
+            crls::learn_from_recovery(txn, intermediate)?;
+            Some("known in the lost history".to_owned())
+        }
         RecoveryStep::NoteReport { repeated, failed } => {
             update(txn, |old| Epoch {
                 repeated: old.repeated + repeated,

@@ -7,7 +7,6 @@ use imbl::OrdMap;
 
 use super::walk::{AuthorityNode, CertificatePathSearch, IssuerMatching};
 use super::{CertificateChain, IssuerHold, LockoutCause, PathCertificate, RevokedSerial};
-use crate::event::Change;
 use crate::ids::{Fingerprint, Revision, Serial};
 use crate::names::{AuthorityName, CrlSourceName, TenantName};
 use crate::records::AuthorityView;
@@ -126,12 +125,21 @@ impl AuthorityHierarchy {
         };
     }
 
-    /// See [`View::denials`](crate::View::denials).
-    pub(crate) fn denials(&self) -> impl Iterator<Item = Change> {
-        let authorities = self.nodes.iter().map(|node| &node.authority).filter(|one| one.state.is_denied());
-        let serials = self.serials.values().flat_map(OrdMap::values).cloned().map(Change::SerialRevoked);
-        let holds = self.holds.values().map(|hold| Change::IssuerHold(Box::new(IssuerHold::clone(hold))));
-        authorities.cloned().map(Change::Authority).chain(serials).chain(holds)
+    pub(crate) fn denied_authorities(&self) -> impl Iterator<Item = &AuthorityView> {
+        self.nodes.iter().map(|node| &node.authority).filter(|authority| authority.state.is_denied())
+    }
+
+    pub(crate) fn revoked_serials(&self) -> impl Iterator<Item = &RevokedSerial> {
+        self.serials.values().flat_map(OrdMap::values)
+    }
+
+    pub(crate) fn issuer_holds(&self) -> impl Iterator<Item = &IssuerHold> {
+        self.holds.values().map(Arc::as_ref)
+    }
+
+    /// The DER of the known intermediates.
+    pub(crate) fn intermediates(&self) -> impl Iterator<Item = &[u8]> {
+        self.intermediates.values().flat_map(OrdMap::values).map(|certificate| certificate.der())
     }
 
     /// The authorities that are not deleted, by name.

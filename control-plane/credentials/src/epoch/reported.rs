@@ -67,6 +67,8 @@ pub fn repeat_denial(reader: &dyn Reader, change: &Change) -> Result<Option<Oper
             .is_none_or(|own| own.reason == RevocationReason::Superseded && lost.reason != own.reason)
             .then(|| Operation::RevokeSerial { serial: lost.clone(), comment: COMMENT.to_owned() }),
         Change::IssuerHold(hold) => of_hold(reader, hold)?,
+        Change::Intermediate(lost) => query::crls::is_unannounced(reader, &lost.tenant, &lost.der)?
+            .then(|| RecoveryStep::Announce(lost.clone()).into()),
         Change::Denied(denial) => of_fingerprint(reader, denial)?,
         _ => None,
     })

@@ -2,6 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
+use crate::authority_path::KnownIntermediate;
 use crate::command::Operation;
 use crate::event::Denial;
 use crate::features::Feature;
@@ -42,6 +43,9 @@ pub enum RecoveryStep {
     /// Records the progress of the replay. `None` finishes it.
     #[n(5)]
     NoteReplay(#[n(0)] Option<RestoreState>),
+    /// Restores an intermediate through which denials pass.
+    #[n(310)]
+    Announce(#[n(0)] KnownIntermediate),
 }
 
 impl From<RecoveryStep> for Operation {
@@ -54,7 +58,7 @@ impl RecoveryStep {
     pub(crate) fn action(&self) -> &'static str {
         match self {
             RecoveryStep::Force { .. } => "recovery.force",
-            RecoveryStep::Deny(_) | RecoveryStep::AwaitCrl(..) => "recovery.deny",
+            RecoveryStep::Deny(_) | RecoveryStep::AwaitCrl(..) | RecoveryStep::Announce(_) => "recovery.deny",
             RecoveryStep::NoteReport { .. } => "recovery.report",
             RecoveryStep::NoteCertificate(..) | RecoveryStep::NoteReplay(_) => "replay",
         }
@@ -64,6 +68,9 @@ impl RecoveryStep {
         match self {
             RecoveryStep::Deny(denial) => format!("credential with fingerprint {}", denial.fingerprint),
             RecoveryStep::AwaitCrl(tenant, source) => crate::crl::subject(tenant, source),
+            RecoveryStep::Announce(ca) => {
+                format!("intermediate {} of tenant {}", Fingerprint::of(&ca.der), ca.tenant)
+            }
             _ => "cluster".to_owned(),
         }
     }

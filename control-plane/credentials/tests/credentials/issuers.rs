@@ -445,3 +445,17 @@ fn background_work_does_not_overwrite_a_later_command() {
     site.run(Operation::FinishLinking { tenant: tenant(), authority: name("root"), scanned });
     assert!(!query::is_linked(&site.0.store, &tenant()).expect("reads"), "the scan lacked the intermediate");
 }
+
+#[test]
+fn a_forced_recovery_keeps_the_intermediates_that_a_broker_node_knows() {
+    let root = Ca::new("Root", 9, None);
+    let (line, mut lost, mut survivor) = (Ca::new("Line", 1, Some(&root)), Site::new(), Site::new());
+    let session = survivor.register(&line.leaf(5), &[]);
+    lost.import("line", &line, &[]);
+    lost.import("root", &root, &[(1, KeyCompromise)]);
+    for denial in lost.0.view.denials(&[]) {
+        let operation = epoch::repeat_denial(&survivor.0.store, &denial).expect("reads");
+        survivor.run(operation.expect("the survivor lacks it"));
+    }
+    assert!(!survivor.allows(&session));
+}

@@ -37,6 +37,17 @@ pub(super) fn learn_from_source(
     Ok(())
 }
 
+/// Handles an intermediate that a broker node has kept through a forced recovery.
+pub(in crate::apply) fn learn_from_recovery(
+    transaction: &mut CommandTransaction<'_>,
+    KnownIntermediate { tenant, der }: &KnownIntermediate,
+) -> Result<(), Error> {
+    query::expect_found(query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
+    announce(transaction, tenant, der)?;
+    relate_keys(transaction, tenant, &[], &[])?;
+    registrations::deny_if_listed(transaction, tenant, der)
+}
+
 /// Handles an authority that is about to be written.
 pub(super) fn learn_from_authority(
     transaction: &mut CommandTransaction<'_>,
