@@ -307,8 +307,11 @@ async fn record(
     certificate: &UnregisteredCertificate,
 ) -> Result<(), ConnectRejection> {
     let now = clock::now();
+    // A suspension can be lifted only if the certificate has a row.
     let is_decided = |view: &View| {
-        view.verdict(principal, now.millis()) != AdmissionVerdict::Deny(RejectionCause::Unrecorded)
+        let needs_row = [RejectionCause::Unrecorded, RejectionCause::Certificate(State::Suspended)];
+        !view.may_be_unrecorded(principal)
+            || !needs_row.map(AdmissionVerdict::Deny).contains(&view.verdict(principal, now.millis()))
     };
     if !is_decided(&access.view.load()) {
         let fingerprint = Fingerprint::of(&certificate.leaf);

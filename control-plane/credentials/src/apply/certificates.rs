@@ -82,7 +82,7 @@ pub(super) fn restore_deleted(
     }
     if let Some(registration) = &old.registration {
         transaction.put(keys::registration(&old.id), registration);
-        links::index_intermediates(transaction, &certificate)?;
+        links::index_by_issuer(transaction, &certificate, registration)?;
     }
     crls::match_certificate(transaction, &old.id, old)?;
     query::row_by_id(transaction, &old.id)

@@ -47,34 +47,48 @@ pub(super) fn follow_authority(
     Ok(new != old)
 }
 
-/// Returns whether a revocation of a serial number has an effect although that number is already revoked: the
-/// earlier revocation spared successors. Ends its exemption.
-pub(super) fn revises(
+/// Updates the exemption of a serial number, and returns whether its revocation has any effect. A list repeats
+/// its entries, so only an operator or a compromise overrides the exemption from an upgrade.
+pub(super) fn follow_serial(
     transaction: &mut CommandTransaction<'_>,
     new: &RevokedSerial,
+    is_by_operator: bool,
 ) -> Result<bool, ReadError> {
-    let was_exempt = end(transaction, &new.tenant, new.to_string())?;
     let old: Option<RevokedSerial> = query::row(transaction, &keys::revoked_serial(new))?;
-    let is_raised =
-        old.is_some_and(|old| old.reason == RevocationReason::Superseded && new.reason != old.reason);
-    Ok(was_exempt || (is_raised && query::derives_denials(transaction)?))
+    let spares = new.reason == RevocationReason::Superseded;
+    let exemption = query::lineages::exemption(transaction, &new.tenant, &new.to_string())?;
+    if let Some(exemption) = exemption
+        && (is_by_operator || is_compromise(new.reason))
+    {
+        let decided = spares.then_some(Exemption { is_from_upgrade: false, ..exemption });
+        lineages::publish(
+            transaction,
+            LineageChange::Exemption(new.tenant.clone(), new.to_string(), decided),
+        )?;
+        return Ok(true);
+    }
+    let can_be_raised = !spares && query::derives_denials(transaction)?;
+    Ok(old.is_none_or(|old| can_be_raised && old.reason == RevocationReason::Superseded))
 }
 
-/// Ends an exemption, and returns whether there was one.
-pub(super) fn end(
+/// Ends the exemption of a list when its hold changes.
+pub(super) fn follow_hold(
     transaction: &mut CommandTransaction<'_>,
-    tenant: &TenantName,
-    subject: String,
-) -> Result<bool, ReadError> {
-    let was_exempt = query::lineages::exemption(transaction, tenant, &subject)?.is_some();
-    lineages::publish(transaction, LineageChange::Exemption(tenant.clone(), subject, None))
-        .map(|()| was_exempt)
+    hold: &IssuerHold,
+) -> Result<(), ReadError> {
+    let subject = crl::subject(&hold.tenant, &hold.source);
+    lineages::publish(transaction, LineageChange::Exemption(hold.tenant.clone(), subject, None))
+}
+
+fn is_compromise(reason: RevocationReason) -> bool {
+    use RevocationReason::{AaCompromise, CaCompromise, KeyCompromise};
+    matches!(reason, KeyCompromise | CaCompromise | AaCompromise)
 }
 
 /// Exempts the denials from before format 4, except those for a compromise. An operator could then retire a CA
 /// without giving a reason, and must not lose the fleet to an upgrade.
 pub(super) fn exempt_earlier_denials(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
-    use RevocationReason::{AaCompromise, CaCompromise, KeyCompromise, Superseded};
+    use RevocationReason::Superseded;
     if !transaction.uses(Feature::Renewal)? && !transaction.uses(Feature::Restore)? {
         return Ok(());
     }
@@ -87,7 +101,9 @@ pub(super) fn exempt_earlier_denials(transaction: &mut CommandTransaction<'_>) -
     }
     for (key, bytes) in transaction.scan_prefix(keys::table(keys::REVOKED_SERIALS), usize::MAX)? {
         let revoked: RevokedSerial = decode_row(&key, &bytes)?;
-        denials.push((revoked.to_string(), revoked.tenant, Some(revoked.reason)));
+        if revoked.reason != Superseded {
+            denials.push((revoked.to_string(), revoked.tenant, Some(revoked.reason)));
+        }
     }
     for (key, bytes) in transaction.scan_prefix(keys::table(keys::ISSUER_HOLDS), usize::MAX)? {
         let IssuerHold { tenant, source, lockout, .. } = decode_row(&key, &bytes)?;
@@ -96,7 +112,7 @@ pub(super) fn exempt_earlier_denials(transaction: &mut CommandTransaction<'_>) -
         }
     }
     for (subject, tenant, reason) in denials {
-        if !matches!(reason, Some(KeyCompromise | CaCompromise | AaCompromise)) {
+        if !reason.is_some_and(is_compromise) {
             let exemption = Exemption { state: State::Active, is_from_upgrade: reason != Some(Superseded) };
             lineages::publish(transaction, LineageChange::Exemption(tenant, subject, Some(exemption)))?;
         }

@@ -11,7 +11,7 @@ use crate::query::{self, expect_found, row};
 use crate::state::{State, Transition};
 use crate::transaction::CommandTransaction;
 
-use super::{OperationResult, check_length, check_limit, transitions};
+use super::{OperationResult, check_length, check_limit, exemptions, transitions};
 
 pub(super) fn revoke_unseen(
     transaction: &mut CommandTransaction<'_>,
@@ -38,16 +38,22 @@ pub(super) fn revoke(
     check_length("issuer key", revoked.issuer_key.len(), CERTIFICATE_BYTES_MAX)?;
     expect_found(query::tenant(transaction, &revoked.tenant)?, "tenant", revoked.tenant.as_str())?;
     let (key, subject) = (keys::revoked_serial(revoked), revoked.to_string());
-    if transaction.exists(&key)? {
+    if !exemptions::follow_serial(transaction, revoked, true)? {
         return Err(Refusal::Illegal { subject, from: State::Revoked, to: State::Revoked }.into());
     }
-    let count_key = keys::revoked_serial_count(&revoked.tenant);
-    let count: u64 = row(transaction, &count_key)?.unwrap_or_default();
-    let remedy = "register the certificate and revoke it then, or revoke its authority";
-    check_limit("revoked_serials_per_tenant_max", count, REVOKED_SERIALS_PER_TENANT_MAX, remedy)?;
-    transaction.put(count_key, &(count + 1));
+    if !transaction.exists(&key)? {
+        let count_key = keys::revoked_serial_count(&revoked.tenant);
+        let count: u64 = row(transaction, &count_key)?.unwrap_or_default();
+        let remedy = "register the certificate and revoke it then, or revoke its authority";
+        check_limit("revoked_serials_per_tenant_max", count, REVOKED_SERIALS_PER_TENANT_MAX, remedy)?;
+        transaction.put(count_key, &(count + 1));
+    }
     transaction.put(key, revoked);
     transaction.changes.push(Change::SerialRevoked(revoked.clone()));
+    // The view denies a leaf with this number, but its successors inherit only from its row.
+    if query::derives_denials(transaction)? {
+        super::crls::revoke_leaves(transaction, revoked)?;
+    }
     let done = OperationResult::one();
     let detail = transitions::detail(Transition::Revoke(revoked.reason), &done, comment);
     transaction.audit(subject).after(State::Revoked.to_string()).detail(detail);

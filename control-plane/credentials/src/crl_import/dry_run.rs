@@ -99,8 +99,16 @@ impl UncommittedState<'_> {
             self.writes.extend(applied.writes);
         }
         let changes = applied.event.into_iter().flat_map(|event| event.changes);
-        self.denials
-            .extend(changes.filter(|change| matches!(change, Change::Denied(_) | Change::SerialRevoked(_))));
+        self.denials.extend(changes.filter(|change| {
+            matches!(
+                change,
+                Change::Denied(_)
+                    | Change::SerialRevoked(_)
+                    | Change::IssuerHold(_)
+                    | Change::Intermediate(_)
+                    | Change::Lineage(_)
+            )
+        }));
         Ok(applied.result?)
     }
 }

@@ -13,8 +13,8 @@ use crate::keys;
 use crate::limits::CRL_BATCH_MAX;
 use crate::names::{CrlSourceName, TenantName};
 use crate::outcome::{Error, Refusal};
-use crate::records::{Authority, Certificate};
-use crate::state::{RevocationReason, State, Status};
+use crate::records::Authority;
+use crate::state::{RevocationReason, Status};
 use crate::x509::{self, CertificateSummary};
 
 /// Looks up a source.
@@ -176,7 +176,7 @@ fn entries_in_index(
     Ok(found)
 }
 
-/// A tenant's certificates with an issuer name and serial number, excluding deleted ones.
+/// A tenant's certificates with an issuer name and serial number, excluding deleted ones without successors.
 pub(crate) fn candidates(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -184,8 +184,11 @@ pub(crate) fn candidates(
     serial: &Serial,
 ) -> Result<Vec<CertificateId>, ReadError> {
     let all = rows_by_der_serial(reader, issuer, serial, usize::MAX)?;
-    let is_wanted = |one: &&Certificate| one.tenant == *tenant && one.status.state != State::Deleted;
-    Ok(all.iter().filter(is_wanted).map(|certificate| certificate.id).collect())
+    let mut found = Vec::new();
+    for one in all.iter().filter(|one| one.tenant == *tenant) {
+        found.extend(super::renewals::is_deniable(reader, one)?.then_some(one.id));
+    }
+    Ok(found)
 }
 
 /// The revocations of a serial number that no certificate had at the time, for any key of the issuer.

@@ -16,6 +16,7 @@ use revoq_replica::blocking::run_blocking;
 use revoq_replica::crl_sources::{CrlJob, CrlOutcome, default_config, problems};
 use revoq_replica::outbound::parse_url;
 
+use super::successors;
 use super::transitions::denied_session_filters;
 use super::{AdminOperations, DAY_MS, YEAR_MS, changed, ensure_tenant_exists};
 use crate::access::AuthorizationProof;
@@ -177,8 +178,11 @@ impl AdminOperations {
         let mut response = v1::CrlImportResponse { warnings, ..totals(&reports) };
         if dry_run {
             let (revision, actor, action) = Default::default();
-            let filters =
-                denied_session_filters(&Event { revision, time: self.now(), actor, action, changes });
+            let event = Event { revision, time: self.now(), actor, action, changes };
+            let (mut filters, mut cut) = (denied_session_filters(&event), Vec::new());
+            let count = successors::count(&self.read(permit).await?, Some(&event), &mut cut)?;
+            response.warnings.extend(successors::warning(count).filter(|_| !cut.is_empty()));
+            filters.extend(cut);
             response.revision = 0;
             response.sessions = self.count_for_dry_run(permit, filters, &mut response.warnings).await;
         } else {

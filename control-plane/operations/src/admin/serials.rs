@@ -11,8 +11,8 @@ use std::fmt;
 use revoq_credentials::plan::SerialIssuer;
 use revoq_credentials::query::SelectorMatches;
 use revoq_credentials::{
-    Certificate, Issuer, Operation, Refusal, RevocationReason, RevokedSerial, Selector, Serial, TenantName,
-    plan, query, x509,
+    Certificate, Issuer, Operation, Refusal, RevocationReason, RevokedSerial, Selector, Serial, State,
+    TenantName, plan, query, x509,
 };
 use revoq_pki::signer::device;
 use revoq_proto::convert::values;
@@ -276,6 +276,13 @@ impl SerialNumberSearch {
         if let Some(scope) = &self.scope {
             found.retain(|_, certificate| certificate.tenant == *scope);
         }
+        // A deleted predecessor that was registered again passes on the denials of its new row.
+        let current: BTreeSet<_> = found
+            .values()
+            .filter(|one| one.status.state != State::Deleted)
+            .map(|one| one.fingerprint)
+            .collect();
+        found.retain(|_, one| one.status.state != State::Deleted || !current.contains(&one.fingerprint));
         let is_plain = found.keys().eq(&plain);
         Ok(SerialNumberMatches {
             serial: serial.clone(),

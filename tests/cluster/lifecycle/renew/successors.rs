@@ -69,8 +69,11 @@ async fn start() -> Result<InProcessTestCluster> {
 /// The credentials and live sessions that a dry run counts.
 async fn counts(cluster: &ClusterAccess, command: &str) -> Result<(u64, u64)> {
     let done = json(cluster, &format!("{command} --dry-run")).await?;
-    let count = |name| done[name].as_u64().with_context(|| done.to_string());
-    Ok((count("credentials")?, count("sessions")?))
+    let nodes = done["sessions"].as_array().with_context(|| done.to_string())?;
+    Ok((
+        done["credentials"].as_u64().context("a count")?,
+        nodes.iter().filter_map(|node| node["sessions"].as_u64()).sum(),
+    ))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

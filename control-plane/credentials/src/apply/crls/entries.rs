@@ -3,7 +3,7 @@
 use revoq_rows::ReadError;
 
 use super::sources;
-use crate::apply::{OperationResult, certificates, transitions};
+use crate::apply::{OperationResult, ancestry, certificates, exemptions, transitions};
 use crate::authority_path::RevokedSerial;
 use crate::crl::{CertificateListing, CrlBatch, CrlEntry, CrlRematch, CrlSource, ListedSerial};
 use crate::event::Change;
@@ -134,8 +134,13 @@ pub(super) fn list_issuer(
     entry: CrlEntry,
 ) -> Result<bool, ReadError> {
     let position = source.held_issuers.binary_search(&entry.serial);
-    let mut is_changed = position.is_ok() != entry.is_hold();
-    match (position, entry.is_hold()) {
+    // Superseding a CA spares successors, so it must not end their hold.
+    let stays_held = position.is_ok()
+        && entry.reason == Some(RevocationReason::Superseded)
+        && query::derives_denials(transaction)?;
+    let is_held = entry.is_hold() || stays_held;
+    let mut is_changed = position.is_ok() != is_held;
+    match (position, is_held) {
         (Ok(position), false) => _ = source.held_issuers.remove(position),
         (Err(position), true) => source.held_issuers.insert(position, entry.serial),
         _ => {}
@@ -160,7 +165,7 @@ pub(super) fn revoke_issuer(
     revoked: &RevokedSerial,
 ) -> Result<bool, ReadError> {
     let key = keys::revoked_serial(revoked);
-    let is_new = !transaction.exists(&key)?;
+    let is_new = exemptions::follow_serial(transaction, revoked, false)?;
     if is_new {
         transaction.put(key, revoked);
         transaction.changes.push(Change::SerialRevoked(revoked.clone()));
@@ -204,6 +209,9 @@ pub(super) fn list_leaf(
     let is_lifted = old.is_hold() && entry.reason.is_none();
     if !is_lifted && entry.severity() <= old.severity() {
         return Ok(false);
+    }
+    if old.is_hold() {
+        ancestry::keep_hold(transaction, id, entry.reason)?;
     }
     // One revocation for each reason is enough, however many sources are added and removed.
     listings.retain(|listing| listing.id != source.id && Some(listing.reason) != entry.revocation());

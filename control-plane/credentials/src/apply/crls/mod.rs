@@ -22,7 +22,7 @@ pub(super) use entries::forget_certificate;
 pub(super) use issuers::{learn_from_recovery, learn_from_registration};
 pub(super) use registrations::{admit_authority, check_certificate, match_certificate};
 pub(super) use sources::{await_reload, await_reload_of, remove_all_of_tenant};
-pub(super) use unseen::revoke_unseen;
+pub(super) use unseen::{revoke_leaves, revoke_unseen};
 
 pub(super) fn step(
     txn: &mut CommandTransaction<'_>,

@@ -3,7 +3,7 @@
 use revoq_rows::ReadError;
 
 use super::issuers;
-use crate::apply::{OperationResult, check_length, check_limit, tenants};
+use crate::apply::{OperationResult, check_length, check_limit, exemptions, tenants};
 use crate::authority_path::IssuerHold;
 use crate::crl::{self, CrlFailure, CrlHeader, CrlSource, CrlSourceConfig, CrlVersion, PendingImport};
 use crate::event::Change;
@@ -131,6 +131,9 @@ fn set_hold(
 ) -> Result<(), ReadError> {
     if row::<IssuerHold>(transaction, &key)?.map_or(hold.is_empty(), |old| old == hold) {
         return Ok(());
+    }
+    if transaction.exists(&key)? {
+        exemptions::follow_hold(transaction, &hold)?;
     }
     match hold.is_empty() {
         true => transaction.delete(key),

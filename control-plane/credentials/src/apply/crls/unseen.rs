@@ -33,13 +33,22 @@ pub(in crate::apply) fn revoke_unseen(
     check_limit("unseen_serials_per_tenant_max", count, UNSEEN_SERIALS_PER_TENANT_MAX, remedy)?;
     transaction.put(count_key, &(count + 1));
     transaction.put(key, revoked);
+    revoke_leaves(transaction, revoked)?;
+    Ok(true)
+}
+
+/// Revokes the registered certificates that have a revoked serial number.
+pub(in crate::apply) fn revoke_leaves(
+    transaction: &mut CommandTransaction<'_>,
+    revoked: &RevokedSerial,
+) -> Result<(), ReadError> {
     for id in crls::candidates(transaction, &revoked.tenant, &revoked.issuer, &revoked.serial)? {
         let der = query::certificate_der(transaction, &id)?;
         if der.is_empty() || has_issuer_key(&der, revoked, transaction.uses(Feature::DerivedDenials)?) {
             entries::update_leaf(transaction, &id, Some(revoked.reason))?;
         }
     }
-    Ok(true)
+    Ok(())
 }
 
 /// The stored revocation that names a DER certificate.

@@ -22,6 +22,7 @@ use revoq_rows::Reader;
 
 use super::BulkPlan;
 use crate::access::AuthorizationProof;
+use crate::admin::successors;
 use crate::admin::transitions::{check_comment, denied_session_filters};
 use crate::admin::{AdminOperations, ensure_tenant_exists, serials, warnings};
 
@@ -111,7 +112,13 @@ impl AdminOperations {
             let mut filters = Vec::new();
             for operation in planner.ca_revocations(&reader)? {
                 response.warnings.push(ca_warning(&operation));
-                filters.extend(apply(operation)?.event.iter().flat_map(denied_session_filters));
+                let event = apply(operation)?.event;
+                filters.extend(event.iter().flat_map(denied_session_filters));
+                response.warnings.extend(successors::warning(successors::count(
+                    &reader,
+                    event.as_ref(),
+                    &mut filters,
+                )?));
             }
             for operations in planner.plan.batches {
                 let applied = apply(Operation::Batch { tenant: planner.tenant.clone(), operations })?;
