@@ -121,7 +121,8 @@ fn insert(
     new: &NewCertificate,
     certificate: &Certificate,
 ) -> Result<OperationResult, Error> {
-    let status = super::recovery::take_lost_denial(transaction, certificate)?;
+    let status =
+        super::recovery::take_lost_denial(transaction, &certificate.fingerprint, certificate.status)?;
     let certificate = &Certificate { status, ..certificate.clone() };
     let mut device = match query::device(transaction, &new.tenant, &new.device)? {
         Some(device) => device,

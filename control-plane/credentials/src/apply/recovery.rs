@@ -5,10 +5,10 @@ use revoq_rows::ReadError;
 use super::{OperationResult, crls, denials, jwt, lost_certificates};
 use crate::epoch::{self, Epoch, RecoveryStep};
 use crate::event::Denial;
-use crate::ids::Revision;
+use crate::ids::{Fingerprint, Revision};
 use crate::node_fence::{NodeFence, NodeFencing};
 use crate::outcome::{Error, Refusal};
-use crate::records::{AuditEntry, AuditHead, Certificate};
+use crate::records::{AuditEntry, AuditHead};
 use crate::restored::RestoreState;
 use crate::state::{State, Status, Transition};
 use crate::transaction::CommandTransaction;
@@ -123,13 +123,14 @@ fn transition(denial: &Denial) -> Transition {
     denial.reason.map_or(Transition::Suspend, Transition::Revoke)
 }
 
-/// The status of a certificate's new row. It takes over a denial that was repeated while there was no row.
+/// The status of a credential's new row. It takes over a denial that was repeated while there was no row.
 pub(super) fn take_lost_denial(
     transaction: &mut CommandTransaction<'_>,
-    certificate: &Certificate,
+    fingerprint: &Fingerprint,
+    status: Status,
 ) -> Result<Status, ReadError> {
-    let key = keys::lost_denial(&certificate.fingerprint);
-    let Some(denial) = query::row::<Denial>(transaction, &key)? else { return Ok(certificate.status) };
+    let key = keys::lost_denial(fingerprint);
+    let Some(denial) = query::row::<Denial>(transaction, &key)? else { return Ok(status) };
     transaction.delete(key);
-    Ok(certificate.status.apply(transition(&denial)).unwrap_or(certificate.status))
+    Ok(status.apply(transition(&denial)).unwrap_or(status))
 }

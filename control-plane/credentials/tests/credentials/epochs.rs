@@ -15,14 +15,14 @@ fn migrated() -> TestControlPlane {
     plane
 }
 
-fn force(survivor: &mut TestControlPlane) {
+pub(crate) fn force(survivor: &mut TestControlPlane) {
     let kept = survivor.revision;
     survivor.time = survivor.time.plus(60_000);
     survivor.revision.0 = epoch::first_revision(&survivor.store, kept, survivor.time).expect("reads").0 - 1;
     survivor.run(RecoveryStep::Force { kept }.into()).expect("recovers");
 }
 
-fn report(survivor: &mut TestControlPlane, view: &View, lifted: &LiftedDenials) {
+pub(crate) fn report(survivor: &mut TestControlPlane, view: &View, lifted: &LiftedDenials) {
     let tenants = epoch::kept_tenants(&survivor.store).expect("reads");
     for denial in view.denials(&tenants).filter(|denial| !lifted.contains(denial)) {
         for step in 0.. {

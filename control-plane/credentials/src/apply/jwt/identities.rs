@@ -3,7 +3,7 @@
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::{StepResult, described, withdraw};
-use crate::apply::{denials, tenants, transitions};
+use crate::apply::{denials, recovery, tenants, transitions};
 use crate::features::Feature;
 use crate::ids::Millis;
 use crate::jwt::{JwtIdentity, JwtIssuer};
@@ -51,6 +51,8 @@ pub(in crate::apply) fn deny(
     device: Status,
 ) -> Result<bool, ReadError> {
     let fingerprint = identity.fingerprint();
+    let status = recovery::take_lost_denial(transaction, &fingerprint, identity.status)?;
+    let identity = &JwtIdentity { status, ..identity.clone() };
     transaction.put(keys::jwt_identity(&identity.tenant, &identity.device), identity);
     transaction.put(keys::jwt_fingerprint(&fingerprint), &(&identity.tenant, &identity.device));
     let denial = denials::denial(fingerprint, identity.status, device, denials::NEVER_EXPIRES);

@@ -85,6 +85,12 @@ pub(super) fn update(
         }
         (new.keys, new.problem) = (usable_keys(transaction, &new, new_keys)?, None);
     }
+    // A key or rule that a lost history withdrew returns only when an administrator adds it.
+    for added in new.keys_and_rules().difference(&old.keys_and_rules()) {
+        if transaction.exists(&keys::lost_denial(added))? {
+            transaction.delete(keys::lost_denial(added));
+        }
+    }
     let detail = format!("{}; {}", describe_config(config), describe_keys(&new));
     replace(transaction, old, new)?;
     Ok(described(detail))
@@ -193,7 +199,9 @@ pub(super) fn replace(
         withdraw(transaction, *fingerprint, State::Suspended, None)?;
     }
     for fingerprint in in_force {
-        denials::set(transaction, fingerprint, None)?;
+        if !transaction.exists(&keys::lost_denial(&fingerprint))? {
+            denials::set(transaction, fingerprint, None)?;
+        }
     }
     if !old.has_keys(&new.keys) {
         new.keys_changed = transaction.time;

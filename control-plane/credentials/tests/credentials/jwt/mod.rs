@@ -1,6 +1,7 @@
 //! The validation of JWTs, and what the model test omits: secrets, limits, pruning and persistent sessions.
 
 mod history;
+mod recovery;
 
 use aws_lc_rs::hmac;
 use base64::Engine as _;
