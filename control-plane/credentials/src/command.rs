@@ -1,6 +1,7 @@
 //! Commands: the entries of the log. They carry every nondeterministic input: time, identifiers, keys and
 //! signatures.
 
+pub(crate) mod recovery;
 pub(crate) mod renewal;
 
 use std::fmt;
@@ -10,7 +11,6 @@ use minicbor::{Decode, Encode};
 use crate::authority_path::RevokedSerial;
 use crate::crl::{self, CrlStep};
 use crate::crl_edition::NewCrlEdition;
-use crate::epoch::RecoveryStep;
 use crate::expiry::ExpiryCommand;
 use crate::features::Feature;
 use crate::first_use::{FirstUse, Taken};
@@ -38,6 +38,7 @@ use crate::settings::{self, MESSAGE_ACCESS, MessageAccess, quota};
 use crate::sign_in::SignInStep;
 use crate::state::Transition;
 use crate::subordinate::SubordinateOperation;
+use recovery::RecoveryStep;
 use renewal::RenewalCommand;
 
 /// The version of commands that this build proposes, and the highest that it applies.
@@ -142,6 +143,11 @@ pub struct NewCertificate {
 }
 
 impl NewCertificate {
+    /// See [`Operation::subject`].
+    pub(crate) fn subject(&self) -> String {
+        certificate_subject(self.id, &self.tenant, &self.device)
+    }
+
     /// The action name for adding this certificate. See [`Operation::action`].
     fn action(&self) -> &'static str {
         match self {
@@ -912,9 +918,7 @@ impl Operation {
             }
             Self::AddCertificate { certificate }
             | Self::RecordCertificate { certificate }
-            | Self::RestoreCertificate { certificate, .. } => {
-                certificate_subject(certificate.id, &certificate.tenant, &certificate.device)
-            }
+            | Self::RestoreCertificate { certificate, .. } => certificate.subject(),
             Self::Transition { selector, .. } => selector.to_string(),
             Self::RevokeSerial { serial, .. } | Self::RevokeUnseenSerial { serial, .. } => serial.to_string(),
             Self::Batch { tenant, .. } => format!("certificates of tenant {tenant}"),
@@ -951,9 +955,7 @@ impl Operation {
             | Self::DeletePolicy { tenant, policy } => format!("policy {tenant}/{policy}"),
             Self::LinkCertificates { tenant, authority, .. }
             | Self::FinishLinking { tenant, authority, .. }
-            | Self::SetFirstUse { tenant, authority, .. } => {
-                format!("authority {tenant}/{authority}")
-            }
+            | Self::SetFirstUse { tenant, authority, .. } => format!("authority {tenant}/{authority}"),
             Self::FoundMessages { .. } => "messages".to_owned(),
             Self::Resize { .. } => "replicas".to_owned(),
             Self::SetDrain { node, .. } => format!("node {node}"),

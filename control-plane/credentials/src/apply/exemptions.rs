@@ -8,7 +8,6 @@ use crate::crl;
 use crate::features::Feature;
 use crate::keys;
 use crate::lineage::{Exemption, LineageChange};
-use crate::names::TenantName;
 use crate::query;
 use crate::records::Authority;
 use crate::state::{RevocationReason, State, Transition};

@@ -197,12 +197,10 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         Resize { replicas } => nodes::resize(txn, replicas),
         SetDrain { node, duration_ms } => drain::set(txn, node, *duration_ms),
         Rebalance { share, duration_ms } => drain::rebalance(txn, *share, *duration_ms),
-        Restore { node, replicas, ticket_keys, revision, time } => {
-            restore::restore(txn, node, replicas, ticket_keys, (*revision, *time))
+        Restore { .. } | Recall { .. } | RestoreCertificate { .. } | NoteReplay { .. } => {
+            dispatch_restore(txn, operation)
         }
         RecordCertificate { certificate } => lost_certificates::record(txn, certificate),
-        Recall { certificate } => restore::recall(txn, certificate),
-        NoteReplay { until, is_complete, progress } => restore::advance(txn, *until, *is_complete, *progress),
         Recovery(step) => recovery::step(txn, step),
         SignIn { step } => sign_ins::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
@@ -220,7 +218,6 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         RevokeUnseenSerial { serial, comment } => serials::revoke_unseen(txn, serial, comment),
         FinishLinking { tenant, authority, scanned } => links::finish(txn, tenant, authority, *scanned),
         RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
-        RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),
         UseFeature { .. } => Ok(OperationResult::default()),
     }
 }
@@ -239,6 +236,22 @@ fn dispatch_policy(
         }
         SetTopicMap { tenant, map, set } => policies::set_topic_map(txn, tenant, map, *set),
         DeletePolicy { tenant, policy } => policies::delete(txn, tenant, policy),
+        _ => unreachable!("`dispatch` passes only the operations above"),
+    }
+}
+
+fn dispatch_restore(
+    txn: &mut CommandTransaction<'_>,
+    operation: &Operation,
+) -> Result<OperationResult, Error> {
+    use Operation::*;
+    match operation {
+        Restore { node, replicas, ticket_keys, revision, time } => {
+            restore::restore(txn, node, replicas, ticket_keys, (*revision, *time))
+        }
+        Recall { certificate } => restore::recall(txn, certificate),
+        RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),
+        NoteReplay { until, is_complete, progress } => restore::advance(txn, *until, *is_complete, *progress),
         _ => unreachable!("`dispatch` passes only the operations above"),
     }
 }

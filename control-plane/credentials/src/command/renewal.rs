@@ -204,8 +204,7 @@ impl RenewalCommand {
             RenewalCommand::CreateToken { tenant, device, .. }
             | RenewalCommand::DeleteToken { tenant, device } => format!("device {tenant}/{device}"),
             RenewalCommand::Issue { certificate, .. } | RenewalCommand::Restore { certificate, .. } => {
-                let NewCertificate { id, tenant, device, .. } = &**certificate;
-                format!("certificate {id} of device {tenant}/{device}")
+                certificate.subject()
             }
             RenewalCommand::Supersede { tenant, device, certificate, .. } => {
                 format!("certificate {certificate} of device {tenant}/{device}")

@@ -14,18 +14,17 @@
 
 mod reported;
 mod saved_log;
-mod step;
 
 use minicbor::{Decode, Encode};
 use revoq_rows::{ReadError, Reader};
 
+pub use crate::command::recovery::RecoveryStep;
 use crate::ids::{Millis, Revision};
 use crate::records::AuditEntry;
 use crate::restored::RestoreState;
 use crate::{keys, query};
 pub use reported::{LiftedDenials, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
 pub use saved_log::only_denial;
-pub use step::RecoveryStep;
 
 /// A recovered log continues at the time multiplied by this. No log grows that fast, so indexes never go
 /// backwards, even if every copy of the previous log is lost.

@@ -146,7 +146,6 @@ fn tenant_of_path_change(change: &Change) -> Option<&TenantName> {
     match change {
         Change::Authority(authority) => Some(&authority.tenant),
         Change::SerialRevoked(revoked) => Some(&revoked.tenant),
-        Change::Intermediate(known) => Some(&known.tenant),
         Change::IssuerHold(hold) => Some(&hold.tenant),
         Change::Intermediate(intermediate) => Some(&intermediate.tenant),
         Change::Lineage(LineageChange::Exemption(tenant, ..)) => Some(tenant),

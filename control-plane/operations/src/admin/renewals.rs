@@ -2,7 +2,7 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::renewal::{self, RenewalCommand, RenewalPolicy};
-use revoq_credentials::{DeviceName, Fingerprint, Labels, Operation, Refusal, TenantName, query};
+use revoq_credentials::{DeviceName, Fingerprint, Labels, Operation, Refusal, query};
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;

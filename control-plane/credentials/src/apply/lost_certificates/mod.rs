@@ -150,10 +150,10 @@ fn record_deletion(
     new: &NewCertificate,
     Status { state, reason, .. }: Status,
 ) -> Result<OperationResult, ReadError> {
-    let NewCertificate { id, ref tenant, ref device, fingerprint, not_after, .. } = *new;
+    let NewCertificate { fingerprint, not_after, .. } = *new;
     denials::set(transaction, fingerprint, Some(Denial { fingerprint, state, reason, not_after }))?;
     transaction
-        .audit(format!("certificate {id} of device {tenant}/{device}"))
+        .audit(new.subject())
         .after(state.to_string())
         .detail(format!("fingerprint {fingerprint}, until {not_after}"));
     Ok(OperationResult::one())

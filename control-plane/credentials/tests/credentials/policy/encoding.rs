@@ -25,7 +25,7 @@ fn policies_and_attachments_round_trip() {
 #[test]
 fn unknown_codes_and_invalid_combinations_are_errors() {
     // `allow publish a qos 1 retain yes`, followed by a field from a later release.
-    let good = [0x86, 1, 0x81, 2, 0x61, b'a', 1, 0xf5, 7];
+    let good = [0x87, 1, 0x81, 2, 0x61, b'a', 1, 0xf5, 0xf6, 7];
     let statement: Statement = minicbor::decode(&good).expect("decodes");
     assert_eq!(statement.to_string(), "allow publish a qos 1 retain yes");
     for (place, byte, what) in [

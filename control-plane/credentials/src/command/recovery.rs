@@ -17,7 +17,7 @@ pub enum RecoveryStep {
     /// a snapshot, so the step needs no feature.
     #[n(0)]
     Force {
-        /// See [`Epoch::kept`](super::Epoch::kept).
+        /// See [`Epoch::kept`](crate::epoch::Epoch::kept).
         #[n(0)]
         kept: Revision,
     },
