@@ -83,6 +83,13 @@ numbered!(RevocationReason, "revocation reason" {
     AaCompromise = 10: "aACompromise",
 });
 
+impl RevocationReason {
+    /// Whether the reason says that some private key is compromised.
+    pub(crate) fn is_compromise(self) -> bool {
+        matches!(self, Self::KeyCompromise | Self::CaCompromise | Self::AaCompromise)
+    }
+}
+
 /// A state change requested by an administrator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Transition {

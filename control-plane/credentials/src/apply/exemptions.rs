@@ -53,21 +53,15 @@ pub(super) fn follow_serial(
     new: &RevokedSerial,
     is_by_operator: bool,
 ) -> Result<bool, ReadError> {
-    let old: Option<RevokedSerial> = query::row(transaction, &keys::revoked_serial(new))?;
-    let spares = new.reason == RevocationReason::Superseded;
+    let has_effect = query::crls::is_new_revocation(transaction, new)?;
     let exemption = query::lineages::exemption(transaction, &new.tenant, &new.to_string())?;
-    if let Some(exemption) = exemption
-        && (is_by_operator || is_compromise(new.reason))
-    {
-        let decided = spares.then_some(Exemption { is_from_upgrade: false, ..exemption });
-        lineages::publish(
-            transaction,
-            LineageChange::Exemption(new.tenant.clone(), new.to_string(), decided),
-        )?;
-        return Ok(true);
-    }
-    let can_be_raised = !spares && query::derives_denials(transaction)?;
-    Ok(old.is_none_or(|old| can_be_raised && old.reason == RevocationReason::Superseded))
+    let Some(exemption) = exemption.filter(|_| is_by_operator || new.reason.is_compromise()) else {
+        return Ok(has_effect);
+    };
+    let spares = new.reason == RevocationReason::Superseded;
+    let decided = spares.then_some(Exemption { is_from_upgrade: false, ..exemption });
+    lineages::publish(transaction, LineageChange::Exemption(new.tenant.clone(), new.to_string(), decided))?;
+    Ok(true)
 }
 
 /// Ends the exemption of a list when its hold changes.
@@ -77,11 +71,6 @@ pub(super) fn follow_hold(
 ) -> Result<(), ReadError> {
     let subject = crl::subject(&hold.tenant, &hold.source);
     lineages::publish(transaction, LineageChange::Exemption(hold.tenant.clone(), subject, None))
-}
-
-fn is_compromise(reason: RevocationReason) -> bool {
-    use RevocationReason::{AaCompromise, CaCompromise, KeyCompromise};
-    matches!(reason, KeyCompromise | CaCompromise | AaCompromise)
 }
 
 /// Exempts the denials from before format 4, except those for a compromise. An operator could then retire a CA
@@ -111,7 +100,7 @@ pub(super) fn exempt_earlier_denials(transaction: &mut CommandTransaction<'_>) -
         }
     }
     for (subject, tenant, reason) in denials {
-        if !reason.is_some_and(is_compromise) {
+        if !reason.is_some_and(RevocationReason::is_compromise) {
             let exemption = Exemption { state: State::Active, is_from_upgrade: reason != Some(Superseded) };
             lineages::publish(transaction, LineageChange::Exemption(tenant, subject, Some(exemption)))?;
         }

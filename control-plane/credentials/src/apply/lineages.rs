@@ -82,7 +82,8 @@ pub(super) fn extend(
 
 /// Equal for the paths of all certificates from one issuer.
 fn identity(path: &PredecessorPath) -> Fingerprint {
-    let issuer = x509::CertificateSummary::of(&path.sample).map(|sample| sample.issuer);
+    let issuer = x509::CertificateSummary::of(&path.sample)
+        .map(|sample| (sample.issuer, x509::signer_hint(&path.sample)));
     Fingerprint::of(&revoq_rows::encode(&(issuer, &path.intermediates, &path.authorities, path.registered)))
 }
 

@@ -4,8 +4,8 @@ use revoq_rows::{ReadError, Reader};
 
 use crate::crl::{CrlEntry, CrlSource, ImportMode, ListedSerial};
 use crate::ids::CertificateId;
+use crate::plan;
 use crate::query::crls;
-use crate::{keys, plan};
 
 #[derive(Debug, Default)]
 pub(super) struct EntryDifference {
@@ -58,7 +58,7 @@ impl EntryDifference {
             let entry = self.resulting_entry(reader, source, serial)?;
             let mut is_due = entry.is_hold() && source.held_issuers.binary_search(&serial).is_err();
             for revoked in source.revoked_serials(entry) {
-                is_due |= reader.get(&keys::revoked_serial(&revoked))?.is_none();
+                is_due |= crls::is_new_revocation(reader, &revoked)?;
             }
             if is_due && source.covers(&der) {
                 found.push(entry);

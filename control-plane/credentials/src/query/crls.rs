@@ -92,6 +92,14 @@ pub fn origin(reader: &dyn Reader, revoked: &RevokedSerial) -> Result<Option<Crl
     row(reader, &keys::serial_origin(revoked))
 }
 
+/// Whether a serial number is not revoked yet, or only for a reason that may spare successors.
+pub(crate) fn is_new_revocation(reader: &dyn Reader, new: &RevokedSerial) -> Result<bool, ReadError> {
+    let Some(old) = row::<RevokedSerial>(reader, &keys::revoked_serial(new))? else { return Ok(true) };
+    let severity =
+        |reason: RevocationReason| (reason != RevocationReason::Superseded, reason.is_compromise());
+    Ok(severity(new.reason) > severity(old.reason) && super::derives_denials(reader)?)
+}
+
 /// The commands that the leader should propose now: changes of lockouts, and one step of a sweep.
 pub fn due_operations(reader: &dyn Reader, now: Millis) -> Result<Vec<Operation>, ReadError> {
     let due = sources(reader, None)?.into_iter().filter(|one| one.is_locked_out != one.is_lockout_due(now));

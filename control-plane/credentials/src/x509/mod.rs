@@ -36,6 +36,7 @@ pub use path::verify_path;
 pub(crate) use signature::{SignatureCheck, check_signature, has_common_signature};
 pub use signature::{is_signed_by, may_be_signed_by};
 pub use spellings::{spellings, without_label};
+pub(crate) use summary::signer_hint;
 pub use summary::{CertificateSummary, key_id};
 pub use twin::twin;
 

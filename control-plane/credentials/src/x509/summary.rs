@@ -1,6 +1,7 @@
 //! The parts of a certificate that place it in a hierarchy.
 
 use x509_parser::certificate::X509Certificate;
+use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 use x509_parser::prelude::FromDer;
 use x509_parser::public_key::PublicKey;
 
@@ -53,6 +54,14 @@ impl CertificateSummary {
     pub fn is_self_issued(&self) -> bool {
         self.issuer == self.subject
     }
+}
+
+/// Hashes the authority key identifier and the signature algorithm, which tell apart CAs that share a name.
+pub(crate) fn signer_hint(der: &[u8]) -> Option<Fingerprint> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    let key = certificate.iter_extensions().find(|one| one.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER);
+    let algorithm = certificate.signature_algorithm.algorithm.as_bytes();
+    Some(Fingerprint::of(&[algorithm, key.map_or(&[][..], |key| key.value)].concat()))
 }
 
 /// Identifies the private key behind a DER certificate.

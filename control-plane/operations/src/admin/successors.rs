@@ -28,7 +28,8 @@ impl AdminOperations {
         if !needs_format_4(&self.state.stale_read()?, operation)? {
             return Ok(true);
         }
-        let is_supported = self.cluster.require_feature(Feature::DerivedDenials).await.is_ok();
+        let is_supported =
+            self.cluster.require_feature_for_change(Feature::DerivedDenials, dry_run).await.is_ok();
         if is_supported && !dry_run {
             self.cluster.migrate().await?;
             self.cluster.propose(ACTOR, Operation::MigrateToFormat4 {}).await??;

@@ -69,7 +69,7 @@ async fn start() -> Result<InProcessTestCluster> {
 /// The credentials and live sessions that a dry run counts.
 async fn counts(cluster: &ClusterAccess, command: &str) -> Result<(u64, u64)> {
     let done = json(cluster, &format!("{command} --dry-run")).await?;
-    let nodes = done["sessions"].as_array().with_context(|| done.to_string())?;
+    let nodes = done["sessions"].as_array().cloned().unwrap_or_default();
     Ok((
         done["credentials"].as_u64().context("a count")?,
         nodes.iter().filter_map(|node| node["sessions"].as_u64()).sum(),

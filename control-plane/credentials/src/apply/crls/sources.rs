@@ -129,10 +129,11 @@ fn set_hold(
     key: Vec<u8>,
     hold: IssuerHold,
 ) -> Result<(), ReadError> {
-    if row::<IssuerHold>(transaction, &key)?.map_or(hold.is_empty(), |old| old == hold) {
+    let old: Option<IssuerHold> = row(transaction, &key)?;
+    if old.as_ref().map_or(hold.is_empty(), |old| *old == hold) {
         return Ok(());
     }
-    if transaction.exists(&key)? {
+    if old.is_some_and(|old| old.serials != hold.serials || old.lockout != hold.lockout) {
         exemptions::follow_hold(transaction, &hold)?;
     }
     match hold.is_empty() {
