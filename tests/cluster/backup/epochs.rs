@@ -124,6 +124,24 @@ async fn forced_recovery_keeps_the_denials_that_a_broker_knows() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_whose_join_was_lost_reports_its_denials_and_exits() -> Result<()> {
+    let fleet = ProcessFleet::start(patient(FleetConfig::default())).await?;
+    let (stolen, honest) = (fleet.issue("stolen").await?, fleet.issue("honest").await?);
+    fleet.broker_process(0).terminate(RESTORE_TIMEOUT).await?;
+    stop_survivor(&fleet).await?;
+    fleet.start_broker(0).await?;
+    let mut session = resume(&fleet, &honest).await?;
+    in_lost_history(&fleet, "device revoke stolen --yes --wait").await?;
+    force_recovery(&fleet).await?;
+    fleet.broker_process(0).wait_for_exit(RESTORE_TIMEOUT).await?;
+    ensure!(session.ping().await.is_err());
+    fleet.start_broker(0).await?;
+    resume(&fleet, &honest).await?;
+    ensure!(!is_accepted(&fleet, &stolen).await, "the revocation was forgotten");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_recovery_takes_denials_but_no_grants_from_a_saved_audit_log() -> Result<()> {
     let fleet = ProcessFleet::start(patient(FleetConfig::default())).await?;
     let [stolen, paused, honest] =

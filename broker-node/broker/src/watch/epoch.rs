@@ -7,13 +7,15 @@ use revoq_credentials::{TenantName, View};
 use revoq_proto::convert::change_for_broker;
 use revoq_proto::v1::recovery_client::RecoveryClient;
 use revoq_proto::{WATCH_EPOCH, v1};
-use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 /// A request is sent once its denials exceed this size, which is about 1,000 credentials.
 const REPORT_BYTES: usize = 48 * 1024;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a node that the cluster does not know tries to report, once a second.
+const LAST_REPORT_ATTEMPTS: u32 = 10;
 
 /// The first revision of an epoch; `None` from a replica that does not state it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,6 +31,25 @@ impl EpochId {
         let revision = view.revision().0;
         revision > 0
             && self.0.is_some_and(|first| revision < first || of_view.0.is_some_and(|own| own != first))
+    }
+}
+
+/// Whether a replica of a later epoch does not know this node. That cannot be because the replica lags.
+pub(super) fn is_left_behind(view: &View, refusal: &Status) -> bool {
+    refusal.code() == Code::Unauthenticated
+        && EpochId::of(refusal.metadata()).excludes(view, EpochId::default())
+}
+
+/// Reports the denials of a node whose join was lost. Only an unfinished forced recovery accepts them.
+pub(super) async fn report_before_exit(view: &View, replica: Channel) {
+    for _ in 0..LAST_REPORT_ATTEMPTS {
+        match report_denials(view, replica.clone()).await {
+            Err(status) if status.code() != Code::Unauthenticated => {
+                tracing::warn!(%status, "cannot report the denials of the lost history");
+            }
+            _ => return,
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 

@@ -15,7 +15,7 @@ use v1::broker_message::{Ack, Farewell, Hello, Message as Outbound, Renew, Usage
 use v1::control_message::{Grant, Message as Inbound, SnapshotChunk};
 
 use super::apply::{self, AppliedChanges, PartialSnapshot};
-use super::epoch::{EpochId, report_denials};
+use super::epoch::{EpochId, is_left_behind, report_before_exit, report_denials};
 use super::{WatchDriver, messages, sessions};
 use crate::clock::{self, ClockReading, duration_millis};
 
@@ -96,9 +96,16 @@ pub(super) async fn watch(
         served: false,
         is_removed: false,
     };
-    match stream.run(replica).await {
+    match stream.run(replica.clone()).await {
         Ok(()) => WatchEndReason::Farewell,
         Err(_) if stream.is_removed => WatchEndReason::Removed,
+        Err(status) if is_left_behind(&driver.context.access.view.load(), &status) => {
+            // No fence waits for this node, so it must not serve for its grace period.
+            let sessions = driver.context.access.remove();
+            tracing::error!(sessions, "the cluster was recovered without this node; its sessions are closed");
+            report_before_exit(&driver.context.access.view.load_full(), replica).await;
+            WatchEndReason::Removed
+        }
         Err(status) => WatchEndReason::Lost {
             reason: status.message().to_owned(),
             served: stream.served,

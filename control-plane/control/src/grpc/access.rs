@@ -7,11 +7,11 @@ use std::task::{Context, Poll};
 
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_consensus::CallerCheck;
-use revoq_credentials::{NodeKind, TenantName, query};
+use revoq_credentials::{NodeKind, TenantName, epoch, query};
 use revoq_operations::{AccessControl, OperationMetrics, check_tenant_active};
 use revoq_pki::PeerCertificate;
 use revoq_pki::signer::ClusterRole;
-use revoq_proto::TENANT_SCOPE;
+use revoq_proto::{TENANT_SCOPE, WATCH_EPOCH};
 use revoq_replica::Error;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::cluster::bootstrap::InitialMajority;
@@ -24,11 +24,12 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::identity::{administrator, node, replica};
+use super::identity::{administrator, lost_broker, node, replica};
 use super::requirement::{CallerRequirement, requirement};
 use crate::listener::PeerInfo;
 
 const RAFT_APPEND: &str = "/revoq.v1.Raft/Append";
+const RECOVERY_REPORT: &str = "/revoq.v1.Recovery/Report";
 
 /// Authenticates and authorizes each gRPC call, before its message is read.
 pub(crate) struct GrpcAccess {
@@ -58,7 +59,8 @@ impl GrpcAccess {
         {
             return Err(Status::unavailable(missing));
         }
-        let decision = self.identify(requirement, peer).and_then(|caller| permit(path, requirement, caller));
+        let decision =
+            self.identify(path, requirement, peer).and_then(|caller| permit(path, requirement, caller));
         match &decision {
             Ok(_) => self.metrics.call(path),
             Err(refused) => self.refused(path, peer, refused),
@@ -79,7 +81,7 @@ impl GrpcAccess {
         CallerCheck(Arc::new(move || {
             let revision = *applied.borrow();
             if revision != checked.load(Ordering::Relaxed) || peer.not_after < self.state.clock.now() {
-                self.identify(CallerRequirement::Replica, Some(&peer))
+                self.identify(RAFT_APPEND, CallerRequirement::Replica, Some(&peer))
                     .inspect_err(|refused| self.refused(RAFT_APPEND, Some(&peer), refused))?;
                 checked.store(revision, Ordering::Relaxed);
             }
@@ -89,6 +91,7 @@ impl GrpcAccess {
 
     fn identify(
         &self,
+        path: &str,
         requirement: CallerRequirement,
         peer: Option<&PeerCertificate>,
     ) -> Result<AuthenticatedCaller, Status> {
@@ -106,7 +109,10 @@ impl GrpcAccess {
         let reader = self.state.stale_read()?;
         let caller = match peer.role {
             Some(ClusterRole::Administrator(_)) => administrator(&reader, peer),
-            Some(ClusterRole::Broker) => node(&reader, peer, NodeKind::Broker),
+            Some(ClusterRole::Broker) => match node(&reader, peer, NodeKind::Broker) {
+                Ok(None) if path == RECOVERY_REPORT => lost_broker(&reader, peer),
+                found => found,
+            },
             // A replica that is not known yet may call the methods for replicas, but no administrative ones.
             Some(ClusterRole::Replica) if requirement == CallerRequirement::Replica => replica(&reader, peer),
             Some(ClusterRole::Replica) => node(&reader, peer, NodeKind::Replica),
@@ -130,6 +136,9 @@ impl GrpcAccess {
             remedy(peer.role)
         ));
         refusal.metadata_mut().insert(UNKNOWN_CALLER, MetadataValue::from_static(""));
+        if let Some(epoch) = epoch::current(&reader).map_err(Error::from)? {
+            refusal.metadata_mut().insert(WATCH_EPOCH, epoch.first.0.into());
+        }
         Err(refusal)
     }
 

@@ -2,7 +2,7 @@
 
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::expiry::RENEW_REPLICA_ACTION;
-use revoq_credentials::{AuditEntry, Millis, NodeKind, query};
+use revoq_credentials::{AuditEntry, Millis, NodeId, NodeKind, epoch, query};
 use revoq_pki::PeerCertificate;
 use revoq_rows::{ReadError, Reader};
 
@@ -55,6 +55,27 @@ pub(super) fn replica(
     let may_be_new =
         newest_entry(reader)? <= issued.plus(RECENT_JOIN_MS) && !has_joined(reader, peer, issued)?;
     Ok(may_be_new.then(|| AuthenticatedCaller::Replica { name: peer.name.clone(), requested: None }))
+}
+
+/// Identifies a broker node that joined in the history that an unfinished forced recovery lost.
+pub(super) fn lost_broker(
+    reader: &dyn Reader,
+    peer: &PeerCertificate,
+) -> Result<Option<AuthenticatedCaller>, ReadError> {
+    let Some(epoch) = epoch::current(reader)?.filter(|epoch| epoch.lost_log.is_some()) else {
+        return Ok(None);
+    };
+    let issued = peer.not_before.plus(revoq_pki::signer::BACKDATED_MS);
+    let last_kept = query::audit(reader, epoch.last_entry.saturating_sub(1), 1)?.pop();
+    let is_lost = last_kept.is_some_and(|entry| entry.time <= issued.plus(RECENT_JOIN_MS))
+        && issued <= epoch.time
+        && !has_joined(reader, peer, issued)?;
+    Ok(peer
+        .name
+        .parse()
+        .ok()
+        .filter(|_| is_lost)
+        .map(|name| AuthenticatedCaller::Broker { node: NodeId(0), name }))
 }
 
 /// Returns the time of the newest applied audit entry.
