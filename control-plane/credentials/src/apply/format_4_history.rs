@@ -40,7 +40,7 @@ pub(super) fn audit_entry(
             let Some((new, predecessor)) = added_certificate(other) else { return Ok(()) };
             match query::row_by_fingerprint(transaction, &new.fingerprint)? {
                 Some(known) if known.status.state != State::Deleted => {
-                    restore_predecessors(transaction, known, predecessor)?
+                    restore_predecessors(transaction, known, predecessor)?;
                 }
                 _ => transaction.put(keys::audited_certificate(&new.fingerprint), &entry.number),
             }

@@ -321,11 +321,8 @@ fn change_credentials(
             && !matches!((selector, transition), (Selector::Label { .. }, Transition::Suspend))
             && let Some(is_changed) = ancestry::change_hold(transaction, certificate, transition)?
         {
-            if is_changed {
-                done.changed += 1
-            } else {
-                done.unchanged += 1
-            }
+            done.changed += u64::from(is_changed);
+            done.unchanged += u64::from(!is_changed);
             if !several {
                 draft.subject = audit_subject(selector, &credential);
             }

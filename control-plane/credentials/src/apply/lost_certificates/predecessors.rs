@@ -69,7 +69,7 @@ impl Origin {
             Origin::Direct => {}
             // The successor that superseded the predecessor must not be superseded in turn.
             Origin::RenewalOf(old) if old.status.state >= State::Revoked => {
-                ancestry::link(transaction, &old, recorded.id)?
+                ancestry::link(transaction, &old, recorded.id)?;
             }
             Origin::RenewalOf(old) => ancestry::link_renewal(transaction, &old, recorded.id)?,
             Origin::Uncertain(candidates) => {
