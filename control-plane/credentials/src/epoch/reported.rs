@@ -17,7 +17,7 @@ use crate::ids::{Millis, Revision};
 use crate::jwt::JwtStep;
 use crate::lineage::{Exemption, LineageChange};
 use crate::names::{AuthorityName, Labels, TenantName};
-use crate::records::Tenant;
+use crate::records::{Authority, AuthorityView, Tenant};
 use crate::selector::Selector;
 use crate::state::{RevocationReason, State, Status, Transition};
 use crate::{keys, query};
@@ -44,12 +44,7 @@ pub fn repeat_denial(reader: &dyn Reader, change: &Change) -> Result<Option<Oper
             let state = if *state == State::Deleted { State::Suspended } else { *state };
             change_state(Selector::Tenant(tenant.name), tenant.status, state, None)
         }),
-        Change::Authority(lost) => query::authority(reader, &lost.tenant, &lost.name)?
-            .filter(|own| own.fingerprint == lost.fingerprint)
-            .and_then(|own| {
-                let selector = Selector::Authority { tenant: own.tenant, name: own.name };
-                change_state(selector, own.status, lost.state, None)
-            }),
+        Change::Authority(lost) => of_authority(reader, lost)?,
         Change::Lineage(LineageChange::Exemption(tenant, subject, lost)) => {
             of_exemption(reader, tenant, subject, *lost)?
         }
@@ -72,6 +67,18 @@ pub fn repeat_denial(reader: &dyn Reader, change: &Change) -> Result<Option<Oper
         Change::Denied(denial) => of_fingerprint(reader, denial)?,
         _ => None,
     })
+}
+
+/// A lost external authority may have denied certificates that were registered before it was trusted. Its
+/// operation is refused, which tells the operator.
+fn of_authority(reader: &dyn Reader, lost: &AuthorityView) -> Result<Option<Operation>, ReadError> {
+    let own = match query::row::<Authority>(reader, &keys::authority(&lost.tenant, &lost.name))? {
+        Some(own) if own.fingerprint == lost.fingerprint => own.status,
+        None if !lost.signs && query::tenant(reader, &lost.tenant)?.is_some() => Status::ACTIVE,
+        _ => return Ok(None),
+    };
+    let selector = Selector::Authority { tenant: lost.tenant.clone(), name: lost.name.clone() };
+    Ok(change_state(selector, own, lost.state, None))
 }
 
 /// A view lacks the reason of an authority's revocation, but shows whether it spares successors.

@@ -167,3 +167,18 @@ fn a_saved_log_revokes_a_certificate_by_its_lost_id() {
     assert_eq!(survivor.certificate(&leaf), None, "a registration is a grant");
     assert_eq!(survivor.verdict(&leaf), lost.verdict(&leaf));
 }
+
+#[test]
+fn the_denial_of_a_lost_external_authority_fails_visibly() {
+    let (mut lost, mut survivor) = (migrated(), migrated());
+    let Operation::CreateAuthority { authority } = create_authority("default", "plant") else {
+        unreachable!("it creates an authority")
+    };
+    let authority = Authority { sealed_key: None, ..authority };
+    lost.run(Operation::CreateAuthority { authority }).expect("trusts");
+    lost.transition(authority_selector("plant"), REVOKE).expect("revokes");
+    force(&mut survivor);
+    let repeat = |denial| epoch::repeat_denial(&survivor.store, &denial).expect("reads");
+    let operation = lost.view.denials(&[]).find_map(repeat).expect("the denial is not in force");
+    assert!(matches!(survivor.run(operation), Err(Refusal::NotFound { .. })));
+}
