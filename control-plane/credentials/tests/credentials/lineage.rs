@@ -242,6 +242,32 @@ fn a_certificate_whose_predecessor_is_lost_too_needs_approval_and_is_linked_late
 }
 
 #[test]
+fn another_certificate_of_the_device_does_not_replace_the_approval() {
+    let (backup, _) = start();
+    let mut plane = recover(&backup, &backup);
+    assert!(!admits(&mut plane, &tagged(lost(&backup, "pump", 101), Some(&lost(&backup, "pump", 100)))));
+
+    plane.time = plane.time.plus(DAY);
+    let unrelated = Box::new(certificate("default", "new", 102, None, START));
+    plane.run(Operation::AddCertificate { certificate: unrelated }).expect("registers");
+    assert!(!admits(&mut plane, &lost(&backup, "new", 103)));
+}
+
+#[test]
+fn superseding_a_lost_certificate_that_was_suspended_frees_no_successor() {
+    let (backup, _) = start();
+    let mut plane = recover(&backup, &backup);
+    let first = tagged(lost(&backup, "new", 100), None);
+    let second = tagged(certificate("default", "new", 101, Some("ca"), backup.time.plus(DAY)), Some(&first));
+    for transition in [Transition::Suspend, SUPERSEDE] {
+        plane.transition(issued_before(None, backup.time.plus(DAY + 1)), transition).expect("denies");
+    }
+    assert!(!admits(&mut plane, &first) && !admits(&mut plane, &second));
+    plane.transition(Selector::Id(first.id), Transition::Reactivate).expect("reactivates");
+    assert!(admits(&mut plane, &second));
+}
+
+#[test]
 fn denying_a_device_reaches_a_certificate_that_a_wrong_clock_placed_outside_the_gap() {
     let (backup, _) = start();
     let stray = certificate("default", "pump", 100, Some("ca"), START.minus(DAY));

@@ -8,7 +8,7 @@ mod predecessors;
 
 use revoq_rows::{ReadError, Reader};
 
-use super::{OperationResult, certificates, compromised, denials, device_denials, lineages};
+use super::{OperationResult, ancestry, certificates, compromised, denials, device_denials, lineages};
 use crate::command::NewCertificate;
 use crate::event::Denial;
 use crate::ids::{Fingerprint, Millis};
@@ -115,8 +115,10 @@ pub(super) fn record(
     let issued = time_of_issue(transaction, new)?;
     let gap = gaps(transaction)?.into_iter().find(|gap| gap.covers(new.not_before));
     let origin = Origin::of(transaction, new, gap)?;
-    let mut status = origin.initial_status(transaction, new)?;
+    let mut status = origin.initial_status(transaction, new, gap)?;
+    let mut is_held = status.state == State::Suspended;
     for transition in pending::transitions(transaction, new, (issued, gap), origin.is_uncertain())? {
+        is_held = transition == Transition::Suspend || (is_held && transition != Transition::Reactivate);
         status = super::transitions::next(transaction, status, transition)?.unwrap_or(status);
     }
     match compromised::check(transaction, &new.tenant, &new.der) {
@@ -127,6 +129,9 @@ pub(super) fn record(
     }
     if status.state == State::Deleted {
         return Ok(record_deletion(transaction, new, status)?);
+    }
+    if is_held {
+        ancestry::keep_hold(transaction, &new.id, status.reason)?;
     }
     let done = certificates::restore(transaction, new, status, issued)?;
     let certificate = query::row_by_id(transaction, &new.id)?;
