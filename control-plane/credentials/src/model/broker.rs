@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use revoq_rows::MemoryStore;
 
 use super::DisabledBugFix;
-use super::cluster::READ_SUCCEEDS;
+use super::cluster::{READ_SUCCEEDS, snapshot_changes};
 use super::pki::{PKI, START};
 use super::reference::ModelCredentialId;
-use crate::query::{self, AdmissionEvaluator};
+use crate::query::AdmissionEvaluator;
 use crate::{
     AdmissionVerdict, AffectedPrincipals, Change, DeviceCredential, Event, Millis, Principal, Revision,
     TransportCredential, View,
@@ -24,13 +24,7 @@ pub(super) struct ModelBroker {
 impl ModelBroker {
     /// The view that a newly started node would load.
     pub(super) fn snapshot(&self, store: &MemoryStore, revision: Revision) -> View {
-        let (mut changes, mut cursor) = query::snapshot(store, None, 2).expect(READ_SUCCEEDS);
-        while cursor.is_some() {
-            let (part, next) = query::snapshot(store, cursor, 2).expect(READ_SUCCEEDS);
-            changes.extend(part);
-            cursor = next;
-        }
-        View::from_snapshot(revision, changes.into_iter().filter(|change| self.knows(change)))
+        View::from_snapshot(revision, snapshot_changes(store).filter(|change| self.knows(change)))
     }
 
     fn knows(&self, change: &Change) -> bool {
@@ -63,7 +57,7 @@ impl ModelBroker {
         if let ModelCredentialId::Leaf(leaf) = proof
             && let Some(principal) = self.principal_from_view(leaf)
         {
-            return Some(principal);
+            return Some(Principal { device: row.map(|row| row.device().clone()), ..principal });
         }
         let mut principal =
             AdmissionEvaluator::new(store).expect(READ_SUCCEEDS).principal(row?).expect(READ_SUCCEEDS);

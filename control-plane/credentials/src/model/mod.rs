@@ -3,19 +3,23 @@
 //! Random operations drive the real [`apply`](crate::apply()), [`plan`](crate::plan),
 //! [`replay`](crate::replay) and [`View`](crate::View), with every limit on a count shrunk to a few (see
 //! [`limits`](crate::limits)). After each step, handshakes, live sessions and `explain` must agree with a
-//! naive [`reference`] that knows the true hierarchy.
+//! naive [`reference`] that knows the true hierarchy. Where a recovery or a doubtful issuer allows no exact
+//! verdict, a [`history`] must still keep the [`promises`].
 //!
 //! `REVOQ_MODEL_SEED` runs one seed, and `REVOQ_LONG` runs many more.
 
 mod broker;
 mod clocks;
 mod cluster;
+mod history;
 mod list_issuer;
 mod pki;
+mod promises;
 mod reference;
 mod reference_lifecycle;
 mod steps;
 
+use history::Script;
 use steps::ModelTestRun;
 
 const STEPS: usize = 120;
@@ -118,6 +122,28 @@ fn admission_with_jwts_matches_the_reference() {
         let mut world = ModelTestRun::new(seed, None).with_jwts();
         run_steps(&mut world, seed, 2 * STEPS).unwrap_or_else(|violation| panic!("{violation}"));
         unreached.retain(|event| !world.trace().iter().any(|line| line.contains(event)));
+    }
+    assert!(unreached.is_empty() || seeds().len() == 1, "no run reached {unreached:?}");
+}
+
+#[test]
+fn histories_keep_the_promises() {
+    let mut unreached = vec![
+        "returns without a row, accepted: true",
+        "returns without a row, accepted: false",
+        "RestoreAndReplay",
+        "ForceWithBrokerNode, keeps denials: true",
+        "ForceAndReplay, keeps denials: true",
+        "complete: false",
+        "supersedes",
+        "OtherEncoding",
+        "Unverifiable",
+        "remove JWT key",
+    ];
+    for seed in seeds() {
+        let script = Script::new(seed);
+        let trace = script.run().unwrap_or_else(|trace| panic!("seed {seed}:\n{}", script.shrink(trace)));
+        unreached.retain(|event| !trace.contains(event));
     }
     assert!(unreached.is_empty() || seeds().len() == 1, "no run reached {unreached:?}");
 }

@@ -6,8 +6,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber, date_time_ymd,
 };
 
-use crate::ids::Millis;
 use crate::x509::{self, ParsedCertificate};
+use crate::{
+    Authority, AuthorityName, CertificateId, DeviceName, Millis, NewCertificate, Status, TenantName,
+};
 
 pub(super) const DAY: u64 = 86_400_000;
 /// 2026-01-01.
@@ -81,12 +83,55 @@ impl TestPki {
 }
 
 impl GeneratedCertificate {
-    fn new(der: &[u8], issuer: Option<usize>, key: usize) -> GeneratedCertificate {
+    pub(super) fn new(der: &[u8], issuer: Option<usize>, key: usize) -> GeneratedCertificate {
         GeneratedCertificate {
             der: der.to_vec(),
             parsed: x509::parse(der).expect("the certificate parses"),
             issuer,
             key,
+        }
+    }
+
+    /// This CA as an external authority.
+    pub(super) fn authority(&self, tenant: TenantName, name: AuthorityName) -> Authority {
+        Authority {
+            tenant,
+            name,
+            status: Status::ACTIVE,
+            der: self.der.clone(),
+            fingerprint: self.parsed.fingerprint,
+            not_before: self.parsed.not_before,
+            not_after: self.parsed.not_after,
+            created: START,
+            sealed_key: None,
+            first_use: None,
+            changed: None,
+            issuers: None,
+        }
+    }
+
+    /// This leaf, without an authority.
+    pub(super) fn new_certificate(
+        &self,
+        id: CertificateId,
+        tenant: TenantName,
+        device: DeviceName,
+    ) -> NewCertificate {
+        NewCertificate {
+            id,
+            tenant,
+            device,
+            authority: None,
+            fingerprint: self.parsed.fingerprint,
+            serial: self.parsed.serial.clone(),
+            issuer: self.parsed.issuer.clone(),
+            issuer_text: self.parsed.issuer_text.clone(),
+            subject_text: self.parsed.subject_text.clone(),
+            not_before: self.parsed.not_before,
+            not_after: self.parsed.not_after,
+            der: self.der.clone(),
+            registration: None,
+            taken: None,
         }
     }
 }
@@ -101,7 +146,7 @@ pub(super) fn reissued(ca: usize, serial: usize) -> Vec<u8> {
     params.signed_by(&key_pair(PKI.cas[ca].key), &issuer).expect("signing succeeds").der().to_vec()
 }
 
-fn params(name: &str, serial: usize) -> CertificateParams {
+pub(super) fn params(name: &str, serial: usize) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.serial_number = Some(SerialNumber::from(serial as u64));
@@ -110,7 +155,7 @@ fn params(name: &str, serial: usize) -> CertificateParams {
 
 /// An Ed25519 key from a fixed seed, so that fingerprints, and therefore the order of rows, are the same in
 /// every run.
-fn key_pair(number: usize) -> KeyPair {
+pub(super) fn key_pair(number: usize) -> KeyPair {
     const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
     let seed = [u8::try_from(number).expect("there are few keys"); 32];
     KeyPair::try_from([&PKCS8_PREFIX[..], &seed].concat()).expect("the key is valid")

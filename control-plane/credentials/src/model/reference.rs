@@ -40,6 +40,8 @@ pub(super) struct ReferenceAuthority {
     pub(super) status: Status,
     /// The step of its last transition.
     pub(super) changed: usize,
+    /// Whether it was suspended and not reactivated since, even if it is superseded by now.
+    pub(super) holds_successors: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -51,6 +53,8 @@ pub(super) struct ReferenceCredential {
     pub(super) given: usize,
     pub(super) step: usize,
     pub(super) issued: Millis,
+    /// See [`ReferenceAuthority::holds_successors`].
+    pub(super) holds_successors: bool,
 }
 
 /// A revoked serial number of a leaf or CA certificate, for one issuer key or for every issuer with that
@@ -61,6 +65,7 @@ pub(super) struct ReferenceRevokedSerial {
     pub(super) issuer: usize,
     pub(super) by_key: bool,
     pub(super) serial: crate::ids::Serial,
+    pub(super) reason: RevocationReason,
 }
 
 #[derive(Debug, Clone)]
@@ -68,6 +73,8 @@ pub(super) struct ReferenceModel {
     pub(super) step: usize,
     pub(super) tenants: [Status; TENANTS],
     pub(super) authorities: Vec<ReferenceAuthority>,
+    /// By tenant and CA: the intermediates that complete the path of every leaf below them.
+    pub(super) intermediates: BTreeSet<(usize, usize)>,
     pub(super) devices: BTreeMap<(usize, usize), Status>,
     pub(super) credentials: BTreeMap<ModelCredentialId, ReferenceCredential>,
     pub(super) serials: Vec<ReferenceRevokedSerial>,
@@ -82,6 +89,7 @@ impl ReferenceModel {
             step: 0,
             tenants: [Status::ACTIVE; TENANTS],
             authorities: Vec::new(),
+            intermediates: BTreeSet::new(),
             devices: BTreeMap::new(),
             credentials: BTreeMap::new(),
             serials: Vec::new(),
@@ -101,8 +109,16 @@ impl ReferenceModel {
             return Some("its tenant is denied");
         }
         let ModelCredentialId::Leaf(leaf) = proof else { return None };
+        self.path_rejection(leaf, false).or_else(|| self.lifecycle_rejection(leaf))
+    }
+
+    /// The reason why the path of a leaf rejects the leaf itself, or else its successors.
+    pub(super) fn path_rejection(&self, leaf: usize, of_successors: bool) -> Option<&'static str> {
+        let owned = &self.credentials[&ModelCredentialId::Leaf(leaf)];
+        let spares = |reason| of_successors && reason == Some(RevocationReason::Superseded);
         let path = self.path(leaf, owned.given, Some(owned.tenant));
         let denies = |authority: &ReferenceAuthority| match authority.status.state {
+            _ if spares(authority.status.reason) && !authority.holds_successors => false,
             State::Deleted => authority.changed > owned.step && !self.is_trusted(owned.tenant, authority.ca),
             state => state.is_denied(),
         };
@@ -118,12 +134,15 @@ impl ReferenceModel {
             self.serials.iter().any(|revoked| {
                 let is_issuer = made.parsed.issuer == PKI.cas[revoked.issuer].parsed.subject
                     && (!revoked.by_key || made.issuer == Some(revoked.issuer));
-                revoked.tenant == owned.tenant && revoked.serial == made.parsed.serial && is_issuer
+                revoked.tenant == owned.tenant
+                    && revoked.serial == made.parsed.serial
+                    && is_issuer
+                    && !spares(Some(revoked.reason))
             })
         });
         is_revoked
             .then_some("a serial number on its path is revoked")
-            .or_else(|| self.lifecycle_rejection(leaf))
+            .or_else(|| self.list_rejection(leaf, spares))
     }
 
     /// The CAs above a leaf, up to the first one that was neither registered with it nor ever trusted.
@@ -131,6 +150,7 @@ impl ReferenceModel {
     pub(super) fn path(&self, leaf: usize, given: usize, tenant: Option<usize>) -> Vec<usize> {
         let is_known = |ca| {
             self.authorities.iter().any(|one| one.ca == ca && tenant.is_none_or(|own| own == one.tenant))
+                || tenant.is_some_and(|own| self.intermediates.contains(&(own, ca)))
         };
         let above = PKI.above(leaf).into_iter().enumerate();
         above.take_while(|(height, ca)| *height < given || is_known(*ca)).map(|(_, ca)| ca).collect()
@@ -159,19 +179,40 @@ impl ReferenceModel {
         self.devices.entry((tenant, device)).or_insert(Status::ACTIVE);
         self.credentials.insert(
             proof,
-            ReferenceCredential { tenant, device, status: Status::INACTIVE, given, step: self.step, issued },
+            ReferenceCredential {
+                tenant,
+                device,
+                status: Status::INACTIVE,
+                given,
+                step: self.step,
+                issued,
+                holds_successors: false,
+            },
         );
     }
 
     pub(super) fn transition(&mut self, target: TransitionTarget, transition: Transition) {
         let change = |status: &mut Status| {
             *status = status.escalate(transition).or(status.apply(transition).ok()).unwrap_or(*status);
+            if let (Some(RevocationReason::Superseded), Transition::Revoke(reason)) =
+                (status.reason, transition)
+            {
+                *status = Status::from_parts(status.state, None, Some(reason)).expect("it had a reason");
+            }
+        };
+        let holds = |held: bool| match transition {
+            // A label selects the successors themselves.
+            Transition::Suspend => held || !matches!(target, TransitionTarget::Label(_)),
+            Transition::Reactivate => false,
+            _ => held,
         };
         match target {
             TransitionTarget::Tenant(tenant) => change(&mut self.tenants[tenant]),
             TransitionTarget::Authority(index) => {
-                change(&mut self.authorities[index].status);
-                self.authorities[index].changed = self.step;
+                let authority = &mut self.authorities[index];
+                change(&mut authority.status);
+                (authority.changed, authority.holds_successors) =
+                    (self.step, holds(authority.holds_successors));
             }
             TransitionTarget::Device(tenant, device) if transition != Transition::Delete => {
                 self.devices.get_mut(&(tenant, device)).into_iter().for_each(change);
@@ -179,16 +220,16 @@ impl ReferenceModel {
             _ => {
                 let selected: Vec<ModelCredentialId> =
                     self.credentials.keys().copied().filter(|one| self.selects(target, *one)).collect();
-                self.credentials
-                    .iter_mut()
-                    .filter(|(one, _)| selected.contains(one))
-                    .for_each(|(_, one)| change(&mut one.status));
+                for (_, one) in self.credentials.iter_mut().filter(|(one, _)| selected.contains(one)) {
+                    change(&mut one.status);
+                    one.holds_successors =
+                        holds(one.holds_successors) || one.status.state == State::Suspended;
+                }
             }
         }
         if let (TransitionTarget::Device(tenant, device), Transition::Delete) = (target, transition) {
             self.devices.remove(&(tenant, device));
         }
-        self.follow_predecessors();
     }
 
     fn selects(&self, target: TransitionTarget, proof: ModelCredentialId) -> bool {

@@ -8,6 +8,7 @@ use crate::ids::{Millis, Serial};
 use crate::state::{RevocationReason, State, Status, Transition};
 
 pub(super) const HOLD: RevocationReason = RevocationReason::CertificateHold;
+const SUPERSEDED: RevocationReason = RevocationReason::Superseded;
 
 pub(super) type ReferenceEntries = BTreeMap<Serial, RevocationReason>;
 
@@ -41,6 +42,8 @@ pub(super) struct ReferenceLifecycle {
     pub(super) listed_cas: BTreeSet<(usize, usize)>,
     /// The leaves whose entry their CA has dropped, as it does after they expire.
     pub(super) dropped: BTreeSet<usize>,
+    /// Successors of a leaf without a known signer, which any CA of that name can deny.
+    pub(super) in_doubt: BTreeSet<usize>,
     /// The predecessor of each renewed leaf.
     pub(super) predecessors: BTreeMap<usize, usize>,
 }
@@ -51,23 +54,36 @@ impl ReferenceModel {
         if self.is_listed(leaf, |_| true) {
             return Some("it is listed");
         }
-        let is_held =
-            |one| self.status(one).state == State::Suspended || self.is_listed(one, |reason| reason == HOLD);
-        if self.ancestors(leaf).any(is_held) {
-            return Some("a predecessor is suspended");
-        }
+        let denies_successors = |one| {
+            let owned = &self.credentials[&ModelCredentialId::Leaf(one)];
+            let is_revoked = owned.status.state >= State::Revoked && owned.status.reason != Some(SUPERSEDED);
+            is_revoked || owned.holds_successors || self.path_rejection(one, true).is_some()
+        };
+        self.ancestors(leaf).any(denies_successors).then_some("a predecessor is denied")
+    }
+
+    /// The reason why a list rejects the path of a leaf, unless an entry's reason `spares` it.
+    pub(super) fn list_rejection(
+        &self,
+        leaf: usize,
+        spares: impl Fn(Option<RevocationReason>) -> bool,
+    ) -> Option<&'static str> {
         self.sources_on_path(leaf).into_iter().find_map(|(made, source)| {
-            let is_listed = !source.is_importing && source.entries.contains_key(&made.parsed.serial);
+            let entry = source.entries.get(&made.parsed.serial).copied();
+            let is_listed = !source.is_importing && entry.is_some() && !spares(entry);
             let is_locked_out = source.awaits_reload || source.is_locked_out;
-            is_listed.then_some("a CA above it is listed").or(is_locked_out.then_some("its list is missing"))
+            is_listed.then_some("its path is listed").or(is_locked_out.then_some("its list is missing"))
         })
     }
 
-    /// Whether an unfinished import may already have denied a CA above the credential.
+    /// Whether an unfinished import may already have denied a CA above the credential or a predecessor.
     pub(super) fn may_be_listed(&self, proof: ModelCredentialId) -> bool {
         let ModelCredentialId::Leaf(leaf) = proof else { return false };
         let tenant = self.credentials[&proof].tenant;
-        PKI.above(leaf).into_iter().any(|ca| self.lifecycle.listed_cas.contains(&(tenant, ca)))
+        let predecessor = self.lifecycle.predecessors.get(&leaf).map(|one| ModelCredentialId::Leaf(*one));
+        self.lifecycle.in_doubt.contains(&leaf)
+            || predecessor.is_some_and(|one| self.may_be_listed(one))
+            || PKI.above(leaf).into_iter().any(|ca| self.lifecycle.listed_cas.contains(&(tenant, ca)))
             || self
                 .sources_on_path(leaf)
                 .iter()
@@ -94,16 +110,20 @@ impl ReferenceModel {
         all.filter(move |(id, _)| id.tenant == tenant && Some(id.ca) == made.issuer).map(|(_, source)| source)
     }
 
-    /// Whether a leaf that is not deleted has an entry with such a reason.
+    /// Whether a leaf has an entry with such a reason.
     pub(super) fn is_listed(&self, leaf: usize, is_wanted: impl Fn(RevocationReason) -> bool) -> bool {
         let made = &PKI.leaves[leaf];
         let mut sources = self.tenant_of(leaf).into_iter().flat_map(|tenant| self.sources_of(tenant, made));
         sources.any(|source| source.entries.get(&made.parsed.serial).is_some_and(|reason| is_wanted(*reason)))
     }
 
+    /// `None` once a leaf and all its successors are deleted.
     fn tenant_of(&self, leaf: usize) -> Option<usize> {
         let owned = self.credentials.get(&ModelCredentialId::Leaf(leaf))?;
-        (owned.status.state != State::Deleted).then_some(owned.tenant)
+        let is_live = |one: usize| self.status(one).state != State::Deleted;
+        let mut successors = self.lifecycle.predecessors.keys().copied();
+        (is_live(leaf) || successors.any(|one| is_live(one) && self.ancestors(one).any(|old| old == leaf)))
+            .then_some(owned.tenant)
     }
 
     /// Records one stored or removed entry.
@@ -114,7 +134,7 @@ impl ReferenceModel {
         reason: Option<RevocationReason>,
     ) {
         let entries = &mut self.source(id).entries;
-        match reason {
+        let before = match reason {
             Some(reason) => entries.insert(serial.clone(), reason),
             None => entries.remove(serial),
         };
@@ -125,6 +145,9 @@ impl ReferenceModel {
         if let Some(leaf) = PKI.leaves.iter().position(is_named)
             && self.tenant_of(leaf) == Some(id.tenant)
         {
+            if before == Some(HOLD) {
+                self.transition(TransitionTarget::One(ModelCredentialId::Leaf(leaf)), Transition::Suspend);
+            }
             self.transition(TransitionTarget::One(ModelCredentialId::Leaf(leaf)), Transition::Revoke(reason));
             self.record_compromised_keys();
         }
@@ -140,13 +163,15 @@ impl ReferenceModel {
             for made in self.path(leaf, given, Some(id.tenant)).into_iter().map(|ca| &PKI.cas[ca]) {
                 let serial = made.parsed.serial.clone();
                 if made.issuer == Some(id.ca)
-                    && self.source(id).entries.get(&serial).is_some_and(|reason| *reason != HOLD)
+                    && let Some(reason) =
+                        self.source(id).entries.get(&serial).copied().filter(|reason| *reason != HOLD)
                 {
                     self.serials.push(ReferenceRevokedSerial {
                         tenant: id.tenant,
                         issuer: id.ca,
                         by_key: true,
                         serial,
+                        reason,
                     });
                 }
             }
@@ -155,30 +180,6 @@ impl ReferenceModel {
 
     pub(super) fn source(&mut self, id: ModelSourceId) -> &mut ReferenceSource {
         self.lifecycle.sources.get_mut(&id).expect("the source exists")
-    }
-
-    /// Revokes the successors of revoked and deleted leaves, and takes deleted leaves out of their chains.
-    pub(super) fn follow_predecessors(&mut self) {
-        let (mut revoked, mut predecessors) = (Vec::new(), BTreeMap::new());
-        for leaf in self.lifecycle.predecessors.keys().copied().filter(|leaf| self.tenant_of(*leaf).is_some())
-        {
-            for Status { state, reason, .. } in self.ancestors(leaf).map(|one| self.status(one)) {
-                if state >= State::Revoked && reason != Some(RevocationReason::Superseded) {
-                    revoked.push((leaf, Transition::Revoke(reason.unwrap_or_default())));
-                }
-            }
-            predecessors.extend(
-                self.ancestors(leaf).find(|one| self.tenant_of(*one).is_some()).map(|one| (leaf, one)),
-            );
-        }
-        self.lifecycle.predecessors = predecessors;
-        for (leaf, revoke) in revoked {
-            self.credentials.entry(ModelCredentialId::Leaf(leaf)).and_modify(|owned| {
-                if owned.status.reason != Some(RevocationReason::KeyCompromise) {
-                    owned.status = Status::ACTIVE.apply(revoke).expect("an active leaf can be revoked");
-                }
-            });
-        }
     }
 
     fn ancestors(&self, leaf: usize) -> impl Iterator<Item = usize> {

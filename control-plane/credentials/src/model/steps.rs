@@ -1,17 +1,15 @@
 //! The random steps of a run, and the comparison with the reference after each.
 
-mod jwts;
+pub(super) mod jwts;
 mod list_rules;
 mod lists;
 mod renewals;
 
 use std::str::FromStr;
 
-use revoq_rows::MemoryStore;
-
 use super::broker::ModelBroker;
 use super::clocks::{REPLICAS, ReplicaClocks};
-use super::cluster::{ModelCluster, READ_SUCCEEDS, replica};
+use super::cluster::{ModelCluster, READ_SUCCEEDS};
 use super::pki::{DAY, FIRST_OWN_CA, PKI, START};
 use super::reference::{
     ModelCredentialId, ReferenceAuthority, ReferenceModel, ReferenceRevokedSerial, TENANTS, TransitionTarget,
@@ -48,11 +46,11 @@ pub(super) struct ModelTestRun {
 
 type CheckResult = Result<(), String>;
 
-fn name<T: FromStr<Err = NameError>>(prefix: &str, number: usize) -> T {
+pub(super) fn name<T: FromStr<Err = NameError>>(prefix: &str, number: usize) -> T {
     format!("{prefix}{number}").parse().expect("a valid name")
 }
 
-fn tenant_name(tenant: usize) -> TenantName {
+pub(super) fn tenant_name(tenant: usize) -> TenantName {
     name("t", tenant)
 }
 
@@ -65,19 +63,13 @@ fn owner_of_secret(number: usize) -> (usize, usize) {
     (number % TENANTS, number % DEVICES)
 }
 
-fn labels(device: usize) -> Labels {
+pub(super) fn labels(device: usize) -> Labels {
     device.is_multiple_of(2).then(|| (name("key", 0), name("value", 0))).into_iter().collect()
 }
 
 impl ModelTestRun {
     pub(super) fn new(seed: u64, reverted: Option<DisabledBugFix>) -> ModelTestRun {
-        let cluster = ModelCluster {
-            store: MemoryStore::new(),
-            revision: Revision(0),
-            time: START,
-            events: Vec::new(),
-            reverted,
-        };
+        let cluster = ModelCluster::initialized(reverted);
         let mut world = ModelTestRun {
             random: SeededRng(seed),
             clocks: ReplicaClocks::new(),
@@ -103,19 +95,6 @@ impl ModelTestRun {
     }
 
     fn initialize(&mut self) {
-        let cluster =
-            Cluster { name: "model".to_owned(), authority_der: vec![1], sealed_authority_key: vec![2] };
-        let (role, fingerprint, not_after) = (Role::Administrator, Fingerprint([2; 32]), Millis(u64::MAX));
-        let administrator =
-            Administrator { name: name("root", 0), role, fingerprint, not_after, tenant: None, shows: None };
-        let (node, ticket_keys) = (replica(1), SealedTicketKeys(vec![3]));
-        self.cluster
-            .commit(Operation::Initialize { cluster, node, administrator, ticket_keys })
-            .expect("the cluster initializes");
-        let (key, value) = ("client_certificate".to_owned(), Some("optional".to_owned()));
-        self.cluster
-            .commit(Operation::SetSetting { key, value, before: None })
-            .expect("the setting is valid");
         while self.is_exact && self.cluster.upkeep() {}
         for tenant in 0..TENANTS {
             self.cluster
@@ -164,21 +143,11 @@ impl ModelTestRun {
     }
 
     fn trust(&mut self, tenant: usize, ca: usize, has_first_use: bool) {
-        let made = &PKI.cas[ca];
         let authority = Authority {
-            tenant: tenant_name(tenant),
-            name: name("a", self.reference.authorities.len()),
-            status: Status::ACTIVE,
-            der: made.der.clone(),
-            fingerprint: made.parsed.fingerprint,
-            not_before: made.parsed.not_before,
-            not_after: made.parsed.not_after,
-            created: START,
             sealed_key: (ca >= FIRST_OWN_CA).then(|| vec![4]),
             first_use: has_first_use
                 .then(|| FirstUse::new(false, Template::common_name(), [].into()).expect("a rule")),
-            changed: None,
-            issuers: None,
+            ..PKI.cas[ca].authority(tenant_name(tenant), name("a", self.reference.authorities.len()))
         };
         if plan::crosses_tenants(&self.cluster.store, &authority).expect(READ_SUCCEEDS)
             && !self.is_cluster_administrator()
@@ -193,6 +162,7 @@ impl ModelTestRun {
                 has_first_use,
                 status: Status::ACTIVE,
                 changed: 0,
+                holds_successors: false,
             });
         }
     }
@@ -214,22 +184,10 @@ impl ModelTestRun {
     }
 
     fn new_certificate(&self, leaf: usize, (tenant, device): (usize, usize)) -> NewCertificate {
-        let (made, id) = (&PKI.leaves[leaf], (self.reference.step as u128).to_be_bytes());
+        let id = CertificateId((self.reference.step as u128).to_be_bytes());
         NewCertificate {
-            id: CertificateId(id),
-            tenant: tenant_name(tenant),
-            device: name("d", device),
-            authority: None,
-            fingerprint: made.parsed.fingerprint,
-            serial: made.parsed.serial.clone(),
-            issuer: made.parsed.issuer.clone(),
-            issuer_text: made.parsed.issuer_text.clone(),
-            subject_text: made.parsed.subject_text.clone(),
             not_before: START,
-            not_after: made.parsed.not_after,
-            der: made.der.clone(),
-            registration: None,
-            taken: None,
+            ..PKI.leaves[leaf].new_certificate(id, tenant_name(tenant), name("d", device))
         }
     }
 
@@ -249,7 +207,9 @@ impl ModelTestRun {
             };
             return self.commit_certificate(leaf, new, (tenant, device), 0);
         }
-        if is_known.is_some_and(|known| known.status.state != State::Deleted) {
+        // The reference has one record for each leaf, and a successor needs that of its predecessor.
+        let is_predecessor = self.reference.lifecycle.predecessors.values().any(|old| *old == leaf);
+        if is_predecessor || is_known.is_some_and(|known| known.status.state != State::Deleted) {
             return Ok(());
         }
         let given = self.random.below(3).min(PKI.above(leaf).len());
@@ -514,7 +474,7 @@ impl ModelTestRun {
         {
             self.trace
                 .push(format!("tenant {tenant} revokes serial {serial} of CA {issuer}, by key {by_key}"));
-            self.reference.serials.push(ReferenceRevokedSerial { tenant, issuer, by_key, serial });
+            self.reference.serials.push(ReferenceRevokedSerial { tenant, issuer, by_key, serial, reason });
         }
     }
 
@@ -537,7 +497,7 @@ impl ModelTestRun {
             return;
         }
         self.trace.push(format!("restore the backup of step {}", self.backup.1.step));
-        self.cluster.restore(&self.backup.0);
+        self.cluster.restore_with_log(&self.backup.0, &self.cluster.store.clone());
         self.restore_lists();
         self.cluster.events.clear();
         // Passwords and tokens that were set after the backup are lost.
@@ -595,7 +555,19 @@ impl ModelTestRun {
             .map_or(Ok(()), |proof| Err(format!("{proof:?} was cut")))
     }
 
+    /// Copies the intermediates that the cluster has made known to a whole tenant.
+    fn learn_intermediates(&mut self) {
+        self.reference.intermediates.clear();
+        for tenant in 0..TENANTS {
+            let known =
+                query::crls::announced(&self.cluster.store, &tenant_name(tenant), None).expect(READ_SUCCEEDS);
+            let cas = (0..FIRST_OWN_CA).filter(|ca| known.contains(&PKI.cas[*ca].der));
+            self.reference.intermediates.extend(cas.map(|ca| (tenant, ca)));
+        }
+    }
+
     fn check(&mut self) -> CheckResult {
+        self.learn_intermediates();
         for event in std::mem::take(&mut self.cluster.events) {
             self.sweep_jwts(&event)?;
             let cut = self.broker.apply(event, self.clocks.now());

@@ -21,6 +21,8 @@ pub(super) struct JwtActivity {
     issuers: BTreeMap<usize, ReferenceIssuer>,
     /// By tenant and ID.
     revoked: BTreeSet<(usize, usize)>,
+    /// By tenant and key. They stay removed if the issuer is deleted and trusted again.
+    removed_keys: BTreeSet<(usize, usize)>,
     /// By tenant and device.
     identities: BTreeMap<(usize, usize), ReferenceIdentity>,
     clients: BTreeMap<usize, JwtClient>,
@@ -31,13 +33,12 @@ struct ReferenceIssuer {
     config: JwtIssuerConfig,
     /// The key that each of the two key ids names.
     keys: [usize; 2],
-    removed: BTreeSet<usize>,
 }
 
 #[derive(Default)]
 struct ReferenceIdentity {
     status: Option<Status>,
-    /// The step of the last deletion, and the time at which it was applied or replayed.
+    /// The step of the last deletion, and its time.
     deleted: Option<(usize, Millis)>,
 }
 
@@ -61,7 +62,14 @@ fn key_pair(key: usize) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&Fingerprint::of(&key.to_be_bytes()).0).expect("any seed is a key")
 }
 
-fn public_key((kid, key): (usize, usize)) -> JwtKey {
+/// A JWT, signed with a key under a key id.
+pub(in crate::model) fn sign((kid, key): (usize, usize), claims: &serde_json::Value) -> String {
+    let header = json!({"alg": "EdDSA", "kid": kid.to_string()});
+    let signed = [&header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(key_pair(key).sign(signed.as_bytes())))
+}
+
+pub(in crate::model) fn public_key((kid, key): (usize, usize)) -> JwtKey {
     let material = JwtKeyMaterial::Ed25519(key_pair(key).public_key().as_ref().to_vec());
     JwtKey { id: Some(kid.to_string()), algorithm: None, material }
 }
@@ -114,10 +122,9 @@ impl ModelTestRun {
                 JwtStep::Update { config, keys: None, expected: None }
             }
             None => {
-                let (status, removed) = (Status::ACTIVE, BTreeSet::new());
                 self.jwts.issuers.insert(
                     tenant,
-                    ReferenceIssuer { status, config: config.clone(), keys: [0, 1], removed },
+                    ReferenceIssuer { status: Status::ACTIVE, config: config.clone(), keys: [0, 1] },
                 );
                 JwtStep::Create { config, keys: [(0, 0), (1, 1)].map(public_key).into() }
             }
@@ -129,7 +136,7 @@ impl ModelTestRun {
         let issuer = self.jwts.issuers.get_mut(&tenant).expect("the tenant has an issuer");
         let kid = self.random.below(2);
         let step = if self.random.one_in(5) {
-            issuer.removed.insert(issuer.keys[kid]);
+            self.jwts.removed_keys.insert((tenant, issuer.keys[kid]));
             JwtStep::RemoveKey { thumbprint: public_key((kid, issuer.keys[kid])).thumbprint() }
         } else {
             issuer.keys[kid] = self.random.below(KEYS);
@@ -165,14 +172,12 @@ impl ModelTestRun {
         let (key, issued) = (self.jwts.issuers[&tenant].keys[kid], self.clocks.now());
         let expires = issued.plus(if self.random.one_in(4) { 20_000 } else { 3_650 * DAY });
         let (audience, owner, step) = (audience.to_string(), (tenant, device), self.reference.step);
-        let header = json!({"alg": "EdDSA", "kid": kid.to_string()});
         let claims = json!({
             "iss": "provider", "aud": audience, "sub": format!("d{device}"), "jti": id.to_string(),
             "iat": issued.0 / 1_000, "exp": expires.0 / 1_000,
         });
-        self.trace.push(format!("JWT {slot} of tenant {tenant} with key {key}: {header} {claims}"));
-        let signed = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-        let text = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(key_pair(key).sign(signed.as_bytes())));
+        self.trace.push(format!("JWT {slot} of tenant {tenant} with key {key} as {kid}: {claims}"));
+        let text = sign((kid, key), &claims);
         let client = JwtClient {
             text,
             owner,
@@ -196,11 +201,9 @@ impl ModelTestRun {
                 matches!(target, TransitionTarget::Label(of) if of == tenant && device.is_multiple_of(2));
             let is_device =
                 matches!(target, TransitionTarget::Device(of, one) if (of, one) == (tenant, device));
-            let has_jwts = self.jwts.issuers.contains_key(&tenant)
-                || self.jwts.identities.contains_key(&(tenant, device));
             let stored = self.jwts.identities.get(&(tenant, device)).and_then(|identity| identity.status);
             let next = stored.unwrap_or(Status::ACTIVE).apply(transition).ok();
-            if !(has_jwts && (is_device || (is_label && next.is_some()))) {
+            if !(is_device || (is_label && next.is_some())) {
                 continue;
             }
             let identity = self.jwts.identities.entry((tenant, device)).or_default();
@@ -216,9 +219,6 @@ impl ModelTestRun {
 
     /// Sessions outlive a restore, unless the new view denies them.
     pub(super) fn restore_jwts(&mut self) {
-        for (_, time) in self.jwts.identities.values_mut().filter_map(|identity| identity.deleted.as_mut()) {
-            *time = self.cluster.time.max(*time);
-        }
         for client in self.jwts.clients.values_mut() {
             client
                 .session
@@ -256,7 +256,8 @@ impl ModelTestRun {
             (self.reference.tenants[tenant].state.is_denied(), "its tenant is denied"),
             (issuer.status.state.is_denied(), "its issuer is denied"),
             (
-                issuer.keys[client.kid] != client.key || issuer.removed.contains(&client.key),
+                issuer.keys[client.kid] != client.key
+                    || self.jwts.removed_keys.contains(&(tenant, client.key)),
                 "its key is gone",
             ),
             (!config.audiences.contains(&client.audience), "its audience is gone"),

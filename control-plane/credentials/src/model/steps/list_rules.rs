@@ -134,7 +134,7 @@ fn a_dry_run_predicts_the_import() -> TestResult {
     assert_eq!(CrlImportReport { revision: report.revision, ..predicted }, report);
     assert_eq!(
         (report.revoked, report.held, report.released, report.issuers, denials.len()),
-        (1, 1, 1, 1, 3)
+        (1, 1, 1, 1, 4)
     );
     Ok(())
 }
@@ -229,7 +229,7 @@ fn a_restore_awaits_the_lost_clusters_list() -> TestResult {
     run.import(full(1), &[])?;
     let backup = run.cluster.clone();
     run.import(full(2), &[(1, REVOKED)])?;
-    run.cluster.restore(&backup);
+    run.cluster.restore_with_log(&backup, &run.cluster.store.clone());
     run.import(full(1), &[])?;
     assert_eq!(run.verdict(2), "authority suspended");
     run.import(full(3), &[])?;
@@ -312,7 +312,7 @@ fn trusting_a_listed_ca_revokes_it_durably() -> TestResult {
     run.import(full(1), &[(INTERMEDIATE_SERIAL, REVOKED)])?;
     run.trust(0, 2, false);
     assert_eq!(run.verdict(5), "authority revoked");
-    run.cluster.restore(&backup);
+    run.cluster.restore_with_log(&backup, &run.cluster.store.clone());
     run.import(full(2), &[])?;
     assert_eq!(run.verdict(5), "authority revoked");
     Ok(())

@@ -50,6 +50,9 @@ impl ModelTestRun {
         }
         self.reference.add(ModelCredentialId::Leaf(new), owner, 0, self.cluster.time);
         self.reference.lifecycle.predecessors.insert(new, old);
+        if self.reference.credentials[&ModelCredentialId::Leaf(old)].given == 0 && !PKI.is_issued_here(old) {
+            self.reference.lifecycle.in_doubt.insert(new);
+        }
         // A renewal may delete superseded certificates that have expired.
         for leaf in known.into_iter().filter(|leaf| PKI.leaves[*leaf].parsed.not_after < self.cluster.time) {
             let proof = ModelCredentialId::Leaf(leaf);
