@@ -142,6 +142,26 @@ async fn a_broker_whose_join_was_lost_reports_its_denials_and_exits() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forced_recovery_takes_a_lost_crl_source_from_a_saved_audit_log() -> Result<()> {
+    let fleet = ProcessFleet::start(patient(FleetConfig::default())).await?;
+    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
+    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
+    std::fs::write(fleet.directory().join("plant.crl"), root.crl(1, [])?)?;
+    succeed(&fleet, "authority trust plant --certificate plant.pem").await?;
+    // The first use of a feature needs every replica.
+    succeed(&fleet, "crl import kept plant.crl").await?;
+    stop_survivor(&fleet).await?;
+    in_lost_history(&fleet, "crl import lost plant.crl").await?;
+    let saved = in_lost_history(&fleet, "audit list --all --output json").await?;
+    std::fs::write(fleet.directory().join("saved.json"), saved)?;
+    force_recovery(&fleet).await?;
+    succeed(&fleet, "audit replay saved.json --finish").await?;
+    let status = succeed(&fleet, "crl status --output json").await?.out;
+    ensure!(status.contains("awaiting_reload"), "{status}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_recovery_takes_denials_but_no_grants_from_a_saved_audit_log() -> Result<()> {
     let fleet = ProcessFleet::start(patient(FleetConfig::default())).await?;
     let [stolen, paused, honest] =

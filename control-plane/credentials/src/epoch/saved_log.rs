@@ -67,6 +67,13 @@ pub fn only_denial(
         Operation::Crl { step, .. } if matches!(**step, CrlStep::Expect { .. } | CrlStep::Recall { .. }) => {
             action
         }
+        // A new source only denies, and the entries that follow need it.
+        Operation::Crl { tenant, source, step }
+            if matches!(**step, CrlStep::Configure { .. })
+                && query::crls::source(reader, tenant, source)?.is_none() =>
+        {
+            action
+        }
         _ if DENYING_ACTIONS.contains(&entry.action.as_str()) => action,
         _ => skipped,
     })

@@ -177,7 +177,8 @@ impl AdminOperations {
                 | Operation::RevokeSerial { .. }
         );
         let is_counted = concerns_ca && self.state.is_in_use(Feature::Renewal);
-        let before = if is_counted { self.read(permit).await? } else { self.state.stale_read()? };
+        let before =
+            if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
         let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
         match (is_reachable, dry_run) {
             (false, false) => {
@@ -188,7 +189,7 @@ impl AdminOperations {
             }
             (false, true) => done.warnings.push(successors::NOT_REACHED.to_owned()),
             (true, false) => {
-                done.revision = self.reach_successors(done.revision, query::has_format_4(&before)?).await?
+                done.revision = self.reach_successors(done.revision, query::has_format_4(&before)?).await?;
             }
             (true, true) => {}
         }

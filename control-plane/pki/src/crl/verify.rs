@@ -55,7 +55,7 @@ impl UnverifiedCrl<'_> {
             match self.verify(issuer, now) {
                 Err(CrlError::OtherIssuer { .. }) => {}
                 Err(error @ (CrlError::Signature(_) | CrlError::KeyUsage(_) | CrlError::Key(_))) => {
-                    closest = error
+                    closest = error;
                 }
                 result => return result,
             }
