@@ -12,7 +12,7 @@ use crate::records::AuditEntry;
 use crate::renewal::RenewalCommand;
 use crate::replay::{self, ReplayAction};
 use crate::selector::Selector;
-use crate::state::Status;
+use crate::state::{State, Status};
 use crate::{keys, query};
 
 /// The actions whose replay only takes access away.
@@ -37,17 +37,20 @@ pub fn only_denial(
 ) -> Result<ReplayAction, ReadError> {
     let Some(operation) = &action.operation else { return Ok(action) };
     let skipped = ReplayAction { operation: None, is_lost: true };
-    let note = |id, fingerprint| ReplayAction {
-        operation: Some(RecoveryStep::NoteCertificate(id, fingerprint).into()),
-        is_lost: entry.action == "register",
+    let note = |id, fingerprint| {
+        // The replayed deletion of an earlier device with the same name has deleted this certificate too.
+        let is_deleted =
+            query::denied(reader, &fingerprint)?.is_some_and(|denial| denial.state == State::Deleted);
+        let operation = Some(RecoveryStep::NoteCertificate(id, fingerprint).into());
+        Ok::<_, ReadError>(ReplayAction { operation, is_lost: is_deleted || entry.action == "register" })
     };
     Ok(match operation {
         Operation::RestoreCertificate { certificate, .. }
         | Operation::RecordCertificate { certificate }
         | Operation::Renewal { command: RenewalCommand::Restore { certificate, .. } } => {
-            note(certificate.id, certificate.fingerprint)
+            note(certificate.id, certificate.fingerprint)?
         }
-        Operation::Recall { certificate } => note(certificate.id, certificate.fingerprint),
+        Operation::Recall { certificate } => note(certificate.id, certificate.fingerprint)?,
         Operation::Transition { transition, .. }
             if let Some(Selector::Id(id)) = replay::denial_from_text(entry)
                 && let Some(fingerprint) = query::row(reader, &keys::lost_certificate_id(&id))?

@@ -174,6 +174,7 @@ impl AdminOperations {
         file: Option<Bytes>,
     ) -> Result<v1::CrlImportResponse, Error> {
         let (tenant, dry_run) = (job.tenant.clone(), job.dry_run);
+        let had_format_4 = query::has_format_4(&self.state.stale_read()?)?;
         let CrlOutcome { reports, changes, warnings, .. } = self.crls.load_for_request(job, file).await?;
         let mut response = v1::CrlImportResponse { warnings, ..totals(&reports) };
         if dry_run {
@@ -186,7 +187,10 @@ impl AdminOperations {
             response.revision = 0;
             response.sessions = self.count_for_dry_run(permit, filters, &mut response.warnings).await;
         } else {
-            self.ensure_issuers_match(permit, tenant).await?;
+            self.ensure_issuers_match(permit, tenant.clone()).await?;
+            if response.issuers > 0 && !had_format_4 {
+                response.revision = self.ensure_successors_reached(&tenant).await?.0;
+            }
         }
         Ok(response)
     }

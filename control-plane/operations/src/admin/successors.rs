@@ -15,8 +15,12 @@ use super::AdminOperations;
 use super::warnings::format_truncated_list;
 
 pub(super) const NOT_REACHED: &str = "the denial does not reach the certificates that devices have obtained by \
-    renewal, because not every node is upgraded (`revoqctl cluster status` shows them); repeat the command after \
+    renewal, because not every node is upgraded (`revoqctl cluster status` shows them); deny the CA again after \
     the upgrade, or deny those devices";
+
+pub(super) fn not_reached() -> Error {
+    Error::Precondition(format!("the change is committed, but {NOT_REACHED}"))
+}
 
 impl AdminOperations {
     /// Begins the migration to format 4 if a denial needs it. Returns `false` if a node does not support it.
@@ -48,6 +52,15 @@ impl AdminOperations {
         }
         self.cluster.migrate_to_format_4().await?;
         Ok(Revision(self.state.read().await?.applied()))
+    }
+
+    /// After CA certificates were denied, fails unless that reaches their successors. Returns the revision to fence.
+    pub(super) async fn ensure_successors_reached(&self, tenant: &TenantName) -> Result<Revision, Error> {
+        let reader = self.state.read().await?;
+        if !query::derives_denials(&reader)? && renewal::has_exchanged_certificates(&reader, tenant)? {
+            return Err(not_reached());
+        }
+        self.reach_successors(Revision(reader.applied()), query::has_format_4(&reader)?).await
     }
 }
 

@@ -181,12 +181,7 @@ impl AdminOperations {
             if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
         let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
         match (is_reachable, dry_run) {
-            (false, false) => {
-                return Err(Error::Precondition(format!(
-                    "the change is committed, but {}",
-                    successors::NOT_REACHED
-                )));
-            }
+            (false, false) => return Err(successors::not_reached()),
             (false, true) => done.warnings.push(successors::NOT_REACHED.to_owned()),
             (true, false) => {
                 done.revision = self.reach_successors(done.revision, query::has_format_4(&before)?).await?;

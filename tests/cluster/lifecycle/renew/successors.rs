@@ -217,6 +217,8 @@ async fn an_upgrade_cuts_only_the_successors_of_compromised_manufacturers_with_r
     fleet.upgrade_replica(0).await?;
     let revoke = "authority revoke stolen --reason ca-compromise --yes --wait";
     fails(&fleet, revoke, "not every node is upgraded").await?;
+    write(&fleet, "list.crl", stolen.root.crl(1, [(7, CertificateHold)])?)?;
+    fails(&fleet, "crl import stolen list.crl --wait", "not every node is upgraded").await?;
     fleet.upgrade_broker(0).await?;
     let is_reported =
         async || Ok(fleet.status(0).await?.warnings.concat().contains("default/retired (1)").then_some(()));

@@ -85,7 +85,9 @@ impl AdminOperations {
         }
         // Read after the commit, when no further CA certificate with one of these numbers can be added.
         let (reader, tenant) = (self.read(permit).await?, planner.tenant.clone());
+        let mut misses_successors = false;
         for operation in run_blocking(move || planner.ca_revocations(&reader)).await? {
+            misses_successors |= !self.prepare_successors(&operation, false).await?;
             response.warnings.push(ca_warning(&operation));
             match self.change(permit, operation).await {
                 Ok(_) | Err(Error::Refused(Refusal::Illegal { .. })) => {}
@@ -93,6 +95,10 @@ impl AdminOperations {
             }
         }
         self.ensure_issuers_match(permit, tenant).await?;
+        if misses_successors {
+            return Err(successors::not_reached());
+        }
+        self.reach_successors(done.revision, false).await?;
         Ok(v1::BulkRevokeResponse { revision: self.read(permit).await?.applied(), ..response })
     }
 
