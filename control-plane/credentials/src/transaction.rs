@@ -112,6 +112,14 @@ impl<'a> CommandTransaction<'a> {
         Ok(())
     }
 
+    /// Deletes a row under its keys of format 4 and format 3. The state digest also covers the deletion of an
+    /// absent row, so a key of format 4 is not touched while older replicas may run.
+    pub(crate) fn delete_migrated(&mut self, keys: [Vec<u8>; 2]) -> Result<(), ReadError> {
+        self.delete(keys[1].clone());
+        self.delete(self.current_key(keys)?);
+        Ok(())
+    }
+
     /// Changes the counts of the cluster.
     pub(crate) fn count(&mut self, change: impl FnOnce(&mut ClusterRowCounts)) -> Result<(), ReadError> {
         let mut counts = query::counts(self)?;

@@ -82,7 +82,16 @@ async fn renew_and_deny(fleet: &ProcessFleet, name: &str) -> Result<Vec<RenewedD
     let (authority, devices) = manufacture(fleet, name, 8).await?;
     let crl = authority.crl(1, [(7, KeyCompromise), (8, CertificateHold)])?;
     std::fs::write(fleet.directory().join("ca.crl"), crl)?;
+    let line = authority.intermediate("line")?;
+    let chain = [line.leaf("spare", 1)?.chain[0].to_vec(), line.chain[0].to_vec()];
+    let chain = chain.map(|der| pem::encode(pem::CERTIFICATE, &der)).concat();
+    std::fs::write(fleet.directory().join("spare.pem"), chain)?;
+    std::fs::write(fleet.directory().join("spare.crl"), line.crl(1, [(1, CertificateHold)])?)?;
     for line in [
+        "certificate register spare spare.pem".to_owned(),
+        "crl import spare spare.crl".to_owned(),
+        "crl remove spare --yes".to_owned(),
+        "device delete spare --yes".to_owned(),
         format!("certificate suspend --fingerprint {}", devices[0].predecessor),
         format!("certificate revoke --fingerprint {} --yes", devices[1].predecessor),
         format!("certificate delete --fingerprint {} --yes", devices[2].predecessor),

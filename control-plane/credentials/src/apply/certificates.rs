@@ -510,7 +510,13 @@ pub(super) fn remove_rows(
 ) -> Result<(), ReadError> {
     transaction.delete(keys::certificate(&certificate.id));
     transaction.delete(keys::certificate_der(&certificate.id));
-    transaction.delete(keys::registered_serial(&certificate.issuer, &certificate.serial, &certificate.id));
+    if query::derives_denials(transaction)? {
+        transaction.delete(keys::registered_serial(
+            &certificate.issuer,
+            &certificate.serial,
+            &certificate.id,
+        ));
+    }
     if !is_registered_again(transaction, certificate)? {
         transaction.delete(keys::certificate_fingerprint(&certificate.fingerprint));
     }

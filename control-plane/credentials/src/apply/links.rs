@@ -73,14 +73,18 @@ pub(super) fn remove(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
-    if let Some(key) = partition_key(transaction, certificate)? {
+    if transaction.uses(Feature::DerivedDenials)?
+        && let Some(key) = partition_key(transaction, certificate)?
+    {
         transaction.delete(key);
     }
     let Some(registration) = query::registration(transaction, &certificate.id)? else { return Ok(()) };
     transaction.delete(keys::registration(&certificate.id));
     let intermediates = intermediate_keys(transaction, certificate, &registration)?;
-    let by_name = companion_keys(certificate, &registration).into_iter().chain(intermediates).flatten();
-    for key in index_keys(certificate, &registration).into_iter().chain(by_name) {
+    for keys in companion_keys(certificate, &registration).into_iter().chain(intermediates) {
+        transaction.delete_migrated(keys)?;
+    }
+    for key in index_keys(certificate, &registration) {
         transaction.delete(key);
     }
     Ok(())

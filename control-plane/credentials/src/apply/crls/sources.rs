@@ -181,9 +181,7 @@ pub(in crate::apply) fn remove_all_of_tenant(
 fn retire(transaction: &mut CommandTransaction<'_>, source: CrlSource) -> Result<(), ReadError> {
     let source = CrlSource { awaited: None, is_locked_out: false, held_issuers: Vec::new(), ..source };
     transaction.delete(keys::crl_source(&source.tenant, &source.name));
-    for key in index_keys(&source) {
-        transaction.delete(key);
-    }
+    transaction.delete_migrated(index_keys(&source))?;
     transaction.put(keys::removed_crl_source(source.id), &source);
     set_holds(transaction, &source)
 }
