@@ -140,7 +140,8 @@ fn histories_keep_the_promises() {
         "Unverifiable",
         "remove JWT key",
     ];
-    for seed in seeds() {
+    // The added seeds deny a device whose rows a recovery loses.
+    for seed in seeds().into_iter().chain([83, 101]) {
         let script = Script::new(seed);
         let trace = script.run().unwrap_or_else(|trace| panic!("seed {seed}:\n{}", script.shrink(trace)));
         unreached.retain(|event| !trace.contains(event));
