@@ -210,7 +210,10 @@ impl RaftMember {
         // Reply only if the response made progress, or the exchange would never end. The next heartbeat
         // covers the other cases.
         let behind = peer.next <= last && before != (peer.next, peer.matched);
-        if behind {
+        // A follower that lost acknowledged entries rejects every retry.
+        let has_lost_entries =
+            self.fault == Some(InjectedFault::ConfirmBeforeFlush) && !accepted && index < peer.matched;
+        if behind && !has_lost_entries {
             self.replicate(now, from);
         }
         self.finish_reads();

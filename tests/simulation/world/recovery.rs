@@ -29,12 +29,10 @@ impl SimulatedCluster {
         self.administrators.iter_mut().for_each(|operator| operator.retired = true);
         self.check_invariants()?;
         self.wait_for_recovery()?;
-        if self.fences_nodes {
-            // A deposed leader may have proposed to fence a healthy broker just before the repair. If that step
-            // is still being forwarded, it interrupts the broker's renewals until the new leader reverses it.
-            self.run_until(self.engine.now + SECOND)?;
-            self.wait_for_recovery()?;
-        }
+        // Packets from before the repair can still interrupt a broker's renewals: one on a slow link delays its
+        // stream by up to 800 ms, and a deposed leader's proposal to fence the broker must be reversed.
+        self.run_until(self.engine.now + SECOND)?;
+        self.wait_for_recovery()?;
         self.check_restart()?;
         for operation in probe::setup() {
             self.change(operation)?;
