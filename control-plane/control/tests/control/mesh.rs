@@ -164,7 +164,7 @@ async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
     let mut replicas = TestCluster::start(1).await?;
     set(&replicas, "lease", "1s").await?;
     // New clusters use these from the start.
-    let initial = ["durable-revocation", "node-fencing", "expiry-index", "login"];
+    let initial = ["durable-revocation", "derived-denials", "node-fencing", "expiry-index", "login"];
     let features = initial.map(str::to_owned).into();
     let released = Hello { incarnation: vec![1; 16].into(), features, ..Hello::default() };
     let mut old = FakeMeshBroker::start(&replicas, 0, "old", released.clone(), &[]).await?;
