@@ -17,8 +17,8 @@ use minicbor::{Decode, Encode};
 use crate::ids::{Fingerprint, Millis, Revision};
 use crate::names::{AuthorityName, TenantName};
 use crate::state::State;
+pub(crate) use serial_tag::has_tag;
 pub use serial_tag::tagged_serial;
-pub(crate) use serial_tag::{has_any_tag, has_tag};
 pub(crate) use tenant::TenantLineages;
 
 /// How far issued certificates are backdated, to allow for devices whose clock is behind.

@@ -177,6 +177,10 @@ fn every_denial_reaches_a_lost_certificate_before_and_after_it_is_recorded() {
     let (first, last) = exchange(&mut backup);
     let label = Selector::Label { tenant: TenantName::default(), key: name("hall"), value: name("3") };
     let by_time = issued_before(Some("ca"), backup.time.plus(2 * DAY));
+    let policy = Some(renewal::RenewalPolicy { authority: None, ttl_ms: DAY, accepts_external: false });
+    backup
+        .run(renewal::RenewalCommand::SetPolicy { tenant: TenantName::default(), policy }.into())
+        .expect("sets");
     let untagged = lost(&backup, "pump", 100);
     for selector in [
         device("pump"),
@@ -246,6 +250,7 @@ fn another_certificate_of_the_device_does_not_replace_the_approval() {
     let (backup, _) = start();
     let mut plane = recover(&backup, &backup);
     assert!(!admits(&mut plane, &tagged(lost(&backup, "pump", 101), Some(&lost(&backup, "pump", 100)))));
+    assert!(!admits(&mut recover(&backup, &backup), &lost(&backup, "pump", 101)));
 
     plane.time = plane.time.plus(DAY);
     let unrelated = Box::new(certificate("default", "new", 102, None, START));

@@ -115,7 +115,7 @@ pub(super) fn record(
     let issued = time_of_issue(transaction, new)?;
     let gap = gaps(transaction)?.into_iter().find(|gap| gap.covers(new.not_before));
     let origin = Origin::of(transaction, new, gap)?;
-    let mut status = origin.initial_status(transaction, new, gap)?;
+    let mut status = origin.initial_status(transaction, new)?;
     let mut is_held = status.state == State::Suspended;
     for transition in pending::transitions(transaction, new, (issued, gap), origin.is_uncertain())? {
         is_held = transition == Transition::Suspend || (is_held && transition != Transition::Reactivate);

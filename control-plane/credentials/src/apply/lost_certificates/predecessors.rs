@@ -6,7 +6,7 @@ use crate::apply::{ancestry, lineages};
 use crate::command::NewCertificate;
 use crate::ids::Millis;
 use crate::keys;
-use crate::lineage::{BACKDATED_MS, HistoryGap, has_any_tag, has_tag};
+use crate::lineage::{BACKDATED_MS, HistoryGap, has_tag};
 use crate::query::{self, renewals};
 use crate::records::Certificate;
 use crate::state::{State, Status};
@@ -48,17 +48,13 @@ impl Origin {
         matches!(self, Origin::Uncertain(_))
     }
 
-    /// A CRL cannot reach the successor of a lost external certificate, so an operator must approve it. A tag
-    /// that matches no candidate shows that the predecessor is lost. So does a lack of candidates that survived.
+    /// A CRL cannot reach the successor of a lost external certificate, so an operator must approve it.
     pub(super) fn initial_status(
         &self,
         reader: &dyn Reader,
         lost: &NewCertificate,
-        gap: Option<HistoryGap>,
     ) -> Result<Status, ReadError> {
-        let Origin::Uncertain(candidates) = self else { return Ok(Status::INACTIVE) };
-        let has_survived = |known: &Certificate| gap.is_none_or(|gap| known.issued <= gap.until);
-        let needs_approval = (has_any_tag(&lost.serial) || !candidates.iter().any(has_survived))
+        let needs_approval = self.is_uncertain()
             && renewals::policy(reader, &lost.tenant)?.is_some_and(|policy| policy.accepts_external);
         Ok(if needs_approval { Status::SUSPENDED_UNUSED } else { Status::INACTIVE })
     }
