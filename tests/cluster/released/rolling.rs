@@ -126,8 +126,9 @@ async fn a_mixed_cluster_renews_and_denies_without_diverging_and_then_migrates()
     denied.extend(renew_and_deny(&fleet, "early").await?);
     fleet.upgrade_replica(1).await?;
     fleet.upgrade_broker(0).await?;
-    // In a tenant with a JWT issuer, denying a device writes further rows.
-    run(&fleet, "jwt trust sso --issuer sso --audience mqtt --secret-file jwt.secret").await?;
+    // In a tenant with a JWT issuer, denying a device writes further rows. Only the old replica adds one now.
+    let trust = "jwt trust sso --issuer sso --audience mqtt --secret-file jwt.secret";
+    run(&fleet, &format!("--context {} {trust}", fleet.data(2).display())).await?;
     denied.extend(renew_and_deny(&fleet, "late").await?);
 
     fleet.upgrade_replica(2).await?;
