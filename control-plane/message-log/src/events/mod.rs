@@ -7,7 +7,6 @@
 //! [`UpgradeRule`](crate::UpgradeRule).
 
 mod audit;
-mod rewind;
 
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
@@ -18,7 +17,6 @@ use serde::Serialize;
 
 use crate::Position;
 pub use audit::next_batch;
-pub use rewind::rewind;
 
 /// The maximum number of events in one [`EventBatch`].
 pub const EVENTS_MAX: usize = 256;
@@ -110,10 +108,10 @@ struct EventPayload<'a> {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct AuditCursor {
     #[n(0)]
-    credentials: u64,
+    pub(crate) credentials: u64,
     /// Trails `credentials` while a fence is incomplete.
     #[n(1)]
-    fences: u64,
+    pub(crate) fences: u64,
 }
 
 /// See [`LogCommand::PublishEvents`](crate::LogCommand::PublishEvents).

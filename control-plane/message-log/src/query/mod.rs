@@ -9,6 +9,7 @@ mod persistent;
 mod quotas;
 mod resume;
 mod retained;
+mod rewind;
 pub mod webhooks;
 mod wills;
 
@@ -39,6 +40,7 @@ pub use quotas::{
 };
 pub use resume::{in_flight, in_flight_copy, resume_state, subscriptions};
 pub use retained::{MessageContent, StoredRetainedMessage, retained};
+pub use rewind::rewind_audit_cursor;
 pub use wills::{PendingWill, pending_wills};
 
 /// A stored session.

@@ -55,7 +55,7 @@ fn check(context: &LeaderContext) -> Result<Option<Vec<LeaderCommand>>, Error> {
         return Ok(Some(Vec::new()));
     }
     if let Some(epoch) = epoch::current(&state)?.filter(|epoch| epoch.first.0 <= log.applied())
-        && let Some(batch) = events::rewind(&log, &epoch)?
+        && let Some(batch) = query::rewind_audit_cursor(&log, &epoch)?
     {
         return Ok(Some(vec![LeaderCommand::PublishEvents(batch)]));
     }

@@ -3,7 +3,7 @@
 use revoq_credentials::epoch::Epoch;
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use super::{AuditCursor, EventBatch};
+use crate::events::{AuditCursor, EventBatch};
 use crate::{Position, keys};
 
 /// Returns the batch that rewinds the cursor, if it was last moved before `epoch` and points at a lost entry.
@@ -11,7 +11,7 @@ use crate::{Position, keys};
 ///
 /// # Errors
 /// Fails if the cursor cannot be read.
-pub fn rewind(log: &dyn Reader, epoch: &Epoch) -> Result<Option<EventBatch>, ReadError> {
+pub fn rewind_audit_cursor(log: &dyn Reader, epoch: &Epoch) -> Result<Option<EventBatch>, ReadError> {
     let key = keys::audit_cursor();
     let Some(bytes) = log.get(&key)? else { return Ok(None) };
     let (from, moved): (AuditCursor, Position) = decode_row(&key, &bytes)?;
