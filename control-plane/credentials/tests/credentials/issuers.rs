@@ -234,11 +234,11 @@ const DENIALS: [fn(&mut Site, &Ca); 4] = [
     |site, ca| _ = site.import("plant", ca, &[(1, KeyCompromise), (2, CertificateHold)]),
     |site, _| _ = site.0.transition(authority_selector("plant"), REVOKE).expect("revokes"),
     |site, ca| {
-        _ = serials(ca).map(|serial| site.run(Operation::RevokeSerial { serial, comment: String::new() }))
+        _ = serials(ca).map(|serial| site.run(Operation::RevokeSerial { serial, comment: String::new() }));
     },
     |site, ca| {
         _ = serials(ca)
-            .map(|serial| site.run(Operation::RevokeUnseenSerial { serial, comment: String::new() }))
+            .map(|serial| site.run(Operation::RevokeUnseenSerial { serial, comment: String::new() }));
     },
 ];
 

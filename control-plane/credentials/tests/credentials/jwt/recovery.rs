@@ -5,7 +5,8 @@ use crate::epochs::{force, report};
 
 #[test]
 fn reported_denials_outlast_a_key_fetch_and_a_reactivation_of_the_device() {
-    let denials: [fn(&mut TestControlPlane) -> Result<Outcome, Refusal>; 5] = [
+    type Deny = fn(&mut TestControlPlane) -> Result<Outcome, Refusal>;
+    let denials: [Deny; 5] = [
         |lost| run(lost, revoke("1")),
         |lost| run(lost, change(Transition::Suspend)),
         |lost| run(lost, JwtStep::RemoveKey { thumbprint: secret_key(SECRET).thumbprint() }),
