@@ -11,16 +11,17 @@ use super::sources::{read, tracked};
 
 /// The modules that each module of `revoq-broker` may use. Every module is listed after its dependencies.
 const EDGES: &[(&str, &[&str])] = &[
+    ("batcher", &[]),
     ("cache", &[]),
     ("clock", &[]),
     ("error", &[]),
     ("scram", &[]),
     ("config", &["error", "scram"]),
     ("identity", &["config", "error"]),
-    ("access", &["cache", "clock", "config"]),
+    ("access", &["batcher", "cache", "clock", "config"]),
     ("metrics", &["access"]),
     ("transport", &["access", "cache", "clock", "config", "error", "metrics"]),
-    ("messages", &["access", "clock", "config", "error", "metrics"]),
+    ("messages", &["access", "batcher", "clock", "config", "error", "metrics"]),
     ("connection", &["access", "clock", "messages", "metrics", "scram", "transport"]),
     ("listeners", &["clock", "config", "connection", "error", "transport"]),
     ("watch", &["access", "clock", "error", "messages", "metrics", "transport"]),

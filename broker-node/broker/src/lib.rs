@@ -16,6 +16,7 @@
 //! inbound packet and each write, so nothing passes a shut gate, however long closing takes.
 
 mod access;
+mod batcher;
 mod broker;
 mod cache;
 mod clock;
