@@ -324,6 +324,14 @@ pub enum UpgradeRule {
     /// messages survive UNSUBSCRIBE.
     #[n(3)]
     Ordering = 3,
+    /// Queues that need sweeping are indexed, sweeps and purges are batched, and the progress of purges is
+    /// stored.
+    #[n(4)]
+    IncrementalMaintenance = 4,
+    /// The log matches shared subscriptions for a broker node without a lease, and keeps a retained message
+    /// whose replacement it rejects.
+    #[n(5)]
+    CompleteDelivery = 5,
 }
 
 /// See [`LogCommand::DecideWills`].

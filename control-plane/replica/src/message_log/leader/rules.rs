@@ -16,11 +16,13 @@ use crate::error::Error;
 
 /// Each rule with its feature. Once the feature is in use, nodes that would diverge under the rule are
 /// rejected.
-const RULES: [(UpgradeRule, Feature); 4] = [
+const RULES: [(UpgradeRule, Feature); 6] = [
     (UpgradeRule::AuthorizeWills, Feature::WillAuthorization),
     (UpgradeRule::SearchAllMembers, Feature::MemberSearch),
     (UpgradeRule::Quotas, Feature::Quotas),
     (UpgradeRule::Ordering, Feature::SessionOrdering),
+    (UpgradeRule::IncrementalMaintenance, Feature::IncrementalMaintenance),
+    (UpgradeRule::CompleteDelivery, Feature::CompleteDelivery),
 ];
 /// How often a log that has never served a broker node is checked.
 const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);
