@@ -251,3 +251,18 @@ async fn replay_revokes_a_device_that_a_password_created() -> Result<()> {
     ensure!(succeed(&fleet, "device show kiosk").await?.out.contains("revoked"), "the revocation is dropped");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovered_cluster_remembers_the_grace_period_that_a_broker_still_has() -> Result<()> {
+    let fleet = ProcessFleet::start(single_replica_plan()).await?;
+    fleet.set("stale_grace", "never").await?;
+    fleet.broker_process(0).pause().await?;
+    succeed(&fleet, "setting set stale_grace 2s").await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    destroy_all_replicas(&fleet).await?;
+    let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
+    succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    let fence = fleet.set("anonymous", "refuse").await?;
+    ensure!(fence.nodes.last().is_some_and(|node| node.state() == v1::FenceState::Unconfirmed), "{fence:?}");
+    Ok(())
+}

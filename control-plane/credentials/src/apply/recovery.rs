@@ -60,7 +60,9 @@ pub(super) fn begin_epoch(
 ) -> Result<(), Error> {
     let (first, time, is_forced) = (transaction.revision, transaction.time, lost_log.is_some());
     let last_entry = query::audit_head(transaction)?.map_or(0, |head| head.number);
-    let epoch = Epoch { first, kept, time, last_entry, is_forced, lost_log, repeated: 0, failed: 0 };
+    let lease_settings = epoch::lease_settings(transaction)?;
+    let epoch =
+        Epoch { first, kept, time, last_entry, is_forced, lost_log, repeated: 0, failed: 0, lease_settings };
     transaction.put(keys::epoch(first), &epoch);
     lost_certificates::begin_gap(transaction)?;
     // A fenced node may have returned in the lost history, and may hold a lease again.

@@ -12,6 +12,7 @@
 //! and takes the lost denials back from the views of broker nodes ([`repeat_denial`]) and from the saved audit
 //! log ([`only_denial`]).
 
+mod lease_settings;
 mod reported;
 mod saved_log;
 
@@ -23,6 +24,8 @@ use crate::ids::{Millis, Revision};
 use crate::records::AuditEntry;
 use crate::restored::RestoreState;
 use crate::{keys, query};
+pub use lease_settings::PastSetting;
+pub(crate) use lease_settings::lease_settings;
 pub use reported::{LiftedDenials, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
 pub use saved_log::only_denial;
 
@@ -31,7 +34,7 @@ pub use saved_log::only_denial;
 pub const INDEXES_PER_MS: u64 = 64;
 
 /// An epoch that a recovery began. A cluster's original epoch has no row.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Epoch {
     /// The first revision, which identifies the epoch.
     #[n(0)]
@@ -57,6 +60,10 @@ pub struct Epoch {
     /// The number of reported denials that could not be repeated.
     #[n(7)]
     pub failed: u64,
+    /// The values of `lease` and `stale_grace` up to the recovery, oldest first. Broker nodes may still use any
+    /// of them, and the events that announced them do not survive a recovery.
+    #[n(8)]
+    pub lease_settings: Vec<PastSetting>,
 }
 
 /// The index at which a log continues that had reached `last` at the time `then`.

@@ -182,3 +182,19 @@ fn the_denial_of_a_lost_external_authority_fails_visibly() {
     let operation = lost.view.denials(&[]).find_map(repeat).expect("the denial is not in force");
     assert!(matches!(survivor.run(operation), Err(Refusal::NotFound { .. })));
 }
+
+#[test]
+fn an_epoch_keeps_the_earlier_lease_settings() {
+    let mut plane = migrated();
+    let [raised, lowered, _] = ["1h", "2s", "2s"].map(|value| {
+        let operation = Operation::set_setting("stale_grace".to_owned(), Some(value.to_owned()), None);
+        plane.run(operation).expect("sets");
+        plane.revision.0
+    });
+    force(&mut plane);
+    for plane in [restore(&plane), plane] {
+        let past = epoch::current(&plane.store).expect("reads").expect("began").lease_settings;
+        let values: Vec<_> = past.iter().map(|one| (one.revision.0, one.value.as_str())).collect();
+        assert_eq!(values, [(0, "5s"), (0, "5m"), (raised, "1h"), (lowered, "2s")]);
+    }
+}

@@ -288,6 +288,7 @@ impl LeaseKeeper {
         let restored = self.marks.restored();
         if table.restored != restored {
             // A broker may still use an earlier value of a setting, if it has not received the change yet.
+            self.take_settings_of_earlier_epochs(table)?;
             self.backend.each_event_after(table.settings_at, &mut |event| self.marks.record(event))?;
             self.take_settings(table);
             let (revision, settings) = self.backend.settings()?;
@@ -303,6 +304,18 @@ impl LeaseKeeper {
         if table.nodes != nodes {
             self.read_rows(table)?;
             table.nodes = nodes;
+        }
+        Ok(())
+    }
+
+    fn take_settings_of_earlier_epochs(&self, table: &mut LeaseTable) -> Result<(), Error> {
+        if let Some(epoch) = self.backend.recent_epoch()?.filter(|epoch| epoch.first.0 > table.settings_at) {
+            for past in &epoch.lease_settings {
+                if table.settings.set(&past.key, Some(&past.value)).is_ok() {
+                    table.leases.set_terms(moment(), past.revision.0, LeaseTerms::from(&table.settings));
+                }
+            }
+            table.settings_at = epoch.first.0;
         }
         Ok(())
     }

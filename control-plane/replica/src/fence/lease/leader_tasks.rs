@@ -52,6 +52,10 @@ pub(crate) async fn run_leader_tasks<F: Future<Output = ()>>(
 impl LeaseKeeper {
     /// Returns the commands that fence nodes or reverse that. There are none unless this replica is the leader.
     pub(crate) async fn due_fence_steps(&self) -> Result<Vec<Operation>, Status> {
+        // The replay may still show that the lost cluster had a longer grace period.
+        if self.backend.withholds_leases()? {
+            return Ok(Vec::new());
+        }
         if let Some(revision) =
             self.leases(|leases| leases.term().and_then(|_| leases.pending_fence_revision()))?
         {
@@ -61,6 +65,7 @@ impl LeaseKeeper {
         let published = self.feed.revision();
         self.leases(|leases| leases.due_fence_steps(moment(), published))
     }
+
     /// Returns `None` if nothing is due or this replica is not the leader.
     fn due(&self, marks: &ChangeTracker) -> Option<DueLeaderTasks> {
         let settled = |leases: &mut LeaseTracker| {
