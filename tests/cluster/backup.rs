@@ -19,6 +19,9 @@ use tempfile::TempDir;
 /// How long the replicas may take to start and form a cluster.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Declares that a recovered cluster knows every running broker node, so that fences wait for no others.
+pub(crate) const NO_UNKNOWN_BROKERS: &str = "node declare-dead 0 --yes";
+
 /// One replica with a secret, and one broker node.
 pub(crate) fn single_replica_plan() -> FleetConfig {
     let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];

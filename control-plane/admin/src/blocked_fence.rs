@@ -2,6 +2,7 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
+use revoq_credentials::node_fence::{UNKNOWN_BROKERS, UNKNOWN_BROKERS_ADVICE};
 use revoq_proto::v1::{FenceNode, FenceState, FenceUpdate};
 
 /// The maximum number of nodes that are named.
@@ -11,7 +12,6 @@ const NAMED_MAX: usize = 10;
 pub(crate) fn explain(update: &FenceUpdate, now: SystemTime) -> Option<String> {
     let waiting: Vec<&FenceNode> =
         update.nodes.iter().filter(|node| node.state() == FenceState::Waiting).collect();
-    let example = waiting.first()?.node;
     let mut text = String::new();
     // Writing to a string cannot fail.
     for FenceNode { node, name, until_ms, .. } in waiting.iter().take(NAMED_MAX) {
@@ -23,6 +23,10 @@ pub(crate) fn explain(update: &FenceUpdate, now: SystemTime) -> Option<String> {
     if waiting.len() > NAMED_MAX {
         let _ = writeln!(text, "and for {} more nodes", waiting.len() - NAMED_MAX);
     }
+    text.extend(recovery_advice(update).map(|advice| advice + "\n"));
+    let Some(example) = waiting.iter().map(|line| line.node).find(|node| *node != UNKNOWN_BROKERS.0) else {
+        return (!waiting.is_empty()).then(|| text + "The change is committed.");
+    };
     let _ = write!(
         text,
         "The change is committed. To end the wait sooner:\n  \
@@ -31,6 +35,13 @@ pub(crate) fn explain(update: &FenceUpdate, now: SystemTime) -> Option<String> {
          - if you know that it is not running, a cluster administrator can run `revoqctl node declare-dead {example}`"
     );
     Some(text)
+}
+
+/// Explains the wait for the broker nodes that a recovered cluster does not know, unless it is over.
+pub(crate) fn recovery_advice(update: &FenceUpdate) -> Option<String> {
+    let unknown = update.nodes.iter().find(|line| line.node == UNKNOWN_BROKERS.0)?;
+    matches!(unknown.state(), FenceState::Waiting | FenceState::Unconfirmed)
+        .then(|| format!("note: {UNKNOWN_BROKERS_ADVICE}"))
 }
 
 #[cfg(test)]

@@ -64,7 +64,10 @@ pub async fn wait(api: &ControlPlaneClient, revision: u64, limit: Option<Duratio
         let followed = timeout_at(deadline, follow(api, revision, &progress, &mut last)).await;
         let status = match followed {
             // On timeout, return the latest known state.
-            Err(_) | Ok(Ok(())) => return Ok(last.into()),
+            Err(_) | Ok(Ok(())) => {
+                blocked_fence::recovery_advice(&last).inspect(|text| progress.note(text));
+                return Ok(last.into());
+            }
             Ok(Err(FenceStreamError { received_update: true, status })) => {
                 retry_deadline = Instant::now() + api.timeout();
                 status

@@ -18,6 +18,16 @@ use crate::names::NodeName;
 /// The audit action of the steps that the control plane takes itself.
 pub const NODE_FENCE_ACTION: &str = "node.fence";
 
+/// Stands for all broker nodes whose join a recovery may have lost. It has the row of a removed node that never
+/// confirms, so fences wait for a whole lease and grace period, or for a declaration. Real ids start at 1.
+pub const UNKNOWN_BROKERS: NodeId = NodeId(0);
+
+/// Explains why fences wait for [`UNKNOWN_BROKERS`], and how to proceed.
+pub const UNKNOWN_BROKERS_ADVICE: &str = "the cluster was recovered, and broker nodes that it does not know may \
+    still be serving, so fences wait for one lease and grace period (unknown-brokers, node 0). If `revoqctl cluster \
+    nodes` lists every running broker node, a cluster administrator can end the wait with `revoqctl node \
+    declare-dead 0`";
+
 /// A broker node that gets no lease.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NodeFence {

@@ -69,13 +69,14 @@ async fn revoke_behind_a_broker(fleet: &ProcessFleet) -> Result<()> {
     }
     fleet.broker_process(0).pause().await?;
     let last = force_recovery(fleet).await?;
+    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
     let revoked = fleet.transition(SURVIVOR, v1::Transition::Revoke, stolen.selector(), false).await?;
     for n in 0..20 {
         fleet.issue(&format!("later-{n}")).await?;
     }
     fleet.broker_process(0).resume().await?;
     let fence = fleet.fence(SURVIVOR, revoked.revision).await?;
-    ensure!(fence.nodes[0].state() == v1::FenceState::Confirmed, "{fence:?}");
+    ensure!(fence.nodes[1].state() == v1::FenceState::Confirmed, "{fence:?}");
     ensure!(session.ping().await.is_err(), "the session outlived the fence");
     resume(fleet, &honest).await?;
     ensure!(!is_accepted(fleet, &stolen).await, "the revoked certificate is accepted");
@@ -112,6 +113,7 @@ async fn forced_recovery_keeps_the_denials_that_a_broker_knows() -> Result<()> {
     stop_survivor(&fleet).await?;
     in_lost_history(&fleet, "device revoke stolen --yes --wait").await?;
     force_recovery(&fleet).await?;
+    succeed(&fleet, NO_UNKNOWN_BROKERS).await?;
     for change in ["suspend", "reactivate"] {
         succeed(&fleet, &format!("device {change} honest --wait")).await?;
     }
@@ -212,6 +214,7 @@ async fn restore_twice(fleet: &ProcessFleet) -> Result<()> {
             || async { Ok(fleet.broker_process(0).log_since(offset).contains("audit replay").then_some(())) };
         until("the broker reaches the restored replica", RESTORE_TIMEOUT, waits).await?;
         succeed(fleet, &format!("{context} audit replay --finish")).await?;
+        succeed(fleet, NO_UNKNOWN_BROKERS).await?;
         fleet.set("anonymous", "refuse").await?;
         ensure!(session.ping().await.is_err(), "the session of a lost password continues");
         resume(fleet, &honest).await?;
@@ -264,5 +267,47 @@ async fn a_recovered_cluster_remembers_the_grace_period_that_a_broker_still_has(
     succeed(&fleet, &format!("{context} audit replay --finish")).await?;
     let fence = fleet.set("anonymous", "refuse").await?;
     ensure!(fence.nodes.last().is_some_and(|node| node.state() == v1::FenceState::Unconfirmed), "{fence:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fences_wait_for_an_unreachable_broker_whose_join_was_lost() -> Result<()> {
+    let fleet = ProcessFleet::start(single_replica_plan()).await?;
+    let stolen = fleet.issue("stolen").await?;
+    fleet.broker_process(0).terminate(RESTORE_TIMEOUT).await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    fleet.set("stale_grace", "never").await?;
+    fleet.start_broker(0).await?;
+    let _session = resume(&fleet, &stolen).await?;
+    fleet.broker_process(0).pause().await?;
+    export(&fleet, "audit.json").await?;
+    destroy_all_replicas(&fleet).await?;
+    let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
+    // The backup's grace period ends before the replay shows the longer one.
+    succeed(&fleet, &format!("{context} device suspend stolen --wait")).await?;
+    succeed(&fleet, &format!("{context} audit replay audit.json --finish")).await?;
+
+    let blocked = run(&fleet, "device revoke stolen --yes --wait").await?;
+    ensure!(blocked.code == 7 && blocked.err.contains("`revoqctl node declare-dead 0`"), "{blocked:?}");
+    ensure!(warnings(&fleet).await?.contains("`revoqctl node declare-dead 0`"));
+    fleet.broker_process(0).kill().await?;
+    succeed(&fleet, NO_UNKNOWN_BROKERS).await?;
+    let done = succeed(&fleet, "device delete stolen --yes --wait").await?;
+    ensure!(done.out.contains("unknown-brokers") && done.out.contains("declared dead by"), "{done:?}");
+    ensure!(!warnings(&fleet).await?.contains("declare-dead"), "the warning stays");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_wait_for_unknown_brokers_ends_with_the_grace_period() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 1, ..FleetConfig::default() }).await?;
+    stop_survivor(&fleet).await?;
+    force_recovery(&fleet).await?;
+    let is_fenced =
+        || async { Ok(succeed(&fleet, "audit list --all").await?.out.contains("node 0").then_some(())) };
+    until("the unknown broker nodes are fenced", RESTORE_TIMEOUT, is_fenced).await?;
+    ensure!(!warnings(&fleet).await?.contains("declare-dead"), "the warning stays");
+    let fence = fleet.set("anonymous", "refuse").await?;
+    ensure!(fence.nodes.len() == 1, "{fence:?}");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use revoq_tests::{FleetConfig, ProcessFleet};
 
 use super::*;
-use crate::backup::{destroy_all_replicas, restore, single_replica_plan};
+use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore, single_replica_plan};
 
 /// Connects a new client, and returns the numbers in its event.
 async fn numbers(
@@ -35,6 +35,7 @@ async fn sequences_rise_through_every_restore() -> Result<()> {
         destroy_all_replicas(&fleet).await?;
         let context = restore(&fleet, &fleet.directory().join(backup)).await?;
         run(&fleet, &format!("{context} audit replay --finish")).await?;
+        run(&fleet, NO_UNKNOWN_BROKERS).await?;
         let after = numbers(&fleet, &devices, &format!("round{round}")).await?;
         ensure!(after[0] > before[0] && after[1] > before[1], "{backup}: {after:?} follows {before:?}");
         before = after;

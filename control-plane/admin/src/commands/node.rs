@@ -59,7 +59,8 @@ pub enum NodeCommand {
     /// Use this only if you know that its machine is off or its process is gone. A node that is merely unreachable
     /// keeps serving revoked devices until its grace period ends.
     DeclareDead {
-        /// The node's number, as shown by `cluster nodes` and `--wait`
+        /// The node's number, as shown by `cluster nodes` and `--wait`. After a recovery, 0 stands for all broker
+        /// nodes that the cluster does not know
         node: u64,
         /// Do not ask for confirmation
         #[arg(long)]

@@ -2,7 +2,8 @@
 
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::expiry::RENEW_REPLICA_ACTION;
-use revoq_credentials::{AuditEntry, Millis, NodeId, NodeKind, epoch, query};
+use revoq_credentials::node_fence::UNKNOWN_BROKERS;
+use revoq_credentials::{AuditEntry, Millis, NodeKind, epoch, query};
 use revoq_pki::PeerCertificate;
 use revoq_rows::{ReadError, Reader};
 
@@ -75,7 +76,7 @@ pub(super) fn lost_broker(
         .parse()
         .ok()
         .filter(|_| is_lost)
-        .map(|name| AuthenticatedCaller::Broker { node: NodeId(0), name }))
+        .map(|name| AuthenticatedCaller::Broker { node: UNKNOWN_BROKERS, name }))
 }
 
 /// Returns the time of the newest applied audit entry.

@@ -6,7 +6,7 @@ use super::{OperationResult, crls, denials, jwt, lost_certificates};
 use crate::epoch::{self, Epoch, RecoveryStep};
 use crate::event::Denial;
 use crate::ids::{Fingerprint, Revision};
-use crate::node_fence::{NodeFence, NodeFencing};
+use crate::node_fence::{NodeFence, NodeFencing, UNKNOWN_BROKERS};
 use crate::outcome::{Error, Refusal};
 use crate::records::{AuditEntry, AuditHead};
 use crate::restored::RestoreState;
@@ -65,12 +65,25 @@ pub(super) fn begin_epoch(
         Epoch { first, kept, time, last_entry, is_forced, lost_log, repeated: 0, failed: 0, lease_settings };
     transaction.put(keys::epoch(first), &epoch);
     lost_certificates::begin_gap(transaction)?;
-    // A fenced node may have returned in the lost history, and may hold a lease again.
-    for fence in query::node_fences(transaction)? {
-        if fence.state == NodeFencing::Fenced {
-            let pending = NodeFence { state: NodeFencing::Pending, revision: first, ..fence };
-            transaction.put(keys::node_fence(pending.node), &pending);
-        }
+    Ok(await_lost_leases(transaction, kept)?)
+}
+
+/// Makes fences wait for the nodes that may have joined or returned in the lost history.
+fn await_lost_leases(transaction: &mut CommandTransaction<'_>, kept: Revision) -> Result<(), ReadError> {
+    let revision = transaction.revision;
+    let earlier = query::node_fence(transaction, UNKNOWN_BROKERS)?;
+    let unknown = earlier.filter(|row| row.state == NodeFencing::Pending).unwrap_or_else(|| NodeFence {
+        node: UNKNOWN_BROKERS,
+        name: "unknown-brokers".parse().expect("a valid name"),
+        joined: Some(kept),
+        state: NodeFencing::Pending,
+        revision,
+        is_removed: true,
+    });
+    let members = query::node_fences(transaction)?.into_iter().filter(|row| !row.is_removed);
+    for row in members.chain([unknown]) {
+        let pending = NodeFence { state: NodeFencing::Pending, revision, ..row };
+        transaction.put(keys::node_fence(pending.node), &pending);
     }
     Ok(())
 }

@@ -198,3 +198,24 @@ fn an_epoch_keeps_the_earlier_lease_settings() {
         assert_eq!(values, [(0, "5s"), (0, "5m"), (raised, "1h"), (lowered, "2s")]);
     }
 }
+
+#[test]
+fn each_recovery_voids_the_declarations_that_nodes_are_dead() {
+    let mut plane = migrated();
+    let token = crate::apply_admin::token(1, NodeKind::Broker, None);
+    plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
+    let joined = plane.run(crate::apply_admin::join(1, "b1", NodeKind::Broker, 11)).expect("joins");
+    let nodes = [node_fence::UNKNOWN_BROKERS, joined.node.expect("has an id")];
+    force(&mut plane);
+    for node in nodes {
+        let step = NodeFenceStep::DeclareDead("alice".to_owned());
+        plane.run(Operation::FenceNode { node, step }).expect("declares");
+    }
+    let restored = restore(&plane);
+    force(&mut plane);
+    for plane in [restored, plane] {
+        let rows = query::node_fences(&plane.store).expect("reads");
+        let states: Vec<_> = rows.into_iter().map(|row| (row.node, row.state)).collect();
+        assert_eq!(states, nodes.map(|node| (node, NodeFencing::Pending)));
+    }
+}

@@ -5,7 +5,8 @@ use std::time::Duration;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::epoch::{self, Epoch};
-use revoq_credentials::{NodeId, Operation, query};
+use revoq_credentials::node_fence::{UNKNOWN_BROKERS, UNKNOWN_BROKERS_ADVICE};
+use revoq_credentials::{NodeFencing, NodeId, Operation, query};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey, RaftProgressReport, SurveyedReplica};
@@ -93,8 +94,15 @@ impl AdminOperations {
     }
 }
 
+/// Returns the steps that remain after a recovery.
+pub(super) fn status_warning(reader: &StateReader) -> Result<Vec<String>, Error> {
+    let unknown = query::node_fence(reader, UNKNOWN_BROKERS)?.filter(|row| row.state == NodeFencing::Pending);
+    let advice = unknown.map(|_| UNKNOWN_BROKERS_ADVICE.to_owned());
+    Ok(lost_changes_warning(reader)?.into_iter().chain(advice).collect())
+}
+
 /// Warns of a forced recovery, until an administrator has finished its replay.
-pub(super) fn status_warning(reader: &StateReader) -> Result<Option<String>, Error> {
+fn lost_changes_warning(reader: &StateReader) -> Result<Option<String>, Error> {
     let Some(Epoch { time, last_entry, repeated, failed, lost_log: Some(lost), .. }) =
         epoch::current(reader)?
     else {

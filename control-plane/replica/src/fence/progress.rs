@@ -8,7 +8,7 @@ use futures_util::future::ready;
 use futures_util::stream::{Stream, once, unfold};
 use revoq_credentials::{Revision, epoch};
 use revoq_proto::v1;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
 use tracing::debug;
@@ -23,10 +23,6 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay between attempts. An election takes a few hundred milliseconds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// No fence completes this soon after a recovery, in milliseconds. Broker nodes whose join was lost need that
-/// long to reach a replica and stop serving.
-const AFTER_RECOVERY_MS: u64 = 8_000;
-
 type FenceUpdateStream = Pin<Box<dyn Stream<Item = Result<v1::FenceUpdate, Status>> + Send>>;
 
 struct FenceSubscription {
@@ -34,8 +30,6 @@ struct FenceSubscription {
     revision: u64,
     updates: Option<FenceUpdateStream>,
     done: bool,
-    /// Set shortly after a recovery.
-    not_before: Option<Instant>,
 }
 
 impl Fencing {
@@ -45,12 +39,7 @@ impl Fencing {
         Revision(revision): Revision,
     ) -> Result<impl Stream<Item = Result<v1::FenceUpdate, Status>> + use<>, Status> {
         let (updates, fencing) = (open_updates(self, revision).await?, Arc::clone(self));
-        let recovered = epoch::current(&self.state.stale_read()?).map_err(Error::from)?;
-        let wait_ms = recovered
-            .and_then(|epoch| AFTER_RECOVERY_MS.checked_sub(self.state.clock.now().0.abs_diff(epoch.time.0)));
-        let not_before = wait_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
-        let following =
-            FenceSubscription { not_before, fencing, revision, updates: Some(updates), done: false };
+        let following = FenceSubscription { fencing, revision, updates: Some(updates), done: false };
         Ok(unfold(following, |mut following| async {
             let update = following.next().await?;
             Some((update, following))
@@ -73,9 +62,6 @@ impl FenceSubscription {
             };
             match updates.next().await {
                 Some(Ok(update)) => {
-                    if let Some(time) = self.not_before.filter(|_| update.complete) {
-                        sleep_until(time).await;
-                    }
                     self.done = update.complete;
                     return Some(Ok(update));
                 }
