@@ -311,3 +311,21 @@ async fn the_wait_for_unknown_brokers_ends_with_the_grace_period() -> Result<()>
     ensure!(fence.nodes.len() == 1, "{fence:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_broker_waits_for_the_report_of_a_running_one() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 2, ..patient(FleetConfig::default()) }).await?;
+    let (stolen, honest) = (fleet.issue("stolen").await?, fleet.issue("honest").await?);
+    fleet.broker_process(0).terminate(RESTORE_TIMEOUT).await?;
+    stop_survivor(&fleet).await?;
+    in_lost_history(&fleet, "device revoke stolen --yes --wait").await?;
+    fleet.broker_process(1).pause().await?;
+    force_recovery(&fleet).await?;
+    fleet.start_broker(0).await?;
+    let waits = || async { Ok(fleet.broker_process(0).log().contains("report lost denials").then_some(())) };
+    until("the restarted broker is told to wait", RESTORE_TIMEOUT, waits).await?;
+    fleet.broker_process(1).resume().await?;
+    fleet.broker_ready(0, RESTORE_TIMEOUT).await?;
+    ensure!(!is_accepted(&fleet, &stolen).await, "the revoked device is accepted");
+    resume(&fleet, &honest).await.map(drop)
+}

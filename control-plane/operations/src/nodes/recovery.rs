@@ -19,9 +19,9 @@ impl NodeOperations {
         let state = self.operations.state.read().await?;
         let joined = query::node(&state, *node)?.and_then(|node| node.revision).unwrap_or_default();
         let lost = epoch::lost_by(&state, Revision(request.revision))?;
-        let Some(epoch) = lost.filter(|epoch| epoch.is_forced && joined < epoch.first) else {
-            return Ok(response);
-        };
+        let lost = lost.filter(|epoch| epoch.is_forced && joined < epoch.first);
+        self.operations.cluster.fencing.record_return(*node, lost.is_some());
+        let Some(epoch) = lost else { return Ok(response) };
         response.wants_denials = true;
         if request.denials.is_empty() {
             response.tenants = epoch::kept_tenants(&state)?.iter().map(ToString::to_string).collect();

@@ -11,6 +11,7 @@ use tracing::{error, warn};
 
 use super::{ACTOR, Cluster};
 use crate::blocking::run_blocking;
+use crate::clock::moment;
 use crate::error::Error;
 use crate::fence::lease::LeaseBackend as _;
 use crate::state::MESSAGES_GROUP;
@@ -67,6 +68,7 @@ impl Cluster {
         let kinds = missing.chunk_by(|one, next| std::mem::discriminant(one) == std::mem::discriminant(next));
         let batches: Vec<_> = kinds.flat_map(|kind| kind.chunks(CONCURRENT_DENIALS)).collect();
         for batch in batches {
+            self.fencing.links.reports.record_progress(moment());
             let results = try_join_all(batch.iter().map(|denial| self.repeat_denial(actor, denial))).await?;
             let count = |wanted| results.iter().filter(|result| **result == wanted).count() as u64;
             let (repeated, failed) = (count(Repetition::Done), count(Repetition::Failed));

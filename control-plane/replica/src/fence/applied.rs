@@ -2,7 +2,7 @@
 use std::sync::Arc;
 
 use revoq_consensus::Group;
-use revoq_credentials::{Event, Revision, SealedTicketKeys, epoch, query};
+use revoq_credentials::{Event, Millis, NodeId, NodeKind, Revision, SealedTicketKeys, epoch, query};
 use revoq_proto::v1;
 
 use crate::clock::moment;
@@ -11,6 +11,9 @@ use crate::fence::watch::{AppliedState, ChangeRowSource, ChangeRows, ViewSnapsho
 use crate::state::AWAITS_REPLAY;
 use crate::state::feed::FeedEvent;
 use crate::state::machine::CredentialStateMachine;
+
+/// How long after a forced recovery broker nodes may have to wait for the reports of others, in milliseconds.
+const REPORTING_PERIOD_MS: u64 = 10 * 60 * 1_000;
 
 /// The credentials group, and the state machine that encodes its events.
 pub(crate) struct AppliedCredentialState {
@@ -54,6 +57,16 @@ impl AppliedState for AppliedCredentialState {
 
     fn is_of_earlier_epoch(&self, revision: u64) -> Result<bool, Error> {
         Ok(epoch::is_earlier(&self.group.reader()?, Revision(revision))?)
+    }
+
+    fn expected_reporters(&self, now: Millis) -> Result<Option<Vec<NodeId>>, Error> {
+        let reader = self.group.reader()?;
+        let recent =
+            epoch::current(&reader)?.filter(|epoch| now.0.abs_diff(epoch.time.0) < REPORTING_PERIOD_MS);
+        let Some(epoch) = recent.filter(|epoch| epoch.lost_log.is_some()) else { return Ok(None) };
+        let mut nodes = query::nodes(&reader)?;
+        nodes.retain(|node| node.kind == NodeKind::Broker && node.revision < Some(epoch.first));
+        Ok(Some(nodes.iter().map(|node| node.id).collect()))
     }
 
     async fn barrier(&self) -> Result<u64, Error> {

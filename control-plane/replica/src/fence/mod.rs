@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
+use crate::clock::moment;
 use crate::state::CredentialState;
 use crate::state::feed::EventFeed;
 use crate::state::machine::CredentialStateMachine;
@@ -65,6 +66,7 @@ impl Fencing {
             liaison: relay,
             usage: Arc::default(),
             taps: Arc::default(),
+            reports: Default::default(),
             clock: clock.clone(),
             snapshots: WatchContext::snapshots(),
             counts: counts.clone(),
@@ -84,6 +86,11 @@ impl Fencing {
         let links = Arc::clone(&self.links);
         self.tasks.tracker.spawn(watch::inbound(Arc::clone(&links), node, inbound, opened, gone.clone()));
         watch::outbound(links, opening, gone.drop_guard())
+    }
+
+    /// Records that a broker node has a view of an earlier epoch, and whether it reports that view's denials.
+    pub fn record_return(&self, node: NodeId, is_reporting: bool) {
+        self.links.reports.record_return(moment(), node, is_reporting);
     }
 
     /// Streams the events after a revision indefinitely. Ends with `OUT_OF_RANGE` if they are compacted.

@@ -2,11 +2,12 @@
 use std::sync::Arc;
 
 use revoq_consensus::Features;
-use revoq_credentials::SealedTicketKeys;
+use revoq_credentials::{Millis, NodeId, SealedTicketKeys};
 use revoq_proto::v1;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
+use super::reports::DenialReports;
 use super::snapshot::ViewSnapshotReader;
 use super::source::ChangeRowSource;
 use super::usage::UsageReportBatcher;
@@ -38,6 +39,9 @@ pub trait AppliedState: ChangeRowSource {
     /// Returns whether a revision predates the latest recovery.
     fn is_of_earlier_epoch(&self, revision: u64) -> Result<bool, crate::Error>;
 
+    /// Shortly after an unfinished forced recovery, returns the broker nodes that predate it.
+    fn expected_reporters(&self, now: Millis) -> Result<Option<Vec<NodeId>>, crate::Error>;
+
     /// Returns an index at or after every revision that any broker can have seen.
     async fn barrier(&self) -> Result<u64, crate::Error>;
 }
@@ -50,6 +54,7 @@ pub struct WatchContext {
     pub(crate) liaison: Arc<LeaderRelay>,
     pub usage: Arc<UsageReportBatcher>,
     pub taps: Arc<MessageTaps>,
+    pub reports: DenialReports,
     pub clock: ClusterClock,
     pub snapshots: Arc<Semaphore>,
     pub counts: ReplicaCounters,

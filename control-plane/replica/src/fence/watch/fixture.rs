@@ -92,6 +92,10 @@ impl AppliedState for TestBackend {
         Ok(None)
     }
 
+    fn expected_reporters(&self, _: Millis) -> Result<Option<Vec<NodeId>>, Error> {
+        Ok(None)
+    }
+
     fn is_of_earlier_epoch(&self, _: u64) -> Result<bool, Error> {
         Ok(false)
     }
@@ -189,6 +193,7 @@ impl TestReplica {
             liaison: Arc::clone(&liaison),
             usage: Arc::default(),
             taps: Arc::default(),
+            reports: Default::default(),
             clock,
             snapshots: WatchContext::snapshots(),
             counts,

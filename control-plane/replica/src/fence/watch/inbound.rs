@@ -19,7 +19,9 @@ use tracing::debug;
 use super::context::WatchContext;
 use super::history::EpochChange;
 use super::outbound::WatchStart;
+use super::reports::AWAITS_REPORTS;
 use super::watcher::{ACK_CUTS_MAX, BrokerWatcher};
+use crate::clock::moment;
 use crate::counts::LimitKind;
 
 /// How long a broker may take to send its hello.
@@ -78,6 +80,18 @@ async fn open(context: &WatchContext, node: NodeId, hello: &Hello) -> Result<Wat
         return Err(Status::unavailable(reason));
     }
     let change = EpochChange::of(context, hello).await?;
+    let cannot_report = change == EpochChange::SnapshotAndDisconnect;
+    if cannot_report {
+        context.reports.record_return(moment(), node, false);
+    }
+    // A node that has reported opens its stream at revision 0, like one that has restarted.
+    if (cannot_report || hello.revision == 0)
+        && let Some(known) = context.stored.expected_reporters(context.clock.now())?
+        && context.reports.delays(moment(), node, &known)
+    {
+        context.watchers.record_waiting(node, &hello.features);
+        return Err(Status::unavailable(AWAITS_REPORTS));
+    }
     let watcher = Arc::new(BrokerWatcher::new(node, incarnation, hello));
     context.watchers.register(&watcher)?;
     Ok(WatchStart { watcher, revision: hello.revision, change })

@@ -16,6 +16,7 @@ mod history;
 mod inbound;
 mod outbound;
 mod queries;
+mod reports;
 mod requests;
 mod snapshot;
 mod source;
