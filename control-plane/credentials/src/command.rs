@@ -44,6 +44,10 @@ use renewal::RenewalCommand;
 /// The version of commands that this build proposes, and the highest that it applies.
 pub const COMMAND_VERSION: u16 = 1;
 
+/// The comment with which a mosquitto import deletes a password. Such a deletion is refused if the password is
+/// denied, because the next import could set it again. The text is frozen: release 0.3.0 sends it too.
+pub const IMPORT_REMOVAL_COMMENT: &str = "removed from mosquitto's password file";
+
 /// A requested change.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Command {

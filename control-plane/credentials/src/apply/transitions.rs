@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::authority_path::PathCertificate;
+use crate::command::IMPORT_REMOVAL_COMMENT;
 use crate::device_credential::DeviceCredential;
 use crate::event::{Change, Denial};
 use crate::features::Feature;
@@ -30,6 +31,9 @@ pub(super) fn change(
     comment: &str,
 ) -> Result<OperationResult, Error> {
     check_length("comment", comment.len(), COMMENT_BYTES_MAX)?;
+    if transition == Transition::Delete && comment == IMPORT_REMOVAL_COMMENT {
+        check_password_not_denied(transaction, selector)?;
+    }
     let (done, mut draft) = match resolve(transaction, selector, transition)? {
         SelectorMatches::Tenant(tenant) => change_tenant(transaction, tenant, transition)?,
         SelectorMatches::Authority(authority) => change_authority(transaction, *authority, transition)?,
@@ -44,6 +48,20 @@ pub(super) fn change(
     draft.detail = detail(transition, &done, comment);
     transaction.entries.push(draft);
     Ok(done)
+}
+
+/// See [`IMPORT_REMOVAL_COMMENT`].
+fn check_password_not_denied(transaction: &CommandTransaction<'_>, selector: &Selector) -> Result<(), Error> {
+    if let Selector::Password { tenant, username } = selector
+        && let Some(password) = query::password(transaction, tenant, username)?
+        && password.status.state.is_denied()
+        && transaction.uses(Feature::DerivedDenials)?
+    {
+        let problem = format!("is {}, and deleting it would forget that", password.status.state);
+        let remedy = "repeat the import with revoqctl 0.4.0 or later, which keeps the denial";
+        return Err(Refusal::precondition(selector.to_string(), problem, remedy).into());
+    }
+    Ok(())
 }
 
 /// Resolves a selector. A transition can also reach what a query does not find: lost certificates, and the

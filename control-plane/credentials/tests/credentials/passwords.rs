@@ -57,6 +57,30 @@ fn plane() -> TestControlPlane {
 }
 
 #[test]
+fn an_import_cannot_delete_a_password_that_was_denied_meanwhile() {
+    let remove = |username| Operation::Transition {
+        selector: selector(username),
+        transition: Transition::Delete,
+        comment: command::IMPORT_REMOVAL_COMMENT.to_owned(),
+    };
+    for denial in [Transition::Suspend, REVOKE] {
+        let mut plane = plane();
+        for username in ["early", "denied", "active"] {
+            plane.run(set(username, "d1", 1)).expect("sets");
+        }
+        for username in ["early", "denied"] {
+            plane.transition(selector(username), denial).expect("denies");
+        }
+        plane.run(remove("early")).expect("replicas of release 0.3.0 delete it");
+        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+        let refusal = plane.run(remove("denied")).expect_err("the denial would be lost");
+        assert!(refusal.to_string().contains("repeat the import"), "{refusal}");
+        plane.run(remove("active")).expect("deletes");
+        plane.transition(selector("denied"), Transition::Delete).expect("an operator may delete it");
+    }
+}
+
+#[test]
 fn a_password_is_set_used_and_denied() {
     let mut plane = plane();
     plane.run(set("pump", "d1", 1)).expect("sets");

@@ -2,6 +2,7 @@
 
 use futures_util::{StreamExt as _, stream};
 use revoq_credentials::Verifier;
+use revoq_credentials::command::IMPORT_REMOVAL_COMMENT;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
 use revoq_proto::v1::credentials_client::CredentialsClient;
@@ -118,7 +119,7 @@ async fn delete_password(api: &ControlPlaneClient, name: v1::PasswordName) -> Re
     let request = v1::TransitionRequest {
         transition: v1::Transition::Delete.into(),
         selector: Some(v1::Selector { selector: Some(v1::selector::Selector::Password(name)) }),
-        comment: "removed from mosquitto's password file".to_owned(),
+        comment: IMPORT_REMOVAL_COMMENT.to_owned(),
         ..Default::default()
     };
     Ok(api.change(request, rpc!(CredentialsClient::transition)).await?.revision)
