@@ -176,3 +176,19 @@ fn a_replay_keeps_the_denials_of_an_issuer_whose_secret_is_lost() {
         assert_result(&plane, &token(&json!({})), expected);
     }
 }
+
+/// The provider could sign the same bytes for the new device, so the deletion alone cannot exclude this JWT.
+#[test]
+fn a_postdated_jwt_stays_denied_by_its_id_or_key_when_its_device_is_recreated() {
+    let postdated = token(&json!({"iat": NOW + 11}));
+    for (step, cause) in [(revoke("1"), "revoked"), (remove(SECRET), "key")] {
+        let mut plane = migrated(plane());
+        plane.run(create_device("default", "pump", &[])).expect("creates");
+        assert_result(&plane, &postdated, "not valid yet");
+        run(&mut plane, step).expect("denies");
+        plane.transition(device("pump"), Transition::Delete).expect("deletes");
+        plane.time = START.plus(60_000);
+        plane.run(create_device("default", "pump", &[])).expect("creates");
+        assert_result(&plane, &postdated, cause);
+    }
+}
