@@ -68,9 +68,9 @@ pub struct View {
     /// Has entries only for tenants whose hierarchy is not empty.
     hierarchies: OrdMap<TenantName, Arc<AuthorityHierarchy>>,
     denied: PackedSet<PackedDenial>,
-    /// The status and [`DeviceDenial::was_deleted`]. Has no empty maps.
+    /// The status and [`DeviceDenial::was_deleted`]. No inner map is empty.
     devices: OrdMap<TenantName, OrdMap<DeviceName, (Status, bool)>>,
-    /// Has no empty entries.
+    /// No entry is empty.
     lineages: OrdMap<TenantName, TenantLineages>,
     /// The lineage id of each certificate that has one.
     descendants: PackedSet<[u8; 8]>,

@@ -69,7 +69,7 @@ pub struct Succession {
     pub is_held: bool,
 }
 
-/// What a certificate inherits from its predecessors, and passes on to its successors.
+/// The denials that a certificate inherits from its predecessors, and passes on to its successors.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Ancestry {
     /// The most severe denial of any predecessor, apart from those of authority paths.

@@ -45,7 +45,7 @@ pub(super) struct Provenance {
     pub(super) is_in_doubt: bool,
 }
 
-/// What the cluster has confirmed. Only this can be lost in a recovery.
+/// The changes that the cluster has confirmed. Only these can be lost in a recovery.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Confirmed {
     pub(super) bans: BTreeSet<(Basis, Ban)>,

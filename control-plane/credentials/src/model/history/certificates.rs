@@ -12,7 +12,7 @@ use crate::{Authority, CertificateId, Millis, NewCertificate};
 
 pub(super) const ROOT: usize = 0;
 pub(super) const LINE: usize = 1;
-/// Has the name and the issuer of [`LINE`], and another key.
+/// A CA with the name and the issuer of [`LINE`], and another key.
 pub(super) const REKEYED: usize = 2;
 /// This CA and the next issue the cluster's own certificates.
 pub(super) const OWN: usize = 3;
@@ -30,7 +30,7 @@ pub(super) static CAS: LazyLock<[GeneratedCertificate; 5]> = LazyLock::new(|| {
     })
 });
 
-/// What makes the issuer of a leaf hard to recognize.
+/// A property that makes the issuer of a leaf hard to recognize.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Quirk {
     /// The issuer name is a `PrintableString` in upper case, where the CA has a `UTF8String`.

@@ -106,7 +106,7 @@ struct History {
     clients: Vec<Client>,
     /// The entries in the CRL of each external CA.
     lists: BTreeMap<usize, BTreeMap<Basis, Ban>>,
-    /// What each CRL has ever had on hold. A list without such an entry is an explicit reactivation.
+    /// Every entry that each CRL has had on hold. Dropping one is an explicit reactivation.
     ever_held: BTreeMap<usize, BTreeSet<Basis>>,
     saved: SavedState,
     promises: Promises,

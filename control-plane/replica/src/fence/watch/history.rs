@@ -17,7 +17,7 @@ const BARRIER_RETRY: Duration = Duration::from_millis(50);
 /// Other session queries are numbered from 1.
 const DISCONNECT_QUERY: u64 = 0;
 
-/// What a broker must do before the revisions that it reports count.
+/// The steps that a broker must take before the revisions that it reports count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EpochChange {
     /// Nothing: it has no view, or one of this epoch.
