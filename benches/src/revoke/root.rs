@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber};
-use revoq_credentials::{CertificateId, NewCertificate, Operation, Registration, TenantName, x509};
+use revoq_credentials::{CertificateId, NewCertificate, Operation, Registration, TenantName};
 use revoq_proto::v1;
 use serde::Serialize;
 
@@ -16,6 +16,7 @@ use super::fixture::{RevokeFixture, authority};
 use super::{RevokeArguments, row};
 use crate::fleet::{ClientCertificate, ClientFleetJob, ClientFleetReport, FleetProcess};
 use crate::statistics::MedianAndRange;
+use crate::successors::describe_certificate;
 
 /// Registrations in flight: enough that several registrations share one commit.
 const IN_FLIGHT: usize = 256;
@@ -118,22 +119,10 @@ async fn register(
 }
 
 fn certificate(number: usize, der: Vec<u8>) -> Result<NewCertificate> {
-    let parsed = x509::parse(&der)?;
+    let id = CertificateId((number as u128).to_be_bytes());
     Ok(NewCertificate {
-        id: CertificateId((number as u128).to_be_bytes()),
-        tenant: TenantName::default(),
-        device: format!("device-{number}").parse()?,
-        authority: Some("intermediate".parse()?),
-        fingerprint: parsed.fingerprint,
-        serial: parsed.serial,
-        issuer: parsed.issuer,
-        issuer_text: parsed.issuer_text,
-        subject_text: parsed.subject_text,
-        not_before: parsed.not_before,
-        not_after: parsed.not_after,
-        der,
         registration: Some(Registration { authorities: vec!["root".parse()?], ..Registration::default() }),
-        taken: None,
+        ..describe_certificate(id, &format!("device-{number}"), "intermediate", der)?
     })
 }
 

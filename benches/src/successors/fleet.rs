@@ -151,12 +151,22 @@ fn template(authority: &Authority, issuer: &Issuer<'_, KeyPair>) -> Result<NewCe
     let mut params = CertificateParams::default();
     params.serial_number = Some(SerialNumber::from_slice(&PLACEHOLDER));
     let der = params.signed_by(&KeyPair::generate()?, issuer)?.der().to_vec();
+    describe_certificate(CertificateId(PLACEHOLDER), "template", authority.name.as_str(), der)
+}
+
+/// Builds the row for a certificate of the default tenant.
+pub(crate) fn describe_certificate(
+    id: CertificateId,
+    device: &str,
+    authority: &str,
+    der: Vec<u8>,
+) -> Result<NewCertificate> {
     let parsed = x509::parse(&der)?;
     Ok(NewCertificate {
-        id: CertificateId(PLACEHOLDER),
+        id,
         tenant: TenantName::default(),
-        device: "template".parse()?,
-        authority: Some(authority.name.clone()),
+        device: device.parse()?,
+        authority: Some(authority.parse()?),
         fingerprint: parsed.fingerprint,
         serial: parsed.serial,
         issuer: parsed.issuer,

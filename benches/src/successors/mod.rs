@@ -19,6 +19,7 @@ use serde::Serialize;
 
 use crate::machine::MachineInfo;
 use crate::servers::print_json;
+pub(crate) use fleet::describe_certificate;
 use fleet::{ACTOR, NOW, RenewedFleet};
 use store::Overlay;
 
