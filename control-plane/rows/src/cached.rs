@@ -1,4 +1,4 @@
-//! Caches point reads, for commands that read the same rows once per item.
+//! Caches reads, for commands that read the same rows once per item.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -9,39 +9,59 @@ use crate::{ReadError, Reader, Rows};
 const BYTES_MAX: usize = 1024 * 1024;
 /// The approximate memory of an entry, without its key and value.
 const ENTRY_OVERHEAD: usize = 64;
+/// Larger scans are not cached, because they are rarely repeated.
+const SCAN_BYTES_MAX: usize = 32 * 1024;
 
-/// A reader that remembers the result of each `get`, including absent rows.
+/// The bounds and the limit of a scan.
+type ScanRequest = (Vec<u8>, Vec<u8>, usize);
+
+/// A reader that remembers the result of each `get` and of small scans, including absent rows.
 pub struct CachedReader<'a> {
     reader: &'a dyn Reader,
     rows: RefCell<HashMap<Vec<u8>, Option<Vec<u8>>>>,
+    scans: RefCell<HashMap<ScanRequest, Rows>>,
     bytes: Cell<usize>,
 }
 
 impl<'a> CachedReader<'a> {
     /// Wraps a reader with an empty cache.
     pub fn new(reader: &'a dyn Reader) -> CachedReader<'a> {
-        CachedReader { reader, rows: RefCell::default(), bytes: Cell::new(0) }
+        CachedReader { reader, rows: RefCell::default(), scans: RefCell::default(), bytes: Cell::new(0) }
+    }
+
+    fn reserve(&self, bytes: usize) {
+        if self.bytes.get() > BYTES_MAX {
+            self.rows.borrow_mut().clear();
+            self.scans.borrow_mut().clear();
+            self.bytes.set(0);
+        }
+        self.bytes.set(self.bytes.get() + ENTRY_OVERHEAD + bytes);
     }
 }
 
 impl Reader for CachedReader<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        let mut rows = self.rows.borrow_mut();
-        if let Some(value) = rows.get(key) {
+        if let Some(value) = self.rows.borrow().get(key) {
             return Ok(value.clone());
         }
-        if self.bytes.get() > BYTES_MAX {
-            rows.clear();
-            self.bytes.set(0);
-        }
         let value = self.reader.get(key)?;
-        self.bytes.set(self.bytes.get() + ENTRY_OVERHEAD + key.len() + value.as_ref().map_or(0, Vec::len));
-        rows.insert(key.to_vec(), value.clone());
+        self.reserve(key.len() + value.as_ref().map_or(0, Vec::len));
+        self.rows.borrow_mut().insert(key.to_vec(), value.clone());
         Ok(value)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        self.reader.scan(from, to, limit)
+        let request = (from.to_vec(), to.to_vec(), limit);
+        if let Some(rows) = self.scans.borrow().get(&request) {
+            return Ok(rows.clone());
+        }
+        let rows = self.reader.scan(from, to, limit)?;
+        let bytes: usize = rows.iter().map(|(key, value)| ENTRY_OVERHEAD + key.len() + value.len()).sum();
+        if bytes <= SCAN_BYTES_MAX {
+            self.reserve(from.len() + to.len() + bytes);
+            self.scans.borrow_mut().insert(request, rows.clone());
+        }
+        Ok(rows)
     }
 }
 
@@ -59,8 +79,9 @@ mod tests {
             Ok((key != b"absent").then(|| key.to_vec()))
         }
 
-        fn scan(&self, _: &[u8], _: &[u8], _: usize) -> Result<Rows, ReadError> {
-            unreachable!("the test does not scan")
+        fn scan(&self, _: &[u8], _: &[u8], limit: usize) -> Result<Rows, ReadError> {
+            self.0.set(self.0.get() + 1);
+            Ok(vec![(Vec::new(), Vec::new()); limit])
         }
     }
 
@@ -76,5 +97,15 @@ mod tests {
             assert_eq!(cached.get(key), Ok(Some(key.to_vec())));
         }
         assert_eq!((store.0.get(), cached.rows.borrow().len()), (5, 2));
+    }
+
+    #[test]
+    fn only_small_scans_are_cached() {
+        let store = CountingReader::default();
+        let cached = CachedReader::new(&store);
+        for (limit, reads) in [(1, 1), (2, 2), (1, 2), (1_000, 3), (1_000, 4)] {
+            assert_eq!(cached.scan(b"a", b"b", limit).map(|rows| rows.len()), Ok(limit));
+            assert_eq!(store.0.get(), reads);
+        }
     }
 }
