@@ -20,6 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "audit_retention",
         "renewal",
         "jwt_login",
+        "lookups",
         "backup",
         "recovery",
         "webhooks",

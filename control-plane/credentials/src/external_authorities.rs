@@ -25,6 +25,11 @@ impl UnregisteredCertificate {
             intermediates: chain.take(COMPANIONS_MAX).collect(),
         })
     }
+
+    /// The intermediates that are well-formed.
+    pub(crate) fn read_intermediates(&self) -> Vec<PathCertificate> {
+        self.intermediates.iter().filter_map(|der| PathCertificate::new(der)).collect()
+    }
 }
 
 /// The external authorities of all tenants, by their subjects.
@@ -60,8 +65,22 @@ impl ExternalAuthorities {
         unregistered: &UnregisteredCertificate,
         now: Millis,
     ) -> Result<&AuthorityView, NotTaken> {
-        let leaf = x509::parse(&unregistered.leaf)?;
-        let above = self.above(unregistered);
+        self.verify(unregistered, &unregistered.read_intermediates(), now).map(|(authority, _)| authority)
+    }
+
+    /// Returns the registering authority and the leaf. The leaf and the `offered` intermediates remember their
+    /// verified signatures.
+    pub(crate) fn verify(
+        &self,
+        unregistered: &UnregisteredCertificate,
+        offered: &[PathCertificate],
+        now: Millis,
+    ) -> Result<(&AuthorityView, PathCertificate), NotTaken> {
+        let parsed = x509::parse(&unregistered.leaf)?;
+        let leaf = PathCertificate::new(&unregistered.leaf).ok_or(NotTaken::NotRegistered)?;
+        let direct = self.validate_direct_path(&leaf, now);
+        let above = self.0.above(&leaf, offered, None).authorities;
+        let above: Vec<_> = above.into_iter().map(|node| &node.authority).collect();
         let nearest = above.first().filter(|nearest| nearest.first_use.is_some());
         let nearest = *nearest.ok_or(NotTaken::NotRegistered)?;
         if let Some(other) = above.iter().find(|other| other.tenant != nearest.tenant) {
@@ -73,7 +92,10 @@ impl ExternalAuthorities {
         if nearest.not_after < now {
             return Err(NotTaken::AuthorityExpired(path(nearest), nearest.not_after));
         }
-        check(&leaf, now)?;
+        check(&parsed, now)?;
+        if direct == Some(nearest.der.as_slice()) {
+            return Ok((nearest, leaf));
+        }
         let is_direct_only = nearest.first_use.iter().any(|rule| rule.options().direct_only);
         if is_direct_only && !x509::is_signed_by(&unregistered.leaf, &nearest.der) {
             let problem = "the authority registers only certificates that it signed itself";
@@ -81,24 +103,28 @@ impl ExternalAuthorities {
         }
         x509::verify_path(&unregistered.leaf, &unregistered.intermediates, &nearest.der, now)
             .map_err(|problem| NotTaken::Path(path(nearest), problem))?;
-        Ok(nearest)
+        Ok((nearest, leaf))
+    }
+
+    /// Returns the DER of an authority that forms a valid path with the leaf alone. Trying this common case first
+    /// saves verifying the signature twice: to find the issuer, and to validate the path.
+    fn validate_direct_path(&self, leaf: &PathCertificate, now: Millis) -> Option<&[u8]> {
+        let issuer = self.0.latest_named(&leaf.outline().issuer)?.certificate.as_ref()?;
+        x509::verify_path(leaf.der(), &[], issuer.der(), now).ok()?;
+        leaf.record_signer(issuer);
+        Some(issuer.der())
     }
 
     /// The intermediates that may be registered with the leaf. An unverifiable signature counts for denial, and
     /// later registrations reuse intermediates, so a client could otherwise tie other devices to its own fate.
-    pub fn verifiable_intermediates(&self, unregistered: &UnregisteredCertificate) -> Vec<Vec<u8>> {
-        let Some(leaf) = PathCertificate::new(&unregistered.leaf) else { return Vec::new() };
-        let common = unregistered.intermediates.iter().filter(|der| x509::has_common_signature(der));
-        let offered: Vec<_> = common.filter_map(|der| PathCertificate::new(der)).collect();
-        self.0.above(&leaf, &offered, None).intermediates.iter().map(|one| one.der().to_vec()).collect()
-    }
-
-    /// The authorities on a certificate's path, nearest first.
-    fn above(&self, unregistered: &UnregisteredCertificate) -> Vec<&AuthorityView> {
-        let Some(leaf) = PathCertificate::new(&unregistered.leaf) else { return Vec::new() };
-        let offered: Vec<_> =
-            unregistered.intermediates.iter().filter_map(|der| PathCertificate::new(der)).collect();
-        self.0.above(&leaf, &offered, None).authorities.into_iter().map(|node| &node.authority).collect()
+    pub fn verifiable_intermediates(
+        &self,
+        leaf: &PathCertificate,
+        offered: &[PathCertificate],
+    ) -> Vec<Vec<u8>> {
+        let common: Vec<_> =
+            offered.iter().filter(|one| x509::has_common_signature(one.der())).cloned().collect();
+        self.0.above(leaf, &common, None).intermediates.iter().map(|one| one.der().to_vec()).collect()
     }
 }
 

@@ -15,6 +15,9 @@ impl JwtLogin for JwtLoginService {
         request: Request<v1::JwtLoginRequest>,
     ) -> Result<Response<v1::JwtLoginResponse>, Status> {
         let (caller, request) = (caller(&request), request.into_inner());
-        Ok(Response::new(self.0.verify_jwt(&caller, &request).await?))
+        if request.refreshes_keys {
+            self.0.refresh_jwt_keys(&request).await?;
+        }
+        Ok(Response::new(self.0.verify_jwts(&caller, vec![request]).await?.remove(0)?))
     }
 }

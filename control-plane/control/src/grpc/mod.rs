@@ -7,6 +7,7 @@ mod enrolment;
 mod identity;
 mod join_tokens;
 mod jwt_login;
+mod lookups;
 mod node;
 mod placement;
 mod recovery;
@@ -29,6 +30,7 @@ use revoq_proto::v1::expiry_reports_server::ExpiryReportsServer;
 use revoq_proto::v1::founding_server::FoundingServer;
 use revoq_proto::v1::joining_server::JoiningServer;
 use revoq_proto::v1::jwt_login_server::JwtLoginServer;
+use revoq_proto::v1::lookups_server::LookupsServer;
 use revoq_proto::v1::node_server::NodeServer;
 use revoq_proto::v1::peer_jwks_server::PeerJwksServer;
 use revoq_proto::v1::peer_keys_server::PeerKeysServer;
@@ -106,6 +108,7 @@ pub(crate) fn serve(
         .add_service(node)
         .add_service(EnrolmentServer::new(EnrolmentService(services.nodes.clone())))
         .add_service(JwtLoginServer::new(jwt_login::JwtLoginService(services.nodes.clone())))
+        .add_service(LookupsServer::new(lookups::LookupService(services.nodes.clone())))
         .add_service(peer)
         .add_service(RecoveryServer::new(recovery::RecoveryService(services.nodes.clone())))
         .add_service(PeerJwksServer::new(services.plane.jwks.clone()))

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use revoq_api::AuthenticatedCaller;
 use revoq_operations::NodeOperations;
 use revoq_proto::v1;
+use revoq_proto::v1::credential_query::Query;
+use revoq_proto::v1::lookup_result::Found;
 use revoq_proto::v1::node_server::Node;
 use revoq_replica::fence::Fencing;
 use revoq_replica::peers::caller;
@@ -15,6 +17,16 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 pub(super) struct NodeService {
     pub(super) nodes: NodeOperations,
     pub(super) fencing: Arc<Fencing>,
+}
+
+impl NodeService {
+    async fn find(&self, query: Query) -> Result<Found, Status> {
+        Ok(self.nodes.find_credentials(vec![v1::CredentialQuery { query: Some(query) }]).await?.remove(0)?)
+    }
+}
+
+fn mismatch() -> Status {
+    Status::internal("the result does not match the kind of lookup")
 }
 
 #[async_trait]
@@ -44,7 +56,10 @@ impl Node for NodeService {
         &self,
         request: Request<v1::LookUpRequest>,
     ) -> Result<Response<v1::LookUpResponse>, Status> {
-        Ok(Response::new(self.nodes.look_up_certificate(request.get_ref()).await?))
+        let Found::Certificate(found) = self.find(Query::Certificate(request.into_inner())).await? else {
+            return Err(mismatch());
+        };
+        Ok(Response::new(found))
     }
 
     async fn first_use(
@@ -52,28 +67,37 @@ impl Node for NodeService {
         request: Request<v1::FirstUseRequest>,
     ) -> Result<Response<v1::LookUpResponse>, Status> {
         let (caller, request) = (caller(&request), request.into_inner());
-        Ok(Response::new(self.nodes.register_at_first_use(&caller, request).await?))
+        Ok(Response::new(self.nodes.register_on_first_use(&caller, vec![request]).await?.remove(0)?))
     }
 
     async fn look_up_password(
         &self,
         request: Request<v1::PasswordName>,
     ) -> Result<Response<v1::LookUpPasswordResponse>, Status> {
-        Ok(Response::new(self.nodes.look_up_username(request.get_ref()).await?))
+        let Found::Password(found) = self.find(Query::Password(request.into_inner())).await? else {
+            return Err(mismatch());
+        };
+        Ok(Response::new(found))
     }
 
     async fn look_up_user(
         &self,
         request: Request<v1::LookUpUserRequest>,
     ) -> Result<Response<v1::LookUpUserResponse>, Status> {
-        Ok(Response::new(self.nodes.look_up_login(request.get_ref()).await?))
+        let Found::User(found) = self.find(Query::User(request.into_inner())).await? else {
+            return Err(mismatch());
+        };
+        Ok(Response::new(found))
     }
 
     async fn look_up_details(
         &self,
         request: Request<v1::LookUpDetailsRequest>,
     ) -> Result<Response<v1::LookUpDetailsResponse>, Status> {
-        Ok(Response::new(self.nodes.look_up_client(request.get_ref()).await?))
+        let Found::Details(found) = self.find(Query::Details(request.into_inner())).await? else {
+            return Err(mismatch());
+        };
+        Ok(Response::new(found))
     }
 
     async fn issue_server_certificate(

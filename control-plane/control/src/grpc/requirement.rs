@@ -20,6 +20,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Node", Anyone, &["Join"]),
     ("revoq.v1.Node", Broker, &["Watch", "FirstUse", "IssueServerCertificate", "Leave", "ReportExit"]),
     ("revoq.v1.Node", Broker, &["LookUp", "LookUpPassword", "LookUpUser", "LookUpDetails"]),
+    ("revoq.v1.Lookups", Broker, &["Find", "Register", "VerifyJwts", "RecordUsage"]),
     ("revoq.v1.JwtLogin", Broker, &["Verify"]),
     ("revoq.v1.Enrolment", Broker, &["Enrol", "Issuers"]),
     ("revoq.v1.Messages", Broker, &["Serve", "Resume", "Pages", "Retained", "Statistics"]),

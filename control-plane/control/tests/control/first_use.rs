@@ -1,11 +1,18 @@
 //! Registration on first use over gRPC: which certificates are accepted, and who may set the rules.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result, ensure};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SigningKey as _};
 use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
+use revoq_proto::v1::credential_query::Query;
 use revoq_proto::v1::devices_client::DevicesClient;
+use revoq_proto::v1::jwts_client::JwtsClient;
+use revoq_proto::v1::lookup_result::Found;
+use revoq_proto::v1::lookups_client::LookupsClient;
 use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::tenants_client::TenantsClient;
 use tonic::Code;
@@ -134,6 +141,105 @@ async fn first_use_rules_require_an_administrator_of_the_tenant() -> Result<()> 
     ensure!(answer.refusal.contains("the certificate has no ${san.dns}"), "{answer:?}");
     let refusal = NodeClient::new(channel).first_use(factory.first_use_request("pump")?).await;
     expect_error(refusal, Code::PermissionDenied, &["Node.FirstUse", "a broker node"])?;
+    replicas.stop().await;
+    Ok(())
+}
+
+/// Counts the audit entries that follow a number, and the commits that wrote them.
+async fn entries_and_commits(channel: &Channel, after: u64) -> Result<(usize, usize)> {
+    let request = v1::ListAuditRequest { after, page_size: 1_000, ..Default::default() };
+    let entries = AuditClient::new(channel.clone()).list(request).await?.into_inner().entries;
+    Ok((entries.len(), entries.iter().map(|entry| entry.revision).collect::<BTreeSet<_>>().len()))
+}
+
+fn certificates(response: tonic::Response<v1::LookupResults>) -> Vec<Option<v1::Certificate>> {
+    let certificate = |result: v1::LookupResult| match result.found {
+        Some(Found::Certificate(found)) => found.certificate,
+        _ => None,
+    };
+    response.into_inner().results.into_iter().map(certificate).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_uses_share_commits_and_fail_independently() -> Result<()> {
+    let mut replicas = TestCluster::start(3).await?;
+    let (channel, factory) = (replicas.channel(0)?, FactoryAuthority::new()?);
+    AuthoritiesClient::new(channel.clone()).trust(factory.trust(TENANT)).await?;
+    let device = v1::CreateDeviceRequest { tenant: TENANT.into(), name: "pump-0".into(), labels: Vec::new() };
+    DevicesClient::new(channel.clone()).create(device).await?;
+    let broker = replicas.join_broker("broker-1").await?;
+    let mut one = LookupsClient::new(replicas.channel_as(1, &broker)?);
+    let mut other = LookupsClient::new(replicas.channel_as(2, &broker)?);
+    let mut chains =
+        (0..100).map(|n| factory.first_use_request(&format!("pump-{n}"))).collect::<Result<Vec<_>>>()?;
+    (chains[1], chains[2]) = (FactoryAuthority::new()?.first_use_request("stranger")?, chains[3].clone());
+    let request = |range: std::ops::Range<usize>| v1::FirstUsesRequest { chains: chains[range].to_vec() };
+    expect_error(one.register(request(0..65)).await, Code::InvalidArgument, &["at most 64"])?;
+
+    let before = last_audit_number(&channel).await?;
+    let found = certificates(one.register(request(0..64)).await?);
+    ensure!(found[..2] == [None, None] && found[2] == found[3]);
+    ensure!((3..64).all(|n| found[n].as_ref().is_some_and(|own| own.device == format!("pump-{n}"))));
+    ensure!(certificates(other.register(request(0..64)).await?) == found);
+    ensure!(entries_and_commits(&channel, before).await? == (61, 2));
+
+    // The response to a usage report follows its commit.
+    let fingerprints: Vec<_> = found.into_iter().flatten().map(|own| own.fingerprint).collect();
+    one.record_usage(v1::RecordUsageRequest { fingerprints: fingerprints.clone() }).await?;
+    ensure!(entries_and_commits(&channel, before).await? == (122, 3));
+    let query = |fingerprint| v1::CredentialQuery {
+        query: Some(Query::Certificate(v1::LookUpRequest { fingerprint })),
+    };
+    let queries = fingerprints.into_iter().chain([vec![7].into()]).map(query).collect();
+    let used = other.find(v1::FindCredentialsRequest { queries }).await?;
+    ensure!(Code::from(used.get_ref().results[62].error_code) == Code::InvalidArgument);
+    ensure!(certificates(used).iter().flatten().filter(|own| own.state() == v1::State::Active).count() == 62);
+
+    let (first, second) = tokio::join!(one.register(request(64..90)), other.register(request(80..100)));
+    let (first, second) = (certificates(first?), certificates(second?));
+    ensure!(first.iter().chain(&second).all(Option::is_some) && first[16..] == second[..10]);
+    replicas.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_uses_of_jwts_share_a_commit() -> Result<()> {
+    let mut replicas = TestCluster::start(1).await?;
+    let (channel, key) = (replicas.channel(0)?, KeyPair::generate_for(&rcgen::PKCS_ED25519)?);
+    let issuer = v1::ConfigureJwtIssuerRequest {
+        tenant: TENANT.into(),
+        name: "sso".into(),
+        issuer: Some("sso".into()),
+        audiences: vec!["mqtt".into()],
+        create_devices: Some(true),
+        keys: vec![key.public_key_pem().into()],
+        create_only: true,
+        ..Default::default()
+    };
+    JwtsClient::new(channel.clone()).configure(issuer).await?;
+    let (now, mut logins) = (std::time::UNIX_EPOCH.elapsed()?.as_secs(), Vec::new());
+    for n in 0..30 {
+        let (device, audience) = (format!("pump-{}", n % 20), if n == 0 { "web" } else { "mqtt" });
+        let claims = serde_json::json!({ "iss": "sso", "aud": audience, "sub": device, "exp": now + 3_600 });
+        let signed = [r#"{"alg":"EdDSA"}"#, &claims.to_string()]
+            .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part))
+            .join(".");
+        let jwt = format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(key.sign(signed.as_bytes())?)).into();
+        logins.push(v1::JwtLoginRequest { tenant: TENANT.into(), jwt, refreshes_keys: false });
+    }
+    let broker = replicas.join_broker("broker-1").await?;
+    let mut client = LookupsClient::new(replicas.channel_as(0, &broker)?);
+    let before = last_audit_number(&channel).await?;
+    for _ in 0..2 {
+        let response = client.verify_jwts(v1::JwtLoginsRequest { logins: logins.clone() }).await?;
+        for (n, result) in response.get_ref().results.iter().enumerate() {
+            ensure!(
+                matches!(&result.found, Some(Found::Jwt(jwt)) if jwt.accepted.is_some() == (n > 0)),
+                "{result:?}"
+            );
+        }
+        ensure!(entries_and_commits(&channel, before).await? == (20, 1));
+    }
     replicas.stop().await;
     Ok(())
 }

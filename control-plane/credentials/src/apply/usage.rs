@@ -3,10 +3,10 @@
 use crate::device_credential::DeviceCredential;
 use crate::ids::{Fingerprint, Millis};
 use crate::keys;
-use crate::limits::{LAST_USED_RESOLUTION_MS, USAGE_REPORT_MAX};
+use crate::limits::USAGE_REPORT_MAX;
 use crate::outcome::{Error, Refusal};
+use crate::plan::changes_on_use;
 use crate::query;
-use crate::state::State;
 use crate::transaction::CommandTransaction;
 
 use super::OperationResult;
@@ -28,12 +28,9 @@ pub(super) fn record(
     let mut done = OperationResult::default();
     for fingerprint in used {
         match query::credential_by_fingerprint(transaction, fingerprint)? {
-            Some(credential) if credential.status().state != State::Deleted => {
-                if touch(transaction, credential, time) {
-                    done.changed += 1;
-                } else {
-                    done.unchanged += 1;
-                }
+            Some(credential) if changes_on_use(&credential, time) => {
+                touch(transaction, credential, time);
+                done.changed += 1;
             }
             _ => done.unchanged += 1,
         }
@@ -41,13 +38,8 @@ pub(super) fn record(
     Ok(done)
 }
 
-/// Returns whether the use required a write.
-fn touch(transaction: &mut CommandTransaction<'_>, mut credential: DeviceCredential, time: Millis) -> bool {
+fn touch(transaction: &mut CommandTransaction<'_>, mut credential: DeviceCredential, time: Millis) {
     let status = credential.status().used();
-    let recent = credential.last_used().is_some_and(|last| time < last.plus(LAST_USED_RESOLUTION_MS));
-    if status.is_none() && recent {
-        return false;
-    }
     if let Some(status) = status {
         transaction
             .audit(credential.to_string())
@@ -62,5 +54,4 @@ fn touch(transaction: &mut CommandTransaction<'_>, mut credential: DeviceCredent
         DeviceCredential::Jwt(of) => transaction.put(keys::jwt_identity(&of.tenant, &of.device), &**of),
         DeviceCredential::Token(of) => transaction.put(keys::token(&of.fingerprint), &**of),
     }
-    true
 }

@@ -37,6 +37,11 @@ impl AuthorityIndex {
         &self.nodes
     }
 
+    /// The authority with a subject that expires last.
+    pub(crate) fn latest_named(&self, subject: &Fingerprint) -> Option<&AuthorityNode> {
+        self.by_subject.get(subject)?.first().map(|position| &self.nodes[*position])
+    }
+
     /// The issuer names of the authorities with a subject.
     pub(crate) fn issuers_of(&self, subject: &Fingerprint) -> Vec<Fingerprint> {
         let nodes = self.by_subject.get(subject).into_iter().flatten().map(|position| &self.nodes[*position]);

@@ -78,6 +78,23 @@ impl PathCertificate {
         verified.push((key, check));
         check
     }
+
+    /// Records a signature that path validation has verified.
+    pub(crate) fn record_signer(&self, signer: &PathCertificate) {
+        let check = (Fingerprint::of(&signer.outline.public_key), SignatureCheck::Valid);
+        self.verified.lock().unwrap_or_else(PoisonError::into_inner).push(check);
+    }
+}
+
+impl Clone for PathCertificate {
+    fn clone(&self) -> PathCertificate {
+        let verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        PathCertificate {
+            der: self.der.clone(),
+            outline: self.outline.clone(),
+            verified: Mutex::new(verified),
+        }
+    }
 }
 
 impl PartialEq for PathCertificate {

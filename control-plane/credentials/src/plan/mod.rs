@@ -6,6 +6,7 @@
 
 mod cas;
 mod coverage;
+mod first_use;
 mod gaps;
 mod intermediates;
 mod issuers;
@@ -15,9 +16,11 @@ mod precautions;
 mod registration;
 mod serials;
 mod unmigrated;
+mod usage;
 
 pub(crate) use cas::KnownCas;
 pub use coverage::{coverage_gaps, import_warnings};
+pub use first_use::{FirstUseMatch, FirstUsePlanner};
 pub use gaps::{UnknownIssuers, gaps};
 pub(crate) use intermediates::registered_issuers_of;
 pub use issuers::{known_issuers, listable_issuers, uncovered_issuers};
@@ -30,6 +33,8 @@ pub use precautions::{incomplete_certificates, precautions};
 pub use registration::{CertificatePlacement, CertificatePlacer, place_certificate, revoked_predecessor};
 pub use serials::{SerialIssuer, serial_issuers};
 pub use unmigrated::{denied_only_in_format_4, unindexed_links};
+pub(crate) use usage::changes_on_use;
+pub use usage::unrecorded_uses;
 
 use crate::authority_path::{AuthorityIndex, PathCertificate};
 use crate::query;

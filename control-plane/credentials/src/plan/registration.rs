@@ -124,11 +124,21 @@ impl CertificatePlacer {
         der: &[u8],
         given: &[Vec<u8>],
     ) -> Result<CertificatePlacement, Error> {
-        const CACHED_MAX: usize = 16;
         let is_ca = x509::parse(der).map_err(Refusal::from)?.is_ca;
         let leaf =
             PathCertificate::new(der).ok_or_else(|| Refusal::invalid("certificate", "DER", "give X.509"))?;
-        let (tenant, index) = (&self.tenant, &self.index);
+        self.place_parsed(reader, &leaf, is_ca, given)
+    }
+
+    pub(super) fn place_parsed(
+        &mut self,
+        reader: &dyn Reader,
+        leaf: &PathCertificate,
+        is_ca: bool,
+        given: &[Vec<u8>],
+    ) -> Result<CertificatePlacement, Error> {
+        const CACHED_MAX: usize = 16;
+        let (tenant, index, der) = (&self.tenant, &self.index, leaf.der());
         if self.candidates.len() >= CACHED_MAX {
             self.candidates.clear();
         }
@@ -139,13 +149,13 @@ impl CertificatePlacer {
             match self.candidates.entry((key, given.to_vec())) {
                 Entry::Occupied(cached) => cached.into_mut(),
                 Entry::Vacant(entry) => {
-                    entry.insert(IntermediateCandidates::find(reader, index, tenant, &leaf, given)?)
+                    entry.insert(IntermediateCandidates::find(reader, index, tenant, leaf, given)?)
                 }
             };
-        let mut above = index.above(&leaf, completed, Some(tenant));
+        let mut above = index.above(leaf, completed, Some(tenant));
         if above.intermediates.len() > COMPANIONS_MAX {
             // Intermediates from earlier registrations must not make this registration exceed a limit.
-            above = index.above(&leaf, offered, Some(tenant));
+            above = index.above(leaf, offered, Some(tenant));
         }
         let mut registration = Registration::default();
         for certificate in above.intermediates {
@@ -166,7 +176,7 @@ impl CertificatePlacer {
         registration.authorities = above.authorities.iter().map(|node| node.authority.name.clone()).collect();
         check_path(&self.hierarchy, tenant, query::chain(der, registration.clone()))?;
         let authority = (!registration.authorities.is_empty()).then(|| registration.authorities.remove(0));
-        let mut foreign = index.above(&leaf, all, None).authorities;
+        let mut foreign = index.above(leaf, all, None).authorities;
         foreign.retain(|node| node.authority.tenant != *tenant);
         self.has_overlap |= !foreign.is_empty();
         let crosses_tenants = *is_truncated

@@ -346,8 +346,8 @@ fn a_key_that_only_a_leaf_has_certified_revokes_nothing() {
 fn first_use_stores_no_unverifiable_intermediate() {
     let plant = Ca::new("Plant", 1, Some(&Ca::new("Root", 9, None)));
     let chain = [plant.leaf(2), unverifiable(plant.der.clone()), plant.der.clone()];
-    let presented = UnregisteredCertificate::from_chain(chain).expect("a leaf");
-    assert_eq!(ExternalAuthorities::default().verifiable_intermediates(&presented), [plant.der]);
+    let [leaf, offered @ ..] = chain.map(|der| PathCertificate::new(&der).expect("a certificate"));
+    assert_eq!(ExternalAuthorities::default().verifiable_intermediates(&leaf, &offered), [plant.der]);
 }
 
 #[test]

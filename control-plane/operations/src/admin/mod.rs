@@ -94,7 +94,6 @@ use crate::access::{AccessControl, AuthorizationProof, check_tenant_active};
 use crate::publication::StatusPublisher;
 pub(crate) use client_request::PolicyTestRequest;
 pub(crate) use effective_state::WithInheritedDenial;
-pub(crate) use first_use::RejectedFirstUseCertificate;
 pub(crate) use pages::PageRequest;
 pub(crate) use serials::RequestedSelector;
 pub(crate) use tokens::fingerprint as token_fingerprint;
@@ -121,7 +120,7 @@ pub struct AdminOperations {
     pub(crate) signer: SealedKeySigner,
     publisher: Arc<StatusPublisher>,
     /// Held while a batch commits, so that concurrent bulk requests do not queue up ahead of a suspension.
-    bulk_turn: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) bulk_turn: Arc<tokio::sync::Mutex<()>>,
     pub(crate) key_encryption_key: Arc<Keyring>,
     /// The replicas' secret, from which the key of a backup is derived.
     secret: Option<Secret>,

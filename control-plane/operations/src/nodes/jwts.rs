@@ -10,51 +10,89 @@ use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_proto::v1::jwt_login_response::{Accepted, Missing};
 use revoq_replica::Error;
-use revoq_replica::blocking::run_blocking;
+use tracing::debug;
 
 use super::NodeOperations;
-use crate::access::AuthorizationProof;
+use super::registrations::PlannedRegistration;
+use super::workers::{LookupSnapshot, check_count};
+
+type JwtEvaluation = Result<Result<VerifiedJwt, JwtRejection>, Error>;
 
 impl NodeOperations {
-    /// Verifies a JWT. The state may be stale, because the broker node checks the result against its view.
-    pub async fn verify_jwt(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: &v1::JwtLoginRequest,
-    ) -> Result<v1::JwtLoginResponse, Error> {
+    /// Fetches the keys of a JWT's issuer if none of them verifies it. Fetches are rate-limited.
+    pub async fn refresh_jwt_keys(&self, request: &v1::JwtLoginRequest) -> Result<(), Error> {
         let tenant: TenantName = parse("tenant", &request.tenant)?;
-        let mut result = self.evaluate_jwt(&tenant, &request.jwt).await?;
-        if let (Err(JwtRejection::UnknownKey(issuer)), true) = (&result, request.refreshes_keys) {
-            self.operations.jwks.refresh_for_unknown_key(&tenant, issuer).await;
-            result = self.evaluate_jwt(&tenant, &request.jwt).await?;
+        let evaluated = self.evaluate_jwts(vec![request.clone()]).await?.pop();
+        if let Some(Ok(Err(JwtRejection::UnknownKey(issuer)))) = evaluated {
+            self.operations.jwks.refresh_for_unknown_key(&tenant, &issuer).await;
         }
-        if let Ok(VerifiedJwt { is_first_use: true, device, basis, .. }) = &result {
-            let operation = JwtStep::FirstUse { device: device.clone() }.on(&tenant, &basis.issuer);
-            match self.operations.change(AuthorizationProof::node(caller), operation).await {
-                // A refusal means that the state has changed, so the JWT is evaluated again in either case.
-                Ok(_) | Err(Error::Refused(_)) => result = self.evaluate_jwt(&tenant, &request.jwt).await?,
-                Err(error) => return Err(error),
-            }
-        }
-        match result {
-            Ok(jwt) if jwt.is_first_use => {
-                Err(Error::Unavailable("the first use is not recorded yet".to_owned()))
-            }
-            Ok(jwt) => Ok(accepted(&jwt)),
-            Err(rejection) => Ok(rejected(&rejection)),
-        }
+        Ok(())
     }
 
-    async fn evaluate_jwt(
+    /// Verifies JWTs, and returns a result for each. The state may be stale, because the broker node checks the
+    /// results against its view.
+    pub async fn verify_jwts(
         &self,
-        tenant: &TenantName,
-        jwt: &Bytes,
-    ) -> Result<Result<VerifiedJwt, JwtRejection>, Error> {
-        let (reader, now) = (self.read_allowing_stale().await?, self.operations.now());
-        let (tenant, jwt, keyring) =
-            (tenant.clone(), jwt.clone(), self.operations.key_encryption_key.clone());
-        let open = move |sealed: &[u8]| keyring.open(sealed).ok().map(|secret| secret.to_vec());
-        run_blocking(move || Ok(evaluate(&reader, &tenant, &jwt, now, &open)?)).await
+        caller: &AuthenticatedCaller,
+        requests: Vec<v1::JwtLoginRequest>,
+    ) -> Result<Vec<Result<v1::JwtLoginResponse, Error>>, Error> {
+        check_count(requests.len())?;
+        let mut results = self.evaluate_jwts(requests.clone()).await?;
+        // Devices that have connected before need no commit, so they are served even if it fails.
+        if let Err(error) = Box::pin(self.record_first_jwts(caller, requests, &mut results)).await {
+            debug!(%error, "cannot record the first use of JWTs");
+        }
+        Ok(results.into_iter().map(respond).collect())
+    }
+
+    async fn record_first_jwts(
+        &self,
+        caller: &AuthenticatedCaller,
+        requests: Vec<v1::JwtLoginRequest>,
+        results: &mut [JwtEvaluation],
+    ) -> Result<(), Error> {
+        let (mut planned, mut indexes, mut again) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, request) in requests.into_iter().enumerate() {
+            if let Ok(Ok(VerifiedJwt { is_first_use: true, tenant, device, basis, .. })) = &results[index] {
+                let operation = JwtStep::FirstUse { device: device.clone() }.on(tenant, &basis.issuer);
+                planned.push(PlannedRegistration { index, tenant: tenant.clone(), operation });
+                indexes.push(index);
+                again.push(request);
+            }
+        }
+        if planned.is_empty() {
+            return Ok(());
+        }
+        self.commit_registrations(caller, planned).await?;
+        // A refusal means that the state has changed, so each JWT is evaluated again in either case.
+        for (result, index) in self.evaluate_jwts(again).await?.into_iter().zip(indexes) {
+            results[index] = result;
+        }
+        Ok(())
+    }
+
+    async fn evaluate_jwts(&self, requests: Vec<v1::JwtLoginRequest>) -> Result<Vec<JwtEvaluation>, Error> {
+        let reader = self.read_allowing_stale().await?;
+        self.on_worker(reader, move |snapshot| {
+            Ok(requests.iter().map(|one| evaluate_jwt(snapshot, one)).collect())
+        })
+        .await
+    }
+}
+
+fn evaluate_jwt(snapshot: &LookupSnapshot<'_>, request: &v1::JwtLoginRequest) -> JwtEvaluation {
+    let tenant: TenantName = parse("tenant", &request.tenant)?;
+    let open = |sealed: &[u8]| snapshot.keyring.open(sealed).ok().map(|secret| secret.to_vec());
+    Ok(evaluate(snapshot.reader, &tenant, &request.jwt, snapshot.now, &open)?)
+}
+
+fn respond(evaluated: JwtEvaluation) -> Result<v1::JwtLoginResponse, Error> {
+    match evaluated? {
+        Ok(jwt) if jwt.is_first_use => {
+            Err(Error::Unavailable("the first use is not recorded yet".to_owned()))
+        }
+        Ok(jwt) => Ok(accepted(&jwt)),
+        Err(rejection) => Ok(rejected(&rejection)),
     }
 }
 

@@ -1,20 +1,20 @@
 //! Lookups by broker nodes at a device's first use: certificates that no authority vouches for, passwords,
 //! and the client attributes that policies refer to.
 
-use revoq_api::AuthenticatedCaller;
 use revoq_consensus::StateReader;
 use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
-use revoq_credentials::{
-    Fingerprint, Password, TenantName, TokenText, UnregisteredCertificate, Username, Verifier, query,
-};
+use revoq_credentials::{Fingerprint, Password, TenantName, TokenText, Username, Verifier, query};
 use revoq_pki::Keyring;
 use revoq_proto::convert::{parse, values};
 use revoq_proto::v1;
+use revoq_proto::v1::credential_query::Query;
+use revoq_proto::v1::lookup_result::Found;
 use revoq_replica::Error;
 use revoq_replica::state::client_attributes::ClientAttributes;
 
 use super::NodeOperations;
-use crate::admin::{RejectedFirstUseCertificate, token_fingerprint};
+use super::workers::{LookupSnapshot, check_count};
+use crate::admin::token_fingerprint;
 
 impl NodeOperations {
     /// Performs a linearizable read, so that any replica finds a credential that was just registered. Without
@@ -27,24 +27,44 @@ impl NodeOperations {
         }
     }
 
-    pub async fn look_up_certificate(
+    /// Performs lookups on one snapshot, and returns a result for each.
+    pub async fn find_credentials(
         &self,
-        request: &v1::LookUpRequest,
-    ) -> Result<v1::LookUpResponse, Error> {
-        let fingerprint = values::fingerprint("fingerprint", &request.fingerprint)?;
+        queries: Vec<v1::CredentialQuery>,
+    ) -> Result<Vec<Result<Found, Error>>, Error> {
+        check_count(queries.len())?;
         let reader = self.read_allowing_stale().await?;
-        let certificate = query::certificate_by_fingerprint(&reader, &fingerprint)?;
+        self.on_worker(reader, move |snapshot| Ok(queries.iter().map(|one| snapshot.find(one)).collect()))
+            .await
+    }
+}
+
+impl LookupSnapshot<'_> {
+    fn find(&self, request: &v1::CredentialQuery) -> Result<Found, Error> {
+        match &request.query {
+            Some(Query::Certificate(request)) => self
+                .certificate(&values::fingerprint("fingerprint", &request.fingerprint)?)
+                .map(Found::Certificate),
+            Some(Query::Password(request)) => self.password(request).map(Found::Password),
+            Some(Query::User(request)) => self.user(request).map(Found::User),
+            Some(Query::Details(request)) => self.details(request).map(Found::Details),
+            None => Err(Error::invalid("query", "", "name a certificate, password, user or details")),
+        }
+    }
+
+    pub(super) fn certificate(&self, fingerprint: &Fingerprint) -> Result<v1::LookUpResponse, Error> {
+        let certificate = query::certificate_by_fingerprint(self.reader, fingerprint)?;
         let mut response = v1::LookUpResponse {
             certificate: certificate.as_ref().map(v1::Certificate::from),
             effective: v1::State::Deleted.into(),
-            revision: reader.applied(),
+            revision: self.revision,
             ..Default::default()
         };
         if let Some(certificate) = &certificate {
             response.effective =
-                v1::State::from(query::certificate_statuses(&reader, certificate)?.worst()).into();
-            response.awaits_approval = query::awaits_approval(&reader, certificate)?;
-            let registration = query::registration(&reader, &certificate.id)?.unwrap_or_default();
+                v1::State::from(query::certificate_statuses(self.reader, certificate)?.worst()).into();
+            response.awaits_approval = query::awaits_approval(self.reader, certificate)?;
+            let registration = query::registration(self.reader, &certificate.id)?.unwrap_or_default();
             response.path = Some(v1::look_up_response::Path {
                 intermediates: registration
                     .companions
@@ -58,88 +78,52 @@ impl NodeOperations {
         Ok(response)
     }
 
-    /// Registers a certificate on first use. If two broker nodes call concurrently, both get the same
-    /// registration.
-    pub async fn register_at_first_use(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::FirstUseRequest,
-    ) -> Result<v1::LookUpResponse, Error> {
-        let newcomer = UnregisteredCertificate::from_chain(request.chain.into_iter().map(Into::into))
-            .ok_or_else(|| {
-                Error::invalid("chain", "", "send the chain that the client presented, leaf first")
-            })?;
-        let fingerprint = Fingerprint::of(&newcomer.leaf).0.to_vec().into();
-        let refused = self.operations.register_on_first_use(caller, newcomer).await?;
-        let mut response = self.look_up_certificate(&v1::LookUpRequest { fingerprint }).await?;
-        if let (None, Some(RejectedFirstUseCertificate { why, device })) = (&response.certificate, refused) {
-            response.refusal = why;
-            response.refused_device = device.map(|(tenant, device)| v1::DeviceName {
-                tenant: tenant.to_string(),
-                name: device.to_string(),
-            });
-        }
-        Ok(response)
-    }
-
     /// Looks up a password regardless of its state, which the broker node takes from its view.
-    pub async fn look_up_username(
-        &self,
-        request: &v1::PasswordName,
-    ) -> Result<v1::LookUpPasswordResponse, Error> {
+    fn password(&self, request: &v1::PasswordName) -> Result<v1::LookUpPasswordResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let username = parse("username", &request.username)?;
-        let reader = self.read_allowing_stale().await?;
-        let password = query::password(&reader, &tenant, &username)?;
+        let password = query::password(self.reader, &tenant, &username)?;
         let verifier = match &password {
             Some(Password { verifier: verifier @ Verifier::Scram(_), .. }) => v1::Verifier::from(verifier),
-            _ => fake_verifier(&self.operations.key_encryption_key, &tenant, &username),
+            _ => fake_verifier(self.keyring, &tenant, &username),
         };
         // A verifier imported from Mosquitto cannot be used for SCRAM.
         let password = password.filter(|password| matches!(password.verifier, Verifier::Scram(_)));
         Ok(v1::LookUpPasswordResponse {
             password: password.as_ref().map(v1::Password::from),
             verifier: Some(verifier),
-            revision: reader.applied(),
+            revision: self.revision,
         })
     }
 
     /// Looks up a username that has a password, or else a token. The broker node takes the credential's state
     /// from its own view.
-    pub async fn look_up_login(
-        &self,
-        request: &v1::LookUpUserRequest,
-    ) -> Result<v1::LookUpUserResponse, Error> {
+    fn user(&self, request: &v1::LookUpUserRequest) -> Result<v1::LookUpUserResponse, Error> {
         let default_tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_allowing_stale().await?;
-        let mut response = v1::LookUpUserResponse { revision: reader.applied(), ..Default::default() };
+        let mut response = v1::LookUpUserResponse { revision: self.revision, ..Default::default() };
         if let Some((tenant, username)) = Username::within(&request.username, default_tenant)
-            && let Some(password) = query::password(&reader, &tenant, &username)?
+            && let Some(password) = query::password(self.reader, &tenant, &username)?
         {
             response.verifier = Some(v1::Verifier::from(&password.verifier));
             response.password = Some(v1::Password::from(&password));
         } else if request.username.parse::<TokenText>().is_ok() {
-            let fingerprint = token_fingerprint(&self.operations.key_encryption_key, &request.username);
-            response.token = query::token(&reader, &fingerprint)?.as_ref().map(v1::Token::from);
+            let fingerprint = token_fingerprint(self.keyring, &request.username);
+            response.token = query::token(self.reader, &fingerprint)?.as_ref().map(v1::Token::from);
         }
         Ok(response)
     }
 
     /// Looks up a client's attributes regardless of the credential's state, which the broker node takes from
     /// its view.
-    pub async fn look_up_client(
-        &self,
-        request: &v1::LookUpDetailsRequest,
-    ) -> Result<v1::LookUpDetailsResponse, Error> {
+    fn details(&self, request: &v1::LookUpDetailsRequest) -> Result<v1::LookUpDetailsResponse, Error> {
         let fingerprint = values::fingerprint("fingerprint", &request.fingerprint)?;
-        let reader = self.read_allowing_stale().await?;
-        let details = ClientAttributes::of_credential(&reader, &fingerprint)?;
+        let details = ClientAttributes::of_credential(self.reader, &fingerprint)?;
         Ok(v1::LookUpDetailsResponse {
             labels: values::to_labels(&details.labels),
             username: details.username.map(|username| username.to_string()).unwrap_or_default(),
             common_name: details.common_name.unwrap_or_default(),
             uri: details.uri.unwrap_or_default(),
-            revision: reader.applied(),
+            revision: self.revision,
         })
     }
 }

@@ -3,10 +3,17 @@
 mod admission;
 mod brokers;
 mod enrolment;
+mod first_use;
 mod join;
 mod jwts;
 mod lookups;
 mod recovery;
+mod registrations;
+mod workers;
+
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, Semaphore};
 
 use crate::admin::AdminOperations;
 
@@ -14,10 +21,18 @@ use crate::admin::AdminOperations;
 #[derive(Clone)]
 pub struct NodeOperations {
     operations: AdminOperations,
+    /// One permit for each thread that may work on lookups.
+    workers: Arc<Semaphore>,
+    /// Held while a usage report commits, so that reports do not queue up ahead of a suspension.
+    usage_turn: Arc<Mutex<()>>,
 }
 
 impl NodeOperations {
     pub fn new(operations: AdminOperations) -> NodeOperations {
-        NodeOperations { operations }
+        NodeOperations {
+            operations,
+            workers: Arc::new(Semaphore::new(workers::count())),
+            usage_turn: Arc::default(),
+        }
     }
 }

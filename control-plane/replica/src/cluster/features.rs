@@ -83,7 +83,9 @@ impl Cluster {
 
     /// Rejects the first use of a feature while a replica or a leased broker node may not support it.
     pub async fn require_feature(&self, feature: Feature) -> Result<(), Error> {
-        if self.state.is_in_use(feature) {
+        // Registration on first use needs batches while a node is down. They predate derived denials.
+        let is_implied = feature == Feature::Batches && self.state.is_in_use(Feature::DerivedDenials);
+        if is_implied || self.state.is_in_use(feature) {
             return Ok(());
         }
         let behind = self.nodes_without_feature(feature).await?;

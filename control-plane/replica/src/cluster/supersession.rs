@@ -12,6 +12,7 @@ const BATCH_SIZE: usize = 64;
 
 impl Cluster {
     /// Supersedes the certificates that are replaced by these, which have just authenticated. Safe to repeat.
+    /// A refusal is returned after all others have been superseded.
     pub async fn supersede_predecessors(&self, used: Vec<Fingerprint>) -> Result<(), Error> {
         if !self.state.is_in_use(Feature::Renewal) {
             return Ok(());
@@ -21,13 +22,14 @@ impl Cluster {
             let each = used.iter().map(|fingerprint| renewal::supersessions(&reader, fingerprint));
             Ok(each.collect::<Result<Vec<_>, _>>()?.concat())
         });
+        let mut refusal = None;
         for batch in due.await?.chunks(BATCH_SIZE) {
             for proposed in
                 join_all(batch.iter().map(|operation| self.propose(ACTOR, operation.clone()))).await
             {
-                proposed??;
+                refusal = refusal.or(proposed?.err());
             }
         }
-        Ok(())
+        refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
     }
 }

@@ -4,18 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::key_rotation::SealingKeyId;
-use revoq_credentials::{Fingerprint, Operation, query};
+use revoq_credentials::{Fingerprint, Millis, Operation, plan, query};
 use revoq_pki::fresh_ticket_keys;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::ACTOR;
+use crate::blocking::run_blocking;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::fence::lease::DueLeaderTasks;
 
-/// Usage reports within this interval are batched into one command.
+/// Usage reports within this interval are batched. A failed command is retried after the same time.
 const USAGE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
@@ -44,28 +45,38 @@ impl Cluster {
         Ok(())
     }
 
-    pub(crate) async fn record_usage(self: Arc<Self>, stop: CancellationToken) {
-        loop {
-            let due = async {
-                self.fencing.usage().reported().await;
-                sleep(USAGE_INTERVAL).await;
-            };
-            tokio::select! {
-                () = due => {}
-                () = stop.cancelled() => return,
+    /// Commits uses of credentials, and supersedes the certificates that they replace. Safe to repeat.
+    pub async fn commit_usage(&self, used: Vec<Fingerprint>, time: Millis) -> Result<(), Error> {
+        match self.supersede_predecessors(used.clone()).await {
+            Err(Error::Refused(refusal)) => {
+                debug!(%refusal, "a certificate changed before it was superseded");
             }
-            let Some(operation) = self.fencing.usage().command() else { continue };
-            if let Operation::RecordUsage { used, .. } = &operation
-                && let Err(error) = self.supersede_predecessors(used.clone()).await
-            {
-                debug!(%error, "cannot supersede renewed certificates until their successors' next use");
-            }
-            // A lost report is repeated at the next use.
-            match self.propose(ACTOR, operation).await {
-                Ok(Ok(_)) => {}
-                Ok(Err(refusal)) => warn!(%refusal, "a usage report was rejected"),
-                Err(error) => debug!(%error, "a usage report was lost"),
-            }
+            superseded => superseded?,
         }
+        let reader = self.state.read().await?;
+        let used = run_blocking(move || Ok(plan::unrecorded_uses(&reader, &used, time)?)).await?;
+        if !used.is_empty() {
+            self.propose(ACTOR, Operation::RecordUsage { used, time }).await??;
+        }
+        Ok(())
+    }
+
+    /// Commits the usage reports that arrive on watch streams.
+    pub(crate) async fn record_usage(self: Arc<Self>, stop: CancellationToken) {
+        let usage = self.fencing.usage();
+        let work = async {
+            loop {
+                usage.reported().await;
+                sleep(USAGE_INTERVAL).await;
+                for (used, time) in usage.batches() {
+                    if let Err(error) = Box::pin(self.commit_usage(used.clone(), time)).await {
+                        debug!(%error, "cannot record the use of credentials; retrying");
+                        break;
+                    }
+                    usage.confirm(&used, time);
+                }
+            }
+        };
+        stop.run_until_cancelled(work).await;
     }
 }

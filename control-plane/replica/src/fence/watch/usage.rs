@@ -1,25 +1,30 @@
-//! Batches the usage reports of brokers into at most one command per second and replica.
+//! Holds the usage reports from watch streams until they are committed.
+//!
+//! Only broker nodes that are exiting, or of release 0.3.0 and earlier, report this way. The others call
+//! `Lookups.RecordUsage`, and keep a report until that succeeds.
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
-use revoq_credentials::{Fingerprint, Millis, Operation};
+use revoq_credentials::{Fingerprint, Millis};
 use revoq_proto::v1::broker_message::Usage as Report;
 use tokio::sync::Notify;
+use tracing::warn;
 
-/// The maximum number of pending certificates. Further reports are dropped, and repeated at the next use.
+/// The maximum number of pending certificates. Further reports are dropped, counted and logged.
 const PENDING_MAX: usize = 100_000;
 
 /// The maximum number of certificates in one command.
-const COMMAND_MAX: usize = 1_000;
+const COMMAND_MAX: usize = 256;
 
 /// Usage reports that are not in the log yet.
 #[derive(Debug, Default)]
 pub struct UsageReportBatcher {
     pending: Mutex<HashMap<Fingerprint, Millis>>,
     dropped: AtomicU64,
-    /// Notified while reports are pending.
+    /// Notified by each report.
     has_pending: Notify,
 }
 
@@ -29,38 +34,53 @@ impl UsageReportBatcher {
     pub fn report(&self, report: &Report, now: Millis) {
         let time = Millis(report.time_ms).clamp(now.minus(SKEW_TOLERANCE_MS), now);
         let mut pending = self.pending.lock();
+        let mut dropped = 0;
         for fingerprint in &report.fingerprints {
             let Ok(fingerprint) = <[u8; 32]>::try_from(fingerprint.as_ref()) else { continue };
             let fingerprint = Fingerprint(fingerprint);
             if pending.len() >= PENDING_MAX && !pending.contains_key(&fingerprint) {
-                self.dropped.fetch_add(1, Ordering::Relaxed);
+                dropped += 1;
                 continue;
             }
             let last = pending.entry(fingerprint).or_insert(time);
             *last = (*last).max(time);
         }
-        self.notify_if_pending(&pending);
+        drop(pending);
+        self.has_pending.notify_one();
+        if dropped > 0 {
+            self.dropped.fetch_add(dropped, Ordering::Relaxed);
+            warn!(
+                dropped,
+                "too many usage reports are pending: these credentials are recorded at a later use"
+            );
+        }
     }
 
     /// Waits until reports are pending.
     pub async fn reported(&self) {
-        self.has_pending.notified().await;
-    }
-
-    fn notify_if_pending(&self, pending: &HashMap<Fingerprint, Millis>) {
-        if !pending.is_empty() {
-            self.has_pending.notify_one();
+        while self.pending.lock().is_empty() {
+            self.has_pending.notified().await;
         }
     }
 
-    /// Returns the next command, if reports are pending. It carries the latest time among its reports.
-    pub fn command(&self) -> Option<Operation> {
+    /// Divides the pending reports among commands, each with the latest time among its reports.
+    pub fn batches(&self) -> Vec<(Vec<Fingerprint>, Millis)> {
+        let all: Vec<_> = self.pending.lock().iter().map(|(used, time)| (*used, *time)).collect();
+        let batch = |reports: &[(Fingerprint, Millis)]| {
+            let (used, times): (Vec<_>, Vec<_>) = reports.iter().copied().unzip();
+            (used, times.into_iter().max().unwrap_or_default())
+        };
+        all.chunks(COMMAND_MAX).map(batch).collect()
+    }
+
+    /// Removes a committed batch, except for credentials that were used again.
+    pub fn confirm(&self, used: &[Fingerprint], time: Millis) {
         let mut pending = self.pending.lock();
-        let mut used: Vec<Fingerprint> = pending.keys().take(COMMAND_MAX).copied().collect();
-        used.sort_unstable();
-        let times: Vec<Millis> = used.iter().filter_map(|fingerprint| pending.remove(fingerprint)).collect();
-        self.notify_if_pending(&pending);
-        times.into_iter().max().map(|time| Operation::RecordUsage { used, time })
+        for fingerprint in used {
+            if pending.get(fingerprint).is_some_and(|last| *last <= time) {
+                pending.remove(fingerprint);
+            }
+        }
     }
 
     /// Returns the number of reports dropped since startup.
@@ -85,14 +105,17 @@ mod tests {
     #[test]
     fn reports_become_few_bounded_commands() {
         let usage = UsageReportBatcher::default();
-        usage.report(&report(0..1_500, 10), Millis(100));
-        usage.report(&report(0..1_500, 20), Millis(15));
+        usage.report(&report(0..300, 10), Millis(100));
+        usage.report(&report(0..300, 20), Millis(15));
         let mut sizes = Vec::new();
-        while let Some(Operation::RecordUsage { used, time }) = usage.command() {
+        assert_eq!(usage.batches().len(), 2, "reports stay until they are confirmed");
+        for (used, time) in usage.batches() {
+            usage.confirm(&used, time);
             assert_eq!(time, Millis(15), "clamped to the replica's clock");
             sizes.push(used.len());
         }
-        assert_eq!(sizes, [1_000, 500]);
+        assert_eq!(sizes, [256, 44]);
+        assert!(usage.batches().is_empty());
     }
 
     #[test]

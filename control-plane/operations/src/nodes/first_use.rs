@@ -1,0 +1,186 @@
+//! Registers the certificates that broker nodes do not know, if the rule of an external authority accepts them
+//! or this cluster issued them.
+
+use revoq_api::AuthenticatedCaller;
+use revoq_credentials::apply::BatchDryRun;
+use revoq_credentials::plan::{FirstUseMatch, FirstUsePlanner};
+use revoq_credentials::{
+    Command, DeviceName, Fingerprint, Millis, NewCertificate, Operation, Revision, TenantName,
+    UnregisteredCertificate, query,
+};
+use revoq_pki::signer::device;
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_replica::cluster::ACTOR;
+use tracing::info;
+
+use super::NodeOperations;
+use super::registrations::{FailedRegistrations, PlannedRegistration};
+use super::workers::{LookupSnapshot, check_count};
+
+/// The progress of one call.
+struct FirstUseBatch {
+    planner: FirstUsePlanner,
+    /// The time of the dry runs.
+    stamp: Millis,
+    /// In the order of the request.
+    leaves: Vec<SubmittedLeaf>,
+    planned: Vec<PlannedRegistration>,
+    failed: FailedRegistrations,
+}
+
+struct SubmittedLeaf {
+    fingerprint: Fingerprint,
+    /// The device that the certificate would belong to. It is not set for one that was already registered.
+    device: Option<v1::DeviceName>,
+    /// Why no rule accepts the certificate.
+    refusal: Option<String>,
+}
+
+impl NodeOperations {
+    /// Verifies and registers certificates, and returns a lookup of each. If two broker nodes submit a
+    /// certificate concurrently, both get the same registration.
+    pub async fn register_on_first_use(
+        &self,
+        caller: &AuthenticatedCaller,
+        requests: Vec<v1::FirstUseRequest>,
+    ) -> Result<Vec<Result<v1::LookUpResponse, Error>>, Error> {
+        check_count(requests.len())?;
+        let state = &self.operations.state;
+        let (reader, stamp) = (state.read().await?, state.clock.stamp());
+        let mut batch =
+            self.on_worker(reader, move |snapshot| FirstUseBatch::plan(snapshot, requests, stamp)).await?;
+        let planned = std::mem::take(&mut batch.planned);
+        let reader = if planned.is_empty() {
+            state.stale_read()?
+        } else {
+            batch.failed.extend(Box::pin(self.commit_registrations(caller, planned)).await?);
+            state.read().await?
+        };
+        let finished = self.on_worker(reader, move |snapshot| {
+            Ok((batch.planner.missing_links(snapshot.reader)?, batch.respond(snapshot)))
+        });
+        let (links, responses) = finished.await?;
+        Box::pin(self.operations.cluster.write_links(&caller.to_string(), links)).await?;
+        Ok(responses)
+    }
+}
+
+impl FirstUseBatch {
+    fn plan(
+        snapshot: &LookupSnapshot<'_>,
+        requests: Vec<v1::FirstUseRequest>,
+        stamp: Millis,
+    ) -> Result<FirstUseBatch, Error> {
+        let (planner, failed) = (FirstUsePlanner::new(snapshot.reader)?, FailedRegistrations::new());
+        let mut batch = FirstUseBatch { planner, stamp, leaves: Vec::new(), planned: Vec::new(), failed };
+        // Rejected devices retry indefinitely, so a dry run keeps them from filling the log.
+        let mut dry_run = BatchDryRun::new(snapshot.reader, Revision(snapshot.revision + 1), stamp);
+        for (index, request) in requests.into_iter().enumerate() {
+            let chain = UnregisteredCertificate::from_chain(request.chain.into_iter().map(Into::into))
+                .ok_or_else(|| {
+                    Error::invalid("chain", "", "send the chain that the client presented, leaf first")
+                })?;
+            batch.leaves.push(SubmittedLeaf {
+                fingerprint: Fingerprint::of(&chain.leaf),
+                device: None,
+                refusal: None,
+            });
+            if let Err(error) = batch.plan_one(snapshot, &mut dry_run, index, chain) {
+                batch.failed.insert(index, error);
+            }
+        }
+        Ok(batch)
+    }
+
+    fn plan_one(
+        &mut self,
+        snapshot: &LookupSnapshot<'_>,
+        dry_run: &mut BatchDryRun<'_>,
+        index: usize,
+        chain: UnregisteredCertificate,
+    ) -> Result<(), Error> {
+        if let Some(issued) = device::describe_issued(snapshot.reader, &chain.leaf)? {
+            return self.plan_issued(snapshot, index, issued);
+        }
+        let leaf = &mut self.leaves[index];
+        if query::certificate_by_fingerprint(snapshot.reader, &leaf.fingerprint)?.is_some() {
+            return Ok(());
+        }
+        let matched = match self.planner.match_rule(&chain, snapshot.now) {
+            Ok(matched) => matched,
+            Err(not_taken) => {
+                leaf.refusal = Some(not_taken.to_string());
+                return Ok(());
+            }
+        };
+        leaf.set_device(&matched.tenant, &matched.device);
+        let registration = Some(self.planner.place(snapshot.reader, &matched)?);
+        let FirstUseMatch { tenant, authority, device, taken, .. } = matched;
+        let new = device::describe(tenant.clone(), device, Some(authority), chain.leaf)?;
+        let certificate = Box::new(NewCertificate { registration, taken: Some(taken), ..new });
+        let operation = Operation::AddCertificate { certificate };
+        dry_run.add(std::slice::from_ref(&operation))?;
+        self.planned.push(PlannedRegistration { index, tenant, operation });
+        Ok(())
+    }
+
+    /// Records an issued certificate whose row a recovery may have lost.
+    fn plan_issued(
+        &mut self,
+        snapshot: &LookupSnapshot<'_>,
+        index: usize,
+        issued: NewCertificate,
+    ) -> Result<(), Error> {
+        if query::restored(snapshot.reader)?.is_some() || !query::has_format_4(snapshot.reader)? {
+            return Err(Error::Unavailable("the cluster is being restored or upgraded".to_owned()));
+        }
+        self.leaves[index].set_device(&issued.tenant, &issued.device);
+        let tenant = issued.tenant.clone();
+        let command =
+            Command::new(ACTOR, self.stamp, Operation::RecordCertificate { certificate: Box::new(issued) });
+        let dry_run = revoq_credentials::apply(snapshot.reader, Revision(snapshot.revision + 1), &command)?;
+        if dry_run.result?.changed > 0 {
+            self.planned.push(PlannedRegistration { index, tenant, operation: command.operation });
+        }
+        Ok(())
+    }
+
+    fn respond(self, snapshot: &LookupSnapshot<'_>) -> Vec<Result<v1::LookUpResponse, Error>> {
+        let FirstUseBatch { leaves, mut failed, .. } = self;
+        leaves
+            .into_iter()
+            .enumerate()
+            .map(|(index, leaf)| leaf.respond(snapshot, failed.remove(&index)))
+            .collect()
+    }
+}
+
+impl SubmittedLeaf {
+    fn set_device(&mut self, tenant: &TenantName, device: &DeviceName) {
+        self.device = Some(v1::DeviceName { tenant: tenant.to_string(), name: device.to_string() });
+    }
+
+    fn respond(
+        self,
+        snapshot: &LookupSnapshot<'_>,
+        failure: Option<Error>,
+    ) -> Result<v1::LookUpResponse, Error> {
+        let refusal = match failure {
+            None => self.refusal,
+            Some(Error::Refused(refusal)) => Some(refusal.to_string()),
+            Some(error) => return Err(error),
+        };
+        let mut response = snapshot.certificate(&self.fingerprint)?;
+        match (&response.certificate, refusal) {
+            (None, Some(refusal)) => (response.refusal, response.refused_device) = (refusal, self.device),
+            (Some(new), None) if response.awaits_approval && self.device.is_some() => {
+                let device = format!("{}/{}", new.tenant, new.device);
+                let approve = format!("revoqctl certificate reactivate {}", new.id);
+                info!(device, approve, "a new certificate is awaiting approval");
+            }
+            _ => {}
+        }
+        Ok(response)
+    }
+}
