@@ -33,7 +33,7 @@ pub(crate) enum PasswordVerdict {
     Wrong,
     /// The password was not checked, because too many were wrong. The client may retry after this time.
     Throttled(Duration),
-    /// The password was not checked, because too many imported hashes are waiting.
+    /// The password was not checked, because too many others are waiting.
     Busy,
 }
 
@@ -210,5 +210,16 @@ mod tests {
         assert_eq!(first, [0, 0, 0, 0, 0, 1_000, 2_000, 4_000]);
         assert_eq!((0..100).map(|_| costs(&mut guesses, 2)).max(), Some(PENALTY_MS_MAX));
         assert_eq!(costs(&mut guesses, 3 + RESET_AFTER_MS), 0);
+    }
+
+    #[test]
+    fn wrong_passwords_do_not_throttle_other_logins_of_an_address() {
+        let throttle = GuessThrottle::new(0);
+        let client = LoginClient { network: [127, 0, 0, 1].into(), client_id: None };
+        for device in 2..60_000_u64 {
+            throttle.attempt(&client, Fingerprint([1; 32]), Some(device), 1, || false);
+            let password = Fingerprint::of(&device.to_be_bytes());
+            assert_eq!(throttle.attempt(&client, password, Some(RIGHT), 1, || true), Correct);
+        }
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-const WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a password waits to be hashed. A longer queue would serve only clients that are about to give up.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(4);
 
 /// Admits imported hashes to the verifier's queue, in order of arrival.
 ///

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::thread;
+use std::time::Instant;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, SHA512, digest};
@@ -20,7 +21,7 @@ use revoq_credentials::{Fingerprint, MosquittoAlgorithm, MosquittoHash, ScramVer
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::guesses::{GuessThrottle, LoginClient, PasswordVerdict};
-use super::hashing_budget::HashingBudget;
+use super::hashing_budget::{HashingBudget, WAIT_MAX};
 use super::replaced_passwords::ReplacedPasswords;
 use crate::cache::SharedCache;
 use crate::clock;
@@ -71,6 +72,8 @@ struct VerificationRequest {
     password: Bytes,
     client: LoginClient,
     reply: oneshot::Sender<PasswordVerdict>,
+    /// The request is rejected unless a thread takes it before this time.
+    deadline: Instant,
     /// Held until the hash is computed, even if the client has disconnected.
     _reservation: Option<OwnedSemaphorePermit>,
 }
@@ -131,6 +134,7 @@ impl PasswordVerifier {
             password: password.clone(),
             client,
             reply,
+            deadline: Instant::now() + WAIT_MAX,
             _reservation: reservation,
         };
         self.shared.queue.lock().requests.push_back(request);
@@ -172,7 +176,11 @@ impl PasswordVerifierState {
         while let Some(request) = self.next() {
             // The client may have disconnected while the request was queued.
             if !request.reply.is_closed() {
-                let verdict = self.verify(&request, clock::now().boot);
+                let verdict = if Instant::now() < request.deadline {
+                    self.verify(&request, clock::now().boot)
+                } else {
+                    PasswordVerdict::Busy
+                };
                 // The client may also have disconnected during verification.
                 let _ = request.reply.send(verdict);
             }
@@ -360,6 +368,7 @@ mod tests {
                 password,
                 client: at(network),
                 reply,
+                deadline: Instant::now(),
                 _reservation: None,
             };
             passwords.shared.verify(&request, 1)
@@ -386,5 +395,25 @@ mod tests {
             assert_eq!(check(&passwords, old, HERE).await, PasswordVerdict::Wrong);
         }
         assert_eq!(check(&passwords, "pencil", HERE).await, PasswordVerdict::Correct);
+    }
+
+    #[tokio::test]
+    async fn abandoned_and_overdue_passwords_are_not_hashed() {
+        let (passwords, skipped) = (PasswordVerifier::new(10, 1, 1024), Fingerprint([2; 32]));
+        let (overdue, verdict) = oneshot::channel();
+        for (reply, wait) in [(oneshot::channel().0, WAIT_MAX), (overdue, Duration::ZERO)] {
+            passwords.shared.queue.lock().requests.push_back(VerificationRequest {
+                fingerprint: skipped,
+                verifier: verifier(),
+                password: Bytes::from("pencil"),
+                client: at(HERE),
+                reply,
+                deadline: Instant::now() + wait,
+                _reservation: None,
+            });
+        }
+        passwords.shared.arrived.notify_one();
+        assert_eq!(verdict.await, Ok(PasswordVerdict::Busy));
+        assert!(passwords.shared.proven.find(&skipped).is_none());
     }
 }
