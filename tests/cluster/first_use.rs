@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, date_time_ymd};
 use revoq_mqtt::{ReasonCode, Version};
 use revoq_tests::external::ExternalAuthority;
@@ -174,6 +175,38 @@ async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
     lab.revoqctl_ok(&all).await?;
     for leaf in &others {
         connect_until_accepted(&lab, 0, leaf, "next").await?.ping().await?;
+    }
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fleet_shares_lookups_and_returns_as_soon_as_it_is_reactivated() -> Result<()> {
+    let mut lab = InProcessTestCluster::start(1, 1).await?;
+    let factory = ExternalAuthority::root("Pump factory")?;
+    trust(&lab, "pumps", &factory, &["--registration", "on-first-use"]).await?;
+    let leaves = (1..=100).map(|n| factory.leaf(&format!("pump-{n}"), n)).collect::<Result<Vec<_>>>()?;
+    try_join_all(leaves.iter().map(|leaf| connect_until_accepted(&lab, 0, leaf, ""))).await?;
+    let metrics = lab.cluster.replica(0)?.http_address().context("an HTTP address")?;
+    let calls =
+        revoq_tests::http::metric(metrics, "revoq_control_calls_total", "Lookups\",method=\"Register")
+            .await?;
+    ensure!((2.0..100.0).contains(&calls), "{calls} calls");
+
+    for (kind, name) in [("tenant", "default"), ("authority", "pumps")] {
+        lab.revoqctl_ok(&[kind, "suspend", name, "--wait"]).await?;
+        // The restarted node looks the certificates up during the suspension.
+        lab.cluster.stop_broker(0).await;
+        lab.cluster.start_broker(0).await?;
+        let new = factory.leaf(kind, 1_000)?;
+        for leaf in [&leaves[0], &new] {
+            until("rejected", TIMEOUT, async || Ok(cause(&lab, leaf, kind).await.ok())).await?;
+        }
+        lab.revoqctl_ok(&[kind, "reactivate", name, "--wait"]).await?;
+        for leaf in [&leaves[0], &new] {
+            let result = connect(&lab, 0, leaf, "").await?.map(drop);
+            ensure!(result.is_ok(), "{kind}: {result:?}");
+        }
     }
     lab.cluster.shutdown().await;
     Ok(())

@@ -2,6 +2,7 @@
 //! format 4 keeps every denial.
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use rcgen::RevocationReason::{CertificateHold, KeyCompromise};
 use rcgen::{CertificateParams, KeyPair};
 use revoq_credentials::Fingerprint;
@@ -148,4 +149,30 @@ async fn a_mixed_cluster_renews_and_denies_without_diverging_and_then_migrates()
     }
     fleet.wait_for_agreement(TIMEOUT).await?;
     release.revoqctl_ok(&fleet, &["audit", "verify"]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mixed_cluster_registers_on_first_use_and_records_usage() -> Result<()> {
+    let fleet = &start_released(&UnpackedRelease::find(THIRD)?, current(3)).await?;
+    let authority = ExternalAuthority::root("pumps")?;
+    std::fs::write(fleet.directory().join("ca.pem"), authority.pem())?;
+    run(fleet, "authority trust pumps --certificate ca.pem --registration on-first-use").await?;
+    // The broker node first uses an old replica. Later, the replicas are of both releases.
+    for round in 0..2 {
+        if round == 1 {
+            fleet.upgrade_replica(0).await?;
+            fleet.upgrade_replica(1).await?;
+        }
+        fleet.upgrade_broker(0).await?;
+        let serials = (1..=40).map(|n| 100 * round + n);
+        let leaves = serials.map(|n| authority.leaf(&format!("pump-{n}"), n)).collect::<Result<Vec<_>>>()?;
+        try_join_all(leaves.iter().map(|leaf| until("accepted", TIMEOUT, move || connect(fleet, leaf))))
+            .await?;
+        until("every use is recorded", TIMEOUT, || async {
+            Ok((!run(fleet, "certificate list --state inactive").await?.contains("pump-")).then_some(()))
+        })
+        .await?;
+        fleet.wait_for_agreement(TIMEOUT).await?;
+    }
+    Ok(())
 }

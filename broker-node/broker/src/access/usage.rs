@@ -2,9 +2,11 @@
 
 use std::collections::HashSet;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::{Fingerprint, Principal};
+use tokio::sync::Notify;
 
 use crate::cache::SharedCache;
 
@@ -13,12 +15,13 @@ const REPORT_INTERVAL_MS: u64 = 3_600_000;
 /// The maximum number of credentials that are remembered as reported.
 const REPORTED_MAX: usize = 262_144;
 /// The maximum number of pending reports. Further credentials are reported at their next connect.
-const PENDING_MAX: usize = 65_536;
+const PENDING_MAX: usize = 400_000;
 
 /// Collects the usage reports that the watch driver sends.
 pub(crate) struct CredentialUsageTracker {
     reported: SharedCache<u64>,
     pending: Mutex<HashSet<Fingerprint>>,
+    recorded: Notify,
     /// Counts the reports that were deferred to the next connect.
     refused: Counter,
 }
@@ -29,6 +32,7 @@ impl CredentialUsageTracker {
         CredentialUsageTracker {
             reported: SharedCache::new(REPORTED_MAX),
             pending: Mutex::default(),
+            recorded: Notify::new(),
             refused,
         }
     }
@@ -36,8 +40,12 @@ impl CredentialUsageTracker {
     /// Records that a client authenticated at `now`, in boot time.
     pub(crate) fn record(&self, principal: &Principal, now: u64) {
         for fingerprint in principal.presented_fingerprints() {
-            if !self.record_one(fingerprint, now) {
-                self.refused.inc();
+            if !self.record_one(fingerprint, now) && (self.refused.inc() + 1).is_power_of_two() {
+                let deferred = self.refused.get();
+                tracing::warn!(
+                    deferred,
+                    "too many usage reports are pending: some wait for their clients to reconnect"
+                );
             }
         }
     }
@@ -52,23 +60,25 @@ impl CredentialUsageTracker {
         if room {
             pending.insert(fingerprint);
             self.reported.insert(fingerprint, now);
+            self.recorded.notify_one();
         }
         room
     }
 
-    /// Takes up to `max` credentials to report.
-    pub(crate) fn take(&self, max: usize) -> Vec<Fingerprint> {
-        let mut pending = self.pending.lock();
-        let batch: Vec<_> = pending.iter().take(max).copied().collect();
-        for fingerprint in &batch {
-            pending.remove(fingerprint);
+    pub(crate) async fn until_pending(&self) {
+        while self.pending.lock().is_empty() {
+            self.recorded.notified().await;
         }
-        batch
     }
 
-    /// Requeues a batch that could not be sent.
-    pub(crate) fn put_back(&self, batch: Vec<Fingerprint>) {
-        self.pending.lock().extend(batch);
+    /// Takes up to `max` credentials to report, if any are pending.
+    pub(crate) fn take(&self, max: usize) -> Option<UsageReport<'_>> {
+        let mut pending = self.pending.lock();
+        let used: Vec<_> = pending.extract_if(|_| true).take(max).collect();
+        if pending.is_empty() {
+            pending.shrink_to_fit();
+        }
+        (!used.is_empty()).then(|| UsageReport { tracker: self, used })
     }
 
     /// Ensures that the next use of a credential is reported. A credential that is registered again stays
@@ -78,23 +88,52 @@ impl CredentialUsageTracker {
     }
 }
 
+/// A report in flight. Unless it is confirmed, its credentials become pending again.
+pub(crate) struct UsageReport<'a> {
+    tracker: &'a CredentialUsageTracker,
+    used: Vec<Fingerprint>,
+}
+
+impl UsageReport<'_> {
+    pub(crate) fn encode(&self) -> Vec<Bytes> {
+        self.used.iter().map(|fingerprint| Bytes::copy_from_slice(&fingerprint.0)).collect()
+    }
+
+    pub(crate) fn confirm(mut self) {
+        self.used.clear();
+    }
+}
+
+impl Drop for UsageReport<'_> {
+    fn drop(&mut self) {
+        self.tracker.pending.lock().extend(&self.used);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn confirmed(usage: &CredentialUsageTracker, max: usize) -> Vec<Fingerprint> {
+        let Some(report) = usage.take(max) else { return Vec::new() };
+        let used = report.used.clone();
+        report.confirm();
+        used
+    }
 
     #[test]
     fn a_certificate_is_reported_once_per_interval() {
         let (usage, one) = (CredentialUsageTracker::new(Counter::default()), Fingerprint([1; 32]));
         usage.record_one(one, 0);
         usage.record_one(one, 1);
-        assert_eq!(usage.take(10), [one]);
+        assert_eq!(confirmed(&usage, 10), [one]);
         usage.record_one(one, 2);
-        assert!(usage.take(10).is_empty());
+        assert!(confirmed(&usage, 10).is_empty());
         usage.record_one(one, REPORT_INTERVAL_MS);
-        assert_eq!(usage.take(10), [one]);
+        assert_eq!(confirmed(&usage, 10), [one]);
         usage.forget(&one);
         usage.record_one(one, REPORT_INTERVAL_MS + 1);
-        assert_eq!(usage.take(10), [one]);
+        assert_eq!(confirmed(&usage, 10), [one]);
     }
 
     #[test]
@@ -103,7 +142,7 @@ mod tests {
         let numbered = |number: usize| Fingerprint::of(&number.to_be_bytes());
         assert!((0..PENDING_MAX).all(|number| usage.record_one(numbered(number), 0)));
         assert!(!usage.record_one(numbered(PENDING_MAX), 0));
-        usage.take(1);
+        confirmed(&usage, 1);
         assert!(usage.record_one(numbered(PENDING_MAX), 1), "the next use is reported");
     }
 
@@ -113,10 +152,10 @@ mod tests {
         for number in 0..10 {
             usage.record_one(Fingerprint([number; 32]), 0);
         }
-        let batch = usage.take(4);
-        assert_eq!(batch.len(), 4);
-        assert_eq!(usage.take(10).len(), 6);
-        usage.put_back(batch);
-        assert_eq!(usage.take(10).len(), 4);
+        let batch = usage.take(4).expect("a report");
+        assert_eq!(batch.used.len(), 4);
+        assert_eq!(confirmed(&usage, 10).len(), 6);
+        drop(batch);
+        assert_eq!(confirmed(&usage, 10).len(), 4);
     }
 }

@@ -23,6 +23,8 @@ pub(super) struct AppliedChanges {
     pub(super) cuts: Vec<Cut>,
     /// Whether this node was removed from the cluster.
     pub(super) is_removed: bool,
+    /// Whether the changes may admit certificates that they do not name, as a tenant's reactivation does.
+    may_admit: bool,
     sweeps: Vec<ConnectionSweepResult>,
     /// The credentials affected by the changes.
     credentials: Vec<AffectedPrincipals>,
@@ -47,6 +49,7 @@ pub(super) fn events(context: &WatchContext, events: &[Event], received: Instant
         applied.sweep(context, revision, affected, received);
     }
     applied.notify(context);
+    applied.may_admit = events.iter().any(Event::is_awaited);
     for change in events.iter().flat_map(|event| &event.changes) {
         if let Change::Rebalance(rebalance) = change {
             context.access.commands.rebalance(*rebalance);
@@ -131,6 +134,7 @@ impl AppliedChanges {
             revision: revision.0,
             cuts: Vec::new(),
             is_removed: false,
+            may_admit: false,
             sweeps: Vec::new(),
             credentials: Vec::new(),
         }
@@ -183,7 +187,7 @@ impl AppliedChanges {
 
     /// Does the work that can wait until after the acknowledgement: closing connections, and updating state
     /// derived from the view.
-    pub(super) fn finish(self, context: &WatchContext) {
+    pub(super) fn finish(mut self, context: &WatchContext) {
         for swept in self.sweeps {
             context.access.finish(swept);
         }
@@ -199,10 +203,15 @@ impl AppliedChanges {
                     context.sessions.discard(None);
                 }
                 AffectedPrincipals::Tenant(_) | AffectedPrincipals::Certificates(_) => {
+                    self.may_admit = true;
                     context.sessions.discard(None);
                 }
                 AffectedPrincipals::Settings | AffectedPrincipals::Node(_) => {}
             }
+        }
+        context.access.lookups.note_event();
+        if self.may_admit {
+            context.access.lookups.invalidate_rejections();
         }
         let view = context.access.view.load();
         context.trust.update(&view);

@@ -8,6 +8,7 @@ mod lease;
 mod messages;
 mod sessions;
 mod stream;
+mod usage;
 
 use std::sync::Arc;
 use std::thread::JoinHandle;

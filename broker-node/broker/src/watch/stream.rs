@@ -11,12 +11,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
-use v1::broker_message::{Ack, Farewell, Hello, Message as Outbound, Renew, Usage};
+use v1::broker_message::{Ack, Farewell, Hello, Message as Outbound, Renew};
 use v1::control_message::{Grant, Message as Inbound, SnapshotChunk};
 
 use super::apply::{self, AppliedChanges, PartialSnapshot};
 use super::epoch::{EpochId, is_left_behind, report_before_exit, report_denials};
-use super::{WatchDriver, messages, sessions};
+use super::{WatchDriver, messages, sessions, usage};
 use crate::clock::{self, ClockReading, duration_millis};
 
 /// The capacity of the outbound queue. Messages are small, and few unless sessions are being listed.
@@ -27,8 +27,6 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the farewell to be delivered.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-const USAGE_INTERVAL: Duration = Duration::from_secs(1);
-const USAGE_MAX: usize = 4096;
 /// The number of renewals per lease period.
 const RENEWALS: u32 = 3;
 
@@ -156,7 +154,7 @@ impl WatchStream<'_> {
         context.metrics.watch_streams.inc();
         self.last_received = Instant::now();
         (self.renewed, self.renew_at) = (tokio::time::Instant::now(), tokio::time::Instant::now());
-        let mut usage = tokio::time::interval(USAGE_INTERVAL);
+        let mut reporting = Box::pin(usage::report(&context.access, self.out.clone()));
         loop {
             tokio::select! {
                 biased;
@@ -171,10 +169,12 @@ impl WatchStream<'_> {
                     self.renew().await?;
                     self.renew_at = self.renewed + self.lease() / RENEWALS;
                 }
-                _ = usage.tick() => self.report_usage().await?,
-                () = self.driver.farewell.cancelled() => return self.send_farewell(inbound).await,
+                () = &mut reporting => return Err(Status::unavailable("the replica is not accepting messages")),
+                () = self.driver.farewell.cancelled() => break,
             }
         }
+        drop(reporting);
+        self.send_farewell(inbound).await
     }
 
     fn lease(&self) -> Duration {
@@ -318,23 +318,12 @@ impl WatchStream<'_> {
         if is_removed { Err(Status::aborted("this node was removed from the cluster")) } else { sent }
     }
 
-    async fn report_usage(&self) -> Result<(), Status> {
-        let usage = &self.driver.context.access.usage;
-        let batch = usage.take(USAGE_MAX);
-        if batch.is_empty() {
-            return Ok(());
-        }
-        let fingerprints = batch.iter().map(|fingerprint| fingerprint.0.to_vec().into()).collect();
-        let sent = self.send(Outbound::Usage(Usage { fingerprints, time_ms: clock::now().wall })).await;
-        if sent.is_err() {
-            usage.put_back(batch);
-        }
-        sent
-    }
-
     /// Sends the farewell, and waits briefly for it to arrive.
     async fn send_farewell(&mut self, mut inbound: Streaming<v1::ControlMessage>) -> Result<(), Status> {
-        self.report_usage().await?;
+        while let Some(report) = self.driver.context.access.usage.take(usage::STREAMED_MAX) {
+            self.send(usage::streamed(report.encode())).await?;
+            report.confirm();
+        }
         self.send(Outbound::Farewell(Farewell {})).await?;
         // Dropping the sender closes our half of the stream once everything is sent.
         self.out = mpsc::channel(1).0;

@@ -7,7 +7,7 @@ use revoq_proto::convert::labels;
 use revoq_proto::v1;
 
 use super::label_changes::LabelRevision;
-use super::{CACHE_TTL_MS, CredentialLookupClient, LookupError, NodeApiClient};
+use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError, Query};
 
 /// How often a lookup is tried while its labels are outdated on arrival.
 const ATTEMPTS_MAX: usize = 3;
@@ -83,7 +83,7 @@ impl CredentialLookupClient {
         // The labels may change during the lookup, and a replica without a quorum responds from its own state.
         for _ in 0..ATTEMPTS_MAX {
             let generation = self.details.generation(&fingerprint);
-            let found = Arc::new(self.limited(self.fetch_details(principal, fingerprint)).await?);
+            let found = Arc::new(self.fetch_details(principal, fingerprint).await?);
             if found.revision.is_current() {
                 self.details.insert(fingerprint, found.clone(), now.saturating_add(CACHE_TTL_MS), generation);
                 return Ok(found);
@@ -98,13 +98,13 @@ impl CredentialLookupClient {
         fingerprint: Fingerprint,
     ) -> Result<ClientDetails, LookupError> {
         let request = v1::LookUpDetailsRequest { fingerprint: fingerprint.0.to_vec().into() };
-        let call = |mut client: NodeApiClient, request| async move { client.look_up_details(request).await };
-        let dated = |response: v1::LookUpDetailsResponse| {
+        let dated = |found| {
+            let Found::Details(response) = found else { return None };
             let read_at = |device| self.label_changes.read_at(&principal.tenant, device, response.revision);
             let revision = principal.device.as_ref().map(read_at).unwrap_or_default();
             Some(ClientDetails { revision, ..decode(response)? })
         };
-        self.query(&format!("the details of {fingerprint}"), request, call, dated).await
+        self.read(Query::Details(request), dated).await
     }
 }
 

@@ -6,14 +6,12 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use revoq_credentials::jwt::{JwtBasis, VerifiedJwt};
 use revoq_credentials::{DeviceName, Fingerprint, Millis, TenantName, View};
-use revoq_proto::client::Persistence;
 use revoq_proto::v1;
-use revoq_proto::v1::jwt_login_client::JwtLoginClient;
 use revoq_proto::v1::jwt_login_response::Missing;
 use tokio::time::timeout;
-use tonic::Code;
 
-use super::{CACHE_TTL_MS, CredentialLookupClient, LookupError, NEGATIVE_TTL_MS, TIMEOUT};
+use super::calls::{CALL_TIMEOUT, call_alone};
+use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError};
 
 /// The maximum number of lookups that wait for an issuer's keys to be fetched. They have their own permits,
 /// so that a slow issuer delays no other lookup.
@@ -32,7 +30,7 @@ pub(crate) enum JwtLookupResult {
     },
 }
 
-/// A result, and the number of credential events before its lookup began.
+/// A result, and the number of events before its lookup began.
 pub(super) type CachedJwt = (Arc<JwtLookupResult>, u64);
 
 impl JwtLookupResult {
@@ -70,59 +68,43 @@ impl CredentialLookupClient {
             return Ok(found);
         }
         drop(view);
-        let mut found = self.limited(self.fetch_jwt(tenant, jwt, false)).await?;
+        let jwt = Bytes::copy_from_slice(jwt);
+        let request = v1::JwtLoginRequest { tenant: tenant.to_string(), jwt, refreshes_keys: false };
+        let mut found = self.jwt_logins.request(request.clone(), |found| decode(tenant, found)).await?;
         if matches!(found, JwtLookupResult::Rejected { missing: Missing::Key, .. }) {
-            found = self.refresh_keys(tenant, jwt).await?.unwrap_or(found);
+            found =
+                self.refresh_keys(request).await?.and_then(|found| decode(tenant, found)).unwrap_or(found);
         }
         let found = Arc::new(found);
-        let time = match *found {
-            JwtLookupResult::Accepted(_) => CACHE_TTL_MS,
-            // No event announces a new device.
-            JwtLookupResult::Rejected { missing: Missing::Device, .. } => return Ok(found),
-            JwtLookupResult::Rejected { .. } => NEGATIVE_TTL_MS,
-        };
-        self.jwts.insert(key, (found.clone(), changes), now.saturating_add(time), generation);
+        let cached = (found.clone(), changes);
+        match *found {
+            JwtLookupResult::Accepted(_) => {
+                self.jwts.insert(key, cached, now.saturating_add(CACHE_TTL_MS), generation);
+            }
+            JwtLookupResult::Rejected { .. } => self.jwts.insert_negative(key, cached, now, generation),
+        }
         Ok(found)
     }
 
     /// Verifies a JWT after its issuer's keys were fetched. Returns `None` if that fails or takes too long.
-    async fn refresh_keys(
-        &self,
-        tenant: &TenantName,
-        jwt: &[u8],
-    ) -> Result<Option<JwtLookupResult>, LookupError> {
-        let Ok(Ok(_permit)) = timeout(TIMEOUT, self.key_refreshes.acquire()).await else {
+    async fn refresh_keys(&self, request: v1::JwtLoginRequest) -> Result<Option<Found>, LookupError> {
+        let Ok(Ok(permit)) = timeout(CALL_TIMEOUT, self.key_refreshes.clone().acquire_owned()).await else {
             self.refused.inc();
             return Err(LookupError::Busy);
         };
-        Ok(timeout(TIMEOUT, self.fetch_jwt(tenant, jwt, true)).await.ok().and_then(Result::ok))
-    }
-
-    async fn fetch_jwt(
-        &self,
-        tenant: &TenantName,
-        jwt: &[u8],
-        refreshes_keys: bool,
-    ) -> Result<JwtLookupResult, LookupError> {
-        let jwt = Bytes::copy_from_slice(jwt);
-        let request = &v1::JwtLoginRequest { tenant: tenant.to_string(), jwt, refreshes_keys };
-        let call = |channel| async move { JwtLoginClient::new(channel).verify(request.clone()).await };
-        match self.channel.call(Persistence::READ, call).await {
-            Ok(response) => decode(tenant, response.into_inner()).ok_or(LookupError::Unavailable),
-            // A replica of an earlier release, so no tenant can have an issuer.
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(JwtLookupResult::unrecognized("the control plane does not support JWTs".to_owned()))
-            }
-            Err(status) => {
-                tracing::debug!(%status, "cannot verify a JWT");
-                Err(LookupError::Unavailable)
-            }
-        }
+        let channel = self.channel.clone();
+        // The call has its own task, so that a client that leaves resets no stream.
+        let call = tokio::spawn(async move {
+            let _permit = permit;
+            call_alone(channel, v1::JwtLoginRequest { refreshes_keys: true, ..request }).await
+        });
+        Ok(call.await.ok().and_then(Result::ok))
     }
 }
 
 /// Returns `None` if the response is malformed.
-fn decode(tenant: &TenantName, response: v1::JwtLoginResponse) -> Option<JwtLookupResult> {
+fn decode(tenant: &TenantName, found: Found) -> Option<JwtLookupResult> {
+    let Found::Jwt(response) = found else { return None };
     let (missing, device) = (response.missing(), response.device.parse().ok());
     let Some(accepted) = response.accepted else {
         return Some(JwtLookupResult::Rejected { why: response.refusal, device, missing });

@@ -1,6 +1,7 @@
 //! Cached control plane lookups: certificates that no known authority has signed, passwords, tokens, and the
 //! client details that policies need.
 
+mod calls;
 mod details;
 mod jwts;
 mod label_changes;
@@ -15,14 +16,17 @@ use revoq_credentials::{
     AuthorityName, CertificateChain, CertificateId, DeviceName, Fingerprint, Millis, NotTaken,
     PathCertificate, Principal, Revision, State, TenantName, TransportCredential, UnregisteredCertificate,
 };
-use revoq_proto::client::{ControlChannel, Persistence};
+use revoq_proto::client::ControlChannel;
 use revoq_proto::v1;
+use revoq_proto::v1::credential_query::Query;
+use revoq_proto::v1::lookup_result::Found;
+use revoq_proto::v1::lookups_client::LookupsClient;
 use tokio::sync::Semaphore;
-use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::Code;
 
 use crate::cache::SharedCache;
 use crate::config::Limits;
+use calls::LookupQueue;
 pub(crate) use details::ClientDetails;
 pub(crate) use jwts::JwtLookupResult;
 use label_changes::LabelChanges;
@@ -30,20 +34,14 @@ pub(crate) use passwords::{PasswordLookupResult, StoredPassword};
 use users::CachedUsername;
 pub(crate) use users::{StoredToken, UsernameLookupResult};
 
-type NodeApiClient = v1::node_client::NodeClient<Channel>;
-
 /// How long a result is cached, in milliseconds. Events invalidate results earlier, so this duration only
 /// limits the staleness of changes that no event identifies.
 const CACHE_TTL_MS: u64 = 300_000;
-/// How long a negative result is cached, in milliseconds.
+/// How long a negative result is cached at first, in milliseconds.
 const NEGATIVE_TTL_MS: u64 = 5_000;
 /// The maximum number of intermediate certificates that principals can share. Principals hold their own
 /// copies of any further intermediates.
 const INTERMEDIATES_MAX: usize = 1_024;
-/// How long a lookup waits for a permit when `lookups_max` lookups are in flight.
-const PERMIT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
-/// The timeout of a lookup, once it has a permit.
-const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The result of looking up a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,19 +79,24 @@ pub(crate) enum LookupError {
 /// Looks up credentials in the control plane, and caches the results.
 pub(crate) struct CredentialLookupClient {
     channel: ControlChannel,
-    permits: Semaphore,
+    reads: LookupQueue<v1::CredentialQuery>,
+    first_uses: LookupQueue<v1::FirstUseRequest>,
+    jwt_logins: LookupQueue<v1::JwtLoginRequest>,
     /// Counts the lookups that timed out while waiting for a permit.
     refused: Counter,
+    /// Certificates that are registered and not denied.
     cache: LookupCache<CertificateLookupResult>,
+    /// All other certificates. They cannot evict those in `cache`.
+    rejections: LookupCache<CertificateLookupResult>,
     intermediates: IntermediateCache,
     /// Keyed by `Password::look_up_key`.
     passwords: LookupCache<Arc<PasswordLookupResult>>,
     users: LookupCache<CachedUsername>,
     details: LookupCache<Arc<ClientDetails>>,
     jwts: LookupCache<jwts::CachedJwt>,
-    key_refreshes: Semaphore,
+    key_refreshes: Arc<Semaphore>,
     label_changes: LabelChanges,
-    /// Incremented by each event about a credential.
+    /// Incremented by each event.
     changes: AtomicU64,
 }
 
@@ -101,9 +104,9 @@ pub(crate) struct CredentialLookupClient {
 /// all sessions.
 type IntermediateCache = SharedCache<Arc<PathCertificate>>;
 
-/// Lookup results, each with its expiry in boot time.
+/// Lookup results, each with its expiry in boot time and, if it is negative, its lifetime.
 struct LookupCache<T> {
-    entries: SharedCache<(T, u64)>,
+    entries: SharedCache<(T, u64, Option<u64>)>,
     /// One counter for each first byte of a fingerprint, incremented when an event invalidates such a
     /// fingerprint. The result of a lookup that started before the increment is not cached.
     generations: [AtomicU64; 256],
@@ -113,16 +116,19 @@ impl CredentialLookupClient {
     /// Creates the caches. `refused` counts the lookups that fail because too many are in flight.
     pub(crate) fn new(channel: ControlChannel, limits: &Limits, refused: Counter) -> CredentialLookupClient {
         CredentialLookupClient {
+            reads: LookupQueue::new(channel.clone(), limits.lookups_max, refused.clone()),
+            first_uses: LookupQueue::new(channel.clone(), limits.lookups_max, refused.clone()),
+            jwt_logins: LookupQueue::new(channel.clone(), limits.lookups_max, refused.clone()),
             channel,
-            permits: Semaphore::new(limits.lookups_max.min(Semaphore::MAX_PERMITS)),
             refused,
             cache: LookupCache::new(limits.lookups_cached_max),
+            rejections: LookupCache::new(limits.lookups_cached_max),
             intermediates: SharedCache::new(INTERMEDIATES_MAX),
             passwords: LookupCache::new(limits.lookups_cached_max),
             users: LookupCache::new(limits.lookups_cached_max),
             details: LookupCache::new(limits.lookups_cached_max),
             jwts: LookupCache::new(limits.lookups_cached_max),
-            key_refreshes: Semaphore::new(jwts::KEY_REFRESHES_MAX),
+            key_refreshes: Arc::new(Semaphore::new(jwts::KEY_REFRESHES_MAX)),
             label_changes: LabelChanges::new(),
             changes: AtomicU64::new(0),
         }
@@ -134,13 +140,13 @@ impl CredentialLookupClient {
         fingerprint: Fingerprint,
         now: u64,
     ) -> Result<CertificateLookupResult, LookupError> {
-        if let Some(found) = self.cache.find(&fingerprint, now) {
+        if let Some(found) =
+            self.cache.find(&fingerprint, now).or_else(|| self.rejections.find(&fingerprint, now))
+        {
             return Ok(found);
         }
-        let generation = self.cache.generation(&fingerprint);
-        let found = self.limited(self.fetch_owner(fingerprint)).await?;
-        self.cache.insert(fingerprint, found.clone(), now.saturating_add(found.ttl_ms()), generation);
-        Ok(found)
+        let query = Query::Certificate(v1::LookUpRequest { fingerprint: fingerprint.0.to_vec().into() });
+        self.fetch_owner(&self.reads, v1::CredentialQuery { query: Some(query) }, fingerprint, now).await
     }
 
     /// Tries to register an unknown certificate on its first use, and caches the result. `newcomer` is the
@@ -151,74 +157,70 @@ impl CredentialLookupClient {
         newcomer: Result<&UnregisteredCertificate, NotTaken>,
         now: u64,
     ) -> Result<CertificateLookupResult, LookupError> {
-        let generation = self.cache.generation(&fingerprint);
-        let found = match newcomer {
-            Ok(newcomer) => self.limited(self.request_registration(fingerprint, newcomer)).await?,
-            Err(not_taken) => CertificateLookupResult::Rejected { why: not_taken.to_string(), device: None },
+        if let Some(found @ CertificateLookupResult::Rejected { .. }) =
+            self.rejections.find(&fingerprint, now)
+        {
+            return Ok(found);
+        }
+        let request = match newcomer {
+            Ok(newcomer) => {
+                let chain = std::iter::once(&newcomer.leaf).chain(&newcomer.intermediates);
+                v1::FirstUseRequest { chain: chain.map(|der| der.clone().into()).collect() }
+            }
+            // This is not cached, because it depends on the intermediates, and on the view during the handshake.
+            Err(why) => return Ok(CertificateLookupResult::Rejected { why: why.to_string(), device: None }),
         };
-        self.cache.insert(fingerprint, found.clone(), now.saturating_add(found.ttl_ms()), generation);
+        self.fetch_owner(&self.first_uses, request, fingerprint, now).await
+    }
+
+    async fn fetch_owner<Q: calls::LookupRequest>(
+        &self,
+        queue: &LookupQueue<Q>,
+        request: Q,
+        fingerprint: Fingerprint,
+        now: u64,
+    ) -> Result<CertificateLookupResult, LookupError> {
+        let (accepted, rejected) =
+            (self.cache.generation(&fingerprint), self.rejections.generation(&fingerprint));
+        let decode = |found| match found {
+            Found::Certificate(response) => decode(fingerprint, response, &self.intermediates),
+            _ => None,
+        };
+        let found = queue.request(request, decode).await?;
+        if let CertificateLookupResult::Registered(principal) = &found {
+            self.cache.insert(fingerprint, found.clone(), now.saturating_add(ttl_ms(principal)), accepted);
+        } else {
+            self.rejections.insert_negative(fingerprint, found.clone(), now, rejected);
+        }
         Ok(found)
     }
 
-    /// Runs a lookup within the concurrency limit. When thousands of clients reconnect at once, they queue
-    /// here.
-    async fn limited<T>(
-        &self,
-        query: impl Future<Output = Result<T, LookupError>>,
-    ) -> Result<T, LookupError> {
-        let Ok(Ok(_permit)) = tokio::time::timeout(PERMIT_TIMEOUT, self.permits.acquire()).await else {
-            self.refused.inc();
-            return Err(LookupError::Busy);
-        };
-        tokio::time::timeout(TIMEOUT, query).await.map_err(|_| LookupError::Unavailable)?
+    async fn read<T>(&self, query: Query, decode: impl FnOnce(Found) -> Option<T>) -> Result<T, LookupError> {
+        self.reads.request(v1::CredentialQuery { query: Some(query) }, decode).await
     }
 
-    async fn fetch_owner(&self, fingerprint: Fingerprint) -> Result<CertificateLookupResult, LookupError> {
-        let request = v1::LookUpRequest { fingerprint: fingerprint.0.to_vec().into() };
-        let call = |mut client: NodeApiClient, request| async move { client.look_up(request).await };
-        let what = format!("certificate {fingerprint}");
-        self.query(&what, request, call, |response| decode(fingerprint, response, &self.intermediates)).await
+    /// Returns once a usage report is committed.
+    pub(crate) async fn record_usage(&self, request: &v1::RecordUsageRequest) -> Result<(), Code> {
+        let call = |channel| async move { LookupsClient::new(channel).record_usage(request.clone()).await };
+        calls::call(&self.channel, call).await.map(drop)
     }
 
-    async fn request_registration(
-        &self,
-        fingerprint: Fingerprint,
-        newcomer: &UnregisteredCertificate,
-    ) -> Result<CertificateLookupResult, LookupError> {
-        let chain = std::iter::once(&newcomer.leaf).chain(&newcomer.intermediates);
-        let request = v1::FirstUseRequest { chain: chain.map(|der| der.clone().into()).collect() };
-        let call = |mut client: NodeApiClient, request| async move { client.first_use(request).await };
-        let what = format!("first use of certificate {fingerprint}");
-        self.query(&what, request, call, |response| decode(fingerprint, response, &self.intermediates)).await
+    /// Invalidates the negative results for usernames and JWTs, because any event may add their devices.
+    pub(crate) fn note_event(&self) {
+        self.changes.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Calls the control plane. `what` describes the lookup in logs. `decode` returns `None` for a malformed
-    /// response.
-    async fn query<M: Clone, T, A, R>(
-        &self,
-        what: &str,
-        request: M,
-        call: impl Fn(NodeApiClient, M) -> R,
-        decode: impl FnOnce(T) -> Option<A>,
-    ) -> Result<A, LookupError>
-    where
-        R: Future<Output = Result<Response<T>, Status>>,
-    {
-        let call = |channel| call(NodeApiClient::new(channel), request.clone());
-        let response = self.channel.call(Persistence::READ, call).await.map_err(|status| {
-            tracing::debug!(what, %status, "lookup failed");
-            LookupError::Unavailable
-        })?;
-        decode(response.into_inner()).ok_or_else(|| {
-            tracing::warn!(what, "cannot decode the response to a lookup");
-            LookupError::Unavailable
-        })
+    /// Invalidates the negative results for certificates, after an event that may admit some without naming
+    /// them.
+    pub(crate) fn invalidate_rejections(&self) {
+        self.rejections.invalidate_all();
     }
 
     /// Invalidates the results for a certificate or username that an event refers to.
     pub(crate) fn invalidate(&self, fingerprint: &Fingerprint) {
         self.changes.fetch_add(1, Ordering::SeqCst);
         self.cache.invalidate(fingerprint);
+        self.rejections.invalidate(fingerprint);
         self.passwords.invalidate(fingerprint);
         self.users.invalidate(fingerprint);
         self.details.invalidate(fingerprint);
@@ -227,13 +229,14 @@ impl CredentialLookupClient {
     /// Returns the number of cached results.
     pub(crate) fn cached(&self) -> usize {
         let of_logins = self.passwords.entries.len() + self.users.entries.len() + self.jwts.entries.len();
-        self.cache.entries.len() + of_logins + self.details.entries.len()
+        self.cache.entries.len() + self.rejections.entries.len() + of_logins + self.details.entries.len()
     }
 
     /// Invalidates all results, after a snapshot has replaced the view.
     pub(crate) fn invalidate_all(&self) {
         self.changes.fetch_add(1, Ordering::SeqCst);
         self.cache.invalidate_all();
+        self.rejections.invalidate_all();
         self.passwords.invalidate_all();
         self.users.invalidate_all();
         self.jwts.invalidate_all();
@@ -241,17 +244,11 @@ impl CredentialLookupClient {
     }
 }
 
-impl CertificateLookupResult {
-    fn ttl_ms(&self) -> u64 {
-        match self {
-            CertificateLookupResult::Unknown | CertificateLookupResult::Rejected { .. } => NEGATIVE_TTL_MS,
-            // Retry soon: an upgraded replica returns the full chain.
-            CertificateLookupResult::Registered(Principal {
-                credential: TransportCredential::Certificate { chain: Some(chain), .. },
-                ..
-            }) if chain.is_partial => NEGATIVE_TTL_MS,
-            _ => CACHE_TTL_MS,
-        }
+fn ttl_ms(principal: &Principal) -> u64 {
+    match &principal.credential {
+        // Retry soon: an upgraded replica returns the full chain.
+        TransportCredential::Certificate { chain: Some(chain), .. } if chain.is_partial => NEGATIVE_TTL_MS,
+        _ => CACHE_TTL_MS,
     }
 }
 
@@ -264,7 +261,7 @@ impl<T: Clone> LookupCache<T> {
     }
 
     fn find(&self, fingerprint: &Fingerprint, now: u64) -> Option<T> {
-        self.entries.find(fingerprint).filter(|(_, until)| now < *until).map(|(found, _)| found)
+        self.entries.find(fingerprint).filter(|(_, until, _)| now < *until).map(|(found, ..)| found)
     }
 
     fn generation(&self, fingerprint: &Fingerprint) -> u64 {
@@ -273,7 +270,22 @@ impl<T: Clone> LookupCache<T> {
 
     /// Caches a result. `generation` is the fingerprint's generation at the start of the lookup.
     fn insert(&self, fingerprint: Fingerprint, found: T, until: u64, generation: u64) {
-        self.entries.insert(fingerprint, (found, until));
+        self.store(fingerprint, (found, until, None), generation);
+    }
+
+    /// Caches a negative result, for twice as long as the one that has just expired. A device that retries
+    /// forever therefore costs one lookup per [`CACHE_TTL_MS`].
+    fn insert_negative(&self, fingerprint: Fingerprint, found: T, now: u64, generation: u64) {
+        let ttl = match self.entries.find(&fingerprint) {
+            Some((_, until, Some(ttl))) if now < until => ttl,
+            Some((_, until, Some(ttl))) if now - until < CACHE_TTL_MS => (2 * ttl).min(CACHE_TTL_MS),
+            _ => NEGATIVE_TTL_MS,
+        };
+        self.store(fingerprint, (found, now.saturating_add(ttl), Some(ttl)), generation);
+    }
+
+    fn store(&self, fingerprint: Fingerprint, entry: (T, u64, Option<u64>), generation: u64) {
+        self.entries.insert(fingerprint, entry);
         // Check after inserting: if this races with `invalidate`, whichever runs last removes the entry.
         if self.generation(&fingerprint) != generation {
             self.entries.remove(&fingerprint);
@@ -447,5 +459,25 @@ mod tests {
         cached.invalidate_all();
         cached.insert(ONE, CertificateLookupResult::Unknown, 9, generation);
         assert_eq!(cached.find(&ONE, 1), None);
+    }
+
+    #[test]
+    fn a_device_that_retries_forever_is_rarely_looked_up() {
+        let (cached, mut lookups) = (LookupCache::new(100), Vec::new());
+        for second in 0..1_000 {
+            if second == 990 {
+                cached.invalidate(&ONE);
+            }
+            if cached.find(&ONE, second * 1_000).is_none() {
+                cached.insert_negative(
+                    ONE,
+                    CertificateLookupResult::Unknown,
+                    second * 1_000,
+                    cached.generation(&ONE),
+                );
+                lookups.push(second);
+            }
+        }
+        assert_eq!(lookups, [0, 5, 15, 35, 75, 155, 315, 615, 915, 990, 995]);
     }
 }

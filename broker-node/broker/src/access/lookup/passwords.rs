@@ -7,7 +7,7 @@ use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
 use revoq_credentials::{DeviceName, Fingerprint, Password, TenantName, Username, Verifier};
 use revoq_proto::v1;
 
-use super::{CACHE_TTL_MS, CredentialLookupClient, LookupError, NodeApiClient};
+use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError, Query};
 
 /// The result of looking up a password. An unknown username gets a challenge too, as if it had a password.
 #[derive(Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl CredentialLookupClient {
             return Ok(found);
         }
         let generation = self.passwords.generation(&key);
-        let found = Arc::new(self.limited(self.fetch_password(tenant, username)).await?);
+        let found = Arc::new(self.fetch_password(tenant, username).await?);
         self.passwords.insert(key, found.clone(), now.saturating_add(CACHE_TTL_MS), generation);
         Ok(found)
     }
@@ -80,9 +80,8 @@ impl CredentialLookupClient {
         username: &Username,
     ) -> Result<PasswordLookupResult, LookupError> {
         let request = v1::PasswordName { tenant: tenant.to_string(), username: username.to_string() };
-        let call = |mut client: NodeApiClient, request| async move { client.look_up_password(request).await };
-        // The username may be a token, so it must not be logged.
-        self.query("the password of a username", request, call, decode).await
+        let decode = |found| if let Found::Password(response) = found { decode(response) } else { None };
+        self.read(Query::Password(request), decode).await
     }
 }
 

@@ -8,9 +8,7 @@ use revoq_proto::convert::values::optional_time;
 use revoq_proto::v1;
 
 use super::passwords::stored_password;
-use super::{
-    CACHE_TTL_MS, CredentialLookupClient, LookupError, NEGATIVE_TTL_MS, NodeApiClient, StoredPassword,
-};
+use super::{CACHE_TTL_MS, CredentialLookupClient, Found, LookupError, Query, StoredPassword};
 
 /// The maximum length of `tenant/username`, in bytes. Tokens are no longer than this.
 const TEXT_MAX: usize = TenantName::LENGTH_MAX + 1 + Username::LENGTH_MAX;
@@ -43,7 +41,7 @@ impl UsernameLookupResult {
 pub(super) struct CachedUsername {
     user: Arc<UsernameLookupResult>,
     /// The counter's value when the result was cached. For a token, this is the generation of its
-    /// fingerprint. For an unknown username, it is the total number of credential events so far.
+    /// fingerprint. For an unknown username, it is the total number of events so far.
     changes: u64,
 }
 
@@ -75,12 +73,14 @@ impl CredentialLookupClient {
             return Ok(cached.user);
         }
         let (generation, changes) = (self.users.generation(&key), self.changes.load(Ordering::SeqCst));
-        let user = Arc::new(self.limited(self.fetch_user(default_tenant, username)).await?);
+        let user = Arc::new(self.fetch_user(default_tenant, username).await?);
         let cached = CachedUsername { user: user.clone(), changes: self.changes_of(&user) };
-        // An event during the lookup may have concerned this username.
-        if self.changes.load(Ordering::SeqCst) == changes {
-            let time = if *user == UsernameLookupResult::Unknown { NEGATIVE_TTL_MS } else { CACHE_TTL_MS };
-            self.users.insert(key, cached, now.saturating_add(time), generation);
+        let is_overtaken = self.changes.load(Ordering::SeqCst) != changes;
+        match *user {
+            // An event during the lookup may have concerned this username, without having its key.
+            UsernameLookupResult::Token(_) | UsernameLookupResult::Unknown if is_overtaken => {}
+            UsernameLookupResult::Unknown => self.users.insert_negative(key, cached, now, generation),
+            _ => self.users.insert(key, cached, now.saturating_add(CACHE_TTL_MS), generation),
         }
         Ok(user)
     }
@@ -101,9 +101,8 @@ impl CredentialLookupClient {
     ) -> Result<UsernameLookupResult, LookupError> {
         let request =
             v1::LookUpUserRequest { tenant: default_tenant.to_string(), username: username.to_owned() };
-        let call = |mut client: NodeApiClient, request| async move { client.look_up_user(request).await };
-        // The username may be a token, so it must not be logged.
-        self.query("a username", request, call, decode).await
+        let decode = |found| if let Found::User(response) = found { decode(response) } else { None };
+        self.read(Query::User(request), decode).await
     }
 }
 

@@ -1,0 +1,214 @@
+//! Sends lookups to the control plane in batches, or singly to replicas of release 0.3.0 and earlier.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use revoq_proto::client::{ControlChannel, Persistence};
+use revoq_proto::v1::credential_query::Query;
+use revoq_proto::v1::jwt_login_client::JwtLoginClient;
+use revoq_proto::v1::jwt_login_response::Missing;
+use revoq_proto::v1::lookup_result::Found;
+use revoq_proto::v1::lookups_client::LookupsClient;
+use revoq_proto::v1::node_client::NodeClient;
+use revoq_proto::{GRPC_PAGE_MAX, v1};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status, async_trait};
+
+use super::LookupError;
+use crate::batcher::{BatchLimits, Batcher};
+
+const LOOKUPS_PER_CALL_MAX: usize = 64;
+const CALL_BYTES_MAX: usize = 256 * 1024;
+/// How long a lookup waits for a permit when `lookups_max` lookups are in progress. A longer queue would serve only
+/// clients that are about to give up.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(4);
+/// A lookup may wait for the previous call, and then for its own.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to send lookups singly before trying a batch again.
+const UNBATCHED_PERIOD: Duration = Duration::from_secs(10);
+
+type BatchResponse = Result<Response<v1::LookupResults>, Status>;
+
+/// A kind of lookup.
+#[async_trait]
+pub(super) trait LookupRequest: prost::Message + Clone + 'static {
+    /// The maximum number of concurrent batches.
+    const CALLS_MAX: usize;
+
+    async fn send_batch(client: LookupsClient<Channel>, batch: Vec<Self>) -> BatchResponse;
+
+    async fn send_alone(self, channel: Channel) -> Result<Found, Status>;
+}
+
+/// The lookups of one kind. Kinds do not share calls or permits, so reads never wait for commits.
+pub(super) struct LookupQueue<Q> {
+    batcher: Batcher<Q, Result<Found, CallFailure>>,
+    permits: Semaphore,
+    /// Counts the lookups that failed because of overload.
+    refused: Counter,
+}
+
+#[derive(Clone, Copy)]
+enum CallFailure {
+    Final(Code),
+    /// The replica served the batch, but this lookup needs a quorum, which the next replica may have.
+    Retry,
+}
+
+impl<Q: LookupRequest> LookupQueue<Q> {
+    pub(super) fn new(channel: ControlChannel, lookups_max: usize, refused: Counter) -> LookupQueue<Q> {
+        let limits =
+            BatchLimits { calls: Q::CALLS_MAX, requests: LOOKUPS_PER_CALL_MAX, bytes: CALL_BYTES_MAX };
+        let unbatched_until = Arc::new(Mutex::new(Instant::now()));
+        let batcher =
+            Batcher::new(limits, move |batch: Vec<Q>| send(channel.clone(), unbatched_until.clone(), batch));
+        LookupQueue { batcher, permits: Semaphore::new(lookups_max.min(Semaphore::MAX_PERMITS)), refused }
+    }
+
+    /// Performs a lookup. `decode` returns `None` for a malformed response. Requests may contain tokens, so they
+    /// are not logged.
+    pub(super) async fn request<T>(
+        &self,
+        request: Q,
+        decode: impl FnOnce(Found) -> Option<T>,
+    ) -> Result<T, LookupError> {
+        match Box::pin(self.fetch(request)).await {
+            Some(Ok(found)) => decode(found).ok_or_else(|| {
+                tracing::warn!("cannot decode the response to a credential lookup");
+                LookupError::Unavailable
+            }),
+            Some(Err(CallFailure::Final(Code::ResourceExhausted))) => {
+                self.refused.inc();
+                Err(LookupError::Busy)
+            }
+            _ => Err(LookupError::Unavailable),
+        }
+    }
+
+    async fn fetch(&self, request: Q) -> Option<Result<Found, CallFailure>> {
+        let Ok(_permit) = timeout(PERMIT_TIMEOUT, self.permits.acquire()).await else {
+            return Some(Err(CallFailure::Final(Code::ResourceExhausted)));
+        };
+        let bytes = request.encoded_len();
+        let attempts = async {
+            let first = self.batcher.request(request.clone(), bytes).await;
+            match first {
+                Some(Err(CallFailure::Retry)) => self.batcher.request(request, bytes).await,
+                result => result,
+            }
+        };
+        timeout(RESULT_TIMEOUT, attempts).await.ok()?
+    }
+}
+
+async fn send<Q: LookupRequest>(
+    channel: ControlChannel,
+    unbatched_until: Arc<Mutex<Instant>>,
+    batch: Vec<Q>,
+) -> Vec<Result<Found, CallFailure>> {
+    if *unbatched_until.lock() <= Instant::now() {
+        let called = call(&channel, |replica| {
+            Q::send_batch(LookupsClient::new(replica).max_decoding_message_size(GRPC_PAGE_MAX), batch.clone())
+        });
+        match called.await {
+            Ok(response) => return unpack(&channel, response.into_inner()),
+            Err(Code::Unimplemented) => *unbatched_until.lock() = Instant::now() + UNBATCHED_PERIOD,
+            Err(code) => return vec![Err(CallFailure::Final(code)); batch.len()],
+        }
+    }
+    let results = join_all(batch.into_iter().map(|request| call_alone(channel.clone(), request))).await;
+    results.into_iter().map(|result| result.map_err(CallFailure::Final)).collect()
+}
+
+fn unpack(channel: &ControlChannel, response: v1::LookupResults) -> Vec<Result<Found, CallFailure>> {
+    let (replica, _) = channel.current();
+    let unpack = |v1::LookupResult { found, error_code, error_message }| {
+        found.ok_or_else(|| {
+            tracing::debug!(replica, error_message, "a lookup failed");
+            match Code::from(error_code) {
+                Code::Unavailable => {
+                    channel.failed(replica);
+                    CallFailure::Retry
+                }
+                code => CallFailure::Final(code),
+            }
+        })
+    };
+    response.results.into_iter().map(unpack).collect()
+}
+
+pub(super) async fn call_alone<Q: LookupRequest>(channel: ControlChannel, request: Q) -> Result<Found, Code> {
+    call(&channel, |replica| request.clone().send_alone(replica)).await
+}
+
+/// Makes an idempotent call, with failover.
+pub(super) async fn call<T, R: Future<Output = Result<T, Status>>>(
+    channel: &ControlChannel,
+    request: impl FnMut(Channel) -> R,
+) -> Result<T, Code> {
+    let called = timeout(CALL_TIMEOUT, channel.call(Persistence::READ, request)).await;
+    called.map_err(|_| Code::DeadlineExceeded)?.map_err(|status| {
+        tracing::debug!(%status, "a usage report or lookup failed");
+        status.code()
+    })
+}
+
+#[async_trait]
+impl LookupRequest for v1::CredentialQuery {
+    const CALLS_MAX: usize = 4;
+
+    async fn send_batch(mut client: LookupsClient<Channel>, queries: Vec<Self>) -> BatchResponse {
+        client.find(v1::FindCredentialsRequest { queries }).await
+    }
+
+    async fn send_alone(self, channel: Channel) -> Result<Found, Status> {
+        let mut client = NodeClient::new(channel);
+        Ok(match self.query.ok_or_else(|| Status::invalid_argument("the query is empty"))? {
+            Query::Certificate(request) => Found::Certificate(client.look_up(request).await?.into_inner()),
+            Query::Password(request) => Found::Password(client.look_up_password(request).await?.into_inner()),
+            Query::User(request) => Found::User(client.look_up_user(request).await?.into_inner()),
+            Query::Details(request) => Found::Details(client.look_up_details(request).await?.into_inner()),
+        })
+    }
+}
+
+#[async_trait]
+impl LookupRequest for v1::FirstUseRequest {
+    /// The replica verifies one batch while it commits the other.
+    const CALLS_MAX: usize = 2;
+
+    async fn send_batch(mut client: LookupsClient<Channel>, chains: Vec<Self>) -> BatchResponse {
+        client.register(v1::FirstUsesRequest { chains }).await
+    }
+
+    async fn send_alone(self, channel: Channel) -> Result<Found, Status> {
+        Ok(Found::Certificate(NodeClient::new(channel).first_use(self).await?.into_inner()))
+    }
+}
+
+#[async_trait]
+impl LookupRequest for v1::JwtLoginRequest {
+    const CALLS_MAX: usize = 4;
+
+    async fn send_batch(mut client: LookupsClient<Channel>, logins: Vec<Self>) -> BatchResponse {
+        client.verify_jwts(v1::JwtLoginsRequest { logins }).await
+    }
+
+    async fn send_alone(self, channel: Channel) -> Result<Found, Status> {
+        Ok(Found::Jwt(match JwtLoginClient::new(channel).verify(self).await {
+            // A replica of release 0.2.0 or earlier, so no tenant can have an issuer.
+            Err(status) if status.code() == Code::Unimplemented => v1::JwtLoginResponse {
+                refusal: "the control plane does not support JWTs".to_owned(),
+                missing: Missing::Issuer.into(),
+                ..Default::default()
+            },
+            verified => verified?.into_inner(),
+        }))
+    }
+}
