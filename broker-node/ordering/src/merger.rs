@@ -65,15 +65,22 @@ pub struct SnapshotMerger {
     pub progress: SnapshotProgress,
 }
 
-/// The totals of the held live messages.
+/// The totals of the held live messages, and the memory of the loaded pages.
 #[derive(Debug, Default)]
 struct HeldMessages {
     messages: usize,
     bytes: usize,
+    page_memory: usize,
     tracker: Option<QueuedMemoryTracker>,
 }
 
 impl HeldMessages {
+    fn set_page_memory(&mut self, bytes: usize) {
+        if let Some(tracker) = &self.tracker {
+            tracker.resize(std::mem::replace(&mut self.page_memory, bytes), bytes);
+        }
+    }
+
     fn release(&mut self, delivery: &Delivery) {
         (self.messages, self.bytes) = (self.messages - 1, self.bytes - delivery.message().size());
         self.tracker.iter().for_each(|tracker| tracker.release(delivery.message()));
@@ -354,6 +361,7 @@ impl SnapshotMerger {
     /// Handles the end of the connection. Returns the held messages, which belong to the session.
     pub fn suspend(&mut self) -> Vec<Delivery> {
         let held = self.withdraw_held(|_| false);
+        self.held.set_page_memory(0);
         for snapshot in &mut self.snapshots {
             snapshot.unload();
             snapshot.phase = SnapshotPhase::Delivering;
@@ -489,16 +497,27 @@ impl SnapshotMerger {
         self.snapshots.is_empty()
     }
 
-    /// The memory of the held live messages, in bytes.
+    /// Updates the memory that the loaded pages count towards the node's limit.
+    #[inline]
+    pub fn charge_pages(&mut self, config: &Config) {
+        let bytes: usize = self.snapshots.iter().map(Snapshot::page_memory).sum();
+        if bytes != self.held.page_memory {
+            self.held.tracker.get_or_insert_with(|| config.backlog.clone());
+            self.held.set_page_memory(bytes);
+        }
+    }
+
+    /// The memory of the held live messages and the charged pages, in bytes.
     #[inline]
     #[must_use]
     pub fn held_memory(&self) -> usize {
-        QueuedMemoryTracker::unshared_cost(self.held.messages, self.held.bytes)
+        QueuedMemoryTracker::unshared_cost(self.held.messages, self.held.bytes) + self.held.page_memory
     }
 }
 
 impl Drop for SnapshotMerger {
     fn drop(&mut self) {
+        self.held.set_page_memory(0);
         self.withdraw_held(|_| false);
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use revoq_message::{Delivery, Message, StreamId, SubscriptionParameters};
 use revoq_message_log::Position;
 use revoq_mqtt::{QoS, Topic, TopicFilter};
+use revoq_session::QueuedMemoryTracker;
 
 /// The maximum total length of the filters in one read, in bytes, unless a single filter is longer.
 const READ_FILTER_BYTES_MAX: usize = 64 * 1024;
@@ -102,6 +103,8 @@ pub(crate) struct FilterCursor {
     /// The topic of the last message that was taken from `loaded`.
     pub(crate) delivered: Option<Topic>,
     pub(crate) loaded: VecDeque<Arc<Message>>,
+    /// The memory of the last page. Its messages share a buffer, so it counts until `loaded` is empty.
+    page_memory: usize,
     /// The topic after which the next page starts.
     after: Option<Topic>,
     /// Whether the last page has been read.
@@ -122,6 +125,7 @@ impl FilterCursor {
             is_recorded: false,
             delivered,
             loaded,
+            page_memory: 0,
             after,
             is_read: false,
         }
@@ -177,12 +181,20 @@ impl Snapshot {
             // The client may have unsubscribed meanwhile.
             let Some(cursor) = cursors.next_if(|cursor| cursor.filter == filter) else { continue };
             cursor.is_recorded |= !messages.is_empty() || next.is_some();
+            let bytes = messages.iter().map(|(_, message)| message.size()).sum();
+            cursor.page_memory = QueuedMemoryTracker::unshared_cost(messages.len(), bytes);
             let retained: Vec<_> =
                 messages.into_iter().filter(|message| !cursor.is_live(at, message)).collect();
             cursor.loaded.extend(retained.into_iter().map(|(_, message)| message));
             (cursor.is_read, cursor.after) = (next.is_none(), next);
         }
         at
+    }
+
+    /// The memory of the loaded pages, in bytes. Pages from the node only refer to the messages in its store.
+    pub(crate) fn page_memory(&self) -> usize {
+        let loaded = self.cursors.iter().filter(|cursor| self.is_from_log() && !cursor.loaded.is_empty());
+        loaded.map(|cursor| cursor.page_memory).sum()
     }
 
     /// Drops the loaded messages, so that they are read again when they are needed.

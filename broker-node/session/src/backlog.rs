@@ -9,8 +9,10 @@ use crate::Message;
 const MESSAGE_OVERHEAD: usize = size_of::<Message>() + 64;
 /// The memory that one queue slot needs, in bytes, including spare capacity.
 const SLOT_SIZE: usize = 64;
+/// The change in a client's in-flight memory, in bytes, at which the shared count is updated.
+const UNREPORTED_BYTES_MAX: usize = 4096;
 
-/// Counts the memory of the messages that are queued for connected clients. A message that is queued for
+/// Counts the memory of the messages that are queued or in flight for connected clients. A message for
 /// several clients counts once. Clones share the count.
 ///
 /// Sessions only update the count. The driver decides which clients to disconnect when the limit is exceeded.
@@ -63,11 +65,69 @@ impl QueuedMemoryTracker {
         self.0.bytes.fetch_sub(cost(message, message.leave_queue()), Ordering::Relaxed);
     }
 
+    /// Counts memory outside of queues, whose size in bytes has changed.
+    pub fn resize(&self, before: usize, after: usize) {
+        self.0.bytes.fetch_add(after.cast_signed() - before.cast_signed(), Ordering::Relaxed);
+    }
+
     /// The memory of a queue of `messages` with a total size of `bytes`, if no other queue holds them.
     #[must_use]
     #[inline]
     pub fn unshared_cost(messages: usize, bytes: usize) -> usize {
         bytes + messages * (MESSAGE_OVERHEAD + SLOT_SIZE)
+    }
+}
+
+/// The memory of the messages that one client has not acknowledged.
+#[derive(Debug, Default)]
+pub(crate) struct InFlightMemory {
+    tracker: Option<QueuedMemoryTracker>,
+    bytes: usize,
+    /// The change that the tracker lacks. Batching keeps threads from contending for it on every message.
+    unreported: isize,
+}
+
+impl InFlightMemory {
+    pub(crate) fn new(tracker: &QueuedMemoryTracker) -> InFlightMemory {
+        InFlightMemory { tracker: Some(tracker.clone()), bytes: 0, unreported: 0 }
+    }
+
+    /// The memory in bytes, as if no other client shared the messages.
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether another message may be sent. A client may hold as much as remains free of three quarters of the
+    /// limit, so it always leaves room for others. One message is always allowed, so that a client waits only
+    /// for its own acknowledgements.
+    #[inline]
+    pub(crate) fn has_room(&self) -> bool {
+        self.bytes < UNREPORTED_BYTES_MAX
+            || self.tracker.as_ref().is_none_or(|all| self.bytes + all.bytes() < all.bytes_max() / 4 * 3)
+    }
+
+    #[inline]
+    pub(crate) fn charge(&mut self, message: &Message) {
+        self.bytes += QueuedMemoryTracker::unshared_cost(1, message.size());
+        self.report(cost(message, message.enter_queue()));
+    }
+
+    #[inline]
+    pub(crate) fn release(&mut self, message: &Message) {
+        self.bytes -= QueuedMemoryTracker::unshared_cost(1, message.size());
+        self.report(-cost(message, message.leave_queue()));
+    }
+
+    #[inline]
+    fn report(&mut self, change: isize) {
+        self.unreported += change;
+        let allowed = if self.bytes == 0 { 0 } else { UNREPORTED_BYTES_MAX };
+        if self.unreported.unsigned_abs() > allowed
+            && let Some(tracker) = &self.tracker
+        {
+            tracker.0.bytes.fetch_add(std::mem::take(&mut self.unreported), Ordering::Relaxed);
+        }
     }
 }
 

@@ -1,15 +1,15 @@
-//! Clean-session subscribers that pause. Their queues absorb a burst, and the node's memory limit disconnects
+//! Subscribers that pause. Their queues absorb a burst, and the node's memory limit disconnects
 //! only the subscriber with the largest queue.
 
 use std::ops::Range;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use revoq_mqtt::{Ack, Packet, QoS, ReasonCode, Version};
+use revoq_mqtt::{Ack, Connect, Packet, Publish, QoS, ReasonCode, Version};
 use revoq_tests::link::PacketConnection;
 use revoq_tests::{ProcessFleet, until};
 
-use super::{TIMEOUT, connected, fleet, limit_refusals, next, publish, subscribe, tcp};
+use super::{TIMEOUT, connected, fleet, limit_refusals, next, open, publish, subscribe, tcp};
 
 const OUTBOUND_BYTES: &str = "revoq_broker_outbound_bytes";
 /// PUBLISH packets in flight, below the broker's Receive Maximum.
@@ -102,5 +102,65 @@ async fn the_node_limit_disconnects_the_largest_queue_and_counts_shared_messages
         (limit_refusals(&fleet, "outbound").await? - 1.0).abs() < 0.5,
         "expected exactly one disconnection"
     );
+    wait_for_empty_queues(&fleet).await
+}
+
+async fn persistent_subscriber(
+    fleet: &ProcessFleet,
+    filter: &str,
+    receive_max: u16,
+) -> Result<PacketConnection> {
+    fleet.set("sessions", "replicated").await?;
+    fleet.wait_message_log().await?;
+    let mut connect = Connect::new(Version::V5, filter.parse()?);
+    connect.properties.session_expiry_s = Some(3600);
+    connect.properties.receive_max = Some(receive_max.try_into()?);
+    let (mut link, _) = open(&tcp(fleet), connect).await?;
+    subscribe(&mut link, &[filter], QoS::AtLeastOnce).await?;
+    Ok(link)
+}
+
+async fn wait_for_memory(fleet: &ProcessFleet, bytes: f64) -> Result<()> {
+    let is_counted = || async { Ok((fleet.metric(0, OUTBOUND_BYTES, "").await? >= bytes).then_some(())) };
+    until("the memory is counted", TIMEOUT, is_counted).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_flight_messages_count_towards_the_node_limit() -> Result<()> {
+    let fleet = fleet(vec![("REVOQ_BROKER_OUTBOUND_BYTES_MAX", "4000000")]).await?;
+    let mut silent = persistent_subscriber(&fleet, "camera", 1000).await?;
+    let mut other = persistent_subscriber(&fleet, "meter", 1000).await?;
+    let mut publisher = connected(&tcp(&fleet), Version::V5, "publisher").await?;
+    publish_all(&mut publisher, "camera", 0..80, 100_000).await?;
+    let (mut acknowledgements, mut received) = (Vec::new(), 0_u32);
+    for round in 0..100 {
+        publish_all(&mut publisher, "meter", round..round + 1, 100).await?;
+        receive_all(&mut other, round..round + 1).await?;
+        silent.send(&[Packet::PingReq]).await?;
+        while let Packet::Publish(publish) = next(&mut silent).await? {
+            let id = publish.packet_id.context("no packet identifier")?;
+            acknowledgements.push(Packet::PubAck(Ack::new(id, ReasonCode::Success)));
+            received += 1;
+        }
+    }
+    ensure!(received <= 16, "{received} messages of 100 kB are in flight");
+    wait_for_memory(&fleet, f64::from(received) * 100_000.0).await?;
+    silent.send(&acknowledgements).await?;
+    receive_all(&mut silent, received..80).await?;
+    wait_for_empty_queues(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retained_pages_count_towards_the_node_limit() -> Result<()> {
+    let fleet = fleet(Vec::new()).await?;
+    let mut publisher = persistent_subscriber(&fleet, "unused", 1).await?;
+    for n in 0..20 {
+        let message = publish(&format!("state/{n}"), QoS::AtLeastOnce, 1, vec![0; 5_000].into())?;
+        publisher.send(&[Packet::Publish(Publish { retain: true, ..message })]).await?;
+        next(&mut publisher).await?;
+    }
+    let silent = persistent_subscriber(&fleet, "state/+", 1).await?;
+    wait_for_memory(&fleet, 100_000.0).await?;
+    drop(silent);
     wait_for_empty_queues(&fleet).await
 }

@@ -117,7 +117,9 @@ impl ClientSubscriptions {
     #[inline]
     pub(crate) fn poll_storage(&mut self, cx: &mut Context<'_>, session: &mut Session) -> bool {
         let has_snapshots = !self.snapshots.is_empty() || self.read.is_some();
-        self.storage.poll(cx) | (has_snapshots && self.poll_snapshots(cx, session))
+        let is_progress = self.storage.poll(cx) | (has_snapshots && self.poll_snapshots(cx, session));
+        self.snapshots.charge_pages(self.tenant_router.session_config());
+        is_progress
     }
 
     /// Reads the pages that the snapshots need next. Returns whether anything changed.
@@ -154,7 +156,7 @@ impl ClientSubscriptions {
         self.snapshots.withdraw(may_receive)
     }
 
-    /// The memory of the live messages that wait for retained messages, in bytes.
+    /// The memory of loaded retained messages and of the live messages that wait for them, in bytes.
     #[inline]
     pub(crate) fn held_memory(&self) -> usize {
         self.snapshots.held_memory()

@@ -15,6 +15,7 @@ use revoq_mqtt::{
     Ack, EncodedPublish, Packet, PacketId, PacketType, QoS, ReasonCode, Recipient, Version, encode,
 };
 
+use crate::backlog::InFlightMemory;
 use crate::maps::map_outbound;
 use crate::{Config, Delivery, Error, MonotonicMillis, StreamId, TopicMaps};
 use aliases::OutboundAliases;
@@ -108,8 +109,9 @@ impl OutboundState {
         window_size: u16,
         topic_alias_max: u16,
         is_persistent: bool,
+        config: &Config,
     ) {
-        self.window = SendWindow::new(window_size, in_flight);
+        self.window = SendWindow::new(window_size, in_flight, InFlightMemory::new(&config.backlog));
         self.current.queue = queue;
         if self.current.queue.is_stored() {
             self.log();
@@ -132,7 +134,9 @@ impl OutboundState {
     /// Whether a new QoS 1 or 2 message may be sent.
     #[inline]
     fn may_send(&self, now: MonotonicMillis) -> bool {
-        self.window.is_open() && self.current.pacer.blocked_until(now).is_none()
+        self.window.is_open()
+            && self.window.memory.has_room()
+            && self.current.pacer.blocked_until(now).is_none()
     }
 
     /// Takes the in-flight and queued messages for the session's next connection. All data streams must
@@ -195,10 +199,10 @@ impl OutboundState {
         self.current.queue.len()
     }
 
-    /// The memory of the current stream's queue, as in [`OutboundQueue::memory`].
+    /// The memory of the current stream's queue, as in [`OutboundQueue::memory`], and of all in-flight messages.
     #[inline]
     pub(crate) fn queue_memory(&self) -> usize {
-        self.current.queue.memory()
+        self.current.queue.memory() + self.window.memory.bytes()
     }
 
     /// Whether the first unsent packet has this type.

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use revoq_message::{InFlightExchange, InFlightStage};
 use revoq_mqtt::{PacketId, QoS};
 
+use crate::backlog::InFlightMemory;
 use crate::{Delivery, StreamId};
 
 /// The maximum number of packets in flight per stream once a connection has several streams, so that 33
@@ -87,6 +88,8 @@ pub(crate) struct SendWindow {
     /// The stream on which each packet was sent, indexed like `slots`. Empty while there is only one stream.
     streams: Vec<StreamId>,
     in_flight: InFlightCount,
+    /// The memory of the messages in `retransmit`.
+    pub(super) memory: InFlightMemory,
 }
 
 /// The number of packets in flight on one stream.
@@ -114,8 +117,9 @@ struct RetransmitEntry {
 impl SendWindow {
     /// Creates the window for a new connection. The packets in `in_flight` are retransmitted in order
     /// ([MQTT-4.4.0-1]).
-    pub(crate) fn new(size_max: u16, in_flight: Vec<InFlightExchange>) -> SendWindow {
-        let mut window = SendWindow { size_max, ..SendWindow::default() };
+    pub(crate) fn new(size_max: u16, in_flight: Vec<InFlightExchange>, memory: InFlightMemory) -> SendWindow {
+        let mut window = SendWindow::default();
+        (window.size_max, window.memory) = (size_max, memory);
         let used = in_flight.iter().map(|exchange| slot(exchange.packet_id) + 1).max().unwrap_or(0);
         window.slots.resize(used, None);
         for InFlightExchange { packet_id, stage } in in_flight {
@@ -140,12 +144,9 @@ impl SendWindow {
     }
 
     /// Returns all kept packets in order, for the next connection to retransmit.
-    pub(crate) fn into_in_flight(self) -> Vec<InFlightExchange> {
-        let retransmit = self
-            .retransmit
-            .into_iter()
-            .enumerate()
-            .filter_map(|(at, retransmit)| Some((identifier(at)?, retransmit?)));
+    pub(crate) fn into_in_flight(mut self) -> Vec<InFlightExchange> {
+        let retransmit =
+            (0..self.retransmit.len()).filter_map(|at| Some((identifier(at)?, self.forget(at)?)));
         let mut retransmit: Vec<(PacketId, RetransmitEntry)> = retransmit.collect();
         retransmit.sort_unstable_by_key(|(_, retransmit)| retransmit.sequence);
         let stage =
@@ -317,8 +318,21 @@ impl SendWindow {
         if self.retransmit.len() < self.slots.len() {
             self.retransmit.resize_with(self.slots.len(), || None);
         }
+        if let Some(delivery) = &delivery {
+            self.memory.charge(delivery.message());
+        }
         self.retransmit[slot(packet_id)] = Some(RetransmitEntry { sequence: self.next, delivery });
         self.next += 1;
+    }
+
+    /// Undoes [`SendWindow::keep`].
+    #[inline]
+    fn forget(&mut self, slot: usize) -> Option<RetransmitEntry> {
+        let entry = self.retransmit.get_mut(slot)?.take()?;
+        if let Some(delivery) = &entry.delivery {
+            self.memory.release(delivery.message());
+        }
+        Some(entry)
     }
 
     /// Returns the next packet to retransmit, if the quota allows. With a delivery, the packet is a PUBLISH.
@@ -373,9 +387,8 @@ impl SendWindow {
             _ => return false,
         };
         self.slots[slot_of] = Some(next);
-        if let Some(Some(retransmit)) = self.retransmit.get_mut(slot_of) {
-            *retransmit = RetransmitEntry { sequence: self.next, delivery: None };
-            self.next += 1;
+        if self.forget(slot_of).is_some() {
+            self.keep(packet_id, None);
         }
         self.in_flight.packets += usize::from(self.cancel_retransmission(packet_id));
         true
@@ -388,9 +401,7 @@ impl SendWindow {
         if self.awaited(packet_id) != Some(awaited) {
             return false;
         }
-        if let Some(retransmit) = self.retransmit.get_mut(slot_of) {
-            *retransmit = None;
-        }
+        self.forget(slot_of);
         self.in_flight.packets -= usize::from(!self.cancel_retransmission(packet_id));
         self.free(packet_id);
         true
@@ -407,6 +418,14 @@ impl SendWindow {
     }
 }
 
+impl Drop for SendWindow {
+    fn drop(&mut self) {
+        for slot in 0..self.retransmit.len() {
+            self.forget(slot);
+        }
+    }
+}
+
 fn slot(packet_id: PacketId) -> usize {
     usize::from(packet_id.get()) - 1
 }
@@ -420,7 +439,7 @@ mod tests {
     use super::*;
 
     fn window(size_max: u16) -> SendWindow {
-        SendWindow::new(size_max, Vec::new())
+        SendWindow::new(size_max, Vec::new(), InFlightMemory::default())
     }
 
     #[test]

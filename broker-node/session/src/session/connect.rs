@@ -273,7 +273,7 @@ impl AdmissionCandidate {
         let aliases = self.topic_alias_max.min(core.config.outbound_topic_alias_max);
         let state = session.map_or_else(SessionState::default, |state| *state);
         let is_persistent = self.session_expiry.granted_s > 0;
-        core.outbound.admit(state.in_flight, state.queue, window, aliases, is_persistent);
+        core.outbound.admit(state.in_flight, state.queue, window, aliases, is_persistent, &core.config);
         let keepalive_s = keepalive_s.unwrap_or(self.keepalive_s);
         core.outbound.pace(keepalive_s);
         ConnectedState {

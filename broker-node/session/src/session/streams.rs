@@ -99,7 +99,7 @@ impl Session {
         self.core.outbound.queue_len() + streams.map(|stream| stream.outbound.queue.len()).sum::<usize>()
     }
 
-    /// The memory of the messages queued on all streams, in bytes, as if no other client shared them.
+    /// The memory of the queued and in-flight messages, in bytes, as if no other client shared them.
     #[inline]
     pub fn queue_memory(&self) -> usize {
         let ConnectionState::Connected(connected) = &self.state else { return 0 };
