@@ -3,7 +3,8 @@
 Usage: webhook.py HOST:PORT [CERTIFICATE_AND_KEY]
 
 It reads its secret from webhook.secret, and appends each request to webhook.jsonl. While the file webhook.refuse exists,
-it responds with the status and Retry-After in that file. It rejects batches that contain the payload "poison".
+it responds with the status and Retry-After in that file. It rejects batches that contain the payload "poison", and all
+messages while the file webhook.broken exists. The payload "crash" causes a 500.
 """
 
 import json
@@ -33,7 +34,9 @@ class Handler(BaseHTTPRequestHandler):
         except WebhookVerificationError:
             status = "400"
         except FileNotFoundError:
-            status = "422" if any(message["payload"] == "poison" for message in messages) else "200"
+            payloads = [message["payload"] for message in messages]
+            is_rejected = "poison" in payloads or (payloads and Path("webhook.broken").exists())
+            status = "500" if "crash" in payloads else "422" if is_rejected else "200"
         record = {
             "id": self.headers["webhook-id"],
             "path": self.path,

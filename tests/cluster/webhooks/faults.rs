@@ -9,7 +9,7 @@ use revoq_mqtt::Packet;
 use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, TestClusterHost, mqtt, until};
 use tokio::time::sleep;
 
-use super::{Receiver, TIMEOUT, allow, create, payload, succeed, wait_for_status};
+use super::{Receiver, TIMEOUT, allow, create, payload, succeed, wait_for_error, wait_for_status};
 use crate::backup::{destroy_all_replicas, restore, single_replica_plan};
 use crate::lifecycle::crls::restore::lose_and_restore;
 
@@ -159,4 +159,34 @@ async fn a_closed_cluster_sends_no_backlog() -> Result<()> {
         "a deleted webhook was called"
     );
     Ok(())
+}
+
+/// Starts a cluster whose webhook has a backlog. Also returns the address at which to start the receiver.
+async fn start_with_backlog(payloads: &[&str]) -> Result<(ProcessFleet, String)> {
+    let fleet = ProcessFleet::start(FleetConfig {
+        replicas: 1,
+        brokers: 1,
+        settings: Vec::new(),
+        ..Default::default()
+    })
+    .await?;
+    let address = create_without_receiver(&fleet).await?;
+    let mut sensor = fleet.connect(0, &fleet.issue("sensor").await?, "sensor").await?;
+    for payload in payloads {
+        sensor.publish_acknowledged("data/a", payload).await?;
+    }
+    Ok((fleet, address))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_receiver_that_rejects_every_message_keeps_its_backlog() -> Result<()> {
+    let payloads: Vec<_> = (0..100).map(|number| format!("<{number}>")).collect();
+    let payloads: Vec<_> = payloads.iter().map(String::as_str).collect();
+    let (fleet, address) = start_with_backlog(&payloads).await?;
+    super::write(&fleet, "webhook.broken", "")?;
+    let receiver = Receiver::start(&fleet, &[&address]).await?;
+    let status = wait_for_error(&fleet, "in a row").await?;
+    ensure!(status["backlog"] == 100 && status["skipped"] == 0, "{status}");
+    std::fs::remove_file(fleet.directory().join("webhook.broken"))?;
+    receiver.expect(&payloads).await
 }

@@ -11,17 +11,22 @@ const BACKOFF_MAX_MS: u64 = 60_000;
 const RETRY_AFTER_MAX_MS: u64 = 3_600_000;
 /// The maximum length of a stored error, which may quote the receiver's certificate.
 const ERROR_CHARACTERS_MAX: usize = 256;
-/// The status codes that blame the content of a request.
+/// The status codes that blame the content of a request. With `Retry-After`, the condition is temporary
+/// (RFC 9110 section 15.5.14).
 const REJECTIONS: [u16; 3] = [400, 413, 422];
+/// A receiver that rejects this many messages in a row counts as broken.
+const REJECTED_RUN_MAX: u64 = 10;
+/// After this many failures, a batch that causes a 500 is halved, to find the message that blocks the queue.
+const FAILURES_BEFORE_SPLIT: u32 = 3;
 
 /// The delivery state of one webhook, which has one request in flight at most.
 ///
 /// The driver waits until [`WebhookProgress::retry_at`], sends up to [`Delivery::batch_limit`] messages after
-/// [`WebhookProgress::until`], and calls [`Delivery::handle_response`].
+/// [`Delivery::cursor`], and calls [`Delivery::handle_response`], or [`Delivery::handle_end`] if there are none.
 ///
 /// A rejected batch is halved until one message is left. Many receivers also respond with 400 to a wrong
-/// signature, so that message is skipped only if the receiver accepts an empty batch and then rejects the
-/// message again.
+/// signature, so the cursor passes that message only if the receiver accepts an empty batch and then rejects the
+/// message again. It stays in the backlog until the receiver proves that it works, by accepting a later message.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     progress: WebhookProgress,
@@ -34,6 +39,23 @@ pub(crate) struct Delivery {
     probe: Probe,
     /// The number of consecutive failures.
     failures: u32,
+    run: RejectedRun,
+}
+
+/// The messages that the receiver has rejected since it last accepted one.
+#[derive(Debug, PartialEq, Eq)]
+enum RejectedRun {
+    None,
+    /// The cursor has passed `count` messages. The other fields describe the last one.
+    Passed {
+        count: u64,
+        position: Position,
+        description: String,
+    },
+    /// The run reached the end of the queue, and is repeated.
+    AwaitsMessage,
+    /// The run reached [`REJECTED_RUN_MAX`]. Only its first message is repeated.
+    TooLong,
 }
 
 /// The state of the empty batch that follows the rejection of the message at `rejected_until`.
@@ -57,18 +79,32 @@ pub(crate) enum RequestOutcome {
     Delivered,
     /// The search for a rejected message continues.
     Searching,
-    Skipped,
+    /// The messages that failed have left the queue.
+    Cleared,
     Failed,
 }
 
 impl Delivery {
     pub(crate) fn new(progress: WebhookProgress) -> Delivery {
         let (window, rejected_until) = (usize::MAX, Position::START);
-        Delivery { progress, window, rejected_until, repeat: None, probe: Probe::NotNeeded, failures: 0 }
+        Delivery {
+            progress,
+            window,
+            rejected_until,
+            repeat: None,
+            probe: Probe::NotNeeded,
+            failures: 0,
+            run: RejectedRun::None,
+        }
     }
 
     pub(crate) fn progress(&self) -> &WebhookProgress {
         &self.progress
+    }
+
+    /// The position after which the next request starts.
+    pub(crate) fn cursor(&self) -> Position {
+        if let RejectedRun::Passed { position, .. } = self.run { position } else { self.progress.until }
     }
 
     /// The maximum number of messages in the next request. 0 requests an empty batch.
@@ -79,6 +115,34 @@ impl Delivery {
     /// Ends the backoff, because the configuration has changed.
     pub(crate) fn handle_change(&mut self) {
         (self.progress.retry_at, self.failures, self.probe) = (None, 0, Probe::NotNeeded);
+        self.run = RejectedRun::None;
+    }
+
+    /// Handles a new message in the queue, which can show whether the receiver works.
+    pub(crate) fn handle_queued(&mut self) {
+        if self.run == RejectedRun::AwaitsMessage {
+            self.progress.retry_at = None;
+        }
+    }
+
+    /// Handles a queue without messages after the cursor. Returns `None` if the progress is unchanged.
+    pub(crate) fn handle_end(&mut self, (now, jitter): (u64, u64)) -> Option<RequestOutcome> {
+        let run = std::mem::replace(&mut self.run, RejectedRun::None);
+        let outcome = if let RejectedRun::Passed { description, .. } = run {
+            self.run = RejectedRun::AwaitsMessage;
+            self.fail(
+                (now, jitter),
+                &format!("{description}, is kept until the receiver accepts a later one"),
+                0,
+            )
+        } else {
+            self.progress.failing_since.take()?;
+            self.handle_change();
+            RequestOutcome::Cleared
+        };
+        // The log stores only a report with a higher number.
+        self.progress.requests += 1;
+        Some(outcome)
     }
 
     /// Handles a response, or the reason why there is none. `jitter` is a random number.
@@ -90,28 +154,59 @@ impl Delivery {
     ) -> RequestOutcome {
         self.progress.requests += 1;
         (self.progress.retry_at, self.repeat) = (None, None);
+        if self.run == RejectedRun::AwaitsMessage {
+            self.run = RejectedRun::None;
+        }
         let probe = std::mem::replace(&mut self.probe, Probe::NotNeeded);
         let (error, retry_after) = match response {
             Ok(PostResponse { status, .. }) if status.is_success() => return self.accept(now, batch),
-            Ok(PostResponse { status, .. }) if batch.count > 0 && REJECTIONS.contains(&status.as_u16()) => {
-                if probe != Probe::Accepted || batch.last != self.rejected_until {
-                    return self.split(batch);
+            Ok(PostResponse { status, retry_after: None })
+                if batch.count > 0 && REJECTIONS.contains(&status.as_u16()) =>
+            {
+                let count = match self.run {
+                    RejectedRun::TooLong => REJECTED_RUN_MAX,
+                    _ if probe != Probe::Accepted || batch.last != self.rejected_until => {
+                        return self.split(batch);
+                    }
+                    RejectedRun::Passed { count, .. } => count + 1,
+                    RejectedRun::None | RejectedRun::AwaitsMessage => 1,
+                };
+                if count < REJECTED_RUN_MAX {
+                    let description = format!("message {}, rejected with {status}", batch.last_id);
+                    self.run = RejectedRun::Passed { count, position: batch.last, description };
+                    return RequestOutcome::Searching;
                 }
-                self.set_error(now, &format!("skipped message {}, rejected with {status}", batch.last_id));
-                self.progress.skipped += 1;
-                self.advance(batch);
-                return RequestOutcome::Skipped;
+                self.run = RejectedRun::TooLong;
+                (
+                    format!(
+                        "the receiver rejected {count} messages in a row with {status}; fix it, or skip them"
+                    ),
+                    None,
+                )
+            }
+            Ok(PostResponse { status, retry_after: None })
+                if status.as_u16() == 500 && batch.count > 1 && self.failures >= FAILURES_BEFORE_SPLIT =>
+            {
+                return self.split(batch);
             }
             Ok(PostResponse { status, retry_after }) => {
-                let hint = if batch.count == 0 { " to an empty batch; check its secret" } else { "" };
-                (format!("the receiver responded with {status}{hint}"), retry_after)
+                let request = match batch.count {
+                    0 => "an empty batch; check its secret".to_owned(),
+                    1 => format!("message {}", batch.last_id),
+                    count => format!("{count} messages"),
+                };
+                (format!("the receiver responded with {status} to {request}"), retry_after)
             }
             Err(error) => (error, None),
         };
-        self.set_error(now, &error);
         self.repeat = (batch.count > 0).then_some(batch.count);
+        self.fail((now, jitter), &error, retry_after.map_or(0, millis))
+    }
+
+    fn fail(&mut self, (now, jitter): (u64, u64), error: &str, retry_after_ms: u64) -> RequestOutcome {
+        self.set_error(now, error);
         let backoff = BACKOFF_MAX_MS.min(BACKOFF_FIRST_MS << self.failures.min(16));
-        let requested = retry_after.map_or(0, millis).min(RETRY_AFTER_MAX_MS);
+        let requested = retry_after_ms.min(RETRY_AFTER_MAX_MS);
         self.progress.retry_at = Some(now + requested.max(backoff - jitter % (backoff / 2)));
         self.progress.failing_since.get_or_insert(now);
         self.failures = self.failures.saturating_add(1);
@@ -128,7 +223,13 @@ impl Delivery {
         if batch.last >= self.rejected_until {
             self.window = self.window.saturating_mul(2);
         }
-        self.advance(batch);
+        if let RejectedRun::Passed { count, description, .. } =
+            std::mem::replace(&mut self.run, RejectedRun::None)
+        {
+            self.progress.skipped += count;
+            self.set_error(now, &format!("skipped {description}"));
+        }
+        (self.progress.until, self.progress.failing_since, self.failures) = (batch.last, None, 0);
         RequestOutcome::Delivered
     }
 
@@ -138,10 +239,6 @@ impl Delivery {
             self.probe = Probe::Due;
         }
         RequestOutcome::Searching
-    }
-
-    fn advance(&mut self, batch: &SentBatch) {
-        (self.progress.until, self.progress.failing_since, self.failures) = (batch.last, None, 0);
     }
 
     fn set_error(&mut self, now: u64, error: &str) {

@@ -23,7 +23,7 @@ fn send(
     last: u64,
     receiver: impl FnOnce(&Range<u64>) -> PostResponse,
 ) -> (Range<u64>, RequestOutcome) {
-    let first = delivery.progress().until.0 + 1;
+    let first = delivery.cursor().0 + 1;
     let sent = first..(last + 1).min(first + delivery.batch_limit().min(500) as u64);
     let batch =
         SentBatch { count: sent.clone().count(), last: Position(sent.end - 1), last_id: String::new() };
@@ -36,17 +36,17 @@ fn exactly_the_rejected_messages_are_skipped_whatever_else_fails() {
     for (poisoned, outage_period) in (0..256_u64).flat_map(|set| [5, 7, 1000].map(|period| (set, period))) {
         let is_poisoned = |message: &u64| poisoned >> (message - 1) & 1 == 1;
         let (mut delivery, mut accepted) = (new(), Vec::new());
-        while delivery.progress().until.0 < 8 {
+        while delivery.progress().until.0 < 9 {
             let request = delivery.progress().requests;
             assert!(request < 200, "no progress: {delivery:?}");
-            let (sent, outcome) = send(&mut delivery, 8, |sent| match sent.clone().find(is_poisoned) {
+            let (sent, outcome) = send(&mut delivery, 9, |sent| match sent.clone().find(is_poisoned) {
                 _ if request % outage_period == 1 => response(503),
                 Some(_) => response(422),
                 None => response(204),
             });
             accepted.extend(sent.filter(|_| outcome == RequestOutcome::Delivered));
         }
-        assert_eq!(accepted, Vec::from_iter((1..=8).filter(|message| !is_poisoned(message))));
+        assert_eq!(accepted, Vec::from_iter((1..=9).filter(|message| !is_poisoned(message))));
         assert_eq!(delivery.progress().skipped, u64::from(poisoned.count_ones()));
         assert_eq!(delivery.progress().delivered, accepted.len() as u64);
     }
@@ -79,10 +79,37 @@ fn a_receiver_that_refuses_everything_loses_nothing_whenever_it_is_fixed() {
 }
 
 #[test]
+fn a_receiver_that_accepts_only_empty_batches_loses_nothing() {
+    for queued in [1, 9, 10, 3000] {
+        let (mut delivery, mut failures) = (new(), 0);
+        while failures < 5 {
+            let outcome = if delivery.cursor().0 == queued {
+                delivery.handle_end((0, 0)).expect("messages were passed")
+            } else {
+                send(&mut delivery, queued, |sent| response(if sent.is_empty() { 200 } else { 422 })).1
+            };
+            failures += u32::from(outcome == RequestOutcome::Failed);
+        }
+        delivery.handle_queued();
+        assert_eq!(delivery.progress().retry_at.is_some(), queued >= 10);
+        while delivery.cursor().0 < queued {
+            send(&mut delivery, queued, |_| response(200));
+        }
+        assert_eq!((delivery.progress().delivered, delivery.progress().skipped), (queued, 0));
+    }
+}
+
+#[test]
+fn a_rejection_with_retry_after_is_temporary() {
+    let busy = PostResponse { retry_after: Some(Duration::from_secs(9)), ..response(413) };
+    assert_eq!(send(&mut new(), 3, |_| busy), (1..4, RequestOutcome::Failed));
+}
+
+#[test]
 fn a_failed_batch_is_repeated_unchanged_after_the_backoff_or_retry_after() {
     let mut delivery = new();
     for (queued, delay) in (3..).zip([500, 1000, 2000, 4000, 8000, 16_000, 32_000, 60_000, 60_000]) {
-        assert_eq!(send(&mut delivery, queued, |_| response(500)), (1..4, RequestOutcome::Failed));
+        assert_eq!(send(&mut delivery, queued, |_| response(503)), (1..4, RequestOutcome::Failed));
         assert_eq!(delivery.progress().retry_at, Some(delay));
     }
     for (seconds, delay) in [(0, 500), (120, 120_000), (u64::MAX, 3_600_000)] {

@@ -90,6 +90,9 @@ impl WebhookSender {
     pub(super) async fn run(mut self) -> Result<(), Error> {
         let (mut queued, mut granted) = (self.shared.watch(self.queue), None);
         loop {
+            if queued.has_changed().unwrap_or(false) {
+                self.delivery.handle_queued();
+            }
             let delay = match self.refresh()? {
                 Clearance::Deleted => return Ok(()),
                 Clearance::Paused => POLL_INTERVAL,
@@ -102,7 +105,13 @@ impl WebhookSender {
             }
             queued.mark_unchanged();
             match self.prepare(granted.take()).await? {
-                NextRequest::None => _ = timeout(IDLE_INTERVAL, queued.changed()).await,
+                NextRequest::None => {
+                    let now = self.context.cluster.state.clock.now().0;
+                    match self.delivery.handle_end((now, rand::random())) {
+                        Some(outcome) => self.report(outcome == RequestOutcome::Failed),
+                        None => _ = timeout(IDLE_INTERVAL, queued.changed()).await,
+                    }
+                }
                 NextRequest::NeedsPermit => {
                     self.context.cluster.state.counts.webhooks.waits.inc();
                     granted = Some(self.shared.large_requests.acquire(&self.webhook.tenant).await);
@@ -145,7 +154,7 @@ impl WebhookSender {
     /// Reads, encodes and signs the next batch, off the runtime of the message log.
     async fn prepare(&self, permit: Option<LargeRequestPermit>) -> Result<NextRequest, Error> {
         let (context, webhook) = (Arc::clone(&self.context), Arc::clone(&self.webhook));
-        let (queue, after) = (self.queue, self.delivery.progress().until);
+        let (queue, after) = (self.queue, self.delivery.cursor());
         let limits = (self.delivery.batch_limit().min(webhook.batch_size as usize), BATCH_BYTES_MAX);
         let shared = Arc::clone(&self.shared);
         let _turn = self.shared.reads.acquire().await;
@@ -191,20 +200,25 @@ impl WebhookSender {
 
     fn record(&mut self, batch: &SentBatch, response: Result<PostResponse, String>) {
         let state = &self.context.cluster.state;
+        let skipped_before = self.delivery.progress().skipped;
         let outcome = self.delivery.handle_response((state.clock.now().0, rand::random()), batch, response);
-        let (progress, metrics) = (self.delivery.progress(), &state.counts.webhooks);
+        let (skipped, metrics) = (self.delivery.progress().skipped - skipped_before, &state.counts.webhooks);
         match outcome {
-            RequestOutcome::Searching => return,
+            RequestOutcome::Searching | RequestOutcome::Cleared => return,
             RequestOutcome::Delivered => metrics.delivered.inc_by(batch.count as u64),
-            RequestOutcome::Skipped => metrics.skipped.inc(),
             RequestOutcome::Failed => {
                 self.endpoint = None;
                 metrics.failures.inc()
             }
         };
+        metrics.skipped.inc_by(skipped);
+        self.report(outcome == RequestOutcome::Failed || skipped > 0);
+    }
+
+    fn report(&mut self, has_new_error: bool) {
+        let progress = self.delivery.progress();
         self.shared.report(subscription_id(&self.webhook), progress.clone());
-        if let Some((_, error)) =
-            progress.last_error.as_ref().filter(|_| outcome != RequestOutcome::Delivered)
+        if let Some((_, error)) = progress.last_error.as_ref().filter(|_| has_new_error)
             && self.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL)
         {
             self.logged = Some(Instant::now());
