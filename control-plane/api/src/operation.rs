@@ -191,7 +191,9 @@ mod tests {
                 "Check",
             ]
             .contains(&method);
-            assert_eq!(action.role() == Role::Auditor, reads, "{action}");
+            // Like followed messages, a backlog has payloads that auditors may not see.
+            let is_restricted = action.name() == "WebhookBacklogs.List";
+            assert_eq!(action.role() == Role::Auditor, reads && !is_restricted, "{action}");
         }
     }
 }

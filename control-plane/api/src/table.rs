@@ -264,6 +264,12 @@ macro_rules! for_each_operation {
                 rpc Delete as DeleteWebhook(WebhookName) -> ChangeResponse
                     [Administrator, Tenant(tenant), DELETE "/webhooks/{name}"];
             }
+            WebhookBacklogs {
+                rpc List as ListWebhookBacklog(WebhookName) -> WebhookBacklog
+                    [Administrator, Tenant(tenant), GET "/webhooks/{name}/backlog"];
+                rpc Skip as SkipWebhookMessages(SkipWebhookMessagesRequest) -> SkippedWebhookMessages
+                    [Administrator, Tenant(tenant), DELETE "/webhooks/{name}/backlog"];
+            }
             Settings {
                 rpc List as ListSettings(ListSettingsRequest) -> ListSettingsResponse
                     [Auditor, Visible, GET "/settings"];

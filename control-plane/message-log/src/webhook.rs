@@ -56,6 +56,15 @@ pub enum WebhookCommand {
     Unsubscribe(#[n(0)] WebhookId),
 }
 
+impl WebhookCommand {
+    /// Discards up to 1,000 of the oldest messages, through the one at `until`. Any replica may propose this: it
+    /// counts as older than every other report, so it leaves the totals unchanged.
+    #[must_use]
+    pub fn discard(id: WebhookId, until: Position) -> WebhookCommand {
+        WebhookCommand::Report(vec![(id, WebhookProgress { until, ..WebhookProgress::default() })])
+    }
+}
+
 /// The stored subscription of a webhook.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct WebhookSubscription {

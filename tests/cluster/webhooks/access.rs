@@ -1,10 +1,13 @@
 //! Authorization of webhooks and their requests.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::administrators_client::AdministratorsClient;
 use revoq_proto::v1::webhooks_client::WebhooksClient;
 use revoq_proto::{pem, v1};
 use revoq_tests::ClusterAccess;
+use revoq_tests::process::run_with;
+use serde_json::Value;
+use tokio::process::Command;
 
 use super::{run, start, succeed, wait_for_error, wait_for_status, write};
 
@@ -88,6 +91,32 @@ async fn input_roles_and_tenants_are_checked() -> Result<()> {
     let message = v1::PublishRequest { tenant, topic, payload, qos: 1, ..Default::default() };
     v1::topics_client::TopicsClient::new(lab.channel(0)?).publish(message).await?;
     receiver.expect(&["of-default", "of-acme"]).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backlog_is_listed_and_skipped_over_rest() -> Result<()> {
+    let (lab, receiver, mut publisher) = start().await?;
+    let large = "x".repeat(800_000);
+    for payload in ["crash", &large, &large, &large, "end"] {
+        publisher.publish_acknowledged("data/a", payload).await?;
+    }
+    let token = succeed(&lab, "api-token create ci --role administrator --output json").await?.out;
+    let token: Value = serde_json::from_str(&token)?;
+    let token = token["token"].as_str().context("a token")?;
+    let call = async |method: &str, query: &str| -> Result<Value> {
+        let url = format!("http://{}/api/v1/webhooks/hook/backlog{query}", lab.rest(0)?);
+        let mut curl = Command::new("curl");
+        curl.args(["-sS", "--oauth2-bearer", token, "--request", method, &url]);
+        Ok(serde_json::from_str(&run_with(&mut curl).await?.out)?)
+    };
+    let listed = call("GET", "").await?;
+    ensure!(listed["has_more"] == true && listed["items"][4].is_null(), "the list exceeds its limit");
+    let id = listed["items"][3]["id"].as_str().context("an ID")?;
+    let skipped = call("DELETE", &format!("?through={id}")).await?;
+    ensure!(skipped["count"] == 4, "{skipped}");
+    receiver.expect(&["end"]).await?;
     lab.cluster.shutdown().await;
     Ok(())
 }

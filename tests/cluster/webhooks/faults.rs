@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use revoq_mqtt::Packet;
 use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, TestClusterHost, mqtt, until};
@@ -189,4 +189,27 @@ async fn a_receiver_that_rejects_every_message_keeps_its_backlog() -> Result<()>
     ensure!(status["backlog"] == 100 && status["skipped"] == 0, "{status}");
     std::fs::remove_file(fleet.directory().join("webhook.broken"))?;
     receiver.expect(&payloads).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_blocks_a_webhook_can_be_seen_and_skipped() -> Result<()> {
+    let (fleet, address) = start_with_backlog(&["a", "b", "crash", "end", "crash"]).await?;
+    let receiver = Receiver::start(&fleet, &[&address]).await?;
+    for delivered in [2, 3] {
+        wait_for_status(&fleet, |now| now["delivered"] == delivered).await?;
+        let listed = succeed(&fleet, "webhook backlog hook --output json").await?.out;
+        let listed: serde_json::Value = serde_json::from_str(&listed)?;
+        ensure!(listed["items"][0]["payload"] == "Y3Jhc2g=" && listed["has_more"] == false, "{listed}");
+        let id = listed["items"][0]["id"].as_str().context("an ID")?;
+        wait_for_error(&fleet, id).await?;
+        let skip = format!("webhook skip hook --through {id}");
+        ensure!(succeed(&fleet, &skip).await?.out == "messages discarded: 1\n");
+        ensure!(succeed(&fleet, &skip).await.is_err(), "a repeated request discarded another message");
+    }
+    wait_for_status(&fleet, |now| now["state"] == "active" && now["dropped"] == 2 && now["backlog"] == 0)
+        .await?;
+    ensure!(succeed(&fleet, "audit list --all").await?.out.contains("webhook.skip"));
+    fleet.set("message_access", "refuse").await?;
+    ensure!(succeed(&fleet, "webhook backlog hook").await.is_err(), "message_access is ignored");
+    receiver.expect(&["a", "b", "end"]).await
 }

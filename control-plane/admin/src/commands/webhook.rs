@@ -5,6 +5,7 @@ use clap::{Args, Subcommand, value_parser};
 use revoq_credentials::names::WebhookName;
 use revoq_credentials::webhook::WEBHOOK_BATCH_MAX;
 use revoq_proto::v1;
+use revoq_proto::v1::webhook_backlogs_client::WebhookBacklogsClient;
 use revoq_proto::v1::webhooks_client::WebhooksClient;
 
 use crate::api::rpc;
@@ -14,7 +15,8 @@ use crate::commands::transition::{is_interactive, prompt_yes};
 use crate::error::Error;
 use crate::fence::WaitArgs;
 use crate::files;
-use crate::view::{List, Webhook, WebhookChange};
+use crate::output::rows;
+use crate::view::{List, SkippedWebhookMessages, Webhook, WebhookBacklog, WebhookChange};
 
 /// Send messages and events to HTTP endpoints
 #[derive(Debug, Subcommand)]
@@ -31,6 +33,19 @@ pub enum WebhookCommand {
     Show {
         /// The name of the webhook
         name: WebhookName,
+    },
+    /// List the oldest messages that a webhook has not delivered
+    Backlog {
+        /// The name of the webhook
+        name: WebhookName,
+    },
+    /// Discard the oldest messages of a webhook, and retry at once
+    Skip {
+        /// The name of the webhook
+        name: WebhookName,
+        /// The ID of the last message to discard, from `webhook backlog`
+        #[arg(long, value_name = "ID")]
+        through: String,
     },
     /// Delete a webhook and discard its backlog
     Delete {
@@ -107,6 +122,21 @@ pub async fn run(app: &mut CommandContext<'_>, command: WebhookCommand) -> Resul
             let request = v1::WebhookName { tenant, name: name.to_string() };
             let found = api.read(request, rpc!(WebhooksClient::show)).await?;
             app.output.one(&Webhook::from(found))
+        }
+        WebhookCommand::Backlog { name } => {
+            let request = v1::WebhookName { tenant, name: name.to_string() };
+            let backlog = WebhookBacklog::from(api.read(request, rpc!(WebhookBacklogsClient::list)).await?);
+            if backlog.has_more {
+                app.note("only the oldest messages are listed; `webhook show` has the total");
+            }
+            app.output.document_or_text(&backlog, || rows(&backlog.items))
+        }
+        WebhookCommand::Skip { name, through } => {
+            let request = v1::SkipWebhookMessagesRequest { tenant, name: name.to_string(), through };
+            let count = api.change(request, rpc!(WebhookBacklogsClient::skip)).await?.count;
+            app.output.document_or_text(&SkippedWebhookMessages { count }, || {
+                format!("messages discarded: {count}\n")
+            })
         }
         WebhookCommand::Delete { name, yes } => {
             if !yes && is_interactive() {

@@ -68,7 +68,7 @@ pub use target::{CommandTarget, IssuerName};
 pub use times::parse_time;
 pub use tokens::{Token, TokenCreated};
 pub use topic_maps::{TopicMap, TopicMapChange};
-pub use webhooks::{Webhook, WebhookChange};
+pub use webhooks::{SkippedWebhookMessages, Webhook, WebhookBacklog, WebhookChange, WebhookMessage};
 
 use std::fmt;
 

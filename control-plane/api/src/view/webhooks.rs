@@ -3,6 +3,7 @@ use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::retained::{base64, first_bytes};
 use super::{Tabular, Timestamp, fields, from_wire, non_empty};
 
 /// Sends the messages that match a topic filter to an HTTP endpoint.
@@ -32,7 +33,7 @@ pub struct Webhook {
     pub delivered: u64,
     /// The number of messages that the receiver rejected.
     pub skipped: u64,
-    /// The number of messages that were evicted or expired before their delivery.
+    /// The number of messages that expired, or were evicted or discarded, before their delivery.
     pub dropped: u64,
     /// The number of messages that were not queued, because of a quota or low disk space.
     pub rejected: u64,
@@ -99,4 +100,63 @@ impl From<v1::WebhookChange> for WebhookChange {
     fn from(wire: v1::WebhookChange) -> WebhookChange {
         from_wire!(wire => WebhookChange { revision, warnings; secret: non_empty(wire.secret), })
     }
+}
+
+/// The oldest messages that a webhook has not delivered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct WebhookBacklog {
+    /// The messages, oldest first.
+    pub items: Vec<WebhookMessage>,
+    /// Whether later messages are queued too.
+    pub has_more: bool,
+}
+
+impl From<v1::WebhookBacklog> for WebhookBacklog {
+    fn from(wire: v1::WebhookBacklog) -> WebhookBacklog {
+        WebhookBacklog { items: wire.messages.into_iter().map(Into::into).collect(), has_more: wire.has_more }
+    }
+}
+
+/// A message that is queued for a webhook.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct WebhookMessage {
+    /// The ID that the receiver sees.
+    pub id: String,
+    /// When the cluster received the message.
+    pub published: Timestamp,
+    /// The topic.
+    pub topic: String,
+    /// The size of the whole payload, in bytes.
+    pub size: u64,
+    /// The first MiB of the payload, in base64.
+    #[serde(serialize_with = "base64")]
+    #[schema(value_type = String)]
+    pub payload: Vec<u8>,
+}
+
+impl From<v1::WebhookMessage> for WebhookMessage {
+    fn from(wire: v1::WebhookMessage) -> WebhookMessage {
+        from_wire!(wire => WebhookMessage {
+            id, topic, size;
+            published: wire.published_ms.into(),
+            payload: wire.payload.into(),
+        })
+    }
+}
+
+impl Tabular for WebhookMessage {
+    const COLUMNS: &'static [&'static str] = &["id", "published", "topic", "size", "payload"];
+
+    fn fields(&self) -> Vec<(&'static str, String)> {
+        let mut all: Vec<_> = fields!(self: id, published, topic, size);
+        all.push(("payload", first_bytes(&self.payload, self.size)));
+        all
+    }
+}
+
+/// The result of skipping messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct SkippedWebhookMessages {
+    /// The number of discarded messages.
+    pub count: u64,
 }

@@ -63,6 +63,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "session.purge",
     "ticket-keys.rotate",
     "token.create",
+    "webhook.skip",
     "cluster.backup",
 ];
 

@@ -209,10 +209,14 @@ impl AdminOperations {
         Ok(CredentialAndMessageState { credentials, messages: group.reader()? })
     }
 
-    /// Proposes a discard as a separate entry of the message log. Returns once the leader has applied it.
     pub(super) async fn discard(&self, what: &DiscardTarget<'_>) -> Result<(), Error> {
+        self.propose_to_log(&LogCommand::Discard(what.clone())).await
+    }
+
+    /// Proposes a command as a separate entry of the message log. Returns once the leader has applied it.
+    pub(super) async fn propose_to_log(&self, command: &LogCommand<'_>) -> Result<(), Error> {
         let mut commands = Vec::new();
-        LogCommand::Discard(what.clone()).encode(&mut commands);
+        command.encode(&mut commands);
         // The leader's own commands have higher numbers, so it cannot mistake this result for the result of
         // one of those commands.
         let batches = vec![CommandBatch { from: None, first: 0, commands: &commands }];

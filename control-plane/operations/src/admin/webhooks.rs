@@ -6,13 +6,16 @@ use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::names::WebhookName;
 use revoq_credentials::webhook::{Webhook, WebhookOperation, WebhookOptions, WebhookStep};
 use revoq_credentials::{Operation, Role, SessionStorageMode, TenantName, query};
+use revoq_message_log::query::webhooks as log;
+use revoq_message_log::webhook::{WebhookCommand, WebhookSubscription};
+use revoq_message_log::{LogCommand, Position};
 use revoq_mqtt::TopicFilter;
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::outbound::{HttpClient, HttpError, parse_url};
-use revoq_replica::webhooks::{WebhookSecret, WebhookStatus, http_client, pause_reason};
+use revoq_replica::webhooks::{WebhookSecret, WebhookStatus, http_client, message_id, pause_reason};
 use revoq_rows::Reader;
 use tokio::time::{Instant, sleep};
 
@@ -24,6 +27,10 @@ const BATCH_SIZE_DEFAULT: u32 = 500;
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
 const SUBSCRIBE_POLL: Duration = Duration::from_millis(25);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The limits of a listed backlog. The last message may exceed the limit in bytes.
+const LISTED_MESSAGES_MAX: usize = 500;
+const LISTED_BYTES_MAX: usize = 2 * 1024 * 1024;
+const LISTED_PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
 const NEEDS_LOG: &str = "webhooks need the message log; run `revoqctl setting set sessions replicated`";
 
 /// A webhook that the caller is authorized to act on.
@@ -41,6 +48,39 @@ impl WebhookTarget<'_> {
     fn read(&self, reader: &dyn Reader) -> Result<Webhook, Error> {
         let missing = || Error::NotFound { what: "webhook", value: format!("{}/{}", self.tenant, self.name) };
         query::webhook(reader, &self.tenant, &self.name)?.ok_or_else(missing)
+    }
+}
+
+/// The oldest messages of a webhook.
+struct BacklogPage {
+    subscription: WebhookSubscription,
+    listed: v1::WebhookBacklog,
+    /// The position of each listed message.
+    positions: Vec<Position>,
+}
+
+impl BacklogPage {
+    fn read(reader: &dyn Reader, subscription: WebhookSubscription) -> Result<BacklogPage, Error> {
+        let (queue, mut after) =
+            ((subscription.id.tenant.as_str(), subscription.queue), subscription.progress.until);
+        let (mut listed, mut positions, mut bytes) = (v1::WebhookBacklog::default(), Vec::new(), 0);
+        while let Some(queued) = log::messages(reader, queue, after, (1, 0))?.pop() {
+            if positions.len() == LISTED_MESSAGES_MAX || bytes >= LISTED_BYTES_MAX {
+                listed.has_more = true;
+                break;
+            }
+            let payload = queued.message.payload();
+            listed.messages.push(v1::WebhookMessage {
+                id: message_id(&queued),
+                published_ms: queued.received,
+                topic: queued.message.topic().to_string(),
+                size: payload.len() as u64,
+                payload: payload.slice(..payload.len().min(LISTED_PAYLOAD_BYTES_MAX)),
+            });
+            positions.push(queued.position);
+            (after, bytes) = (queued.position, bytes + queued.message.size());
+        }
+        Ok(BacklogPage { subscription, listed, positions })
     }
 }
 
@@ -117,6 +157,58 @@ impl AdminOperations {
         let webhooks =
             if stored.is_empty() { Vec::new() } else { self.describe_webhooks(permit, stored).await? };
         Ok(v1::ListWebhooksResponse { webhooks, revision: reader.applied() })
+    }
+
+    pub(super) async fn list_webhook_backlog(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::WebhookName,
+    ) -> Result<v1::WebhookBacklog, Error> {
+        let target =
+            self.webhook_target(caller, AdminAction::ListWebhookBacklog, &request.tenant, &request.name)?;
+        Ok(self.read_backlog(&target).await?.listed)
+    }
+
+    /// The request names a message, so repeating it discards no others.
+    pub(super) async fn skip_webhook_messages(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::SkipWebhookMessagesRequest,
+    ) -> Result<v1::SkippedWebhookMessages, Error> {
+        let v1::SkipWebhookMessagesRequest { tenant, name, through } = request;
+        let target = self.webhook_target(caller, AdminAction::SkipWebhookMessages, &tenant, &name)?;
+        let BacklogPage { subscription, listed, positions } = self.read_backlog(&target).await?;
+        let Some(last) = listed.messages.iter().position(|message| message.id == through) else {
+            return Err(Error::Precondition(format!(
+                "message {} is not among the oldest in the backlog; see `revoqctl webhook backlog {name}`",
+                revoq_api::shortened(&through)
+            )));
+        };
+        let count = last as u64 + 1;
+        let detail = format!("{count} messages, through {through}");
+        self.audit(target.permit, "webhook.skip", format!("webhook {tenant}/{name}"), detail).await?;
+        self.propose_to_log(&LogCommand::Webhook(WebhookCommand::discard(subscription.id, positions[last])))
+            .await?;
+        // An update ends the sender's retry delay.
+        self.change(target.permit, target.operation(WebhookStep::Update(WebhookOptions::default()))).await?;
+        Ok(v1::SkippedWebhookMessages { count })
+    }
+
+    async fn read_backlog(&self, target: &WebhookTarget<'_>) -> Result<BacklogPage, Error> {
+        let webhook = target.read(&self.read(target.permit).await?)?;
+        let states = self.read_messages(target.permit, NEEDS_LOG).await?;
+        run_blocking(move || {
+            if let Some(reason) = pause_reason(&states.credentials, &webhook.tenant)? {
+                return Err(Error::Precondition(reason.to_owned()));
+            }
+            let WebhookStatus { subscription, reason, .. } =
+                WebhookStatus::read(&states.credentials, &states.messages, &webhook)?;
+            BacklogPage::read(
+                &states.messages,
+                subscription.ok_or_else(|| Error::Precondition(reason.to_owned()))?,
+            )
+        })
+        .await
     }
 
     fn webhook_target<'a>(

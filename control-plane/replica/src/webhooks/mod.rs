@@ -15,6 +15,7 @@ use revoq_rows::Reader;
 
 use crate::error::Error;
 use crate::outbound::HttpClient;
+pub use request::message_id;
 pub use secret::WebhookSecret;
 pub(crate) use status::subscription_id;
 pub use status::{WebhookState, WebhookStatus, pause_reason};

@@ -80,7 +80,7 @@ impl SignedRequest {
 }
 
 /// The time keeps IDs unique if the log starts over, as after a restore.
-pub(crate) fn message_id(message: &WebhookMessage) -> String {
+pub fn message_id(message: &WebhookMessage) -> String {
     format!("{:x}-{:x}", message.received, message.position.0)
 }
 

@@ -119,7 +119,8 @@ fn routes() -> OpenApiRouter<RestState> {
         events: events;
         keys: keys, rotate_key;
         backups: backup;
-        webhooks: webhooks, webhook, create_webhook, update_webhook, delete_webhook;
+        webhooks: webhooks, webhook, create_webhook, update_webhook, delete_webhook, webhook_backlog,
+            skip_webhook_messages;
     }
 }
 

@@ -1,16 +1,18 @@
 //! Webhooks, which send messages and events to HTTP endpoints.
 
 use axum::Json;
-use revoq_api::view::{CommittedChange, List, Webhook, WebhookChange};
+use revoq_api::view::{
+    CommittedChange, List, SkippedWebhookMessages, Webhook, WebhookBacklog, WebhookChange,
+};
 use revoq_api::{AdminAction, Operations};
 use revoq_credentials::Outcome;
 use revoq_proto::v1;
 use serde::Deserialize;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::api_client::{ApiClient, TenantParameter};
 use super::post::{IdempotentPost, Made};
-use super::response::RestPathExtractor;
+use super::response::{RestPathExtractor, RestQueryExtractor};
 use super::texts::NameText;
 use super::{JsonResult, Problem};
 
@@ -88,6 +90,34 @@ pub(super) async fn delete_webhook(
     RestPathExtractor(name): RestPathExtractor<String>,
 ) -> JsonResult<CommittedChange> {
     Ok(Json(api.delete_webhook(caller, v1::WebhookName { tenant, name }).await?.into()))
+}
+
+/// List the oldest messages that a webhook has not delivered.
+#[utoipa::path(get, path = AdminAction::ListWebhookBacklog.path(), params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = WebhookBacklog)))]
+pub(super) async fn webhook_backlog(
+    ApiClient { api, caller, tenant }: ApiClient,
+    RestPathExtractor(name): RestPathExtractor<String>,
+) -> JsonResult<WebhookBacklog> {
+    Ok(Json(api.list_webhook_backlog(caller, v1::WebhookName { tenant, name }).await?.into()))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct SkipParameters {
+    /// The ID of the last message to discard.
+    through: String,
+}
+
+/// Discard the oldest messages of a webhook, and repeat a failed request at once.
+#[utoipa::path(delete, path = AdminAction::SkipWebhookMessages.path(), params(("name" = inline(NameText), Path), SkipParameters, TenantParameter), responses((status = 200, body = SkippedWebhookMessages)))]
+pub(super) async fn skip_webhook_messages(
+    ApiClient { api, caller, tenant }: ApiClient,
+    RestPathExtractor(name): RestPathExtractor<String>,
+    RestQueryExtractor(SkipParameters { through }): RestQueryExtractor<SkipParameters>,
+) -> JsonResult<SkippedWebhookMessages> {
+    let skipped =
+        api.skip_webhook_messages(caller, v1::SkipWebhookMessagesRequest { tenant, name, through }).await?;
+    Ok(Json(SkippedWebhookMessages { count: skipped.count }))
 }
 
 async fn recall(outcome: Outcome) -> Result<v1::WebhookChange, Problem> {
