@@ -6,6 +6,7 @@ mod installation;
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::Version;
+use revoq_proto::v1;
 use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient, is_long};
 use serde_json::{Value, json};
 
@@ -105,6 +106,13 @@ async fn a_container_layout_with_many_user_blocks_is_imported_once() -> Result<(
     ensure!(plan["not_imported"][0]["line"] == 1 && !lab.directory().join("broker.toml").exists());
     ensure!(import(&lab, &[]).await?["changes"] == plan["changes"]);
     ensure!(import(&lab, &[]).await?["changes"] == json!([]));
+    let listed: Value =
+        serde_json::from_str(&lab.revoqctl_ok(&["policy", "list", "--output", "json"]).await?)?;
+    let edited = listed["items"][1_500]["name"].as_str().context("a policy")?;
+    let policy = v1::Policy { tenant: "default".into(), name: edited.into(), text: "allow publish #".into() };
+    let request = v1::ApplyPolicyRequest { policy: Some(policy), clients: None, beside: None };
+    v1::policies_client::PoliciesClient::new(lab.channel(0)?).apply(request).await?;
+    ensure!(import(&lab, &[]).await?["changes"].to_string().contains(edited), "the edit is not undone");
 
     let broker = start_revoq(&lab, 1).await?;
     ensure!(Attempt::default().connect(&source, 0).await?.is_none());

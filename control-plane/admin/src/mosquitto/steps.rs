@@ -56,10 +56,9 @@ impl ClusterState {
         Some(&label.value)
     }
 
-    /// Whether the text of this policy must be known. That of a `user` block may be left empty, because the
-    /// name is derived from it.
+    /// Whether the text of this policy must be known, because an import manages it.
     pub(crate) fn needs_text(policy: &str) -> bool {
-        !policy.starts_with(BLOCK) && attachment_of(policy).is_some()
+        attachment_of(policy).is_some()
     }
 
     fn is_revoked(&self, device: &str) -> bool {
@@ -68,9 +67,7 @@ impl ClusterState {
 
     fn has(&self, wanted: &AttachedPolicy) -> bool {
         let found = self.policies.get(wanted.policy.name.as_str());
-        found.is_some_and(|(text, clients)| {
-            !clients.is_empty() && (text.is_empty() || *text == wanted.policy.to_string())
-        })
+        found.is_some_and(|(text, clients)| !clients.is_empty() && *text == wanted.policy.to_string())
     }
 
     /// The names of the policies with this prefix, the last one first.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use prost::Message as _;
 use revoq_api::{AdminAction, AuthenticatedCaller, PolicyChange};
 use revoq_credentials::limits::POLICIES_PER_TENANT_INITIAL;
 use revoq_credentials::policy::lint;
@@ -13,16 +14,20 @@ use revoq_proto::v1::list_policies_response::Listed;
 use revoq_replica::Error;
 use tracing::warn;
 
-use super::pages::{PageItem, shorten};
+use super::pages::BYTES_MAX;
 use super::{AdminOperations, ensure_tenant_exists, warnings};
 use crate::access::AuthorizationProof;
 
 /// The maximum number of attachments listed per policy.
 const ATTACHMENTS_LISTED_MAX: usize = 10;
 
-impl PageItem for Listed {
-    fn bytes(&self) -> usize {
-        self.policy.as_ref().map_or(0, |policy| policy.text.len()) + (1 + ATTACHMENTS_LISTED_MAX) * 1_024
+/// Omits the texts of the last policies, until the list fits in a response.
+fn omit_texts(policies: &mut [Listed]) {
+    let mut bytes: usize = policies.iter().map(Listed::encoded_len).sum();
+    for policy in policies.iter_mut().rev().filter_map(|listed| listed.policy.as_mut()) {
+        if bytes > BYTES_MAX {
+            bytes -= std::mem::take(&mut policy.text).len();
+        }
     }
 }
 
@@ -75,7 +80,7 @@ impl AdminOperations {
             }
         };
         let mut policies: Vec<_> = query::policies(&reader, &tenant)?.into_iter().map(listed).collect();
-        shorten(&mut policies, |listed| listed.policy.get_or_insert_default().text.clear());
+        omit_texts(&mut policies);
         Ok(v1::ListPoliciesResponse { policies, revision: reader.applied() })
     }
 

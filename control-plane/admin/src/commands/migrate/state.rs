@@ -79,7 +79,7 @@ async fn read_policies(
     let request = v1::ListPoliciesRequest { tenant: tenant.into() };
     for listed in api.read(request, rpc!(PoliciesClient::list)).await?.policies {
         let (mut policy, mut clients) = (listed.policy.unwrap_or_default(), listed.clients);
-        // A long list omits texts. Showing a policy scans all attachments, so it is done for few of them.
+        // A long list omits texts.
         if policy.text.is_empty() && ClusterState::needs_text(&policy.name) {
             let request = v1::PolicyName { tenant: tenant.into(), name: policy.name };
             let shown = api.read(request, rpc!(PoliciesClient::show)).await?;
