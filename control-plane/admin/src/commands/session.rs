@@ -109,6 +109,9 @@ pub async fn run(app: &mut CommandContext<'_>, command: SessionCommand) -> Resul
         SessionCommand::Queues { limit } => {
             let request = v1::ListQueuesRequest { tenant: String::new(), limit };
             let list = QueueList::from(app.api()?.read(request, rpc!(SessionsClient::queues)).await?);
+            if list.items.len().max(list.tenants.len()) >= limit as usize {
+                app.note(&format!("showing only the largest {limit} queues and tenants; see --limit"));
+            }
             app.output.document_or_text(&list, || format!("{}\n{}", rows(&list.items), rows(&list.tenants)))
         }
         SessionCommand::Refused { limit } => {

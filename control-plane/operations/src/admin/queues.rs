@@ -2,7 +2,8 @@
 
 use std::cmp::Reverse;
 
-use revoq_api::{AdminAction, AuthenticatedCaller};
+use prost::Message as _;
+use revoq_api::{AdminAction, AuthenticatedCaller, shortened};
 use revoq_message_log::query::{self as log, ConsumerState, QueueInfo};
 use revoq_proto::convert::parse_optional;
 use revoq_proto::v1;
@@ -54,10 +55,23 @@ impl AdminOperations {
             }
             found.tenants.sort_by_key(|usage| Reverse(usage.queued_bytes));
             found.tenants.truncate(limit);
-            found.queues = pages::truncate_to_fit(found.queues);
+            shorten_names(&mut found.queues);
             Ok(found)
         })
         .await
+    }
+}
+
+/// Shortens the filters and client IDs of the last queues, until all queues fit in a response.
+fn shorten_names(queues: &mut [v1::Queue]) {
+    let mut bytes: usize = queues.iter().map(v1::Queue::encoded_len).sum();
+    for queue in queues.iter_mut().rev() {
+        if bytes > pages::BYTES_MAX {
+            bytes -= queue.encoded_len();
+            queue.filter = shortened(&queue.filter);
+            queue.client_id = queue.client_id.as_deref().map(shortened);
+            bytes += queue.encoded_len();
+        }
     }
 }
 
@@ -81,5 +95,18 @@ fn queue(tenant: String, queue: QueueInfo) -> v1::Queue {
         bytes,
         evicted: drops.evicted,
         rejected: drops.rejected,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_filters_hide_no_queue() {
+        let mut queues = vec![v1::Queue { filter: "f".repeat(65_535), ..Default::default() }; LIMIT_MAX];
+        shorten_names(&mut queues);
+        assert!(queues.iter().map(v1::Queue::encoded_len).sum::<usize>() <= pages::BYTES_MAX);
+        assert!(queues[0].filter.ends_with('f') && queues[LIMIT_MAX - 1].filter.ends_with('…'));
     }
 }
