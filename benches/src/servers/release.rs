@@ -1,5 +1,6 @@
 //! Runs a cluster from the `revoq-control` and `revoq-broker` binaries of any release.
 
+use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -21,7 +22,8 @@ use crate::load::{LoadProcess, ServerTarget};
 use crate::replica::{AUTHORITY, TENANT};
 use crate::statistics::LatencySummary;
 
-const TOKEN_TTL_MS: u64 = 600_000;
+/// A broker node joins with its token again after each restart.
+const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const BASELINE_SAMPLES: usize = 100;
@@ -33,11 +35,22 @@ pub(crate) struct ReleaseCluster {
     pub(crate) channel: Channel,
     /// The certificate of the cluster authority, in DER.
     pub(crate) root: Vec<u8>,
+    /// The first administrator's credentials, with the addresses of all replicas.
+    pub(crate) bundle: Bundle,
     replicas: Vec<ReleaseReplica>,
+    /// In the order of `nodes`.
+    launches: Vec<NodeLaunch>,
     _directory: TempDir,
 }
 
+struct NodeLaunch {
+    command: Command,
+    http: SocketAddr,
+    log: Option<PathBuf>,
+}
+
 struct ReleaseReplica {
+    command: Command,
     process: Child,
     grpc: String,
     http: SocketAddr,
@@ -50,19 +63,29 @@ impl ReleaseCluster {
         size: ClusterSize,
         worker_threads: Option<usize>,
     ) -> Result<ReleaseCluster> {
-        let control = broker.with_file_name("revoq-control");
+        ReleaseCluster::launch(broker, size, worker_threads, None).await
+    }
+
+    async fn launch(
+        broker: &Path,
+        size: ClusterSize,
+        worker_threads: Option<usize>,
+        logs: Option<&Path>,
+    ) -> Result<ReleaseCluster> {
+        let log = |role: &str, n: usize| logs.map(|logs| logs.join(format!("{role}-{n}.log")));
+        let control = |n| logged(&broker.with_file_name("revoq-control"), log("replica", n).as_deref());
         let directory = TempDir::new()?;
-        let mut replicas = vec![ReleaseReplica::start(&mut Command::new(&control), &directory, 0).await?];
-        let bundle =
+        let mut replicas = vec![ReleaseReplica::start(control(0)?, &directory, 0).await?];
+        let mut bundle =
             Bundle::parse(&std::fs::read_to_string(directory.path().join("replica-0/administrator.toml"))?)?;
         let options = Options { keep_alive_timeout: RESPONSE_TIMEOUT, ..Options::default() };
         let channel =
             endpoint(&replicas[0].grpc, &Tls::Mutual(bundle.identity()), options)?.connect().await?;
         for n in 1..size.replicas {
-            let mut command = Command::new(&control);
+            let mut command = control(n)?;
             command.args(["--join-endpoints", &replicas[0].grpc]);
             command.env("REVOQ_CONTROL_JOIN_TOKEN", join_token(&channel, v1::NodeKind::Replica).await?);
-            replicas.push(ReleaseReplica::start(&mut command, &directory, n).await?);
+            replicas.push(ReleaseReplica::start(command, &directory, n).await?);
         }
         let authority = v1::CreateAuthorityRequest {
             tenant: TENANT.into(),
@@ -74,25 +97,41 @@ impl ReleaseCluster {
         let root = root.context("the bundle has no authority")?;
         let credentials = credentials(channel.clone(), root.clone()).await?;
         let addresses: Vec<String> = replicas.iter().map(|replica| replica.grpc.clone()).collect();
-        let (mut nodes, mut metrics) = (Vec::new(), Vec::new());
+        let (mut nodes, mut launches) = (Vec::new(), Vec::new());
         for n in 1..=size.nodes {
             let (name, join) =
                 (format!("broker-{n}"), (&addresses[..], join_token(&channel, v1::NodeKind::Broker).await?));
-            let (node, address) =
-                start_node(broker, &name, join, credentials.clone(), worker_threads).await?;
+            let log = log("broker", n);
+            let mut command = logged(broker, log.as_deref())?;
+            if log.is_some() {
+                command.env("REVOQ_BROKER_RUNTIME_DIRECTORY", directory.path().join(&name));
+            }
+            let (node, http) =
+                start_node(&mut command, &name, join, credentials.clone(), worker_threads).await?;
             nodes.push(node);
-            metrics.push(address);
+            launches.push(NodeLaunch { command, http, log });
         }
-        for address in metrics.into_iter().filter(|_| size.nodes > 1) {
-            until_metric(address, "revoq_broker_mesh_links", (size.nodes - 1) as f64).await?;
+        for launch in launches.iter().filter(|_| size.nodes > 1) {
+            until_metric(launch.http, "revoq_broker_mesh_links", (size.nodes - 1) as f64).await?;
         }
-        Ok(ReleaseCluster { nodes, channel, root, replicas, _directory: directory })
+        bundle.endpoints = addresses;
+        Ok(ReleaseCluster { nodes, channel, root, bundle, replicas, launches, _directory: directory })
     }
 
     /// Starts a cluster, and waits until every replica has the message log and every node uses it.
     pub(crate) async fn start_with_message_log(broker: &Path, size: ClusterSize) -> Result<ReleaseCluster> {
+        ReleaseCluster::start_with_logs(broker, size, None).await
+    }
+
+    /// Like [`ReleaseCluster::start_with_message_log`]. With `logs`, each server logs to a file in that
+    /// directory, and each broker node has a runtime directory, so that fences complete after a restart.
+    pub(crate) async fn start_with_logs(
+        broker: &Path,
+        size: ClusterSize,
+        logs: Option<&Path>,
+    ) -> Result<ReleaseCluster> {
         within(START_TIMEOUT, "starting the cluster", async {
-            let cluster = ReleaseCluster::start(broker, size, None).await?;
+            let cluster = ReleaseCluster::launch(broker, size, None, logs).await?;
             for replica in &cluster.replicas {
                 until_metric(replica.http, "revoq_control_messages_applied", 1.0).await?;
             }
@@ -111,12 +150,24 @@ impl ReleaseCluster {
         self.nodes.iter().map(|node| node.target(transport)).collect()
     }
 
+    pub(crate) fn addresses(&self, transport: TcpOrTls) -> Vec<SocketAddr> {
+        self.nodes.iter().map(|node| node.target(transport).address).collect()
+    }
+
+    pub(crate) fn node_metrics(&self) -> Vec<SocketAddr> {
+        self.launches.iter().map(|launch| launch.http).collect()
+    }
+
+    pub(crate) fn node_logs(&self) -> Vec<PathBuf> {
+        self.launches.iter().filter_map(|launch| launch.log.clone()).collect()
+    }
+
     /// Returns the current role of each of [`ReleaseCluster::processes`].
     pub(crate) async fn roles(&self) -> Result<ProcessRoles> {
         Ok(ProcessRoles { replicas: self.replicas.len(), leader: self.message_log_leader().await? })
     }
 
-    async fn message_log_leader(&self) -> Result<usize> {
+    pub(crate) async fn message_log_leader(&self) -> Result<usize> {
         within(RESPONSE_TIMEOUT, "finding the message log's leader", async {
             loop {
                 for (n, replica) in self.replicas.iter().enumerate() {
@@ -162,13 +213,56 @@ impl ReleaseCluster {
         replicas.chain(self.nodes.iter().map(|node| node.id)).collect()
     }
 
+    pub(crate) async fn kill_replica(&mut self, n: usize) -> Result<()> {
+        Ok(self.replicas[n].process.kill().await?)
+    }
+
+    /// Restarts a killed replica, and waits until it has caught up with the message log.
+    pub(crate) async fn restart_replica(&mut self, n: usize) -> Result<()> {
+        let other = self.replicas[(n + 1) % self.replicas.len()].http;
+        let applied = metric(other, "revoq_control_messages_applied").await?;
+        let replica = &mut self.replicas[n];
+        replica.process = replica.command.spawn()?;
+        until_ready(replica.http).await?;
+        until_metric(replica.http, "revoq_control_messages_applied", applied).await
+    }
+
+    /// Restarts a killed cluster on the same addresses. Waits for the replicas, but not for the broker nodes.
+    pub(crate) async fn restart(&mut self) -> Result<()> {
+        for replica in &mut self.replicas {
+            replica.process = replica.command.spawn()?;
+        }
+        for replica in &self.replicas {
+            until_ready(replica.http).await?;
+        }
+        for (node, launch) in self.nodes.iter_mut().zip(&mut self.launches) {
+            node.process = launch.command.spawn()?;
+            node.id = node.process.id().context("the broker node has already exited")?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn until_nodes_are_ready(&self) -> Result<()> {
+        for launch in &self.launches {
+            until_ready(launch.http).await?;
+        }
+        Ok(())
+    }
+
+    /// Kills all processes, and deletes their data.
+    pub(crate) async fn stop(mut self) -> Result<()> {
+        self.kill().await
+    }
+
     /// Kills all processes and waits for them to exit.
-    pub(crate) async fn stop(self) -> Result<()> {
-        let replicas = self.replicas.into_iter().map(|replica| replica.process);
-        let mut processes: Vec<Child> =
-            self.nodes.into_iter().map(|node| node.process).chain(replicas).collect();
+    pub(crate) async fn kill(&mut self) -> Result<()> {
+        let replicas = self.replicas.iter_mut().map(|replica| &mut replica.process);
+        let mut processes: Vec<&mut Child> =
+            self.nodes.iter_mut().map(|node| &mut node.process).chain(replicas).collect();
         // Kill all before waiting, or the survivors would log the failures of the others.
-        processes.iter_mut().try_for_each(Child::start_kill)?;
+        for process in &mut processes {
+            process.start_kill()?;
+        }
         for process in &mut processes {
             process.wait().await?;
         }
@@ -178,7 +272,7 @@ impl ReleaseCluster {
 
 impl ReleaseReplica {
     /// Starts replica `n` and waits until it is ready.
-    async fn start(command: &mut Command, directory: &TempDir, n: usize) -> Result<ReleaseReplica> {
+    async fn start(mut command: Command, directory: &TempDir, n: usize) -> Result<ReleaseReplica> {
         let ([grpc, http], name) = (free_addresses()?, format!("replica-{n}"));
         command.args(["--name", &name, "--log", "warn", "--data"]).arg(directory.path().join(&name));
         command.args(["--listen", &grpc.to_string(), "--http-listen", &http.to_string()]);
@@ -189,7 +283,7 @@ impl ReleaseReplica {
             ready = until_ready(http) => ready?,
             status = process.wait() => bail!("{name} exited: {}", status?),
         }
-        Ok(ReleaseReplica { process, grpc: grpc.to_string(), http })
+        Ok(ReleaseReplica { command, process, grpc: grpc.to_string(), http })
     }
 }
 
@@ -211,8 +305,19 @@ pub(crate) fn broker_binary(directory: Option<&Path>) -> Result<PathBuf> {
     Ok(broker)
 }
 
+/// Returns a command whose standard error goes to `log`, if given.
+fn logged(binary: &Path, log: Option<&Path>) -> Result<Command> {
+    let mut command = Command::new(binary);
+    if let Some(log) = log {
+        command.stderr(File::create(log).with_context(|| format!("creating {}", log.display()))?);
+    }
+    Ok(command)
+}
+
 async fn join_token(channel: &Channel, kind: v1::NodeKind) -> Result<String> {
-    let request = v1::CreateJoinTokenRequest { kind: kind.into(), uses: 1, ttl_ms: TOKEN_TTL_MS };
+    // 0 is unlimited.
+    let uses = u32::from(kind != v1::NodeKind::Broker);
+    let request = v1::CreateJoinTokenRequest { kind: kind.into(), uses, ttl_ms: TOKEN_TTL_MS };
     let mut cluster = v1::cluster_client::ClusterClient::new(channel.clone());
     Ok(cluster.create_join_token(request).await?.into_inner().token)
 }

@@ -68,8 +68,14 @@ impl ControlPlaneFixture {
         worker_threads: Option<usize>,
     ) -> Result<(ServerProcess, SocketAddr)> {
         let token = self.cluster.leader_process().await?.broker_token().await?;
-        start_node(binary, name, (&self.cluster.addresses, token), self.credentials.clone(), worker_threads)
-            .await
+        start_node(
+            &mut Command::new(binary),
+            name,
+            (&self.cluster.addresses, token),
+            self.credentials.clone(),
+            worker_threads,
+        )
+        .await
     }
 
     pub(crate) async fn stop(self) -> Result<()> {
@@ -79,16 +85,16 @@ impl ControlPlaneFixture {
 
 /// Starts a node that joins these replicas with a token. Returns the node and its metrics address.
 pub(super) async fn start_node(
-    binary: &Path,
+    command: &mut Command,
     name: &str,
     (replicas, token): (&[String], String),
     credentials: ClientTlsCredentials,
     worker_threads: Option<usize>,
 ) -> Result<(ServerProcess, SocketAddr)> {
-    let version = first_line(binary, &["--version"]).await?;
+    let binary = PathBuf::from(command.as_std().get_program());
+    let version = first_line(&binary, &["--version"]).await?;
     let version = version.with_context(|| format!("{} does not exist", binary.display()))?;
     let [tcp, tls, http] = free_addresses()?;
-    let mut command = Command::new(binary);
     command
         .args(["--name", name])
         .args(["--control-plane", &replicas.join(",")])
@@ -101,8 +107,7 @@ pub(super) async fn start_node(
     if let Some(threads) = worker_threads {
         command.args(["--worker-threads", &threads.to_string()]);
     }
-    let server =
-        ServerProcess::start(ServerKind::Revoq, version, &mut command, (tcp, tls), credentials).await?;
+    let server = ServerProcess::start(ServerKind::Revoq, version, command, (tcp, tls), credentials).await?;
     until_ready(http).await?;
     Ok((server, http))
 }
