@@ -122,13 +122,13 @@ impl fmt::Display for Workload {
 /// The cluster to use. It never comes from the environment or the current context, so that no cluster is
 /// loaded by accident.
 #[derive(Args)]
-pub(super) struct ControlArguments {
+pub(crate) struct ControlArguments {
     /// The revoqctl context or bundle file of a cluster administrator.
     #[arg(long, value_name = "NAME|FILE")]
-    pub(super) context: String,
+    pub(crate) context: String,
     /// A replica's address, to use instead of those in the context. Can be repeated.
     #[arg(long = "endpoint", value_name = "HOST:PORT", value_delimiter = ',')]
-    pub(super) endpoints: Vec<String>,
+    pub(crate) endpoints: Vec<String>,
 }
 
 impl fmt::Display for ControlArguments {
@@ -139,17 +139,17 @@ impl fmt::Display for ControlArguments {
 }
 
 #[derive(Args)]
-pub(super) struct OutputArguments {
+pub(crate) struct OutputArguments {
     /// Write the JSON to this file, instead of as the last line of the output.
     #[arg(long, value_name = "FILE")]
-    pub(super) json: Option<PathBuf>,
+    pub(crate) json: Option<PathBuf>,
     /// Write a self-contained HTML report to this file.
     #[arg(long, value_name = "FILE")]
-    pub(super) html: Option<PathBuf>,
+    pub(crate) html: Option<PathBuf>,
 }
 
 impl OutputArguments {
-    pub(super) fn check(&self, inputs: &[PathBuf]) -> Result<()> {
+    pub(crate) fn check(&self, inputs: &[PathBuf]) -> Result<()> {
         ensure!(self.json.is_none() || self.json != self.html, "--json and --html must be different files");
         for path in self.json.iter().chain(&self.html) {
             let mut inputs = inputs.iter().filter_map(|input| input.canonicalize().ok());

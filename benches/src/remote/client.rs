@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,36 +39,45 @@ pub(super) struct Brokers {
     is_persistent: bool,
 }
 
-struct Listener {
+pub(crate) struct Listener {
     given: String,
     /// Resolved once, so that connect times exclude DNS.
-    addresses: Vec<SocketAddr>,
-    server_name: ServerName<'static>,
+    pub(crate) addresses: Vec<SocketAddr>,
+    pub(crate) server_name: ServerName<'static>,
+}
+
+impl Listener {
+    pub(crate) async fn resolve(given: &str, server_name: Option<&str>) -> Result<Listener> {
+        ensure!(
+            revoq_proto::client::check_address(given).is_ok(),
+            "--broker {given:?}: expected HOST:PORT, such as mqtt.example.com:8883"
+        );
+        let (host, _) = given.rsplit_once(':').expect("the address was checked");
+        let name = server_name.unwrap_or(host.trim_matches(['[', ']']));
+        let server_name = ServerName::try_from(name.to_owned())
+            .with_context(|| format!("{name:?} is not a TLS server name: give one with --server-name"))?;
+        let addresses = lookup_host(given).await.with_context(|| format!("resolving --broker {given}"))?;
+        Ok(Listener { given: given.to_owned(), addresses: addresses.collect(), server_name })
+    }
+}
+
+/// Returns the certificates of `--ca`, or else the cluster's root, in DER.
+pub(crate) fn read_roots(ca: Option<&Path>, cluster_root: &str) -> Result<Vec<Vec<u8>>> {
+    match ca {
+        Some(path) => revoq_admin::files::read_certificates(path).context("--ca"),
+        None => Ok(pem::decode_all("authority", pem::CERTIFICATE, cluster_root)?),
+    }
 }
 
 impl Brokers {
     pub(super) async fn resolve(arguments: &ClusterArguments, cluster_root: &str) -> Result<Brokers> {
-        let certificates = match &arguments.ca {
-            Some(path) => revoq_admin::files::read_certificates(path).context("--ca")?,
-            None => pem::decode_all("authority", pem::CERTIFICATE, cluster_root)?,
-        };
         let mut roots = RootCertStore::empty();
-        for certificate in certificates {
+        for certificate in read_roots(arguments.ca.as_deref(), cluster_root)? {
             roots.add(certificate.into()).context("--ca must hold CA certificates, in PEM or DER")?;
         }
         let mut listeners = Vec::new();
         for given in &arguments.brokers {
-            ensure!(
-                revoq_proto::client::check_address(given).is_ok(),
-                "--broker {given:?}: expected HOST:PORT, such as mqtt.example.com:8883"
-            );
-            let (host, _) = given.rsplit_once(':').expect("the address was checked");
-            let name = arguments.server_name.as_deref().unwrap_or(host.trim_matches(['[', ']']));
-            let server_name = ServerName::try_from(name.to_owned())
-                .with_context(|| format!("{name:?} is not a TLS server name: give one with --server-name"))?;
-            let addresses =
-                lookup_host(given).await.with_context(|| format!("resolving --broker {given}"))?;
-            listeners.push(Listener { given: given.clone(), addresses: addresses.collect(), server_name });
+            listeners.push(Listener::resolve(given, arguments.server_name.as_deref()).await?);
         }
         // The same key exchange as in the other benchmarks.
         let kx_groups = vec![aws_lc_rs::kx_group::X25519];

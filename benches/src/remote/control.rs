@@ -10,11 +10,15 @@ use revoq_admin::contexts;
 use revoq_proto::context::Bundle;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
+use revoq_proto::v1::bulk_client::BulkClient;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::v1::devices_client::DevicesClient;
+use revoq_proto::v1::jwts_client::JwtsClient;
+use revoq_proto::v1::passwords_client::PasswordsClient;
 use revoq_proto::v1::selector::Selector;
+use revoq_proto::v1::settings_client::SettingsClient;
 use revoq_proto::v1::tenants_client::TenantsClient;
 
 use super::arguments::ControlArguments;
@@ -33,39 +37,43 @@ macro_rules! call {
 
 /// A client for the replicas. Clones share their connections.
 #[derive(Clone)]
-pub(super) struct ControlPlane(Arc<ControlPlaneClient>);
+pub(crate) struct ControlPlane(Arc<ControlPlaneClient>);
 
 impl ControlPlane {
-    pub(super) fn new(arguments: &ControlArguments) -> Result<ControlPlane> {
+    pub(crate) fn new(arguments: &ControlArguments) -> Result<ControlPlane> {
         let mut bundle = read_context(&arguments.context).map_err(|error| with_remedy(&error))?;
         if !arguments.endpoints.is_empty() {
             bundle.endpoints.clone_from(&arguments.endpoints);
         }
+        ControlPlane::with_bundle(bundle)
+    }
+
+    pub(crate) fn with_bundle(bundle: Bundle) -> Result<ControlPlane> {
         Ok(ControlPlane(Arc::new(ControlPlaneClient::new(bundle, CALL_TIMEOUT)?.quiet())))
     }
 
-    pub(super) fn bundle(&self) -> &Bundle {
+    pub(crate) fn bundle(&self) -> &Bundle {
         self.0.bundle()
     }
 
     /// Returns the names of the replicas and broker nodes.
-    pub(super) async fn nodes(&self) -> Result<Vec<String>> {
+    pub(crate) async fn nodes(&self) -> Result<Vec<String>> {
         let status = call!(self.read, ClusterClient::status, v1::ClusterStatusRequest {});
         let nodes = status.context("reading the cluster's status")?.nodes;
         Ok(nodes.into_iter().map(|node| node.name).collect())
     }
 
-    pub(super) async fn tenants(&self) -> Result<Vec<v1::Tenant>> {
+    pub(crate) async fn tenants(&self) -> Result<Vec<v1::Tenant>> {
         Ok(call!(self.read, TenantsClient::list, v1::ListTenantsRequest {})?.tenants)
     }
 
-    pub(super) async fn authorities(&self, tenant: &str) -> Result<Vec<String>> {
+    pub(crate) async fn authorities(&self, tenant: &str) -> Result<Vec<String>> {
         let request = v1::ListAuthoritiesRequest { tenant: tenant.to_owned() };
         let list = call!(self.read, AuthoritiesClient::list, request)?;
         Ok(list.authorities.into_iter().map(|authority| authority.name).collect())
     }
 
-    pub(super) async fn devices(&self, tenant: &str) -> Result<Vec<String>> {
+    pub(crate) async fn devices(&self, tenant: &str) -> Result<Vec<String>> {
         let mut request =
             v1::ListDevicesRequest { tenant: tenant.to_owned(), page_size: PAGE_SIZE, ..Default::default() };
         let mut names = Vec::new();
@@ -79,23 +87,55 @@ impl ControlPlane {
         }
     }
 
-    pub(super) async fn create_tenant(&self, name: &str) -> Result<()> {
+    pub(crate) async fn create_tenant(&self, name: &str) -> Result<()> {
         call!(self.change, TenantsClient::create, v1::CreateTenantRequest { name: name.to_owned() }).map(drop)
     }
 
-    pub(super) async fn create_authority(&self, request: v1::CreateAuthorityRequest) -> Result<()> {
+    pub(crate) async fn create_authority(&self, request: v1::CreateAuthorityRequest) -> Result<()> {
         call!(self.change, AuthoritiesClient::create, request).map(drop)
     }
 
-    pub(super) async fn issue(
+    pub(crate) async fn issue(
         &self,
         request: v1::IssueCertificateRequest,
     ) -> Result<v1::IssueCertificateResponse> {
         call!(self.change, CertificatesClient::issue, request)
     }
 
+    pub(crate) async fn trust_authority(&self, request: v1::TrustAuthorityRequest) -> Result<()> {
+        call!(self.change, AuthoritiesClient::trust, request).map(drop)
+    }
+
+    pub(crate) async fn import(&self, request: v1::ImportCertificatesRequest) -> Result<()> {
+        call!(self.change, BulkClient::import, request).map(drop)
+    }
+
+    pub(crate) async fn set_password(&self, request: v1::SetPasswordRequest) -> Result<()> {
+        call!(self.change, PasswordsClient::set, request).map(drop)
+    }
+
+    pub(crate) async fn configure_jwt_issuer(&self, request: v1::ConfigureJwtIssuerRequest) -> Result<()> {
+        call!(self.change, JwtsClient::configure, request).map(drop)
+    }
+
+    pub(crate) async fn revoke_jwt(&self, request: v1::RevokeJwtRequest) -> Result<()> {
+        call!(self.change, JwtsClient::revoke, request).map(drop)
+    }
+
     /// Returns the revision of the change.
-    pub(super) async fn transition(&self, transition: v1::Transition, selector: Selector) -> Result<u64> {
+    pub(crate) async fn transition_jwt_issuer(&self, request: v1::TransitionJwtIssuerRequest) -> Result<u64> {
+        Ok(call!(self.change, JwtsClient::transition, request)?.revision)
+    }
+
+    /// Changes a setting of the whole cluster, and returns the revision. Only for a cluster that the benchmark
+    /// started.
+    pub(crate) async fn set(&self, key: &str, value: &str) -> Result<u64> {
+        let request = v1::SetSettingRequest { key: key.into(), value: value.into(), before: None };
+        Ok(call!(self.change, SettingsClient::set, request)?.revision)
+    }
+
+    /// Returns the revision of the change.
+    pub(crate) async fn transition(&self, transition: v1::Transition, selector: Selector) -> Result<u64> {
         let request = v1::TransitionRequest {
             transition: transition.into(),
             selector: Some(v1::Selector { selector: Some(selector) }),
@@ -106,7 +146,7 @@ impl ControlPlane {
     }
 
     /// Waits until every broker node has confirmed `revision` or is fenced.
-    pub(super) async fn fence(&self, revision: u64) -> Result<()> {
+    pub(crate) async fn fence(&self, revision: u64) -> Result<()> {
         let follow = async {
             let mut updates = call!(self.read, CredentialsClient::fence, v1::FenceRequest { revision })?;
             while let Some(update) = updates.message().await? {

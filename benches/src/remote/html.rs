@@ -23,27 +23,34 @@ const POINTS_PER_TICK: u32 = 40;
 
 pub(super) fn page(summary: &Summary<'_>) -> Markup {
     let messages = [Interval::Delivery, Interval::Acknowledgement, Interval::SendLag];
+    let body = html! {
+        @if summary.failures.is_empty() { p.passed { "Every message was delivered, without errors." } }
+        @for failure in &summary.failures { p.problem { strong { "Failed: " } (failure) } }
+        @for warning in &summary.warnings { p.problem { strong { "Warning: " } (warning) } }
+        table { @for (label, text) in summary.overview() { tr { th { (label) } td { (text) } } } }
+        (latency_table(summary))
+        (timeline_plots(summary))
+        (percentile_plot(summary, "Message latency", &messages))
+        (percentile_plot(summary, "Revocation under load", &[Interval::Cut, Interval::Fence]))
+        (percentile_plot(summary, "Connect latency", &[Interval::Connect]))
+        (worker_table(summary.workers))
+    };
+    document("Revoq load test", &body)
+}
+
+pub(crate) fn document(title: &str, body: &Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { "Revoq load test" }
+                title { (title) }
                 style { (PreEscaped(STYLE)) }
             }
             body {
-                h1 { "Revoq load test" }
-                @if summary.failures.is_empty() { p.passed { "Every message was delivered, without errors." } }
-                @for failure in &summary.failures { p.problem { strong { "Failed: " } (failure) } }
-                @for warning in &summary.warnings { p.problem { strong { "Warning: " } (warning) } }
-                table { @for (label, text) in summary.overview() { tr { th { (label) } td { (text) } } } }
-                (latency_table(summary))
-                (timeline_plots(summary))
-                (percentile_plot(summary, "Message latency", &messages))
-                (percentile_plot(summary, "Revocation under load", &[Interval::Cut, Interval::Fence]))
-                (percentile_plot(summary, "Connect latency", &[Interval::Connect]))
-                (worker_table(summary.workers))
+                h1 { (title) }
+                (body)
             }
         }
     }

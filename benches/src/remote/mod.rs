@@ -24,11 +24,16 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use revoq_admin::view::Timestamp;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-pub(crate) use arguments::{CleanupArguments, ClusterArguments, ReportArguments};
+pub(crate) use arguments::{
+    CleanupArguments, ClusterArguments, ControlArguments, OutputArguments, ReportArguments,
+};
 use client::Brokers;
-use control::ControlPlane;
-use progress::note;
-use tenant::BenchTenant;
+pub(crate) use client::{Listener, read_roots};
+pub(crate) use control::ControlPlane;
+pub(crate) use html::document;
+pub(crate) use plot::{Axis, Series, plot};
+pub(crate) use progress::{Progress, note};
+pub(crate) use tenant::{AUTHORITY, BenchTenant, device_name};
 
 /// Runs one worker, and deletes its tenant however the run ends.
 pub(crate) async fn run(arguments: &ClusterArguments) -> Result<()> {
@@ -37,20 +42,30 @@ pub(crate) async fn run(arguments: &ClusterArguments) -> Result<()> {
     let brokers = Brokers::resolve(arguments, &control.bundle().authority).await?;
     note(format_args!("contacting the control plane at {}", control.bundle().endpoints.join(", ")));
     let nodes = control.nodes().await?;
-
-    let mut signals = StopSignals::install()?;
     let tenant = BenchTenant::random(control);
+    let work = Box::pin(worker::run(arguments, &tenant, brokers, nodes));
+    in_tenant(&arguments.control, &tenant, work, |result| report::publish(&[result], &arguments.output)).await
+}
+
+/// Creates `tenant`, runs `work`, and deletes the tenant however that ends. Then passes the result to `finish`.
+pub(crate) async fn in_tenant<T>(
+    flags: &ControlArguments,
+    tenant: &BenchTenant,
+    work: impl Future<Output = Result<T>>,
+    finish: impl FnOnce(T) -> Result<()>,
+) -> Result<()> {
+    let mut signals = StopSignals::install()?;
     note(format_args!("creating the tenant {}", tenant.name()));
     // Not interruptible: a request that is still in flight could create the tenant after the cleanup.
     let result = match tenant.create().await {
-        Ok(()) => signals.interrupt(worker::run(arguments, &tenant, brokers, nodes)).await,
+        Ok(()) => signals.interrupt(work).await,
         Err(error) => Err(error),
     };
     let deleted = signals.interrupt(tenant.delete()).await.with_context(|| {
-        let (name, flags) = (tenant.name(), &arguments.control);
+        let name = tenant.name();
         format!("the tenant {name} may remain; delete it with `revoq-bench cleanup {flags} {name}`")
     });
-    match (result.and_then(|result| report::publish(&[result], &arguments.output)), deleted) {
+    match (result.and_then(finish), deleted) {
         (Err(run), Err(cleanup)) => bail!("{run:#}\n{cleanup:#}"),
         (run, cleanup) => run.and(cleanup),
     }
@@ -97,13 +112,13 @@ pub(crate) async fn cleanup(arguments: &CleanupArguments) -> Result<()> {
 }
 
 /// SIGINT and SIGTERM, which no longer end the process once this is installed.
-struct StopSignals {
+pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl StopSignals {
-    fn install() -> Result<StopSignals> {
+    pub(crate) fn install() -> Result<StopSignals> {
         Ok(StopSignals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
@@ -111,7 +126,7 @@ impl StopSignals {
     }
 
     /// Runs `work` until it finishes or the next signal arrives.
-    async fn interrupt<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn interrupt<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             result = work => result,
             _ = self.interrupt.recv() => Err(anyhow!("interrupted by SIGINT")),

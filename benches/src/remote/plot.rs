@@ -11,21 +11,21 @@ const LEGEND_SPACING: f64 = 230.0;
 /// The color and dash pattern of each series. Either is enough to tell them apart.
 const STROKES: [(&str, &str); 3] = [("#1f83c9", "none"), ("#d55e00", "7 4"), ("#009e73", "2 3")];
 
-pub(super) struct Series {
-    pub(super) label: &'static str,
-    pub(super) points: Vec<(f64, f64)>,
+pub(crate) struct Series {
+    pub(crate) label: &'static str,
+    pub(crate) points: Vec<(f64, f64)>,
 }
 
 /// An axis from zero to its last tick.
-pub(super) struct Axis {
+pub(crate) struct Axis {
     /// Includes the unit.
-    pub(super) title: &'static str,
-    pub(super) ticks: Vec<(f64, String)>,
+    pub(crate) title: &'static str,
+    pub(crate) ticks: Vec<(f64, String)>,
 }
 
 impl Axis {
     /// Covers the values with up to five steps of 1, 2 or 5 times a power of ten.
-    pub(super) fn linear(title: &'static str, values: impl Iterator<Item = f64>) -> Axis {
+    pub(crate) fn linear(title: &'static str, values: impl Iterator<Item = f64>) -> Axis {
         let max = values.fold(1.0, f64::max);
         let power = 10_f64.powf((max / 5.0).log10().floor());
         let mut steps = [1.0, 2.0, 5.0].into_iter().map(|factor| factor * power);
@@ -42,7 +42,7 @@ impl Axis {
 }
 
 /// Draws up to three series under a heading.
-pub(super) fn plot(title: &str, x_axis: &Axis, y_title: &'static str, series: &[Series]) -> Markup {
+pub(crate) fn plot(title: &str, x_axis: &Axis, y_title: &'static str, series: &[Series]) -> Markup {
     let y_axis = Axis::linear(y_title, series.iter().flat_map(|series| &series.points).map(|(_, y)| *y));
     let x = |value: f64| x_axis.position(value, LEFT, RIGHT);
     let y = |value: f64| y_axis.position(value, BOTTOM, TOP);

@@ -7,15 +7,15 @@ use std::fmt::Display;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-pub(super) const INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Prints a line. Unlike `println!`, it does not panic on a closed pipe, which would prevent the cleanup.
-pub(super) fn note(line: impl Display) {
+pub(crate) fn note(line: impl Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// Counts finished items, and prints the count at intervals and at the end.
-pub(super) struct Progress {
+pub(crate) struct Progress {
     label: &'static str,
     done: usize,
     total: usize,
@@ -23,11 +23,11 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(label: &'static str, total: usize) -> Progress {
+    pub(crate) fn new(label: &'static str, total: usize) -> Progress {
         Progress { label, done: 0, total, printed: Instant::now() }
     }
 
-    pub(super) fn advance(&mut self, items: usize) {
+    pub(crate) fn advance(&mut self, items: usize) {
         self.done += items;
         if self.done == self.total || self.printed.elapsed() >= INTERVAL {
             self.printed = Instant::now();

@@ -12,14 +12,14 @@ use super::progress::{Progress, note};
 
 /// The start of the names of tenants and devices.
 const PREFIX: &str = "revoq-bench-";
-const AUTHORITY: &str = "revoq-bench";
+pub(crate) const AUTHORITY: &str = "revoq-bench";
 const CONCURRENT_CALLS: usize = 32;
 const DELETE_ATTEMPTS: u32 = 5;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A tenant with one authority, and one device for each client.
 #[derive(Clone)]
-pub(super) struct BenchTenant {
+pub(crate) struct BenchTenant {
     control: ControlPlane,
     name: String,
 }
@@ -34,7 +34,7 @@ pub(super) struct Device {
 impl BenchTenant {
     /// Chooses a name with 64 random bits. A tenant of that name is therefore this worker's, even if the
     /// response to its creation is lost.
-    pub(super) fn random(control: ControlPlane) -> BenchTenant {
+    pub(crate) fn random(control: ControlPlane) -> BenchTenant {
         BenchTenant::named(control, format!("{PREFIX}{:016x}", rand::random::<u64>()))
     }
 
@@ -43,7 +43,7 @@ impl BenchTenant {
         BenchTenant { control, name }
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
@@ -78,7 +78,7 @@ impl BenchTenant {
     }
 
     async fn issue(&self, number: u32, ttl_ms: u64) -> Result<(Device, u64)> {
-        let name = format!("{PREFIX}{number}");
+        let name = device_name(number as usize);
         let request = v1::IssueCertificateRequest {
             tenant: self.name.clone(),
             device: name.clone(),
@@ -147,6 +147,10 @@ impl BenchTenant {
 /// Whether [`BenchTenant::random`] can choose this name.
 pub(super) fn is_bench_name(name: &str) -> bool {
     name.strip_prefix(PREFIX).is_some_and(|id| id.len() == 16 && id.bytes().all(|b| b.is_ascii_hexdigit()))
+}
+
+pub(crate) fn device_name(number: usize) -> String {
+    format!("{PREFIX}{number}")
 }
 
 fn is_device_name(name: &str) -> bool {
