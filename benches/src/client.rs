@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use bytes::BytesMut;
 use revoq_mqtt::{ConnAck, Connect, Packet, Peek, ReasonCode, Version, decode, encode, peek};
 use rustls::ClientConfig;
@@ -12,11 +12,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
 
 const PACKET_MAX: u32 = 64 * 1024;
 
+pub(crate) type MqttStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+
 pub(crate) struct MqttClient {
-    stream: TlsStream<TcpStream>,
+    stream: MqttStream,
     buffer: BytesMut,
 }
 
@@ -42,12 +45,17 @@ impl MqttClient {
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from("localhost").expect("a valid server name");
         let stream = TlsConnector::from(tls).connect(name, tcp).await?;
+        MqttClient::over(Either::Right(Box::new(stream)), connect).await
+    }
+
+    /// Sends `connect`, and waits for a successful CONNACK.
+    pub(crate) async fn over(stream: MqttStream, connect: Connect) -> Result<(MqttClient, ConnAck)> {
         let mut client = MqttClient { stream, buffer: BytesMut::new() };
         client.send(&Packet::Connect(Box::new(connect))).await?;
         match client.read().await? {
             Some(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success => Ok((client, ack)),
             Some(Packet::ConnAck(ack)) => bail!("the connection was rejected: {:?}", ack.reason),
-            other => bail!("expected CONNACK, got {other:?}"),
+            other => bail!("no CONNACK: {}", unexpected(other)),
         }
     }
 
@@ -97,5 +105,14 @@ impl MqttClient {
             }
         }
         reason
+    }
+}
+
+/// Describes a result of [`MqttClient::read`] that the client cannot continue from.
+pub(crate) fn unexpected(packet: Option<Packet>) -> anyhow::Error {
+    match packet {
+        None => anyhow!("the broker closed the connection"),
+        Some(Packet::Disconnect(end)) => anyhow!("disconnected by the broker ({})", end.reason.name()),
+        Some(other) => anyhow!("unexpected {other:?}"),
     }
 }

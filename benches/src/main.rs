@@ -1,13 +1,15 @@
 //! `revoq-bench`: the load generator.
 //!
 //! It starts its own cluster on loopback, with real TLS, real fsync and clients in separate processes, and
-//! prints a table and one line of JSON. Only `cluster` and `cleanup` use an existing cluster.
+//! prints a table and one line of JSON. Only `cluster`, `cleanup` and `fleet --context` use an existing
+//! cluster.
 
 mod admission;
 mod client;
 mod clock;
 mod connections;
 mod consensus;
+mod devices;
 mod fleet;
 mod http;
 mod lifecycle;
@@ -16,6 +18,7 @@ mod machine;
 mod mesh;
 mod messages;
 mod node;
+mod outages;
 mod persistent;
 mod process;
 mod remote;
@@ -34,6 +37,8 @@ mod usage;
 mod watch;
 mod watchers;
 mod webhooks;
+
+use std::io::IsTerminal as _;
 
 use clap::{Parser, Subcommand};
 
@@ -78,6 +83,8 @@ enum BenchCommand {
     Webhooks(webhooks::WebhooksArguments),
     /// Measure how the cost per delivery and per connect grows with the number of broker nodes.
     Scale(scale::ScaleArguments),
+    /// Take a fleet of devices through outages, and check that all get online again.
+    Fleet(Box<outages::FleetArguments>),
     /// Kill a broker node, and measure the time until its clients are served again and suspensions meanwhile.
     Storm(storm::StormArguments),
     /// Measure the cost of handshakes and idle connections for a broker node and for other servers.
@@ -90,9 +97,9 @@ enum BenchCommand {
     Report(remote::ReportArguments),
     /// List or delete the tenants that killed `cluster` workers left behind.
     Cleanup(remote::CleanupArguments),
-    /// Internal: a process of clients that `revoke` starts.
+    /// Internal: a process of devices that `fleet` and `storm` start.
     #[command(hide = true)]
-    Fleet,
+    Devices,
     /// Internal: a process of clients for the benchmarks of messages and connections.
     #[command(hide = true)]
     Load,
@@ -113,6 +120,10 @@ async fn main() -> anyhow::Result<()> {
         .with_env_filter("warn,openraft=off,revoq_consensus=off")
         .with_writer(std::io::stderr)
         .init();
+    // Without options, `fleet` is the process of clients that `revoke` starts.
+    if std::env::args_os().skip(1).eq(["fleet"]) && !std::io::stdin().is_terminal() {
+        return fleet::worker().await;
+    }
     match BenchArguments::parse().command {
         BenchCommand::Revoke(arguments) => revoke::run(&arguments).await,
         BenchCommand::Admission(arguments) => Box::pin(admission::run(&arguments)).await,
@@ -127,6 +138,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Persistent(arguments) => Box::pin(persistent::run(&arguments)).await,
         BenchCommand::Webhooks(arguments) => Box::pin(webhooks::run(&arguments)).await,
         BenchCommand::Scale(arguments) => Box::pin(scale::run(&arguments)).await,
+        BenchCommand::Fleet(arguments) => Box::pin(outages::run(&arguments)).await,
         BenchCommand::Storm(arguments) => Box::pin(storm::run(&arguments)).await,
         BenchCommand::Connections(arguments) => Box::pin(connections::run(&arguments)).await,
         BenchCommand::Consensus(arguments) => consensus::run(&arguments).await,
@@ -134,7 +146,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Report(arguments) => remote::merge(&arguments),
         BenchCommand::Cleanup(arguments) => Box::pin(remote::cleanup(&arguments)).await,
         BenchCommand::Load => load::worker().await,
-        BenchCommand::Fleet => fleet::worker().await,
+        BenchCommand::Devices => devices::worker().await,
         BenchCommand::Replica => Box::pin(replica::worker()).await,
         BenchCommand::Watchers => Box::pin(watchers::worker()).await,
         BenchCommand::Node => Box::pin(node::worker()).await,

@@ -24,6 +24,8 @@ impl WorkerProcess {
     pub(crate) fn start(subcommand: &str) -> Result<WorkerProcess> {
         let mut child = Command::new(std::env::current_exe()?)
             .arg(subcommand)
+            // A backtrace would cost more than the failed connect that it describes.
+            .env("RUST_LIB_BACKTRACE", "0")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)

@@ -10,7 +10,7 @@ use revoq_mqtt::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::client::MqttClient;
+use crate::client::{MqttClient, unexpected};
 
 /// The counters of one flow.
 #[derive(Default)]
@@ -35,7 +35,7 @@ pub(crate) async fn subscribe(client: &mut MqttClient, topic: &str) -> Result<()
     client.send(&Packet::Subscribe(subscribe)).await?;
     match client.read().await? {
         Some(Packet::SubAck(ack)) if ack.reasons == [ReasonCode::GrantedQos1] => Ok(()),
-        other => bail!("subscribing to {topic} failed: {other:?}"),
+        other => Err(unexpected(other).context(format!("subscribing to {topic}"))),
     }
 }
 

@@ -219,7 +219,7 @@ impl AsFd for LoadConnection {
 }
 
 /// Returns the source address of connection `n`, for jobs that need more ports than one address has.
-pub(crate) fn loopback_source(n: usize) -> Result<IpAddr> {
+pub(super) fn loopback_source(n: usize) -> Result<IpAddr> {
     let host = u8::try_from(2 + n / PER_ADDRESS).context("too many connections")?;
     Ok(IpAddr::V4(Ipv4Addr::new(127, 0, 0, host)))
 }

@@ -26,7 +26,7 @@ use crate::process::{ParentRequestReader, WorkerProcess, respond};
 use crate::statistics::LatencySummary;
 use crate::usage::IntervalUsage;
 
-pub(crate) use connection::{CONNECTS_IN_FLIGHT, loopback_source, tls};
+pub(crate) use connection::{CONNECTS_IN_FLIGHT, tls};
 pub(crate) use counts::DeliveryCounts;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);

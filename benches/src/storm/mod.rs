@@ -3,7 +3,6 @@
 //! The clients all reconnect to the other nodes at once, and subscribe again. Meanwhile a backend receives
 //! their wills, and other devices are suspended.
 
-mod devices;
 mod run;
 mod suspensions;
 

@@ -1,0 +1,133 @@
+//! The subscribers of the devices' messages and statuses.
+
+use std::collections::{HashMap, HashSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use parking_lot::Mutex;
+use revoq_mqtt::{Ack, Connect, Packet, Publish, ReasonCode, Version};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::device::{ONLINE, QUICK_RETRY, RESPONSE_TIMEOUT, STATUS_PREFIX, persistent};
+use super::{Causes, Connector};
+use crate::client::{MqttClient, unexpected};
+use crate::clock::within;
+use crate::fleet::subscribe;
+
+/// After this long without progress, a subscriber regards the remaining messages as missing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A persistent subscriber that reconnects until it is dropped. The first 8 bytes of a payload are its ID.
+pub(crate) struct Backend {
+    state: Arc<Mutex<BackendState>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+#[derive(Default)]
+struct BackendState {
+    received: HashSet<u64>,
+    dropped: Causes,
+}
+
+impl Backend {
+    /// Subscribes only once, so that the loss of the session shows as missing messages.
+    pub(crate) async fn start(connector: Connector, filter: &str) -> Result<Backend> {
+        let connect = persistent("backend")?;
+        let mut client = open(&connector, &connect).await.context("connecting the backend")?;
+        within(IDLE_TIMEOUT, "subscribing the backend", subscribe(&mut client, filter)).await?;
+        let state = Arc::<Mutex<BackendState>>::default();
+        let shared = state.clone();
+        let task = tokio::spawn(async move {
+            loop {
+                let Err(error) = collect(client, &shared).await;
+                shared.lock().dropped.add(format!("the backend: {error}"), 1);
+                client = loop {
+                    if let Ok(client) = open(&connector, &connect).await {
+                        break client;
+                    }
+                };
+            }
+        });
+        Ok(Backend { state, _task: AbortOnDropHandle::new(task) })
+    }
+
+    /// Returns the connections that ended since the previous call.
+    pub(crate) fn take_dropped(&self) -> Causes {
+        std::mem::take(&mut self.state.lock().dropped)
+    }
+
+    /// Waits for these messages, and returns the number that did not arrive.
+    pub(crate) async fn count_missing(&self, mut ids: Vec<u64>) -> usize {
+        let mut progressed = Instant::now();
+        while !ids.is_empty() && progressed.elapsed() < IDLE_TIMEOUT {
+            sleep(POLL_INTERVAL).await;
+            let (before, mut state) = (ids.len(), self.state.lock());
+            ids.retain(|id| !state.received.remove(id));
+            if ids.len() < before {
+                progressed = Instant::now();
+            }
+        }
+        ids.len()
+    }
+}
+
+/// Returns how many of the devices numbered below `devices` have the retained status `online`.
+pub(crate) async fn count_online_statuses(connector: &Connector, devices: usize) -> Result<usize> {
+    let connect = Connect { keepalive_s: 0, ..Connect::new(Version::V5, "statuses".parse()?) };
+    let mut client = open(connector, &connect).await?;
+    within(IDLE_TIMEOUT, "subscribing", subscribe(&mut client, &format!("{STATUS_PREFIX}+"))).await?;
+    let mut statuses = HashMap::new();
+    while statuses.len() < devices
+        && let Ok(messages) = timeout(IDLE_TIMEOUT, receive(&mut client)).await
+    {
+        for message in messages? {
+            let number: usize = message.topic.as_str().trim_start_matches(STATUS_PREFIX).parse()?;
+            if number < devices && message.retain {
+                statuses.insert(number, message.payload == ONLINE);
+            }
+        }
+    }
+    Ok(statuses.into_values().filter(|is_online| *is_online).count())
+}
+
+/// Tries random nodes for a while.
+async fn open(connector: &Connector, connect: &Connect) -> Result<MqttClient> {
+    let (started, mut hello) = (Instant::now(), None);
+    loop {
+        let attempt = connector.open(rand::random_range(0..connector.nodes()), connect.clone(), &mut hello);
+        match within(RESPONSE_TIMEOUT, "waiting for CONNACK", attempt).await {
+            Ok((client, _)) => return Ok(client),
+            Err(error) if started.elapsed() > IDLE_TIMEOUT => return Err(error),
+            Err(_) => sleep(QUICK_RETRY).await,
+        }
+    }
+}
+
+async fn collect(mut client: MqttClient, state: &Mutex<BackendState>) -> Result<Infallible> {
+    loop {
+        let messages = receive(&mut client).await?;
+        let ids = messages.iter().filter_map(|message| message.payload.first_chunk().copied());
+        state.lock().received.extend(ids.map(u64::from_be_bytes));
+    }
+}
+
+/// Receives at least one message, and acknowledges all in one write.
+async fn receive(client: &mut MqttClient) -> Result<Vec<Publish>> {
+    let (mut messages, mut acks) = (Vec::new(), Vec::new());
+    client.reserve();
+    while messages.is_empty() || client.has_packet() {
+        let message = match client.read().await? {
+            Some(Packet::Publish(message)) => message,
+            other => return Err(unexpected(other)),
+        };
+        acks.extend(message.packet_id.map(|id| Packet::PubAck(Ack::new(id, ReasonCode::Success))));
+        messages.push(message);
+    }
+    // A failed write may have acknowledged some messages, so they count. The next read fails too.
+    let _ = client.send_all(&acks).await;
+    Ok(messages)
+}

@@ -1,0 +1,220 @@
+//! Opens connections at the lowest cost to the client, which may share its cores with the servers.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use revoq_mqtt::{ConnAck, Connect};
+use rustls::client::Resumption;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio_rustls::TlsConnector;
+use tokio_util::either::Either;
+
+use crate::client::{MqttClient, MqttStream};
+use crate::fleet::ClientCertificate;
+
+/// Each client of a local cluster has its own address, so the kernel never searches for a free port.
+const FIRST_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 0);
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Credential {
+    /// Connects without TLS.
+    Anonymous,
+    Certificate(ClientCertificate),
+    Login {
+        username: String,
+        password: String,
+    },
+}
+
+/// The listeners that clients connect to.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Network {
+    pub(crate) brokers: Vec<BrokerAddress>,
+    /// The CA certificates of an existing cluster, in DER. `None` for a cluster that the benchmark started on
+    /// loopback, whose certificates are not verified.
+    pub(crate) roots: Option<Vec<Vec<u8>>>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct BrokerAddress {
+    pub(crate) addresses: Vec<SocketAddr>,
+    pub(crate) server_name: String,
+}
+
+impl Network {
+    pub(crate) fn local(listeners: impl IntoIterator<Item = SocketAddr>) -> Network {
+        let broker = |address| BrokerAddress { addresses: vec![address], server_name: "localhost".into() };
+        Network { brokers: listeners.into_iter().map(broker).collect(), roots: None }
+    }
+
+    /// Returns a connector for each credential. The clients are numbered from `first`.
+    pub(crate) fn connectors(&self, first: usize, credentials: Vec<Credential>) -> Result<Vec<Connector>> {
+        let (network, shared) = (Arc::new(self.clone()), Arc::new(self.tls()?));
+        let connector = |(credential, number)| {
+            let (tls, login) = match credential {
+                Credential::Anonymous => (None, None),
+                Credential::Certificate(leaf) => (Some(with_certificate(&shared, leaf)?), None),
+                Credential::Login { username, password } => {
+                    (Some(shared.clone()), Some((username, password)))
+                }
+            };
+            Ok(Connector { number, network: network.clone(), tls, login })
+        };
+        credentials.into_iter().zip(first..).map(connector).collect()
+    }
+
+    pub(crate) fn connector(&self, number: usize, credential: Credential) -> Result<Connector> {
+        Ok(self.connectors(number, vec![credential])?.remove(0))
+    }
+
+    fn tls(&self) -> Result<ClientConfig> {
+        let kx_groups = vec![aws_lc_rs::kx_group::X25519];
+        let provider = Arc::new(CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() });
+        let schemes = provider.signature_verification_algorithms.supported_schemes();
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&rustls::version::TLS13])?;
+        let builder = match &self.roots {
+            Some(certificates) => {
+                let mut roots = RootCertStore::empty();
+                certificates.iter().try_for_each(|der| roots.add(der.clone().into()))?;
+                builder.with_root_certificates(roots)
+            }
+            None => builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer(schemes))),
+        };
+        let mut config = builder.with_no_client_auth();
+        config.resumption = Resumption::disabled();
+        Ok(config)
+    }
+}
+
+fn with_certificate(shared: &ClientConfig, leaf: ClientCertificate) -> Result<Arc<ClientConfig>> {
+    let key = aws_lc_rs::sign::any_ecdsa_type(&PrivatePkcs8KeyDer::from(leaf.key).into())?;
+    let certified = CertifiedKey::new(leaf.chain.into_iter().map(CertificateDer::from).collect(), key);
+    let mut config = shared.clone();
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified));
+    Ok(Arc::new(config))
+}
+
+/// The address and credential of one client.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    pub(super) number: usize,
+    network: Arc<Network>,
+    tls: Option<Arc<ClientConfig>>,
+    login: Option<(String, String)>,
+}
+
+/// A `ClientHello` that no server has responded to. The next attempt sends it again, so an attempt that is
+/// refused before TLS needs no cryptography.
+pub(crate) struct UnansweredHello {
+    server_name: ServerName<'static>,
+    connection: ClientConnection,
+    bytes: Vec<u8>,
+}
+
+impl Connector {
+    pub(crate) fn nodes(&self) -> usize {
+        self.network.brokers.len()
+    }
+
+    /// Connects to `node`, and waits for a successful CONNACK.
+    pub(crate) async fn open(
+        &self,
+        node: usize,
+        mut connect: Connect,
+        hello: &mut Option<Box<UnansweredHello>>,
+    ) -> Result<(MqttClient, ConnAck)> {
+        let broker = &self.network.brokers[node];
+        let tcp = if self.network.roots.is_some() {
+            TcpStream::connect(broker.addresses.as_slice()).await?
+        } else {
+            let socket = TcpSocket::new_v4()?;
+            let source = Ipv4Addr::from_bits(FIRST_SOURCE.to_bits() + u32::try_from(self.number)?);
+            socket.bind((source, 0).into())?;
+            socket.connect(broker.addresses[0]).await?
+        };
+        tcp.set_nodelay(true)?;
+        let stream = match &self.tls {
+            Some(tls) => handshake(tcp, tls, &broker.server_name, hello).await?,
+            None => Either::Left(tcp),
+        };
+        if let Some((username, password)) = &self.login {
+            connect.username = Some(username.parse()?);
+            connect.password = Some(password.clone().into());
+        }
+        MqttClient::over(stream, connect).await
+    }
+}
+
+async fn handshake(
+    mut tcp: TcpStream,
+    tls: &Arc<ClientConfig>,
+    name: &str,
+    saved: &mut Option<Box<UnansweredHello>>,
+) -> Result<MqttStream> {
+    let server_name = ServerName::try_from(name.to_owned())?;
+    let hello = match saved.take().filter(|hello| hello.server_name == server_name) {
+        Some(hello) => hello,
+        None => {
+            let (mut connection, mut bytes) =
+                (ClientConnection::new(tls.clone(), server_name.clone())?, Vec::new());
+            while connection.wants_write() {
+                connection.write_tls(&mut bytes)?;
+            }
+            Box::new(UnansweredHello { server_name: server_name.clone(), connection, bytes })
+        }
+    };
+    let is_sent = tcp.write_all(&saved.insert(hello).bytes).await.is_ok();
+    ensure!(is_sent && matches!(tcp.peek(&mut [0]).await, Ok(1)), "closed before TLS");
+    let hello = saved.take().expect("it was saved above");
+    let connector = TlsConnector::from(tls.clone());
+    let rest = Box::pin(connector.connect_with(server_name, tcp, move |fresh| *fresh = hello.connection));
+    Ok(Either::Right(Box::new(rest.await?)))
+}
+
+/// Accepts any certificate and signature of these schemes.
+#[derive(Debug)]
+struct AnyServer(Vec<SignatureScheme>);
+
+impl ServerCertVerifier for AnyServer {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.clone()
+    }
+}

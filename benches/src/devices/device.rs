@@ -1,0 +1,252 @@
+//! The life of one device: connect, subscribe, report its status, publish, and retry.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use revoq_mqtt::{Connect, Packet, PacketId, Publish, PublishProperties, QoS, Version, Will};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::connector::{Connector, UnansweredHello};
+use super::{Behavior, DeviceReport};
+use crate::client::{MqttClient, unexpected};
+use crate::clock::now_ns;
+use crate::fleet::subscribe;
+
+pub(crate) const TELEMETRY_FILTER: &str = "telemetry/+";
+/// Matches the wills of [`Behavior::Storm`].
+pub(crate) const WILL_FILTER: &str = "wills/+";
+pub(super) const STATUS_PREFIX: &str = "status/";
+pub(super) const ONLINE: &[u8] = b"online";
+/// The time from opening the socket to CONNACK. The SUBACK and the status's PUBACK each get as long again.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const STORM_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between the attempts of a client that is not part of a storm.
+pub(super) const QUICK_RETRY: Duration = Duration::from_millis(50);
+const SESSION_EXPIRY_S: u32 = 24 * 3_600;
+const PAYLOAD_BYTES: usize = 100;
+
+/// The measurements that the devices of a process share.
+#[derive(Default)]
+pub(crate) struct Recorder {
+    pub(super) report: DeviceReport,
+    /// The time at which the unacknowledged message of each device was due.
+    pub(super) in_flight_ns: HashMap<usize, u64>,
+    published: u32,
+}
+
+pub(crate) struct Device {
+    connector: Connector,
+    behavior: Behavior,
+    recorder: Arc<Mutex<Recorder>>,
+    node: usize,
+    hello: Option<Box<UnansweredHello>>,
+}
+
+impl Device {
+    pub(crate) fn new(connector: Connector, behavior: Behavior, recorder: Arc<Mutex<Recorder>>) -> Device {
+        let node = match behavior {
+            Behavior::Fleet { .. } => rand::random_range(0..connector.nodes()),
+            Behavior::Storm => connector.nodes() - 1,
+        };
+        Device { connector, behavior, recorder, node, hello: None }
+    }
+
+    /// Keeps the device online forever. With `permits`, it holds one until it is first online.
+    pub(super) async fn run(mut self, permits: Option<Arc<Semaphore>>) {
+        let mut client = match permits {
+            Some(permits) => {
+                let _permit = permits.acquire().await;
+                self.connect_quickly().await
+            }
+            None => self.connect().await,
+        };
+        loop {
+            self.recorder.lock().report.online += 1;
+            let Err(error) = self.serve(client).await;
+            self.record_end(&error);
+            self.change_node();
+            if let Behavior::Fleet { .. } = self.behavior {
+                sleep(self.backoff()).await;
+            }
+            client = self.connect().await;
+        }
+    }
+
+    /// Gets online without backing off, so that the time depends on the cluster alone.
+    pub(crate) async fn connect_quickly(&mut self) -> MqttClient {
+        loop {
+            if let Some(client) = self.attempt().await {
+                return client;
+            }
+            if let Behavior::Fleet { .. } = self.behavior {
+                self.change_node();
+            }
+            sleep(QUICK_RETRY).await;
+        }
+    }
+
+    async fn connect(&mut self) -> MqttClient {
+        loop {
+            if let Some(client) = self.attempt().await {
+                return client;
+            }
+            self.change_node();
+            sleep(self.backoff()).await;
+        }
+    }
+
+    fn backoff(&self) -> Duration {
+        Duration::from_millis(match self.behavior {
+            Behavior::Fleet { .. } => rand::random_range(1_000..=5_000),
+            Behavior::Storm => rand::random_range(500..1_500),
+        })
+    }
+
+    fn change_node(&mut self) {
+        let nodes = self.connector.nodes();
+        self.node = match self.behavior {
+            Behavior::Fleet { .. } => (self.node + rand::random_range(1..nodes.max(2))) % nodes,
+            Behavior::Storm => self.connector.number % (nodes - 1),
+        };
+    }
+
+    /// Makes one attempt to get online, and records its outcome.
+    async fn attempt(&mut self) -> Option<MqttClient> {
+        let outcome = Box::pin(self.open_session()).await;
+        let activity = &mut self.recorder.lock().report.activity;
+        match outcome {
+            Ok((client, is_resumed)) => {
+                activity.arrivals_ns.push(now_ns());
+                activity.resumed += usize::from(is_resumed);
+                Some(client)
+            }
+            Err(error) => {
+                activity.failed_attempts.add(error.to_string(), 1);
+                None
+            }
+        }
+    }
+
+    /// Also returns Session Present.
+    async fn open_session(&mut self) -> Result<(MqttClient, bool)> {
+        let (number, connect) = (self.connector.number, self.connect_packet()?);
+        let (limit, filter) = match self.behavior {
+            Behavior::Fleet { .. } => (RESPONSE_TIMEOUT, format!("command/{number}/#")),
+            Behavior::Storm => (STORM_RESPONSE_TIMEOUT, format!("commands/{number}")),
+        };
+        let opened = timeout(limit, self.connector.open(self.node, connect, &mut self.hello)).await;
+        let (mut client, ack) = opened.context("no CONNACK in time")??;
+        let dropped = |error: anyhow::Error| {
+            let cause = format!("after CONNACK: {}", error.root_cause());
+            self.recorder.lock().report.activity.dropped.add(cause.clone(), 1);
+            anyhow!(cause)
+        };
+        timeout(limit, subscribe(&mut client, &filter))
+            .await
+            .context("no SUBACK in time")?
+            .map_err(dropped)?;
+        if let Behavior::Fleet { .. } = self.behavior {
+            let status =
+                Publish { retain: true, ..message(&format!("{STATUS_PREFIX}{number}"), ONLINE.into())? };
+            timeout(limit, publish(&mut client, status))
+                .await
+                .context("no PUBACK in time")?
+                .map_err(dropped)?;
+        }
+        Ok((client, ack.session_present))
+    }
+
+    fn connect_packet(&self) -> Result<Connect> {
+        let number = self.connector.number;
+        let (topic, payload, retain, keepalive_s) = match self.behavior {
+            // The telemetry makes pings unnecessary.
+            Behavior::Fleet { period_s } => (
+                format!("{STATUS_PREFIX}{number}"),
+                Bytes::from("offline"),
+                true,
+                period_s.saturating_add(60),
+            ),
+            Behavior::Storm => {
+                (format!("wills/{number}"), (number as u64).to_be_bytes().to_vec().into(), false, 0)
+            }
+        };
+        let (topic, properties) = (topic.parse()?, PublishProperties::default());
+        let will = Will { qos: QoS::AtLeastOnce, retain, topic, payload, delay_s: 0, properties };
+        Ok(Connect { will: Some(will), keepalive_s, ..persistent(&format!("device-{number}"))? })
+    }
+
+    /// Publishes telemetry until the connection ends. The random phase keeps the fleet's rate constant.
+    async fn serve(&self, mut client: MqttClient) -> Result<Infallible> {
+        let Behavior::Fleet { period_s } = self.behavior else {
+            return Err(unexpected(client.read().await?));
+        };
+        let (number, period) = (self.connector.number, Duration::from_secs(period_s.into()));
+        let mut due = Instant::now() + period.mul_f64(rand::random());
+        loop {
+            if let Ok(packet) = timeout_at(due, client.read()).await {
+                return Err(unexpected(packet?));
+            }
+            // Timing from when it was due gives a stall its full weight in the percentiles.
+            let due_ns = now_ns().saturating_sub(u64::try_from(due.elapsed().as_nanos())?);
+            let id = self.record_publish(due_ns);
+            let mut payload = id.to_be_bytes().to_vec();
+            payload.resize(PAYLOAD_BYTES, 0);
+            publish(&mut client, message(&format!("telemetry/{number}"), payload.into())?).await?;
+            due += period;
+            let mut recorder = self.recorder.lock();
+            recorder.in_flight_ns.remove(&number);
+            recorder.report.acknowledged.push(id);
+            recorder.report.activity.puback_ns.push(now_ns() - due_ns);
+        }
+    }
+
+    /// Returns a message ID that is unique among all processes.
+    fn record_publish(&self, due_ns: u64) -> u64 {
+        let mut recorder = self.recorder.lock();
+        recorder.in_flight_ns.insert(self.connector.number, due_ns);
+        recorder.published += 1;
+        ((self.connector.number as u64) << 32) | u64::from(recorder.published)
+    }
+
+    fn record_end(&self, error: &anyhow::Error) {
+        let mut recorder = self.recorder.lock();
+        recorder.in_flight_ns.remove(&self.connector.number);
+        recorder.report.online -= 1;
+        recorder.report.activity.dropped.add(error.to_string(), 1);
+    }
+}
+
+/// Returns the CONNECT of a persistent session without a keep-alive.
+pub(crate) fn persistent(client_id: &str) -> Result<Connect> {
+    let mut connect =
+        Connect { clean_start: false, keepalive_s: 0, ..Connect::new(Version::V5, client_id.parse()?) };
+    connect.properties.session_expiry_s = Some(SESSION_EXPIRY_S);
+    Ok(connect)
+}
+
+fn message(topic: &str, payload: Bytes) -> Result<Publish> {
+    Ok(Publish {
+        dup: false,
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        topic: topic.parse()?,
+        packet_id: Some(PacketId::FIRST),
+        properties: PublishProperties::default(),
+        payload,
+    })
+}
+
+async fn publish(client: &mut MqttClient, message: Publish) -> Result<()> {
+    client.send(&Packet::Publish(message)).await?;
+    match client.read().await? {
+        Some(Packet::PubAck(ack)) => ensure!(!ack.reason.is_error(), "PUBACK: {}", ack.reason.name()),
+        other => return Err(unexpected(other)),
+    }
+    Ok(())
+}
