@@ -1,4 +1,4 @@
-//! Runs `revoq-bench cluster`, `report` and `cleanup` against a local cluster with default settings.
+//! Runs `revoq-bench cluster`, `fleet`, `report` and `cleanup` against a local cluster with default settings.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -44,6 +44,7 @@ async fn scenario(user: &User) -> Result<()> {
     let before = user.inventory().await?;
 
     two_workers_are_merged(user).await?;
+    a_fleet_is_plotted(user).await?;
     ensure!(user.inventory().await? == before, "after complete runs");
 
     fails(user.worker("--server-name wrong.invalid")?, "--server-name").await?;
@@ -89,6 +90,15 @@ async fn two_workers_are_merged(user: &User) -> Result<()> {
     fails(user.worker("--broker localhost,localhost,localhost")?, "--pairs must be at least 5").await?;
     fails(user.bench("report a.json --workers 2")?, "--workers is 2").await?;
     fails(user.bench("report a.json clean.json")?, "workloads differ").await
+}
+
+async fn a_fleet_is_plotted(user: &User) -> Result<()> {
+    let flags = format!("--devices 10 --context data/administrator.toml --broker {}", user.brokers);
+    let fleet = |more: &str| user.bench(&format!("fleet {flags} --settle-s 0 --stall-s 300 {more}"));
+    succeeds(fleet("--events first,steady --revoked 2 --html fleet.html")?).await?;
+    let html = std::fs::read_to_string(user.directory.join("fleet.html"))?;
+    ensure!(html.matches("<svg").count() == 2 && !html.contains("NaN"), "{html}");
+    fails(fleet("--events first,restart")?, "cannot run with --context").await
 }
 
 async fn a_killed_worker_is_cleaned_up(user: &User) -> Result<()> {

@@ -233,3 +233,44 @@ async fn a_storm_beyond_the_open_file_limit_is_refused() -> Result<()> {
     ensure!(done.code == 1 && done.err.contains("raise the limit, or lower --sessions"), "{done:?}");
     Ok(())
 }
+
+/// Runs `revoq-bench fleet` with 30 devices, and checks that each event was verified.
+async fn small_fleet(events: &str, flags: &str) -> Result<Value> {
+    let line =
+        format!("--devices 30 --period-s 1 --settle-s 1 --rest-s 1 --stall-s 300 --events {events} {flags}");
+    let runs = bench("fleet", &words(&line)).await?;
+    let results = &runs.first().context("one run")?["events"];
+    for (n, event) in events.split(',').enumerate() {
+        let figures = &results[n]["figures"];
+        ensure!(results[n]["event"] == event, "{results:#}");
+        ensure!(figures["statuses_not_online"] == 0.0 && figures["messages_lost"] == 0.0, "{results:#}");
+    }
+    Ok(results.clone())
+}
+
+#[tokio::test]
+async fn a_small_fleet_comes_back_after_every_event() -> Result<()> {
+    let flags = "--revoked 3 --presence --filters 250 --failovers 1";
+    let results = small_fleet("first,steady,rest,outage,suspension,restart,failover", flags).await?;
+    for storm in 3..=5 {
+        ensure!(results[storm]["figures"]["sessions_resumed"] == 30.0, "{results:#}");
+    }
+    ensure!(results[6]["figures"]["messages_acknowledged"].as_f64() > Some(0.0), "{results:#}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_small_fleet_is_reactivated_with_every_kind_of_credential() -> Result<()> {
+    for kind in ["anonymous", "imported", "first-use", "password", "jwt"] {
+        small_fleet("first,suspension", &format!("--credentials {kind} --revoked 2")).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_small_fleet_that_stalls_fails_the_benchmark() -> Result<()> {
+    let arguments = words("fleet --devices 5 --events first --settle-s 0 --stall-s 0");
+    let done = run(binary("revoq-bench")?, arguments).await?;
+    ensure!(done.code == 1 && done.err.contains("first: no progress"), "{done:?}");
+    Ok(())
+}
