@@ -26,6 +26,14 @@ struct ShapeBucket<V> {
     filters: ShardedHashMap<V>,
 }
 
+/// The progress of a stepwise pass over a [`FilterIndex`], which may change between the steps.
+#[derive(Default)]
+pub(crate) struct IndexPass {
+    /// The tenants and shapes that remain, with the current one last.
+    buckets: Vec<(u64, FilterShape)>,
+    next_table: usize,
+}
+
 impl<V> FilterIndex<V> {
     pub(crate) fn new(keys: HashSeeds) -> FilterIndex<V> {
         FilterIndex { tenants: HashMap::with_hasher(keys.hasher()), keys }
@@ -61,15 +69,48 @@ impl<V> FilterIndex<V> {
     }
 
     pub(crate) fn remove(&mut self, key: FilterKey) {
-        let Some(shapes) = self.tenants.get_mut(&key.tenant) else { return };
-        let Some(index) = shapes.iter().position(|bucket| bucket.shape == key.shape) else { return };
+        self.remove_from_bucket(key.tenant, key.shape, |filters| filters.remove(key.hash));
+    }
+
+    /// Starts a pass over the filters that exist now.
+    pub(crate) fn begin_pass(&self) -> IndexPass {
+        let mut pass = IndexPass::default();
+        for (tenant, shapes) in &self.tenants {
+            pass.buckets.extend(shapes.iter().map(|bucket| (*tenant, bucket.shape)));
+        }
+        pass
+    }
+
+    /// Like [`FilterIndex::retain`], for the next table of a pass. Returns false if the pass has ended.
+    pub(crate) fn retain_step(&mut self, pass: &mut IndexPass, keep: impl FnMut(&mut V) -> bool) -> bool {
+        let Some(&(tenant, shape)) = pass.buckets.last() else { return false };
+        let mut has_more = false;
+        self.remove_from_bucket(tenant, shape, |filters| {
+            has_more = filters.retain_in_table(pass.next_table, keep);
+        });
+        pass.next_table += 1;
+        if !has_more {
+            pass.buckets.pop();
+            pass.next_table = 0;
+        }
+        true
+    }
+
+    fn remove_from_bucket(
+        &mut self,
+        tenant: u64,
+        shape: FilterShape,
+        remove: impl FnOnce(&mut ShardedHashMap<V>),
+    ) {
+        let Some(shapes) = self.tenants.get_mut(&tenant) else { return };
+        let Some(index) = shapes.iter().position(|bucket| bucket.shape == shape) else { return };
         let filters = &mut shapes[index].filters;
-        filters.remove(key.hash);
+        remove(filters);
         if filters.is_empty() {
             shapes.swap_remove(index);
         }
         if shapes.is_empty() {
-            self.tenants.remove(&key.tenant);
+            self.tenants.remove(&tenant);
             shrink_if_sparse(&mut self.tenants);
         }
     }

@@ -4,12 +4,17 @@ use ahash::RandomState;
 use revoq_mqtt::{QoS, Topic};
 
 use super::groups::{GroupsById, SharedGroup, SharedGroupMemberCounts};
-use super::index::FilterIndex;
+use super::index::{FilterIndex, IndexPass};
 use super::notice::{InterestNotice, QosClasses, qos_class};
 use super::own::QosCounts;
 use super::sets::{EMPTY, NodeSet, NodeSetPool};
 use super::shape::{FilterKey, FilterShape};
 use crate::hash::{HashSeeds, shrink_if_sparse};
+
+/// The number of filters that are checked for garbage when a node's filters are removed.
+const CLEANUP_PER_REMOVAL: isize = 32_768;
+/// The number of further filters that are checked with each notice, so that cleanup outpaces growth.
+const CLEANUP_PER_NOTICE: isize = 16;
 
 /// The interest that the other broker nodes have announced.
 ///
@@ -38,6 +43,17 @@ pub struct PeerInterest {
     /// [`FilterShape::ANY`].
     overflow: HashMap<(u64, u8), QosCounts, RandomState>,
     announced_max: usize,
+    cleanup: Option<FilterCleanup>,
+}
+
+/// Frees the filters that no node needs any more. Removing a node changes only the node sets, because no
+/// message can be routed while the table is being changed.
+#[derive(Default)]
+struct FilterCleanup {
+    pass: IndexPass,
+    needs_another_pass: bool,
+    /// The number of filters that may be checked now. A step checks a whole table, so it can be negative.
+    budget: isize,
 }
 
 #[derive(Clone, Default)]
@@ -63,6 +79,7 @@ impl PeerInterest {
             peers: vec![PeerInterestState::default(); usize::from(u8::MAX) + 1],
             overflow: HashMap::with_hasher(keys.hasher()),
             announced_max,
+            cleanup: None,
         }
     }
 
@@ -104,10 +121,12 @@ impl PeerInterest {
     /// every message and remains an owner of its groups.
     pub fn begin_resync(&mut self, node: u8) {
         self.remove_filters(node);
-        self.groups.retain(|groups| {
-            groups.values_mut().for_each(|group| group.mark_stale(node));
-            true
-        });
+        if self.has_groups(node) {
+            self.groups.retain(|groups| {
+                groups.values_mut().for_each(|group| group.mark_stale(node));
+                true
+            });
+        }
         let peer = &mut self.peers[usize::from(node)];
         *peer = PeerInterestState { groups: peer.groups, ..PeerInterestState::default() };
         self.receive_all.set(node, true);
@@ -135,6 +154,7 @@ impl PeerInterest {
     /// or the tenant limit is ignored, so its members on that node receive only messages published on that
     /// node.
     pub fn apply(&mut self, node: u8, notice: &InterestNotice) -> bool {
+        self.clean_up(CLEANUP_PER_NOTICE);
         let peer = &mut self.peers[usize::from(node)];
         peer.checksum = peer.checksum.wrapping_add(notice.checksum_delta());
         match *notice {
@@ -222,6 +242,9 @@ impl PeerInterest {
 
     /// Removes `node` from the groups for which `leaves` returns true.
     fn leave_groups(&mut self, node: u8, leaves: impl Fn(&SharedGroup) -> bool) {
+        if !self.has_groups(node) {
+            return;
+        }
         let count = &mut self.peers[usize::from(node)].groups;
         self.groups.retain(|groups| {
             groups.retain(|_, group| {
@@ -235,13 +258,32 @@ impl PeerInterest {
         });
     }
 
-    fn remove_filters(&mut self, node: u8) {
-        if let Some(new_ids) = self.sets.remove_node(node) {
-            self.filters.retain(|set| {
-                *set = new_ids[*set as usize];
+    /// Checks about `filters` more filters, if any may be garbage.
+    fn clean_up(&mut self, filters: isize) {
+        let Some(FilterCleanup { pass, needs_another_pass, budget }) = &mut self.cleanup else { return };
+        *budget += filters;
+        while *budget > 0 {
+            let keep = |set: &mut u32| {
+                *budget -= 1;
+                self.sets.deduplicate(set);
                 *set != EMPTY
-            });
+            };
+            if self.filters.retain_step(pass, keep) {
+                continue;
+            }
+            if !std::mem::take(needs_another_pass) {
+                self.cleanup = None;
+                return;
+            }
+            *pass = self.filters.begin_pass();
         }
+    }
+
+    fn remove_filters(&mut self, node: u8) {
+        if self.sets.remove_node(node) {
+            self.cleanup.get_or_insert_default().needs_another_pass = true;
+        }
+        self.clean_up(CLEANUP_PER_REMOVAL);
         self.overflow.retain(|(_, peer), _| *peer != node);
         shrink_if_sparse(&mut self.overflow);
     }
@@ -251,6 +293,45 @@ impl PeerInterest {
 mod tests {
     use super::*;
     use crate::interest::OwnInterest;
+
+    #[test]
+    fn a_resync_takes_effect_at_once_and_frees_its_filters_gradually() {
+        const FILTERS: usize = 200_000;
+        let keys = HashSeeds::from([1, 2, 3, 4]);
+        let mut peers = PeerInterest::new(keys, usize::MAX);
+        let announce = |peers: &mut PeerInterest, node, count: usize| {
+            for number in 0..count {
+                let key = FilterKey::new(1, &format!("command/{number}").parse().expect("a filter"));
+                let (was, wants) = (QosClasses::NOTHING, QosClasses::EVERYTHING);
+                assert!(peers.apply(node, &InterestNotice::Filter { key, was, wants }));
+            }
+        };
+        let deliveries = |peers: &PeerInterest| {
+            let mut counts = [0; 2];
+            for number in 0..FILTERS {
+                let topic = format!("command/{number}").parse().expect("a topic");
+                peers.each_node(1, &topic, QoS::AtLeastOnce, |node| counts[usize::from(node)] += 1);
+            }
+            counts
+        };
+        let stored = |peers: &mut PeerInterest| {
+            let mut count = 0;
+            peers.filters.retain(|_| {
+                count += 1;
+                true
+            });
+            count
+        };
+        announce(&mut peers, 0, 100);
+        announce(&mut peers, 1, FILTERS);
+        peers.begin_resync(1);
+        peers.complete_resync(1);
+        assert_eq!(deliveries(&peers), [100, 0]);
+        assert!(stored(&mut peers) > FILTERS * 3 / 4, "most of the table was not visited");
+        announce(&mut peers, 1, 20_000);
+        assert_eq!((deliveries(&peers), stored(&mut peers)), ([100, 20_000], 20_000));
+        assert!(peers.cleanup.is_none());
+    }
 
     /// Most devices subscribe to a unique filter.
     #[test]

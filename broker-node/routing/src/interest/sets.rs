@@ -28,6 +28,9 @@ pub(crate) struct NodeSetPool {
 struct InternedNodeSet {
     nodes: NodesByClass,
     filters: usize,
+    /// Whether another id has had the same nodes since [`NodeSetPool::remove_node`]. Such a set is not in
+    /// `ids`.
+    is_duplicate: bool,
 }
 
 /// The id of the empty set. It equals `u32::default()`.
@@ -70,7 +73,11 @@ impl NodeSetPool {
         let nodes = NodesByClass::default();
         let mut ids = HashMap::with_hasher(keys.hasher());
         ids.insert(nodes, EMPTY);
-        NodeSetPool { sets: vec![InternedNodeSet { nodes, filters: 0 }], ids, free: Vec::new() }
+        NodeSetPool {
+            sets: vec![InternedNodeSet { nodes, filters: 0, is_duplicate: false }],
+            ids,
+            free: Vec::new(),
+        }
     }
 
     pub(crate) fn nodes(&self, set: u32) -> &NodesByClass {
@@ -86,25 +93,33 @@ impl NodeSetPool {
     /// unchanged.
     pub(crate) fn change(&mut self, set: &mut u32, node: u8, wants: QosClasses) {
         let next = self.with_wants(*set, node, wants);
-        self.move_filters(1, *set, next);
+        self.move_filter(*set, next);
         *set = next;
     }
 
-    /// Removes `node` from all sets. Returns the new id of each set, indexed by old id, or `None` if the node
-    /// was in no set.
-    pub(crate) fn remove_node(&mut self, node: u8) -> Option<Vec<u32>> {
-        let mut is_changed = false;
-        let mut ids = Vec::with_capacity(self.sets.len());
-        for set in (0..).take(self.sets.len()) {
-            let mut next = set;
-            if self.wants(set, node) != QosClasses::NOTHING {
-                is_changed = true;
-                next = self.with_wants(set, node, QosClasses::NOTHING);
-                self.move_filters(self.sets[set as usize].filters, set, next);
+    /// Removes `node` from all sets, which keep their ids. Returns whether a set now equals another, in which
+    /// case [`NodeSetPool::deduplicate`] can free memory.
+    pub(crate) fn remove_node(&mut self, node: u8) -> bool {
+        let mut has_duplicates = false;
+        for (id, set) in (0..).zip(&mut self.sets) {
+            let before = set.nodes;
+            set.nodes.iter_mut().for_each(|nodes| nodes.set(node, false));
+            if set.nodes != before && !set.is_duplicate {
+                self.ids.remove(&before);
+                set.is_duplicate = *self.ids.entry(set.nodes).or_insert(id) != id;
+                has_duplicates |= set.is_duplicate;
             }
-            ids.push(next);
         }
-        is_changed.then_some(ids)
+        has_duplicates
+    }
+
+    /// Moves one filter from a duplicate set to the interned set with the same nodes, which may be [`EMPTY`].
+    pub(crate) fn deduplicate(&mut self, set: &mut u32) {
+        if self.sets[*set as usize].is_duplicate {
+            let next = self.intern(*self.nodes(*set));
+            self.move_filter(*set, next);
+            *set = next;
+        }
     }
 
     /// Returns the id of the set that equals `set` except that `node` needs `wants`, creating it if
@@ -112,10 +127,14 @@ impl NodeSetPool {
     fn with_wants(&mut self, set: u32, node: u8, wants: QosClasses) -> u32 {
         let mut nodes = *self.nodes(set);
         nodes.iter_mut().zip(wants.by_class()).for_each(|(nodes, wants)| nodes.set(node, wants));
+        self.intern(nodes)
+    }
+
+    fn intern(&mut self, nodes: NodesByClass) -> u32 {
         if let Some(id) = self.ids.get(&nodes) {
             return *id;
         }
-        let new = InternedNodeSet { nodes, filters: 0 };
+        let new = InternedNodeSet { nodes, filters: 0, is_duplicate: false };
         let id = match self.free.pop() {
             Some(id) => {
                 self.sets[id as usize] = new;
@@ -130,19 +149,20 @@ impl NodeSetPool {
         id
     }
 
-    /// Moves `count` filter references between sets, and frees the old set if no filter refers to it any
-    /// more.
-    fn move_filters(&mut self, count: usize, from: u32, to: u32) {
+    /// Moves a filter reference between sets, and frees the old set if no filter refers to it any more.
+    fn move_filter(&mut self, from: u32, to: u32) {
         if to != EMPTY {
-            self.sets[to as usize].filters += count;
+            self.sets[to as usize].filters += 1;
         }
         if from == EMPTY {
             return;
         }
         let set = &mut self.sets[from as usize];
-        set.filters -= count;
+        set.filters -= 1;
         if set.filters == 0 {
-            self.ids.remove(&set.nodes);
+            if !set.is_duplicate {
+                self.ids.remove(&set.nodes);
+            }
             set.nodes = NodesByClass::default();
             self.free.push(from);
         }
@@ -169,9 +189,10 @@ mod tests {
         }
         sets.change(&mut filters[0], 64, QosClasses::NOTHING);
         assert_eq!(sets.len(), 2);
-        let ids = sets.remove_node(64).expect("node 64 is in a set");
-        filters.iter_mut().for_each(|set| *set = ids[*set as usize]);
-        assert_eq!((sets.len(), filters, sets.remove_node(64)), (1, [filters[0]; 100], None));
+        assert!(sets.remove_node(64));
+        assert!(filters.iter().all(|set| sets.wants(*set, 64) == QosClasses::NOTHING));
+        filters.iter_mut().for_each(|set| sets.deduplicate(set));
+        assert_eq!((sets.len(), filters, sets.remove_node(64)), (1, [filters[0]; 100], false));
         let mut nodes = Vec::new();
         sets.nodes(filters[0])[0].for_each(|node| nodes.push(node));
         assert_eq!(nodes, [0, 63, 255]);

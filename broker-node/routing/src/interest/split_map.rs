@@ -86,6 +86,15 @@ impl<V> ShardedHashMap<V> {
         }
     }
 
+    /// Like [`ShardedHashMap::retain`], for one table. Returns whether more tables follow.
+    pub(super) fn retain_in_table(&mut self, index: usize, mut keep: impl FnMut(&mut V) -> bool) -> bool {
+        if let Some(table) = self.tables.get_mut(index) {
+            table.retain(|_, value| keep(value));
+            shrink_if_sparse(table);
+        }
+        index + 1 < self.tables.len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.tables.iter().all(HashMap::is_empty)
     }
