@@ -20,6 +20,9 @@ pub const EVICTED_QUEUES_MAX: usize = 256;
 /// The maximum number of takeovers in one [`LogCommand::EndTakeovers`].
 pub const TAKEOVERS_MAX: usize = 256;
 
+/// The maximum number of items in one [`LogCommand::PurgeCredentials`] or [`LogCommand::SweepQueues`].
+pub const MAINTENANCE_BATCH_MAX: usize = 256;
+
 /// The owner of a session. Client IDs are scoped to a device: another device that uses the same ID has a
 /// separate session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -202,6 +205,16 @@ pub enum LogCommand<'b> {
     /// persistent session receives it. Needs [`UpgradeRule::Ordering`].
     #[n(26)]
     RemoveShared(#[b(0)] RemoveSharedCommand<'b>),
+    /// From the leader: like [`LogCommand::Purge`], for at most [`MAINTENANCE_BATCH_MAX`] credentials. Needs
+    /// [`UpgradeRule::IncrementalMaintenance`], as do the next two commands.
+    #[n(230)]
+    PurgeCredentials(#[n(0)] Vec<PurgeCredentialCommand>),
+    /// From the leader: like [`LogCommand::Sweep`], for at most [`MAINTENANCE_BATCH_MAX`] queues.
+    #[n(231)]
+    SweepQueues(#[b(0)] Vec<SweepQueueCommand<'b>>),
+    /// From the leader: record how far sessions have been purged.
+    #[n(232)]
+    SetPurgeCursor(#[n(0)] PurgeCursor),
     /// From the leader: enable or disable presence events. Needs [`UpgradeRule::Ordering`].
     #[n(210)]
     SetEvents {
@@ -550,6 +563,20 @@ pub struct PurgeCredentialCommand {
     /// Whether the wills of those sessions are published.
     #[n(2)]
     pub publishes_wills: bool,
+}
+
+/// The point in the credential feed from which a new leader continues to purge sessions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct PurgeCursor {
+    /// The first revision of the credential state's epoch. The cursor is void in any other epoch.
+    #[n(0)]
+    pub epoch: u64,
+    /// The credentials listed by the events up to this revision have been purged.
+    #[n(1)]
+    pub revision: u64,
+    /// Whether the credentials of all sessions have yet to be evaluated.
+    #[n(2)]
+    pub needs_scan: bool,
 }
 
 /// See [`LogCommand::Sweep`].

@@ -41,6 +41,8 @@
 //! | `R` | node | [`RejectedPublishesRow`](crate::records::RejectedPublishesRow) |
 //! | `W` | tenant, revision | [`WebhookSubscription`](crate::webhook::WebhookSubscription) |
 //! | `V` | | the position up to which every broker node knows the filters of webhooks |
+//! | `G` | tenant, filter number | empty; the queue holds messages that only a sweep removes |
+//! | `X` | | [`PurgeCursor`](crate::PurgeCursor) |
 //! | `Z` | fingerprint | [`PurgedCredentialRow`](crate::records::PurgedCredentialRow) |
 
 use revoq_rows::ReadError;
@@ -249,6 +251,19 @@ pub(crate) fn abandoned(tenant: &str, filter: Position) -> Vec<u8> {
 /// The prefix of a tenant's abandoned queues.
 pub(crate) fn all_abandoned(tenant: &str) -> Vec<u8> {
     of_tenant(tenant, b'G', &[])
+}
+
+pub(crate) fn sweep_candidate(tenant: &str, filter: Position) -> Vec<u8> {
+    of_tenant("", b'G', &[tenant.as_bytes(), &[0], &number(filter)])
+}
+
+/// The prefix of the sweep candidates of all tenants.
+pub(crate) fn all_sweep_candidates() -> Vec<u8> {
+    of_tenant("", b'G', &[])
+}
+
+pub(crate) fn purge_cursor() -> Vec<u8> {
+    of_tenant("", b'X', &[])
 }
 
 /// Slashes become zero bytes, so that a topic sorts directly before its subtopics.

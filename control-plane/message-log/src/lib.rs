@@ -43,9 +43,10 @@ pub use apply::{AppliedEntry, apply};
 pub use command::{
     ClaimCommand, Client, ClientKey, CopyInFlightCommand, DetachCommand, DiscardTarget, EVICTED_QUEUES_MAX,
     EvictCommand, FETCHED_MAX, FetchRetainedCommand, Fingerprint, GROUPS_MAX, InFlightCopy, InFlightMessage,
-    LogCommand, PublishCommand, PurgeCredentialCommand, QueueId, RemoveSharedCommand, RetainedCursor,
-    RetainedRef, Session, SharedPublishCommand, SubscribeCommand, SweepQueueCommand, TAKEOVERS_MAX, Takeover,
-    UpgradeRule, WILLS_MAX, Will, WillAuthorization, WillDecision,
+    LogCommand, MAINTENANCE_BATCH_MAX, PublishCommand, PurgeCredentialCommand, PurgeCursor, QueueId,
+    RemoveSharedCommand, RetainedCursor, RetainedRef, Session, SharedPublishCommand, SubscribeCommand,
+    SweepQueueCommand, TAKEOVERS_MAX, Takeover, UpgradeRule, WILLS_MAX, Will, WillAuthorization,
+    WillDecision,
 };
 pub use command_queue::{
     COMMAND_BYTES_MAX, COMMAND_BYTES_PORTABLE, CommandQueue, FirstOrDuplicate, PLACEHOLDER_COMMAND,

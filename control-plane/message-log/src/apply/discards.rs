@@ -65,7 +65,7 @@ fn delete_tenant(
     if let Some((queue, _)) = transaction.scan_prefix(keys::all_abandoned(tenant), 1)?.first() {
         let sweep =
             SweepQueueCommand { tenant, filter: keys::last_number(queue)?, until: Position(u64::MAX - 1) };
-        queues::sweep(transaction, &sweep)?;
+        queues::sweep(transaction, &sweep, STEP_ROWS)?;
         return Ok(Outcome::More);
     }
     // Only the counters remain.

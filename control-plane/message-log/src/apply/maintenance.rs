@@ -4,12 +4,11 @@
 use revoq_rows::{ReadError, Reader as _};
 
 use super::{STEP_ROWS, claims, discards, events, groups, publishing, queues, quotas, sessions, wills};
-use crate::Outcome;
 use crate::command::{LogCommand, PurgeCredentialCommand};
-use crate::keys;
 use crate::process::Process;
 use crate::records::{NodeRow, PurgedCredentialRow, SessionRow};
 use crate::transaction::LogEntryTransaction;
+use crate::{MAINTENANCE_BATCH_MAX, Outcome, UpgradeRule, keys};
 
 /// How long a claim may remain in flight, in milliseconds, if it was evaluated before its credential became
 /// invalid.
@@ -23,8 +22,19 @@ pub(super) fn perform(
         LogCommand::RegisterProcess(process) => register_process(transaction, *process),
         LogCommand::Tick => tick(transaction),
         LogCommand::ProcessLost(process) => handle_process_lost(transaction, process),
-        LogCommand::Purge(target) => purge(transaction, target),
-        LogCommand::Sweep(sweep) => queues::sweep(transaction, sweep),
+        LogCommand::Purge(target) => step(transaction, std::slice::from_ref(target), purge),
+        LogCommand::Sweep(sweep) => step(transaction, std::slice::from_ref(sweep), queues::sweep),
+        LogCommand::PurgeCredentials(_) | LogCommand::SweepQueues(_) | LogCommand::SetPurgeCursor(_)
+            if !transaction.is_enabled(UpgradeRule::IncrementalMaintenance)? =>
+        {
+            Ok(Outcome::Unknown)
+        }
+        LogCommand::PurgeCredentials(targets) => step(transaction, targets, purge),
+        LogCommand::SweepQueues(sweeps) => step(transaction, sweeps, queues::sweep),
+        LogCommand::SetPurgeCursor(cursor) => {
+            transaction.put(keys::purge_cursor(), cursor);
+            Ok(Outcome::Done)
+        }
         LogCommand::Discard(discard) => discards::perform(transaction, discard),
         LogCommand::Enable(rule) => {
             transaction.mark(keys::enabled(*rule));
@@ -43,6 +53,26 @@ pub(super) fn perform(
         LogCommand::PublishEvents(batch) => events::publish_batch(transaction, batch),
         _ => Ok(Outcome::Unknown),
     }
+}
+
+/// Processes the items of a batch, up to [`STEP_ROWS`] rows in total. `process` takes the number of rows that
+/// it may process, and returns the number that it has processed.
+fn step<T>(
+    transaction: &mut LogEntryTransaction<'_>,
+    items: &[T],
+    process: impl Fn(&mut LogEntryTransaction<'_>, &T, usize) -> Result<usize, ReadError>,
+) -> Result<Outcome, ReadError> {
+    if items.len() > MAINTENANCE_BATCH_MAX {
+        return Ok(Outcome::Unknown);
+    }
+    let mut room = STEP_ROWS;
+    for item in items {
+        room -= process(transaction, item, room)?;
+        if room == 0 {
+            return Ok(Outcome::More);
+        }
+    }
+    Ok(Outcome::Done)
 }
 
 /// Makes `process` the current process of its node. A process numbers its commands from 1. In-flight commands
@@ -105,10 +135,11 @@ fn handle_process_lost(
 fn purge(
     transaction: &mut LogEntryTransaction<'_>,
     purge: &PurgeCredentialCommand,
-) -> Result<Outcome, ReadError> {
+    room: usize,
+) -> Result<usize, ReadError> {
     record_purge(transaction, purge)?;
     let prefix = keys::credential_sessions(&purge.fingerprint);
-    let used = transaction.scan_prefix(prefix.clone(), STEP_ROWS)?;
+    let used = transaction.scan_prefix(prefix.clone(), room)?;
     for (index, _) in &used {
         let key = &index[prefix.len()..];
         transaction.delete(index.clone());
@@ -122,7 +153,7 @@ fn purge(
             sessions::end(transaction, key, &session)?;
         }
     }
-    Ok(if used.len() == STEP_ROWS { Outcome::More } else { Outcome::Done })
+    Ok(used.len())
 }
 
 /// Records the latest revision that invalidated a credential.

@@ -209,7 +209,10 @@ fn perform<'b>(
         | LogCommand::Tick
         | LogCommand::ProcessLost(_)
         | LogCommand::Purge(_)
+        | LogCommand::PurgeCredentials(_)
+        | LogCommand::SetPurgeCursor(_)
         | LogCommand::Sweep(_)
+        | LogCommand::SweepQueues(_)
         | LogCommand::Discard(_)
         | LogCommand::Enable(_)
         | LogCommand::DecideWills(_)

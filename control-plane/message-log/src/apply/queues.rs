@@ -6,7 +6,7 @@ use super::STEP_ROWS;
 use crate::command::SweepQueueCommand;
 use crate::records::{MessageRow, QueueMembership, QueueRow};
 use crate::transaction::LogEntryTransaction;
-use crate::{Outcome, Position, keys, quota};
+use crate::{Position, UpgradeRule, keys, quota};
 
 /// A full queue drops `limit / EVICTION_DIVISOR` extra messages at a time, because finding the oldest message
 /// costs more than handling a message.
@@ -45,6 +45,9 @@ pub(super) fn remove(
             transaction.delete_once(row);
         } else {
             left += 1;
+            if queued.only.is_none() {
+                schedule_sweep(transaction, tenant, queued.filter)?;
+            }
         }
     }
     if left > 0 {
@@ -125,24 +128,42 @@ pub(super) fn make_room(
     Ok(())
 }
 
-/// Empties the queue of a filter up to a message, a step at a time.
+/// Has the leader examine a queue until it is empty, because it holds messages that no session will remove.
+pub(super) fn schedule_sweep(
+    transaction: &mut LogEntryTransaction<'_>,
+    tenant: &str,
+    filter: Position,
+) -> Result<(), ReadError> {
+    let key = keys::sweep_candidate(tenant, filter);
+    if !transaction.exists(&key)? && transaction.is_enabled(UpgradeRule::IncrementalMaintenance)? {
+        transaction.mark(key);
+    }
+    Ok(())
+}
+
+/// Empties the queue of a filter up to a message. Removes at most `room` messages, and returns their number.
 pub(super) fn sweep(
     transaction: &mut LogEntryTransaction<'_>,
     sweep: &SweepQueueCommand<'_>,
-) -> Result<Outcome, ReadError> {
+    room: usize,
+) -> Result<usize, ReadError> {
     let SweepQueueCommand { tenant, filter, until } = *sweep;
     let abandoned = keys::abandoned(tenant, filter);
     // The last subscriber may have left since this was proposed.
     let until = if transaction.exists(&abandoned)? { u64::MAX } else { until.0.saturating_add(1) };
     let (from, to) =
         (keys::queued(tenant, filter, Position::START), keys::queued(tenant, filter, Position(until)));
-    let rows = transaction.scan(&from, &to, STEP_ROWS)?;
+    let rows = transaction.scan(&from, &to, room)?;
     for (key, _) in &rows {
         release(transaction, tenant, keys::last_number(key)?, |queued| queued.filter == filter)?;
     }
-    if rows.len() == STEP_ROWS {
-        return Ok(Outcome::More);
+    if rows.len() < room {
+        transaction.delete(abandoned);
+        let (candidate, end) =
+            (keys::sweep_candidate(tenant, filter), keys::queued(tenant, filter, Position(u64::MAX)));
+        if transaction.exists(&candidate)? && transaction.scan(&to, &end, 1)?.is_empty() {
+            transaction.delete(candidate);
+        }
     }
-    transaction.delete(abandoned);
-    Ok(Outcome::Done)
+    Ok(rows.len())
 }

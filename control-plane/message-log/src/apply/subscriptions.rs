@@ -5,7 +5,7 @@ use revoq_message::SubscriptionParameters;
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{groups, progress, publishing};
+use super::{groups, progress, publishing, queues};
 use crate::command::{FETCHED_MAX, FetchRetainedCommand, RetainedRef, Session, SubscribeCommand};
 use crate::keys;
 use crate::query::{DropCounts, retained};
@@ -221,6 +221,9 @@ fn leave(
             Vec::new()
         };
         let only = last.first().map(|(key, _)| keys::last_number(key)).transpose()?;
+        if row.messages() > 0 {
+            queues::schedule_sweep(transaction, tenant, number)?;
+        }
         transaction.put(key, &QueueRow { subscribers: left, only, ..row });
         return Ok(());
     }

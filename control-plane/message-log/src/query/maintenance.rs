@@ -5,8 +5,8 @@ use revoq_rows::{ReadError, Reader, prefix};
 use super::pages::scan_page;
 use super::{each_with_prefix, row};
 use crate::keys;
-use crate::records::{DeliveryProgressRow, QueueRow, UnconfirmedWillRow};
-use crate::{Fingerprint, Position, Process, UpgradeRule};
+use crate::records::UnconfirmedWillRow;
+use crate::{Fingerprint, Position, Process, PurgeCursor, UpgradeRule};
 
 /// Returns every process that holds a connection.
 ///
@@ -95,41 +95,10 @@ pub fn credentials(
     })
 }
 
-/// Returns a tenant's queues that hold messages that no session needs. Each queue is given as its filter
-/// number and the position up to which to sweep. A session that was the sole subscriber when a message
-/// arrived removes that message itself.
+/// Returns the cursor of the last [`crate::LogCommand::SetPurgeCursor`].
 ///
 /// # Errors
 /// Fails if a row cannot be read.
-pub fn sweepable_queues(reader: &dyn Reader, tenant: &str) -> Result<Vec<(Position, Position)>, ReadError> {
-    let mut sweepable = Vec::new();
-    each_with_prefix(reader, keys::all_abandoned(tenant), |key, _| {
-        sweepable.push((keys::last_number(key)?, Position(u64::MAX - 1)));
-        Ok(true)
-    })?;
-    each_with_prefix(reader, keys::filters(tenant), |key, bytes| {
-        let filter: QueueRow = revoq_rows::decode_row(key, bytes)?;
-        let has_any = |until: Position| {
-            let queued = |position| keys::queued(tenant, filter.number, position);
-            let rows = reader.scan(&queued(filter.first), &queued(Position(until.0.saturating_add(1))), 1)?;
-            Ok::<bool, ReadError>(!rows.is_empty())
-        };
-        if filter.count == filter.before || !has_any(Position(u64::MAX))? {
-            return Ok(true);
-        }
-        let mut slowest = None;
-        each_with_prefix(reader, keys::subscribers(tenant, filter.number), |key, _| {
-            let session = keys::last_number(key)?;
-            let floor = row::<DeliveryProgressRow>(reader, &keys::progress(tenant, session))?;
-            let floor = floor.map_or(Position::START, |progress| progress.floor);
-            slowest = Some(slowest.map_or(floor, |slowest: Position| slowest.min(floor)));
-            Ok(true)
-        })?;
-        let until = slowest.unwrap_or_default();
-        if has_any(until)? {
-            sweepable.push((filter.number, until));
-        }
-        Ok(true)
-    })?;
-    Ok(sweepable)
+pub fn purge_cursor(reader: &dyn Reader) -> Result<Option<PurgeCursor>, ReadError> {
+    row(reader, &keys::purge_cursor())
 }

@@ -10,6 +10,7 @@ mod quotas;
 mod resume;
 mod retained;
 mod rewind;
+mod sweeps;
 pub mod webhooks;
 mod wills;
 
@@ -27,7 +28,7 @@ pub use events::{audit_cursor, event_settings, has_events};
 pub(crate) use groups::in_flight_qos2;
 pub use groups::offline_member_messages;
 pub use maintenance::{
-    UnconfirmedWill, claims, credentials, is_due, is_enabled, processes, sweepable_queues, unconfirmed_wills,
+    UnconfirmedWill, claims, credentials, is_due, is_enabled, processes, purge_cursor, unconfirmed_wills,
 };
 pub use offline::{OfflineSessionCounts, offline};
 pub use pages::{MessagePage, QueuedMessage, message, page};
@@ -41,6 +42,7 @@ pub use quotas::{
 pub use resume::{in_flight, in_flight_copy, resume_state, subscriptions};
 pub use retained::{MessageContent, StoredRetainedMessage, retained};
 pub use rewind::rewind_audit_cursor;
+pub use sweeps::{SweepFinder, SweepableQueue, sweepable_queues};
 pub use wills::{PendingWill, pending_wills};
 
 /// A stored session.

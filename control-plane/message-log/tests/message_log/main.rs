@@ -27,6 +27,7 @@ mod recording;
 mod retained;
 mod stability;
 mod subscriptions;
+mod sweeps;
 mod webhooks;
 mod wills;
 mod write_history;

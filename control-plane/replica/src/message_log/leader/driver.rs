@@ -10,8 +10,8 @@ use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use revoq_lease::LeadershipProof;
 use revoq_message_log::leader::{LeaderAction, LogLeader};
-use revoq_message_log::query::{DropCounts, TenantUsage};
-use revoq_message_log::{Effect, LogCommand, Process};
+use revoq_message_log::query::{DropCounts, SweepFinder, TenantUsage};
+use revoq_message_log::{Effect, LogCommand, Process, PurgeCursor};
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
@@ -38,7 +38,7 @@ const BACKLOG_MAX: usize = 8 * 1024 * 1024;
 const OWN_COMMANDS_MAX: usize = 4;
 /// How often the leader checks which broker nodes have client connections, the deadlines and the node rows.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the leader scans for messages that no session needs.
+/// How often the leader looks for messages that no session needs.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// A node that reads no pending frame for this long is disconnected, so that it reconnects and catches up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,7 +61,7 @@ enum LeaderTaskResult {
     },
     Checked(Result<PeriodicCheckResult, Error>),
     /// The totals of each tenant.
-    Swept(Result<Vec<TenantUsage>, Error>),
+    Swept(Result<(Vec<TenantUsage>, SweepFinder), Error>),
     /// A task that issues the leader's own commands has ended.
     TaskEnded(Result<(), Error>),
 }
@@ -96,7 +96,10 @@ pub(super) struct LeaderDriver {
     drops: DroppedMessageLogger,
     webhooks: Arc<WebhookSenders>,
     is_checking: bool,
-    is_sweeping: bool,
+    /// Absent while a sweep is running.
+    sweep_finder: Option<SweepFinder>,
+    /// The cursor to commit once the leader's earlier commands have finished.
+    purge_cursor: Option<PurgeCursor>,
 }
 
 impl LeaderDriver {
@@ -127,29 +130,17 @@ impl LeaderDriver {
             cluster.state.group.brokers()?.1,
         );
         let own_commands = mpsc::channel(OWN_COMMANDS_MAX);
-        let mut tasks = JoinSet::new();
-        tasks.spawn(
-            purges::follow(Arc::clone(&context), own_commands.0.clone()).map(LeaderTaskResult::TaskEnded),
-        );
         let ((urgent, urgent_commands), will_fired) = (mpsc::channel(1), Arc::new(Notify::new()));
-        tasks.spawn(
-            quotas::commit_limits(Arc::clone(&context), urgent.clone())
-                .map(|()| LeaderTaskResult::TaskEnded(Ok(()))),
-        );
-        tasks.spawn(
-            quotas::evict(Arc::clone(&context), own_commands.0.clone()).map(LeaderTaskResult::TaskEnded),
-        );
-        tasks.spawn(
-            events::follow(Arc::clone(&context), own_commands.0.clone()).map(LeaderTaskResult::TaskEnded),
-        );
-        tasks.spawn(rules::enable(Arc::clone(&context), urgent.clone()).map(LeaderTaskResult::TaskEnded));
-        tasks.spawn(
-            wills::authorize(Arc::clone(&context), Arc::clone(&will_fired), urgent)
-                .map(LeaderTaskResult::TaskEnded),
-        );
+        let (mut tasks, ended) = (JoinSet::new(), LeaderTaskResult::TaskEnded);
+        tasks.spawn(purges::follow(Arc::clone(&context), own_commands.0.clone()).map(ended));
+        tasks.spawn(quotas::commit_limits(Arc::clone(&context), urgent.clone()).map(Ok).map(ended));
+        tasks.spawn(quotas::evict(Arc::clone(&context), own_commands.0.clone()).map(ended));
+        tasks.spawn(events::follow(Arc::clone(&context), own_commands.0.clone()).map(ended));
+        tasks.spawn(rules::enable(Arc::clone(&context), urgent.clone()).map(ended));
+        tasks.spawn(wills::authorize(Arc::clone(&context), Arc::clone(&will_fired), urgent).map(ended));
         let webhooks = WebhookSenders::new();
         let senders = webhooks::run(Arc::clone(&context), Arc::clone(&webhooks), own_commands.0.clone());
-        tasks.spawn(senders.map(LeaderTaskResult::TaskEnded));
+        tasks.spawn(senders.map(ended));
         Ok(LeaderDriver {
             context,
             term,
@@ -166,7 +157,8 @@ impl LeaderDriver {
             drops: DroppedMessageLogger::default(),
             webhooks,
             is_checking: false,
-            is_sweeping: false,
+            sweep_finder: Some(SweepFinder::default()),
+            purge_cursor: None,
         })
     }
 
@@ -204,7 +196,10 @@ impl LeaderDriver {
                     self.handle_queued_stream_events(stream_events)?;
                 }
                 Some(command) = self.own_commands.1.recv(), if self.leader.own_commands_pending() < OWN_COMMANDS_MAX => {
-                    self.leader.command(&command.to_log_command());
+                    match command {
+                        LeaderCommand::SetPurgeCursor(cursor) => self.purge_cursor = Some(cursor),
+                        command => self.leader.command(&command.to_log_command()),
+                    }
                 }
                 // The higher limit leaves room for urgent commands after the ordinary ones and a tick.
                 Some(command) = self.urgent_commands.recv(), if self.leader.own_commands_pending() < 2 * OWN_COMMANDS_MAX => {
@@ -223,6 +218,9 @@ impl LeaderDriver {
 
     /// Executes the outputs of the state machine.
     async fn drain(&mut self, room: &Arc<Notify>) -> Result<(), Error> {
+        if let Some(cursor) = self.purge_cursor.take_if(|_| self.leader.own_commands_pending() == 0) {
+            self.leader.command(&LogCommand::SetPurgeCursor(cursor));
+        }
         // A timer would round a deadline that has passed up to the next millisecond.
         if self.leader.next_timeout().is_some_and(|due| due <= moment()) {
             self.leader.handle_timeout(moment());
@@ -298,10 +296,10 @@ impl LeaderDriver {
     }
 
     fn sweep(&mut self) {
-        if !std::mem::replace(&mut self.is_sweeping, true) {
+        if let Some(mut finder) = self.sweep_finder.take() {
             let (context, own_commands) = (Arc::clone(&self.context), self.own_commands.0.clone());
             self.tasks.spawn(
-                run_blocking(move || reads::sweep(&context.group, &own_commands))
+                run_blocking(move || Ok((reads::sweep(&context, &mut finder, &own_commands)?, finder)))
                     .map(LeaderTaskResult::Swept),
             );
         }
@@ -348,9 +346,10 @@ impl LeaderDriver {
                 self.is_checking = false;
                 self.handle_check(check?);
             }
-            LeaderTaskResult::Swept(tenants) => {
-                self.is_sweeping = false;
-                self.context.cluster.state.counts.messages.set_stored(&tenants?);
+            LeaderTaskResult::Swept(swept) => {
+                let (tenants, finder) = swept?;
+                self.sweep_finder = Some(finder);
+                self.context.cluster.state.counts.messages.set_stored(&tenants);
             }
             LeaderTaskResult::TaskEnded(ended) => ended?,
         }

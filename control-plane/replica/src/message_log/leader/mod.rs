@@ -29,10 +29,11 @@ use std::time::Duration;
 use revoq_consensus::Group;
 use revoq_credentials::settings::quota::QuotaSettings;
 use revoq_message_log::events::EventBatch;
+use revoq_message_log::query::{self, SweepableQueue};
 use revoq_message_log::webhook::WebhookCommand;
 use revoq_message_log::{
-    ClusterQuotas, DiscardTarget, EvictCommand, LogCommand, Position, PurgeCredentialCommand,
-    SweepQueueCommand, TenantLimits, UpgradeRule, WillDecision,
+    ClusterQuotas, DiscardTarget, EvictCommand, LogCommand, MAINTENANCE_BATCH_MAX, Position,
+    PurgeCredentialCommand, PurgeCursor, TenantLimits, UpgradeRule, WillDecision,
 };
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -66,14 +67,28 @@ pub(super) struct LeaderContext {
     pub(super) cluster: Arc<Cluster>,
 }
 
+impl LeaderContext {
+    /// Whether every replica applies batched purges and sweeps, and stores the purge cursor.
+    fn is_maintenance_incremental(&self) -> Result<bool, Error> {
+        Ok(query::is_enabled(&self.group.reader()?, UpgradeRule::IncrementalMaintenance)?)
+    }
+
+    /// Splits purges or sweeps into the largest batches that every replica applies.
+    fn batches<'a, T: Clone>(
+        &self,
+        items: &'a [T],
+    ) -> Result<impl Iterator<Item = Vec<T>> + use<'a, T>, Error> {
+        let is_batched = items.len() > 1 && self.is_maintenance_incremental()?;
+        Ok(items.chunks(if is_batched { MAINTENANCE_BATCH_MAX } else { 1 }).map(<[T]>::to_vec))
+    }
+}
+
 /// A command that the leader issues itself.
 enum LeaderCommand {
-    Purge(PurgeCredentialCommand),
-    Sweep {
-        tenant: String,
-        filter: Position,
-        until: Position,
-    },
+    Purge(Vec<PurgeCredentialCommand>),
+    /// The driver holds it back until the purges before it have finished.
+    SetPurgeCursor(PurgeCursor),
+    Sweep(Vec<SweepableQueue>),
     /// Discards the data of a deleted tenant.
     DiscardTenant {
         tenant: String,
@@ -97,10 +112,15 @@ enum LeaderCommand {
 impl LeaderCommand {
     fn to_log_command(&self) -> LogCommand<'_> {
         match self {
-            LeaderCommand::Purge(purge) => LogCommand::Purge(*purge),
-            LeaderCommand::Sweep { tenant, filter, until } => {
-                LogCommand::Sweep(SweepQueueCommand { tenant, filter: *filter, until: *until })
-            }
+            LeaderCommand::Purge(purges) => match &purges[..] {
+                [purge] => LogCommand::Purge(*purge),
+                _ => LogCommand::PurgeCredentials(purges.clone()),
+            },
+            LeaderCommand::SetPurgeCursor(cursor) => LogCommand::SetPurgeCursor(*cursor),
+            LeaderCommand::Sweep(queues) => match &queues[..] {
+                [queue] => LogCommand::Sweep(queue.command()),
+                _ => LogCommand::SweepQueues(queues.iter().map(SweepableQueue::command).collect()),
+            },
             // Tenant names are never reused, so rows that arrive meanwhile are the deleted tenant's too.
             LeaderCommand::DiscardTenant { tenant } => {
                 LogCommand::Discard(DiscardTarget::Tenant { tenant, until: Position(u64::MAX) })
@@ -174,9 +194,7 @@ fn refuse(event: BrokerStreamEvent) {
 
 #[cfg(test)]
 mod tests {
-    use revoq_message_log::{
-        ClaimCommand, Client, CommandBatch, Effect, MessageLogEntry, Outcome, Process, query,
-    };
+    use revoq_message_log::{ClaimCommand, Client, CommandBatch, Effect, MessageLogEntry, Outcome, Process};
     use revoq_rows::MemoryStore;
 
     use super::*;

@@ -8,7 +8,7 @@ use revoq_consensus::Group;
 use revoq_credentials::lineage::LineageChange;
 use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::{AuthorityView, Change, Event, Fingerprint, TenantName, query};
-use revoq_message_log::PurgeCredentialCommand;
+use revoq_message_log::{MAINTENANCE_BATCH_MAX, PurgeCredentialCommand, PurgeCursor};
 use revoq_rows::ReadError;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -20,8 +20,8 @@ use crate::clock::millis;
 use crate::error::Error;
 use crate::state::machine::CredentialStateMachine;
 
-/// A new leader repeats the purges of the last lease period plus this time, in case its predecessor did not
-/// finish them.
+/// Without a stored cursor, a new leader repeats the purges of the last lease period plus this time, in case
+/// its predecessor did not finish them.
 const REPEAT_MARGIN: Duration = Duration::from_secs(60);
 /// After an authority or tenant becomes permanently invalid, all sessions are scanned twice. The delay before
 /// the second scan is one lease period plus this time. By then, no client that was authenticated before the
@@ -29,8 +29,10 @@ const REPEAT_MARGIN: Duration = Duration::from_secs(60);
 const RESCAN_DELAY: Duration = Duration::from_secs(10);
 /// The step, in revisions, of the backward search for a point in time.
 const STRIDE: u64 = 1_000;
+/// The minimum time between two commits of the cursor.
+const CURSOR_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Purges the sessions of credentials as they become permanently invalid, starting with recent changes.
+/// Purges the sessions of credentials as they become permanently invalid, starting at the stored cursor.
 ///
 /// # Errors
 /// The state cannot be read. Otherwise the task runs until the driver stops.
@@ -38,34 +40,65 @@ pub(super) async fn follow(
     context: Arc<LeaderContext>,
     commands: mpsc::Sender<LeaderCommand>,
 ) -> Result<(), Error> {
-    let lately = context.cluster.fencing.leases.lease() + REPEAT_MARGIN;
-    let since = context.cluster.state.clock.stamp().0.saturating_sub(millis(lately));
-    let mut after = revision_before(&context.cluster.state.group, since)?;
-    // The previous leader may have stopped partway through a purge that began before the events that are
-    // replayed here.
-    let mut later = Some(Instant::now());
+    let mut stored = revoq_message_log::query::purge_cursor(&context.group.reader()?)?;
+    let mut cursor = first_cursor(&context, stored)?;
+    let rescan_at = || Instant::now() + context.cluster.fencing.leases.lease() + RESCAN_DELAY;
+    let mut scan_at = cursor.needs_scan.then(Instant::now);
+    // No scan before this time is the last one. The previous leader may have been between its two scans.
+    let mut settled_at = if stored == Some(cursor) { rescan_at() } else { Instant::now() };
+    let mut store_at = Instant::now();
+    let events_after =
+        |revision| Box::pin(context.cluster.fencing.events(revision).ready_chunks(MAINTENANCE_BATCH_MAX));
+    let mut events = events_after(cursor.revision);
     loop {
-        let mut events = std::pin::pin!(context.cluster.fencing.events(after));
-        loop {
-            let event = tokio::select! {
-                event = events.next() => event,
-                () = sleep_until(later.unwrap_or_else(Instant::now)), if later.is_some() => {
-                    let is_done = scan_all_sessions(&context, &commands).await?;
-                    later = (!is_done).then(|| Instant::now() + RESCAN_DELAY);
-                    continue;
+        cursor.needs_scan = scan_at.is_some();
+        tokio::select! {
+            batch = events.next() => {
+                let (batch, mut purges, mut is_wide) = (batch.unwrap_or_default(), Vec::new(), false);
+                for event in batch.iter().flatten() {
+                    is_wide |= collect_purges(event, &mut purges);
+                    cursor.revision = event.revision.0;
                 }
-            };
-            let Some(Ok(event)) = event else { break };
-            if purge(&event, &commands).await {
-                scan_all_sessions(&context, &commands).await?;
-                later = Some(Instant::now() + context.cluster.fencing.leases.lease() + RESCAN_DELAY);
+                send(&context, &commands, &purges).await?;
+                if batch.last().is_none_or(Result::is_err) {
+                    // Some events are unavailable, so any credential may have become invalid.
+                    cursor.revision = context.cluster.state.stale_read()?.applied();
+                    (events, is_wide) = (events_after(cursor.revision), true);
+                }
+                if is_wide {
+                    scan_all_sessions(&context, &commands).await?;
+                    settled_at = rescan_at();
+                    scan_at = Some(settled_at);
+                }
+            }
+            () = sleep_until(scan_at.unwrap_or_else(Instant::now)), if scan_at.is_some() => {
+                let again = (Instant::now() < settled_at).then_some(settled_at);
+                let is_done = scan_all_sessions(&context, &commands).await?;
+                scan_at = if is_done { again } else { Some(Instant::now() + RESCAN_DELAY) };
+            }
+            () = sleep_until(store_at), if stored != Some(cursor) => {
+                store_at = Instant::now() + CURSOR_INTERVAL;
+                if context.is_maintenance_incremental()? {
+                    stored = Some(cursor);
+                    // As in `send`.
+                    let _ = commands.send(LeaderCommand::SetPurgeCursor(cursor)).await;
+                }
             }
         }
-        // Some events are unavailable, so any credential may have become invalid.
-        after = context.cluster.state.stale_read()?.applied();
-        scan_all_sessions(&context, &commands).await?;
-        later = Some(Instant::now() + context.cluster.fencing.leases.lease() + RESCAN_DELAY);
     }
+}
+
+/// Returns the stored cursor, unless it refers to a credential state that has been replaced.
+fn first_cursor(context: &LeaderContext, stored: Option<PurgeCursor>) -> Result<PurgeCursor, Error> {
+    let state = &context.cluster.state;
+    let (epoch, applied) = (state.epoch()?.0, state.stale_read()?.applied());
+    if let Some(stored) = stored.filter(|stored| stored.epoch == epoch && stored.revision <= applied) {
+        return Ok(stored);
+    }
+    let lately = context.cluster.fencing.leases.lease() + REPEAT_MARGIN;
+    let revision = revision_before(&state.group, state.clock.stamp().0.saturating_sub(millis(lately)))?;
+    // The previous leader may have stopped partway through a purge that began before that revision.
+    Ok(PurgeCursor { epoch, revision, needs_scan: true })
 }
 
 /// Returns a revision before which all stored changes are older than `time`.
@@ -86,14 +119,14 @@ fn revision_before(group: &Group<CredentialStateMachine>, time: u64) -> Result<u
     Ok(revision)
 }
 
-/// Purges the sessions of the credentials that an event permanently invalidates. Returns `true` if the event
+/// Adds a purge for each credential that an event permanently invalidates. Returns `true` if the event
 /// also invalidates credentials that it does not list, such as those of an authority or tenant.
-async fn purge(event: &Event, commands: &mpsc::Sender<LeaderCommand>) -> bool {
+fn collect_purges(event: &Event, purges: &mut Vec<PurgeCredentialCommand>) -> bool {
     let mut is_wide = false;
     for change in &event.changes {
         match change {
             Change::Denied(denial) if denial.state.ends_sessions(denial.reason) => {
-                send(commands, denial.fingerprint, event.revision.0).await;
+                purges.push(purge(denial.fingerprint, event.revision.0));
             }
             Change::Tenant { state, .. } | Change::Authority(AuthorityView { state, .. }) => {
                 is_wide |= state.ends_sessions(None);
@@ -107,12 +140,24 @@ async fn purge(event: &Event, commands: &mpsc::Sender<LeaderCommand>) -> bool {
     is_wide
 }
 
-async fn send(commands: &mpsc::Sender<LeaderCommand>, fingerprint: Fingerprint, revision: u64) {
+fn purge(fingerprint: Fingerprint, revision: u64) -> PurgeCredentialCommand {
     let fingerprint = revoq_message_log::Fingerprint(fingerprint.0);
-    // Sending fails only after the driver has stopped, which also cancels this task.
-    let _ = commands
-        .send(LeaderCommand::Purge(PurgeCredentialCommand { fingerprint, revision, publishes_wills: true }))
-        .await;
+    PurgeCredentialCommand { fingerprint, revision, publishes_wills: true }
+}
+
+/// Submits purges in batches. A credential without sessions needs one too, which rejects the claims that are
+/// still in flight.
+async fn send(
+    context: &LeaderContext,
+    commands: &mpsc::Sender<LeaderCommand>,
+    purges: &[PurgeCredentialCommand],
+) -> Result<(), Error> {
+    let batches: Vec<_> = context.batches(purges)?.collect();
+    for batch in batches {
+        // Sending fails only after the driver has stopped, which also cancels this task.
+        let _ = commands.send(LeaderCommand::Purge(batch)).await;
+    }
+    Ok(())
 }
 
 /// Purges the sessions of all permanently invalid credentials, and the data of deleted tenants.
@@ -123,9 +168,8 @@ async fn scan_all_sessions(
 ) -> Result<bool, Error> {
     let state = Arc::clone(context);
     let (revision, ended) = run_blocking(move || ended(&state)).await?;
-    for fingerprint in ended {
-        send(commands, fingerprint, revision).await;
-    }
+    let purges: Vec<_> = ended.into_iter().map(|fingerprint| purge(fingerprint, revision)).collect();
+    send(context, commands, &purges).await?;
     // The set of tenants is unknown while the credentials group has no quorum.
     let forgotten = discard_deleted_tenants(context, commands).await;
     Ok(forgotten.inspect_err(|error| debug!(%error, "cannot purge deleted tenants yet")).is_ok())

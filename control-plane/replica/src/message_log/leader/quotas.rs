@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use revoq_credentials::query as credentials;
 use revoq_credentials::settings::quota::QuotaSettings;
-use revoq_message_log::query::TenantUsage;
+use revoq_message_log::query::{SweepableQueue, TenantUsage};
 use revoq_message_log::quota::DiskSpace;
 use revoq_message_log::{ClusterQuotas, UpgradeRule, query};
 use revoq_rows::Reader;
@@ -170,9 +170,9 @@ fn submit_evictions(context: &LeaderContext, commands: &mpsc::Sender<LeaderComma
         }
         // Messages that no session needs are deleted first. If that frees enough space, the evictions do
         // nothing.
-        for (filter, until) in query::sweepable_queues(&log, &tenant)? {
-            submit(LeaderCommand::Sweep { tenant: tenant.clone(), filter, until });
-        }
+        let sweeps = query::sweepable_queues(&log, &tenant)?.into_iter();
+        let sweeps: Vec<_> = sweeps.map(|queue| SweepableQueue::new(&tenant, queue)).collect();
+        context.batches(&sweeps)?.map(LeaderCommand::Sweep).for_each(submit);
         query::evictions(&log, &tenant, context.cluster.state.clock.stamp().0, |evict| {
             submit(LeaderCommand::Evict(evict));
         })?;

@@ -2,7 +2,7 @@
 
 use revoq_consensus::Group;
 use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
-use revoq_message_log::query::{SharedSubscription, TenantUsage, UnconfirmedWill};
+use revoq_message_log::query::{SharedSubscription, SweepFinder, TenantUsage, UnconfirmedWill};
 use revoq_message_log::{Position, Process, query};
 use tokio::sync::{Notify, mpsc};
 
@@ -115,24 +115,19 @@ pub(super) fn filters(
 
 /// Returns the totals of each tenant, and schedules the deletion of messages that no session needs.
 pub(super) fn sweep(
-    group: &Group<MessageLog>,
+    context: &LeaderContext,
+    finder: &mut SweepFinder,
     commands: &mpsc::Sender<LeaderCommand>,
 ) -> Result<Vec<TenantUsage>, Error> {
-    let reader = group.reader()?;
-    let (mut sums, mut sweeps) = (Vec::new(), Vec::new());
+    let reader = context.group.reader()?;
+    let (mut sums, sweeps) = (Vec::new(), finder.find(&reader)?);
     for tenant in query::tenants(&reader)? {
         sums.push(query::tenant_usage(&reader, &tenant)?);
-        let lingering = query::sweepable_queues(&reader, &tenant)?.into_iter();
-        sweeps.extend(lingering.map(|(filter, until)| LeaderCommand::Sweep {
-            tenant: tenant.clone(),
-            filter,
-            until,
-        }));
     }
     // Do not pin the state while the sweeps run.
     drop(reader);
-    for sweep in sweeps {
-        if commands.blocking_send(sweep).is_err() {
+    for batch in context.batches(&sweeps)? {
+        if commands.blocking_send(LeaderCommand::Sweep(batch)).is_err() {
             break;
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -23,16 +24,22 @@ const PAUSE_FACTOR: u32 = 50;
 #[derive(Default)]
 pub(super) struct OfflineSessionStatistics {
     offline: Mutex<HashMap<String, OfflineSessionCounts>>,
+    /// The applied index when the latest count began.
+    counted_at: AtomicU64,
     /// The earliest time for the next count. Locked while one is running.
     due: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 impl OfflineSessionStatistics {
-    /// Starts a count in the background, if one is due.
+    /// Starts a count in the background, if one is due and the state has changed.
     pub(super) fn refresh(self: &Arc<OfflineSessionStatistics>, group: Group<MessageLog>) {
         let (statistics, start) = (Arc::clone(self), Instant::now());
         let due = Arc::clone(&self.due).try_lock_owned().ok();
         let Some(mut due) = due.filter(|due| due.is_none_or(|due| due <= start)) else { return };
+        let applied = *group.applied().borrow();
+        if self.counted_at.swap(applied, Ordering::Relaxed) == applied {
+            return;
+        }
         spawn_blocking(move || {
             match count(&group) {
                 Ok(offline) => *statistics.offline.lock() = offline,
