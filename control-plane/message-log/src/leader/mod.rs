@@ -38,6 +38,8 @@ const LOST_AFTER: Duration = Duration::from_secs(7);
 /// The timeout that replaces [`LOST_AFTER`] when another process of the same node has a stream. That stream
 /// may have opened late, in which case the displaced process reopens its own stream.
 const REPLACED_AFTER: Duration = Duration::from_secs(1);
+/// The maximum number of [`LogCommand::EndTakeovers`] in flight.
+const ENDING_TAKEOVERS_MAX: usize = 16;
 
 /// An action for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,8 +85,10 @@ pub struct LogLeader {
     taken_over: Option<(Process, Position)>,
     /// Set if the response that comes next must wait for this client's handover.
     handover: Option<ClientKey>,
-    /// The sequence number of the last [`LogCommand::EndTakeovers`]. Only one is in flight at a time.
-    ending_takeovers: u64,
+    /// The sequence numbers of the [`LogCommand::EndTakeovers`] in flight.
+    ending_takeovers: Vec<u64>,
+    /// The sequence numbers of the commands in flight from [`LogLeader::urgent_command`].
+    urgent: Vec<u64>,
     /// Grants that are held until the state has reached the index of their leadership proof.
     granted: Vec<LeaseGrant>,
     proving: Option<RenewalBatch>,
@@ -140,7 +144,8 @@ impl LogLeader {
             handovers: PendingHandovers::default(),
             taken_over: None,
             handover: None,
-            ending_takeovers: 0,
+            ending_takeovers: Vec::new(),
+            urgent: Vec::new(),
             granted: Vec::new(),
             proving: None,
             silent: BTreeMap::new(),
@@ -439,6 +444,8 @@ impl LogLeader {
 
     fn handle_own_outcome(&mut self, number: u64, outcome: Outcome) {
         self.batcher.handle_own_outcome(number, outcome);
+        self.ending_takeovers.retain(|number| self.batcher.is_pending(*number));
+        self.urgent.retain(|number| self.batcher.is_pending(*number));
         if let Outcome::Subscribed { since, .. } = outcome {
             let latest = self.fenced_webhooks.entry(self.interest).or_default();
             *latest = since.max(*latest);
@@ -446,9 +453,10 @@ impl LogLeader {
     }
 
     /// Asks one node to publish a will, which that node forwards to all others. The node is the one that is
-    /// waiting for the will, or else the one that is most likely to be alive.
+    /// waiting for the will, or else the one that is most likely to publish it at once.
     fn dispatch_will(&mut self, claimant: Option<u64>, tenant: &str, position: Position, message: &[u8]) {
-        let last_heard = || self.streams.iter().max_by_key(|(_, stream)| stream.heard).map(|(node, _)| *node);
+        let rank = |stream: &NodeStream| (stream.is_announced(), stream.heard);
+        let last_heard = || self.streams.iter().max_by_key(|(_, stream)| rank(stream)).map(|(node, _)| *node);
         let node = claimant.filter(|node| self.streams.contains_key(node)).or_else(last_heard);
         if let Some(stream) = node.and_then(|node| self.streams.get_mut(&node)) {
             stream.send_will(tenant, position, message);
@@ -534,13 +542,16 @@ impl LogLeader {
     /// node has either acknowledged the filter or lost the lease under which it relied on the earlier
     /// interest.
     fn release(&mut self) {
-        if !self.batcher.is_pending(self.ending_takeovers) {
+        // Takeovers that time out while others are being ended wait, so that they share a command.
+        if self.ending_takeovers.is_empty() {
             let streams = &self.streams;
             let stream =
                 |process: &Process| streams.get(&process.node).filter(|stream| stream.process == *process);
-            let expired = self.handovers.take_expired(self.now, |process| Some(stream(process)?.heard));
-            if !expired.is_empty() {
-                self.ending_takeovers = self.batcher.push_own(&LogCommand::EndTakeovers(expired));
+            while self.ending_takeovers.len() < ENDING_TAKEOVERS_MAX
+                && let expired = self.handovers.take_expired(self.now, |process| Some(stream(process)?.heard))
+                && !expired.is_empty()
+            {
+                self.ending_takeovers.push(self.batcher.push_own(&LogCommand::EndTakeovers(expired)));
             }
         }
         while let Some(first) = self.fenced_webhooks.first_entry()
@@ -593,6 +604,18 @@ impl LogLeader {
         self.batcher.push_own(command);
     }
 
+    /// Like [`LogLeader::command`], for a single-step command that connections wait for. It is counted
+    /// separately, so that long-running commands cannot keep it out.
+    pub fn urgent_command(&mut self, command: &LogCommand<'_>) {
+        self.urgent.push(self.batcher.push_own(command));
+    }
+
+    /// The number of unfinished commands from [`LogLeader::urgent_command`].
+    #[must_use]
+    pub fn urgent_commands_pending(&self) -> usize {
+        self.urgent.len()
+    }
+
     /// Returns the next entry, which must be submitted after the earlier ones. `time` is Unix time in
     /// milliseconds.
     pub fn next_entry(&mut self, time: u64, limits: TenantLimits) -> Option<Vec<u8>> {
@@ -612,11 +635,11 @@ impl LogLeader {
         self.batcher.bytes()
     }
 
-    /// The number of the leader's own commands that are unfinished. Each such command may take many entries,
+    /// The number of the leader's ordinary commands that are unfinished. Each may take many entries,
     /// so run only a few at a time to leave room for broker nodes.
     #[must_use]
     pub fn own_commands_pending(&self) -> usize {
-        self.batcher.own_commands_pending()
+        self.batcher.own_commands_pending() - self.urgent.len() - self.ending_takeovers.len()
     }
 
     /// Returns the next action for the driver.
@@ -646,8 +669,7 @@ impl LogLeader {
     pub fn next_timeout(&self) -> Option<MonotonicTime> {
         let interest = self.fenced.keys().take(1).chain(self.fenced_webhooks.keys().take(1)).min().copied();
         let fence = interest.and_then(|interest| self.leases.pending_nodes(self.now, interest).next);
-        let takeover =
-            self.handovers.next_timeout().filter(|_| !self.batcher.is_pending(self.ending_takeovers));
+        let takeover = self.handovers.next_timeout().filter(|_| self.ending_takeovers.is_empty());
         [fence, takeover, self.batcher.next_timeout()].into_iter().flatten().min()
     }
 

@@ -6,7 +6,7 @@ use super::pages::scan_page;
 use super::{each_with_prefix, row};
 use crate::keys;
 use crate::records::UnconfirmedWillRow;
-use crate::{Fingerprint, Position, Process, PurgeCursor, UpgradeRule};
+use crate::{Fingerprint, Position, Process, PurgeCursor, UpgradeRule, WILLS_MAX};
 
 /// Returns every process that holds a connection.
 ///
@@ -52,7 +52,33 @@ pub struct UnconfirmedWill {
 /// # Errors
 /// Fails if a row cannot be read.
 pub fn unconfirmed_wills(reader: &dyn Reader, limit: usize) -> Result<Vec<UnconfirmedWill>, ReadError> {
-    let (from, to) = prefix(keys::all_unconfirmed_wills());
+    unconfirmed_wills_after(reader, Position::START, limit)
+}
+
+/// Like [`unconfirmed_wills`], but continues while they were published before the log time `before`, up to
+/// about 8 MiB.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn overdue_wills(reader: &dyn Reader, before: u64) -> Result<Vec<UnconfirmedWill>, ReadError> {
+    const BYTES_MAX: usize = 8 * 1024 * 1024;
+    let (mut wills, mut after, mut bytes) = (Vec::new(), Some(Position::START), 0);
+    while let Some(position) = after.filter(|_| bytes < BYTES_MAX) {
+        let page = unconfirmed_wills_after(reader, position, WILLS_MAX)?;
+        after = page.last().filter(|will| will.since < before).map(|will| will.position);
+        bytes +=
+            page.iter().map(|will| size_of_val(will) + will.tenant.len() + will.message.len()).sum::<usize>();
+        wills.extend(page);
+    }
+    Ok(wills)
+}
+
+fn unconfirmed_wills_after(
+    reader: &dyn Reader,
+    after: Position,
+    limit: usize,
+) -> Result<Vec<UnconfirmedWill>, ReadError> {
+    let (from, to) = (keys::unconfirmed_will(Position(after.0 + 1)), prefix(keys::all_unconfirmed_wills()).1);
     let decode_will = |(key, row): &(Vec<u8>, Vec<u8>)| {
         let UnconfirmedWillRow { tenant, message, since, .. } = revoq_rows::decode_row(key, row)?;
         let (tenant, message) = (tenant.to_owned(), message.to_vec());

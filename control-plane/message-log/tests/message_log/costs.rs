@@ -74,6 +74,8 @@ fn losing_and_resuming_sessions_takes_linear_work_in_bounded_entries() {
         let decisions = wills.iter().map(|will| WillDecision { will: will.position, is_authorized: true });
         log.complete(&LogCommand::DecideWills(decisions.collect()));
     }
+    let overdue = |before| query::overdue_wills(&log.log.store, before).expect("the read succeeds").len();
+    assert_eq!([0, u64::MAX].map(overdue), [1000, SESSIONS + 1], "one check reassigns all overdue wills");
     let confirmations: Vec<_> = log.stored.iter().map(|(_, will)| LogCommand::ConfirmWill(*will)).collect();
     assert_eq!(log.send(&confirmations).len(), SESSIONS + 1, "every will is published");
     let sessions = log.connect(&ids);

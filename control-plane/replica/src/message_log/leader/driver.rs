@@ -42,9 +42,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// A node that reads no pending frame for this long is disconnected, so that it reconnects and catches up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a broker node may take to report that it has published a will, in milliseconds. Longer than an
-/// election.
-const WILL_CONFIRMATION_TIMEOUT_MS: u64 = 5_000;
 /// The maximum number of nodes that are sent the persistent subscriptions concurrently. Each uses a thread.
 const CONCURRENT_ANNOUNCEMENTS_MAX: usize = 8;
 /// How long a new leader may take to apply the entries committed before its election.
@@ -201,9 +198,8 @@ impl LeaderDriver {
                         command => self.leader.command(&command.to_log_command()),
                     }
                 }
-                // The higher limit leaves room for urgent commands after the ordinary ones and a tick.
-                Some(command) = self.urgent_commands.recv(), if self.leader.own_commands_pending() < 2 * OWN_COMMANDS_MAX => {
-                    self.leader.command(&command.to_log_command());
+                Some(command) = self.urgent_commands.recv(), if self.leader.urgent_commands_pending() < OWN_COMMANDS_MAX => {
+                    self.leader.urgent_command(&command.to_log_command());
                 }
                 () = stream_events.room.notified() => {}
                 () = &mut timer, if due.is_some() => {
@@ -359,8 +355,12 @@ impl LeaderDriver {
     fn handle_check(&mut self, check: PeriodicCheckResult) {
         let now = moment();
         self.leader.handle_holders(now, check.holders);
-        let before = self.context.cluster.state.clock.stamp().0.saturating_sub(WILL_CONFIRMATION_TIMEOUT_MS);
-        self.leader.handle_unconfirmed_wills(now, &check.unconfirmed_wills, check.unconfirmed_until, before);
+        self.leader.handle_unconfirmed_wills(
+            now,
+            &check.unconfirmed_wills,
+            check.unconfirmed_until,
+            check.overdue_before,
+        );
         // A tick may exceed the limit, because the leader's other commands can be slow.
         if check.is_due && self.leader.own_commands_pending() <= OWN_COMMANDS_MAX {
             self.leader.command(&LogCommand::Tick);

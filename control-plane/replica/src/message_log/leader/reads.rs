@@ -14,8 +14,9 @@ const FILTER_BYTES: usize = 32 * 1024;
 /// The number of claims that are handed over at a time.
 const CLAIMS_PER_PART: usize = 10_000;
 
-/// The maximum number of wills examined per check.
-const WILLS_PER_CHECK: usize = 1_000;
+/// How long a broker node may take to report that it has published a will, in milliseconds. Longer than an
+/// election.
+const WILL_CONFIRMATION_TIMEOUT_MS: u64 = 5_000;
 
 /// The result of the check that runs every second.
 pub(super) struct PeriodicCheckResult {
@@ -27,13 +28,16 @@ pub(super) struct PeriodicCheckResult {
     pub(super) unconfirmed_wills: Vec<UnconfirmedWill>,
     /// The position up to which `unconfirmed_wills` is complete.
     pub(super) unconfirmed_until: Position,
+    /// Wills that were published before this log time should have been confirmed.
+    pub(super) overdue_before: u64,
 }
 
 pub(super) fn periodic_check(context: &LeaderContext) -> Result<PeriodicCheckResult, Error> {
     let reader = context.group.reader()?;
     let now = context.cluster.state.clock.stamp().0;
     let is_due = query::is_due(&reader, now)?;
-    let mut unconfirmed_wills = query::unconfirmed_wills(&reader, WILLS_PER_CHECK)?;
+    let overdue_before = now.saturating_sub(WILL_CONFIRMATION_TIMEOUT_MS);
+    let mut unconfirmed_wills = query::overdue_wills(&reader, overdue_before)?;
     // A will with a future timestamp from a wrong clock must not be delayed until that time.
     for will in unconfirmed_wills.iter_mut().filter(|will| will.since > now + 2 * SKEW_TOLERANCE_MS) {
         will.since = 0;
@@ -45,6 +49,7 @@ pub(super) fn periodic_check(context: &LeaderContext) -> Result<PeriodicCheckRes
         is_due,
         unconfirmed_wills,
         unconfirmed_until,
+        overdue_before,
     })
 }
 
