@@ -2,10 +2,20 @@
 
 use minicbor::{Decode, Decoder, Encode};
 
-use crate::{Outcome, Position};
+use crate::{Effect, Outcome, Position};
 
 /// The approximate size of a frame, in bytes.
 pub(crate) const FRAME_BYTES: usize = 64 * 1024;
+
+/// Identifies an entry of one log. A restored or replaced log has a different entry at the same index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct ResumePoint {
+    #[n(0)]
+    pub(crate) index: u64,
+    /// The FNV-1a hash of the start of the entry.
+    #[n(1)]
+    pub(crate) hash: u64,
+}
 
 /// From a broker node to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -40,6 +50,28 @@ pub enum NodeToLeader<'b> {
     /// Requests a lease, which bounds how long the node may rely on the subscriptions that it has received.
     #[n(4)]
     Renew(#[n(0)] u64),
+    /// Requests only the changes since a [`LeaderToNode::Checkpoint`]. Must be the first item of a stream.
+    #[n(5)]
+    Resume(#[n(0)] ResumePoint),
+    /// A copy of a [`NodeToLeader::Renew`] that may be waiting behind commands. It is the only item of a
+    /// separate stream, and the grant is sent on the process's main stream.
+    #[n(6)]
+    UrgentRenew {
+        /// As in [`crate::Process`].
+        #[cbor(n(0), with = "minicbor::bytes")]
+        incarnation: [u8; 16],
+        /// The number of the request.
+        #[n(1)]
+        sequence: u64,
+    },
+}
+
+impl NodeToLeader<'_> {
+    /// Returns a frame that holds only this item.
+    #[must_use]
+    pub fn to_frame(&self) -> Vec<u8> {
+        revoq_rows::encode(self)
+    }
 }
 
 /// From the leader to a broker node.
@@ -100,8 +132,8 @@ pub enum LeaderToNode<'b> {
         is_wanted: bool,
     },
     /// The interest of persistent sessions has been sent in full up to this index. The node responds with
-    /// [`NodeToLeader::AckInterest`]. Before the first such item on a stream, the node must assume interest
-    /// in every topic.
+    /// [`NodeToLeader::AckInterest`]. Before the first such item on a stream that was not resumed, the node
+    /// must assume interest in every topic.
     #[n(5)]
     Announced(#[n(0)] u64),
     /// Another connection has taken over the client ID that was claimed at this position.
@@ -160,6 +192,38 @@ pub enum LeaderToNode<'b> {
     /// Ends the list of held claims. Any unlisted claim up to this position has lost its client ID.
     #[n(12)]
     HeldClaimsEnd(#[n(0)] Position),
+    /// The node has been sent the interest as of this entry, and all requested messages up to it.
+    #[n(13)]
+    Checkpoint(#[n(0)] ResumePoint),
+    /// The first item of a stream whose [`NodeToLeader::Resume`] was accepted. The node keeps its interest
+    /// table.
+    #[n(14)]
+    Resumed,
+    /// On a resumed stream: these queues have messages that were not pushed.
+    #[n(15)]
+    QueuesChanged {
+        /// The numbers of the queues, including those that the node does not read.
+        #[n(0)]
+        queues: Vec<Position>,
+        /// Their sessions must read the messages up to this position.
+        #[n(1)]
+        until: Position,
+    },
+}
+
+impl<'b> LeaderToNode<'b> {
+    /// Returns the item for an effect of entry `index`, if it changes the interest of persistent sessions.
+    pub(crate) fn interest_change(index: u64, effect: &'b Effect) -> Option<LeaderToNode<'b>> {
+        match effect {
+            Effect::Interest { tenant, filter, is_wanted } => {
+                Some(LeaderToNode::Interest { index, tenant, filter, is_wanted: *is_wanted })
+            }
+            Effect::Members { tenant, filter, members, present } => {
+                Some(LeaderToNode::Members { tenant, filter, members: *members, present: *present })
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Appends an item to a frame.

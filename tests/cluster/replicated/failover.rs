@@ -175,3 +175,32 @@ async fn without_replicas_no_client_is_cut_and_messages_are_held() -> Result<()>
     eprintln!("all clients received the message {:.1?} after the replicas were started", begun.elapsed());
     subscribers.expect_quiet()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_nodes_resume_their_streams_after_an_election() -> Result<()> {
+    const TRANSFERS: &str = "revoq_control_messages_full_transfers_total";
+    const APPLIED: &str = "revoq_control_messages_applied";
+    let settings = vec![("sessions", "replicated")];
+    let fleet =
+        ProcessFleet::start(FleetConfig { replicas: 3, brokers: 2, settings, ..FleetConfig::default() })
+            .await?;
+    fleet.wait_feature("incremental-maintenance").await?;
+    let device = fleet.issue("device").await?;
+    let (mut subscriber, _) = super::connect_persistent(&fleet, 0, &device, "subscriber").await?;
+    let mut publisher = fleet.connect(1, &device, "publisher").await?;
+    let mut before = Vec::new();
+    for n in 0..3 {
+        let has_log = || async { Ok((fleet.replica_metric(n, APPLIED).await? > 0.0).then_some(())) };
+        until("the replica has the log", TIMEOUT, has_log).await?;
+        before.push(fleet.replica_metric(n, TRANSFERS).await?);
+    }
+    subscriber.subscribe(TOPIC).await?;
+    publisher.publish_acknowledged(TOPIC, "before").await?;
+    ensure!(super::next(&mut subscriber).await? == "before");
+    fleet.replica_process(message_log_leader(&fleet).await?).kill().await?;
+    publisher.publish_acknowledged(TOPIC, "after").await?;
+    ensure!(super::next(&mut subscriber).await? == "after");
+    let leader = message_log_leader(&fleet).await?;
+    ensure!(fleet.replica_metric(leader, TRANSFERS).await? == before[leader], "a node was sent all filters");
+    Ok(())
+}

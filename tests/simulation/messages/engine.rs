@@ -74,6 +74,12 @@ impl SimulationEngine {
         self.fault == Some(fault)
     }
 
+    /// Whether leaders resume streams and use incremental maintenance. Runs with unrelated faults model leaders
+    /// of release 0.3.0, which do neither.
+    pub(super) fn is_incremental(&self) -> bool {
+        matches!(self.fault, None | Some(InjectedFault::ChangedQueuesIgnored))
+    }
+
     pub(super) fn observe(&mut self, observation: ObservedMessagingEvent) {
         self.trace.line(self.now, &observation);
         self.observations.push(observation);

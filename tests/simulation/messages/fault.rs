@@ -56,10 +56,12 @@ pub(super) enum InjectedFault {
     LiveBeforeSnapshot,
     /// A node removes a subscription without copying its in-flight messages.
     InFlightNotCopied,
+    /// A node that resumes its stream does not read the queues that have changed meanwhile.
+    ChangedQueuesIgnored,
 }
 
 impl InjectedFault {
-    pub(super) const ALL: [InjectedFault; 26] = [
+    pub(super) const ALL: [InjectedFault; 27] = [
         InjectedFault::TableWithoutLease,
         InjectedFault::AcknowledgedBeforeCommit,
         InjectedFault::PubcompBeforeRelease,
@@ -86,5 +88,6 @@ impl InjectedFault {
         InjectedFault::ReadBarrierSkipped,
         InjectedFault::LiveBeforeSnapshot,
         InjectedFault::InFlightNotCopied,
+        InjectedFault::ChangedQueuesIgnored,
     ];
 }

@@ -17,7 +17,7 @@ fn expected_violations(fault: InjectedFault) -> &'static [&'static str] {
         InjectedFault::PubrelBeforeCommit | InjectedFault::PublishBeforeIdCommit => &["exactly_once"],
         InjectedFault::ReadTooEarly => &["exactly_once", "acknowledged", "queue_accounting", "retained"],
         // A message that is never delivered is never removed from its queue either.
-        InjectedFault::SubscribedWithoutReading => {
+        InjectedFault::SubscribedWithoutReading | InjectedFault::ChangedQueuesIgnored => {
             &["acknowledged", "ordered", "queue_accounting", "retained"]
         }
         InjectedFault::FollowedTooSoon | InjectedFault::StoppedWhileSubscribing => {
@@ -113,4 +113,5 @@ faults! {
     detects_a_snapshot_without_a_read_barrier: ReadBarrierSkipped,
     detects_live_messages_before_the_snapshot: LiveBeforeSnapshot,
     detects_in_flight_messages_lost_at_unsubscribe: InFlightNotCopied,
+    detects_changed_queues_ignored_on_a_resumed_stream: ChangedQueuesIgnored,
 }

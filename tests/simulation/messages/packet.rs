@@ -169,7 +169,8 @@ pub(super) enum SimulationEvent {
     Announce {
         slot: u8,
         term: u64,
-        to: revoq_message_log::leader::LeaderAction,
+        /// The node and its connection.
+        to: (u64, u64),
         index: u64,
         filters: Vec<(String, String)>,
     },

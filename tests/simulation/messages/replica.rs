@@ -1,13 +1,14 @@
 //! A simulated replica: its rows and, while it is the leader, its `LogLeader`. Models the message log's
 //! driver in control-plane/replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
 use revoq_message_log::leader::{LeaderAction, LogLeader};
+use revoq_message_log::query::{SweepFinder, SweepableQueue};
 use revoq_message_log::{
-    LogCommand, Position, Process, PurgeCredentialCommand, SweepQueueCommand, TenantLimits, UpgradeRule,
+    ChangeHistory, LogCommand, Position, Process, PurgeCredentialCommand, TenantLimits, UpgradeRule,
     WillDecision, query,
 };
 use revoq_mqtt::TopicFilter;
@@ -43,6 +44,7 @@ pub(super) struct SimulatedReplica {
     pub(super) clock: SimulatedClock,
     pub(super) rows: MemoryStore,
     pub(super) applied: u64,
+    history: ChangeHistory,
     /// The replica applies no entries before this time.
     pub(super) lags_until: SimulatedTime,
     pub(super) leading: Option<LeaderState>,
@@ -55,15 +57,53 @@ pub(super) struct LeaderState {
     log_leader: LogLeader,
     /// The connection of each broker node.
     connections: BTreeMap<u64, u64>,
+    /// The connections whose first frame has not arrived yet.
+    opening: BTreeMap<u64, Process>,
+    /// The connections that were resumed.
+    resumed: BTreeSet<u64>,
+    sweeps: SweepFinder,
     /// When the periodic maintenance last ran.
     last_maintenance: SimulatedTime,
     last_decision: SimulatedTime,
     purged: usize,
 }
 
+impl LeaderState {
+    fn open(&mut self, engine: &mut SimulationEngine, now: Duration, connection: u64, process: Process) {
+        if let Some(before) = self.connections.insert(process.node, connection) {
+            engine.close(before, 1);
+        }
+        self.log_leader.open(now, process);
+    }
+
+    fn sweep(&mut self, rows: &MemoryStore) {
+        let is_batched = query::is_enabled(rows, UpgradeRule::IncrementalMaintenance);
+        if is_batched.expect("in-memory reads cannot fail") {
+            for batch in self.sweeps.find(rows).expect("in-memory reads cannot fail").chunks(3) {
+                self.log_leader
+                    .command(&LogCommand::SweepQueues(batch.iter().map(SweepableQueue::command).collect()));
+            }
+            return;
+        }
+        for tenant in super::test_message::TENANTS {
+            for queue in query::sweepable_queues(rows, tenant).expect("in-memory reads cannot fail") {
+                self.log_leader.command(&LogCommand::Sweep(SweepableQueue::new(tenant, queue).command()));
+            }
+        }
+    }
+}
+
 impl SimulatedReplica {
     pub(super) fn new(slot: u8, clock: SimulatedClock) -> SimulatedReplica {
-        SimulatedReplica { slot, clock, rows: MemoryStore::new(), applied: 0, lags_until: 0, leading: None }
+        SimulatedReplica {
+            slot,
+            clock,
+            rows: MemoryStore::new(),
+            applied: 0,
+            history: ChangeHistory::default(),
+            lags_until: 0,
+            leading: None,
+        }
     }
 
     /// Starts to act as leader if this replica was elected. It must first apply all entries of earlier
@@ -81,6 +121,9 @@ impl SimulatedReplica {
             term: log.term,
             log_leader,
             connections: BTreeMap::new(),
+            opening: BTreeMap::new(),
+            resumed: BTreeSet::new(),
+            sweeps: SweepFinder::default(),
             last_maintenance: engine.now,
             last_decision: engine.now,
             purged: 0,
@@ -89,8 +132,11 @@ impl SimulatedReplica {
 
     /// Gives up leadership and closes the nodes' streams.
     pub(super) fn depose(&mut self, engine: &mut SimulationEngine) {
-        for connection in
-            self.leading.take().into_iter().flat_map(|leading| leading.connections.into_values())
+        for connection in self
+            .leading
+            .take()
+            .into_iter()
+            .flat_map(|leading| leading.connections.into_values().chain(leading.opening.into_keys()))
         {
             engine.close(connection, 1);
         }
@@ -110,6 +156,13 @@ impl SimulatedReplica {
                 self.rows.commit(&next.applied.writes);
             }
             self.applied += 1;
+            // An occasional snapshot discards the history.
+            if (self.applied + 100 * u64::from(self.slot)).is_multiple_of(300) {
+                self.history = ChangeHistory::default();
+            }
+            if engine.is_incremental() {
+                self.history.record(self.applied, &next.entry, &next.applied.effects);
+            }
             let now = self.clock.monotonic(engine.now);
             if let Some(LeaderState { term, log_leader, .. }) = &mut self.leading {
                 log_leader.handle_applied(now, self.applied, &next.applied.effects);
@@ -130,15 +183,23 @@ impl SimulatedReplica {
     pub(super) fn open(&mut self, engine: &mut SimulationEngine, connection: u64, process: Process) {
         let now = self.clock.monotonic(engine.now);
         let Some(leading) = &mut self.leading else { return engine.close(connection, 1) };
-        if let Some(before) = leading.connections.insert(process.node, connection) {
-            engine.close(before, 1);
+        if engine.is_incremental() {
+            leading.opening.insert(connection, process);
+        } else {
+            leading.open(engine, now, connection, process);
         }
-        leading.log_leader.open(now, process);
     }
 
     pub(super) fn handle_frame(&mut self, engine: &mut SimulationEngine, connection: u64, frame: &[u8]) {
         let now = self.clock.monotonic(engine.now);
         let Some(leading) = &mut self.leading else { return };
+        if let Some(process) = leading.opening.remove(&connection) {
+            leading.open(engine, now, connection, process);
+            if leading.log_leader.resume(process.node, frame, &self.history) {
+                leading.resumed.insert(connection);
+                engine.totals.streams_resumed += 1;
+            }
+        }
         if let Some((node, _)) = leading.connections.iter().find(|(_, known)| **known == connection) {
             leading.log_leader.handle_frame(now, *node, frame).expect("broker nodes send frames");
         }
@@ -174,13 +235,13 @@ impl SimulatedReplica {
     pub(super) fn announce(
         &mut self,
         term: u64,
-        to: &LeaderAction,
+        (node, connection): (u64, u64),
         index: u64,
         filters: &[(String, String)],
     ) {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else { return };
-        if let LeaderAction::Announce(node) = to {
-            leading.log_leader.announce(*node, index, names(filters), true);
+        if leading.connections.get(&node) == Some(&connection) {
+            leading.log_leader.announce(node, index, names(filters), true);
         }
     }
 
@@ -215,13 +276,7 @@ impl SimulatedReplica {
             }));
         }
         leading.purged = engine.credentials.revoked.len();
-        for tenant in super::test_message::TENANTS {
-            for (filter, until) in
-                query::sweepable_queues(&self.rows, tenant).expect("in-memory reads cannot fail")
-            {
-                leading.log_leader.command(&LogCommand::Sweep(SweepQueueCommand { tenant, filter, until }));
-            }
-        }
+        leading.sweep(&self.rows);
     }
 
     /// Performs the actions that the `LogLeader` requests.
@@ -240,16 +295,18 @@ impl SimulatedReplica {
                     let delay = 2 * engine.delay();
                     engine.after(delay, SimulationEvent::Proven { slot, term, commit: log.committed() });
                 }
+                LeaderAction::Announce(node) if leading.resumed.contains(&leading.connections[&node]) => {}
                 LeaderAction::Announce(node) => {
                     let mut filters = filters(&self.rows);
                     let rest = filters.split_off(engine.rng.index(filters.len() + 1));
                     leading.log_leader.announce(node, self.applied, names(&filters), false);
                     let delay = engine.delay();
-                    let (to, index) = (output, self.applied);
+                    let (to, index) = ((node, leading.connections[&node]), self.applied);
                     engine.after(delay, SimulationEvent::Announce { slot, term, to, index, filters: rest });
                 }
             }
         }
+        leading.log_leader.checkpoint(&self.history);
         let ready: Vec<u64> = leading.log_leader.ready().collect();
         for node in ready {
             while let Some(frame) = leading.log_leader.take_frame(node) {
@@ -298,7 +355,8 @@ impl SimulatedReplica {
 /// Decides the pending wills, and repeats each decision until this replica has applied it. Also enables the
 /// upgrade rules when the plan says so.
 fn authorize_wills(engine: &SimulationEngine, rows: &MemoryStore, log_leader: &mut LogLeader) {
-    for rule in [UpgradeRule::AuthorizeWills, UpgradeRule::Ordering] {
+    let incremental = engine.is_incremental().then_some(UpgradeRule::IncrementalMaintenance);
+    for rule in [UpgradeRule::AuthorizeWills, UpgradeRule::Ordering].into_iter().chain(incremental) {
         if engine.now >= engine.plan.upgrade_at
             && !query::is_enabled(rows, rule).expect("in-memory reads cannot fail")
         {

@@ -150,7 +150,7 @@ impl SimulatedCluster {
                 None
             }
             SimulationEvent::Announce { slot, term, to, index, filters } => {
-                self.replicas[usize::from(slot)].announce(term, &to, index, &filters);
+                self.replicas[usize::from(slot)].announce(term, to, index, &filters);
                 Some(SimAddress::Replica(slot))
             }
             SimulationEvent::Read(reading) => {

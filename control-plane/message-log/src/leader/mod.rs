@@ -26,7 +26,8 @@ use crate::query::{SharedSubscription, UnconfirmedWill};
 use crate::webhook::WebhookCommand;
 use crate::wire::{FrameDecoder, LeaderToNode, NodeToLeader};
 use crate::{
-    COMMAND_BYTES_PORTABLE, ClientKey, Effect, LogCommand, Outcome, Position, Process, Takeover, TenantLimits,
+    COMMAND_BYTES_PORTABLE, ChangeHistory, ClientKey, Effect, LogCommand, Outcome, Position, Process,
+    Takeover, TenantLimits,
 };
 use batcher::EntryBatcher;
 use handovers::PendingHandovers;
@@ -45,7 +46,7 @@ const ENDING_TAKEOVERS_MAX: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaderAction {
     /// Read every filter that persistent sessions use, and pass them to [`LogLeader::announce`] for this
-    /// node.
+    /// node. Pass none if its stream was [resumed](LogLeader::resume).
     Announce(u64),
     /// Confirm leadership with a quorum, then call [`LogLeader::handle_proof`].
     ConfirmLeadership,
@@ -69,6 +70,8 @@ pub struct LogLeader {
     streams: BTreeMap<u64, NodeStream>,
     /// For each filter, the nodes with connected sessions that subscribe to it.
     wanted_by: HashMap<Position, Vec<u64>>,
+    /// The nodes that have resumed, and may not have requested all their queues again yet.
+    resuming: Vec<u64>,
     /// The index of the last entry whose effects were handled.
     applied: u64,
     /// The index of the last entry that changed the interest of persistent sessions.
@@ -136,6 +139,7 @@ impl LogLeader {
             batcher: EntryBatcher::new(term),
             streams: BTreeMap::new(),
             wanted_by: HashMap::new(),
+            resuming: Vec::new(),
             applied,
             interest: applied,
             elected_at: applied,
@@ -188,11 +192,41 @@ impl LogLeader {
         self.outputs.push_back(LeaderAction::Announce(process.node));
     }
 
+    /// Resumes a stream if its first frame requests that, and the history reaches back far enough. Returns
+    /// whether it was resumed. Call directly after [`LogLeader::open`], and then handle the frame as usual.
+    pub fn resume(&mut self, node: u64, first_frame: &[u8], history: &ChangeHistory) -> bool {
+        if let Ok(Some(NodeToLeader::Resume(point))) = FrameDecoder::new(first_frame).take()
+            && let Some(changes) = history.since(point, self.applied)
+            && let Some(stream) = self.streams.get_mut(&node)
+        {
+            stream.resume(changes, self.applied);
+            self.resuming.push(node);
+            return true;
+        }
+        false
+    }
+
+    /// Tells the nodes from where they can resume. Call before taking frames.
+    pub fn checkpoint(&mut self, history: &ChangeHistory) {
+        if let Some(point) = history.point_at(self.applied) {
+            self.streams.values_mut().for_each(|stream| stream.checkpoint(point, self.applied));
+        }
+    }
+
+    /// Handles a [`NodeToLeader::UrgentRenew`].
+    pub fn handle_urgent_renewal(&mut self, now: MonotonicTime, process: Process, sequence: u64) {
+        self.advance(now);
+        if self.process(process.node) == Some(process) {
+            self.renew(process, sequence);
+        }
+    }
+
     /// Handles the end of a node's stream.
     pub fn close(&mut self, now: MonotonicTime, node: u64) {
         self.advance(now);
         let Some(stream) = self.streams.remove(&node) else { return };
         self.silent.insert(stream.process, now);
+        self.resuming.retain(|other| *other != node);
         self.batcher.drop_commands_of(&stream.process);
         self.fenced.retain(|_, responses| {
             responses.retain(|response| response.to != stream.process);
@@ -235,6 +269,7 @@ impl LogLeader {
                 NodeToLeader::StopDelivery(filters) => self.stop_delivery(node, &filters),
                 NodeToLeader::AckInterest(index) => self.acknowledge(process, index),
                 NodeToLeader::Renew(sequence) => self.renew(process, sequence),
+                NodeToLeader::Resume(_) | NodeToLeader::UrgentRenew { .. } => {}
             }
         }
         Ok(())
@@ -261,6 +296,8 @@ impl LogLeader {
     }
 
     fn acknowledge(&mut self, process: Process, index: u64) {
+        self.resuming.retain(|node| *node != process.node);
+        self.streams.entry(process.node).and_modify(|stream| stream.is_delivering = true);
         let ack = RevisionAck {
             node: process.node,
             incarnation: IncarnationId(process.incarnation),
@@ -407,14 +444,10 @@ impl LogLeader {
                     filters: filters.clone(),
                     message: if message.len() > COMMAND_BYTES_PORTABLE { &[] } else { &message[..] },
                 };
-                self.deliver(filters, &item);
+                self.deliver(filters, *position, &item);
             }
-            Effect::Interest { tenant, filter, is_wanted } => {
-                self.notify(index, &LeaderToNode::Interest { index, tenant, filter, is_wanted: *is_wanted });
-            }
-            Effect::Members { tenant, filter, members, present } => {
-                let (members, present) = (*members, *present);
-                self.notify(index, &LeaderToNode::Members { tenant, filter, members, present });
+            Effect::Interest { .. } | Effect::Members { .. } => {
+                LeaderToNode::interest_change(index, effect).iter().for_each(|item| self.notify(index, item));
             }
             Effect::TakenOver { from, claim } => {
                 // A node can only cut a connection whose claim it knows.
@@ -492,7 +525,12 @@ impl LogLeader {
     }
 
     /// Sends a message once to each node, however many of its sessions subscribe to it.
-    fn deliver(&mut self, filters: &[Position], item: &LeaderToNode<'_>) {
+    fn deliver(&mut self, filters: &[Position], position: Position, item: &LeaderToNode<'_>) {
+        for node in &self.resuming {
+            if let Some(stream) = self.streams.get_mut(node) {
+                stream.deliver(&LeaderToNode::QueuesChanged { queues: filters.to_vec(), until: position });
+            }
+        }
         let mut nodes: Vec<u64> =
             filters.iter().filter_map(|filter| self.wanted_by.get(filter)).flatten().copied().collect();
         nodes.sort_unstable();

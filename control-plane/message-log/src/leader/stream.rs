@@ -4,12 +4,15 @@ use std::collections::{BTreeSet, VecDeque};
 
 use revoq_lease::MonotonicTime;
 
+use crate::resumption::EntryChanges;
 use crate::wire::{self, FRAME_BYTES, LeaderToNode};
-use crate::{Position, Process};
+use crate::{Position, Process, ResumePoint};
 
 /// The backlog in bytes beyond which messages for a node are skipped. The node reads them once it has caught
 /// up.
 const BACKLOG_BYTES: usize = 8 * 1024 * 1024;
+/// The maximum number of queues in one [`LeaderToNode::QueuesChanged`].
+const QUEUES_PER_ITEM_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct NodeStream {
@@ -23,6 +26,13 @@ pub(super) struct NodeStream {
     unannounced: Option<Vec<(u64, Vec<u8>)>>,
     /// Encoded wills and events, held likewise. The node needs the shared subscriptions to publish them.
     held_wills: Vec<Vec<u8>>,
+    /// The index as of which the interest was announced. It may be ahead of the effects that were handled.
+    announced_at: u64,
+    /// Whether the node will learn of every message in its queues. On a stream that was not resumed, this
+    /// holds from the node's first acknowledgement, which follows its requests for delivery.
+    pub(super) is_delivering: bool,
+    /// The last checkpoint that was sent.
+    checkpoint: Option<ResumePoint>,
     /// Whether messages were skipped.
     has_missed: bool,
     /// Wills that the node was asked to publish and has not yet confirmed.
@@ -40,6 +50,9 @@ impl NodeStream {
             bytes: 0,
             unannounced: Some(Vec::new()),
             held_wills: Vec::new(),
+            announced_at: 0,
+            is_delivering: false,
+            checkpoint: None,
             has_missed: false,
             wills: BTreeSet::new(),
             rejected_renewal: None,
@@ -84,6 +97,7 @@ impl NodeStream {
     pub(super) fn notify(&mut self, index: u64, item: &[u8]) {
         match &mut self.unannounced {
             Some(later) => later.push((index, item.to_vec())),
+            None if index <= self.announced_at => {}
             None => self.append(|frame| frame.extend_from_slice(item)),
         }
     }
@@ -102,7 +116,9 @@ impl NodeStream {
 
     /// Completes the initial announcement as of `index`, and sends the changes made since.
     pub(super) fn announced(&mut self, index: u64) {
-        let later = self.unannounced.take().into_iter().flatten().filter(|(of, _)| *of > index);
+        let Some(later) = self.unannounced.take() else { return };
+        let later = later.into_iter().filter(|(of, _)| *of > index);
+        self.announced_at = index;
         let mut last = index;
         for (index, item) in later {
             self.append(|frame| frame.extend_from_slice(&item));
@@ -111,6 +127,36 @@ impl NodeStream {
         self.send(&LeaderToNode::Announced(last));
         for will in std::mem::take(&mut self.held_wills) {
             self.append(|frame| frame.extend_from_slice(&will));
+        }
+    }
+
+    /// Sends the changes up to the index `applied` in place of the initial announcement.
+    pub(super) fn resume<'a>(&mut self, changes: impl Iterator<Item = &'a EntryChanges>, applied: u64) {
+        self.send(&LeaderToNode::Resumed);
+        let mut queues = Vec::new();
+        for entry in changes {
+            self.append(|frame| frame.extend_from_slice(&entry.interest));
+            queues.extend_from_slice(&entry.queues);
+        }
+        queues.sort_unstable();
+        queues.dedup();
+        for part in queues.chunks(QUEUES_PER_ITEM_MAX) {
+            self.send(&LeaderToNode::QueuesChanged {
+                queues: part.to_vec(),
+                until: Position::end_of(applied),
+            });
+        }
+        self.is_delivering = true;
+        self.announced(applied);
+    }
+
+    /// Sends the checkpoint for the index `applied`. Only the first one is worth a frame of its own.
+    pub(super) fn checkpoint(&mut self, point: ResumePoint, applied: u64) {
+        let is_current =
+            self.is_announced() && self.announced_at <= applied && self.is_delivering && !self.has_missed;
+        if is_current && self.checkpoint.is_none_or(|sent| sent != point && !self.frames.is_empty()) {
+            self.checkpoint = Some(point);
+            self.send(&LeaderToNode::Checkpoint(point));
         }
     }
 

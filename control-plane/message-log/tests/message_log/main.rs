@@ -24,6 +24,7 @@ mod publishing;
 mod quotas;
 mod random;
 mod recording;
+mod resumption;
 mod retained;
 mod stability;
 mod subscriptions;

@@ -17,6 +17,7 @@ pub struct MessageLogMetrics {
     pub entries: Counter<u64, AtomicU64>,
     pub commands: Counter<u64, AtomicU64>,
     pub(crate) streams: Gauge<i64, AtomicI64>,
+    pub(crate) full_transfers: Counter<u64, AtomicU64>,
     pub evicted: Counter<u64, AtomicU64>,
     pub rejected: Counter<u64, AtomicU64>,
     queued_bytes: Gauge<i64, AtomicI64>,
@@ -51,6 +52,11 @@ impl MessageLogMetrics {
     pub fn register(&self, registry: &mut Registry) {
         let MessageLogMetrics { entries, commands, streams, dropped_wills, stored, .. } = self;
         self.register_quotas(registry);
+        registry.register(
+            "messages_full_transfers",
+            "Streams of broker nodes that were sent all persistent filters",
+            self.full_transfers.clone(),
+        );
         registry.register("messages_entries", "Message log entries applied as leader", entries.clone());
         registry.register(
             "messages_commands",

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use revoq_consensus::{Applied, Machine};
-use revoq_message_log::Effect;
+use revoq_message_log::{ChangeHistory, Effect};
 use revoq_rows::{ReadError, Reader};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -18,6 +18,8 @@ pub struct AppliedEffects {
 #[derive(Default)]
 pub struct MessageLog {
     subscriber: Mutex<Option<UnboundedSender<AppliedEffects>>>,
+    /// Followers keep it too, because broker nodes resume from it after an election.
+    pub(super) history: Mutex<ChangeHistory>,
 }
 
 impl MessageLog {
@@ -44,6 +46,7 @@ impl Machine for MessageLog {
     ) -> Result<Applied<Vec<Effect>>, ReadError> {
         let revoq_message_log::AppliedEntry { writes, effects } =
             revoq_message_log::apply(reader, index, command)?;
+        self.history.lock().record(index, command, &effects);
         let event = (!effects.is_empty()).then_some(effects);
         Ok(Applied { writes, change: None, response: Vec::new(), event })
     }
@@ -59,6 +62,7 @@ impl Machine for MessageLog {
 
     fn restored(&self, _: u64, _: &dyn Reader) -> Result<(), ReadError> {
         *self.subscriber.lock() = None;
+        *self.history.lock() = ChangeHistory::default();
         Ok(())
     }
 }

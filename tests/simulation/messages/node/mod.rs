@@ -21,7 +21,7 @@ use revoq_credentials::LeaseGracePeriod;
 use revoq_lease::{ClockReading, LeaseFreshness, LeaseState};
 use revoq_message_log::{
     CommandQueue, DetachCommand, FrameDecoder, LogCommand, NodeToLeader, Outcome, Position, Process, Session,
-    WillAuthorization,
+    StreamResumption, WillAuthorization,
 };
 use revoq_ordering::{SnapshotMerger, SnapshotRead, Subscription};
 
@@ -56,6 +56,9 @@ pub(super) struct SimulatedBroker {
     process: Process,
     command_queue: CommandQueue,
     connection: Option<u64>,
+    resumption: StreamResumption,
+    /// The start of the first frame, until it is sent.
+    frame_prefix: Vec<u8>,
     freshness: LeaseFreshness,
     renewals: BTreeMap<u64, ClockReading>,
     renewed: SimulatedTime,
@@ -146,6 +149,8 @@ impl SimulatedBroker {
             process: Process { node: u64::from(slot) + 1, incarnation: [0; 16] },
             command_queue: CommandQueue::default(),
             connection: None,
+            resumption: StreamResumption::default(),
+            frame_prefix: Vec::new(),
             freshness: LeaseFreshness::default(),
             renewals: BTreeMap::new(),
             renewed: 0,
@@ -234,13 +239,15 @@ impl SimulatedBroker {
         self.connection = Some(engine.open(self.address(), SimAddress::Replica(slot), Some(self.process)));
         let wanted = self.links.values().flat_map(|link| link.window.queues()).collect();
         self.command_queue.open(wanted);
-        self.table.begin();
+        self.frame_prefix = self.resumption.begin_stream();
         self.is_new_stream = true;
         self.renewals.clear();
         self.renewed = 0;
         self.pending_starts.clear();
         self.pending_starts.push_back(self.links.keys().copied().collect());
-        self.links.values_mut().for_each(|link| link.window.is_pushed = false);
+        self.links
+            .values_mut()
+            .for_each(|link| link.window.was_pushed |= std::mem::take(&mut link.window.is_pushed));
         // The limit is needed because each reconnection doubles the pending commands.
         if engine.has_fault(InjectedFault::CommandsRenumbered) && self.pending_commands.len() < 100 {
             self.resend_renumbered(engine);
@@ -290,6 +297,7 @@ impl SimulatedBroker {
     pub(super) fn drain(&mut self, engine: &mut SimulationEngine) {
         let Some(connection) = self.connection else { return };
         while let Some(frame) = self.command_queue.take_frame() {
+            let frame = [std::mem::take(&mut self.frame_prefix), frame].concat();
             engine.send(connection, 0, ConnectionPayload::Frame(frame));
         }
     }
@@ -302,6 +310,9 @@ impl SimulatedBroker {
         let mut items = FrameDecoder::new(frame);
         while let Some(item) = items.take().expect("the leader sends frames") {
             engine.trace.line(engine.now, &(self.slot, &item));
+            if self.resumption.observe(&item) {
+                self.table.begin();
+            }
             self.handle_leader_message(engine, &item);
         }
     }

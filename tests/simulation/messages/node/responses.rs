@@ -114,6 +114,17 @@ impl SimulatedBroker {
                     self.read(engine, link);
                 }
             }
+            LeaderToNode::QueuesChanged { queues, until }
+                if !engine.has_fault(InjectedFault::ChangedQueuesIgnored) =>
+            {
+                self.seen = self.seen.max(*until);
+                for known in self.links.values_mut() {
+                    if known.window.queues().any(|queue| queues.contains(&queue)) {
+                        known.window.cursor.miss(*until);
+                    }
+                }
+            }
+            LeaderToNode::QueuesChanged { .. } | LeaderToNode::Checkpoint(_) | LeaderToNode::Resumed => {}
             LeaderToNode::Will { position, message, .. } => {
                 self.publish_will(engine, *position, id_of_encoded(message));
             }
@@ -351,7 +362,9 @@ impl SimulatedBroker {
         for link in self.pending_starts.pop_front().unwrap_or_default() {
             if let Some(known) = self.links.get_mut(&link) {
                 known.window.is_pushed = true;
-                known.window.cursor.miss(until);
+                if !(std::mem::take(&mut known.window.was_pushed) && self.resumption.is_resumed()) {
+                    known.window.cursor.miss(until);
+                }
             }
             self.advance(engine, link);
         }

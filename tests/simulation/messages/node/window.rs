@@ -19,6 +19,8 @@ pub(super) struct SendWindow {
     pub(super) is_reading: bool,
     /// Whether the leader pushes the messages of all the session's queues to this node.
     pub(super) is_pushed: bool,
+    /// Whether messages were pushed until the previous stream ended.
+    pub(super) was_pushed: bool,
     /// The topics of unconfirmed subscriptions. The leader may or may not be pushing their messages yet.
     pub(super) subscribing: Vec<u8>,
     /// The queue number of each subscribed topic.
@@ -94,6 +96,7 @@ impl SendWindow {
             copied: BTreeSet::new(),
             is_reading: false,
             is_pushed: true,
+            was_pushed: false,
             subscribing: Vec::new(),
             subscriptions: BTreeMap::new(),
             in_flight: BTreeMap::new(),

@@ -2,7 +2,7 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use revoq_message::Message;
 use revoq_message_log::webhook::is_webhook_filter;
 use revoq_message_log::{
     COMMAND_BYTES_PORTABLE, FrameDecoder, LeaderToNode, LogCommand, NodeToLeader, Position,
-    SharedPublishCommand,
+    SharedPublishCommand, StreamResumption,
 };
 use revoq_mqtt::PACKET_SIZE_MAX;
 use revoq_proto::v1::MessagesFrame;
@@ -50,6 +50,10 @@ pub(super) fn client(replica: Channel) -> MessagesClient<Channel> {
 struct OutgoingLogFrames {
     log_client: Arc<LogClient>,
     stream: u64,
+    /// The items that precede those of the first frame, until it is sent.
+    prefix: Option<Vec<u8>>,
+    /// Set from the first frame.
+    incarnation: Arc<OnceLock<Bytes>>,
     /// The origin of this stream's times.
     started: Instant,
     /// Fires when the commands that are held back for batching are due.
@@ -57,16 +61,13 @@ struct OutgoingLogFrames {
 }
 
 impl OutgoingLogFrames {
-    fn begin(log_client: Arc<LogClient>) -> OutgoingLogFrames {
+    fn begin(log_client: Arc<LogClient>, prefix: Vec<u8>) -> OutgoingLogFrames {
         let (stream, started) = (log_client.begin_stream(), Instant::now());
-        OutgoingLogFrames { log_client, stream, started, timer: Box::pin(sleep_until(started)) }
+        let (prefix, incarnation, timer) = (Some(prefix), Arc::default(), Box::pin(sleep_until(started)));
+        OutgoingLogFrames { log_client, stream, prefix, incarnation, started, timer }
     }
-}
 
-impl Stream for OutgoingLogFrames {
-    type Item = MessagesFrame;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MessagesFrame>> {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<MessagesFrame>> {
         loop {
             let mut state = self.log_client.state.lock();
             let frame = state.poll_frame(cx, self.stream, self.started.elapsed());
@@ -79,13 +80,41 @@ impl Stream for OutgoingLogFrames {
     }
 }
 
+impl Stream for OutgoingLogFrames {
+    type Item = MessagesFrame;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MessagesFrame>> {
+        let mut frame = ready!(self.poll_frame(cx));
+        if let (Some(first), Some(prefix)) = (&mut frame, self.prefix.take()) {
+            first.items = [&prefix[..], &first.items[..]].concat().into();
+            self.incarnation.get_or_init(|| first.incarnation.clone());
+        }
+        Poll::Ready(frame)
+    }
+}
+
+/// Repeats a renewal on a stream of its own, where it does not wait behind commands. The frame names no
+/// process, so a replica of an earlier release rejects it instead of replacing the main stream.
+fn renew_urgently(mut client: MessagesClient<Channel>, incarnation: &[u8], sequence: u64) {
+    let Ok(incarnation) = incarnation.try_into() else { return };
+    let items = NodeToLeader::UrgentRenew { incarnation, sequence }.to_frame().into();
+    let frames = futures_util::stream::iter([MessagesFrame { incarnation: Bytes::new(), items }]);
+    tokio::spawn(timeout(
+        OPEN_TIMEOUT,
+        async move { client.serve(frames).await?.into_inner().message().await },
+    ));
+}
+
 /// The incoming half of a stream.
 struct LogStreamReader<'a> {
     log_client: &'a Arc<LogClient>,
     /// The sequence number of this process's last renewal, across all streams.
     sequence: &'a mut u64,
     renewals: VecDeque<LeaseRenewal>,
+    resumption: &'a mut StreamResumption,
     last_frame_at: Instant,
+    /// When the initial announcement last made progress. No lease is granted until it is complete.
+    progress_at: Instant,
     /// Whether the interest of persistent sessions has been fully announced.
     is_announced: bool,
     /// The claims that the log has confirmed so far.
@@ -113,8 +142,8 @@ struct LeaseRenewal {
 struct PossiblyReplacedLog {
     /// The highest command number that was acknowledged on earlier streams.
     last_acknowledged: u64,
-    /// The position of the last message that was skipped.
-    skipped: Option<Position>,
+    /// The queues of the messages that were skipped, and the position of the last one.
+    skipped: (HashSet<Position>, Position),
 }
 
 impl LogClient {
@@ -126,11 +155,11 @@ impl LogClient {
 
     /// Keeps a stream open to the current leader. Never returns.
     async fn follow_leader(self: &Arc<LogClient>) {
-        let (mut backoff, mut sequence) = (BACKOFF_MIN, 0);
+        let (mut backoff, mut sequence, mut resumption) = (BACKOFF_MIN, 0, StreamResumption::default());
         loop {
             self.leader.skip_missing().await;
             let (address, replica) = self.leader.current();
-            let mut reader = LogStreamReader::new(self, &mut sequence);
+            let mut reader = LogStreamReader::new(self, &mut sequence, &mut resumption);
             let status = reader.read_stream(replica).await;
             let served = reader.is_announced;
             self.state.lock().end_stream();
@@ -187,17 +216,23 @@ impl SharedSubscriptionStore for LogClient {
 }
 
 impl<'a> LogStreamReader<'a> {
-    fn new(log_client: &'a Arc<LogClient>, sequence: &'a mut u64) -> LogStreamReader<'a> {
+    fn new(
+        log_client: &'a Arc<LogClient>,
+        sequence: &'a mut u64,
+        resumption: &'a mut StreamResumption,
+    ) -> LogStreamReader<'a> {
         let (renewals, last_frame_at) = (VecDeque::new(), Instant::now());
         let last_acknowledged = log_client.state.lock().last_acknowledged();
-        let unverified =
-            (last_acknowledged > 0).then_some(PossiblyReplacedLog { last_acknowledged, skipped: None });
+        let unverified = (last_acknowledged > 0)
+            .then_some(PossiblyReplacedLog { last_acknowledged, skipped: Default::default() });
         let (is_announced, confirmed_claims, announced) = (false, HashSet::new(), 0);
         LogStreamReader {
             log_client,
             sequence,
             renewals,
+            resumption,
             last_frame_at,
+            progress_at: last_frame_at,
             is_announced,
             confirmed_claims,
             announced,
@@ -208,42 +243,52 @@ impl<'a> LogStreamReader<'a> {
     /// Reads the stream until it ends, and returns the reason.
     async fn read_stream(&mut self, replica: Channel) -> Status {
         let Err(status) = self.try_read_stream(replica).await;
+        if self.unverified.as_ref().is_some_and(|unverified| !unverified.skipped.0.is_empty()) {
+            // The next leader would assume that the sessions know of the skipped messages.
+            *self.resumption = StreamResumption::default();
+        }
         status
     }
 
     async fn try_read_stream(&mut self, replica: Channel) -> Result<std::convert::Infallible, Status> {
         let mut client = client(replica);
-        let opening = client.serve(OutgoingLogFrames::begin(self.log_client.clone()));
+        let outgoing = OutgoingLogFrames::begin(self.log_client.clone(), self.resumption.begin_stream());
+        let incarnation = Arc::clone(&outgoing.incarnation);
+        let opening = client.serve(outgoing);
         let opened = timeout(OPEN_TIMEOUT, opening).await;
         let opened =
             opened.map_err(|_| Status::unavailable("the replica did not open the stream in time"))??;
         let advertised_max =
             opened.metadata().get("command-bytes-max").and_then(|max| max.to_str().ok()?.parse().ok());
         let mut frames = opened.into_inner();
-        // The leader now announces the interest of persistent sessions from scratch. Until it has finished,
-        // they are assumed to want every message.
-        self.log_client.mesh.begin_log_interest();
-        self.log_client.webhooks.begin();
-        self.log_client.offline_groups.lock().clear();
         self.log_client.state.lock().open(advertised_max.unwrap_or(COMMAND_BYTES_PORTABLE));
         self.last_frame_at = Instant::now();
         let mut renewal = pin!(sleep_until(self.last_frame_at));
         loop {
             tokio::select! {
+                // After a pause of this process, waiting frames show that the replica was not silent.
                 biased;
                 frame = frames.message() => {
                     let frame = frame?.ok_or_else(|| Status::unavailable("the replica ended the stream"))?;
                     self.last_frame_at = Instant::now();
                     self.handle_frame(&frame.items)?;
+                    if self.last_frame_at < renewal.deadline() {
+                        continue;
+                    }
                 }
-                () = &mut renewal => {
-                    let lease = self.log_client.view.load().settings().lease;
-                    self.check_liveness(lease)?;
-                    self.renew();
-                    renewal.as_mut().reset(Instant::now() + lease / RENEWALS_PER_LEASE);
-                }
+                () = &mut renewal => self.check_liveness(self.lease())?,
             }
+            let is_overdue = self.is_announced && !self.renewals.is_empty();
+            self.renew();
+            if is_overdue && let Some(incarnation) = incarnation.get() {
+                renew_urgently(client.clone(), incarnation, *self.sequence);
+            }
+            renewal.as_mut().reset(Instant::now() + self.lease() / RENEWALS_PER_LEASE);
         }
+    }
+
+    fn lease(&self) -> Duration {
+        self.log_client.view.load().settings().lease
     }
 
     /// Detects a replica that is silent or no longer the leader. Its stream stays open but renews no lease.
@@ -252,7 +297,8 @@ impl<'a> LogStreamReader<'a> {
             return Err(Status::unavailable("the replica is silent"));
         }
         let oldest = self.renewals.front().map(|oldest| clock::now().boot.saturating_sub(oldest.sent.boot));
-        if oldest.is_some_and(|waited| waited > duration_millis(lease)) {
+        if oldest.is_some_and(|waited| waited > duration_millis(lease)) && self.progress_at.elapsed() > lease
+        {
             return Err(Status::unavailable("the replica grants no lease"));
         }
         Ok(())
@@ -284,9 +330,11 @@ impl<'a> LogStreamReader<'a> {
 
     fn handle_frame(&mut self, frame: &Bytes) -> Result<(), Status> {
         let (mut items, mut interest, mut wills) = (FrameDecoder::new(frame), Vec::new(), Vec::new());
+        let mut has_takeover = false;
         while let Some(item) =
             items.take::<LeaderToNode<'_>>().map_err(|error| Status::data_loss(error.to_string()))?
         {
+            self.track_announcement(&item);
             match item {
                 LeaderToNode::Response { number, position, outcome } => {
                     self.handle_response(number, LogCommandResult { position, outcome });
@@ -304,12 +352,12 @@ impl<'a> LogStreamReader<'a> {
                     self.apply(&mut interest);
                     self.acknowledge(index);
                 }
-                LeaderToNode::TakenOver(claim) => self.handle_takeover(claim),
-                LeaderToNode::HeldClaims(claims) => self.confirmed_claims.extend(claims),
-                LeaderToNode::HeldClaimsEnd(until) => {
-                    let confirmed_claims = std::mem::take(&mut self.confirmed_claims);
-                    self.log_client.reclaim(&confirmed_claims, until);
+                LeaderToNode::TakenOver(claim) => {
+                    self.log_client.cut(claim, DisconnectCause::TakenOver);
+                    has_takeover = true;
                 }
+                LeaderToNode::HeldClaims(claims) => self.confirmed_claims.extend(claims),
+                LeaderToNode::HeldClaimsEnd(until) => self.reclaim(until),
                 LeaderToNode::Will { tenant, position, message } => {
                     self.log_client.publish_will(tenant, position, frame.slice_ref(message));
                     wills.push(position);
@@ -318,12 +366,13 @@ impl<'a> LogStreamReader<'a> {
                     self.log_client.state.lock().set_time(time);
                     self.grant(sequence, lease_ms);
                 }
-                LeaderToNode::Message { position, publisher, filters, message } => match &mut self.unverified
-                {
-                    Some(unverified) => unverified.skipped = Some(position),
-                    None if message.is_empty() => self.log_client.mark_missed_in(&filters, position),
-                    None => self.log_client.deliver(position, publisher, &filters, frame.slice_ref(message)),
-                },
+                LeaderToNode::Message { position, publisher, filters, message } => {
+                    self.handle_message(position, publisher, &filters, frame.slice_ref(message));
+                }
+                LeaderToNode::QueuesChanged { queues, until } => {
+                    self.log_client.mark_missed_in(&queues, until);
+                }
+                LeaderToNode::Checkpoint(_) | LeaderToNode::Resumed => {}
                 LeaderToNode::DeliveryStarted(position) => self.log_client.handle_push_start(position),
                 LeaderToNode::Missed(position) => self.log_client.mark_missed(position),
                 LeaderToNode::Members { tenant, filter, members, present } => {
@@ -337,33 +386,67 @@ impl<'a> LogStreamReader<'a> {
         if !wills.is_empty() {
             self.log_client.confirm_wills(wills);
         }
+        if has_takeover && self.is_announced {
+            // Any item shows that this node is alive, so the leader waits longer for its final report.
+            self.acknowledge(self.announced);
+        }
         Ok(())
     }
 
-    fn handle_takeover(&mut self, claim: Position) {
-        self.log_client.cut(claim, DisconnectCause::TakenOver);
-        if self.is_announced {
-            // Any item shows that this node is alive, so the leader waits longer for its final report.
-            self.acknowledge(self.announced);
+    fn track_announcement(&mut self, item: &LeaderToNode<'_>) {
+        use LeaderToNode::{Announced, HeldClaims, Interest, Members};
+        if self.resumption.observe(item) {
+            // The leader announces the interest of persistent sessions from scratch. Until it has finished,
+            // they are assumed to want every message.
+            self.log_client.mesh.begin_log_interest();
+            self.log_client.webhooks.begin();
+            self.log_client.offline_groups.lock().clear();
+        }
+        if !self.is_announced
+            && matches!(item, HeldClaims(_) | Interest { .. } | Members { .. } | Announced(_))
+        {
+            self.progress_at = self.last_frame_at;
+        }
+    }
+
+    fn reclaim(&mut self, until: Position) {
+        self.log_client.reclaim(&std::mem::take(&mut self.confirmed_claims), until);
+    }
+
+    fn handle_message(
+        &mut self,
+        position: Position,
+        publisher: Position,
+        queues: &[Position],
+        message: Bytes,
+    ) {
+        match &mut self.unverified {
+            Some(PossiblyReplacedLog { skipped: (skipped, until), .. }) => {
+                skipped.extend(queues);
+                *until = position;
+            }
+            None if message.is_empty() => self.log_client.mark_missed_in(queues, position),
+            None => self.log_client.deliver(position, publisher, queues, message),
         }
     }
 
     fn handle_response(&mut self, number: u64, result: LogCommandResult) {
         self.log_client.handle_response(number, result);
         let verified = self.unverified.take_if(|unverified| number > unverified.last_acknowledged);
-        if let Some(skipped) = verified.and_then(|verified| verified.skipped) {
-            self.log_client.mark_missed(skipped);
+        if let Some(PossiblyReplacedLog { skipped: (queues, until), .. }) = verified {
+            self.log_client.mark_missed_in(&Vec::from_iter(queues), until);
         }
     }
 
     /// Handles the log's report that it expects the command with this number next.
-    fn resend(&self, from: u64) -> Result<(), Status> {
+    fn resend(&mut self, from: u64) -> Result<(), Status> {
         let mut state = self.log_client.state.lock();
         if from > state.last_acknowledged() {
             state.resend(from);
             return Ok(());
         }
         drop(state);
+        *self.resumption = StreamResumption::default();
         self.log_client.reset();
         Err(Status::aborted("the message log was restored or replaced"))
     }

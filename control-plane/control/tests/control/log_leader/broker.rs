@@ -144,6 +144,9 @@ impl FakeLogClient {
                 LeaderToNode::Grant { lease_ms, .. } => self.has_lease = lease_ms > 0,
                 LeaderToNode::DeliveryStarted(_)
                 | LeaderToNode::Missed(_)
+                | LeaderToNode::Checkpoint(_)
+                | LeaderToNode::Resumed
+                | LeaderToNode::QueuesChanged { .. }
                 | LeaderToNode::TakenOver(_)
                 | LeaderToNode::Members { .. }
                 | LeaderToNode::HeldClaims(_)
@@ -151,6 +154,24 @@ impl FakeLogClient {
             }
         }
         Ok(())
+    }
+
+    /// Renews the lease on a separate stream to the first replica, and waits for the grant on the main stream.
+    pub(crate) async fn renew_urgently(&mut self) -> Result<()> {
+        self.renewals += 1;
+        let renewal = NodeToLeader::UrgentRenew { incarnation: self.incarnation, sequence: self.renewals };
+        let frame = MessagesFrame { items: renewal.to_frame().into(), ..Default::default() };
+        let _open = MessagesClient::new(self.replicas[0].clone()).serve(tokio_stream::once(frame)).await?;
+        let (_, frames) = self.stream.as_mut().context("no stream")?;
+        loop {
+            let frame = timeout(RESPONSE_TIMEOUT, frames.message()).await??.context("the stream ended")?;
+            let mut items = FrameDecoder::new(&frame.items);
+            while let Some(item) = items.take()? {
+                if matches!(item, LeaderToNode::Grant { sequence, .. } if sequence == self.renewals) {
+                    return Ok(());
+                }
+            }
+        }
     }
 
     /// Polls the stream until `holds` returns `true`.

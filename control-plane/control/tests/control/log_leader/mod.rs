@@ -117,6 +117,18 @@ async fn message_is_delivered_to_a_subscriber_and_stays_queued() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_on_a_separate_stream_is_granted_on_the_main_stream() -> Result<()> {
+    let mut replicas = TestCluster::start(1).await?;
+    let mut broker = FakeLogClient::join(&replicas, 1, "b1").await?;
+    bootstrap_log(&replicas).await?;
+    broker.until("the lease is granted", |broker| broker.has_lease).await?;
+    broker.claim(claim("c", &[], None)).await?;
+    broker.renew_urgently().await?;
+    replicas.stop().await;
+    Ok(())
+}
+
 /// Starts the bootstrap replica, and two more that can be killed.
 async fn start_three_replicas() -> Result<(TestCluster, Vec<KillableReplica>)> {
     let replicas = TestCluster::start(1).await?;

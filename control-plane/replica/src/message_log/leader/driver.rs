@@ -66,6 +66,9 @@ enum LeaderTaskResult {
 /// The driver's state for one stream.
 struct BrokerStreamState {
     link: BrokerStreamHandle,
+    is_resumed: bool,
+    /// Whether a part of `filters` was sent since the last check.
+    has_progressed: bool,
     /// When the stream's buffer became full.
     full_since: Option<Instant>,
     /// The subscriptions of persistent sessions, in parts that are read as the node consumes them.
@@ -201,6 +204,9 @@ impl LeaderDriver {
                 Some(command) = self.urgent_commands.recv(), if self.leader.urgent_commands_pending() < OWN_COMMANDS_MAX => {
                     self.leader.urgent_command(&command.to_log_command());
                 }
+                Some((process, sequence)) = stream_events.renewals.recv() => {
+                    self.leader.handle_urgent_renewal(moment(), process, sequence);
+                }
                 () = stream_events.room.notified() => {}
                 () = &mut timer, if due.is_some() => {
                     timer_at = None;
@@ -233,6 +239,7 @@ impl LeaderDriver {
                 LeaderAction::Announce(node) => self.announce(node, Arc::clone(room)),
             }
         }
+        self.leader.checkpoint(&self.context.machine.history.lock());
         for (node, served) in &mut self.served {
             served.send(&mut self.leader, *node);
         }
@@ -256,10 +263,13 @@ impl LeaderDriver {
         let (parts, filters) = mpsc::channel(1);
         served.filters = Some(filters);
         let (stream, context) = (served.link.stream, Arc::clone(&self.context));
+        let is_resumed = served.is_resumed;
         let turn = Arc::clone(&self.announcing).acquire_owned();
         self.tasks.spawn(async move {
             let _turn = turn.await;
-            let outcome = run_blocking(move || reads::filters(&context.group, &process, &parts, &room)).await;
+            let outcome =
+                run_blocking(move || reads::filters(&context.group, &process, is_resumed, &parts, &room))
+                    .await;
             LeaderTaskResult::Announced { node, stream, outcome }
         });
     }
@@ -267,6 +277,14 @@ impl LeaderDriver {
     /// Starts the periodic check.
     fn start_check(&mut self) -> Result<(), Error> {
         self.drops.flush_if_due();
+        // A node that waits for its turn would otherwise time out, although the transfers are making progress.
+        if self.served.values().any(|served| served.has_progressed) {
+            for (node, served) in &mut self.served {
+                if !std::mem::take(&mut served.has_progressed) && served.filters.is_some() {
+                    self.leader.announce_claims(*node, Vec::new());
+                }
+            }
+        }
         self.leader.handle_lease(moment(), self.context.cluster.fencing.leases.lease());
         if !std::mem::replace(&mut self.is_checking, true) {
             let context = Arc::clone(&self.context);
@@ -381,7 +399,11 @@ impl LeaderDriver {
 
     fn handle_stream_event(&mut self, event: BrokerStreamEvent) -> Result<(), Error> {
         match event {
-            BrokerStreamEvent::Opened(process, link) => self.open(process, link)?,
+            BrokerStreamEvent::Opened(process, link, items) => {
+                let (node, stream) = (process.node, link.stream);
+                self.open(process, link, &items)?;
+                self.handle_stream_event(BrokerStreamEvent::Frame { node, stream, items })?;
+            }
             BrokerStreamEvent::Frame { node, stream, items } => {
                 if self.served.get(&node).is_some_and(|served| served.link.stream == stream) {
                     let event = frames::enforce_size_limit(&items, &self.context.cluster.state)
@@ -398,10 +420,13 @@ impl LeaderDriver {
         Ok(())
     }
 
-    fn open(&mut self, process: Process, link: BrokerStreamHandle) -> Result<(), Error> {
+    fn open(&mut self, process: Process, link: BrokerStreamHandle, first_frame: &[u8]) -> Result<(), Error> {
         let node = process.node;
         self.leader.open(moment(), process);
-        let served = BrokerStreamState { link, full_since: None, filters: None };
+        let is_resumed = self.leader.resume(node, first_frame, &self.context.machine.history.lock());
+        self.context.cluster.state.counts.messages.full_transfers.inc_by(u64::from(!is_resumed));
+        let served =
+            BrokerStreamState { link, is_resumed, has_progressed: false, full_since: None, filters: None };
         if let Some(before) = self.served.insert(node, served) {
             before.link.end(Status::aborted("the node has opened another stream"));
         }
@@ -449,6 +474,7 @@ impl BrokerStreamState {
             if let Some(InitialStreamStatePart { index, filters, shared, claims, is_last }) =
                 self.filters.as_mut().and_then(|filters| filters.try_recv().ok())
             {
+                self.has_progressed = true;
                 if !claims.is_empty() {
                     leader.announce_claims(node, claims);
                 }

@@ -187,7 +187,7 @@ async fn lead(
 }
 
 fn refuse(event: BrokerStreamEvent) {
-    if let BrokerStreamEvent::Opened(_, link) = event {
+    if let BrokerStreamEvent::Opened(_, link, _) = event {
         link.end(Status::failed_precondition("this replica is not the leader"));
     }
 }

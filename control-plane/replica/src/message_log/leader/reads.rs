@@ -64,10 +64,12 @@ pub(super) struct InitialStreamStatePart {
     pub(super) is_last: bool,
 }
 
-/// Sends all filters in parts, as fast as they are consumed, and notifies `ready` after each part.
+/// Sends the claims of a process and, unless its stream was resumed, all filters. They are sent in parts, as
+/// fast as they are consumed, and `ready` is notified after each part.
 pub(super) fn filters(
     group: &Group<MessageLog>,
     process: &Process,
+    is_resumed: bool,
     parts: &mpsc::Sender<InitialStreamStatePart>,
     ready: &Notify,
 ) -> Result<(), Error> {
@@ -92,7 +94,8 @@ pub(super) fn filters(
         *size = if *size + more < FILTER_BYTES { *size + more } else { 0 };
         *size == 0
     };
-    for tenant in query::tenants(&reader)? {
+    let tenants = if is_resumed { Vec::new() } else { query::tenants(&reader)? };
+    for tenant in tenants {
         query::filters(&reader, &tenant, |filter| {
             filters.push((tenant.clone(), filter.to_string()));
             !is_full(&mut sizes.0, tenant.len() + filter.as_bytes().len())

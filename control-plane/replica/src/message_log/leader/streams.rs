@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::stream::{Stream, unfold};
-use revoq_message_log::Process;
+use revoq_message_log::{FrameDecoder, NodeToLeader, Process};
 use revoq_proto::v1::MessagesFrame;
 use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -25,6 +25,7 @@ const OUTBOUND_FRAMES_MAX: usize = 4;
 #[derive(Clone)]
 pub(crate) struct StreamAcceptor {
     events: mpsc::Sender<BrokerStreamEvent>,
+    renewals: mpsc::Sender<(Process, u64)>,
     /// The free part of [`INBOUND_BYTES_MAX`].
     inbound_bytes: Arc<Semaphore>,
     /// The number of the next stream.
@@ -35,8 +36,8 @@ pub(crate) struct StreamAcceptor {
 
 /// An event on the stream of a broker node.
 pub(super) enum BrokerStreamEvent {
-    /// A process has opened its stream.
-    Opened(Process, BrokerStreamHandle),
+    /// A process has opened its stream, with this first frame.
+    Opened(Process, BrokerStreamHandle, Bytes),
     /// A frame has arrived.
     Frame { node: u64, stream: u64, items: Bytes },
     /// The stream has ended.
@@ -46,6 +47,8 @@ pub(super) enum BrokerStreamEvent {
 /// The driver's end of the queue that a [`StreamAcceptor`] fills.
 pub(crate) struct StreamEventReceiver {
     pub(super) events: mpsc::Receiver<BrokerStreamEvent>,
+    /// Urgent lease renewals, which the driver reads even while it accepts no commands.
+    pub(super) renewals: mpsc::Receiver<(Process, u64)>,
     pub(super) room: Arc<Notify>,
 }
 
@@ -93,11 +96,17 @@ impl StreamAcceptor {
     /// Creates both ends of the queue.
     pub(crate) fn new() -> (StreamAcceptor, StreamEventReceiver) {
         let (sender, events) = mpsc::channel(INBOUND_FRAMES_MAX);
+        let (urgent, renewals) = mpsc::channel(INBOUND_FRAMES_MAX);
         let room = Arc::new(Notify::new());
         let inbound_bytes = Arc::new(Semaphore::new(INBOUND_BYTES_MAX as usize));
-        let acceptor =
-            StreamAcceptor { events: sender, inbound_bytes, last: Arc::default(), room: Arc::clone(&room) };
-        (acceptor, StreamEventReceiver { events, room })
+        let acceptor = StreamAcceptor {
+            events: sender,
+            renewals: urgent,
+            inbound_bytes,
+            last: Arc::default(),
+            room: Arc::clone(&room),
+        };
+        (acceptor, StreamEventReceiver { events, renewals, room })
     }
 
     /// Serves the stream of a broker node until either side ends it.
@@ -140,21 +149,28 @@ async fn counted(free: &Arc<Semaphore>, items: Bytes) -> Bytes {
 
 /// Forwards a node's frames until the stream ends.
 async fn forward_frames(
-    StreamAcceptor { events, inbound_bytes, .. }: StreamAcceptor,
+    StreamAcceptor { events, renewals, inbound_bytes, .. }: StreamAcceptor,
     node: u64,
     mut inbound: Streaming<MessagesFrame>,
     link: BrokerStreamHandle,
     over: CancellationToken,
 ) {
     let stream = link.stream;
-    let (incarnation, items) = match over.run_until_cancelled(first(&mut inbound)).await {
+    let MessagesFrame { incarnation, items } = match over.run_until_cancelled(first(&mut inbound)).await {
         Some(Ok(first)) => first,
         Some(Err(status)) => return link.end(status),
         None => return,
     };
+    if let Ok(Some(NodeToLeader::UrgentRenew { incarnation, sequence })) = FrameDecoder::new(&items).take() {
+        over.run_until_cancelled(renewals.send((Process { node, incarnation }, sequence))).await;
+        return link.end(Status::cancelled("the grant is sent on the main stream"));
+    }
+    let Ok(incarnation) = <[u8; 16]>::try_from(&incarnation[..]) else {
+        let len = incarnation.len();
+        return link.end(Status::invalid_argument(format!("incarnation has {len} bytes: it must have 16")));
+    };
     let forward = async {
-        events.send(BrokerStreamEvent::Opened(Process { node, incarnation }, link)).await?;
-        events.send(BrokerStreamEvent::Frame { node, stream, items }).await?;
+        events.send(BrokerStreamEvent::Opened(Process { node, incarnation }, link, items)).await?;
         while let Ok(Some(MessagesFrame { items, .. })) = inbound.message().await {
             events
                 .send(BrokerStreamEvent::Frame { node, stream, items: counted(&inbound_bytes, items).await })
@@ -169,11 +185,6 @@ async fn forward_frames(
 }
 
 /// Reads the first frame, which identifies the node's process.
-async fn first(inbound: &mut Streaming<MessagesFrame>) -> Result<([u8; 16], Bytes), Status> {
-    let first = inbound.message().await?.ok_or_else(|| Status::invalid_argument("the stream is empty"))?;
-    let MessagesFrame { incarnation, items } = first;
-    let len = incarnation.len();
-    let incarnation = <[u8; 16]>::try_from(&incarnation[..])
-        .map_err(|_| Status::invalid_argument(format!("incarnation has {len} bytes: it must have 16")))?;
-    Ok((incarnation, items))
+async fn first(inbound: &mut Streaming<MessagesFrame>) -> Result<MessagesFrame, Status> {
+    inbound.message().await?.ok_or_else(|| Status::invalid_argument("the stream is empty"))
 }
