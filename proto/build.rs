@@ -8,6 +8,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "node",
         "mesh",
         "messages",
+        "overload",
         "replica",
         "admin",
         "nodes",

@@ -109,7 +109,7 @@ impl Broker {
         let secret = quic::StatelessResetSecret::new(&config.name, &stable_secret(&config, &member));
         let gateway = sockets.mesh.take().map(|socket| broker.open_mesh(&config, socket, &member.identity));
         let gateway = gateway.transpose()?.map(Arc::new);
-        broker.report_expiry(channel.clone(), member.identity);
+        broker.start_reports(channel.clone(), member.identity);
         if let Some(source) = source {
             let stop = broker.stop.clone();
             tokio::spawn(async move { stop.run_until_cancelled(source.keep_current(channel)).await });
@@ -136,7 +136,9 @@ impl Broker {
         Ok(broker)
     }
 
-    fn report_expiry(&self, channel: ControlChannel, identity: Identity) {
+    fn start_reports(&self, channel: ControlChannel, identity: Identity) {
+        let load = crate::overload::report(channel.clone(), self.node.metrics.clone());
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(load));
         let reports = crate::expiry::report(channel, identity, self.node.certificate.clone());
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(reports));
     }

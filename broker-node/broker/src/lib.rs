@@ -31,6 +31,7 @@ mod listeners;
 mod messages;
 mod metrics;
 mod node;
+mod overload;
 mod scram;
 mod transport;
 mod watch;

@@ -10,6 +10,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use revoq_credentials::will::WillDenial;
 use revoq_mqtt::ReasonCode;
+use revoq_overload::Bottleneck;
 
 use crate::access::DisconnectCounters;
 
@@ -43,6 +44,7 @@ pub(crate) struct Metrics {
     pub(crate) renewals: RenewalCounters,
     pub(crate) admitted: Counter,
     pub(crate) refused: Counter,
+    pub(crate) shed: SheddingMetrics,
     pub(crate) cuts: DisconnectCounters,
     /// Sockets that were reset because they did not close in time.
     pub(crate) resets: Counter,
@@ -84,6 +86,13 @@ impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
+}
+
+/// Admission control.
+pub(crate) struct SheddingMetrics {
+    pub(crate) waiting: U64Gauge,
+    /// Indexed by [`Bottleneck`].
+    shed: [Counter; 3],
 }
 
 /// Handshakes by result.
@@ -250,7 +259,6 @@ impl Metrics {
             b.counters("handshake_failures", "Handshakes that failed, by cause", "cause");
         let limits = b.counters("limit_refusals", "Times that a limit was hit", "limit");
         let denials = b.counters("policy_denials", "Actions denied by a policy", "action");
-        let mesh = MeshMetrics::new(&mut b);
         Metrics {
             connections: b.gauge("connections", "Open connections"),
             sessions: b.gauge("sessions", "Registered sessions"),
@@ -275,6 +283,7 @@ impl Metrics {
             authentications: AuthenticationCounters::new(&authentications),
             admitted: b.counter("admitted", "Clients accepted"),
             refused: b.counter("refused", "Clients refused in CONNACK"),
+            shed: SheddingMetrics::new(&mut b),
             cuts: DisconnectCounters::new(|why| cuts.of(why)),
             resets: b.counter("resets", "Connections reset because they did not close in time"),
             gate_seconds,
@@ -289,7 +298,7 @@ impl Metrics {
             watch_streams: b.counter("watch_streams", "Watch streams opened to the control plane"),
             pauses: b.counter("pauses", "Machine pauses detected through the control plane's clock"),
             denials: PolicyDenialCounters::new(&denials),
-            mesh,
+            mesh: MeshMetrics::new(&mut b),
             log: MessageLogMetrics::new(&mut b),
             renewals: RenewalCounters::new(&mut b),
             limits: LimitCounters::new(&limits),
@@ -332,6 +341,21 @@ fn dropped_wills(b: &mut MetricsBuilder) -> CounterFamily {
         counters.of(denial.name());
     }
     counters
+}
+
+impl SheddingMetrics {
+    fn new(b: &mut MetricsBuilder) -> SheddingMetrics {
+        let shed = b.counters("connections_shed", "New connections that did not get their turn", "reason");
+        SheddingMetrics {
+            waiting: b.gauge("connections_waiting", "New connections that wait for their turn"),
+            shed: ["cpu", "credentials", "message_log"].map(|reason| shed.of(reason)),
+        }
+    }
+
+    /// Returns the counter of connections that were refused, or left, while they waited for this resource.
+    pub(crate) fn of(&self, bottleneck: Bottleneck) -> &Counter {
+        &self.shed[bottleneck as usize]
+    }
 }
 
 impl RenewalCounters {

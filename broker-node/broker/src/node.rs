@@ -172,6 +172,7 @@ impl NodeComponents {
         metrics.outbound_bytes.set(self.server.session_config.backlog.bytes() as u64);
         metrics.followers.set(self.router.taps().len() as u64);
         metrics.connect_rate_addresses.set(self.server.limiter.tracked_addresses() as u64);
+        metrics.shed.waiting.set(self.server.limiter.shedder.waiting() as u64);
         metrics.lookups_cached.set(access.lookups.cached() as u64);
         metrics.identities_cached.set(self.trust.cached() as u64);
         self.mesh.update_metrics();

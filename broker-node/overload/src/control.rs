@@ -110,7 +110,7 @@ impl<T> AdmissionControl<T> {
         Ticket { queue, number: self.queues[queue].push(now, client) }
     }
 
-    /// Removes a client that gave up. Returns what it was waiting for, unless its wait had ended.
+    /// Removes a client that gave up. Returns what it was waiting for, if it timed out in the queue.
     pub fn leave(&mut self, now: u64, ticket: Ticket) -> Option<Bottleneck> {
         self.queues[ticket.queue].leave(now, ticket.number).then(|| self.bottleneck(ticket.queue))
     }

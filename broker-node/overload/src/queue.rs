@@ -39,13 +39,14 @@ impl<T> WaitQueue<T> {
         self.arrivals
     }
 
-    /// Removes a client that gave up, and returns whether it was still waiting.
+    /// Removes a client that gave up, and returns whether it timed out in the queue.
     pub(crate) fn leave(&mut self, now: u64, number: u64) -> bool {
         let Some((since, _)) = self.waiting.remove(&number) else { return false };
-        if since + PATIENCE_MIN_MS <= now {
+        let has_timed_out = since + PATIENCE_MIN_MS <= now;
+        if has_timed_out {
             self.overloaded_until = now + OVERLOAD_MS;
         }
-        true
+        has_timed_out
     }
 
     /// Removes the client to serve next.

@@ -101,8 +101,7 @@ impl ControlPlane {
         let (peers, tasks) = (Arc::new(PeerClients::new(dial)), Tasks::default());
         let state = Arc::new(CredentialState { group, clock, features, data, peers, counts });
         let fencing = Arc::new(Fencing::new(&state, machine, feed, tasks.clone()));
-        let brokers =
-            Arc::new(BrokerNodes { state: state.clone(), fencing: fencing.clone(), tasks: tasks.clone() });
+        let brokers = Arc::new(BrokerNodes::new(state.clone(), fencing.clone(), tasks.clone()));
         let cluster = Arc::new(Cluster {
             state: state.clone(),
             fencing: fencing.clone(),

@@ -36,6 +36,8 @@ const INTERNAL: &[&str] = &[
     "Lookups.RecordUsage",
     "Lookups.Register",
     "Lookups.VerifyJwts",
+    "LoadReports.Collect",
+    "LoadReports.Report",
     "Mesh.Link",
     "Messages.Pages",
     "Messages.Resume",

@@ -5,25 +5,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use revoq_credentials::{
-    AdmissionVerdict, DeviceName, Fingerprint, Principal, RejectionCause, SecretKind, State, TenantName,
-    TransportCredential, UnregisteredCertificate, View,
+    AdmissionVerdict, DeviceName, Fingerprint, Principal, RejectionCause, SecretKind, SessionStorageMode,
+    State, TenantName, TransportCredential, UnregisteredCertificate, View,
 };
 use revoq_mqtt::{ClientId, ReasonCode};
+use revoq_overload::{Bottleneck, Step};
 use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, map_will};
 use rustls::CertificateError;
 use tokio::time::Instant;
 
 use super::login::AuthMethod;
+use super::waiting::WaitingClient;
 use super::{MqttServer, jwt, login};
 use crate::access::{
-    AccessControl, CertificateLookupResult, ClientRights, DRAINED, NewConnection, RegistrationGuard,
+    AccessControl, CertificateLookupResult, ClientRights, ClientTransportKind, DRAINED, NewConnection,
+    RegistrationGuard,
 };
 use crate::clock::{self, ClockReading};
 use crate::messages::ClientSubscriptions;
 use crate::messages::log_client::{ClaimError, ClaimRequest};
 use crate::messages::sessions::{ClaimedSession, IsAbandoned};
-use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken, TopicTokenRestriction};
+use crate::overload::{self, Permit};
+use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken, TopicTokenRestriction, network};
 
 /// How long to wait for a credential change to reach this node. If the change takes longer to arrive, the
 /// node will soon lose its lease.
@@ -66,6 +71,12 @@ impl ConnectRejection {
     }
 }
 
+impl From<Bottleneck> for ConnectRejection {
+    fn from(bottleneck: Bottleneck) -> ConnectRejection {
+        ConnectRejection::new(ReasonCode::ServerBusy, overload::describe(bottleneck))
+    }
+}
+
 impl From<ConnectRejection> for AdmissionDecision {
     fn from(rejection: ConnectRejection) -> AdmissionDecision {
         AdmissionDecision::Refuse { reason: rejection.reason, text: Some(rejection.into_client_text()) }
@@ -88,15 +99,20 @@ pub(super) struct AdmittedClient {
 /// `owner` is set to the client's device if that is known, even if the client is rejected.
 pub(super) async fn admit(
     server: &MqttServer,
-    (peer_info, is_abandoned): (&PeerInfo, IsAbandoned<'_>),
+    (peer_info, client): (&PeerInfo, &mut WaitingClient<'_>),
     request: &ConnectRequest,
     auth_method: AuthMethod,
     required: Option<TopicToken>,
     owner: &mut Option<(TenantName, DeviceName)>,
 ) -> Result<AdmittedClient, ConnectRejection> {
-    let access = &*server.access;
+    let (access, shedder) = (&*server.access, &server.limiter.shedder);
     check_service(server, clock::now())?;
-    let principal = identify(server, peer_info, request, &auth_method, owner).await?;
+    // Other transports have had their turn before TLS.
+    if matches!(peer_info.transport, ClientTransportKind::Tcp | ClientTransportKind::WebSocket) {
+        client.unless_left(shedder.turn(Step::Start(network(peer_info.address.ip()))).err_into()).await?;
+    }
+    let identified = Box::pin(identify(server, peer_info, request, &auth_method, owner));
+    let principal = client.unless_left(shedder.check_credentials(identified)).await?;
     let own_token =
         required.map(|pattern| own_token(pattern, &principal, auth_method, request)).transpose()?;
     let assigned = request.client_id.is_none().then(new_client_id).transpose()?;
@@ -119,15 +135,19 @@ pub(super) async fn admit(
     // registry.
     let revision = check_against_view(server, &registered)?;
     let entry = registered.entry();
-    let rights = access.rights(&entry.principal, &entry.client_id, now.boot).await;
-    let (mut rights, policy_version) = rights.map_err(login::lookup_failure)?;
+    let rights =
+        Box::pin(access.rights(&entry.principal, &entry.client_id, now.boot).map_err(login::lookup_failure));
+    let (mut rights, policy_version) = client.unless_left(shedder.check_credentials(rights)).await?;
     rights.own_token = own_token.map(Arc::new);
     if !rights.may_connect() {
         server.metrics.denials.connect.inc();
         return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "connection denied by policy"));
     }
+    let permit = client.unless_left(await_claim_turn(server, &registered, request)).await?;
+    let is_abandoned = &mut || client.is_abandoned();
     let (subscriptions, session) =
-        claim(server, (&registered, is_abandoned), request, revision, rights).await?;
+        Box::pin(claim(server, (&registered, is_abandoned), request, revision, rights)).await?;
+    permit.into_iter().for_each(Permit::complete);
     // A client that was denied while it claimed its client ID is not accepted, so it does not count as usage.
     if registered.entry().gate.is_open() {
         access.usage.record(&registered.entry().principal, now.boot);
@@ -224,6 +244,29 @@ fn check_service(server: &MqttServer, now: ClockReading) -> Result<(), ConnectRe
     ))
 }
 
+/// Waits until the message log has room for the client's claim. Until then, a rejection affects no other
+/// connection.
+async fn await_claim_turn(
+    server: &MqttServer,
+    registered: &RegistrationGuard,
+    request: &ConnectRequest,
+) -> Result<Option<Permit>, ConnectRejection> {
+    let entry = registered.entry();
+    // Connections that compete for one client ID reach the log one at a time, and must not hold the turns of others.
+    if entry.storage == SessionStorageMode::Node || server.sessions.is_contested(entry) {
+        return Ok(None);
+    }
+    let permit = tokio::select! {
+        biased;
+        turn = server.limiter.shedder.turn(Step::Claim) => turn?,
+        () = server.sessions.until_log_unavailable(), if request.session_expiry_s == 0 => None,
+    };
+    if !entry.gate.is_open() {
+        check_against_view(server, registered)?;
+    }
+    Ok(permit)
+}
+
 /// Claims the client ID. If storage knows of a credential change that this node has not yet received,
 /// re-evaluates the client and retries once.
 async fn claim(
@@ -300,7 +343,7 @@ async fn await_view(access: &AccessControl, has_arrived: impl Fn(&View) -> bool)
     }
 }
 
-/// Has the control plane record an issued certificate, unless it is denied anyway. The view then decides.
+/// Asks the control plane to record an issued certificate, unless it is denied anyway. The view then decides.
 async fn record(
     access: &AccessControl,
     principal: &Principal,

@@ -132,7 +132,9 @@ impl MqttConnection {
             return ScramStage::Rejected(not_authorized("admission is already in progress"), None);
         };
         let client = LoginClient { network: network(address.ip()), client_id };
-        ScramStage::LookingUp(look_up(self.server.access.clone(), default_tenant, client, data).boxed())
+        let lookup = look_up(self.server.access.clone(), default_tenant, client, data);
+        let shedder = self.server.limiter.shedder.clone();
+        ScramStage::LookingUp(async move { shedder.check_credentials(lookup).await }.boxed())
     }
 
     fn continue_exchange(&self, now: ClockReading, challenged: ScramChallenge, data: &[u8]) -> ScramStage {
@@ -226,7 +228,10 @@ impl MqttConnection {
         };
         let EnhancedAuthentication { client_id, stage } = *authentication;
         let (text, device) = match stage {
-            ScramStage::Rejected(rejection, device) => (rejection.text, device),
+            ScramStage::Rejected(rejection, device) => {
+                self.server.deprioritize(address, &rejection);
+                (rejection.text, device)
+            }
             ScramStage::Challenged(challenged) => (text, challenged.password.device()),
             ScramStage::LookingUp(_) | ScramStage::Verified(..) => (text, None),
         };

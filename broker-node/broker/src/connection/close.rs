@@ -113,7 +113,9 @@ impl MqttConnection {
     /// Removes the client from the registry and router, or leaves its persistent session there. Publishes or
     /// schedules its will.
     fn detach(&mut self, reason: Option<CloseReason>, why: Option<DisconnectCause>) {
-        let Some(AcceptedClient { registered, mut subscriptions, effects, .. }) = self.accepted.take() else {
+        let Some(AcceptedClient { registered, mut subscriptions, effects, is_will_void, .. }) =
+            self.accepted.take()
+        else {
             return;
         };
         let entry = registered.entry();
@@ -126,6 +128,7 @@ impl MqttConnection {
         entry.gate.shut(DisconnectCause::AdminDisconnect);
         if let Some(mut reason) = reason {
             tracing::debug!(connection = entry.id, cause = ?reason.cause, "connection ended");
+            reason.will.take_if(|_| is_will_void);
             let is_cut = why.is_some_and(DisconnectCause::is_cut);
             if is_cut
                 && !self.server.access.view.load().settings().will_on_cut

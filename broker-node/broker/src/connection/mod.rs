@@ -19,6 +19,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod topic_token;
+mod waiting;
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -38,7 +39,7 @@ use crate::messages::{ClientSubscriptions, SessionManager};
 use crate::metrics::Metrics;
 use crate::transport::{
     ClientHandshakeContext, ConnectionLimiter, ConnectionPermit, IncomingConnection, OpeningBytes, PeerInfo,
-    TopicToken, TransportStream,
+    TopicToken, TransportStream, network,
 };
 use admission::{AdmittedClient, admit};
 use authenticate::EnhancedAuthentication;
@@ -47,6 +48,7 @@ use login::AuthMethod;
 use pacing::WritePacer;
 pub(crate) use renewal::RenewalClient;
 use responses::DeferredResponse;
+use waiting::WaitingClient;
 
 /// The state shared by all client connections of a node.
 pub(crate) struct MqttServer {
@@ -153,6 +155,8 @@ struct AcceptedClient {
     policy_version: u64,
     /// A pending lookup of client details that new policies need.
     details_lookup: Option<BoxFuture<'static, Arc<ClientDetails>>>,
+    /// Whether the client left while its client ID was claimed, so that it was never connected.
+    is_will_void: bool,
 }
 
 /// Why the task stopped handling packets.
@@ -257,11 +261,15 @@ impl MqttConnection {
         required: Option<TopicToken>,
     ) -> AdmissionDecision {
         let (mut owner, server) = (None, self.server.clone());
-        // A client that authenticates with its first topic has already sent more than CONNECT.
-        let is_waiting = !matches!(auth_method, AuthMethod::TopicToken(_));
-        let is_abandoned = &mut || is_waiting && self.is_abandoned();
-        match admit(&server, (peer_info, is_abandoned), request, auth_method, required, &mut owner).await {
+        let mut client = WaitingClient::new(self, request, &auth_method);
+        // Boxed, so that a connection is small while it waits for its handshake.
+        match Box::pin(admit(&server, (peer_info, &mut client), request, auth_method, required, &mut owner))
+            .await
+        {
             Ok(AdmittedClient { registered, subscriptions, policy_version, accept }) => {
+                // A delayed will stays, because the claim has cancelled that of the previous connection.
+                let is_will_void = request.will_delay_s == 0 && client.would_fire_will();
+                server.limiter.shedder.record_verdict(network(peer_info.address.ip()), false);
                 self.server.metrics.admitted.inc();
                 let effects = Effects::default();
                 self.accepted = Some(AcceptedClient {
@@ -270,10 +278,12 @@ impl MqttConnection {
                     effects,
                     policy_version,
                     details_lookup: None,
+                    is_will_void,
                 });
                 AdmissionDecision::Accept(accept)
             }
             Err(rejection) => {
+                server.deprioritize(peer_info.address, &rejection);
                 self.server.record_rejection(
                     peer_info.address,
                     request.client_id.as_ref(),

@@ -5,15 +5,24 @@ use std::io;
 use std::net::SocketAddr;
 
 use revoq_credentials::{DeviceName, TenantName};
-use revoq_mqtt::ClientId;
+use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_session::{CloseCause, Error};
 
+use super::admission::ConnectRejection;
 use super::{MqttConnection, MqttServer};
 use crate::access::RefusedClient;
 use crate::clock;
 use crate::transport::{OpeningBytes, network};
 
 impl MqttServer {
+    /// Lowers the priority of an address under overload, unless the server caused the rejection.
+    pub(super) fn deprioritize(&self, address: SocketAddr, rejection: &ConnectRejection) {
+        use ReasonCode::{ServerBusy, ServerUnavailable, UseAnotherServer};
+        if !matches!(rejection.reason, ServerBusy | ServerUnavailable | UseAnotherServer) {
+            self.limiter.shedder.record_verdict(network(address.ip()), true);
+        }
+    }
+
     /// Records a rejected client for the operator. Repeats are only logged at debug level.
     pub(super) fn record_rejection(
         &self,

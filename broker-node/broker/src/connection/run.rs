@@ -5,12 +5,11 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 
-use revoq_mqtt::PacketType;
 use revoq_session::{Delivery, LimitCounters, SessionOutput, StreamId};
 use tokio::runtime::Handle;
 use tokio::task::coop::has_budget_remaining;
@@ -227,24 +226,7 @@ impl MqttConnection {
         }
     }
 
-    /// Whether the client has closed its connection, and sent at most a DISCONNECT after its CONNECT.
-    pub(super) fn is_abandoned(&mut self) -> bool {
-        // The first read may return the DISCONNECT.
-        for _ in 0..2 {
-            if self.unread.first().is_some_and(|first| PacketType::of(*first) != Some(PacketType::Disconnect))
-            {
-                return false;
-            }
-            match self.read_once(&mut Context::from_waker(Waker::noop())) {
-                Poll::Pending => return false,
-                Poll::Ready(Ok(1..)) => {}
-                Poll::Ready(Ok(0) | Err(_)) => return true,
-            }
-        }
-        false
-    }
-
-    fn read_once(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    pub(super) fn read_once(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let read = read_once(&mut self.unread, |scratch| self.stream.poll_read(cx, scratch));
         self.count_final_input(&read);
         if self.opening.is_none() && !self.unread.is_empty() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use revoq_credentials::{DeviceName, TenantName, UnregisteredCertificate, View};
+use revoq_overload::Step;
 use rustls::pki_types::CertificateDer;
 use rustls::{HandshakeKind, ProtocolVersion, ServerConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -28,6 +29,7 @@ use super::{
 use crate::access::{ClientTransportKind, RefusalLog, RefusedClient};
 use crate::clock;
 use crate::metrics::Metrics;
+use crate::overload;
 
 /// How long the client has to read the alert or HTTP response after a failed handshake.
 const REJECTION_LINGER: Duration = Duration::from_secs(1);
@@ -212,6 +214,25 @@ impl HandshakeAttempt<'_> {
         if self.connection_permit.set_address(self.address) { Ok(()) } else { Err(HandshakeFailure::Closed) }
     }
 
+    /// Waits until admission control lets the handshake start, unless the peer has `left` by then.
+    async fn await_turn(&mut self, left: impl Future<Output = ()>) -> Result<(), HandshakeFailure> {
+        let turn = self.connection_permit.limiter().shedder.turn(Step::Start(network(self.address.ip())));
+        let turn = tokio::select! {
+            biased;
+            turn = turn => turn,
+            () = left => return Err(HandshakeFailure::Closed),
+        };
+        if let Err(bottleneck) = turn {
+            let (name, remedy) =
+                (overload::describe(bottleneck), "if this lasts, see `revoqctl cluster status`");
+            let cause = HandshakeFailureCause { name, remedy };
+            record_failure(&self.handshake.refusals, self.address, None, cause, &"connection closed");
+            return Err(HandshakeFailure::Closed);
+        }
+        self.slot.start();
+        Ok(())
+    }
+
     async fn accept_tls(
         &mut self,
         socket: TcpStream,
@@ -222,7 +243,9 @@ impl HandshakeAttempt<'_> {
         let mut socket = TlsSocket::new(socket);
         let accepted = match socket.read_client_hello().await {
             Ok(()) => {
-                self.slot.start();
+                if !socket.is_silent() {
+                    self.await_turn(until_closed(socket.tcp())).await?;
+                }
                 tls.accept(socket).await
             }
             Err(error) => Err((error, socket)),
@@ -295,7 +318,7 @@ impl HandshakeAttempt<'_> {
         multi_stream: bool,
         listener: ListenerRules,
     ) -> Result<(TransportStream, PeerInfo), HandshakeFailure> {
-        self.slot.start();
+        self.await_turn(std::future::pending()).await?;
         let connecting = async { incoming.accept()?.await };
         let connection = connecting.await.map_err(|error| {
             self.handshake.metrics.handshakes.failed.inc();
@@ -320,6 +343,7 @@ impl HandshakeAttempt<'_> {
 
     fn record_failure(&self, cause: HandshakeFailureCause, error: &dyn Display) {
         self.handshake.metrics.handshake_failures(cause.name).inc();
+        self.connection_permit.limiter().shedder.record_verdict(network(self.address.ip()), true);
         record_failure(&self.handshake.refusals, self.address, self.rejection.device(), cause, error);
     }
 }
@@ -339,6 +363,13 @@ pub(super) fn record_failure(
         tracing::info!(address = %address.ip(), device = owner, cause = name, remedy, %error, "handshake failed");
     } else {
         tracing::debug!(%address, device = owner, cause = name, %error, "handshake failed");
+    }
+}
+
+/// Resolves when the peer closes a socket without sending anything more.
+async fn until_closed(socket: &TcpStream) {
+    if let Ok(1..) = socket.peek(&mut [0]).await {
+        std::future::pending::<()>().await;
     }
 }
 

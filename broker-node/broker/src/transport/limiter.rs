@@ -16,6 +16,7 @@ use crate::cache::SharedCache;
 use crate::clock;
 use crate::config::Limits;
 use crate::metrics::Metrics;
+use crate::overload::LoadShedder;
 
 /// The maximum number of addresses whose connection rate is tracked. Beyond that, the least recently seen are
 /// evicted and count as new. The node-wide rate limit still applies to them.
@@ -25,6 +26,7 @@ const TRACKED_ADDRESSES_MAX: usize = 65_536;
 pub(crate) struct ConnectionLimiter {
     connections: Arc<Semaphore>,
     pub(super) handshakes: HandshakeSlots,
+    pub(crate) shedder: Arc<LoadShedder>,
     /// Zero disables counting per address.
     per_address_max: usize,
     addresses: Mutex<HashMap<IpAddr, usize>>,
@@ -64,6 +66,7 @@ impl ConnectionLimiter {
         Arc::new(ConnectionLimiter {
             connections: Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS))),
             handshakes: HandshakeSlots::new(limits.handshakes_max),
+            shedder: LoadShedder::new(metrics.clone()),
             per_address_max: limits.connections_per_address_max,
             addresses: Mutex::default(),
             rates: SharedCache::new(TRACKED_ADDRESSES_MAX),
@@ -142,10 +145,11 @@ impl ConnectionLimiter {
     }
 
     /// Returns whether spoofed addresses could use up permits that others need: when many handshakes are in
-    /// progress, or when per-address limits apply.
+    /// progress or waiting, or when per-address limits apply.
     pub(crate) fn needs_address_validation(&self) -> bool {
         self.per_address_max > 0
             || self.rate_per_address_max.is_some()
+            || self.shedder.waiting() > 0
             || self.handshakes.is_more_than_half_full()
     }
 }

@@ -12,7 +12,7 @@ const PROTECTED_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Progress {
-    /// No complete `ClientHello` or HTTP request has arrived.
+    /// The node has not begun to process a `ClientHello`.
     Idle,
     Started,
 }
@@ -72,7 +72,7 @@ impl HandshakeSlot<'_> {
         self.key.0 == Progress::Started
     }
 
-    /// Records that the peer has sent its `ClientHello`.
+    /// Records that the node is processing the peer's `ClientHello`.
     pub(super) fn start(&mut self) {
         let mut state = self.slots.state.lock();
         let kept = state.taken.remove(&self.key);

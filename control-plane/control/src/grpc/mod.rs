@@ -31,6 +31,7 @@ use revoq_proto::v1::founding_server::FoundingServer;
 use revoq_proto::v1::joining_server::JoiningServer;
 use revoq_proto::v1::jwt_login_server::JwtLoginServer;
 use revoq_proto::v1::lookups_server::LookupsServer;
+use revoq_proto::v1::load_reports_server::LoadReportsServer;
 use revoq_proto::v1::node_server::NodeServer;
 use revoq_proto::v1::peer_jwks_server::PeerJwksServer;
 use revoq_proto::v1::peer_keys_server::PeerKeysServer;
@@ -113,6 +114,7 @@ pub(crate) fn serve(
         .add_service(RecoveryServer::new(recovery::RecoveryService(services.nodes.clone())))
         .add_service(PeerJwksServer::new(services.plane.jwks.clone()))
         .add_service(ExpiryReportsServer::from_arc(services.plane.expiry.reports.clone()))
+        .add_service(LoadReportsServer::from_arc(services.plane.brokers.load.clone()))
         .add_service(PeerKeysServer::new(PeerKeysService(services.plane.cluster.clone())))
         .add_service(MessagesService::server(messages, &state.counts))
         .add_service(RaftRouter::new(messages))

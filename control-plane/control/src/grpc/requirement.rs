@@ -35,6 +35,8 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.PeerKeys", Replica, &["Store", "Fetch", "Inventory"]),
     ("revoq.v1.ExpiryReports", Broker, &["Report"]),
     ("revoq.v1.ExpiryReports", Replica, &["Collect"]),
+    ("revoq.v1.LoadReports", Broker, &["Report"]),
+    ("revoq.v1.LoadReports", Replica, &["Collect"]),
     ("revoq.v1.PeerJwks", Replica, &["ReportUnknownKey"]),
     ("grpc.health.v1.Health", Anyone, &["Check", "List", "Watch"]),
     ("grpc.reflection.v1.ServerReflection", Anyone, &["ServerReflectionInfo"]),

@@ -27,10 +27,11 @@ impl AdminOperations {
         _: v1::ClusterStatusRequest,
     ) -> Result<v1::ClusterStatusResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ShowCluster)?;
-        let (survey, brokers, known, summaries) = tokio::join!(
+        let (survey, brokers, known, shed, summaries) = tokio::join!(
             self.cluster.survey(),
             self.fencing.broker_status(),
             self.cluster.node_features(),
+            self.brokers.load.of_cluster(),
             self.expiry.refresh()
         );
         let summaries = if caller.scope().is_none() { summaries? } else { Vec::new() };
@@ -46,6 +47,7 @@ impl AdminOperations {
         }
         warnings.extend(super::imported_policies::warning(&reader, caller.scope())?);
         warnings.extend(warnings::of_full_mesh(&brokers));
+        warnings.extend(super::overload::warnings(&brokers, &shed));
         warnings.extend(warnings::of_drained(&reader)?);
         warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
         warnings.extend(super::successors::status_warning(&reader, caller.scope())?);

@@ -36,6 +36,7 @@ mod messages;
 mod nodes;
 mod operator_queries;
 mod overlaps;
+mod overload;
 mod pages;
 mod passwords;
 mod persistent_sessions;

@@ -1,5 +1,6 @@
 //! Queries and orders to the broker nodes, through the replicas that serve them.
 
+pub mod load;
 pub mod sessions;
 pub mod topics;
 
@@ -13,5 +14,12 @@ use crate::tasks::Tasks;
 pub struct BrokerNodes {
     pub state: Arc<CredentialState>,
     pub fencing: Arc<Fencing>,
+    pub load: Arc<load::ShedLoad>,
     pub tasks: Tasks,
+}
+
+impl BrokerNodes {
+    pub(crate) fn new(state: Arc<CredentialState>, fencing: Arc<Fencing>, tasks: Tasks) -> BrokerNodes {
+        BrokerNodes { load: Arc::new(load::ShedLoad::new(state.clone())), state, fencing, tasks }
+    }
 }

@@ -93,6 +93,13 @@ impl MemorySessionStore {
         matches!(partition.holders.get(&key), Some(ClientIdHolder::Connected { entry, .. }) if entry.gate.is_open())
     }
 
+    /// Whether a connection waits for the holder of the client id to close.
+    pub(super) fn is_contested(&self, entry: &ConnectionEntry) -> bool {
+        let key = key(entry);
+        let partition = self.partition(&key).lock();
+        matches!(partition.holders.get(&key), Some(ClientIdHolder::Connected { waiting, .. }) if !waiting.is_empty())
+    }
+
     /// Assigns the client id to a registered connection. The connection that previously held the id is cut,
     /// and has closed when this returns, so everything that it sent precedes the new connection's packets.
     /// The existing session ends if `clean_start` is set or the device differs.

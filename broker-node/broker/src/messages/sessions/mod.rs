@@ -108,6 +108,16 @@ impl SessionManager {
         Ok((ClientSubscriptions::new(router, &entry.client_id, rights, Box::new(LocalStorage)), None))
     }
 
+    /// Whether another connection is already waiting to take over this client id.
+    pub(crate) fn is_contested(&self, entry: &ConnectionEntry) -> bool {
+        self.store.is_contested(entry)
+    }
+
+    /// See [`LogClient::until_unavailable`].
+    pub(crate) async fn until_log_unavailable(&self) {
+        self.log_client.clone().until_unavailable().await;
+    }
+
     /// Handles the end of a connection: its session is either stored or ended. `unrouted` are its messages
     /// that still wait for storage, and `cause` is the reason in its presence event.
     pub(crate) fn detach(

@@ -1,0 +1,190 @@
+//! Driver: makes new connections wait for their turns, as [`AdmissionControl`] decides.
+
+mod report;
+
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use revoq_overload::{AdmissionControl, Bottleneck, Decision, Step, Ticket};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, oneshot};
+
+use crate::clock;
+use crate::metrics::Metrics;
+pub(crate) use report::report;
+
+/// The response to a waiting connection. Only a claim has a permit.
+type Turn = Result<Option<Permit>, Bottleneck>;
+type Control = AdmissionControl<oneshot::Sender<Turn>>;
+
+/// The admission control of this node.
+pub(crate) struct LoadShedder {
+    state: Mutex<ShedderState>,
+    /// Notified when a round is due.
+    due: Notify,
+    metrics: Arc<Metrics>,
+}
+
+struct ShedderState {
+    control: Control,
+    /// Whether a task runs the rounds.
+    is_running: bool,
+}
+
+/// Counts a connection as waiting for the server, until it is dropped.
+pub(crate) struct Permit {
+    shedder: Arc<LoadShedder>,
+    end: fn(&mut Control, u64, Option<u64>),
+    since: u64,
+    is_complete: bool,
+}
+
+/// A place in a queue, which is given up on drop.
+struct QueuePlace<'a> {
+    shedder: &'a Arc<LoadShedder>,
+    ticket: Ticket,
+}
+
+impl LoadShedder {
+    pub(crate) fn new(metrics: Arc<Metrics>) -> Arc<LoadShedder> {
+        let workers = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+        let state =
+            ShedderState { control: AdmissionControl::new(workers, rand::random()), is_running: false };
+        Arc::new(LoadShedder { state: Mutex::new(state), due: Notify::new(), metrics })
+    }
+
+    /// Waits until the connection may take a step, or is shed.
+    pub(crate) async fn turn(self: &Arc<Self>, step: Step) -> Turn {
+        let queued = self.update(|control, now| {
+            (!control.try_enter(now, step)).then(|| {
+                let (sender, receiver) = oneshot::channel();
+                (QueuePlace { shedder: self, ticket: control.enqueue(now, step, sender) }, receiver)
+            })
+        });
+        let Some((_place, receiver)) = queued else {
+            return Ok((step == Step::Claim).then(|| self.permit(Control::end_claim)));
+        };
+        // The sender is dropped only when the runtime shuts down.
+        receiver.await.unwrap_or(Err(Bottleneck::Cpu))
+    }
+
+    /// Runs a credential check, and counts it while it waits.
+    pub(crate) async fn check_credentials<T>(self: &Arc<Self>, check: impl Future<Output = T>) -> T {
+        let (mut check, mut permit) = (pin!(check), None);
+        std::future::poll_fn(|cx| {
+            let polled = check.as_mut().poll(cx);
+            match polled {
+                Poll::Ready(_) => permit.take().into_iter().for_each(Permit::complete),
+                Poll::Pending if permit.is_none() => {
+                    self.state.lock().control.begin_credential_check();
+                    permit = Some(self.permit(Control::end_credential_check));
+                }
+                Poll::Pending => {}
+            }
+            polled
+        })
+        .await
+    }
+
+    /// Records whether the credentials of a client from this network were rejected.
+    pub(crate) fn record_verdict(&self, network: IpAddr, is_rejected: bool) {
+        self.state.lock().control.record_verdict(clock::now().boot, network, is_rejected);
+    }
+
+    /// The number of connections that wait for a turn.
+    pub(crate) fn waiting(&self) -> usize {
+        self.state.lock().control.waiting()
+    }
+
+    fn permit(self: &Arc<Self>, end: fn(&mut Control, u64, Option<u64>)) -> Permit {
+        Permit { shedder: self.clone(), end, since: clock::now().boot, is_complete: false }
+    }
+
+    /// Changes the state, and schedules the round that this may have made due.
+    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Control, u64) -> T) -> T {
+        let (mut state, now) = (self.state.lock(), clock::now().boot);
+        let result = change(&mut state.control, now);
+        if let Some(due) = state.control.next_timeout(now) {
+            let was_running = std::mem::replace(&mut state.is_running, true);
+            drop(state);
+            if !was_running {
+                tokio::spawn(self.clone().run_rounds());
+            } else if due <= now {
+                self.due.notify_one();
+            }
+        }
+        result
+    }
+
+    /// Runs until no connection waits.
+    async fn run_rounds(self: Arc<Self>) {
+        loop {
+            tokio::task::yield_now().await;
+            match self.run_round() {
+                None => return,
+                Some(0) => {}
+                Some(wait_ms) => {
+                    _ = tokio::time::timeout(Duration::from_millis(wait_ms), self.due.notified()).await;
+                }
+            }
+        }
+    }
+
+    /// Returns the milliseconds until the next round.
+    fn run_round(self: &Arc<Self>) -> Option<u64> {
+        let (mut state, now) = (self.state.lock(), clock::now().boot);
+        state.control.begin_round();
+        let decisions: Vec<_> = std::iter::from_fn(|| state.control.poll(now)).collect();
+        let due = state.control.next_timeout(now);
+        state.is_running = due.is_some();
+        // A permit that cannot be delivered takes the lock when it is dropped.
+        drop(state);
+        for (sender, decision) in decisions {
+            let _ = sender.send(match decision {
+                Decision::Start => Ok(None),
+                Decision::Claim => Ok(Some(self.permit(Control::end_claim))),
+                Decision::Shed(bottleneck) => {
+                    self.metrics.shed.of(bottleneck).inc();
+                    Err(bottleneck)
+                }
+            });
+        }
+        due.map(|due| due - now)
+    }
+}
+
+impl Permit {
+    /// Records that the server has done the work.
+    pub(crate) fn complete(mut self) {
+        self.is_complete = true;
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.shedder.update(|control, now| {
+            (self.end)(control, now, self.is_complete.then(|| now.saturating_sub(self.since)));
+        });
+    }
+}
+
+impl Drop for QueuePlace<'_> {
+    fn drop(&mut self) {
+        if let Some(bottleneck) = self.shedder.update(|control, now| control.leave(now, self.ticket)) {
+            self.shedder.metrics.shed.of(bottleneck).inc();
+        }
+    }
+}
+
+/// Describes why a connection was shed, for its client and the operator.
+pub(crate) fn describe(bottleneck: Bottleneck) -> &'static str {
+    match bottleneck {
+        Bottleneck::Cpu => "overloaded: too many clients are waiting for this node's CPU",
+        Bottleneck::Credentials => "overloaded: too many clients are waiting for credential checks",
+        Bottleneck::MessageLog => "overloaded: too many clients are waiting for the message log",
+    }
+}

@@ -1,0 +1,33 @@
+//! Reports to the control plane that this node sheds load.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoq_overload::Bottleneck;
+use revoq_proto::client::{ControlChannel, Persistence};
+use revoq_proto::v1::ShedConnections;
+use revoq_proto::v1::load_reports_client::LoadReportsClient;
+
+use crate::metrics::Metrics;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// Never returns.
+pub(crate) async fn report(channel: ControlChannel, metrics: Arc<Metrics>) {
+    let mut reported = [0; 3];
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let totals = [Bottleneck::Cpu, Bottleneck::Credentials, Bottleneck::MessageLog]
+            .map(|bottleneck| metrics.shed.of(bottleneck).get());
+        if totals == reported {
+            continue;
+        }
+        let [cpu, credentials, message_log] = std::array::from_fn(|index| totals[index] - reported[index]);
+        let report = ShedConnections { cpu, credentials, message_log };
+        let call = |channel| async move { LoadReportsClient::new(channel).report(report).await };
+        match channel.call(Persistence::READ, call).await {
+            Ok(_) => reported = totals,
+            Err(status) => tracing::debug!(reason = status.message(), "cannot report the node's load"),
+        }
+    }
+}
