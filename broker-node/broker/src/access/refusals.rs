@@ -35,11 +35,14 @@ impl RefusedClient {
     }
 }
 
+type LoggedCause = (IpAddr, String);
+
 /// The most recent refusals.
 #[derive(Default)]
 pub(crate) struct RefusalLog {
     recent: Mutex<RecentRefusals>,
-    logged: Mutex<HashMap<(IpAddr, String), u64>>,
+    /// When each network and cause was logged, and when the oldest of those entries expires.
+    logged: Mutex<(HashMap<LoggedCause, u64>, u64)>,
 }
 
 #[derive(Default)]
@@ -80,10 +83,11 @@ impl RefusalLog {
 
     /// Applies the rate limit of the log to a network and cause, without recording a refusal.
     pub(crate) fn should_log(&self, what: (IpAddr, String), now: u64) -> bool {
-        let mut logged = self.logged.lock();
+        let (logged, next_expiry) = &mut *self.logged.lock();
         let is_fresh = |at: u64| now < at.saturating_add(LOG_INTERVAL_MS);
-        if logged.len() >= LOGGED_MAX {
+        if logged.len() >= LOGGED_MAX && *next_expiry <= now {
             logged.retain(|_, at| is_fresh(*at));
+            *next_expiry = logged.values().min().map_or(0, |at| at.saturating_add(LOG_INTERVAL_MS));
         }
         let was_logged = logged.get(&what).is_some_and(|at| is_fresh(*at));
         if was_logged || logged.len() >= LOGGED_MAX {
