@@ -39,6 +39,7 @@ const INTERNAL: &[&str] = &[
     "LoadReports.Collect",
     "LoadReports.Report",
     "Mesh.Link",
+    "MessageReads.Read",
     "Messages.Pages",
     "Messages.Resume",
     "Messages.Retained",

@@ -105,6 +105,7 @@ pub(crate) fn serve(
     let node = NodeServer::new(NodeService { nodes: services.nodes.clone(), fencing: fencing.clone() })
         .max_decoding_message_size(GRPC_MESSAGE_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_MAX);
+    let (log, log_reads) = MessagesService::servers(messages, &state.counts);
     let routes = admin::routes(&services.api)
         .add_service(node)
         .add_service(EnrolmentServer::new(EnrolmentService(services.nodes.clone())))
@@ -116,7 +117,8 @@ pub(crate) fn serve(
         .add_service(ExpiryReportsServer::from_arc(services.plane.expiry.reports.clone()))
         .add_service(LoadReportsServer::from_arc(services.plane.brokers.load.clone()))
         .add_service(PeerKeysServer::new(PeerKeysService(services.plane.cluster.clone())))
-        .add_service(MessagesService::server(messages, &state.counts))
+        .add_service(log)
+        .add_service(log_reads)
         .add_service(RaftRouter::new(messages))
         .add_service(BackupsServer::new(BackupService { api: services.api, secret: services.secret }))
         .add_service(health)

@@ -390,7 +390,8 @@ impl SessionClaim {
             self.queue_reader = Some(queue_reader);
             return Ok(None);
         };
-        let queue_reader = queue_reader((DeliveryCursor::reading(floor), floor), sent);
+        // The first page is read once the leader has said where its pushes start, so that one read suffices.
+        let queue_reader = queue_reader((DeliveryCursor::following(floor), floor), sent);
         for RestoredSubscription { filter, terms, queue, .. } in &subscriptions {
             queue_reader.subscribe(filter, *terms);
             queue_reader.assign_queue(filter, *queue);

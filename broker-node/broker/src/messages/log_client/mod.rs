@@ -16,12 +16,12 @@
 //! - [`QueueReader`] reads the messages of a locally connected session from the log.
 //! - [`ReplicatedStorage`] combines the two into the storage of a connection's session.
 
+mod batches;
 mod bursts;
 mod claims;
 mod driver;
 mod offline_groups;
 mod outage;
-mod pages;
 mod publishing;
 mod queue_reader;
 mod queues;
@@ -53,11 +53,11 @@ use super::{ClusterEpoch, NodeMessageRouter, TenantRouter};
 use crate::access::DisconnectCause;
 use crate::clock;
 use crate::metrics::Metrics;
+use batches::BatchedReads;
 use bursts::BurstBudget;
 pub(crate) use claims::{ClaimError, ClaimRequest, ResumedSession, SessionClaim, WillReport};
 use offline_groups::OfflineGroups;
 use outage::LogOutage;
-use pages::PageRequestBatcher;
 
 pub(crate) use queue_reader::QueueReader;
 use queues::QueueReaderIndex;
@@ -87,8 +87,8 @@ pub(crate) struct LogClient {
     is_full: AtomicBool,
     /// Notified when the log is first needed.
     needed: Notify,
-    pages: PageRequestBatcher,
-    /// Limits the concurrent reads other than those of `pages`.
+    batches: BatchedReads,
+    /// Limits the concurrent reads that are not batched.
     reads: Semaphore,
     /// The free part of [`claims::PENDING_BYTES_MAX`].
     claim_bytes: Semaphore,
@@ -140,12 +140,12 @@ impl LogClient {
         let LogClientDependencies { channel, node, epoch, mesh, router, view, metrics } = parts;
         LogClient {
             leader: channel.for_message_log().in_order_of(node),
+            batches: BatchedReads::new(&channel),
             replicas: channel,
             queues: Mutex::default(),
             state: Mutex::default(),
             is_full: AtomicBool::new(false),
             needed: Notify::new(),
-            pages: PageRequestBatcher::new(),
             reads: Semaphore::new(READS_MAX),
             bursts: BurstBudget::new(metrics.limits.queue_buffer.clone()),
             claim_bytes: Semaphore::new(claims::PENDING_BYTES_MAX as usize),

@@ -111,7 +111,7 @@ impl LogClient {
             at_least: self.committed().0,
             ..PageRequest::default()
         };
-        let Some(page) = self.pages.read(&self.replicas, request).await else { return false };
+        let Some(page) = self.batches.page(request).await else { return false };
         let moved =
             join_all(page.messages.into_iter().map(|stored| self.move_message(tenant, group, stored))).await;
         !moved.is_empty() && !moved.contains(&None)

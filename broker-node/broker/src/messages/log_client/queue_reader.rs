@@ -27,6 +27,8 @@ struct QueueReaderState {
     /// Whether the leader is pushing every new message in the session's queues. Until it is, messages could
     /// arrive out of order.
     accepts_pushes: bool,
+    /// The position from which the leader first pushed messages.
+    first_push: Option<Position>,
     /// The number of subscriptions awaiting the log's response. Their queues are unknown until then.
     subscribing: usize,
     /// The client's subscriptions, each with its queue number once that is known.
@@ -146,10 +148,18 @@ impl QueueReader {
 
     /// Records that the leader pushes every message from this position on.
     pub(super) fn resume_pushes(&self, from: Position) {
-        self.state.lock().accepts_pushes = true;
-        self.mark_missed(from);
+        let mut state = self.state.lock();
+        state.accepts_pushes = true;
+        state.first_push.get_or_insert(from);
+        state.cursor.miss(from);
+        drop(state);
         // A snapshot may be waiting for `has_delivered`.
         self.entry.gate.wake();
+    }
+
+    /// A page that is read from an earlier state than this would have to be followed by another.
+    pub(super) fn first_push(&self) -> Position {
+        self.state.lock().first_push.unwrap_or_default()
     }
 
     /// Records that messages up to this position may not have been pushed.
@@ -249,6 +259,7 @@ impl QueueReaderState {
             cursor,
             read_until,
             accepts_pushes: true,
+            first_push: None,
             subscribing: 0,
             filters: HashMap::new(),
             queues: BTreeMap::new(),

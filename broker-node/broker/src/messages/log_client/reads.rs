@@ -99,7 +99,7 @@ impl SessionClaim {
             after: after.0,
             messages_max: PAGE_MESSAGES,
             bytes_max: PAGE_BYTES,
-            at_least: self.since.0,
+            at_least: self.since.max(reader.first_push()).0,
             group: None,
         };
         self.log_client().clone().read_page(reader.clone(), request).boxed()
@@ -134,10 +134,13 @@ impl SessionClaim {
 impl LogClient {
     /// Reads all pages of a session, and returns them as one reply.
     async fn read_session(&self, request: &v1::ResumeRequest) -> Result<v1::ResumeReply, Status> {
-        let mut reply = self.read_session_page(request.clone()).await?;
+        let mut reply = match self.batches.session(request.clone()).await {
+            Some(reply) => reply,
+            None => Box::pin(self.read_session_page(request.clone())).await?,
+        };
         while !reply.next.is_empty() {
             let next = v1::ResumeRequest { after: reply.next.clone(), ..request.clone() };
-            let page = self.read_session_page(next).await?;
+            let page = Box::pin(self.read_session_page(next)).await?;
             reply.subscriptions.extend(page.subscriptions);
             reply.next = page.next;
         }
@@ -145,7 +148,7 @@ impl LogClient {
         while !omitted.is_empty() {
             let messages = omitted.iter().take(IN_FLIGHT_PAGE).map(|(position, _)| *position).collect();
             let next = v1::ResumeRequest { messages, ..request.clone() };
-            let page = self.read_session_page(next).await?;
+            let page = Box::pin(self.read_session_page(next)).await?;
             if page.messages.is_empty() {
                 return Err(Status::unavailable("the replica runs an earlier release without paged reads"));
             }
@@ -189,17 +192,26 @@ impl LogClient {
         filters: Vec<TopicFilter>,
         request: v1::RetainedRequest,
     ) -> SnapshotPage {
+        let current_request = || {
+            // A client must not receive a message older than one that it already has.
+            let at_least = self.mesh.last_retained().0;
+            // Without a leader, the latest state of any replica is better than none.
+            let is_current = request.is_current && !self.is_unavailable();
+            v1::RetainedRequest { at_least, is_current, ..request.clone() }
+        };
+        let first = current_request();
+        if first.is_current
+            && let Some(reply) = self.batches.retained(first).await
+        {
+            return decode_retained(filters, reply, &self.epoch);
+        }
         loop {
             let call = |channel| {
-                // A client must not receive a message older than one that it already has.
-                let at_least = self.mesh.last_retained().0;
-                // Without a leader, the latest state of any replica is better than none.
-                let is_current = request.is_current && !self.is_unavailable();
-                let request = v1::RetainedRequest { at_least, is_current, ..request.clone() };
+                let request = current_request();
                 async move { client(channel).retained(request).await }
             };
             let permit = self.reads.acquire().await;
-            let reply = self.replicas.call(READ_RETRY_POLICY, call).await;
+            let reply = Box::pin(self.replicas.call(READ_RETRY_POLICY, call)).await;
             drop(permit);
             match reply {
                 Ok(reply) => return decode_retained(filters, reply.into_inner(), &self.epoch),
@@ -213,7 +225,7 @@ impl LogClient {
 
     /// Reads a page and passes it to the queue reader. After a failure, the caller must retry.
     pub(super) async fn read_page(self: Arc<LogClient>, reader: Arc<QueueReader>, request: v1::PageRequest) {
-        let Some(page) = self.pages.read(&self.replicas, request).await else {
+        let Some(page) = self.batches.page(request).await else {
             return tokio::time::sleep(FAILURE_RETRY_DELAY).await;
         };
         let is_empty = page.messages.is_empty();

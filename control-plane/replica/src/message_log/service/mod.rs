@@ -12,7 +12,9 @@ use revoq_api::AuthenticatedCaller;
 use revoq_consensus::StateReader;
 use revoq_message_log::{COMMAND_BYTES_MAX, Position};
 use revoq_proto::v1::MessagesFrame;
+use revoq_proto::v1::message_reads_server::{MessageReads, MessageReadsServer};
 use revoq_proto::v1::messages_server::{Messages as Service, MessagesServer};
+use revoq_proto::v1::small_read::Read;
 use revoq_proto::{GRPC_PAGE_MAX, v1};
 use tokio::time::Instant;
 use tokio_stream::Stream;
@@ -38,21 +40,21 @@ pub struct MessagesService {
 }
 
 impl MessagesService {
-    /// Creates the service of this replica.
-    pub fn server(
+    /// Creates the two services of this replica, which share one memory budget.
+    pub fn servers(
         messages: &Arc<MessageLogHost>,
         counts: &ReplicaCounters,
-    ) -> HoldUntilSent<MessagesServer<MessagesService>> {
-        let service = MessagesService {
+    ) -> (HoldUntilSent<MessagesServer<Self>>, HoldUntilSent<MessageReadsServer<Self>>) {
+        let service = Arc::new(MessagesService {
             messages: Arc::clone(messages),
             budget: ResponseBudget::new(messages.memory.responses(), counts.clone()),
             counts: counts.clone(),
             statistics: Arc::default(),
-        };
-        let server = MessagesServer::new(service);
-        HoldUntilSent(
-            server.max_decoding_message_size(GRPC_PAGE_MAX).max_encoding_message_size(GRPC_PAGE_MAX),
-        )
+        });
+        let server = MessagesServer::from_arc(Arc::clone(&service))
+            .max_decoding_message_size(GRPC_PAGE_MAX)
+            .max_encoding_message_size(GRPC_PAGE_MAX);
+        (HoldUntilSent(server), HoldUntilSent(MessageReadsServer::from_arc(service)))
     }
 
     /// Responds from a state that includes the position `at_least`, within the memory budget.
@@ -117,9 +119,7 @@ impl Service for MessagesService {
         };
         let (state, further) = (Arc::clone(&reader), request.further_filters.len());
         let response = self.budget.respond(node, move || replies::retained(&state, &request)).await?;
-        let reply = response.get_ref();
-        let has_more =
-            reply.further.len() < further || !reply.further.last().unwrap_or(reply).next.is_empty();
+        let has_more = replies::has_more(response.get_ref(), further);
         if is_current && has_more && snapshots.pinned.pin(Instant::now(), reader.applied(), reader) {
             self.counts.limit(LimitKind::RetainedStates, 1);
         }
@@ -133,6 +133,27 @@ impl Service for MessagesService {
         let statistics = Arc::clone(&self.statistics);
         statistics.refresh(self.messages.serving()?);
         self.read(0, request, move |reader, request| statistics.reply(reader, request)).await
+    }
+}
+
+#[async_trait]
+impl MessageReads for MessagesService {
+    async fn read(
+        &self,
+        request: Request<v1::SmallReadsRequest>,
+    ) -> Result<Response<v1::SmallReadsReply>, Status> {
+        let (mut at_least, mut is_current) = (0, false);
+        for read in request.get_ref().reads.iter().flat_map(|read| &read.read) {
+            match read {
+                Read::Session(session) => at_least = at_least.max(session.at_least),
+                Read::Retained(retained) => (at_least, is_current) = (at_least.max(retained.at_least), true),
+            }
+        }
+        if is_current {
+            self.messages.snapshots()?.read_barrier(&self.messages.serving()?).await?;
+        }
+        MessagesService::read(self, at_least, request, |reader, request| Ok(replies::small(reader, request)))
+            .await
     }
 }
 

@@ -7,6 +7,8 @@ use revoq_message_log::{Client, Position};
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::v1::resume_reply::{Exchange, Subscription};
 use revoq_proto::v1::retained_reply::RetainedMessage;
+use revoq_proto::v1::small_read::Read;
+use revoq_proto::v1::small_reply::Reply;
 use revoq_proto::v1::{self, StoredMessage};
 
 use crate::error::Error;
@@ -22,6 +24,36 @@ const UNPAGED_BYTES_MAX: usize = 20 * 1024 * 1024;
 const RETAINED_QUERIES_MAX: usize = 64;
 /// The maximum number of further filters that one reply covers.
 const FURTHER_FILTERS_MAX: usize = 1_000;
+/// The maximum number of filters, and of retained messages, in a read that shares its call with others.
+const SMALL_READ_MAX: usize = 16;
+
+pub(super) fn small(reader: &StateReader, request: &v1::SmallReadsRequest) -> v1::SmallReadsReply {
+    let mut bytes = 0;
+    let replies = request.reads.iter().map(|read| {
+        let reply = read.read.as_ref().filter(|_| bytes <= PAGE_BYTES_MAX).and_then(|read| match read {
+            Read::Session(request) => resume(reader, request).ok().map(Reply::Session),
+            Read::Retained(request) if request.further_filters.len() >= SMALL_READ_MAX => None,
+            Read::Retained(request) => {
+                retained_within(reader, request, (SMALL_READ_MAX, 1)).ok().map(Reply::Retained)
+            }
+        });
+        // A result that is left out counts too, which bounds the work of the call.
+        bytes += reply.as_ref().map_or(0, Reply::encoded_len);
+        let needs_pinning = match (&read.read, &reply) {
+            (Some(Read::Retained(request)), Some(Reply::Retained(reply))) => {
+                has_more(reply, request.further_filters.len())
+            }
+            _ => false,
+        };
+        v1::SmallReply { reply: reply.filter(|_| bytes <= PAGE_BYTES_MAX && !needs_pinning) }
+    });
+    v1::SmallReadsReply { replies: replies.collect() }
+}
+
+/// Whether more pages follow the reply to a request with this many further filters.
+pub(super) fn has_more(reply: &v1::RetainedReply, further_filters: usize) -> bool {
+    reply.further.len() < further_filters || !reply.further.last().unwrap_or(reply).next.is_empty()
+}
 
 pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Result<v1::ResumeReply, Error> {
     let v1::ResumeRequest { tenant, session, device, client_id, is_paged, after, .. } = request;
@@ -166,16 +198,24 @@ pub(super) fn retained(
     reader: &StateReader,
     request: &v1::RetainedRequest,
 ) -> Result<v1::RetainedReply, Error> {
+    retained_within(reader, request, (PAGE_MESSAGES_MAX, RETAINED_QUERIES_MAX))
+}
+
+fn retained_within(
+    reader: &StateReader,
+    request: &v1::RetainedRequest,
+    (limit, queries): (usize, usize),
+) -> Result<v1::RetainedReply, Error> {
     let v1::RetainedRequest { tenant, filter, after, messages_max, further_filters, .. } = request;
-    let limit = at_most(*messages_max, PAGE_MESSAGES_MAX);
-    let mut reply = retained_page(reader, tenant, filter, after, limit)?;
+    let limit = at_most(*messages_max, limit);
+    let mut reply = retained_page(reader, tenant, filter, after, (limit, queries))?;
     let (mut messages, mut bytes) = (reply.messages.len(), reply.encoded_len());
     for filter in further_filters.iter().take(FURTHER_FILTERS_MAX) {
         let is_incomplete = !reply.further.last().unwrap_or(&reply).next.is_empty();
         if is_incomplete || messages >= limit || bytes >= PAGE_BYTES_MAX / 2 {
             break;
         }
-        let further = retained_page(reader, tenant, filter, "", limit - messages)?;
+        let further = retained_page(reader, tenant, filter, "", (limit - messages, queries))?;
         (messages, bytes) = (messages + further.messages.len(), bytes + further.encoded_len());
         reply.further.push(further);
     }
@@ -187,7 +227,7 @@ fn retained_page(
     tenant: &str,
     filter: &str,
     after: &str,
-    limit: usize,
+    (limit, queries): (usize, usize),
 ) -> Result<v1::RetainedReply, Error> {
     let filter: TopicFilter =
         filter.parse().map_err(|_| Error::invalid("filter", filter, "it must be a topic filter"))?;
@@ -195,7 +235,7 @@ fn retained_page(
     let mut next =
         next.map_err(|_| Error::invalid("after", after, "it must be `next` of an earlier reply"))?;
     let mut found = Vec::new();
-    for _ in 0..RETAINED_QUERIES_MAX {
+    for _ in 0..queries {
         (found, next) = query::retained(reader, tenant, &filter, next.as_ref(), limit)?;
         if !found.is_empty() || next.is_none() {
             break;
