@@ -16,7 +16,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::outage::OUTAGE_TOLERANCE_DIVISOR;
 use super::reads::{RestoredSession, RestoredSubscription};
-use super::{CommandWaiter, LogClient, LogCommandResult, LogGeneration, LogResponseAction, QueueReader};
+use super::{
+    CommandWaiter, EncodedCommand, LogClient, LogCommandResult, LogGeneration, LogResponseAction, QueueReader,
+};
 use crate::access::{ConnectionEntry, DisconnectCause};
 
 /// The maximum total size of unanswered claims, in bytes. The leader holds a claim until this node has confirmed
@@ -416,10 +418,7 @@ impl Drop for SessionClaim {
         if let Some(queue_reader) = &self.queue_reader {
             self.log_client.unregister_session(queue_reader);
         }
-        if let Some(generation) = self.generation {
-            self.log_client.state.lock().release(generation, self.claim);
-        }
-        self.submit_no_wait(&LogCommand::Detach(DetachCommand {
+        let detach = LogCommand::Detach(DetachCommand {
             client: client(&self.entry),
             claim: self.claim,
             expiry_s: self.expiry_s,
@@ -427,6 +426,17 @@ impl Drop for SessionClaim {
             will_check: self.will.check,
             reason: self.reason,
             streams_opened: self.streams_opened,
-        }));
+        });
+        // To the log, a late report of such an end looks like a connection that was lost later.
+        let may_wait = matches!(self.reason, Some("connection_lost" | "keep_alive_timeout" | "denied"))
+            && self.expiry_s == self.requested_expiry_s
+            && self.streams_opened == 0;
+        let mut state = self.log_client.state.lock();
+        let is_uncontested = self.generation.is_some_and(|generation| state.release(generation, self.claim));
+        if may_wait && is_uncontested {
+            return state.submit_departure(self.claim, EncodedCommand::new(&detach));
+        }
+        drop(state);
+        self.submit_no_wait(&detach);
     }
 }

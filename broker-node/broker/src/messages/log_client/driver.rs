@@ -200,7 +200,7 @@ impl LogClient {
 
     /// Cuts the connection that made this claim, because it has lost its client id.
     pub(super) fn cut(&self, claim: Position, reason: DisconnectCause) {
-        let entry = self.state.lock().claimant(claim).cloned();
+        let entry = self.state.lock().lose(claim);
         if entry.is_some_and(|entry| entry.cut(reason)) {
             self.metrics.cuts.of(reason).inc();
         }

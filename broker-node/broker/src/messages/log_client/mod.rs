@@ -19,6 +19,7 @@
 mod batches;
 mod bursts;
 mod claims;
+mod departures;
 mod driver;
 mod offline_groups;
 mod outage;
@@ -284,6 +285,7 @@ impl LogClient {
     /// Resolves when the log has responded to every command, or after `SHUTDOWN_TIMEOUT`. Used at shutdown.
     pub(crate) async fn until_idle(&self) {
         let end = Instant::now() + SHUTDOWN_TIMEOUT;
+        while self.state.lock().expedite_departure(None) {}
         while !(self.deferred.is_empty() && self.state.lock().is_idle()) && Instant::now() < end {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -16,8 +16,10 @@ use revoq_proto::v1::MessagesFrame;
 use tokio::sync::oneshot;
 
 use super::LogCommandResult;
+use super::departures::Departures;
 use super::queue_reader::QueueReader;
 use crate::access::ConnectionEntry;
+use crate::clock;
 
 /// The initial capacity for an encoded command apart from its message, in bytes.
 const COMMAND_CAPACITY: usize = 96;
@@ -31,6 +33,7 @@ pub(super) struct LogClientState {
     commands: CommandQueue,
     /// Commands that do not fit in `commands` yet.
     overflow: VecDeque<(EncodedCommand, Option<CommandWaiter>)>,
+    departures: Departures<EncodedCommand>,
     /// Indexed by command number.
     waiters: HashMap<u64, CommandWaiter>,
     /// Client ids held by local connections, by the position of the claim.
@@ -89,8 +92,25 @@ pub(super) enum LogResponseAction {
 
 impl LogClientState {
     pub(super) fn submit(&mut self, command: EncodedCommand, waiter: Option<CommandWaiter>) {
+        if let Some(CommandWaiter { action: LogResponseAction::RecordClaim(_), .. }) = waiter {
+            // Connections must not end faster than their ends are reported.
+            self.expedite_departure(None);
+        }
         self.overflow.push_back((command, waiter));
         self.drain_overflow();
+    }
+
+    /// Submits the report that the connection with this claim has ended. Later commands may overtake it.
+    pub(super) fn submit_departure(&mut self, claim: Position, report: EncodedCommand) {
+        self.departures.push(claim, report);
+        self.drain_overflow();
+    }
+
+    /// See [`Departures::expedite`]. Returns whether there was such a report.
+    pub(super) fn expedite_departure(&mut self, claim: Option<Position>) -> bool {
+        let Some(report) = self.departures.expedite(claim) else { return false };
+        self.submit(report, None);
+        true
     }
 
     pub(super) fn has_spare_room(&self) -> bool {
@@ -111,6 +131,7 @@ impl LogClientState {
     pub(super) fn reset(&mut self) -> (Vec<Arc<ConnectionEntry>>, Vec<CommandWaiter>) {
         self.end_stream();
         (self.incarnation, self.commands) = (None, CommandQueue::default());
+        self.departures = Departures::default();
         self.generation.0 += 1;
         self.committed = Position::START;
         self.until_room.clear();
@@ -129,6 +150,7 @@ impl LogClientState {
             return None;
         }
         self.committed = self.committed.max(result.position);
+        self.departures.handle_response(|| clock::now().boot, number);
         self.drain_overflow();
         let waiter = self.waiters.remove(&number)?;
         if let (LogResponseAction::RecordClaim(entry), Outcome::Claimed { claim, .. }) =
@@ -147,6 +169,8 @@ impl LogClientState {
             self.waiters.extend(waiter.map(|waiter| (number, waiter)));
         }
         if self.has_room() {
+            // Without overflow, no report overtakes the commands of its own connection.
+            self.departures.send_due(|| clock::now().boot, |report| self.commands.push(report.bytes));
             self.until_room.clear();
         }
         self.wake_if_due_sooner();
@@ -268,11 +292,6 @@ impl LogClientState {
         }))
     }
 
-    /// The connection that made a claim.
-    pub(super) fn claimant(&self, claim: Position) -> Option<&Arc<ConnectionEntry>> {
-        self.claims.get(&claim)
-    }
-
     /// Returns the connections whose claims match `is_selected`.
     pub(super) fn claimed(
         &self,
@@ -282,17 +301,40 @@ impl LogClientState {
         selected.map(|(claim, entry)| (*claim, entry.clone())).collect()
     }
 
-    /// Forgets a claim that its connection has released.
-    pub(super) fn release(&mut self, generation: LogGeneration, claim: Position) {
-        if generation == self.generation {
-            self.claims.remove(&claim);
-        }
+    /// Forgets a claim that its connection has released. Returns `false` if it had been lost or taken over.
+    pub(super) fn release(&mut self, generation: LogGeneration, claim: Position) -> bool {
+        generation == self.generation && self.claims.remove(&claim).is_some()
+    }
+
+    /// Forgets a claim that has lost its client id, and returns its connection. A successor may be waiting for the
+    /// report of its end.
+    pub(super) fn lose(&mut self, claim: Position) -> Option<Arc<ConnectionEntry>> {
+        self.expedite_departure(Some(claim));
+        self.claims.remove(&claim)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mass_disconnect_leaves_room_for_other_commands_and_is_reported_completely() {
+        let (mut state, mut answered) = (LogClientState::default(), 0);
+        for claim in (1..=10_000).map(Position) {
+            state.submit_departure(claim, EncodedCommand::new(&LogCommand::ConfirmWill(claim)));
+        }
+        assert!(state.expedite_departure(Some(Position(9_000))));
+        while !state.is_idle() {
+            assert!(state.has_spare_room());
+            answered += 1;
+            state.handle_response(
+                answered,
+                &LogCommandResult { position: Position::START, outcome: Outcome::Done },
+            );
+        }
+        assert_eq!(answered, 10_000);
+    }
 
     #[test]
     fn a_response_that_makes_room_for_a_waiting_command_wakes_the_stream() {
