@@ -16,10 +16,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::outage::OUTAGE_TOLERANCE_DIVISOR;
 use super::reads::{RestoredSession, RestoredSubscription};
+use super::sparse::LastMessage;
 use super::{
     CommandWaiter, EncodedCommand, LogClient, LogCommandResult, LogGeneration, LogResponseAction, QueueReader,
 };
 use crate::access::{ConnectionEntry, DisconnectCause};
+use crate::clock;
 
 /// The maximum total size of unanswered claims, in bytes. The leader holds a claim until this node has confirmed
 /// the client's will, so claims may fill only half of the command queue. A full queue would never drain.
@@ -95,6 +97,7 @@ pub(crate) struct SessionClaim {
     /// See [`DetachCommand::reason`].
     pub(crate) reason: Option<&'static str>,
     streams_opened: u32,
+    last_message: LastMessage,
     /// Set if the log stores the session.
     queue_reader: Option<Arc<QueueReader>>,
     /// Set if the client was accepted before its id was claimed. Passes the will report and the reason to the
@@ -240,7 +243,7 @@ impl LogClient {
         (
             self.submit(
                 None,
-                &command,
+                EncodedCommand::new(&command),
                 Some(CommandWaiter { sender, action: LogResponseAction::RecordClaim(entry.clone()) }),
             ),
             receiver,
@@ -292,6 +295,7 @@ impl SessionClaim {
             streams_opened,
             queue_reader,
             reason: None,
+            last_message: LastMessage::at(clock::now().boot),
             provisional: None,
         })
     }
@@ -336,6 +340,7 @@ impl SessionClaim {
             streams_opened: 0,
             queue_reader: None,
             reason: None,
+            last_message: LastMessage::at(clock::now().boot),
             provisional: Some(ended),
         }
     }
@@ -369,12 +374,15 @@ impl SessionClaim {
 
     /// Submits a command, unless the log that granted the claim has been replaced.
     pub(super) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
-        self.log_client.command_in_generation(self.generation, command)
+        let mut encoded = EncodedCommand::new(command);
+        encoded.is_deferrable |= matches!(command, LogCommand::Publish(_))
+            && self.last_message.may_defer(&self.log_client.last_sparse_message, clock::now().boot);
+        self.log_client.command_in_generation(self.generation, encoded)
     }
 
     /// Like [`SessionClaim::command`], without waiting for the response.
     pub(super) fn submit_no_wait(&self, command: &LogCommand<'_>) {
-        self.log_client.submit(self.generation, command, None);
+        self.log_client.submit(self.generation, EncodedCommand::new(command), None);
     }
 
     /// Starts message delivery once the client is accepted. Returns the resumed session, if there is one.

@@ -28,6 +28,7 @@ mod queue_reader;
 mod queues;
 mod reads;
 mod session_commands;
+mod sparse;
 mod state;
 mod storage;
 mod webhooks;
@@ -94,6 +95,7 @@ pub(crate) struct LogClient {
     /// The free part of [`claims::PENDING_BYTES_MAX`].
     claim_bytes: Semaphore,
     bursts: BurstBudget,
+    last_sparse_message: sparse::LastMessage,
     webhooks: webhooks::WebhookFilters,
     outage: Mutex<Option<LogOutage>>,
     offline_groups: Mutex<OfflineGroups>,
@@ -150,6 +152,7 @@ impl LogClient {
             reads: Semaphore::new(READS_MAX),
             bursts: BurstBudget::new(metrics.limits.queue_buffer.clone()),
             claim_bytes: Semaphore::new(claims::PENDING_BYTES_MAX as usize),
+            last_sparse_message: sparse::LastMessage::default(),
             outage: Mutex::default(),
             webhooks: webhooks::WebhookFilters::default(),
             offline_groups: Mutex::default(),
@@ -177,14 +180,14 @@ impl LogClient {
 
     /// Submits a command. The receiver resolves when the log has stored it, however long there is no leader.
     pub(crate) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
-        self.command_in_generation(None, command)
+        self.command_in_generation(None, EncodedCommand::new(command))
     }
 
     /// Like [`LogClient::command`], for a command that is valid only in one generation.
     fn command_in_generation(
         &self,
         generation: Option<LogGeneration>,
-        command: &LogCommand<'_>,
+        command: EncodedCommand,
     ) -> oneshot::Receiver<LogCommandResult> {
         let (sender, receiver) = oneshot::channel();
         self.submit(generation, command, Some(CommandWaiter { sender, action: LogResponseAction::Nothing }));
@@ -193,17 +196,16 @@ impl LogClient {
 
     /// Submits a command without waiting for the response.
     pub(crate) fn submit_no_wait(&self, command: &LogCommand<'_>) {
-        self.submit(None, command, None);
+        self.submit(None, EncodedCommand::new(command), None);
     }
 
     /// Submits a command, unless its generation has ended. Returns the current generation.
     fn submit(
         &self,
         generation: Option<LogGeneration>,
-        command: &LogCommand<'_>,
+        command: EncodedCommand,
         waiter: Option<CommandWaiter>,
     ) -> LogGeneration {
-        let command = EncodedCommand::new(command);
         let mut state = self.state.lock();
         let current = state.generation();
         if generation.is_some_and(|generation| generation != current) {

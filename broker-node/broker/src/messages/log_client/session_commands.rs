@@ -11,7 +11,7 @@ use revoq_routing::stable_hash;
 use revoq_session::DeliveryProgress;
 use tokio::sync::oneshot;
 
-use super::{CommandWaiter, LogCommandResult, LogResponseAction, SessionClaim};
+use super::{CommandWaiter, EncodedCommand, LogCommandResult, LogResponseAction, SessionClaim};
 use crate::clock;
 
 /// The maximum total size of the copies in one command, in bytes, unless a single copy is larger.
@@ -43,7 +43,7 @@ impl SessionClaim {
         let then = LogResponseAction::AddQueueReader(queue_reader.clone(), filter.clone());
         self.log_client().submit(
             self.generation,
-            &LogCommand::Subscribe(command),
+            EncodedCommand::new(&LogCommand::Subscribe(command)),
             Some(CommandWaiter { sender, action: then }),
         );
         Some(receiver)

@@ -63,7 +63,7 @@ pub(super) struct LogGeneration(u32);
 /// A command that was encoded before the state is locked.
 pub(super) struct EncodedCommand {
     bytes: Vec<u8>,
-    is_deferrable: bool,
+    pub(super) is_deferrable: bool,
 }
 
 impl EncodedCommand {
