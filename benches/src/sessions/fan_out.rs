@@ -67,6 +67,8 @@ pub(super) fn run(arguments: &SessionsArguments, machine: &MachineInfo) -> Resul
         message: &message,
         groups: Vec::new(),
         claimant: None,
+        routed_groups: None,
+        must_retain: None,
     };
     let AppliedEntry { writes, effects } = log.apply(Some(PROCESS), &[LogCommand::Publish(publish)])?;
     let is_stored =

@@ -6,7 +6,7 @@ use revoq_credentials::settings::quota::QuotaSettings;
 use crate::events::EventBatch;
 use crate::{ClusterQuotas, Position, Process};
 
-/// The maximum number of shared subscriptions in one command.
+/// The maximum number of shared subscriptions in one command, until [`UpgradeRule::CompleteDelivery`].
 pub const GROUPS_MAX: usize = 16;
 
 /// The maximum number of retained messages in one command.
@@ -483,14 +483,20 @@ pub struct PublishCommand<'b> {
     /// The message, in the `revoq-message` wire format.
     #[cbor(b(3), with = "minicbor::bytes")]
     pub message: &'b [u8],
-    /// The shared subscriptions in which a persistent member should receive the message, at most
-    /// [`GROUPS_MAX`].
+    /// The shared subscriptions in which a persistent member should receive the message. See [`GROUPS_MAX`].
     #[n(4)]
     pub groups: Vec<u64>,
     /// The publisher of a retained message and its claim, if it has no persistent session. Under
     /// [`UpgradeRule::Ordering`], the message is rejected once that connection has ended.
     #[b(5)]
     pub claimant: Option<(Client<'b>, Position)>,
+    /// Present if the node may not know every shared subscription, and lists those that it serves itself.
+    /// Under [`UpgradeRule::CompleteDelivery`], the log matches all others and ignores `groups`.
+    #[n(6)]
+    pub routed_groups: Option<Vec<u64>>,
+    /// Under [`UpgradeRule::CompleteDelivery`], whether to reject a message that exceeds the retained quota.
+    #[n(7)]
+    pub must_retain: Option<bool>,
 }
 
 /// See [`LogCommand::PublishShared`].
@@ -505,6 +511,9 @@ pub struct SharedPublishCommand<'b> {
     /// As in [`PublishCommand`].
     #[n(2)]
     pub groups: Vec<u64>,
+    /// As in [`PublishCommand`].
+    #[n(3)]
+    pub routed_groups: Option<Vec<u64>>,
 }
 
 /// See [`LogCommand::FetchRetained`].

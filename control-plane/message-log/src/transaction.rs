@@ -40,6 +40,8 @@ impl EvictionBudget {
 pub(crate) struct LogEntryTransaction<'a> {
     pending: RowOverlay<'a>,
     members: ConnectedMemberCache,
+    /// The shared subscriptions of the tenants for which this entry has matched a topic, without share names.
+    pub(crate) group_filters: BTreeMap<String, Vec<(u64, revoq_mqtt::TopicFilter)>>,
     /// A reusable encoding buffer, so that each row needs only one allocation.
     buffer: Vec<u8>,
     index: u64,
@@ -89,6 +91,7 @@ impl<'a> LogEntryTransaction<'a> {
         Ok(LogEntryTransaction {
             pending: RowOverlay::new(reader),
             members: ConnectedMemberCache::default(),
+            group_filters: BTreeMap::new(),
             buffer: Vec::new(),
             index,
             next_offset: 0,

@@ -165,6 +165,8 @@ impl MessageLogCluster {
                 message,
                 groups: Vec::new(),
                 claimant: None,
+                routed_groups: None,
+                must_retain: None,
             })
         });
         self.propose(&publish.collect::<Vec<_>>()).await;

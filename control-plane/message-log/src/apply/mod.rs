@@ -104,7 +104,10 @@ fn apply_node_batch(
         let Some(command) = next_command(&mut decoder) else { break };
         // The copy limit applies only to new commands. A command that was already applied copies nothing, and
         // the node would not resend it in response to a gap.
-        if number > node.last && !transaction.may_copy() && command.as_ref().is_some_and(copies_messages) {
+        if number > node.last
+            && let Some(command) = &command
+            && must_defer(transaction, command)?
+        {
             transaction.effects.push(Effect::Gap { to, expected: number });
             break;
         }
@@ -126,13 +129,22 @@ fn apply_node_batch(
     rejections::record(transaction, to, &rejected)
 }
 
-/// Whether a command may write many more bytes than its own size.
-fn copies_messages(command: &LogCommand<'_>) -> bool {
-    match command {
-        LogCommand::FetchRetained(_) | LogCommand::PublishShared(_) => true,
-        LogCommand::Publish(publish) => !publish.groups.is_empty(),
-        _ => false,
+/// Whether a command must wait for a later entry, because this one has no room for the copies that it may make.
+fn must_defer(transaction: &LogEntryTransaction<'_>, command: &LogCommand<'_>) -> Result<bool, ReadError> {
+    let (groups, routed) = match command {
+        LogCommand::Publish(publish) => (&publish.groups, &publish.routed_groups),
+        LogCommand::PublishShared(publish) if transaction.may_copy() => {
+            (&publish.groups, &publish.routed_groups)
+        }
+        LogCommand::FetchRetained(_) | LogCommand::PublishShared(_) => return Ok(!transaction.may_copy()),
+        _ => return Ok(false),
+    };
+    if (groups.len() > GROUPS_MAX || routed.is_some())
+        && transaction.is_enabled(crate::UpgradeRule::CompleteDelivery)?
+    {
+        return Ok(!transaction.may_copy() || transaction.positions_left() <= POSITIONS_PER_STEP);
     }
+    Ok(!groups.is_empty() && !transaction.may_copy())
 }
 
 /// Decodes the next command. `Some(None)` means that it is invalid or from a later release, but more commands

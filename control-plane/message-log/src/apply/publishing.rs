@@ -24,7 +24,7 @@ pub(super) fn publish<'b>(
     publish: &PublishCommand<'b>,
     verified: &mut Option<Session<'b>>,
 ) -> Result<Outcome, ReadError> {
-    let PublishCommand { tenant, session, packet_id, message, groups, claimant } = publish;
+    let PublishCommand { tenant, session, packet_id, message, groups, claimant, .. } = publish;
     if !keys::is_tenant(tenant) || session.is_some_and(|session| session.tenant != *tenant) {
         return Ok(Outcome::Unknown);
     }
@@ -139,7 +139,7 @@ pub(super) fn parse(message: &Bytes) -> Option<Message> {
 pub(super) fn publish_shared(
     transaction: &mut LogEntryTransaction<'_>,
     entry: &Bytes,
-    SharedPublishCommand { tenant, message, groups }: &SharedPublishCommand<'_>,
+    SharedPublishCommand { tenant, message, groups, .. }: &SharedPublishCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let (message, admission) = (entry.slice_ref(message), QueueRejectionHandling::BestEffort);
     let Some(parsed) = parse(&message) else { return Ok(Outcome::Unknown) };

@@ -93,6 +93,8 @@ fn commands_from_a_previous_holder_change_nothing() {
             message: &will_bytes,
             groups: Vec::new(),
             claimant: None,
+            routed_groups: None,
+            must_retain: None,
         })
     };
     let subscribe =

@@ -35,7 +35,12 @@ fn join(log: &mut TestLog, id: &'static str) -> Session<'static> {
 }
 
 fn share(message: &[u8]) -> LogCommand<'_> {
-    LogCommand::PublishShared(SharedPublishCommand { tenant: "t", message, groups: vec![GROUP] })
+    LogCommand::PublishShared(SharedPublishCommand {
+        tenant: "t",
+        message,
+        groups: vec![GROUP],
+        routed_groups: None,
+    })
 }
 
 #[test]

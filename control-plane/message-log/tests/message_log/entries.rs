@@ -19,6 +19,8 @@ fn publish(message: &[u8]) -> LogCommand<'_> {
         message,
         groups: Vec::new(),
         claimant: None,
+        routed_groups: None,
+        must_retain: None,
     })
 }
 
@@ -153,6 +155,8 @@ fn invalid_commands_change_nothing() {
             message: &good,
             groups: Vec::new(),
             claimant: None,
+            routed_groups: None,
+            must_retain: None,
         }),
         LogCommand::Publish(PublishCommand {
             tenant: "t",
@@ -161,6 +165,8 @@ fn invalid_commands_change_nothing() {
             message: &good,
             groups: Vec::new(),
             claimant: None,
+            routed_groups: None,
+            must_retain: None,
         }),
     ] {
         for _ in 0..2 {

@@ -14,6 +14,8 @@ fn publish(log: &mut TestLog, session: Session<'_>, packet_id: u16, payload: &st
         message: &message,
         groups: Vec::new(),
         claimant: None,
+        routed_groups: None,
+        must_retain: None,
     };
     log.request(A, LogCommand::Publish(publish))
 }

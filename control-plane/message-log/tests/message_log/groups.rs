@@ -33,6 +33,8 @@ fn publish(log: &mut TestLog, payload: &str) -> Outcome {
             message: &message,
             groups,
             claimant: None,
+            routed_groups: None,
+            must_retain: None,
         }),
     )
 }
@@ -74,7 +76,8 @@ fn messages_are_distributed_round_robin() {
     read.sort();
     assert_eq!(read, ["a d", "b", "c"]);
     let other = message("a", QoS::AtLeastOnce, false, "for nobody else");
-    let share = SharedPublishCommand { tenant: "t", message: &other, groups: vec![GROUP, 8] };
+    let share =
+        SharedPublishCommand { tenant: "t", message: &other, groups: vec![GROUP, 8], routed_groups: None };
     log.request(A, LogCommand::PublishShared(share));
     assert_eq!(log.usage().queued, 5, "one copy, and none for the unknown group");
 }

@@ -224,6 +224,8 @@ fn a_retained_message_is_accepted_until_its_connection_has_ended() {
             message: &message,
             groups,
             claimant,
+            routed_groups: None,
+            must_retain: None,
         })
     };
     let second = log.claim(B, clean());
@@ -272,6 +274,8 @@ fn a_retransmission_is_not_stored_again_while_a_clean_start_takes_over() {
             message,
             groups: Vec::new(),
             claimant: None,
+            routed_groups: None,
+            must_retain: None,
         })
     };
     log.request(A, publish(1));

@@ -160,6 +160,8 @@ impl TestLog {
                 message,
                 groups: Vec::new(),
                 claimant: None,
+                routed_groups: None,
+                must_retain: None,
             }),
         )
     }

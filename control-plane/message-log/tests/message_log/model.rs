@@ -148,6 +148,8 @@ impl ModelTest {
                     message: &message,
                     groups: Vec::new(),
                     claimant: None,
+                    routed_groups: None,
+                    must_retain: None,
                 })
             }
             9..=10 => {
@@ -159,6 +161,8 @@ impl ModelTest {
                     message: &message,
                     groups: Vec::new(),
                     claimant: None,
+                    routed_groups: None,
+                    must_retain: None,
                 })
             }
             11 => LogCommand::ReleasePacketId { session, packet_id },

@@ -40,6 +40,8 @@ fn a_queued_message_records_its_publisher() {
             message: &message,
             groups: Vec::new(),
             claimant: None,
+            routed_groups: None,
+            must_retain: None,
         }),
     );
     assert_eq!(log.queued(&session)[0].publisher, session.number);
@@ -61,6 +63,8 @@ fn a_message_that_matches_no_queue_is_not_stored() {
         message: &other,
         groups: Vec::new(),
         claimant: None,
+        routed_groups: None,
+        must_retain: None,
     };
     assert_eq!(log.request(A, LogCommand::Publish(other)), Outcome::Published(false));
     assert_eq!(log.usage().queued, 0);

@@ -37,6 +37,8 @@ fn publish_command<'b>(message: &'b [u8], groups: &[u64]) -> LogCommand<'b> {
         message,
         groups: groups.to_vec(),
         claimant: None,
+        routed_groups: None,
+        must_retain: None,
     })
 }
 

@@ -187,5 +187,7 @@ pub(crate) fn publish<'b>(session: Session<'b>, message: &'b [u8], group: Option
         message,
         groups,
         claimant: None,
+        routed_groups: None,
+        must_retain: None,
     })
 }

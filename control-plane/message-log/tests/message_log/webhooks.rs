@@ -47,8 +47,16 @@ fn repeated_commands_change_nothing_and_a_long_report_takes_several_steps() {
     let mut log = TestLog::new();
     subscribe(&mut log, 1);
     let message = &message("a", QoS::AtLeastOnce, false, "x");
-    let publish =
-        PublishCommand { tenant: "t", session: None, packet_id: 0, message, groups: vec![], claimant: None };
+    let publish = PublishCommand {
+        tenant: "t",
+        session: None,
+        packet_id: 0,
+        message,
+        groups: vec![],
+        claimant: None,
+        routed_groups: None,
+        must_retain: None,
+    };
     log.send(A, &vec![LogCommand::Publish(publish); 1500]);
     let early = deliver(&mut log, 1, 10);
     deliver(&mut log, 1, 1400);

@@ -153,6 +153,8 @@ impl SimulatedBroker {
                 .session
                 .filter(|_| is_fenced)
                 .map(|(_, claim)| (identities::name(known.client), claim)),
+            routed_groups: None,
+            must_retain: None,
         };
         self.command(&LogCommand::Publish(command), pending)
     }

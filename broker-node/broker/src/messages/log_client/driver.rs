@@ -210,7 +210,12 @@ impl LogClient {
 impl SharedSubscriptionStore for LogClient {
     fn store_for_group(&self, tenant: &TenantName, message: &Message, group: u64) {
         let message = self.epoch.encode(message);
-        let share = SharedPublishCommand { tenant: tenant.as_str(), message: &message, groups: vec![group] };
+        let share = SharedPublishCommand {
+            tenant: tenant.as_str(),
+            message: &message,
+            groups: vec![group],
+            routed_groups: None,
+        };
         self.submit_no_wait(&LogCommand::PublishShared(share));
     }
 }

@@ -52,6 +52,8 @@ impl SessionClaim {
             message: &self.log_client().epoch.encode(message),
             groups: groups.to_vec(),
             claimant: is_fenced.then(|| (self.client(), self.claim)),
+            routed_groups: None,
+            must_retain: None,
         }));
         if token.is_none() {
             return timeout(QOS_0_LOG_TIMEOUT, log_result).map(|log_result| log_result.ok()?.ok()).boxed();
@@ -92,6 +94,8 @@ impl LogClient {
                 message: &stored,
                 groups,
                 claimant: None,
+                routed_groups: None,
+                must_retain: None,
             };
             log_result = self.command(&LogCommand::Publish(publish)).await.ok()?;
         } else {

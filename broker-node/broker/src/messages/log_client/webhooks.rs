@@ -68,7 +68,16 @@ impl LogClient {
             return true;
         }
         let (message, groups) = (&self.epoch.encode(message), Vec::new());
-        let publish = PublishCommand { tenant, session: None, packet_id: 0, message, groups, claimant: None };
+        let publish = PublishCommand {
+            tenant,
+            session: None,
+            packet_id: 0,
+            message,
+            groups,
+            claimant: None,
+            routed_groups: None,
+            must_retain: None,
+        };
         self.submit_no_wait(&LogCommand::Publish(publish));
         true
     }

@@ -232,6 +232,8 @@ impl FakeLogClient {
             message,
             groups: Vec::new(),
             claimant: None,
+            routed_groups: None,
+            must_retain: None,
         }))
     }
 }

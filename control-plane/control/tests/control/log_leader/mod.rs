@@ -285,6 +285,8 @@ async fn deleting_a_tenant_removes_all_its_rows() -> Result<()> {
                 message,
                 groups: Vec::new(),
                 claimant: None,
+                routed_groups: None,
+                must_retain: None,
             }))
             .await?;
     }
