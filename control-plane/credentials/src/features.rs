@@ -110,8 +110,6 @@ features! {
     AnonymousCondition = "anonymous-condition",
     /// Denials of devices, predecessors and issuers also reach credentials that have no row, or that come later.
     DerivedDenials = "derived-denials",
-    /// One command can register many certificates on first use.
-    BatchedFirstUse = "batched-first-use",
     /// The message log indexes the queues that need sweeping, and stores how far it has purged sessions.
     IncrementalMaintenance = "incremental-maintenance",
     /// The message log matches shared subscriptions for a broker node without a lease, and keeps a retained
