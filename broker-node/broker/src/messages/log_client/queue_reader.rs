@@ -27,6 +27,8 @@ struct QueueReaderState {
     /// Whether the leader is pushing every new message in the session's queues. Until it is, messages could
     /// arrive out of order.
     accepts_pushes: bool,
+    /// The value of `accepts_pushes` when the previous stream ended, until delivery starts on a new one.
+    accepted_pushes: Option<bool>,
     /// The position from which the leader first pushed messages.
     first_push: Option<Position>,
     /// The number of subscriptions awaiting the log's response. Their queues are unknown until then.
@@ -140,10 +142,22 @@ impl QueueReader {
         }
     }
 
-    /// Stops accepting pushed messages while more queues are requested from the leader, or a new stream
-    /// starts.
+    /// Stops accepting pushed messages while more queues are requested from the leader.
     pub(super) fn pause_pushes(&self) {
         self.state.lock().accepts_pushes = false;
+    }
+
+    /// Stops accepting pushed messages because a new stream starts.
+    pub(super) fn interrupt_pushes(&self) {
+        let mut state = self.state.lock();
+        let accepted = std::mem::take(&mut state.accepts_pushes);
+        state.accepted_pushes.get_or_insert(accepted);
+    }
+
+    /// Ends an interruption. On a resumed stream, the leader has already named the queues that have changed.
+    pub(super) fn continue_pushes(&self, from: Position, is_resumed: bool) {
+        let Some(accepted) = self.state.lock().accepted_pushes.take() else { return };
+        self.resume_pushes(if accepted && is_resumed { Position::START } else { from });
     }
 
     /// Records that the leader pushes every message from this position on.
@@ -259,6 +273,7 @@ impl QueueReaderState {
             cursor,
             read_until,
             accepts_pushes: true,
+            accepted_pushes: None,
             first_push: None,
             subscribing: 0,
             filters: HashMap::new(),

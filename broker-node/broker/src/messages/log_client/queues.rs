@@ -180,7 +180,7 @@ impl LogClient {
         queues.requests.clear();
         // The stream opens with a request of its own, which is left empty.
         queues.requests.push_back(PendingQueuePushRequest::Part);
-        queues.sessions.values().for_each(|reader| reader.pause_pushes());
+        queues.sessions.values().for_each(|reader| reader.interrupt_pushes());
         let mut wanted: Vec<_> = queues.readers.keys().map(|(queue, _)| *queue).collect();
         wanted.dedup();
         let mut state = self.state.lock();
@@ -213,18 +213,20 @@ impl LogClient {
     }
 
     /// Handles the leader's confirmation that it pushes the requested queues from this position on.
-    pub(super) fn handle_push_start(&self, from: Position) {
+    pub(super) fn handle_push_start(&self, from: Position, is_resumed: bool) {
         let mut queues = self.queues.lock();
         match queues.requests.pop_front() {
             Some(PendingQueuePushRequest::Part) => {}
             Some(PendingQueuePushRequest::One(reader)) => reader.resume_pushes(from),
             Some(PendingQueuePushRequest::All) | None => {
-                queues.sessions.values().for_each(|reader| reader.resume_pushes(from));
+                // A subscription in flight may have missed any message up to here.
+                queues.last_seen = queues.last_seen.max(from);
+                queues.sessions.values().for_each(|reader| reader.continue_pushes(from, is_resumed));
             }
         }
     }
 
-    /// Makes the readers of these queues read a message that is too large to be pushed.
+    /// Makes the readers of these queues read the messages up to `position`, which were not pushed.
     pub(super) fn mark_missed_in(&self, queues: &[Position], position: Position) {
         let mut all = self.queues.lock();
         all.last_seen = all.last_seen.max(position);
