@@ -268,7 +268,7 @@ impl Metrics {
             client_ids: b.gauge("client_ids", "Client identifiers in use"),
             sessions_away: b.gauge("sessions_away", "Persistent sessions of offline clients on this node"),
             followers: b.gauge("followers", "Administrators following messages published on this node"),
-            outbound_bytes: b.gauge("outbound_bytes", "Memory of the messages queued for connected clients"),
+            outbound_bytes: b.gauge("outbound_bytes", "Memory of the messages held for connected clients"),
             queued_bytes: b.gauge("queued_bytes", "Bytes of messages queued for offline clients"),
             connect_rate_addresses: b
                 .gauge("connect_rate_addresses", "Addresses tracked for connection rate limiting"),

@@ -35,6 +35,7 @@ fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
         additions(target),
         crls(target),
         jwts(),
+        vec![("DELETE /webhooks/{name}/backlog", Harmless, "hook".to_owned(), Value::Null)],
         webhooks(),
         renewals(),
         messages(),
@@ -138,6 +139,7 @@ fn webhooks() -> Vec<RouteTableRow> {
         ("POST /webhooks/{name}", json!({"batch_size": 7})),
         ("GET /webhooks", Value::Null),
         ("GET /webhooks/{name}", Value::Null),
+        ("GET /webhooks/{name}/backlog", Value::Null),
         ("DELETE /webhooks/{name}", Value::Null),
     ];
     all.into_iter().map(|(name, body)| (name, OwnOnly, "hook".to_owned(), body)).collect()
@@ -277,6 +279,7 @@ async fn send(
         "GET /messages" | "GET /retained" | "DELETE /retained" => "filter=%23",
         "GET /policy-test" => "device=pump&action=connect",
         "GET /policy-statements" | "DELETE /persistent-sessions/{client_id}" => "device=pump",
+        "DELETE /webhooks/{name}/backlog" => "through=0-0",
         "DELETE /topic-maps" => "theirs=me/%23",
         _ => "",
     };

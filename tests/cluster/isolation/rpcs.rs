@@ -178,6 +178,12 @@ fn webhooks(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
         ),
         rpc("Webhooks.List", OwnOnly, message!(ListWebhooksRequest, tenant: tenant)),
         rpc("Webhooks.Show", OwnOnly, message!(WebhookName, tenant: tenant, name: name)),
+        rpc("WebhookBacklogs.List", OwnOnly, message!(WebhookName, tenant: tenant, name: name)),
+        rpc(
+            "WebhookBacklogs.Skip",
+            Harmless,
+            message!(SkipWebhookMessagesRequest, tenant: tenant, name: name, through: "0-0"),
+        ),
         rpc("Webhooks.Delete", OwnOnly, message!(WebhookName, tenant: tenant, name: name)),
     ]
 }
