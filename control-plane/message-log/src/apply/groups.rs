@@ -6,7 +6,8 @@
 //! [`redistribute`].
 
 use bytes::Bytes;
-use revoq_rows::{ReadError, Reader as _, decode_row};
+use revoq_mqtt::{Topic, TopicFilter, matches};
+use revoq_rows::{ReadError, Reader as _, decode_row, prefix};
 
 use super::{POSITIONS_PER_STEP, QueueRejectionHandling, STEP_ROWS, publishing, queues};
 use crate::keys;
@@ -34,6 +35,7 @@ pub(super) fn join(
         ..SharedSubscriptionRow::default()
     });
     row.members += 1;
+    transaction.group_filters.remove(tenant);
     transaction.put(keys::member(tenant, group, number), &QueueRow::new(number, session));
     change_progress(transaction, (tenant, session), |groups| groups.push((group, number)))?;
     mark_connected(transaction, tenant, (group, number), row)
@@ -185,6 +187,39 @@ pub(super) fn remove_message(
     }
     queues::release(transaction, tenant, message, |queued| queued.filter == queue)?;
     Ok(Outcome::Done)
+}
+
+/// Returns the shared subscriptions that match a topic, except those in `routed`.
+pub(super) fn matching(
+    transaction: &mut LogEntryTransaction<'_>,
+    tenant: &str,
+    topic: &Topic,
+    routed: &[u64],
+) -> Result<Vec<u64>, ReadError> {
+    if !transaction.group_filters.contains_key(tenant) {
+        let filters = group_filters(transaction, tenant)?;
+        transaction.group_filters.insert(tenant.to_owned(), filters);
+    }
+    let is_wanted = |(group, filter): &&(u64, TopicFilter)| matches(filter, topic) && !routed.contains(group);
+    Ok(transaction.group_filters[tenant].iter().filter(is_wanted).map(|(group, _)| *group).collect())
+}
+
+fn group_filters(
+    transaction: &LogEntryTransaction<'_>,
+    tenant: &str,
+) -> Result<Vec<(u64, TopicFilter)>, ReadError> {
+    let ((mut from, to), mut filters) = (prefix(keys::groups(tenant)), Vec::new());
+    loop {
+        let rows = transaction.scan(&from, &to, STEP_ROWS)?;
+        for (key, row) in &rows {
+            let row: SharedSubscriptionRow = decode_row(key, row)?;
+            if let Some(inner) = row.filter.parse::<TopicFilter>().ok().and_then(|filter| filter.inner()) {
+                filters.push((keys::last_number(key)?.0, inner));
+            }
+        }
+        let Some((last, _)) = rows.get(STEP_ROWS - 1) else { return Ok(filters) };
+        from = [&last[..], &[0]].concat();
+    }
 }
 
 /// Chooses the next member in turn, among the connected members if there are any. Returns the key and row of

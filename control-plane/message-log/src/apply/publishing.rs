@@ -1,5 +1,7 @@
 //! Adds messages to the queues of matching filters, and stores retained messages.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
 use revoq_message::{ClockEpoch, ExpiryState, Message, MonotonicMillis};
@@ -11,9 +13,15 @@ use crate::command::{GROUPS_MAX, PublishCommand, Session, SharedPublishCommand};
 use crate::quota::cost;
 use crate::records::{MessageRow, QueueMembership, QueueRow, RetainedRow, SessionRow, WillRow};
 use crate::topics::TopicLevels;
-use crate::transaction::LogEntryTransaction;
+use crate::transaction::{LogEntryTransaction, STEP_ROWS};
 use crate::{Client, Effect, Outcome, Position, UpgradeRule};
 use crate::{keys, webhook};
+
+/// The maximum number of shared subscriptions for one message. Each gets a copy with its own position, and all
+/// copies are written by one entry.
+const GROUP_COPIES_MAX: usize = STEP_ROWS;
+/// The maximum total size of those copies, if there are more than [`GROUPS_MAX`].
+const GROUP_COPY_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// `verified` is a session whose claim is known to be current. A publish changes no claim, so consecutive
 /// publishes of one session need only one check.
@@ -24,7 +32,7 @@ pub(super) fn publish<'b>(
     publish: &PublishCommand<'b>,
     verified: &mut Option<Session<'b>>,
 ) -> Result<Outcome, ReadError> {
-    let PublishCommand { tenant, session, packet_id, message, groups, claimant, .. } = publish;
+    let PublishCommand { tenant, session, packet_id, message, claimant, .. } = publish;
     if !keys::is_tenant(tenant) || session.is_some_and(|session| session.tenant != *tenant) {
         return Ok(Outcome::Unknown);
     }
@@ -35,7 +43,7 @@ pub(super) fn publish<'b>(
         return Ok(Outcome::TakenOver);
     }
     let Some(session) = session else {
-        return store_and_share(transaction, tenant, (position, Position::START), &message, groups);
+        return store_and_share(transaction, publish, (position, Position::START), &message);
     };
     if *verified == Some(*session) || progress::is_current(transaction, session)? {
         *verified = Some(*session);
@@ -51,7 +59,7 @@ pub(super) fn publish<'b>(
             if *packet_id > 0 && received.is_none_or(|received| received.contains(packet_id)) {
                 return Ok(Outcome::TakenOver);
             }
-            return store_and_share(transaction, tenant, (position, session.number), &message, groups);
+            return store_and_share(transaction, publish, (position, session.number), &message);
         }
     }
     let received = (*packet_id > 0).then(|| keys::received(tenant, session.number, *packet_id));
@@ -60,7 +68,7 @@ pub(super) fn publish<'b>(
     {
         return Ok(Outcome::Published(true));
     }
-    let outcome = store_and_share(transaction, tenant, (position, session.number), &message, groups)?;
+    let outcome = store_and_share(transaction, publish, (position, session.number), &message)?;
     // Record the identifier in the same entry as the message, so that it is published only once, even after a
     // crash. A rejected message ends its exchange.
     if let (Some(received), Outcome::Published(_)) = (received, outcome) {
@@ -81,17 +89,46 @@ fn is_superseded(
         && !handovers::is_in_progress(transaction, client.tenant, claim)?)
 }
 
-fn store_and_share(
+/// Returns the shared subscriptions that get a copy of a message. If the copies would exceed a limit, counts
+/// the rejection and returns `None`.
+fn select_groups<'a>(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
+    message: &Bytes,
+    (listed, routed): (&'a [u64], Option<&[u64]>),
+) -> Result<Option<Cow<'a, [u64]>>, ReadError> {
+    if (listed.len() <= GROUPS_MAX && routed.is_none())
+        || !transaction.is_enabled(UpgradeRule::CompleteDelivery)?
+    {
+        return Ok(Some(Cow::Borrowed(&listed[..listed.len().min(GROUPS_MAX)])));
+    }
+    let selected: Cow<'a, [u64]> = match routed.zip(parse(message)) {
+        Some((routed, parsed)) => Cow::Owned(groups::matching(transaction, tenant, parsed.topic(), routed)?),
+        None => Cow::Borrowed(listed),
+    };
+    if selected.len() > (GROUP_COPY_BYTES_MAX / message.len().max(1)).clamp(GROUPS_MAX, GROUP_COPIES_MAX) {
+        transaction.count_rejected(tenant)?;
+        return Ok(None);
+    }
+    Ok(Some(selected))
+}
+
+fn store_and_share(
+    transaction: &mut LogEntryTransaction<'_>,
+    PublishCommand { tenant, groups, routed_groups, must_retain, .. }: &PublishCommand<'_>,
     (position, publisher): (Position, Position),
     message: &Bytes,
-    groups: &[u64],
 ) -> Result<Outcome, ReadError> {
+    let selected =
+        select_groups(transaction, tenant, message, (groups.as_slice(), routed_groups.as_deref()))?;
+    let Some(groups) = selected.as_deref() else { return Ok(Outcome::Full) };
     if member_rejects(transaction, tenant, groups, message.len())? {
         return Ok(Outcome::Full);
     }
     let Some(parsed) = parse(message) else { return Ok(Outcome::Unknown) };
+    if *must_retain == Some(true) && exceeds_retained_quota(transaction, tenant, &parsed, message.len())? {
+        return Ok(Outcome::Full);
+    }
     let message = (message, &parsed);
     match store(transaction, tenant, (position, publisher), message, QueueRejectionHandling::AllOrNone)? {
         Outcome::Published(is_wanted) if !groups.is_empty() => {
@@ -112,7 +149,7 @@ fn member_rejects(
     len: usize,
 ) -> Result<bool, ReadError> {
     let cost = cost(len);
-    for group in groups.iter().take(GROUPS_MAX) {
+    for group in groups {
         let Some(quota) = transaction.quota(tenant)? else { break };
         if quota.overflow == QueueOverflowPolicy::DropOldest
             && cost <= quota.threshold()
@@ -139,10 +176,15 @@ pub(super) fn parse(message: &Bytes) -> Option<Message> {
 pub(super) fn publish_shared(
     transaction: &mut LogEntryTransaction<'_>,
     entry: &Bytes,
-    SharedPublishCommand { tenant, message, groups, .. }: &SharedPublishCommand<'_>,
+    SharedPublishCommand { tenant, message, groups, routed_groups }: &SharedPublishCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let (message, admission) = (entry.slice_ref(message), QueueRejectionHandling::BestEffort);
-    let Some(parsed) = parse(&message) else { return Ok(Outcome::Unknown) };
+    let Some(parsed) = parse(&message).filter(|_| keys::is_tenant(tenant)) else {
+        return Ok(Outcome::Unknown);
+    };
+    let selected =
+        select_groups(transaction, tenant, &message, (groups.as_slice(), routed_groups.as_deref()))?;
+    let Some(groups) = selected.as_deref() else { return Ok(Outcome::Full) };
     share(transaction, tenant, Position::START, (&message, &parsed), groups, admission)
 }
 
@@ -155,11 +197,11 @@ fn share(
     groups: &[u64],
     admission: QueueRejectionHandling,
 ) -> Result<Outcome, ReadError> {
-    if parsed.qos() == QoS::AtMostOnce || !keys::is_tenant(tenant) {
+    if parsed.qos() == QoS::AtMostOnce {
         return Ok(Outcome::Unknown);
     }
     let (mut outcome, expires) = (Outcome::Published(false), expires(transaction, parsed));
-    for group in groups.iter().take(GROUPS_MAX) {
+    for group in groups {
         let Some(member) = groups::choose(transaction, tenant, *group)? else { continue };
         let position = transaction.advance();
         transaction.count_copy(message.len());
@@ -385,6 +427,35 @@ fn lacks_disk_to_retain(
     if let Some(row) = transaction.get(&key)?
         && decode_row::<RetainedRow<'_>>(&key, &row)?.message.len() >= len
     {
+        return Ok(false);
+    }
+    transaction.count_rejected(tenant)?;
+    Ok(true)
+}
+
+/// Whether [`retain`] would find no room for a message. If so, counts the rejection.
+fn exceeds_retained_quota(
+    transaction: &mut LogEntryTransaction<'_>,
+    tenant: &str,
+    parsed: &Message,
+    len: usize,
+) -> Result<bool, ReadError> {
+    if !parsed.retain() || parsed.payload().is_empty() {
+        return Ok(false);
+    }
+    let Some(quota) = transaction.quota(tenant)? else { return Ok(false) };
+    let usage = *transaction.usage(tenant)?;
+    let fits = |freed_messages: u64, freed_bytes: u64| {
+        usage.retained - freed_messages < quota.retained_messages
+            && usage.retained_usage() - freed_bytes + cost(len) <= quota.retained_bytes
+    };
+    if fits(0, 0) || !transaction.is_enabled(UpgradeRule::CompleteDelivery)? {
+        return Ok(false);
+    }
+    let key = keys::retained(tenant, parsed.topic().as_bytes());
+    let replaced = transaction
+        .read(&key, |bytes| decode_row(&key, bytes).map(|row: RetainedRow<'_>| row.message.len()))?;
+    if replaced.is_some_and(|replaced| len <= replaced || fits(1, cost(replaced))) {
         return Ok(false);
     }
     transaction.count_rejected(tenant)?;

@@ -245,3 +245,51 @@ fn a_message_is_removed_from_an_offline_member_once_and_unless_it_was_sent_with_
     );
     assert_eq!(log.read(&session), "sent");
 }
+
+fn publish_to(message: &[u8], groups: Vec<u64>, routed_groups: Option<Vec<u64>>) -> LogCommand<'_> {
+    LogCommand::Publish(PublishCommand {
+        tenant: "t",
+        session: None,
+        packet_id: 0,
+        message,
+        groups,
+        claimant: None,
+        routed_groups,
+        must_retain: None,
+    })
+}
+
+#[test]
+fn the_log_matches_the_groups_that_a_node_does_not_route() {
+    let mut log = TestLog::new();
+    let session = log.claim(A, claim("1"));
+    join(&mut log, session);
+    let mut send = |topic, payload, routed| {
+        log.request(
+            A,
+            publish_to(&message(topic, QoS::AtLeastOnce, false, payload), Vec::new(), Some(routed)),
+        );
+        log.apply_as_leader(LogCommand::Enable(UpgradeRule::CompleteDelivery));
+    };
+    send("a", "before the rule", vec![]);
+    send("a", "routed", vec![GROUP]);
+    send("b", "other topic", vec![]);
+    send("a", "matched", vec![GROUP + 1]);
+    assert_eq!(log.read(&session), "matched");
+}
+
+#[test]
+fn a_message_is_copied_for_all_groups_or_rejected() {
+    let mut log = TestLog::new();
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::CompleteDelivery));
+    let session = log.claim(A, claim("1"));
+    join(&mut log, session);
+    for (count, size, fits) in
+        [(1000, 1, true), (1001, 1, false), (511, 1 << 18, true), (512, 1 << 18, false)]
+    {
+        let message = message("a", QoS::AtLeastOnce, false, &"x".repeat(size));
+        let outcome = log.request(A, publish_to(&message, (GROUP..GROUP + count).rev().collect(), None));
+        assert_eq!(outcome, if fits { Outcome::Published(true) } else { Outcome::Full }, "{count}");
+    }
+    assert_eq!((log.usage().queued, log.usage().dropped), (2, 2));
+}
