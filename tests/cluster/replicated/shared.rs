@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
+use revoq_tests::{FleetConfig, TestClusterHost};
 
 use super::*;
 
@@ -85,5 +86,98 @@ async fn undelivered_retained_messages_arrive_after_a_reconnect() -> Result<()> 
     let expected: BTreeSet<&String> = topics.iter().collect();
     ensure!(found.iter().collect::<BTreeSet<_>>() == expected, "{found:?}");
     lab.cluster.shutdown().await;
+    Ok(())
+}
+
+async fn start_fleet(brokers: usize) -> Result<(ProcessFleet, DeviceWithCertificate)> {
+    let settings = vec![("sessions", "replicated"), ("stale_grace", "10m"), ("quota_retained_bytes", "1MiB")];
+    let broker_environment = vec![("REVOQ_BROKER_RETAINED_BYTES_MAX", "1048576")];
+    let fleet = ProcessFleet::start(FleetConfig {
+        replicas: 1,
+        brokers,
+        settings,
+        broker_environment,
+        ..FleetConfig::default()
+    })
+    .await?;
+    fleet.wait_message_log().await?;
+    fleet.wait_feature("complete-delivery").await?;
+    let device = fleet.issue("device").await?;
+    Ok((fleet, device))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_of_40_persistent_groups_receives_every_message() -> Result<()> {
+    let (fleet, device) = start_fleet(1).await?;
+    let mut members = Vec::new();
+    for n in 0..40 {
+        let (mut member, _) = connect_persistent(&fleet, 0, &device, &format!("service{n}")).await?;
+        member.subscribe(&format!("$share/service{n}/telemetry/#")).await?;
+        members.push(member);
+    }
+    // The copies of this burst need more positions than one entry has.
+    let burst = (1..=150).map(|n| mqtt::message("telemetry/1", &n.to_string(), PacketId::new(n)));
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    publisher.send_all(&burst.collect::<Result<Vec<_>>>()?).await?;
+    for member in &mut members {
+        for n in 1..=150 {
+            ensure!(next(member).await? == n.to_string(), "message {n} is missing");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_group_receives_the_messages_of_a_node_without_a_lease() -> Result<()> {
+    let (fleet, device) = start_fleet(2).await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    let mut local = fleet.connect(0, &device, "local").await?;
+    local.subscribe("$share/local/jobs/+").await?;
+    let (mut member, _) = connect_persistent(&fleet, 1, &device, "member").await?;
+    fleet.hosts().cut(TestClusterHost::Broker(0), TestClusterHost::Replica(0)).await?;
+    // SUBACK waits until the lease of node 0 has expired.
+    member.subscribe(GROUP).await?;
+    for n in 0..20 {
+        publisher.publish("jobs/1", &n.to_string()).await?;
+        ensure!(next(&mut local).await? == n.to_string());
+    }
+    fleet.hosts().heal().await?;
+    for n in 0..20 {
+        ensure!(next(&mut member).await? == n.to_string(), "message {n} is missing");
+    }
+    expect_marker_next(&mut member, "jobs/marker").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retained_message_over_quota_is_refused_and_the_old_one_stays() -> Result<()> {
+    let ((fleet, device), large) = (start_fleet(1).await?, "x".repeat(600_000));
+    until("the quota is in force", LEADER_TIMEOUT, || async {
+        retain(&mut fleet.connect(0, &device, "first").await?, "first", "1").await?;
+        let listed = fleet.revoqctl_ok(&["session", "queues", "--output", "json"]).await?;
+        Ok(listed.contains("1048576").then_some(()))
+    })
+    .await?;
+    for mode in ["replicated", "node"] {
+        fleet.set("sessions", mode).await?;
+        let mut publisher = fleet.connect(0, &device, "publisher").await?;
+        let mut live = fleet.connect(0, &device, "live").await?;
+        live.subscribe("state").await?;
+        let large = large.as_str();
+        for (topic, payload, fits) in [
+            ("other", &large[1..], true),
+            ("other", large, true),
+            ("state", "old", true),
+            ("state", large, false),
+        ] {
+            publisher.send(&retained(topic, payload)?).await?;
+            let ack = publisher.receive().await?;
+            let is_refused = matches!(&ack, Packet::PubAck(ack) if ack.reason == ReasonCode::QuotaExceeded);
+            ensure!(is_refused != fits, "{mode}, {topic}: {ack:?}");
+        }
+        ensure!(next(&mut live).await? == "old");
+        expect_marker_next(&mut live, "state").await?;
+        publisher.subscribe("state").await?;
+        ensure!(next(&mut publisher).await? == "old", "{mode}: the old value is lost");
+    }
     Ok(())
 }

@@ -195,13 +195,13 @@ async fn large_packets(fleet: &ProcessFleet) -> Result<()> {
     expect_counted("large packets", || faults(fleet, ReasonCode::PacketTooLarge), 2.0, work).await
 }
 
-/// Messages are retained up to the limit. Further ones are accepted but not retained.
+/// Messages are retained up to the limit. Further ones from MQTT 3 are accepted but not retained.
 async fn retained_floods(fleet: &ProcessFleet) -> Result<()> {
     // The limit applies only to retained messages that are stored on the broker node.
     fleet.set("sessions", "node").await?;
     let more = 30;
     let work = async {
-        let mut link = connected(&tls(fleet)?, V5, "retains").await?;
+        let mut link = connected(&tls(fleet)?, V311, "retains").await?;
         for number in 0..RETAINED_MAX + more {
             let mut packet =
                 publish(&format!("kept/{number}"), QoS::AtLeastOnce, 1, Bytes::from_static(b"kept"))?;

@@ -16,6 +16,7 @@ use revoq_mqtt::{QoS, ReasonCode};
 use revoq_session::{Message, PublishAckToken};
 
 use super::log_client::LogCommandResult;
+use super::mesh::LogGroups;
 use super::tenant_router::Retention;
 use super::{PublisherIdentity, TenantRouter};
 
@@ -33,13 +34,13 @@ pub(crate) struct PendingPublish {
     pub(crate) token: Option<PublishAckToken>,
     pub(super) stage: PublishStage,
     /// The shared subscriptions for which the log stores the message.
-    pub(super) groups: Vec<u64>,
+    pub(super) groups: LogGroups,
 }
 
 /// The storage state of a message that has not been routed yet.
 pub(super) enum PublishStage {
     /// Ready to route. The node stores the message if it is retained.
-    OnNode,
+    OnNode(Retention),
     /// Ready to route. The acknowledgement waits for the log's response, if the log stores the message.
     RouteFirst(Option<PendingLogResult>),
     LogFirst(PendingLogResult),
@@ -56,7 +57,8 @@ pub(crate) enum PendingAcknowledgement {
 /// The response to a PUBLISH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PublishAcknowledgement {
-    /// The message is stored, if it had to be.
+    /// The message is stored, if it had to be, or the reason code tells an MQTT 5.0 client that the node's
+    /// retained store is full.
     Accepted(ReasonCode),
     /// The log rejected the message permanently. The text is the cause, for the operator.
     Refused(ReasonCode, &'static str),
@@ -122,7 +124,7 @@ impl PendingPublish {
     ) -> (PendingAcknowledgement, bool) {
         let PendingPublish { message, token, stage, groups } = self;
         let (retention, is_queued, log_result) = match stage {
-            PublishStage::OnNode => (Retention::OnNode, false, None),
+            PublishStage::OnNode(retention) => (retention, false, None),
             PublishStage::Logged(Some(LogCommandResult {
                 position,
                 outcome: Outcome::Published(is_queued),
@@ -138,6 +140,12 @@ impl PendingPublish {
             }
         };
         let published = router.route((&message, retention), &groups, from);
+        if published.is_refused {
+            return (
+                PendingAcknowledgement::Now(PublishAcknowledgement::Accepted(ReasonCode::QuotaExceeded)),
+                false,
+            );
+        }
         let is_wanted = published.is_wanted || is_queued;
         // QoS 2 does not wait for room at other nodes: if the connection ended before the acknowledgement,
         // the client would publish the message again.

@@ -53,24 +53,29 @@ impl RetainedStore {
             }
         }
     }
-    /// Replaces the topic's retained message, or deletes it if the payload is empty.
-    ///
-    /// Returns `false` if the store is full. The previous message is deleted even then, so a retained message
-    /// is never older than the last one published.
+
+    /// Replaces the topic's retained message, or deletes it if the payload is empty. Returns `false`, and changes
+    /// nothing, if the message does not fit.
     pub(crate) fn insert(&self, message: &Message) -> bool {
-        let copy = (!message.payload().is_empty()).then(|| Arc::new(message.detached()));
+        if message.payload().is_empty() {
+            self.remove(message.topic());
+            return true;
+        }
+        let copy = Arc::new(message.detached());
         let mut inner = self.inner.write();
-        inner.take(message.topic());
-        let Some(copy) = copy else { return true };
-        let bytes = inner.bytes.saturating_add(copy.size());
-        let has_room = inner.messages.len() < self.messages_max && bytes <= self.bytes_max;
-        inner.version += 1;
-        let version = inner.version;
+        let replaced = inner.messages.get(message.topic()).map(|(_, replaced)| replaced.size());
+        let (bytes, version) = (inner.bytes - replaced.unwrap_or(0) + copy.size(), inner.version + 1);
+        let has_room =
+            (replaced.is_some() || inner.messages.len() < self.messages_max) && bytes <= self.bytes_max;
         let is_stored = has_room && inner.messages.insert(message.topic(), (version, copy)).is_ok();
         if is_stored {
-            inner.bytes = bytes;
+            (inner.bytes, inner.version) = (bytes, version);
         }
         is_stored
+    }
+
+    pub(crate) fn remove(&self, topic: &Topic) {
+        self.inner.write().take(topic);
     }
 
     /// The version of the store, which increases with each message.
@@ -184,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_does_not_fit_still_deletes_the_previous_one() {
+    fn a_message_that_does_not_fit_changes_nothing() {
         let limits = Limits { retained_messages_max: 2, retained_bytes_max: 10, ..Limits::default() };
         let (store, mut refused) = (RetainedStore::new(&limits), 0);
-        for (topic, payload) in [("a", "1"), ("b", "1"), ("c", "1"), ("a", "23456789"), ("d", "2345678")] {
+        for (topic, payload) in [("a", "1"), ("b", "1"), ("c", "1"), ("a", "23456789"), ("b", "2345678")] {
             refused += usize::from(!store.insert(&message(topic, payload, None)));
         }
-        assert_eq!(all(&store, "#", MonotonicMillis(0)), ["b b\"1\"", "d b\"2345678\""]);
+        assert_eq!(all(&store, "#", MonotonicMillis(0)), ["a b\"1\"", "b b\"2345678\""]);
         assert_eq!((store.len(), refused), ((2, 10), 2));
     }
 

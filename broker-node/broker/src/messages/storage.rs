@@ -14,7 +14,9 @@ use revoq_session::{
 };
 
 use super::log_client::SessionClaim;
+use super::mesh::LogGroups;
 use super::publish::PublishStage;
+use super::tenant_router::Retention;
 use super::{PendingPublish, PublisherIdentity, TenantRouter};
 use crate::clock;
 
@@ -44,12 +46,14 @@ pub(crate) enum ExchangeUpdate {
 /// Storage may keep a *queue* of the client's QoS 1 and 2 messages outside the session. The provided methods
 /// describe storage that does not: the session and the router then hold all state.
 pub(super) trait SessionStorage: Send {
-    /// Starts to store an authorized message. Messages are stored in the order of these calls.
+    /// Starts to store an authorized message. Messages are stored in the order of these calls. With
+    /// `must_retain`, a message is refused if the retained store has no room for it.
     fn submit(
         &self,
         publisher: (&TenantRouter, PublisherIdentity),
         message: Arc<Message>,
         token: Option<PublishAckToken>,
+        must_retain: bool,
     ) -> PendingPublish;
 
     /// The stores that may have retained messages for a filter. `version` is that of the node's store.
@@ -167,8 +171,15 @@ impl SessionStorage for LocalStorage {
         _publisher: (&TenantRouter, PublisherIdentity),
         message: Arc<Message>,
         token: Option<PublishAckToken>,
+        must_retain: bool,
     ) -> PendingPublish {
-        PendingPublish { message, token, stage: PublishStage::OnNode, groups: Vec::new() }
+        let retention = if must_retain { Retention::OnNodeOrRefuse } else { Retention::OnNode };
+        PendingPublish {
+            message,
+            token,
+            stage: PublishStage::OnNode(retention),
+            groups: LogGroups::default(),
+        }
     }
 
     fn retained_sources(&self, _filter: &TopicFilter, version: u64) -> [Option<RetainedSource>; 2] {

@@ -395,7 +395,9 @@ impl ClientSubscriptions {
             return None;
         }
         self.tenant_router.copy_to_taps(&message, Some((&entry.principal, &entry.client_id)));
-        Some(self.storage.submit((&self.tenant_router, self.publisher()), message, token))
+        // Only MQTT 5.0 can tell the publisher that the retained store is full.
+        let must_retain = message.retain() && token.is_some() && entry.version.is_v5();
+        Some(self.storage.submit((&self.tenant_router, self.publisher()), message, token, must_retain))
     }
 
     /// Routes a message that is ready.

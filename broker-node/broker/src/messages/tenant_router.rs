@@ -17,8 +17,8 @@ use revoq_session::{SessionState, StreamId};
 use slab::Slab;
 
 use super::mesh::{
-    ForwardedMessage, HashedTenantName, Mesh, MeshPeer, OfferReceipt, OfferedMessage, PeerAckFuture,
-    SharedSubscriptionOffer,
+    ForwardedMessage, HashedTenantName, LogGroups, Mesh, MeshPeer, OfferReceipt, OfferedMessage,
+    PeerAckFuture, SharedSubscriptionOffer,
 };
 use super::retained::RetainedStore;
 use super::sys_stats::TenantStats;
@@ -44,7 +44,10 @@ pub(crate) struct TenantRouter {
 }
 
 /// The result of publishing a message.
+#[derive(Default)]
 pub(crate) struct PublishOutcome {
+    /// Whether the message was delivered to no one, because of [`Retention::OnNodeOrRefuse`].
+    pub(crate) is_refused: bool,
     /// Whether the message has a subscriber, on this node or another.
     pub(crate) is_wanted: bool,
     /// Whether the message was sent to another node.
@@ -57,6 +60,8 @@ pub(crate) struct PublishOutcome {
 #[derive(Clone, Copy)]
 pub(crate) enum Retention {
     OnNode,
+    /// Like `OnNode`, but a message that does not fit changes nothing.
+    OnNodeOrRefuse,
     /// At this position, or [`Position::START`] if its position is not known.
     InLog(Position),
 }
@@ -239,16 +244,18 @@ impl TenantRouter {
 
     /// Routes a message that is not submitted to the message log.
     pub(crate) fn publish(&self, message: &Arc<Message>, from: PublisherIdentity) -> PublishOutcome {
-        self.route((message, Retention::OnNode), &[], from)
+        self.route((message, Retention::OnNode), &LogGroups::default(), from)
     }
 
     /// Returns the shared subscriptions for which the message log should store a message.
-    pub(crate) fn groups_for_log(&self, message: &Message, publisher: u64) -> Vec<u64> {
-        self.context.mesh.groups_for_log(
-            &self.name,
-            message,
-            MemberSelectionInput { publisher, random: rand::random() },
-        )
+    pub(crate) fn groups_for_log(
+        &self,
+        message: &Message,
+        publisher: u64,
+        has_lease: impl FnOnce() -> bool,
+    ) -> LogGroups {
+        let draw = MemberSelectionInput { publisher, random: rand::random() };
+        self.context.mesh.groups_for_log(&self.name, message, draw, has_lease)
     }
 
     /// Delivers one copy of a message to each subscriber. On return, it is in the local queues and in the
@@ -257,7 +264,7 @@ impl TenantRouter {
     pub(crate) fn route(
         &self,
         (message, retention): (&Arc<Message>, Retention),
-        log_groups: &[u64],
+        log_groups: &LogGroups,
         from: PublisherIdentity,
     ) -> PublishOutcome {
         let DeliveryContext { metrics, mesh, .. } = &*self.context;
@@ -265,13 +272,15 @@ impl TenantRouter {
         TenantStats::add(&self.stats.received, 1);
         let draw = MemberSelectionInput { publisher: from.key, random: rand::random() };
         let inner = self.inner.read();
-        let position = self.retain(&inner, message, retention);
+        let Some(position) = self.retain(&inner, message, retention) else {
+            return PublishOutcome { is_refused: true, ..PublishOutcome::default() };
+        };
         let mut delivered = self.deliver(&inner, (message, position), from.target);
         if mesh.is_alone() {
-            delivered += self.deliver_to_groups(&inner, message, draw, |group| !log_groups.contains(&group));
+            delivered += self.deliver_to_groups(&inner, message, draw, |group| !log_groups.contains(group));
             drop(inner);
             self.count_delivered(delivered);
-            return PublishOutcome { is_wanted: delivered > 0, is_forwarded: false, room: None };
+            return PublishOutcome { is_wanted: delivered > 0, ..PublishOutcome::default() };
         }
         let mut sent = mesh.publish(&self.name, (message, position), log_groups, draw, |group| {
             self.deliver_to_group(&inner, group, message, draw, None)
@@ -285,7 +294,12 @@ impl TenantRouter {
             self.offer_again(refused);
         }
         let is_forwarded = sent.nodes > 0;
-        PublishOutcome { is_wanted: delivered > 0 || is_forwarded, is_forwarded, room: sent.room }
+        PublishOutcome {
+            is_refused: false,
+            is_wanted: delivered > 0 || is_forwarded,
+            is_forwarded,
+            room: sent.room,
+        }
     }
 
     /// Copies a locally published message to the administrators who watch it.
@@ -355,16 +369,22 @@ impl TenantRouter {
 
     /// Records a message that is about to be delivered, and returns its log position. The tables must stay
     /// locked until then, so that a new subscription gets it either as a retained or as a live message.
-    fn retain(&self, _locked: &RoutingTables, message: &Message, retention: Retention) -> Position {
+    /// Returns `None` if the message is refused.
+    fn retain(&self, _locked: &RoutingTables, message: &Message, retention: Retention) -> Option<Position> {
         if let Retention::InLog(position) = retention {
             let position = if message.retain() { position } else { Position::START };
             self.context.mesh.record_retained(position);
-            return position;
+            return Some(position);
         }
         if message.retain() && !self.retained.insert(message) {
             self.context.metrics.limits.retained.inc();
+            if matches!(retention, Retention::OnNodeOrRefuse) {
+                return None;
+            }
+            // A retained message is never older than the last one delivered.
+            self.retained.remove(message.topic());
         }
-        Position::START
+        Some(Position::START)
     }
 
     /// Delivers one copy to each local client with a non-shared subscription. Returns the number delivered.

@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use revoq_credentials::TenantName;
+use revoq_lease::LeaseState;
 use revoq_message_log::{LogCommand, Outcome, Position, PublishCommand};
 use revoq_mqtt::{PacketId, QoS, ReasonCode};
 use revoq_session::{Message, PublishAckToken};
 use tokio::time::timeout;
 
 use super::{LogClient, LogCommandResult, SessionClaim};
+use crate::clock;
+use crate::messages::mesh::LogGroups;
 use crate::messages::publish::{PendingLogResult, PublishStage};
 use crate::messages::tenant_router::Retention;
 use crate::messages::{PendingPublish, PublishAcknowledgement, PublisherIdentity, TenantRouter};
@@ -27,21 +30,28 @@ impl SessionClaim {
         (router, from): (&TenantRouter, PublisherIdentity),
         message: Arc<Message>,
         token: Option<PublishAckToken>,
+        must_retain: bool,
     ) -> PendingPublish {
-        let groups = router.groups_for_log(&message, from.key);
+        let groups = self.log_client().select_groups(router, &message, from.key);
         let stage = if message.retain() || (message.qos() == QoS::ExactlyOnce && self.is_persistent()) {
-            PublishStage::LogFirst(self.store(&message, token, &groups))
+            PublishStage::LogFirst(self.store(&message, token, &groups, must_retain))
         } else {
             self.log_client().offer_to_webhooks(self.tenant(), &message);
             let is_wanted =
                 !groups.is_empty() || self.log_client().is_wanted(self.tenant(), router, &message);
-            PublishStage::RouteFirst(is_wanted.then(|| self.store(&message, token, &groups)))
+            PublishStage::RouteFirst(is_wanted.then(|| self.store(&message, token, &groups, must_retain)))
         };
         PendingPublish { message, token, stage, groups }
     }
 
     /// Stores a message, also for members of the shared subscriptions in `groups`.
-    fn store(&self, message: &Message, token: Option<PublishAckToken>, groups: &[u64]) -> PendingLogResult {
+    fn store(
+        &self,
+        message: &Message,
+        token: Option<PublishAckToken>,
+        groups: &LogGroups,
+        must_retain: bool,
+    ) -> PendingLogResult {
         let session = self.is_persistent().then(|| self.session());
         let packet_id = token.and_then(|token| token.packet_id()).filter(|_| session.is_some());
         let is_fenced = session.is_none() && message.retain() && self.claim != Position::START;
@@ -50,10 +60,10 @@ impl SessionClaim {
             session,
             packet_id: packet_id.map_or(0, PacketId::get),
             message: &self.log_client().epoch.encode(message),
-            groups: groups.to_vec(),
+            groups: groups.selected.clone(),
             claimant: is_fenced.then(|| (self.client(), self.claim)),
-            routed_groups: None,
-            must_retain: None,
+            routed_groups: groups.routed.clone(),
+            must_retain: must_retain.then_some(true),
         }));
         if token.is_none() {
             return timeout(QOS_0_LOG_TIMEOUT, log_result).map(|log_result| log_result.ok()?.ok()).boxed();
@@ -68,6 +78,17 @@ impl SessionClaim {
 }
 
 impl LogClient {
+    /// Returns the shared subscriptions for which the log should store a message.
+    #[inline]
+    pub(super) fn select_groups(
+        &self,
+        router: &TenantRouter,
+        message: &Message,
+        publisher: u64,
+    ) -> LogGroups {
+        router.groups_for_log(message, publisher, || self.freshness.state(clock::now()) == LeaseState::Fresh)
+    }
+
     /// Publishes a message that did not come from a client, as if from a client without a persistent session.
     ///
     /// Returns the acknowledgement's reason code once the message is accepted. That may take long if the log
@@ -76,26 +97,29 @@ impl LogClient {
         let (tenant_router, from) = (self.router.for_tenant(tenant), PublisherIdentity::default());
         tenant_router.copy_to_taps(&message, None);
         if !self.is_enabled() {
-            return PublishAcknowledgement::accepted(tenant_router.publish(&message, from).is_wanted)
-                .reason();
+            let published =
+                tenant_router.route((&message, Retention::OnNodeOrRefuse), &LogGroups::default(), from);
+            if published.is_refused {
+                return Some(ReasonCode::QuotaExceeded);
+            }
+            return PublishAcknowledgement::accepted(published.is_wanted).reason();
         }
-        let groups = tenant_router.groups_for_log(&message, from.key);
+        let groups = self.select_groups(&tenant_router, &message, from.key);
         let mut log_result =
             LogCommandResult { position: Position::START, outcome: Outcome::Published(false) };
         if message.retain() || !groups.is_empty() || self.is_wanted(tenant.as_str(), &tenant_router, &message)
         {
             self.ensure_started();
             let stored = self.epoch.encode(&message);
-            let (tenant, groups) = (tenant.as_str(), groups.clone());
             let publish = PublishCommand {
-                tenant,
+                tenant: tenant.as_str(),
                 session: None,
                 packet_id: 0,
                 message: &stored,
-                groups,
+                groups: groups.selected.clone(),
                 claimant: None,
-                routed_groups: None,
-                must_retain: None,
+                routed_groups: groups.routed.clone(),
+                must_retain: message.retain().then_some(true),
             };
             log_result = self.command(&LogCommand::Publish(publish)).await.ok()?;
         } else {

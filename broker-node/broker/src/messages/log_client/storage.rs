@@ -119,9 +119,10 @@ impl SessionStorage for ReplicatedStorage {
         publisher: (&TenantRouter, PublisherIdentity),
         message: Arc<Message>,
         token: Option<PublishAckToken>,
+        must_retain: bool,
     ) -> PendingPublish {
         self.is_only_receiving.set(false);
-        self.claim.submit(publisher, message, token)
+        self.claim.submit(publisher, message, token, must_retain)
     }
 
     fn retained_sources(&self, filter: &TopicFilter, version: u64) -> [Option<RetainedSource>; 2] {

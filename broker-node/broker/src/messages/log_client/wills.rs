@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use revoq_credentials::TenantName;
 use revoq_credentials::will::WillDenial;
-use revoq_message_log::{LogCommand, Position};
+use revoq_message_log::{LogCommand, Position, SharedPublishCommand};
 
 use super::LogClient;
 use crate::messages::PublisherIdentity;
@@ -24,8 +24,16 @@ impl LogClient {
         }
 
         let tenant_router = self.router.for_tenant(&tenant);
-        let groups = tenant_router.groups_for_log(&will, 0);
-        groups.iter().for_each(|group| self.store_for_group(&tenant, &will, *group));
+        let groups = self.select_groups(&tenant_router, &will, 0);
+        groups.selected.iter().for_each(|group| self.store_for_group(&tenant, &will, *group));
+        if let Some(routed) = &groups.routed {
+            self.submit_no_wait(&LogCommand::PublishShared(SharedPublishCommand {
+                tenant: tenant.as_str(),
+                message: &self.epoch.encode(&will),
+                groups: Vec::new(),
+                routed_groups: Some([routed.as_slice(), groups.selected.as_slice()].concat()),
+            }));
+        }
         let will = Arc::new(will);
         tenant_router.copy_to_taps(&will, None);
         tenant_router.route((&will, Retention::InLog(position)), &groups, PublisherIdentity::default());

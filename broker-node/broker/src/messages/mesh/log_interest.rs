@@ -54,6 +54,27 @@ pub(crate) fn log_group_notice(
     })
 }
 
+/// Divides the shared subscriptions that match a message between the log and the other owners.
+#[derive(Default)]
+pub(crate) struct LogGroups {
+    /// The known groups that the log serves.
+    pub(crate) selected: Vec<u64>,
+    /// Present if the interest table may lack groups. The log then serves all groups except these.
+    pub(crate) routed: Option<Vec<u64>>,
+}
+
+impl LogGroups {
+    /// Whether the log certainly serves no group.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.selected.is_empty() && self.routed.is_none()
+    }
+
+    /// Whether the log serves a group.
+    pub(crate) fn contains(&self, group: u64) -> bool {
+        self.routed.as_ref().map_or_else(|| self.selected.contains(&group), |routed| !routed.contains(&group))
+    }
+}
+
 /// Accepts messages that no other owner of a shared subscription has accepted.
 pub(crate) trait SharedSubscriptionStore: Send + Sync {
     /// Stores a message for a member of `group` whose session is in the message log.
@@ -83,15 +104,29 @@ impl Mesh {
         tenant_key: &HashedTenantName,
         message: &Message,
         draw: MemberSelectionInput,
-    ) -> Vec<u64> {
-        let (mut groups, others) = (Vec::new(), self.others.read());
-        if message.qos() == QoS::AtMostOnce || !others.has_groups(LOG_SLOT) {
+        has_lease: impl FnOnce() -> bool,
+    ) -> LogGroups {
+        let mut groups = LogGroups::default();
+        if message.qos() == QoS::AtMostOnce {
+            return groups;
+        }
+        // The table must not change between the check of its lease and its use.
+        let others = self.others.read();
+        if self.is_log_announcing.load(Ordering::Relaxed) || !has_lease() {
+            groups.routed = Some(Vec::new());
+        } else if !others.has_groups(LOG_SLOT) {
             return groups;
         }
         let topic_and_qos = (message.topic(), message.qos());
         others.each_group(tenant_key.key, message.topic(), |group| {
-            if groups.len() < GROUPS_MAX && self.owners(group, topic_and_qos, draw).next() == Some(LOG_SLOT) {
-                groups.push(group.id());
+            let mut owners = self.owners(group, topic_and_qos, draw);
+            let Some(first) = owners.next() else { return };
+            // Until its upgrade is complete, the log ignores further groups, so these prefer any other owner.
+            let is_reachable = |slot| slot == LOCAL_SLOT || self.is_linked(slot);
+            if first == LOG_SLOT && (groups.selected.len() < GROUPS_MAX || !owners.any(is_reachable)) {
+                groups.selected.push(group.id());
+            } else if let Some(routed) = &mut groups.routed {
+                routed.push(group.id());
             }
         });
         groups
@@ -111,12 +146,14 @@ impl Mesh {
     /// Called before the log announces the interest of persistent sessions. Until the announcement is
     /// complete (see [`Mesh::complete_log_interest`]), they are assumed to want every message.
     pub(crate) fn begin_log_interest(&self) {
+        self.is_log_announcing.store(true, Ordering::Relaxed);
         self.others.write().begin_resync(LOG_SLOT);
     }
 
     /// Marks the log's announcement as complete.
     pub(crate) fn complete_log_interest(&self) {
         self.others.write().complete_resync(LOG_SLOT);
+        self.is_log_announcing.store(false, Ordering::Relaxed);
     }
 
     /// Applies interest updates from the log.
@@ -149,10 +186,7 @@ impl Mesh {
     /// Whether the log's announcement is complete.
     #[cfg(test)]
     pub(crate) fn is_log_interest_complete(&self) -> bool {
-        let (mut is_known, topic) = (true, "no/body".parse().expect("a topic"));
-        let others = self.others.read();
-        others.each_node(0, &topic, QoS::AtLeastOnce, |slot| is_known &= slot != LOG_SLOT);
-        is_known
+        !self.is_log_announcing.load(Ordering::Relaxed)
     }
 
     /// A checksum of the interest that this node announces to its peers.

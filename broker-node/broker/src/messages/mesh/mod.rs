@@ -24,7 +24,7 @@ mod tls;
 mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ pub(crate) use capacity::must_wait;
 pub(crate) use gateway::{MeshGateway, MeshGatewayDependencies};
 use link::InterestAnnouncement;
 use log_interest::LOG_SLOT;
-pub(crate) use log_interest::{SharedSubscriptionStore, log_filter_notice, log_group_notice};
+pub(crate) use log_interest::{LogGroups, SharedSubscriptionStore, log_filter_notice, log_group_notice};
 pub(crate) use offers::OfferedMessage;
 use offers::OutstandingOffers;
 pub(crate) use outbox::{ForwardedMessage, SharedSubscriptionOffer};
@@ -92,6 +92,8 @@ pub(crate) struct Mesh {
     /// Locked while peers are notified of a change, so that a link that is opening misses nothing.
     own: Mutex<OwnInterest>,
     others: RwLock<PeerInterest>,
+    /// Whether `others` has only a part of the log's announcement.
+    is_log_announcing: AtomicBool,
     /// Indexed by slot in the interest table.
     peers: ArcSwap<Vec<Option<Arc<MeshPeer>>>>,
     offers: Mutex<OutstandingOffers>,
@@ -143,6 +145,7 @@ impl Mesh {
             queue_bytes_max,
             own: Mutex::new(OwnInterest::new(keys)),
             others: RwLock::new(PeerInterest::new(keys, ANNOUNCED_MAX)),
+            is_log_announcing: AtomicBool::new(false),
             peers: ArcSwap::default(),
             offers: Mutex::default(),
             retained: AtomicU64::new(0),
@@ -253,7 +256,7 @@ impl Mesh {
         &self,
         tenant_key: &HashedTenantName,
         (message, position): (&Arc<Message>, Position),
-        log_groups: &[u64],
+        log_groups: &LogGroups,
         draw: MemberSelectionInput,
         mut offer_locally: impl FnMut(u64) -> bool,
     ) -> ForwardOutcome {
@@ -268,7 +271,7 @@ impl Mesh {
         });
         let topic_and_qos = (topic, message.qos());
         others.each_group(tenant_key.key, topic, |group| {
-            if log_groups.contains(&group.id()) {
+            if log_groups.contains(group.id()) {
                 sent.groups.push(group.id());
                 return;
             }
