@@ -4,6 +4,7 @@
 
 mod bursts;
 mod limits;
+mod overload;
 mod readers;
 mod slow;
 mod streams;

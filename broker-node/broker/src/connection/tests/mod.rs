@@ -6,6 +6,7 @@ mod handshakes;
 mod harness;
 mod message_log;
 mod messages;
+mod overload;
 mod proxy;
 mod quic;
 mod rates;
