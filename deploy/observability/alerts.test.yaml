@@ -70,6 +70,7 @@ tests:
       - {series: 'revoq_broker_gates_shut_total{instance="m", cause="lapsed"}', values: 0+5x80}
       - {series: 'revoq_broker_mesh_lost_messages_total{instance="m", qos="1"}', values: 0+5x80}
       - {series: 'revoq_broker_limit_refusals_total{instance="m", limit="connections"}', values: 0+5x80}
+      - {series: 'revoq_broker_connections_shed_total{instance="m", reason="cpu"}', values: 0+5x80}
       - {series: 'revoq_control_limit_refusals_total{instance="a", limit="watchers"}', values: 0+5x80}
     promql_expr_test:
       - expr: &firing group by (alertname, severity, instance) (ALERTS{alertstate="firing"})
@@ -94,6 +95,7 @@ tests:
           - {labels: '{alertname="RevoqMeshLinkIsMissing", severity="warning", instance="m"}', value: 1}
           - {labels: '{alertname="RevoqLosesMessages", severity="warning", instance="m"}', value: 1}
           - {labels: '{alertname="RevoqRefusesClients", severity="warning"}', value: 1}
+          - {labels: '{alertname="RevoqShedsLoad", severity="warning", instance="m"}', value: 1}
           - {labels: '{alertname="RevoqLimitIsReached", severity="warning", instance="m"}', value: 1}
           - {labels: '{alertname="RevoqLimitIsReached", severity="warning", instance="a"}', value: 1}
 

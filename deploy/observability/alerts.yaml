@@ -130,6 +130,15 @@ groups:
             is a common cause."
           runbook: docs/operations/monitoring.md#revoqrefusesclients
 
+      - alert: RevoqShedsLoad
+        expr: increase(revoq_broker_connections_shed_total[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is shedding new connections; the bottleneck is {{ $labels.reason }}."
+          description: "A reconnect storm ends by itself. If the number of sessions is not rising, relieve the bottleneck."
+          runbook: docs/operations/monitoring.md#revoqshedsload
+
       - alert: RevoqLimitIsReached
         expr: increase(revoq_broker_limit_refusals_total[5m]) > 0 or increase(revoq_control_limit_refusals_total[5m]) > 0
         for: 5m
