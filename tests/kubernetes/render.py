@@ -114,6 +114,18 @@ class Chart(unittest.TestCase):
         self.assertEqual(annotations["helm.sh/hook"], "pre-upgrade,pre-rollback")
         self.assertNotIn("Job/revoq-resize", render({"control": {"resize": False}}))
 
+    def test_an_upgrade_is_held_on_request(self) -> None:
+        name = "REVOQ_CONTROL_UPGRADE_HOLD"
+        self.assertEqual(variables(pods({})["control"], name), [])
+        held = pods({"control": {"upgradeHold": True}})["control"]
+        self.assertEqual(variables(held, name), [{"name": name, "value": "true"}])
+
+    def test_the_cluster_autoscaler_may_evict_broker_pods_by_default(self) -> None:
+        key = "cluster-autoscaler.kubernetes.io/safe-to-evict"
+        for own, expected in [({}, "true"), ({key: "false"}, "false")]:
+            pod = pods({"broker": {"podAnnotations": own}})["broker"]
+            self.assertEqual(pod["metadata"]["annotations"], {key: expected})
+
     def test_every_container_has_resources(self) -> None:
         found = pods({})
         self.assertEqual(set(found), {"control", "broker", "resize", "backup", "test"})

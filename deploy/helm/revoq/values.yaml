@@ -19,6 +19,9 @@ control:
   # Makes a pod ready without waiting for the message log. Set it only while you repair a message log that has no quorum:
   # a rollout then no longer waits for a replica to copy the messages.
   readinessIgnoresMessages: false
+  # Keeps `helm rollback` to the previous release possible, until you run `revoqctl cluster finalize-upgrade` or set this to
+  # `false`. The new release's features and safety fixes wait until then. It has no effect on a new cluster.
+  upgradeHold: false
   storage:
     # To change it after the installation, see docs/operations/kubernetes.md#grow-the-volumes.
     size: 10Gi

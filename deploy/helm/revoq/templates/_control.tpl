@@ -66,6 +66,9 @@ volumes:
 - {name: REVOQ_CONTROL_TIMINGS_BROKER_WAIT, value: {{ min 3600 (add .Values.broker.drainSeconds 30) }}s}
 # Lets revoqctl use the replica's credentials.
 - {name: REVOQ_CONTEXT, value: /var/lib/revoq}
+{{- if .Values.control.upgradeHold }}
+- {name: REVOQ_CONTROL_UPGRADE_HOLD, value: "true"}
+{{- end }}
 {{- with .Values.control.restore }}
 - {name: REVOQ_CONTROL_RESTORE, value: /backup/{{ . }}}
 {{- end }}

@@ -87,7 +87,12 @@ Takes (list $ COMPONENT VARIABLES).
 {{- $_ := set $labels $key $value -}}
 {{- end -}}
 labels: {{- toYaml $labels | nindent 2 }}
-{{- with $values.podAnnotations }}
+{{- $annotations := dict }}
+{{- if eq (index . 1) "broker" }}
+{{- /* Otherwise the pod's emptyDir can keep the cluster autoscaler from removing its node. */}}
+{{- $_ := set $annotations "cluster-autoscaler.kubernetes.io/safe-to-evict" "true" }}
+{{- end }}
+{{- with mergeOverwrite $annotations ($values.podAnnotations | default dict) }}
 annotations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
