@@ -28,6 +28,7 @@ macro_rules! features {
     };
 }
 
+// Add new features at the end, because `Feature::release` depends on the order.
 features! {
     /// Denying an authority also denies the registered certificates that it signed.
     LinkedCertificates = "linked-certificates",
@@ -115,6 +116,35 @@ features! {
     /// The message log matches shared subscriptions for a broker node without a lease, and keeps a retained
     /// message whose replacement it rejects.
     CompleteDelivery = "complete-delivery",
+}
+
+/// A release that has added features.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Release {
+    /// 0.2.0.
+    Second,
+    /// 0.3.0.
+    Third,
+    /// 0.4.0.
+    Fourth,
+}
+
+impl Release {
+    /// The release of this binary.
+    pub const CURRENT: Release = Release::Fourth;
+}
+
+impl Feature {
+    /// The first release that supports the feature.
+    pub fn release(self) -> Release {
+        if self <= Feature::Access {
+            Release::Second
+        } else if self <= Feature::FirstUseOptions {
+            Release::Third
+        } else {
+            Release::Fourth
+        }
+    }
 }
 
 /// The names of all supported features, as announced to other nodes.

@@ -15,8 +15,8 @@ use super::AdminOperations;
 use super::warnings::format_truncated_list;
 
 pub(super) const NOT_REACHED: &str = "the denial does not reach the certificates that devices have obtained by \
-    renewal, because not every node is upgraded (`revoqctl cluster status` shows them); deny the CA again after \
-    the upgrade, or deny those devices";
+    renewal, because not every node is upgraded or the upgrade is not final (`revoqctl cluster status` says \
+    which); deny the CA again after the upgrade, or deny those devices";
 
 pub(super) fn not_reached() -> Error {
     Error::Precondition(format!("the change is committed, but {NOT_REACHED}"))
