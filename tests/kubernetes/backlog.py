@@ -3,6 +3,7 @@
 
   subscribe        creates the session
   publish A B      publishes the messages A to B - 1, and waits until all are acknowledged
+  stream           publishes messages from 0 until standard input ends, and prints their count after each acknowledgement
   receive N        resumes the session, and fails unless the messages 0 to N - 1 arrive intact and in order
 """
 
@@ -10,6 +11,7 @@ import argparse
 import collections
 import queue
 import random
+import select
 import sys
 
 from paho.mqtt import client as mqtt
@@ -17,6 +19,7 @@ from paho.mqtt import client as mqtt
 TOPIC = "backlog"
 MESSAGE_BYTES = 100_000
 IN_FLIGHT_MAX = 16
+STREAM_INTERVAL_S = 0.2
 TIMEOUT_S = 300
 
 
@@ -68,6 +71,18 @@ def publish(client: mqtt.Client, args: argparse.Namespace) -> None:
         take(acknowledged, f"message {number} is acknowledged")
 
 
+def stream(client: mqtt.Client, args: argparse.Namespace) -> None:
+    acknowledged: queue.Queue[int] = queue.Queue()
+    client.on_publish = lambda _client, _data, packet_id: acknowledged.put(packet_id)
+    connect(client, args)
+    count = 0
+    while not select.select([sys.stdin], [], [], STREAM_INTERVAL_S)[0]:
+        client.publish(TOPIC, payload(count), qos=1)
+        take(acknowledged, f"message {count} is acknowledged")
+        count += 1
+        print(count, flush=True)
+
+
 def receive(client: mqtt.Client, args: argparse.Namespace) -> None:
     received: queue.Queue[bytes] = queue.Queue()
     client.on_message = lambda _client, _data, message: received.put(message.payload)
@@ -87,7 +102,7 @@ def receive(client: mqtt.Client, args: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    actions = {"subscribe": subscribe, "publish": publish, "receive": receive}
+    actions = {"subscribe": subscribe, "publish": publish, "stream": stream, "receive": receive}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--port", type=int, default=8883)
     parser.add_argument("address")
@@ -96,7 +111,7 @@ def main() -> None:
     parser.add_argument("action", choices=actions)
     parser.add_argument("numbers", type=int, nargs="*")
     args = parser.parse_args()
-    is_publisher = args.action == "publish"
+    is_publisher = args.action in ("publish", "stream")
     client = mqtt.Client("publisher" if is_publisher else "backend", clean_session=is_publisher)
     actions[args.action](client, args)
     client.disconnect()

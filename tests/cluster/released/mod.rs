@@ -5,6 +5,7 @@
 
 mod commands;
 mod data;
+mod hold;
 mod rest;
 mod rolling;
 
