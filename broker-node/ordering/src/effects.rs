@@ -6,6 +6,10 @@ use std::collections::VecDeque;
 const EFFECTS_MAX: usize = 1_000;
 /// The corresponding limit in bytes. One effect is always accepted.
 const BYTES_MAX: usize = 1024 * 1024;
+/// The limit in bytes while storage has no room. It is small, because every connection may then reach it.
+const BLOCKED_BYTES_MAX: usize = 8 * 1024;
+/// The bytes that each effect counts towards that limit in addition to its size.
+const EFFECT_OVERHEAD: usize = 256;
 
 /// Consecutive effects of one kind run concurrently and complete in order. An effect of the other kind
 /// starts only after they have completed.
@@ -32,6 +36,7 @@ pub struct EffectQueue<R, S> {
     /// The kind of the started effects.
     kind: EffectKind,
     bytes: usize,
+    is_blocked: bool,
 }
 
 impl<R, S> Default for EffectQueue<R, S> {
@@ -41,6 +46,7 @@ impl<R, S> Default for EffectQueue<R, S> {
             started: VecDeque::new(),
             kind: EffectKind::default(),
             bytes: 0,
+            is_blocked: false,
         }
     }
 }
@@ -64,8 +70,21 @@ impl<R, S> EffectQueue<R, S> {
             return None;
         }
         let (kind, size, request) = self.waiting.pop_front()?;
-        (self.kind, self.bytes) = (kind, self.bytes - size);
+        (self.kind, self.bytes, self.is_blocked) = (kind, self.bytes - size, false);
         Some(request)
+    }
+
+    /// Takes back the request that was returned last, because storage has no room for it.
+    pub fn put_back(&mut self, size: usize, request: R) {
+        (self.bytes, self.is_blocked) = (self.bytes + size, true);
+        self.waiting.push_front((self.kind, size, request));
+    }
+
+    /// Whether the next request was [put back](EffectQueue::put_back).
+    #[inline]
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.is_blocked
     }
 
     #[inline]
@@ -129,6 +148,9 @@ impl<R, S> EffectQueue<R, S> {
     #[must_use]
     pub fn is_full(&self) -> bool {
         let effects = self.waiting.len() + self.started.len();
+        if self.is_blocked {
+            return self.bytes + effects * EFFECT_OVERHEAD >= BLOCKED_BYTES_MAX;
+        }
         effects > 1 && (effects >= EFFECTS_MAX || self.bytes >= BYTES_MAX)
     }
 }
@@ -150,6 +172,22 @@ mod tests {
         assert_eq!(queue.next_to_start(), None);
         assert_eq!((queue.complete(), queue.next_to_start()), (Some('c'), Some('d')));
         assert!(queue.is_empty());
+    }
+
+    #[test]
+    fn a_blocked_request_stays_first_and_lowers_the_limit() {
+        let (mut queue, most) = (EffectQueue::<usize, ()>::default(), BLOCKED_BYTES_MAX / EFFECT_OVERHEAD);
+        assert_eq!(queue.admit(Publish, 0, 0), Some(0));
+        queue.put_back(0, 0);
+        for request in 1..most {
+            assert!(!queue.is_full());
+            assert_eq!(queue.admit(Publish, 0, request), None);
+        }
+        assert_eq!(queue.next_to_start(), Some(0));
+        queue.put_back(0, 0);
+        assert!(queue.is_full());
+        assert!(std::iter::from_fn(|| queue.next_to_start()).eq(0..most));
+        assert!(!queue.is_blocked());
     }
 
     #[test]

@@ -24,12 +24,13 @@ impl MqttConnection {
             ConnectionEvent::Closed(_)
             | ConnectionEvent::Connect(_)
             | ConnectionEvent::FirstTopic(_)
-            | ConnectionEvent::WriteFailed => None,
+            | ConnectionEvent::WriteFailed
+            | ConnectionEvent::Abandoned => None,
         };
         let reason = match event {
             ConnectionEvent::Closed(reason) => Some(reason),
             ConnectionEvent::Shut(why) => self.cut(why),
-            ConnectionEvent::WriteFailed => self.close_reason(),
+            ConnectionEvent::WriteFailed | ConnectionEvent::Abandoned => self.close_reason(),
             ConnectionEvent::Connect(_) | ConnectionEvent::FirstTopic(_) => None,
         };
         if let Some(reason) = &reason {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::FutureExt;
-use revoq_mqtt::{PacketId, ReasonCode, TopicFilter};
+use revoq_mqtt::{PacketId, QoS, ReasonCode, TopicFilter};
 use revoq_ordering::{EffectKind, EffectQueue};
 use revoq_session::{Message, PublishAckToken, StreamId, SubscriptionParameters};
 
@@ -32,6 +32,15 @@ pub(super) enum StartedEffect {
 }
 
 impl ClientRequest {
+    /// Whether its effect may submit a command to the message log.
+    #[inline]
+    fn may_need_log(&self, has_queue: bool) -> bool {
+        match self {
+            ClientRequest::Publish(message, _) => message.retain() || message.qos() > QoS::AtMostOnce,
+            ClientRequest::Subscribe(..) | ClientRequest::Unsubscribe(..) => has_queue,
+        }
+    }
+
     /// The kind of its effect, and its size in bytes.
     #[inline]
     fn describe(&self) -> (EffectKind, usize) {
@@ -73,14 +82,6 @@ impl MqttConnection {
         self.poll_effects(&mut Context::from_waker(Waker::noop()), now).err()
     }
 
-    /// Whether the client is not read, because too many of its effects or of this node's wait for storage.
-    #[inline]
-    pub(super) fn is_backpressured(&self) -> bool {
-        self.accepted
-            .as_ref()
-            .is_some_and(|client| client.effects.is_full() || !client.subscriptions.has_room())
-    }
-
     /// Whether a packet has been read, but its effect has not started.
     #[inline]
     pub(super) fn has_waiting_requests(&self) -> bool {
@@ -100,6 +101,9 @@ impl MqttConnection {
                 let client = self.accepted.as_mut().filter(|_| is_current);
                 let Some(request) = client.and_then(|client| client.effects.next_to_start()) else { break };
                 self.start(now, request).map_or(Ok(()), Err)?;
+                if self.accepted.as_ref().is_some_and(|client| client.effects.is_blocked()) {
+                    break;
+                }
             }
             is_progress = true;
         }
@@ -111,6 +115,11 @@ impl MqttConnection {
 
     #[inline]
     fn start(&mut self, now: ClockReading, request: ClientRequest) -> Option<ConnectionEvent> {
+        let AcceptedClient { subscriptions, effects, .. } = self.accepted.as_mut()?;
+        if request.may_need_log(subscriptions.has_queue()) && !subscriptions.has_room() {
+            effects.put_back(request.describe().1, request);
+            return None;
+        }
         if let ClientRequest::Publish(message, token) = request {
             return self.start_publish(now, message, token);
         }

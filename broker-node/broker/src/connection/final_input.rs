@@ -6,7 +6,7 @@ use std::io;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{ConnectionEvent, MqttConnection};
 use crate::access::DisconnectCause;
@@ -24,6 +24,12 @@ impl MqttConnection {
     /// Processes what the client sent before a takeover or a write failure, and returns the event that then
     /// ends the connection. Nothing more is processed if the client's credential is no longer valid.
     pub(super) async fn process_final_input(&mut self, event: ConnectionEvent) -> ConnectionEvent {
+        if matches!(event, ConnectionEvent::Abandoned) {
+            // Without a DISCONNECT in time, the connection counts as lost.
+            let _ = Box::pin(timeout(TIME_MAX, self.discard_input())).await;
+            self.session.handle_eof(clock::tick(clock::now()));
+            return event;
+        }
         let may_have_input =
             matches!(event, ConnectionEvent::Shut(DisconnectCause::TakenOver) | ConnectionEvent::WriteFailed);
         if !may_have_input || self.accepted.is_none() {

@@ -3,6 +3,7 @@
 mod admission;
 mod authenticate;
 mod backlog;
+mod backpressure;
 mod close;
 mod effects;
 mod final_input;
@@ -155,8 +156,11 @@ struct AcceptedClient {
     policy_version: u64,
     /// A pending lookup of client details that new policies need.
     details_lookup: Option<BoxFuture<'static, Arc<ClientDetails>>>,
-    /// Whether the client left while its client ID was claimed, so that it was never connected.
+    /// Whether the client left while its client ID was claimed, so that it was never connected, or its
+    /// discarded input had a normal DISCONNECT.
     is_will_void: bool,
+    /// When to check whether the client has left its waiting packets behind, in milliseconds on the boot clock.
+    abandon_at: Option<u64>,
 }
 
 /// Why the task stopped handling packets.
@@ -171,6 +175,8 @@ enum ConnectionEvent {
     Shut(DisconnectCause),
     /// Writing failed. Input that the client sent earlier may still be unread.
     WriteFailed,
+    /// The connection has closed, and its remaining packets have waited too long for storage.
+    Abandoned,
 }
 
 async fn serve(server: Arc<MqttServer>, incoming: IncomingConnection, permit: ConnectionPermit) {
@@ -279,6 +285,7 @@ impl MqttConnection {
                     policy_version,
                     details_lookup: None,
                     is_will_void,
+                    abandon_at: None,
                 });
                 AdmissionDecision::Accept(accept)
             }

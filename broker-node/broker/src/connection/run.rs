@@ -107,6 +107,9 @@ impl MqttConnection {
             };
             let fetched = self.poll_storage(cx, now);
             let responded = applied | self.poll_authentication(cx, now) | self.poll_responses(cx, now);
+            if self.check_abandoned(now, responded) {
+                return Poll::Ready(ConnectionEvent::Abandoned);
+            }
             is_stalled |= !self.session.wants_bytes();
             if read.is_ok() && self.should_yield() {
                 // Yield to the tasks that are ready.
@@ -191,8 +194,8 @@ impl MqttConnection {
         let Some(client) = &mut self.accepted else { return false };
         let read = client.subscriptions.poll_storage(cx, &mut self.session);
         client.subscriptions.collect_progress(&mut self.session, clock::tick(now));
-        // If the log has made room since this round skipped reading, nothing else wakes the task.
-        delivered || read || (self.was_backpressured && !self.is_backpressured())
+        // If a pause has begun or ended since this round tried to read, nothing else wakes the task.
+        delivered || read || self.was_backpressured != self.is_read_paused(&self.unread)
     }
 
     /// Passes retained and queued messages to the session while it has room. Writing makes room, and nothing
@@ -205,7 +208,7 @@ impl MqttConnection {
     }
 
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, now: ClockReading) -> io::Result<MadeProgress> {
-        let is_backpressured = self.is_backpressured();
+        let is_backpressured = self.is_read_paused(&self.unread);
         if is_backpressured && !self.was_backpressured {
             self.server.metrics.limits.pending_packets.inc();
         }
@@ -397,7 +400,8 @@ impl MqttConnection {
             .map(|not_after| now.boot.saturating_add(not_after.0.saturating_sub(now.wall)).saturating_add(1));
         let report =
             self.accepted.as_ref().and_then(|client| client.subscriptions.next_report()).map(|tick| tick.0);
-        [session, expiry, report].into_iter().flatten().min()
+        let abandon = self.accepted.as_ref().and_then(|client| client.abandon_at);
+        [session, expiry, report, abandon].into_iter().flatten().min()
     }
 }
 

@@ -3,8 +3,6 @@
 use std::io;
 use std::task::{Context, Poll};
 
-use revoq_session::StreamId;
-
 use super::run::{MadeProgress, read_once};
 use super::{ConnectionEvent, MqttConnection};
 use crate::clock::{self, ClockReading};
@@ -60,7 +58,7 @@ impl MqttConnection {
         now: ClockReading,
         stream: &mut DataStream,
     ) -> Result<MadeProgress, ConnectionEvent> {
-        let mut is_stalled = !stream.is_ending() && !self.can_read_stream(stream.id);
+        let mut is_stalled = !stream.is_ending() && !self.can_read_stream(stream);
         let read =
             if is_stalled || stream.is_ending() { Poll::Pending } else { self.read_stream(cx, stream) };
         // As on the control stream, read again to register the waker.
@@ -68,7 +66,7 @@ impl MqttConnection {
         if let Some(event) = self.drain(now, stream.id, &mut stream.unread) {
             return Err(event);
         }
-        is_stalled |= !stream.is_ending() && !self.can_read_stream(stream.id);
+        is_stalled |= !stream.is_ending() && !self.can_read_stream(stream);
         let ended = match read {
             // Under backpressure, complete packets may remain buffered. The EOF is seen again later.
             Poll::Ready(Ok(0)) if !is_stalled => {
@@ -86,12 +84,12 @@ impl MqttConnection {
                 stream.reset();
             }
         }
-        Ok(progress || is_stalled && self.can_read_stream(stream.id))
+        Ok(progress || is_stalled && self.can_read_stream(stream))
     }
 
     /// Returns whether more input from a data stream can be processed now.
-    fn can_read_stream(&mut self, stream: StreamId) -> bool {
-        !self.is_backpressured() && self.session.wants_stream_bytes(stream)
+    fn can_read_stream(&mut self, stream: &DataStream) -> bool {
+        !self.is_read_paused(&stream.unread) && self.session.wants_stream_bytes(stream.id)
     }
 
     fn read_stream(&mut self, cx: &mut Context<'_>, stream: &mut DataStream) -> Poll<io::Result<usize>> {

@@ -23,7 +23,7 @@ pub(crate) struct NodeMessageRouter {
     tenants: RwLock<HashMap<TenantName, Arc<TenantRouter>>>,
     /// The strategy for all shared subscriptions.
     strategy: SharedSubscriptionStrategy,
-    limits: Limits,
+    pub(super) limits: Limits,
     pub(crate) traffic: TrafficHistory,
     context: Arc<DeliveryContext>,
     /// Receives the name of each tenant once, so the channel is bounded by the number of tenants.

@@ -4,8 +4,9 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use futures_util::FutureExt;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
@@ -77,6 +78,15 @@ impl TransportStream {
         }
         ready!(self.poll_flush(cx))?;
         self.tcp().map_or(Poll::Ready(Ok(())), |socket| poll_writable(socket, cx))
+    }
+
+    /// Whether the peer has closed its side, even if its input has not been read to the end.
+    pub(crate) fn is_closed_by_peer(&self) -> bool {
+        if let TransportStream::Quic(stream) = self {
+            return stream.is_closed();
+        }
+        let ready = self.tcp().and_then(|socket| socket.ready(Interest::READABLE).now_or_never());
+        ready.is_some_and(|ready| ready.is_ok_and(Ready::is_read_closed))
     }
 
     fn tcp(&self) -> Option<&TcpStream> {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use revoq_credentials::{Change, State};
 use revoq_message_log::{Fingerprint, PurgeCredentialCommand};
 use rustls::version::TLS13;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use super::harness::{ConnectOptions, TestBroker, TestClient};
+use super::harness::{ConnectOptions, TestBroker, TestClient, packet};
 use super::replica::InMemoryReplica;
 use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
@@ -472,27 +472,43 @@ async fn a_session_that_moves_gets_qos_2_exactly_once() {
     assert_eq!(client.numbers, Vec::from_iter(0..MESSAGES));
 }
 
+/// A node that buffers no further commands when the log stalls.
+fn node_without_buffer(replica: &InMemoryReplica) -> TestBroker {
+    TestBroker::with_log(replica.channel(), Limits { queued_bytes_max: 1, ..Limits::default() }, settings())
+}
+
+/// Blocks commits, and uses up the node's room for commands without pausing any client.
+async fn fill_log(replica: &InMemoryReplica, broker: &TestBroker) {
+    let mut clients = Vec::new();
+    for number in 0..9 {
+        clients.push(broker.tcp(&format!("filler{number}")).await);
+    }
+    replica.block_commits(true);
+    for client in &mut clients {
+        client.publish_retained("filler", &vec![0; 1_000_000]).await;
+    }
+    broker.until("backpressure from the log", |node| !node.log_client.has_room()).await;
+}
+
+/// Sends more than the node reads from a client while the log has no room.
+async fn send_until_paused<S: AsyncStream>(client: &mut TestClient<S>, broker: &TestBroker) {
+    let before = broker.node.metrics.limits.pending_packets.get();
+    client.send(&packet(0x31, &[0, 1, b'a', 0, 1]).repeat(200)).await;
+    broker.until("the pause", |node| node.metrics.limits.pending_packets.get() > before).await;
+}
+
 /// Backpressure also stops the client's pings from being read.
 #[tokio::test]
 async fn keep_alive_does_not_expire_during_log_backpressure() {
     let clock = FrozenClock::new();
     let replica = InMemoryReplica::start().await;
-    let broker = node(&replica);
+    let broker = node_without_buffer(&replica);
     let mut one = broker.socket().await;
     // With a keep-alive of one second.
     one.send(&[0x10, 16, 0, 4, b'M', b'Q', b'T', b'T', 5, 2, 0, 1, 0, 0, 3, b'o', b'n', b'e']).await;
     assert_eq!(one.receive().await.expect("CONNACK").1[1], 0);
-    let mut others = Vec::new();
-    for name in ["two", "three", "four", "five", "six"] {
-        others.push(broker.tcp(name).await);
-    }
-    replica.block_commits(true);
-    for other in &mut others {
-        for _ in 0..1_000 {
-            other.publish_retained("a", b"1").await;
-        }
-    }
-    broker.until("backpressure from the log", |node| !node.log_client.has_room()).await;
+    fill_log(&replica, &broker).await;
+    send_until_paused(&mut one, &broker).await;
     one.send(&[0xc0, 0]).await;
     clock.advance(Duration::from_millis(1_800)).await;
     // Timers fire in order, so the keep-alive timer fires before this one.
@@ -541,22 +557,81 @@ async fn unanswered_claims_leave_room_for_other_commands() {
 }
 
 #[tokio::test]
-async fn a_client_that_only_receives_is_read_during_log_backpressure() {
+async fn without_a_quorum_a_fleet_with_withheld_acknowledgements_is_still_served() {
     let replica = InMemoryReplica::start().await;
     let broker = node(&replica);
-    let (mut backend, _) = broker.tcp_with("backend", PERSISTENT).await;
+    let ((mut backend, _), mut watcher) =
+        (broker.tcp_with("backend", PERSISTENT).await, broker.tcp("watcher").await);
+    backend.stream.set_nodelay(true).expect("cannot set TCP_NODELAY");
     backend.subscribe("t").await;
-    let mut publishers = Vec::new();
-    for name in ["one", "two", "three", "four", "five"] {
-        publishers.push(broker.tcp(name).await);
+    watcher.subscribe_with("t", 0).await;
+    let mut devices = Vec::new();
+    for number in 0..250_u8 {
+        devices.push((number, broker.tcp(&format!("device{number}")).await));
     }
-    expect_marker(&mut publishers[0], "t", &mut backend).await;
-    replica.block_commits(true);
-    for publisher in &mut publishers {
-        for _ in 0..1_000 {
-            publisher.publish_retained("a", b"1").await;
+    replica.resign();
+    for (number, device) in &mut devices {
+        device.stream.set_nodelay(true).expect("cannot set TCP_NODELAY");
+        for message in 0..20 {
+            device.publish("t", &[*number, message]).await;
+        }
+        device.publish_qos0("t", &[*number, 20]).await;
+        device.ping().await;
+        for message in 0..=20 {
+            assert_eq!(receive(&mut watcher).await.2, [*number, message]);
+        }
+        assert_eq!(receive(&mut backend).await.2, [*number, 20]);
+    }
+    assert_eq!(broker.node.metrics.log.withheld.get(), 5_000);
+    replica.lead();
+    for (number, device) in &mut devices {
+        for message in 0..20 {
+            assert_eq!(device.receive().await, Some((0x40, vec![0, 9])));
+            assert_eq!(take(&mut backend).await, [*number, message]);
         }
     }
-    broker.until("backpressure from the log", |node| !node.log_client.has_room()).await;
-    backend.ping().await;
+}
+
+#[tokio::test]
+async fn with_a_full_buffer_only_packets_that_need_the_log_and_their_successors_wait() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node_without_buffer(&replica);
+    let (mut waiting, mut other) = (broker.tcp("waiting").await, broker.tcp("other").await);
+    let mut camera = broker.tcp("camera").await;
+    other.subscribe_with("t", 0).await;
+    fill_log(&replica, &broker).await;
+    waiting.publish("t", b"1").await;
+    waiting.publish_qos0("t", b"2").await;
+    waiting.ping().await;
+    waiting.send(&[0xe0, 0]).await;
+    let large = vec![7; 50_000];
+    camera.publish("images", &large).await;
+    broker.until("the pause", |node| node.metrics.limits.pending_packets.get() > 0).await;
+    other.publish_qos0("t", &large).await;
+    assert_eq!(receive(&mut other).await.2, large);
+    replica.block_commits(false);
+    assert_eq!((receive(&mut other).await.2, receive(&mut other).await.2), (b"1".to_vec(), b"2".to_vec()));
+    assert_eq!(camera.receive().await.expect("PUBACK").0, 0x40);
+}
+
+#[tokio::test]
+async fn a_client_that_closes_its_socket_during_backpressure_is_noticed() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node_without_buffer(&replica);
+    let (mut paused, mut waiting) = (broker.tcp("paused").await, broker.tcp("waiting").await);
+    let mut staying = broker.tcp("staying").await;
+    fill_log(&replica, &broker).await;
+    let clock = FrozenClock::new();
+    send_until_paused(&mut paused, &broker).await;
+    for client in [&mut waiting, &mut staying] {
+        client.publish("t", b"1").await;
+        client.ping().await;
+    }
+    for client in [&mut paused, &mut waiting] {
+        client.stream.shutdown().await.expect("shutdown failed");
+    }
+    staying.ping().await;
+    clock.advance(Duration::from_secs(11)).await;
+    assert_eq!((paused.receive().await, waiting.receive().await), (None, None));
+    staying.ping().await;
 }

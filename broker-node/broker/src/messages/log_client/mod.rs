@@ -74,6 +74,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of concurrent reads of sessions and retained messages. Further clients wait here, where
 /// they take none of the HTTP/2 streams that credential lookups need.
 const READS_MAX: usize = 64;
+/// The log has stalled if it responds to no command for this long while clients wait for room.
+const STALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// During a stall, commands may take `queued_bytes_max` divided by this value. Replicated sessions have no other
+/// use for that memory.
+const STALL_BUDGET_DIVISOR: usize = 4;
 
 /// The client for the message log.
 pub(crate) struct LogClient {
@@ -274,8 +279,20 @@ impl LogClient {
     }
 
     /// Resolves when there may be room again.
-    pub(crate) fn until_room(&self) -> oneshot::Receiver<()> {
-        self.state.lock().until_room()
+    pub(crate) fn until_room(self: &Arc<LogClient>) -> oneshot::Receiver<()> {
+        let mut state = self.state.lock();
+        if let Some(acknowledged) = state.begin_stall_check() {
+            tokio::spawn(self.clone().check_stall(acknowledged));
+        }
+        state.until_room()
+    }
+
+    /// Buffers more commands if the log has stalled, so that the packets behind them take effect in order.
+    async fn check_stall(self: Arc<LogClient>, acknowledged: u64) {
+        tokio::time::sleep(STALL_TIMEOUT).await;
+        let mut state = self.state.lock();
+        state.finish_stall_check(acknowledged, self.router.limits.queued_bytes_max / STALL_BUDGET_DIVISOR);
+        self.is_full.store(!state.has_room(), Ordering::Relaxed);
     }
 
     /// Whether the interest table is valid and complete.

@@ -23,6 +23,10 @@ use crate::clock;
 
 /// The initial capacity for an encoded command apart from its message, in bytes.
 const COMMAND_CAPACITY: usize = 96;
+/// The memory that is counted for a command's waiter and withheld acknowledgement, in bytes.
+const WAITER_BYTES: usize = 512;
+/// The capacity to which the overflow shrinks after a stall.
+const OVERFLOW_IDLE_CAPACITY: usize = 4096;
 
 /// The client-side state of the protocol with the log.
 #[derive(Default)]
@@ -33,6 +37,11 @@ pub(super) struct LogClientState {
     commands: CommandQueue,
     /// Commands that do not fit in `commands` yet.
     overflow: VecDeque<(EncodedCommand, Option<CommandWaiter>)>,
+    overflow_bytes: usize,
+    /// Clients may fill `overflow` up to this size. It is zero unless the log has stalled, because in a log that
+    /// is merely busy, a longer queue would delay the commands of subscribers and new connections.
+    overflow_bytes_max: usize,
+    is_checking_stall: bool,
     departures: Departures<EncodedCommand>,
     /// Indexed by command number.
     waiters: HashMap<u64, CommandWaiter>,
@@ -73,6 +82,11 @@ impl EncodedCommand {
         command.encode(&mut bytes);
         EncodedCommand { bytes, is_deferrable: command.is_deferrable() }
     }
+
+    /// A message counts twice, because its connection may keep the original until it is stored.
+    fn memory(&self) -> usize {
+        2 * self.bytes.len() + WAITER_BYTES
+    }
 }
 
 /// A caller waiting for a response.
@@ -96,6 +110,7 @@ impl LogClientState {
             // Connections must not end faster than their ends are reported.
             self.expedite_departure(None);
         }
+        self.overflow_bytes += command.memory();
         self.overflow.push_back((command, waiter));
         self.drain_overflow();
     }
@@ -132,6 +147,7 @@ impl LogClientState {
         self.end_stream();
         (self.incarnation, self.commands) = (None, CommandQueue::default());
         self.departures = Departures::default();
+        (self.overflow_bytes, self.overflow_bytes_max) = (0, 0);
         self.generation.0 += 1;
         self.committed = Position::START;
         self.until_room.clear();
@@ -150,6 +166,10 @@ impl LogClientState {
             return None;
         }
         self.committed = self.committed.max(result.position);
+        if std::mem::take(&mut self.overflow_bytes_max) > 0 {
+            // Clients that have to wait again start the next check for a stall.
+            self.until_room.clear();
+        }
         self.departures.handle_response(|| clock::now().boot, number);
         self.drain_overflow();
         let waiter = self.waiters.remove(&number)?;
@@ -165,10 +185,12 @@ impl LogClientState {
         while self.commands.has_room()
             && let Some((command, waiter)) = self.overflow.pop_front()
         {
+            self.overflow_bytes -= command.memory();
             let number = self.commands.enqueue(command.bytes, command.is_deferrable);
             self.waiters.extend(waiter.map(|waiter| (number, waiter)));
         }
-        if self.has_room() {
+        if self.commands.has_room() {
+            self.overflow.shrink_to(OVERFLOW_IDLE_CAPACITY);
             // Without overflow, no report overtakes the commands of its own connection.
             self.departures.send_due(|| clock::now().boot, |report| self.commands.push(report.bytes));
             self.until_room.clear();
@@ -182,12 +204,34 @@ impl LogClientState {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.overflow.is_empty() && self.commands.has_room()
+        (self.overflow.is_empty() && self.commands.has_room())
+            || self.overflow_bytes < self.overflow_bytes_max
+    }
+
+    /// Starts a check for a stall, if one is needed. The caller waits, and then passes the result to
+    /// [`finish_stall_check`](Self::finish_stall_check).
+    pub(super) fn begin_stall_check(&mut self) -> Option<u64> {
+        let is_needed = !self.has_room() && !self.is_checking_stall && self.overflow_bytes_max == 0;
+        self.is_checking_stall |= is_needed;
+        is_needed.then(|| self.last_acknowledged())
+    }
+
+    /// Makes room for `bytes_max` of further commands, unless the log has responded since the check began.
+    pub(super) fn finish_stall_check(&mut self, acknowledged: u64, bytes_max: usize) {
+        self.is_checking_stall = false;
+        if acknowledged == self.last_acknowledged() {
+            self.overflow_bytes_max = bytes_max;
+        }
+        self.until_room.clear();
     }
 
     pub(super) fn until_room(&mut self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         if !self.has_room() {
+            if self.overflow_bytes_max > 0 && self.until_room.len() == self.until_room.capacity() {
+                // A stall can outlast many connections.
+                self.until_room.retain(|waiting| !waiting.is_closed());
+            }
             self.until_room.push(sender);
         }
         receiver
@@ -334,6 +378,34 @@ mod tests {
             );
         }
         assert_eq!(answered, 10_000);
+    }
+
+    #[test]
+    fn only_a_stalled_log_gets_a_longer_queue_which_is_bounded_in_bytes() {
+        let command = || EncodedCommand::new(&LogCommand::ConfirmWill(Position::START));
+        let done = LogCommandResult { position: Position::START, outcome: Outcome::Done };
+        let mut state = LogClientState::default();
+        let fill = |state: &mut LogClientState| {
+            while state.has_room() {
+                state.submit(command(), None);
+            }
+            state.overflow.len()
+        };
+        assert_eq!(fill(&mut state), 0);
+        for (responds, expected) in [(true, 0), (false, 100)] {
+            let check = state.begin_stall_check().expect("there is no room");
+            assert_eq!(state.begin_stall_check(), None);
+            if responds {
+                state.handle_response(1, &done);
+            }
+            state.finish_stall_check(check, 100 * command().memory());
+            assert_eq!(fill(&mut state), expected);
+        }
+        for number in 2..=102 {
+            assert!(!state.has_room());
+            state.handle_response(number, &done);
+        }
+        assert!(state.has_room() && state.overflow_bytes == 0);
     }
 
     #[test]

@@ -71,7 +71,7 @@ impl QuicConnection {
     /// Finishes the stream, then closes the connection once the client has received everything. Closing
     /// earlier would lose data.
     pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.connection.close_reason().is_some() {
+        if self.is_closed() {
             return Poll::Ready(Ok(()));
         }
         let delivered = self.delivered.get_or_insert_with(|| {
@@ -83,6 +83,10 @@ impl QuicConnection {
         let _ = ready!(delivered.as_mut().poll(cx));
         self.close();
         Poll::Ready(Ok(()))
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.connection.close_reason().is_some()
     }
 
     /// Closes the connection immediately, discarding unsent data.
