@@ -61,6 +61,9 @@
 //! | `jd` | tenant, device | [`JwtIdentity`](crate::jwt::JwtIdentity), also of deleted devices |
 //! | `jf` | fingerprint | tenant and device of a JWT identity |
 //! | `jr` | tenant, SHA-256 of `iss`, SHA-256 of the JWT ID | [`RevokedJwt`](crate::jwt::RevokedJwt) |
+//! | `js` | tenant | the size of its `jr` rows since format 4, in bytes |
+//! | `jb` | tenant, block number | a block of the Bloom filter of the revoked JWT IDs that have no `jr` row |
+//! | `jx` | tenant | the name of a deleted tenant that still has JWT rows |
 //! | `jk` | tenant, SHA-256 of `iss` | [`JwtKeyHistory`](crate::jwt::JwtKeyHistory) |
 //! | `jm` | tenant, issuer | its `iss` at the audit entry that the migration to format 4 has reached |
 //! | `yp` | tenant | [`RenewalPolicy`](crate::renewal::RenewalPolicy) |
@@ -571,6 +574,9 @@ pub(crate) const JWT_IDENTITIES: [u8; 2] = *b"jd";
 pub(crate) const REVOKED_JWTS: [u8; 2] = *b"jr";
 pub(crate) const JWT_KEY_HISTORIES: [u8; 2] = *b"jk";
 pub(crate) const JWT_PAST_ISSUERS: [u8; 2] = *b"jm";
+pub(crate) const REVOKED_JWT_BYTES: [u8; 2] = *b"js";
+pub(crate) const REVOKED_JWT_FILTER: [u8; 2] = *b"jb";
+pub(crate) const JWT_REMOVALS: [u8; 2] = *b"jx";
 
 /// A tenant's rows in one of the tables above.
 pub(crate) fn jwt_rows(table: [u8; 2], tenant: &TenantName) -> Vec<u8> {
@@ -599,6 +605,10 @@ pub(crate) fn jwt_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
 
 pub(crate) fn revoked_jwt(issuer: &JwtIssuer, id: &str) -> Vec<u8> {
     RowKeyBuilder(revoked_jwts(issuer)).bytes(&Sha256::digest(id)).end()
+}
+
+pub(crate) fn revoked_jwt_block(tenant: &TenantName, block: u16) -> Vec<u8> {
+    RowKeyBuilder(jwt_rows(REVOKED_JWT_FILTER, tenant)).bytes(&block.to_be_bytes()).end()
 }
 
 pub(crate) fn revoked_jwts(issuer: &JwtIssuer) -> Vec<u8> {

@@ -40,6 +40,8 @@ pub const JWT_KEYS_MAX: usize = 32;
 pub const JWT_REMOVED_KEYS_MAX: u64 = 256;
 /// The number of recent keys per JWT issuer that can be removed by their `kid`.
 pub const JWT_KNOWN_KEYS_MAX: usize = 1_024;
+/// The size of a tenant's listed JWT revocations. Further IDs are stored in a filter of fixed size.
+pub const JWT_REVOKED_BYTES_MAX: u64 = count!(16_777_216, model: 200);
 /// How far `nbf` and `iat` may be in the future. `exp` has no tolerance.
 pub const JWT_CLOCK_SKEW_MS: u64 = 10_000;
 /// How long one verification of a JWT is valid. This bounds how long broker nodes must hold its denials.

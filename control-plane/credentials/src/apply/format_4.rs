@@ -30,6 +30,7 @@ const PASSES: &[([u8; 2], Visit)] = &[
     (keys::AUDIT, jwt::migration::audit_entry),
     (keys::JWT_PAST_ISSUERS, jwt::migration::past_issuer),
     (keys::JWT_ISSUERS, jwt::migration::issuer),
+    (keys::TENANTS, jwt::removal::migrate_tenant),
 ];
 
 pub(super) fn step(transaction: &mut CommandTransaction<'_>) -> Result<OperationResult, Error> {

@@ -24,13 +24,14 @@ use crate::token::Token;
 use crate::transaction::CommandTransaction;
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use super::{OperationResult, certificates, compromised, denials, incomplete, links, tokens};
+use super::{OperationResult, certificates, compromised, denials, incomplete, jwt, links, tokens};
 
 /// In key order.
 const TABLES: [[u8; 2]; 4] = [keys::AUDIT, keys::AUTHORITIES, keys::CERTIFICATES, keys::TOKENS];
 
 pub(super) fn step(transaction: &mut CommandTransaction<'_>) -> Result<OperationResult, Error> {
     denials::unprune(transaction)?;
+    jwt::removal::resume(transaction)?;
     let mut repair = query::repair(transaction)?;
     if let Some(from) = repair.next.take() {
         repair.next = visit(transaction, &mut repair, from)?;

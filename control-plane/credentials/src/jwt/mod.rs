@@ -10,6 +10,7 @@ mod identity;
 mod issuer;
 mod key;
 mod key_history;
+mod revocation_filter;
 mod step;
 mod token;
 
@@ -18,6 +19,7 @@ pub use identity::JwtIdentity;
 pub use issuer::{JwtIssuer, JwtIssuerConfig, RevokedJwt};
 pub use key::{JwtAlgorithm, JwtKey, JwtKeyMaterial};
 pub use key_history::JwtKeyHistory;
+pub(crate) use revocation_filter::FilterEntry;
 pub use step::{JwtStep, subject};
 pub use token::{InvalidJwt, UnverifiedJwt};
 

@@ -8,9 +8,11 @@ use super::page::{self, Page, PageToken};
 use super::{AdmissionEvaluator, device, row, rows};
 use crate::admission::{AdmissionVerdict, RejectionCause};
 use crate::ids::{Fingerprint, Millis};
-use crate::jwt::{InvalidJwt, JwtIdentity, JwtIssuer, JwtKeyHistory, RevokedJwt, UnverifiedJwt, VerifiedJwt};
+use crate::jwt::{
+    FilterEntry, InvalidJwt, JwtIdentity, JwtIssuer, JwtKeyHistory, RevokedJwt, UnverifiedJwt, VerifiedJwt,
+};
 use crate::keys;
-use crate::limits::JWT_CONNECTION_MS_MAX;
+use crate::limits::{JWT_CONNECTION_MS_MAX, JWT_REVOKED_BYTES_MAX};
 use crate::names::{DeviceName, JwtIssuerName, TenantName, shorten};
 use crate::state::State;
 
@@ -61,7 +63,24 @@ pub fn key_history(reader: &dyn Reader, tenant: &TenantName, iss: &str) -> Resul
     Ok(row(reader, &keys::jwt_key_history(tenant, iss))?.unwrap_or_default())
 }
 
-/// The revoked JWTs of an issuer, in no particular order.
+/// Whether further revocations of a tenant are omitted from [`revoked`]. They are enforced all the same.
+pub fn is_revocation_list_full(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(row::<u64>(reader, &keys::jwt_rows(keys::REVOKED_JWT_BYTES, tenant))? >= Some(JWT_REVOKED_BYTES_MAX))
+}
+
+fn is_revoked(reader: &dyn Reader, issuer: &JwtIssuer, id: &str) -> Result<bool, ReadError> {
+    let entry = FilterEntry(issuer.id_fingerprint(id));
+    let block = reader.get(&keys::revoked_jwt_block(&issuer.tenant, entry.block()))?;
+    Ok(block.is_some_and(|block| entry.is_in(&block))
+        || reader.get(&keys::revoked_jwt(issuer, id))?.is_some())
+}
+
+/// A deleted tenant whose rows are not all removed yet.
+pub(crate) fn next_removal(reader: &dyn Reader) -> Result<Option<TenantName>, ReadError> {
+    Ok(rows(reader, keys::table(keys::JWT_REMOVALS), 1)?.pop())
+}
+
+/// The listed revocations of an issuer, in no particular order.
 pub fn revoked(
     reader: &dyn Reader,
     issuer: &JwtIssuer,
@@ -163,7 +182,7 @@ fn denial(
     now: Millis,
 ) -> Result<Option<RejectionCause>, ReadError> {
     // The denied set keeps a revoked ID only as long as a connection can last.
-    if reader.get(&keys::revoked_jwt(issuer, &jwt.basis.id))?.is_some() {
+    if is_revoked(reader, issuer, &jwt.basis.id)? {
         return Ok(Some(RejectionCause::Jwt(State::Revoked)));
     }
     let mut admissions = AdmissionEvaluator::new(reader)?;

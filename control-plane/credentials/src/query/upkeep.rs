@@ -40,10 +40,10 @@ pub fn is_migrated(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(repair(reader)?.next.is_none())
 }
 
-/// Whether [`Operation::UpkeepRepairProgress`](crate::Operation::UpkeepRepairProgress) has work to do: the
-/// migration is unfinished, or the pruning horizon is in the future.
+/// Whether [`Operation::Repair`](crate::Operation::Repair) has work to do: the
+/// migration is unfinished, the pruning horizon is in the future, or a deleted tenant still has rows.
 pub fn needs_repair(reader: &dyn Reader, now: Millis) -> Result<bool, ReadError> {
-    Ok(!is_migrated(reader)? || horizon(reader)? > now)
+    Ok(!is_migrated(reader)? || horizon(reader)? > now || super::jwt::next_removal(reader)?.is_some())
 }
 
 /// The progress of the migration to format 4.

@@ -3,13 +3,15 @@
 pub(super) mod identities;
 mod issuers;
 pub(super) mod migration;
+pub(super) mod removal;
 
 use revoq_rows::{ReadError, Reader};
 
 use super::{OperationResult, check_length, denials, transitions};
 use crate::event::Denial;
+use crate::features::Feature;
 use crate::ids::Fingerprint;
-use crate::jwt::{JwtIssuer, JwtKey, JwtStep, RevokedJwt};
+use crate::jwt::{FilterEntry, JwtIssuer, JwtKey, JwtStep, RevokedJwt};
 use crate::keys;
 use crate::limits::{COMMENT_BYTES_MAX, JWT_CONNECTION_MS_MAX, JWT_TEXT_BYTES_MAX};
 use crate::names::{JwtIssuerName, TenantName};
@@ -17,9 +19,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::state::{RevocationReason, State, Transition};
 use crate::transaction::{AuditEntryDraft, CommandTransaction};
-
-/// Bounds the work of deleting a tenant. Further rows are unreachable, because its name is never reused.
-const REMOVED_ROWS_MAX: usize = 100_000;
+pub(super) use removal::remove_all_of_tenant;
 
 /// The audit entry of a step, without its subject; `None` if the step changed nothing that is audited.
 type StepResult = Result<Option<AuditEntryDraft>, Error>;
@@ -66,8 +66,27 @@ fn revoke_id(
     if transaction.exists(&key)? {
         return Ok(None);
     }
-    transaction.put(key, &RevokedJwt { id: id.to_owned(), reason, time: transaction.time });
-    withdraw(transaction, issuer.id_fingerprint(id), State::Revoked, Some(reason))?;
+    let fingerprint = issuer.id_fingerprint(id);
+    if query::jwt::is_revocation_list_full(transaction, &issuer.tenant)? {
+        let entry = FilterEntry(fingerprint);
+        let key = keys::revoked_jwt_block(&issuer.tenant, entry.block());
+        let mut block = transaction.get(&key)?.unwrap_or_default();
+        // A match alone may be a false positive, whose sessions have not been cut.
+        if entry.is_in(&block) && query::denied(transaction, &fingerprint)?.is_some() {
+            return Ok(None);
+        }
+        entry.add_to(&mut block);
+        transaction.put_bytes(key, block);
+    } else {
+        let row = revoq_rows::encode(&RevokedJwt { id: id.to_owned(), reason, time: transaction.time });
+        if transaction.uses(Feature::DerivedDenials)? {
+            let counter = keys::jwt_rows(keys::REVOKED_JWT_BYTES, &issuer.tenant);
+            let bytes: u64 = query::row(transaction, &counter)?.unwrap_or_default();
+            transaction.put(counter, &(bytes + (key.len() + row.len()) as u64));
+        }
+        transaction.put_bytes(key, row);
+    }
+    withdraw(transaction, fingerprint, State::Revoked, Some(reason))?;
     let detail = transitions::detail(Transition::Revoke(reason), &OperationResult::one(), comment);
     Ok(described(format!("jti {id}; {detail}")))
 }
@@ -110,28 +129,6 @@ pub(super) fn reseal(
             *sealed = new.to_vec();
         }
         transaction.put(key, &issuer);
-    }
-    Ok(())
-}
-
-/// Removes the rows of a tenant that has no devices left.
-pub(super) fn remove_all_of_tenant(
-    transaction: &mut CommandTransaction<'_>,
-    tenant: &TenantName,
-) -> Result<(), ReadError> {
-    for issuer in query::jwt::issuers(transaction, tenant)? {
-        withdraw(transaction, issuer.fingerprint(), State::Deleted, None)?;
-    }
-    for table in [
-        keys::JWT_ISSUERS,
-        keys::JWT_ISSUERS_CREATED,
-        keys::JWT_IDENTITIES,
-        keys::JWT_KEY_HISTORIES,
-        keys::REVOKED_JWTS,
-    ] {
-        for (key, _) in transaction.scan_prefix(keys::jwt_rows(table, tenant), REMOVED_ROWS_MAX)? {
-            transaction.delete(key);
-        }
     }
     Ok(())
 }

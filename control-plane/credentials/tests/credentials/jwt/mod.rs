@@ -1,5 +1,6 @@
 //! The validation of JWTs, and what the model test omits: secrets, limits, pruning and persistent sessions.
 
+mod bounds;
 mod history;
 mod recovery;
 

@@ -14,6 +14,8 @@ use crate::admin::{AdminOperations, warnings};
 
 const UNKNOWN_KEY: &str = "the issuer has no known key with this thumbprint, so check it: no session ends now, \
      and the key is rejected if it appears";
+const LIST_IS_FULL: &str = "the tenant has reached jwt_revoked_bytes_max: further revocations are enforced, but \
+     only the audit log lists them; to deny many JWTs, remove their signing key";
 
 impl AdminOperations {
     pub(in crate::admin) async fn transition_jwt_issuer(
@@ -63,9 +65,11 @@ impl AdminOperations {
         check_comment(&comment)?;
         let (id, reason) =
             (jwt_id(target.issuer()?, jti, &jwt)?, values::revocation_reason("reason", reason)?);
+        let is_full = query::jwt::is_revocation_list_full(&self.read(target.permit).await?, &target.tenant)?;
         let mut response =
             self.change_jwt_issuer(&target, JwtStep::RevokeId { id, reason, comment }, dry_run).await?;
         response.warnings.extend(warnings::of_transition(Transition::Revoke(reason)));
+        response.warnings.extend(is_full.then(|| LIST_IS_FULL.to_owned()));
         Ok(response)
     }
 }

@@ -1,0 +1,64 @@
+//! The size of a tenant's revocations, and their removal with the tenant.
+
+use super::*;
+
+fn count(plane: &TestControlPlane, table: &[u8]) -> usize {
+    plane.store.rows().filter(|(key, _)| key.starts_with(table)).count()
+}
+
+/// Revokes an ID without updating the view, which would be slow for so many.
+fn revoke_in_store(plane: &mut TestControlPlane, tenant: &TenantName, id: &str) {
+    plane.revision.0 += 1;
+    let command = Command::new("alice", plane.time, revoke(id).on(tenant, &name("idp")));
+    let applied = apply(&plane.store, plane.revision, &command).expect("reads");
+    applied.result.expect("a revocation is never refused");
+    plane.store.commit(&applied.writes);
+}
+
+#[test]
+fn a_revocation_beyond_the_list_cuts_sessions_and_is_permanent() {
+    let (mut plane, tenant) = (migrated(plane()), TenantName::default());
+    let long_id = |number: u64| format!("{number:0JWT_TEXT_BYTES_MAX$}");
+    let total = JWT_REVOKED_BYTES_MAX / JWT_TEXT_BYTES_MAX as u64;
+    (0..total).for_each(|number| revoke_in_store(&mut plane, &tenant, &long_id(number)));
+    assert!(query::jwt::is_revocation_list_full(&plane.store, &tenant).expect("reads"));
+    let (listed, session) = (count(&plane, b"jr"), session(&plane, &token(&json!({}))));
+    let commit = |plane: &mut TestControlPlane, step: JwtStep| {
+        plane.run_unchecked(step.on(&tenant, &name("idp"))).expect("applies").changed
+    };
+    assert_eq!([commit(&mut plane, revoke("1")), commit(&mut plane, revoke("1"))], [1, 0]);
+    assert_eq!(count(&plane, b"jr"), listed);
+    assert!(plane.view.ends_session(&session));
+
+    commit(&mut plane, change(Transition::Delete));
+    plane.time = START.plus(JWT_CONNECTION_MS_MAX + DENIED_AFTER_EXPIRY_MS + 1);
+    commit(&mut plane, create());
+    while query::counts(&plane.store).expect("reads").denied > 0 {
+        commit(&mut plane, configure(config()));
+    }
+    for id in (0..total).step_by(50).map(long_id).chain(["1".to_owned()]) {
+        assert_result(&plane, &token(&json!({"jti": id, "iat": plane.time.0 / 1_000})), "JWT revoked");
+        assert_result(&plane, &token(&json!({"jti": format!("x{}", &id[1..])})), "OK");
+    }
+}
+
+#[test]
+fn the_repair_removes_the_remaining_rows_of_a_deleted_tenant() {
+    let tenant = name::<TenantName>("acme");
+    for (mut plane, rows) in [(migrated(TestControlPlane::new()), 3_500), (TestControlPlane::new(), 100_001)]
+    {
+        plane.run(Operation::CreateTenant { name: tenant.clone() }).expect("creates");
+        plane.run(create().on(&tenant, &name("idp"))).expect("creates");
+        (0..rows).for_each(|id: u32| revoke_in_store(&mut plane, &tenant, &id.to_string()));
+        let (selector, transition) = (Selector::Tenant(tenant.clone()), Transition::Delete);
+        plane
+            .run_unchecked(Operation::Transition { selector, transition, comment: String::new() })
+            .expect("deletes");
+        assert!(count(&plane, b"jr") > 0);
+        let mut plane = migrated(plane);
+        while query::needs_repair(&plane.store, plane.time).expect("reads") {
+            plane.run_unchecked(Operation::Repair {}).expect("repairs");
+        }
+        assert_eq!(count(&plane, b"j"), 0);
+    }
+}
