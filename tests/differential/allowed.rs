@@ -3,9 +3,11 @@
 //!
 //! Section and statement numbers refer to MQTT 5.0.
 
-use revoq_mqtt::{Publish, ReasonCode};
+use revoq_mqtt::{ForwardedProperty, Publish, ReasonCode};
 
-use crate::script::{ConnectOptions, MqttTestScript, ScriptStepKind};
+use crate::script::{
+    ConnectOptions, MqttTestScript, OVERLAPPING_TOPICS, POOLED_TOPIC, ScriptStepKind, ScriptSubscription,
+};
 use crate::transcript::{DeliveryOrigin, ObservedDelivery};
 
 // Differences that the comparison ignores.
@@ -21,11 +23,31 @@ pub(crate) fn expiry(publish: &Publish) -> bool {
     publish.properties.expiry_s.is_some()
 }
 
-/// Only User Properties have a defined order (2.2.2.2), and scripts send one at most.
+/// Only User Properties have a defined order (2.2.2.2).
 pub(crate) fn properties(publish: &Publish) -> Vec<String> {
-    let mut properties: Vec<_> = publish.properties.forwarded.iter().map(|one| format!("{one:?}")).collect();
-    properties.sort();
-    properties
+    let mut properties: Vec<_> = publish.properties.forwarded.iter().collect();
+    properties.sort_by_key(|one| (!matches!(one, ForwardedProperty::User(..))).then(|| format!("{one:?}")));
+    properties.iter().map(|one| format!("{one:?}")).collect()
+}
+
+/// Overlapping subscriptions may receive one copy with all their identifiers, or one copy each (3.3.4). A
+/// message is therefore recorded once per identifier.
+pub(crate) fn copies(publish: &Publish) -> Vec<Option<u32>> {
+    let ids: Vec<_> = publish.properties.subscription_ids.iter().map(|id| Some(id.get())).collect();
+    if ids.is_empty() { vec![None] } else { ids }
+}
+
+/// Whether [`copies`] gives these overlapping subscriptions the same result on every correct broker.
+pub(crate) fn may_overlap(one: &ScriptSubscription, other: &ScriptSubscription) -> bool {
+    one.options == other.options
+        && one.id != other.id
+        && [one, other].iter().all(|it| it.id.is_some() && it.filter.as_str().contains(OVERLAPPING_TOPICS))
+}
+
+/// A server may choose any member of a shared subscription (4.8.2), so these deliveries are compared as one set
+/// for all clients. Their Subscription Identifier tells the groups apart.
+pub(crate) fn is_pooled(delivery: &ObservedDelivery) -> bool {
+    delivery.content.topic == POOLED_TOPIC
 }
 
 /// Responses are compared as a set. Responses of different types have no defined order, and messages may
@@ -42,6 +64,11 @@ pub(crate) fn responses(mut responses: Vec<String>) -> Vec<String> {
 
 /// Whether two deliveries that mosquitto made in this order may arrive in the opposite order.
 pub(crate) fn may_reorder(first: &ObservedDelivery, second: &ObservedDelivery) -> bool {
+    let is_copy = first.content.topic.starts_with(OVERLAPPING_TOPICS)
+        && first.content.payload == second.content.payload;
+    if is_copy || is_pooled(first) {
+        return true;
+    }
     // MQTT orders messages only within one QoS (4.6). Revoq orders messages across QoS levels too. The
     // exception is a subscriber with a persistent session, whose QoS 0 messages bypass the message log.
     if second.is_persistent && first.content.qos != second.content.qos {

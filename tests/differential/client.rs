@@ -21,6 +21,8 @@ pub(crate) struct ScriptedClient {
     namespace: TopicNamespace,
     pub(crate) connection: Option<ScriptedConnection>,
     pub(crate) observations: ClientObservations,
+    /// See [`allowed::is_pooled`].
+    pub(crate) pooled: Vec<ObservedDelivery>,
     /// The payloads of the sentinels received.
     pub(crate) sentinels: BTreeSet<String>,
     /// Every subscription made, oldest first.
@@ -57,6 +59,7 @@ impl ScriptedClient {
             namespace,
             connection: None,
             observations: ClientObservations::default(),
+            pooled: Vec::new(),
             sentinels: BTreeSet::new(),
             subscriptions: Vec::new(),
             unacknowledged: BTreeMap::new(),
@@ -238,8 +241,14 @@ impl ScriptedClient {
         if is_sentinel {
             self.sentinels.insert(payload.clone());
         } else {
-            let delivery = self.delivery(publish, &topic.parse::<Topic>()?, &payload)?;
-            self.observations.deliveries.push(delivery);
+            for id in allowed::copies(publish) {
+                let delivery = self.delivery(publish, &topic.parse::<Topic>()?, &payload, id)?;
+                if allowed::is_pooled(&delivery) {
+                    self.pooled.push(delivery);
+                } else {
+                    self.observations.deliveries.push(delivery);
+                }
+            }
         }
         let Some(packet_id) = publish.packet_id else { return Ok(()) };
         self.unacknowledged.remove(&packet_id);
@@ -270,7 +279,13 @@ impl ScriptedClient {
         self.send(&Packet::PubComp(Ack::new(packet_id, ReasonCode::Success)))
     }
 
-    fn delivery(&mut self, publish: &Publish, topic: &Topic, payload: &str) -> Result<ObservedDelivery> {
+    fn delivery(
+        &mut self,
+        publish: &Publish,
+        topic: &Topic,
+        payload: &str,
+        id: Option<u32>,
+    ) -> Result<ObservedDelivery> {
         let login = &self.connected()?.login;
         let is_persistent = login.resume || login.is_persistent();
         let previous = publish.packet_id.and_then(|packet_id| self.unacknowledged.get(&packet_id));
@@ -282,9 +297,9 @@ impl ScriptedClient {
         ];
         let mut details: Vec<_> =
             flags.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| (*name).to_owned()).collect();
-        details.extend(publish.properties.subscription_ids.iter().map(|id| format!("id={}", id.get())));
+        details.extend(id.map(|id| format!("id={id}")));
         details.extend(allowed::properties(publish));
-        // A session's subscriptions never overlap, so the newest match is the current one.
+        // Overlapping subscriptions have equal options, so the newest match has the current ones.
         let subscription = self.subscriptions.iter().rfind(|subscription| subscription.matches(topic));
         let origin = match subscription {
             _ if !publish.retain => DeliveryOrigin::Live,

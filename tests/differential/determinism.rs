@@ -101,7 +101,8 @@ impl DeterminismChecker {
             ClientAction::Connect(login) => self.connect(name, login),
             ClientAction::Publish(message) => {
                 let is_v5 = self.connected(name)?.login.version.is_v5();
-                require(is_v5 || (message.expiry_s.is_none() && !message.has_properties), NEEDS_V5)?;
+                let has_properties = message.has_properties || message.user_properties > 0;
+                require(is_v5 || (message.expiry_s.is_none() && !has_properties), NEEDS_V5)?;
                 self.publish(name, message)
             }
             ClientAction::Subscribe(subscription) => self.subscribe(name, subscription),
@@ -255,7 +256,10 @@ impl DeterminismChecker {
             require(flags(&old) == flags(new), allowed::REPLACED_OPTIONS)?;
             require(old == *new || !session.is_receiving, allowed::DELIVERY_IN_PROGRESS)?;
         }
-        let overlaps = session.subscriptions.iter().any(|old| overlap(&old.filter, &new.filter));
+        let overlaps = session
+            .subscriptions
+            .iter()
+            .any(|old| overlap(&old.filter, &new.filter) && !allowed::may_overlap(old, new));
         require(!overlaps, allowed::OVERLAPPING_SUBSCRIPTIONS)?;
         session.subscriptions.push(new.clone());
         session.is_receiving |= finds_retained;

@@ -9,14 +9,16 @@ use futures_util::future::{join_all, ready};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::brokers::BrokerUnderTest;
-use crate::determinism;
 use crate::generator::generate;
 use crate::pair::{BrokerPair, CONCURRENCY, STEP_TIMEOUT};
 use crate::script::MqttTestScript;
 use crate::shrinker::{FailingScript, shrink};
+use crate::{determinism, large};
 
 const SCRIPTS: u64 = 300;
 const SCRIPTS_LONG: u64 = 20_000;
+const LARGE_SCRIPTS: u64 = 10;
+const LARGE_SCRIPTS_LONG: u64 = 500;
 /// The test stops after this many failures, and shrinks them.
 const FAILURES_MAX: usize = 4;
 /// The step timeout while shrinking. It is short because each missing message costs a whole timeout.
@@ -24,7 +26,16 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const SHRINK_TIME: Duration = Duration::from_secs(90);
 
 pub(crate) async fn scripts_match_mosquitto(target: BrokerUnderTest) -> Result<()> {
-    let scripts = selected_scripts(target)?;
+    let seeds = if revoq_tests::is_long() { 0..SCRIPTS_LONG } else { default_seeds(target) };
+    check_all(target, selected_scripts(seeds, generate)?).await
+}
+
+pub(crate) async fn large_counts_match_mosquitto(target: BrokerUnderTest) -> Result<()> {
+    let scripts = if revoq_tests::is_long() { LARGE_SCRIPTS_LONG } else { LARGE_SCRIPTS };
+    check_all(target, selected_scripts(0..scripts, large::generate)?).await
+}
+
+async fn check_all(target: BrokerUnderTest, scripts: NamedScripts) -> Result<()> {
     let pair = BrokerPair::start(target).await?;
     let failures: Vec<(String, FailingScript)> = stream::iter(scripts)
         .map(|script| async {
@@ -64,7 +75,7 @@ async fn check(pair: &BrokerPair, script: MqttTestScript) -> Result<Option<Faili
 
 type NamedScripts = Box<dyn Iterator<Item = Result<(String, MqttTestScript)>>>;
 
-fn selected_scripts(target: BrokerUnderTest) -> Result<NamedScripts> {
+fn selected_scripts(seeds: Range<u64>, generate: fn(u64) -> Result<MqttTestScript>) -> Result<NamedScripts> {
     if let Ok(text) = std::env::var("REVOQ_DIFFERENTIAL_SCRIPT") {
         let script: MqttTestScript = text.parse().context("REVOQ_DIFFERENTIAL_SCRIPT")?;
         return Ok(Box::new((0..CONCURRENCY).map(move |run| Ok((format!("Run {run}"), script.clone())))));
@@ -72,10 +83,9 @@ fn selected_scripts(target: BrokerUnderTest) -> Result<NamedScripts> {
     let seeds = match std::env::var("REVOQ_DIFFERENTIAL_SEED") {
         Ok(text) => parse_seeds(&text)
             .context("REVOQ_DIFFERENTIAL_SEED must be a number, or a range such as 0..50")?,
-        Err(_) if revoq_tests::is_long() => 0..SCRIPTS_LONG,
-        Err(_) => default_seeds(target),
+        Err(_) => seeds,
     };
-    Ok(Box::new(seeds.map(|seed| Ok((format!("Seed {seed}"), generate(seed)?)))))
+    Ok(Box::new(seeds.map(move |seed| Ok((format!("Seed {seed}"), generate(seed)?)))))
 }
 
 /// Divides the default seeds among the Revoq targets.

@@ -4,7 +4,7 @@
 //!
 //! | Variable | Effect |
 //! |---|---|
-//! | `REVOQ_LONG` | Generates 20,000 scripts per target instead of 100, and doubles the runs of each fixed sequence |
+//! | `REVOQ_LONG` | Generates 20,000 scripts per target instead of 100, and 500 with large counts instead of 10, and doubles the runs of each fixed sequence |
 //! | `REVOQ_DIFFERENTIAL_SEED` | Runs the script of one seed, or of a range such as `0..50` |
 //! | `REVOQ_DIFFERENTIAL_SCRIPT` | Runs this script repeatedly, instead of generated ones |
 //! | `REVOQ_DIFFERENTIAL_TARGET` | Replaces the target of the selected tests: `mosquitto`, `node`, `single` or `cluster` |
@@ -16,6 +16,7 @@ mod comparison;
 mod determinism;
 mod generated;
 mod generator;
+mod large;
 mod packets;
 mod pair;
 mod runner;
@@ -32,6 +33,7 @@ macro_rules! suite {
     ($suite:ident, $target:expr) => {
         suite!($suite, $target, [
             generated::scripts_match_mosquitto,
+            generated::large_counts_match_mosquitto,
             sequences::a_will_precedes_the_messages_of_the_next_connection,
             sequences::a_will_follows_the_messages_of_its_connection,
             sequences::a_reply_reaches_a_subscription_pipelined_with_the_request,
@@ -62,7 +64,11 @@ macro_rules! suite {
 }
 
 // Comparing mosquitto with itself shows that the generated scripts are deterministic.
-suite!(mosquitto, BrokerUnderTest::Mosquitto(""), [generated::scripts_match_mosquitto]);
+suite!(
+    mosquitto,
+    BrokerUnderTest::Mosquitto(""),
+    [generated::scripts_match_mosquitto, generated::large_counts_match_mosquitto]
+);
 suite!(node, BrokerUnderTest::Node);
 suite!(single, BrokerUnderTest::Single);
 suite!(cluster, BrokerUnderTest::Cluster);

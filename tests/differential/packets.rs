@@ -65,13 +65,22 @@ impl TopicNamespace {
         packet_id: Option<PacketId>,
     ) -> Result<Publish> {
         let mut properties = PublishProperties { expiry_s: message.expiry_s, ..PublishProperties::default() };
+        let mut forwarded = Vec::new();
         if message.has_properties {
-            properties.forwarded = Forwarded::new([
+            forwarded.extend([
                 ForwardedProperty::ResponseTopic("reply".parse()?),
                 ForwardedProperty::CorrelationData(Bytes::from_static(b"7")),
                 ForwardedProperty::User("from".parse()?, client.parse()?),
-            ])?;
+            ]);
         }
+        for number in 0..message.user_properties {
+            // Names may repeat (3.3.2.3.7).
+            forwarded.push(ForwardedProperty::User(
+                (number % 7).to_string().parse()?,
+                number.to_string().parse()?,
+            ));
+        }
+        properties.forwarded = Forwarded::new(forwarded)?;
         let payload = if message.payload.is_empty() {
             Bytes::new()
         } else {

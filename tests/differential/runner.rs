@@ -33,6 +33,8 @@ use crate::socket::MqttSocket;
 use crate::transcript::{ClientObservations, PhaseObservations, ScriptRunTranscript};
 
 const OBSERVER: &str = "observer";
+/// The name under which the [pooled](allowed::is_pooled) deliveries of all clients are recorded.
+const POOL: &str = "(any member)";
 /// The will delay that `elapse` waits for. The margin covers timers with a resolution of one second.
 const ELAPSE_S: u32 = SHORT_S + 2;
 
@@ -245,6 +247,12 @@ impl ScriptRunner<'_> {
                 let received = client.until(|client| client.observations.deliveries.len() >= count).await;
                 received.with_context(|| format!("client {name}"))?;
             }
+            let count = expected.get(POOL).map_or(0, |seen| seen.deliveries.len());
+            while self.clients.values().map(|client| client.pooled.len()).sum::<usize>() < count {
+                for (name, client) in self.connected() {
+                    client.ping().await.with_context(|| format!("client {name}"))?;
+                }
+            }
         }
         self.exchange_sentinels().await?;
         self.record_phase();
@@ -268,11 +276,13 @@ impl ScriptRunner<'_> {
     }
 
     fn record_phase(&mut self) {
+        let deliveries = self.clients.values_mut().flat_map(|client| take(&mut client.pooled)).collect();
+        let pool = (POOL.to_owned(), ClientObservations { responses: Vec::new(), deliveries });
         let phase = self.clients.iter_mut().map(|(name, client)| {
             let ClientObservations { responses, deliveries } = take(&mut client.observations);
             (name.clone(), ClientObservations { responses: allowed::responses(responses), deliveries })
         });
-        self.phases.push(phase.collect());
+        self.phases.push(phase.chain([pool]).collect());
     }
 }
 

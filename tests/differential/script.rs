@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `a connect [v3] [node=N] [resume] [expiry=S]` | CONNECT on a new socket, which is a takeover if `a` is connected. The defaults are MQTT 5.0 and a clean start |
 //! | `… [will=TOPIC:PAYLOAD] [will-qos=Q] [will-retain] [will-delay=S]` | The will of that CONNECT. Its topic must be under `status/` |
-//! | `a publish TOPIC PAYLOAD [qos=Q] [retain] [expiry=S] [properties]` | PUBLISH. The payload `-` is empty |
+//! | `a publish TOPIC PAYLOAD [qos=Q] [retain] [expiry=S] [properties] [user-properties=N]` | PUBLISH. The payload `-` is empty |
 //! | `a subscribe FILTER [qos=Q] [no-local] [as-published] [handling=H] [id=N]` | SUBSCRIBE |
 //! | `a unsubscribe FILTER` | UNSUBSCRIBE |
 //! | `a await` | Waits for the responses to all of `a`'s packets |
@@ -31,6 +31,10 @@ pub(crate) const SHORT_S: u32 = 1;
 pub(crate) const LONG_S: u32 = 3600;
 /// The prefix of all will topics. The runner's own client, `observer`, subscribes to it.
 pub(crate) const WILL_TOPICS: &str = "status/";
+/// The prefix of the filters that may overlap within a session.
+pub(crate) const OVERLAPPING_TOPICS: &str = "many/";
+/// The topic for shared subscriptions with several members.
+pub(crate) const POOLED_TOPIC: &str = "many/jobs";
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MqttTestScript(pub(crate) Vec<ScriptStep>);
@@ -94,6 +98,8 @@ pub(crate) struct ScriptMessage {
     pub(crate) retain: bool,
     pub(crate) expiry_s: Option<u32>,
     pub(crate) has_properties: bool,
+    /// The number of additional User Properties.
+    pub(crate) user_properties: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,6 +131,7 @@ impl ScriptMessage {
             retain: false,
             expiry_s: None,
             has_properties: false,
+            user_properties: 0,
         })
     }
 }
@@ -216,7 +223,14 @@ impl<'a> StepParser<'a> {
     fn message(&mut self) -> Result<ScriptMessage> {
         let message = ScriptMessage::new(self.positional()?, self.positional()?, self.qos("qos")?)?;
         let (retain, has_properties) = (self.flag("retain"), self.flag("properties"));
-        Ok(ScriptMessage { retain, has_properties, expiry_s: self.number("expiry")?, ..message })
+        let user_properties = self.number("user-properties")?.unwrap_or(0);
+        Ok(ScriptMessage {
+            retain,
+            has_properties,
+            user_properties,
+            expiry_s: self.number("expiry")?,
+            ..message
+        })
     }
 
     fn subscription(&mut self) -> Result<ScriptSubscription> {
