@@ -1,4 +1,6 @@
 //! Pipelined, ordered proposals on the leader.
+use std::pin::pin;
+
 use bytes::Bytes;
 use openraft::errors::RaftError;
 use openraft::impls::ProgressResponder;
@@ -16,6 +18,7 @@ impl<M: Machine> Group<M> {
     /// commit.
     ///
     /// The returned future resolves to the outcome. The command proceeds whether or not the future is polled.
+    /// It does not time out while earlier entries are being applied.
     ///
     /// Commands that are submitted in sequence appear in the log in that order. After a leader change, an
     /// earlier command may be missing from the log although a later command is present.
@@ -31,16 +34,23 @@ impl<M: Machine> Group<M> {
         check_size(&command, self.config().command_size_max)?;
         self.running()?;
         self.check_leader()?;
-        let deadline = Instant::now() + PROPOSE_TIMEOUT;
+        let (mut deadline, applied) = (Instant::now() + PROPOSE_TIMEOUT, self.applied());
+        let mut reached = *applied.borrow();
         let (responder, outcome) = ProgressResponder::complete_only();
         let handed = self.raft().client_write_ff(OpaquePayload(command), Some(responder)).await;
         handed.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
         Ok(async move {
-            match timeout_at(deadline, outcome).await {
-                Ok(Ok(Ok(written))) => Ok(proposed(&written)),
-                Ok(Ok(Err(error))) => Err(write_error(RaftError::APIError(error))),
-                Ok(Err(_)) => Err(Error::Unknown("the leader stopped before it responded".to_owned())),
-                Err(_) => Err(proposal_timed_out()),
+            let mut outcome = pin!(outcome);
+            loop {
+                match timeout_at(deadline, &mut outcome).await {
+                    Ok(Ok(Ok(written))) => return Ok(proposed(&written)),
+                    Ok(Ok(Err(error))) => return Err(write_error(RaftError::APIError(error))),
+                    Ok(Err(_)) => {
+                        return Err(Error::Unknown("the leader stopped before it responded".to_owned()));
+                    }
+                    Err(_) if *applied.borrow() == reached => return Err(proposal_timed_out()),
+                    Err(_) => (deadline, reached) = (Instant::now() + PROPOSE_TIMEOUT, *applied.borrow()),
+                }
             }
         })
     }
