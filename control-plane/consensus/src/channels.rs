@@ -30,6 +30,14 @@ pub trait Dial: Send + Sync + 'static {
     /// Fails if the address is invalid.
     fn channel(&self, address: &str) -> Result<Channel, Error>;
 
+    /// Like [`Dial::channel`], for snapshots. Its keepalive pings must be allowed to wait behind bulk data.
+    ///
+    /// # Errors
+    /// Fails if the address is invalid.
+    fn bulk_channel(&self, address: &str) -> Result<Channel, Error> {
+        self.channel(address)
+    }
+
     /// Returns a number that changes when earlier channels must be replaced, such as after a certificate renewal.
     fn generation(&self) -> u64 {
         0
@@ -85,7 +93,11 @@ impl ReplicaChannels {
             return Ok(client.clone());
         }
         let _runtime = self.runtime.enter();
-        let channel = self.dial.channel(address).map_err(|e| CallError::Unsent(e.to_string()))?;
+        let channel = match class {
+            TrafficClass::Snapshot => self.dial.bulk_channel(address),
+            TrafficClass::Log | TrafficClass::Heartbeat => self.dial.channel(address),
+        };
+        let channel = channel.map_err(|e| CallError::Unsent(e.to_string()))?;
         let client = RaftClient::new(channel)
             .max_decoding_message_size(MESSAGE_SIZE_MAX)
             .max_encoding_message_size(MESSAGE_SIZE_MAX);
