@@ -22,12 +22,13 @@ pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 pub(crate) const NO_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// After this timeout, the outcome of a proposal is unknown.
 pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum timeout of an append request. It allows for a slow flush, so that it expires only if the follower
-/// may be dead.
-pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// See [`Config::response_timeout`].
+const RESPONSE_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+/// An fsync that exceeds the response timeout by this much counts as a stalled disk.
+pub(crate) const DISK_STALL_MARGIN: Duration = Duration::from_secs(2);
 /// The slowest link to a follower, in bytes per second. It extends the timeout of a large append request.
-pub(crate) const APPEND_RATE_MIN: u64 = 2 * 1024 * 1024;
-/// How long the leader may take to confirm its leadership with a quorum.
+pub(crate) const APPEND_RATE_MIN: u64 = 32 * 1024;
+/// How long a follower waits for the leader to confirm its leadership with a quorum.
 pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a membership change may take, including catch-up.
 pub(crate) const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -43,14 +44,13 @@ pub struct Config {
     pub node: u64,
     /// The group id, which distinguishes groups that share a store.
     pub group: u32,
-    /// The leader's heartbeat interval. openraft checks the election timer every 13/64 of this interval, so
-    /// that timer may fire late by up to a fifth of the interval.
+    /// The leader's heartbeat interval. Each follower has at most one heartbeat in flight.
     pub heartbeat: Duration,
     /// The minimum election timeout. A follower first waits `election_max` for a silent leader, and then
     /// waits at least this timeout before it starts an election.
     pub election_min: Duration,
     /// The maximum election timeout. A dead leader is replaced within twice this time, unless the vote is
-    /// split.
+    /// split. Both timeouts double with each election that fails.
     pub election_max: Duration,
     /// How long the leader waits for another entry to carry a new commit index to a follower, before it sends
     /// the index alone. [`crate::Group::wait_applied`] on the follower ends the wait.
@@ -92,12 +92,27 @@ impl Config {
         }
     }
 
+    /// Returns how long a replica may take to respond to a heartbeat or a vote request. A leader yields once a
+    /// quorum has been silent for this long.
+    pub(crate) fn response_timeout(&self) -> Duration {
+        RESPONSE_TIMEOUT_MIN.max(2 * self.election_max)
+    }
+
     pub(crate) fn raft(&self) -> Result<Arc<openraft::Config>, Error> {
+        if self.heartbeat >= self.election_min || self.election_min >= self.election_max {
+            return Err(Error::Config("heartbeat, election_min and election_max must increase".to_owned()));
+        }
+        let response_ms = millis(self.response_timeout());
         let config = openraft::Config {
             cluster_name: format!("group-{}", self.group),
-            heartbeat_interval: millis(self.heartbeat),
-            election_timeout_min: millis(self.election_min),
-            election_timeout_max: millis(self.election_max),
+            // `run_timers` replaces the tick. The next three values, which must increase, are then only the
+            // timeouts of a heartbeat, of a vote request, and of the leader's contact with a quorum.
+            enable_tick: false,
+            heartbeat_interval: response_ms - 2,
+            election_timeout_min: response_ms - 1,
+            election_timeout_max: response_ms,
+            // Heartbeats from a leader without a quorum would keep the followers that it reaches from voting.
+            quorum_loss_probe_interval: Some(response_ms.saturating_mul(2)),
             install_snapshot_timeout: millis(SNAPSHOT_STALL_TIMEOUT),
             max_payload_entries: 1024,
             replication_lag_threshold: self.snapshot_logs.saturating_mul(2).max(1),

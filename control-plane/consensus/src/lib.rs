@@ -20,6 +20,7 @@ mod blocking;
 mod channels;
 mod config;
 mod digest;
+mod disk_stall;
 mod error;
 mod features;
 mod force_recover;
@@ -45,6 +46,7 @@ mod types;
 
 pub use channels::{Dial, tune_endpoint};
 pub use config::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, MESSAGE_SIZE_MAX};
+pub use disk_stall::DiskStall;
 pub use error::{Error, replacement};
 pub use features::Features;
 pub use force_recover::{force_single_member, restart_as_single_member};

@@ -25,7 +25,8 @@ use tracing::{info, warn};
 
 use crate::append_stream::AppendStream;
 use crate::channels::{CallError, ReplicaChannels, TrafficClass};
-use crate::config::{APPEND_RATE_MIN, APPEND_TIMEOUT};
+use crate::config::APPEND_RATE_MIN;
+use crate::disk_stall::StallDetector;
 use crate::log_size::LogSize;
 use crate::snapshot::{self, Snapshot, SnapshotData, SnapshotTransfers};
 use crate::store::GroupStore;
@@ -33,6 +34,8 @@ use crate::types::{TypeConfig, Vote, decode, encode, encode_with_entries};
 
 /// The delay before another snapshot is sent to a replica that had no space for the last one.
 const REFUSAL_DELAY: Duration = Duration::from_secs(10);
+/// How long a replica may take to confirm that it can receive a snapshot, including the time to connect.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 type AppendResults<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
@@ -42,6 +45,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) commit_notice_delay: Duration,
     pub(crate) channels: Arc<ReplicaChannels>,
     pub(crate) store: Arc<GroupStore>,
+    pub(crate) disk: StallDetector,
     pub(crate) log_size: Arc<LogSize>,
     pub(crate) transfers: Arc<SnapshotTransfers>,
 }
@@ -57,6 +61,7 @@ impl NetworkFactory {
             commit_notice_delay: self.commit_notice_delay,
             channels: Arc::clone(&self.channels),
             store: Arc::clone(&self.store),
+            disk: self.disk.clone(),
             log_size: Arc::clone(&self.log_size),
             transfers: Arc::clone(&self.transfers),
         }
@@ -89,6 +94,7 @@ pub(crate) struct PeerClient {
     commit_notice_delay: Duration,
     channels: Arc<ReplicaChannels>,
     store: Arc<GroupStore>,
+    disk: StallDetector,
     log_size: Arc<LogSize>,
     transfers: Arc<SnapshotTransfers>,
 }
@@ -146,7 +152,7 @@ impl PeerClient {
         snapshot: Snapshot,
         has_progressed: Arc<AtomicBool>,
     ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let probed = self.channels.probe(&self.address, self.target, APPEND_TIMEOUT).await;
+        let probed = self.channels.probe(&self.address, self.target, PROBE_TIMEOUT).await;
         probed.map_err(|e| self.rpc_error(&e, RPCTypes::InstallSnapshot))?;
         let header = encode(&(self.target, vote, &snapshot.meta)).map_err(|e| NetworkError::new(&e))?;
         let mut client = self
@@ -199,6 +205,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if let Some(stall) = self.disk.stall() {
+            return Err(Unreachable::new(&stall).into());
+        }
         if rpc.entries.first().is_some_and(|first| first.log_id.index < self.log_size.first_retained()) {
             let reason = "the entries are about to be purged, so the replica needs a snapshot";
             return Err(NetworkError::new(&io::Error::other(reason)).into());
@@ -206,7 +215,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let payload = encode_with_entries(&rpc, &rpc.entries).map_err(|e| NetworkError::new(&e))?;
         drop(rpc);
         let transfer = Duration::from_millis(payload.len() as u64 * 1000 / APPEND_RATE_MIN);
-        let timeout = option.hard_ttl().max(APPEND_TIMEOUT) + transfer;
+        let timeout = option.hard_ttl() + transfer;
         let response = tokio::time::timeout(timeout, self.appends.send(payload)).await;
         let response = response.unwrap_or(Err(CallError::Timeout(timeout)));
         parse(&response.map_err(|e| self.rpc_error(&e, RPCTypes::AppendEntries))?)

@@ -2,7 +2,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -11,6 +11,7 @@ use revoq_proto::v1::raft_call::Kind;
 use revoq_proto::v1::raft_server::{Raft, RaftServer};
 use revoq_proto::v1::{RaftCall, RaftReply, RaftSnapshotChunk};
 use tokio::sync::watch;
+use tokio::time::sleep;
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -21,7 +22,13 @@ use crate::group::forward::MembershipChange;
 use crate::machine::Machine;
 use crate::snapshot::{Snapshot, SnapshotData, receive};
 use crate::types::{SnapshotMeta, TypeConfig, Vote, decode, encode};
-use crate::{Error, Features};
+use crate::{DiskStall, Error, Features};
+
+/// A follower that waits for a call sends empty replies at this interval. Otherwise the leader would send a ping,
+/// which on a slow link waits behind a large call until the connection is closed as dead.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The limit on consecutive keepalives, because the leader does not read an idle stream.
+const KEEPALIVES_MAX: u32 = 32;
 
 /// A group with its machine type erased, for [`service`].
 #[derive(Clone)]
@@ -78,28 +85,33 @@ struct IncomingAppends {
     group: Option<Arc<dyn GroupEndpoint>>,
     /// The commit index of the last call, while the leader may be holding back a later one.
     committed: Option<u64>,
+    /// The keepalives sent since the last call.
+    keepalives: u32,
 }
 
 impl IncomingAppends {
     /// Returns the payload of the next reply, or `None` at the end of the stream.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let call = match &self.group {
-            None => self.calls.message().await?,
-            Some(group) => {
-                let (mut stop_reason, mut awaited) = group.watches();
-                let committed = self.committed;
-                tokio::select! {
-                    biased;
-                    call = self.calls.message() => call?,
-                    // An open stream would delay the server's shutdown.
-                    _ = stop_reason.wait_for(Option::is_some) => None,
-                    _ = awaited.wait_for(|index| Some(*index) > committed), if committed.is_some() => {
-                        self.committed = None;
-                        return Ok(Some(Bytes::new()));
-                    }
-                }
+        let (mut stop_reason, mut awaited) = self.group.as_ref().map(|group| group.watches()).unzip();
+        let committed = self.committed;
+        let has_stopped = async { stop_reason.as_mut()?.wait_for(Option::is_some).await.ok().map(drop) };
+        let is_awaited =
+            async { awaited.as_mut()?.wait_for(|index| Some(*index) > committed).await.ok().map(drop) };
+        let call = tokio::select! {
+            biased;
+            call = self.calls.message() => call?,
+            // An open stream would delay the server's shutdown.
+            Some(()) = has_stopped => None,
+            Some(()) = is_awaited, if committed.is_some() => {
+                self.committed = None;
+                return Ok(Some(Bytes::new()));
+            }
+            () = sleep(KEEPALIVE_INTERVAL), if self.keepalives < KEEPALIVES_MAX => {
+                self.keepalives += 1;
+                return Ok(Some(Bytes::new()));
             }
         };
+        self.keepalives = 0;
         let Some(call) = call else { return Ok(None) };
         self.caller.as_ref().map_or(Ok(()), |CallerCheck(check)| check())?;
         let (group, Kind::Append) = self.service.admit(&call)? else {
@@ -123,7 +135,14 @@ impl Raft for RaftService {
         request: Request<Streaming<RaftCall>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let (caller, calls) = (request.extensions().get().cloned(), request.into_inner());
-        let appends = IncomingAppends { service: self.clone(), calls, caller, group: None, committed: None };
+        let appends = IncomingAppends {
+            service: self.clone(),
+            calls,
+            caller,
+            group: None,
+            committed: None,
+            keepalives: 0,
+        };
         Ok(Response::new(Box::pin(stream::try_unfold(appends, |mut appends| async move {
             Ok(appends.next().await?.map(|payload| (RaftReply { payload }, appends)))
         }))))
@@ -186,10 +205,16 @@ impl<M: Machine> GroupEndpoint for Group<M> {
     }
 
     async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, Status> {
+        self.check_disk()?;
+        let _contact = self.leader_contact(&request.vote);
         if !request.entries.is_empty() && !self.wait_for_log_space().await {
             return Err(Status::unavailable("this replica is still applying earlier entries"));
         }
-        let response = self.raft().append_entries(request).await.map_err(stopped)?;
+        let response = tokio::select! {
+            biased;
+            response = self.raft().append_entries(request) => response.map_err(stopped)?,
+            stall = self.inner.disk.stalled() => return Err(stalled(&stall)),
+        };
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             *self.inner.last_append.lock() = Instant::now();
         }
@@ -204,8 +229,13 @@ impl<M: Machine> GroupEndpoint for Group<M> {
                 drop(payload);
                 return self.append(request).await;
             }
-            Kind::Vote => encode(&raft.vote(decode_request(&payload)?).await.map_err(stopped)?),
-            Kind::PreVote => encode(&raft.pre_vote(decode_request(&payload)?).await.map_err(stopped)?),
+            Kind::Vote | Kind::PreVote => {
+                self.check_disk()?;
+                encode(&self.handle_vote(kind, decode_request(&payload)?).await.map_err(stopped)?)
+            }
+            Kind::Propose | Kind::ReadIndex if self.disk_stall().is_some() => {
+                encode(&Err::<(), _>(Error::NoLeader))
+            }
             Kind::TransferLeader => {
                 encode(&raft.handle_transfer_leader(decode_request(&payload)?).await.map_err(stopped)?)
             }
@@ -217,6 +247,7 @@ impl<M: Machine> GroupEndpoint for Group<M> {
             }
             Kind::Digest => {
                 self.running().map_err(stopped)?;
+                self.check_disk()?;
                 encode(&self.shared_state().digest_until(decode_request(&payload)?))
             }
             Kind::Unspecified | Kind::Guarded => {
@@ -244,6 +275,11 @@ impl<M: Machine> GroupEndpoint for Group<M> {
 }
 
 impl<M: Machine> Group<M> {
+    /// Refuses work that would pile up in memory behind a stalled disk.
+    fn check_disk(&self) -> Result<(), Status> {
+        self.disk_stall().map_or(Ok(()), |stall| Err(stalled(&stall)))
+    }
+
     /// Records why a snapshot was not received, and returns the status for the sender.
     fn snapshot_failed(&self, error: io::Error) -> Status {
         if error.kind() == io::ErrorKind::QuotaExceeded {
@@ -266,6 +302,10 @@ fn is_local(error: &io::Error) -> bool {
 
 fn decode_request<T: serde::de::DeserializeOwned>(payload: &[u8]) -> Result<T, Status> {
     decode(payload).map_err(|e| Status::invalid_argument(e.to_string()))
+}
+
+fn stalled(stall: &DiskStall) -> Status {
+    Status::unavailable(stall.to_string())
 }
 
 fn stopped(error: impl std::fmt::Display) -> Status {

@@ -13,7 +13,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::{Group, GroupInner};
-use crate::config::APPEND_TIMEOUT;
 use crate::log_size::{LogBytesAndEntries, LogSize};
 use crate::machine::Machine;
 use crate::store::WriteBackUsage;
@@ -23,6 +22,8 @@ use crate::types::TypeConfig;
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between attempts to purge entries that are retained for a follower.
 const PURGE_RETRY: Duration = Duration::from_secs(1);
+/// How long an append request waits for earlier entries to be applied. The leader cannot purge meanwhile.
+const LOG_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Compacts and purges the log until the group stops.
 pub(crate) async fn run_compaction<M: Machine>(
@@ -72,7 +73,7 @@ impl<M: Machine> Group<M> {
     pub(crate) async fn wait_for_log_space(&self) -> bool {
         let Some(last) = self.log_size().last_before(self.compaction_interval().bytes) else { return true };
         let committed = self.raft().metrics().borrow_watched().local_committed.map_or(0, |id| id.index);
-        self.wait_applied(last.min(committed), APPEND_TIMEOUT / 2).await.is_ok()
+        self.wait_applied(last.min(committed), LOG_SPACE_TIMEOUT).await.is_ok()
     }
 
     /// Flushes the state, so that the applied entries can be purged. Returns `None` if it made no progress.

@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::ReadPolicy;
+use openraft::LinearizerOption;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResponse;
 use revoq_proto::v1::raft_call::Kind;
@@ -58,7 +58,15 @@ impl<M: Machine> Group<M> {
     /// # Errors
     /// [`Error::NotLeader`] on any other replica, or [`Error::NoLeader`] if no quorum responds.
     pub async fn prove_leadership(&self) -> Result<Proof, Error> {
-        match self.raft().get_read_linearizer(ReadPolicy::ReadIndex).await {
+        // A slow quorum gets the whole response timeout, but requests fail sooner during an outage.
+        let limit = self.config().response_timeout();
+        let wait = limit.saturating_sub(self.quorum_silence().unwrap_or(limit));
+        // An age of zero selects ReadIndex: no earlier acknowledgement counts.
+        let option = LinearizerOption::new(Some(Duration::ZERO), true)
+            .with_wait_timeout(wait.max(self.config().election_max));
+        // openraft's own timeout does not fire while its task waits for the disk.
+        let confirmed = timeout(2 * limit, self.raft().get_read_linearizer(option)).await;
+        match confirmed.map_err(|_| Error::NoLeader)? {
             Ok(linearizer) => {
                 let read = linearizer.read_log_id();
                 Ok(Proof { term: read.committed_leader_id().term, index: read.index() })
@@ -74,6 +82,11 @@ impl<M: Machine> Group<M> {
     /// Like [`Group::propose`], but without forwarding.
     pub(crate) async fn propose_local(&self, command: Bytes) -> Result<Proposed, Error> {
         self.running()?;
+        // If the quorum may be gone, a refusal is more useful than an unknown outcome.
+        let doubtful = self.config().election_max..self.config().response_timeout();
+        if self.quorum_silence().is_some_and(|silence| doubtful.contains(&silence)) {
+            self.prove_leadership().await?;
+        }
         match timeout(PROPOSE_TIMEOUT, self.raft().client_write(OpaquePayload(command))).await {
             Ok(Ok(written)) => Ok(proposed(&written)),
             Ok(Err(error)) => Err(write_error(error)),

@@ -1,18 +1,20 @@
 //! The public interface of a Raft group.
 mod compaction;
 mod compare;
+mod election;
 pub(crate) mod forward;
+mod leadership;
 mod membership;
 pub(crate) mod shutdown;
 mod submit;
 mod timers;
 
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
-use openraft::metrics::RaftServerMetrics;
 use openraft::{BasicNode, Instant as _, Raft, RaftLogReader as _, RaftState, ServerState};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -21,8 +23,9 @@ use tokio::time::timeout;
 
 use crate::Error;
 use crate::channels::{Dial, ReplicaChannels};
-use crate::config::Config;
+use crate::config::{Config, DISK_STALL_MARGIN};
 use crate::digest::Digest;
+use crate::disk_stall::{DiskStall, StallDetector};
 use crate::log::LogStore;
 use crate::log_size::LogSize;
 use crate::machine::Machine;
@@ -35,6 +38,8 @@ use crate::store::Store;
 use crate::types::TypeConfig;
 use compaction::run_compaction;
 use compare::run_comparison;
+use election::ElectionTimer;
+use leadership::watch_leadership;
 use shutdown::{check_not_diverged, supervise};
 use timers::run_timers;
 
@@ -62,6 +67,8 @@ pub(crate) struct GroupInner<M: Machine> {
     channels: Arc<ReplicaChannels>,
     log_size: Arc<LogSize>,
     leadership: watch::Receiver<Leadership>,
+    election: Mutex<ElectionTimer>,
+    pub(crate) disk: StallDetector,
     /// Whether the store held a vote at startup.
     had_vote: bool,
     /// The reason why the replica stopped, once it has.
@@ -197,12 +204,14 @@ impl<M: Machine> Group<M> {
         let shared_state = SharedMachineState::open(Arc::clone(&rows), config.changes_kept)?;
         let channels = Arc::new(ReplicaChannels::new(config.group, dial, Arc::clone(&config.features)));
         let mut log = LogStore::open(Arc::clone(&rows))?;
-        let (had_vote, log_size) = (log.read_vote().await?.is_some(), Arc::clone(log.log_size()));
+        let (vote, log_size) = (log.read_vote().await?, Arc::clone(log.log_size()));
+        let disk = store.stall_detector(config.response_timeout() + DISK_STALL_MARGIN);
         let network = NetworkFactory {
             node: config.node,
             commit_notice_delay: config.commit_notice_delay,
             channels: Arc::clone(&channels),
             store: rows,
+            disk: disk.clone(),
             log_size: Arc::clone(&log_size),
             transfers: Arc::clone(&shared_state.transfers),
         };
@@ -215,10 +224,12 @@ impl<M: Machine> Group<M> {
         machine.restored(state.applied(), &state).map_err(|e| Error::Storage(e.to_string()))?;
         drop(state);
         shared_state.start_publishing();
-        let leadership = watch_leadership(config.node, raft.server_metrics());
+        let leadership = watch_leadership(config.node, disk.clone(), raft.server_metrics());
         raft.run();
         let (ended, closing) = (watch::channel(None).0, watch::channel(false).0);
         let (differing, last_append) = (Mutex::default(), Mutex::new(Instant::now()));
+        let election =
+            ElectionTimer::new(&config, Instant::now(), vote.map_or(0, |vote| vote.leader_id.term));
         let inner = GroupInner {
             config,
             raft,
@@ -226,7 +237,9 @@ impl<M: Machine> Group<M> {
             channels,
             log_size,
             leadership,
-            had_vote,
+            election: Mutex::new(election),
+            disk,
+            had_vote: vote.is_some(),
             stop_reason: ended,
             differing,
             closing,
@@ -373,6 +386,23 @@ impl<M: Machine> Group<M> {
         !is_alone && is_silent
     }
 
+    /// Returns the age of the last request that a quorum acknowledged, if this replica leads and there is one.
+    fn quorum_silence(&self) -> Option<Duration> {
+        self.raft().metrics().borrow_watched().last_quorum_acked.map(|at| at.elapsed())
+    }
+
+    /// Returns the fsync that keeps this replica from taking part in the group, if any. It never blocks.
+    #[must_use]
+    pub fn disk_stall(&self) -> Option<DiskStall> {
+        self.inner.disk.stall()
+    }
+
+    /// Returns the directory of this replica's store.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.inner.disk.path
+    }
+
     /// Returns whether this replica is a voter, and the membership change that made it a voter is complete.
     #[must_use]
     pub fn is_voter(&self) -> bool {
@@ -420,7 +450,7 @@ impl<M: Machine> Group<M> {
         });
         Status {
             node: self.config().node,
-            leader: metrics.current_leader,
+            leader: self.disk_stall().map_or(metrics.current_leader, |_| self.leadership().borrow().leader),
             term: metrics.current_term,
             applied: state_meta.index(),
             committed: metrics.local_committed.map_or(0, |id| id.index).max(state_meta.index()),
@@ -500,40 +530,5 @@ impl<M: Machine> Group<M> {
 
     pub(crate) fn channels(&self) -> &ReplicaChannels {
         &self.inner.channels
-    }
-}
-
-/// Derives the leadership watch from openraft's metrics until the replica stops.
-fn watch_leadership(
-    node: u64,
-    mut metrics: openraft::alias::WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-) -> watch::Receiver<Leadership> {
-    let (sender, receiver) = watch::channel(Leadership::default());
-    tokio::spawn(async move {
-        loop {
-            let now = leadership(node, &metrics.borrow_watched());
-            sender.send_if_modified(|known| {
-                let changed = *known != now;
-                *known = now;
-                changed
-            });
-            if metrics.changed().await.is_err() {
-                break;
-            }
-        }
-        // The replica has stopped and will not learn of further leaders.
-        sender.send_modify(|known| *known = Leadership { term: known.term, ..Leadership::default() });
-    });
-    receiver
-}
-
-fn leadership(node: u64, metrics: &RaftServerMetrics<TypeConfig>) -> Leadership {
-    let leader = metrics.current_leader;
-    let at = leader.and_then(|id| metrics.membership_config.membership().get_node(&id));
-    Leadership {
-        leader,
-        leader_address: at.map(|at| at.addr.clone()),
-        term: metrics.vote.leader_id.term,
-        is_leader: leader == Some(node) && metrics.state == ServerState::Leader,
     }
 }

@@ -1,51 +1,138 @@
-//! Sends heartbeats, and enables openraft's timer only when an election may be near.
+//! Sends heartbeats and starts elections, in place of openraft's timer.
 //!
-//! That timer fires five times per heartbeat interval on every replica, although a healthy follower has no use
-//! for it.
+//! openraft uses its heartbeat interval and election timeouts as response timeouts too, so it cannot both detect
+//! a dead leader quickly and wait for a slow peer. It is configured for the slow peer, and
+//! [`ElectionTimer`] detects the dead leader.
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Weak;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::Fatal;
 use openraft::metrics::RaftServerMetrics;
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use parking_lot::Mutex;
+use revoq_proto::v1::raft_call::Kind;
 use tokio::time::sleep;
 
+use super::election::ElectionTimer;
 use super::{Group, GroupInner};
+use crate::channels::ANY_NODE;
 use crate::machine::Machine;
-use crate::types::TypeConfig;
+use crate::types::{Membership, TypeConfig, Vote};
+
+/// The delay before a removed leader steps down. openraft transfers the leadership after 150 ms, but would then
+/// wait for a whole response timeout.
+const STEP_DOWN_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs until the replica stops.
 pub(super) async fn run_timers<M: Machine>(group: Weak<GroupInner<M>>) {
     let Some(mut metrics) = Group::upgrade(&group).map(|group| group.raft().server_metrics()) else { return };
+    let mut timed_vote = None;
     while let Some(group) = Group::upgrade(&group) {
-        let now = metrics.borrow_watched().clone();
+        let (now, heartbeat) = (metrics.borrow_watched().clone(), group.config().heartbeat);
         let pause = match now.state {
-            ServerState::Leader => group.send_heartbeats(&now).await,
-            _ => Some(group.check_leader_silence()),
+            _ if group.disk_stall().is_some() => Some(heartbeat),
+            ServerState::Leader => group.lead(&now).await,
+            _ => group.campaign_if_due(&mut timed_vote).await.ok(),
         };
         drop(group);
+        let due = Instant::now() + pause.unwrap_or_default();
         tokio::select! {
-            () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+            () = sleep(pause.unwrap_or_default()), if pause.is_some() => {
+                // This process was starved of CPU, so heartbeats may be waiting in its sockets.
+                if now.state != ServerState::Leader && due.elapsed() > heartbeat {
+                    sleep(heartbeat).await;
+                }
+            }
             changed = metrics.changed() => if changed.is_err() { return },
         }
     }
 }
 
+/// A request of the leader that this replica is handling.
+pub(crate) struct LeaderContact<'a>(&'a Mutex<ElectionTimer>);
+
+impl Drop for LeaderContact<'_> {
+    fn drop(&mut self) {
+        self.0.lock().end_request(Instant::now());
+    }
+}
+
 impl<M: Machine> Group<M> {
-    /// Returns the time until the next heartbeat, or `None` if there is no other member.
-    async fn send_heartbeats(&self, now: &RaftServerMetrics<TypeConfig>) -> Option<Duration> {
-        self.raft().runtime_config().tick(false);
-        now.membership_config.membership().nodes().find(|(node, _)| **node != self.config().node)?;
+    /// Holds the election timer until the result is dropped, unless `leader` was deposed.
+    pub(crate) fn leader_contact(&self, leader: &Vote) -> Option<LeaderContact<'_>> {
+        let is_current = self.inner.election.lock().begin_request(leader.leader_id.term);
+        is_current.then(|| LeaderContact(&self.inner.election))
+    }
+
+    /// Responds to a vote or pre-vote request. A live leader is replaced only at its own request (Ongaro's
+    /// dissertation, section 4.2.3).
+    pub(crate) async fn handle_vote(
+        &self,
+        kind: Kind,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, Fatal<TypeConfig>> {
+        let vote = self.current_vote().await?;
+        let has_leader = vote.committed && self.inner.election.lock().has_leader(Instant::now());
+        if has_leader && !request.leadership_transfer {
+            return Ok(VoteResponse::new(vote, None, false));
+        }
+        self.release_leader(vote).await?;
+        let response = match kind {
+            Kind::PreVote => self.raft().pre_vote(request).await,
+            _ => self.raft().vote(request).await,
+        };
+        response.map_err(|_| Fatal::Stopped)
+    }
+
+    /// Sends heartbeats. Returns the time until the next ones, or `None` if there is no other member.
+    async fn lead(&self, now: &RaftServerMetrics<TypeConfig>) -> Option<Duration> {
+        let own = self.config().node;
+        now.membership_config.membership().nodes().find(|(node, _)| **node != own)?;
+        if self.quorum_silence().is_some() {
+            self.inner.election.lock().record_leader(now.vote.leader_id.term);
+        }
         self.raft().trigger().heartbeat().await.ok()?;
+        let is_removed = |members: &Membership| members.membership().get_node(&own).is_none();
+        if is_removed(&now.membership_config) && is_removed(&now.committed_membership_config) {
+            sleep(STEP_DOWN_DELAY).await;
+            let removal = *now.membership_config.log_id();
+            self.raft().trigger().refresh_server_state(Some(now.vote), removal).await.ok()?;
+        }
         Some(self.config().heartbeat)
     }
 
-    /// Enables the timer once the leader has been silent for the minimum election timeout, before which no
-    /// election can start. Returns the time until the next check.
-    fn check_leader_silence(&self) -> Duration {
-        let timeout = self.config().election_min;
-        let remaining = timeout.checked_sub(self.inner.last_append.lock().elapsed());
-        self.raft().runtime_config().tick(remaining.is_none());
-        remaining.unwrap_or(timeout)
+    /// Starts a pre-vote if the timer has expired, and returns the time until the next check. `timed_vote` is the
+    /// vote at the previous check.
+    async fn campaign_if_due(&self, timed_vote: &mut Option<Vote>) -> Result<Duration, Fatal<TypeConfig>> {
+        let vote = self.current_vote().await?;
+        let remaining = || self.inner.election.lock().remaining(Instant::now());
+        let restart = || self.inner.election.lock().restart(Instant::now(), vote.leader_id.term, jitter());
+        if timed_vote.replace(vote) != Some(vote) {
+            restart();
+        } else if remaining().is_zero() {
+            self.release_leader(vote).await?;
+            self.raft().trigger().elect(true).await?;
+            restart();
+        }
+        // The end of a backoff brings the deadline forward.
+        Ok(remaining().min(self.config().election_max))
     }
+
+    /// Unlike the metrics, this includes a vote that was being flushed when the call began.
+    async fn current_vote(&self) -> Result<Vote, Fatal<TypeConfig>> {
+        self.raft().with_raft_state(|state| *state.vote_ref()).await
+    }
+
+    /// Ends the lease during which openraft refuses elections. A transfer to no replica has only this effect.
+    async fn release_leader(&self, vote: Vote) -> Result<(), Fatal<TypeConfig>> {
+        self.raft().handle_transfer_leader(TransferLeaderRequest::new(vote, ANY_NODE, None)).await.map(drop)
+    }
+}
+
+/// Returns a random number from 0 to 1.
+fn jitter() -> f64 {
+    RandomState::new().hash_one(0_u8) as f64 / u64::MAX as f64
 }

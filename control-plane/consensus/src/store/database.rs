@@ -31,7 +31,7 @@ const FIRST_ERROR_WAIT: Duration = Duration::from_millis(200);
 pub(crate) struct RocksDbHandle {
     pub(crate) db: Db,
     /// The store's directory.
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     /// Held during each durable write, so that writes reach the write-ahead log in sequence order.
     write_lock: Mutex<()>,
     /// The sequence number of the last write.

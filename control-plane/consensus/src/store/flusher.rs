@@ -4,14 +4,17 @@ use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{Builder, JoinHandle};
+use std::time::Instant;
 
 use super::RocksDbHandle;
+use crate::disk_stall::FlushStart;
 
 /// Called once all writes made before the request are on disk, or with the error that prevented it.
 type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A handle to the flusher thread, which exits when the handle is dropped.
 pub(crate) struct WalFlusher {
+    pub(super) flush_start: FlushStart,
     /// Both fields are `Some` until drop.
     queue: Option<Sender<FlushCallback>>,
     thread: Option<JoinHandle<()>>,
@@ -20,8 +23,11 @@ pub(crate) struct WalFlusher {
 impl WalFlusher {
     pub(super) fn spawn(database: Arc<RocksDbHandle>) -> io::Result<Self> {
         let (queue, waiting) = channel();
-        let thread = Builder::new().name("raft-flush".to_owned()).spawn(move || run(&database, &waiting))?;
-        Ok(Self { queue: Some(queue), thread: Some(thread) })
+        let flush_start = FlushStart::default();
+        let start = Arc::clone(&flush_start);
+        let thread =
+            Builder::new().name("raft-flush".to_owned()).spawn(move || run(&database, &waiting, &start))?;
+        Ok(Self { flush_start, queue: Some(queue), thread: Some(thread) })
     }
 
     /// Calls `done` once all previous writes are durable.
@@ -59,12 +65,14 @@ impl Drop for WalFlusher {
     }
 }
 
-fn run(database: &RocksDbHandle, waiting: &Receiver<FlushCallback>) {
+fn run(database: &RocksDbHandle, waiting: &Receiver<FlushCallback>, start: &FlushStart) {
     let mut batch = Vec::new();
     while let Ok(first) = waiting.recv() {
         batch.push(first);
         batch.extend(waiting.try_iter());
+        *start.lock() = Some(Instant::now());
         let result = database.flush().map_err(|error| error.to_string());
+        *start.lock() = None;
         for done in batch.drain(..) {
             done(result.clone().map_err(io::Error::other));
         }

@@ -17,6 +17,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use revoq_proto::open_files::{self, Kept};
 use rocksdb::{BoundColumnFamily, DBWithThreadMode, MultiThreaded};
@@ -25,6 +26,7 @@ use rustix::io::Errno;
 use tokio::sync::watch;
 
 use crate::Error;
+use crate::disk_stall::StallDetector;
 pub(crate) use database::RocksDbHandle;
 pub use disk::DiskUsage;
 use flusher::WalFlusher;
@@ -126,6 +128,12 @@ impl Store {
         shared.db().cancel_all_background_work(false);
         drop(shared);
         while closed.changed().await.is_ok() {}
+    }
+
+    /// Returns a detector of fsyncs that take longer than `timeout`.
+    pub(crate) fn stall_detector(&self, timeout: Duration) -> StallDetector {
+        let flush_start = Arc::clone(&self.shared.flusher.flush_start);
+        StallDetector { path: self.shared.database.dir.as_path().into(), flush_start, timeout }
     }
 
     pub(crate) fn group(&self, group: u32) -> Result<GroupStore, Error> {

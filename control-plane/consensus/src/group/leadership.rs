@@ -1,0 +1,56 @@
+//! Publishes the current leader to the users of a group.
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::metrics::RaftServerMetrics;
+use tokio::sync::watch;
+
+use super::Leadership;
+use crate::disk_stall::StallDetector;
+use crate::types::TypeConfig;
+
+/// Derives the leadership watch from openraft's metrics until the replica stops.
+pub(super) fn watch_leadership(
+    node: u64,
+    disk: StallDetector,
+    mut metrics: openraft::alias::WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+) -> watch::Receiver<Leadership> {
+    let (sender, receiver) = watch::channel(Leadership::default());
+    tokio::spawn(async move {
+        let mut is_stalled = false;
+        loop {
+            let now = leadership(node, &metrics.borrow_watched(), is_stalled);
+            sender.send_if_modified(|known| {
+                let changed = *known != now;
+                *known = now;
+                changed
+            });
+            tokio::select! {
+                changed = metrics.changed() => if changed.is_err() { break },
+                stall = disk.stalled(), if !is_stalled => {
+                    tracing::warn!("{stall}");
+                    is_stalled = true;
+                }
+                () = disk.recovered(), if is_stalled => {
+                    tracing::info!("the disk of {} responds again", disk.path.display());
+                    is_stalled = false;
+                }
+            }
+        }
+        // The replica has stopped and will not learn of further leaders.
+        sender.send_modify(|known| *known = Leadership { term: known.term, ..Leadership::default() });
+    });
+    receiver
+}
+
+fn leadership(node: u64, metrics: &RaftServerMetrics<TypeConfig>, is_stalled: bool) -> Leadership {
+    // openraft reports a new leader only after it has flushed the vote.
+    let is_current = !is_stalled || metrics.membership_config.membership().voter_ids().eq([node]);
+    let leader = metrics.current_leader.filter(|_| is_current);
+    let at = leader.and_then(|id| metrics.membership_config.membership().get_node(&id));
+    Leadership {
+        leader,
+        leader_address: at.map(|at| at.addr.clone()),
+        term: metrics.vote.leader_id.term,
+        is_leader: leader == Some(node) && metrics.state == ServerState::Leader,
+    }
+}
