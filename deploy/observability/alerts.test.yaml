@@ -291,6 +291,18 @@ tests:
       - {expr: &renewals 'count(ALERTS{alertname="RevoqRenewalsFail", alertstate="firing"})', eval_time: 110m}
       - {expr: *renewals, eval_time: 125m, exp_samples: [{labels: '{}', value: 1}]}
 
+  - name: a disk hangs and recovers
+    interval: 15s
+    input_series:
+      - *ready
+      - {series: 'revoq_control_disk_stalled{instance="a", group="messages", path="/data"}', values: 0x8 1x4 0x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m}
+      - expr: 'count by (instance, path) (ALERTS{alertname="RevoqDiskIsStalled", alertstate="firing"})'
+        eval_time: 3m
+        exp_samples: [{labels: '{instance="a", path="/data"}', value: 1}]
+      - {expr: *firing, eval_time: 5m}
+
   - name: a disk fills up
     interval: 15s
     input_series:

@@ -305,6 +305,14 @@ groups:
           description: "`revoqctl session refused` lists the devices and the causes."
           runbook: docs/operations/monitoring.md#revoqrenewalsfail
 
+      - alert: RevoqDiskIsStalled
+        expr: max by (instance, path) (max_over_time(revoq_control_disk_stalled[1m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "An fsync hangs on the disk of {{ $labels.path }} on replica {{ $labels.instance }}."
+          description: "The replica does not count towards a majority. Repair the disk, or replace the replica."
+          runbook: docs/operations/monitoring.md#revoqdiskisstalled
+
       - alert: RevoqDiskIsNearlyFull
         expr: revoq_control_disk_free_bytes < 2 * revoq_control_disk_reserve_bytes + revoq_control_disk_size_bytes / 10
         for: 10m

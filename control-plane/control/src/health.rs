@@ -16,6 +16,8 @@ use crate::catch_up::CatchUpTracker;
 
 /// A replica that has not heard from a majority for this long is considered partitioned.
 const PARTITION_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the gRPC health service checks whether an unready replica has recovered.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The readiness of a replica.
 pub(crate) struct ReplicaHealth {
@@ -42,12 +44,19 @@ impl ReplicaHealth {
         if let Some(fault) = self.plane.fault() {
             return Some(Cow::Owned(fault.to_string()));
         }
+        if let Some(stall) = self.plane.state.group.disk_stall() {
+            return Some(Cow::Owned(stall.to_string()));
+        }
         self.unavailable_reason().map(Cow::Borrowed).or_else(|| self.awaiting_majority().map(Cow::Owned))
     }
 
     /// Returns why `/readyz` fails. With `ignore_messages`, the replica need not have caught up since its
-    /// start.
+    /// start, and the message log's disk may be stalled.
     pub(crate) fn probe(&self, ignore_messages: bool) -> Option<Cow<'static, str>> {
+        let messages = self.plane.messages.group().filter(|_| !ignore_messages);
+        if let Some(stall) = messages.and_then(|group| group.disk_stall()) {
+            return Some(Cow::Owned(stall.to_string()));
+        }
         let catching_up = || self.catch_up.pending().filter(|_| !ignore_messages).map(Cow::Owned);
         self.unready().or_else(|| self.awaiting_replay().map(Cow::Borrowed)).or_else(catching_up)
     }
@@ -102,6 +111,8 @@ impl ReplicaHealth {
                 changed = leadership.changed() => if changed.is_err() { break },
                 // Wakes when the initial state arrives.
                 changed = applied.changed(), if !ready => if changed.is_err() { break },
+                // Neither watch changes when the leader is heard again after a stall.
+                () = tokio::time::sleep(RECHECK_INTERVAL), if !ready => {}
                 () = self.draining.cancelled() => break,
                 _ = self.plane.stopped() => break,
                 () = shutdown.cancelled() => return,

@@ -16,6 +16,7 @@ type MetricLabels<const N: usize> = [(&'static str, &'static str); N];
 pub(crate) struct StorageMetrics {
     memory_limit: Gauge,
     log_bytes: Family<MetricLabels<1>, Gauge>,
+    disk_stalled: Family<[(&'static str, String); 2], Gauge>,
     snapshots: Family<MetricLabels<2>, Counter>,
     snapshot_bytes: Family<MetricLabels<2>, Counter>,
     write_back_bytes: Family<MetricLabels<1>, Gauge>,
@@ -28,6 +29,7 @@ impl StorageMetrics {
         let this = Self::default();
         registry.register("memory_limit_bytes", "Memory limit of this replica", this.memory_limit.clone());
         registry.register("raft_log_bytes", "Size of the Raft log", this.log_bytes.clone());
+        registry.register("disk_stalled", "Whether an fsync hangs", this.disk_stalled.clone());
         registry.register("raft_snapshots", "Snapshot transfers", this.snapshots.clone());
         registry.register("raft_snapshot_bytes", "Snapshot bytes transferred", this.snapshot_bytes.clone());
         registry.register("write_back_bytes", "Message log rows in memory", this.write_back_bytes.clone());
@@ -60,6 +62,10 @@ impl StorageMetrics {
     fn update_group<M: Machine>(&self, name: &'static str, group: &Group<M>) {
         let log_bytes = i64::try_from(group.status().log_bytes).unwrap_or(i64::MAX);
         self.log_bytes.get_or_create(&[("group", name)]).set(log_bytes);
+        // The encoder does not escape label values.
+        let path = group.directory().to_string_lossy().replace(['\\', '"', '\n'], "_");
+        let is_stalled = i64::from(group.disk_stall().is_some());
+        self.disk_stalled.get_or_create(&[("group", name.to_owned()), ("path", path)]).set(is_stalled);
         let counts = group.transfer_counts();
         for (family, label, count) in [
             (&self.snapshots, ("outcome", "sent"), counts.sent),
