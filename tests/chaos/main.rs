@@ -18,6 +18,7 @@
 //! | A broker node is unaware that it was removed or fenced | No other node accepts its clients' later messages | `mesh::a_removed_node_…`, `mesh::a_fenced_node_…` |
 //! | Mesh links and broker nodes fail under randomized clients | No message is lost, duplicated or reordered unless the fault excuses it | `oracle::…` |
 //! | Broker nodes and replicas fail at random, with replicated sessions | No acknowledged message is lost, and QoS 2 is delivered exactly once | `messages::…` |
+//! | Links, disks or processes are slow, or a disk hangs | Revocations commit, and messages are acknowledged and delivered, while the fault lasts | `slow::…` |
 //! | A replica's disk is full | The replica exits with an explanation, the cluster continues, and the replica later catches up | `disks::a_full_disk_…` |
 //! | A replica's write-ahead log is torn | The replica loses no acknowledged change, or refuses to start and explains how to replace it | `disks::a_torn_…`, `disks::a_replica_with_a_torn_log_…` |
 //! | A replica's data is lost | It rejoins from a snapshot while changes continue | `disks::a_wiped_replica_…` |
@@ -41,6 +42,7 @@ mod quorum;
 mod random;
 mod released;
 mod replacement;
+mod slow;
 mod soak;
 mod stopped;
 mod successor;

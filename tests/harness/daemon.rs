@@ -109,9 +109,13 @@ impl NodeProcess {
         Ok(Duration::from_nanos(nanoseconds))
     }
 
+    /// The ID of the running process.
+    pub async fn id(&self) -> Result<u32> {
+        self.running.lock().await.as_ref().and_then(Child::id).with_context(|| self.not_running())
+    }
+
     async fn proc_directory(&self) -> Result<PathBuf> {
-        let pid = self.running.lock().await.as_ref().and_then(Child::id);
-        Ok(PathBuf::from(format!("/proc/{}", pid.with_context(|| self.not_running())?)))
+        Ok(PathBuf::from(format!("/proc/{}", self.id().await?)))
     }
 
     /// Sends SIGKILL and waits for the process to exit.

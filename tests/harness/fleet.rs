@@ -60,6 +60,8 @@ pub struct FleetConfig {
     pub binaries: Vec<(TestClusterHost, PathBuf)>,
     /// The index of a replica that gets its own [`SmallDisk`].
     pub small_disk: Option<usize>,
+    /// Whether connections always pass through relays, which [`TestHosts::set_speed`] requires.
+    pub has_relays: bool,
 }
 
 impl Default for FleetConfig {
@@ -77,6 +79,7 @@ impl Default for FleetConfig {
             other_listeners: Vec::new(),
             binaries: Vec::new(),
             small_disk: None,
+            has_relays: false,
         }
     }
 }
@@ -150,7 +153,11 @@ impl ProcessFleet {
             .map(TestClusterHost::Replica)
             .chain((0..config.brokers).map(TestClusterHost::Broker))
             .collect();
-        let hosts = TestHosts::start(&members).await?;
+        let hosts = if config.has_relays {
+            TestHosts::with_relays(&members)
+        } else {
+            TestHosts::start(&members).await?
+        };
         let mut replicas = Vec::new();
         for n in 0..config.replicas {
             replicas.push(ReplicaProcess::new(n, &hosts, directory.path(), &config).await?);

@@ -5,6 +5,7 @@
 //! act on the relayed streams: see [`proxies`]. [`TestHosts::start`] chooses the mode and prints it. Set
 //! `REVOQ_TEST_NETWORK` to `namespaces` or `proxies` to force one.
 
+mod disks;
 mod namespaces;
 pub mod proxies;
 
@@ -12,11 +13,13 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
+pub use disks::SlowDisks;
 use namespaces::NetworkNamespaces;
 use proxies::LoopbackProxies;
 
@@ -46,6 +49,15 @@ pub(crate) type PacketLossMap = BTreeMap<(TestClusterHost, TestClusterHost), u8>
 
 /// Total packet loss, in percent.
 pub(crate) const TOTAL_LOSS: u8 = 100;
+
+/// The speed of one direction between two hosts. The default is unrestricted.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LinkSpeed {
+    /// The one-way latency.
+    pub delay: Duration,
+    /// The bandwidth that all connections share.
+    pub bytes_per_second: Option<u32>,
+}
 
 /// A listener of a host.
 #[derive(Clone, Copy, Debug)]
@@ -87,6 +99,29 @@ impl TestHosts {
         let hosts = TestHosts { members: members.to_owned(), network, faults: Mutex::default() };
         eprintln!("hosts: {}", hosts.kind());
         Ok(hosts)
+    }
+
+    /// Like [`TestHosts::start`], but never uses namespaces.
+    pub fn with_relays(members: &[TestClusterHost]) -> TestHosts {
+        let network = NetworkBackend::Proxies(LoopbackProxies::default());
+        TestHosts { members: members.to_owned(), network, faults: Mutex::default() }
+    }
+
+    /// Sets the speed between the hosts in `one` and those in `other`, in both directions. Requires relays.
+    pub fn set_speed(
+        &self,
+        one: &[TestClusterHost],
+        other: &[TestClusterHost],
+        speed: LinkSpeed,
+    ) -> Result<()> {
+        let NetworkBackend::Proxies(proxies) = &self.network else {
+            bail!("only relays can slow a link down")
+        };
+        for (a, b) in one.iter().flat_map(|a| other.iter().map(|b| (*a, *b))).filter(|(a, b)| a != b) {
+            proxies.set_speed((a, b), speed);
+            proxies.set_speed((b, a), speed);
+        }
+        Ok(())
     }
 
     /// Returns the network mode: `network namespaces` or `proxies`.
@@ -180,7 +215,7 @@ impl TestHosts {
         .await
     }
 
-    /// Clears all faults.
+    /// Ends all packet loss.
     pub async fn heal(&self) -> Result<()> {
         self.change(PacketLossMap::clear).await
     }

@@ -5,6 +5,7 @@
 //! as TCP would retransmit the lost packets. Partial loss delays data by the retransmission timeout. Unlike
 //! on a real network, a client's `connect` succeeds even if the direction is blocked.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
@@ -18,15 +19,17 @@ use rustix::net::sockopt::set_socket_linger;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
-use super::{ListenerAddresses, PacketLossMap, TOTAL_LOSS, TestClusterHost};
+use super::{LinkSpeed, ListenerAddresses, PacketLossMap, TOTAL_LOSS, TestClusterHost};
 
 /// The minimum TCP retransmission timeout.
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 const CHUNK_BYTES: usize = 16 * 1024;
+/// The chunks in transit in one direction of a connection.
+const WINDOW_CHUNKS: usize = 64;
 
 /// Below the usual ephemeral port range and the ports of in-process clusters.
 const PORTS: std::ops::Range<u16> = 10_000..12_000;
@@ -62,9 +65,16 @@ pub(super) struct LoopbackProxies {
 #[derive(Default)]
 struct ProxyState {
     faults: watch::Sender<PacketLossMap>,
+    slow_links: std::sync::Mutex<BTreeMap<(TestClusterHost, TestClusterHost), SlowLink>>,
     /// The host of every process started so far.
     processes: std::sync::Mutex<Vec<(u32, TestClusterHost)>>,
     sockets: std::sync::Mutex<SocketTable>,
+}
+
+struct SlowLink {
+    speed: LinkSpeed,
+    /// When the bytes that were accepted so far have been transmitted.
+    busy_until: Instant,
 }
 
 impl Drop for LoopbackProxies {
@@ -99,6 +109,11 @@ impl LoopbackProxies {
         self.shared.processes.lock().expect("not poisoned").push((pid, host));
     }
 
+    pub(super) fn set_speed(&self, way: (TestClusterHost, TestClusterHost), speed: LinkSpeed) {
+        let link = SlowLink { speed, busy_until: Instant::now() };
+        self.shared.slow_links.lock().expect("not poisoned").insert(way, link);
+    }
+
     pub(super) fn apply(&self, faults: &PacketLossMap) {
         self.shared.faults.send_replace(faults.clone());
     }
@@ -119,6 +134,7 @@ impl ProxyState {
             spawn_blocking(move || state.owner(ends)).await.ok().flatten().unwrap_or(TestClusterHost::Test);
         for way in [(from, host), (host, from)] {
             self.open(way).await;
+            wait_until(self.transmit(way, 0).await).await;
         }
         let Ok(server) = TcpStream::connect(server).await else {
             // Send a reset, as a closed port would.
@@ -140,16 +156,46 @@ impl ProxyState {
         mut to: OwnedWriteHalf,
         way: (TestClusterHost, TestClusterHost),
     ) {
-        let mut chunk = vec![0; CHUNK_BYTES];
-        loop {
-            let count = from.read(&mut chunk).await.unwrap_or(0);
-            self.pass(way).await;
-            // Writes to a closed peer fail. The opposite direction relays its end of stream.
-            if count == 0 || to.write_all(&chunk[..count]).await.is_err() {
-                let _ = to.shutdown().await;
-                return;
+        let (sent, mut in_transit) = mpsc::channel(WINDOW_CHUNKS);
+        let send = async move {
+            let mut chunk = vec![0; CHUNK_BYTES];
+            loop {
+                let count = from.read(&mut chunk).await.unwrap_or(0);
+                self.pass(way).await;
+                let arrival = self.transmit(way, count).await;
+                if count == 0 || sent.send((arrival, chunk[..count].to_vec())).await.is_err() {
+                    return;
+                }
             }
+        };
+        let deliver = async move {
+            while let Some((arrival, chunk)) = in_transit.recv().await {
+                wait_until(arrival).await;
+                // Writes to a closed peer fail. The opposite direction relays its end of stream.
+                if to.write_all(&chunk).await.is_err() {
+                    break;
+                }
+            }
+            let _ = to.shutdown().await;
+        };
+        let mut deliver = std::pin::pin!(deliver);
+        tokio::select! {
+            () = send => deliver.await,
+            () = &mut deliver => {}
         }
+    }
+
+    /// Waits for the bandwidth to send `bytes`, and returns when they will arrive.
+    async fn transmit(&self, way: (TestClusterHost, TestClusterHost), bytes: usize) -> Instant {
+        let (transmitted, delay) = {
+            let (mut links, now) = (self.slow_links.lock().expect("not poisoned"), Instant::now());
+            let Some(link) = links.get_mut(&way) else { return now };
+            let duration = link.speed.bytes_per_second.map(|rate| Duration::from_secs(bytes as u64) / rate);
+            link.busy_until = link.busy_until.max(now) + duration.unwrap_or_default();
+            (link.busy_until, link.speed.delay)
+        };
+        wait_until(transmitted).await;
+        transmitted + delay
     }
 
     /// Waits until the direction is unblocked, plus any delay due to packet loss.
@@ -182,6 +228,13 @@ impl ProxyState {
         let link = format!("socket:[{inode}]");
         let processes = self.processes.lock().expect("not poisoned").clone();
         processes.into_iter().find(|(pid, _)| owns_socket(*pid, &link)).map(|(_, host)| host)
+    }
+}
+
+/// Unlike a timer, this does not round a time that has passed up to the next millisecond.
+async fn wait_until(time: Instant) {
+    if let Some(remaining) = time.checked_duration_since(Instant::now()) {
+        sleep(remaining).await;
     }
 }
 
