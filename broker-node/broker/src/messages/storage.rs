@@ -67,7 +67,7 @@ pub(super) trait SessionStorage: Send {
         pending().boxed()
     }
 
-    /// Whether storage accepts more messages. The client is not read meanwhile.
+    /// Whether storage accepts more messages. If not, the next `poll` waits for room.
     fn has_room(&self) -> bool {
         true
     }

@@ -36,9 +36,8 @@ pub(in crate::messages) struct ReplicatedStorage {
     claim: SessionClaim,
     /// Resolves when the log has capacity again.
     room: Option<oneshot::Receiver<()>>,
-    /// Whether the client has only received since a delivery at which the log had capacity. Such a client is
-    /// read even while the log is full, or publishers would keep its acknowledgements from being read.
-    is_only_receiving: Cell<bool>,
+    /// Whether the connection has found the log full since it last polled.
+    needs_room: Cell<bool>,
     /// The pending read of the next page of queued messages.
     page: Option<BoxFuture<'static, ()>>,
     /// The number of queued messages that the session holds and has not finished.
@@ -56,7 +55,7 @@ impl ReplicatedStorage {
         ReplicatedStorage {
             claim,
             room: None,
-            is_only_receiving: Cell::new(false),
+            needs_room: Cell::new(false),
             page: None,
             unfinished: 0,
             progress: DeliveryProgress::default(),
@@ -121,7 +120,6 @@ impl SessionStorage for ReplicatedStorage {
         token: Option<PublishAckToken>,
         must_retain: bool,
     ) -> PendingPublish {
-        self.is_only_receiving.set(false);
         self.claim.submit(publisher, message, token, must_retain)
     }
 
@@ -145,11 +143,13 @@ impl SessionStorage for ReplicatedStorage {
     }
 
     fn has_room(&self) -> bool {
-        self.is_only_receiving.get() || self.claim.log_client().has_room()
+        let has_room = self.claim.log_client().has_room();
+        self.needs_room.set(self.needs_room.get() || !has_room);
+        has_room
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.room.is_none() && !self.has_room() {
+        if self.needs_room.take() && self.room.is_none() {
             self.room = Some(self.claim.log_client().until_room());
         }
         if self.page.is_none()
@@ -172,7 +172,6 @@ impl SessionStorage for ReplicatedStorage {
         terms: SubscriptionParameters,
         is_new: bool,
     ) -> Option<BoxFuture<'static, StoredSubscription>> {
-        self.is_only_receiving.set(false);
         let stored = move |response: Result<LogCommandResult, _>| {
             let LogCommandResult { position, outcome } = response.unwrap_or(LogCommandResult::LOG_REPLACED);
             match outcome {
@@ -188,7 +187,6 @@ impl SessionStorage for ReplicatedStorage {
     }
 
     fn unsubscribe(&self, filter: &TopicFilter) -> Option<StorageResponse> {
-        self.is_only_receiving.set(false);
         Some(self.claim.unsubscribe(filter)?.map(|response| response.is_ok()).boxed())
     }
 
@@ -220,7 +218,7 @@ impl SessionStorage for ReplicatedStorage {
         limit: Position,
         may_receive: &dyn Fn(&Delivery) -> bool,
     ) -> bool {
-        let (Some(reader), before) = (self.claim.queue_reader(), self.unfinished) else { return false };
+        let Some(reader) = self.claim.queue_reader() else { return false };
         let mut is_progress = false;
         while let Some(delivery) = reader.next_if(|delivery| {
             delivery.position() <= Some(limit.0)
@@ -234,9 +232,6 @@ impl SessionStorage for ReplicatedStorage {
             } else {
                 reader.discard(&delivery);
             }
-        }
-        if self.unfinished > before && self.has_room() {
-            self.is_only_receiving.set(true);
         }
         is_progress
     }
@@ -295,12 +290,10 @@ impl SessionStorage for ReplicatedStorage {
                 self.record_sending(exchanges, session, retained)
             }
             ExchangeUpdate::Received(packet_ids) => is_done(self.claim.record_received(packet_ids)),
-            ExchangeUpdate::Released(packet_ids) => {
-                self.is_only_receiving.set(false);
-                self.claim
-                    .release_packet_ids(packet_ids)
-                    .map_or_else(|| std::future::ready(true).boxed(), is_done)
-            }
+            ExchangeUpdate::Released(packet_ids) => self
+                .claim
+                .release_packet_ids(packet_ids)
+                .map_or_else(|| std::future::ready(true).boxed(), is_done),
         }
     }
 
