@@ -24,6 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "lookups",
         "backup",
         "recovery",
+        "upgrades",
         "webhooks",
     ]
     .map(|f| format!("revoq/v1/{f}.proto"));

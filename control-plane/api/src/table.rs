@@ -37,6 +37,10 @@ macro_rules! for_each_operation {
                 rpc RecoverMessages as RecoverMessages(RecoverMessagesRequest) -> RecoverMessagesResponse
                     [Administrator, Cluster] dry_run;
             }
+            Upgrades {
+                rpc Finalize as FinalizeUpgrade(FinalizeUpgradeRequest) -> ChangeResponse
+                    [Administrator, Cluster];
+            }
             Keys {
                 rpc Show as ShowKeys(ShowKeysRequest) -> ShowKeysResponse
                     [Auditor, Cluster, GET "/keys"];

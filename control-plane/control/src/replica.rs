@@ -218,6 +218,8 @@ impl Replica {
         self.plane.state.group.bootstrap(&member.address).await?;
         self.await_leadership().await?;
         let local = AuthenticatedCaller::Local.to_string();
+        // A new cluster has no release to roll back to.
+        self.plane.cluster.upgrade.lift_hold();
         self.plane.cluster.propose(&local, initialize).await??;
         self.plane.cluster.migrate_to_format_4().await?;
         revoq_replica::cluster::node_fencing::enable(&self.plane.cluster).await?;
@@ -444,6 +446,7 @@ async fn start_plane(
         dial: MutualTlsDialer::new(identity),
         seal: key,
         secrets: config.secret_digests(),
+        upgrade_hold: crate::config::upgrade_hold(|name| std::env::var_os(name))?,
         clock,
         counts: metrics.counts.clone(),
         feed: EventFeed::new(config.limits.changes_in_memory, RING_BYTES_MAX.min(memory.changes())),

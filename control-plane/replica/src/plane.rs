@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::brokers::BrokerNodes;
+use crate::cluster::upgrade::UpgradeGate;
 use crate::cluster::{Cluster, keys, maintenance, membership, mesh, node_fencing, removal, stored_fences};
 use crate::counts::ReplicaCounters;
 use crate::crl_sources::{self, CrlLoader};
@@ -41,6 +42,7 @@ pub struct ControlPlaneDependencies {
     pub clock: ClusterClock,
     pub counts: ReplicaCounters,
     pub feed: EventFeed,
+    pub upgrade_hold: bool,
     pub memory: MemoryBudget,
 }
 
@@ -78,6 +80,7 @@ impl ControlPlane {
             counts,
             feed,
             memory,
+            upgrade_hold,
         } = dependencies;
         let feed = Arc::new(feed);
         let to_messages = Arc::new(dial.to_host(message_log::HOST));
@@ -108,6 +111,7 @@ impl ControlPlane {
             messages: messages.clone(),
             seal,
             secrets,
+            upgrade: UpgradeGate::new(upgrade_hold),
         });
         let (removed, ended) = (CancellationToken::new(), CancellationToken::new());
         let plane = Arc::new(ControlPlane {

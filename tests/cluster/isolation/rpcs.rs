@@ -205,6 +205,7 @@ fn cluster() -> Vec<RpcCase> {
         rpc("Nodes.Rebalance", Refused, ()),
         rpc("Keys.Show", Refused, ()),
         rpc("Keys.Rotate", Refused, ()),
+        rpc("Upgrades.Finalize", Refused, ()),
         rpc("Backups.Take", Refused, ()),
         rpc("Backups.Replay", Refused, ()),
         rpc(

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use revoq_proto::v1::cluster_client::ClusterClient;
+use revoq_proto::v1::upgrades_client::UpgradesClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
@@ -59,6 +60,12 @@ pub enum ClusterCommand {
         /// Show how far cluster time would move, and change nothing
         #[arg(long)]
         dry_run: bool,
+    },
+    /// Enable the features and safety fixes of this release; no node can be rolled back afterwards
+    FinalizeUpgrade {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// Write a backup, encrypted with the replicas' secret
     Backup(BackupArgs),
@@ -192,6 +199,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
         ClusterCommand::Restore { .. } => restore(app).await,
         ClusterCommand::RecoverMessages(arguments) => recover_messages(app, arguments).await,
         ClusterCommand::AcceptClock { dry_run } => accept_clock(app, dry_run).await,
+        ClusterCommand::FinalizeUpgrade { yes } => finalize_upgrade(app, yes).await,
         ClusterCommand::Backup(arguments) => backup::run(app, arguments).await,
         ClusterCommand::Root => {
             let response = app.api()?.read(v1::ClusterRootRequest {}, rpc!(ClusterClient::root)).await?;
@@ -244,6 +252,20 @@ async fn recover_messages(app: &mut CommandContext<'_>, arguments: RecoverMessag
     }
     let recovered = request(dry_run).await?;
     app.output.document_or_text(&recovered, || recovered.summary())
+}
+
+async fn finalize_upgrade(app: &mut CommandContext<'_>, yes: bool) -> Result<(), Error> {
+    if !yes {
+        let preview = "Once the upgrade is final, no node can run an earlier release.";
+        if !is_interactive() {
+            app.note(&format!("{preview}\nRepeat the command with --yes to confirm."));
+            return Err(Error::Declined);
+        }
+        confirm_irreversible(app, preview)?;
+    }
+    let response = app.api()?.change(v1::FinalizeUpgradeRequest {}, rpc!(UpgradesClient::finalize)).await?;
+    let text = format!("the upgrade is final; revision {}\n", response.revision);
+    app.output.document_or_text(&CommittedChange::from(response), || text)
 }
 
 async fn accept_clock(app: &mut CommandContext<'_>, dry_run: bool) -> Result<(), Error> {

@@ -55,6 +55,24 @@ const KEYS: &[Key<Config>] = &[
     key("limits.changes_in_memory", |c, text| count(text).map(|n| c.limits.changes_in_memory = n)),
 ];
 
+/// This key is read only from the environment. After a rollback, the previous release ignores an unknown
+/// variable, but would not start with an unknown flag or key in its file.
+const UPGRADE_HOLD: &str = "upgrade_hold";
+const KEYS_WITH_HOLD: &[&[Key<Config>]] = &[KEYS, &[key(UPGRADE_HOLD, |_, _| Ok(()))]];
+
+/// Returns whether the features of a new release wait until an administrator finalizes the upgrade.
+pub(crate) fn upgrade_hold(environment: impl Fn(&str) -> Option<OsString>) -> Result<bool, Error> {
+    let variable = format!("{ENVIRONMENT_PREFIX}{}", UPGRADE_HOLD.to_uppercase());
+    let Some(value) = environment(&variable) else { return Ok(false) };
+    let value = value.to_string_lossy();
+    value.parse().map_err(|_| Error::Config {
+        origin: format!("environment variable {variable}"),
+        key: UPGRADE_HOLD.to_owned(),
+        value: value.to_string(),
+        remedy: "expected true or false".to_owned(),
+    })
+}
+
 const fn key(name: &'static str, set: Setter<Config>) -> Key<Config> {
     Key { name, help: "", secret: false, set }
 }
@@ -65,7 +83,8 @@ const fn secret(name: &'static str, set: Setter<Config>) -> Key<Config> {
 
 /// Applies the file, environment and flags to the defaults, and validates the result.
 pub(super) fn load(args: &Args, environment: impl Fn(&str) -> Option<OsString>) -> Result<Config, Error> {
-    LOADER.warn_of_unknown_variables();
+    Loader { keys: KEYS_WITH_HOLD, ..LOADER }.warn_of_unknown_variables();
+    upgrade_hold(&environment)?;
     let mut config = Config::new(String::new(), PathBuf::new());
     if let Some(path) = &args.config {
         read_file(&mut config, path)?;

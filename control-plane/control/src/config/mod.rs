@@ -17,6 +17,7 @@ use revoq_replica::cluster::bootstrap::Roster;
 use revoq_replica::cluster::join::Join;
 
 pub use args::{Args, ENVIRONMENT_PREFIX};
+pub(crate) use layers::upgrade_hold;
 
 /// The default gRPC port.
 const PORT: u16 = 9440;

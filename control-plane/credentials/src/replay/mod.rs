@@ -33,6 +33,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "audit.prune",
     "authority.link",
     "cluster.accept-clock",
+    "cluster.finalize-upgrade",
     "cluster.resize",
     "console.link",
     "console.sign-in",

@@ -42,6 +42,7 @@ impl AdminOperations {
         let mut warnings = warnings::of_settings(&settings);
         warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
         if permit.tenant().is_none() {
+            warnings.extend(self.upgrade_warnings(&known).await?);
             warnings.extend(super::restore::status_warning(&reader)?);
             warnings.extend(warnings::of_tenants(&reader, has_policies)?);
         }

@@ -61,6 +61,7 @@ mod tenants;
 mod tokens;
 mod topic_maps;
 mod transitions;
+mod upgrade;
 mod warnings;
 mod web;
 mod webhooks;

@@ -21,6 +21,16 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct NodeFeatures(BTreeMap<u64, Vec<String>>);
 
 impl NodeFeatures {
+    /// Returns whether each node reported `name`.
+    pub(super) fn support_for(&self, name: &str) -> BTreeMap<u64, bool> {
+        self.0.iter().map(|(node, known)| (*node, known.iter().any(|known| known == name))).collect()
+    }
+
+    /// Returns whether each node supports every feature of this binary.
+    pub(super) fn upgraded(&self) -> BTreeMap<u64, bool> {
+        self.0.keys().map(|node| (*node, self.lacks(*node).is_empty())).collect()
+    }
+
     /// Returns the features that this binary supports and the node does not.
     pub fn lacks(&self, node: u64) -> Vec<String> {
         let Some(known) = self.0.get(&node) else { return Vec::new() };
@@ -34,7 +44,7 @@ impl Cluster {
         let status = self.state.group.status();
         let others = status.members.iter().filter(|member| member.node != status.node);
         let mut known = self.local_broker_features();
-        known.0.insert(status.node, features::known());
+        known.0.insert(status.node, self.upgrade.reported_features());
         for answer in join_all(others.map(|member| self.features_of(member))).await.into_iter().flatten() {
             known.0.extend(answer);
         }
@@ -52,7 +62,7 @@ impl Cluster {
     pub(crate) fn features_for_peer(&self) -> v1::PeerFeaturesReply {
         let brokers = self.local_broker_features().0.into_iter();
         v1::PeerFeaturesReply {
-            features: features::known(),
+            features: self.upgrade.reported_features(),
             brokers: brokers.map(|(node, features)| v1::BrokerFeatures { node, features }).collect(),
         }
     }
@@ -81,14 +91,21 @@ impl Cluster {
         })
     }
 
-    /// Rejects the first use of a feature while a replica or a leased broker node may not support it.
+    /// Rejects the first use of a feature while a node may not support it, or the upgrade is on hold.
     pub async fn require_feature(&self, feature: Feature) -> Result<(), Error> {
         // Registration on first use needs batches while a node is down. They predate derived denials.
         let is_implied = feature == Feature::Batches && self.state.is_in_use(Feature::DerivedDenials);
         if is_implied || self.state.is_in_use(feature) {
             return Ok(());
         }
-        let behind = self.nodes_without_feature(feature).await?;
+        let known = self.node_features().await;
+        self.require_support(feature, &known).await?;
+        self.reject_if_postponed(feature, &known).await
+    }
+
+    /// Fails if a replica or a leased broker node may not support a feature.
+    pub(super) async fn require_support(&self, feature: Feature, known: &NodeFeatures) -> Result<(), Error> {
+        let behind = self.nodes_without_feature(feature, known).await?;
         if behind.is_empty() {
             return Ok(());
         }
@@ -103,6 +120,9 @@ impl Cluster {
     /// Like [`Cluster::require_feature`], but a dry run tolerates nodes that are down.
     pub async fn require_feature_for_change(&self, feature: Feature, dry_run: bool) -> Result<(), Error> {
         if dry_run && self.require_feature_for_query(feature).await.is_ok() {
+            if !self.is_final(feature.release()) {
+                self.reject_if_postponed(feature, &self.node_features().await).await?;
+            }
             return Ok(());
         }
         self.require_feature(feature).await
@@ -125,8 +145,11 @@ impl Cluster {
     }
 
     /// Returns the replicas and leased brokers that do not support a feature or do not respond.
-    async fn nodes_without_feature(&self, feature: Feature) -> Result<Vec<String>, Error> {
-        let known = self.node_features().await;
+    async fn nodes_without_feature(
+        &self,
+        feature: Feature,
+        known: &NodeFeatures,
+    ) -> Result<Vec<String>, Error> {
         let knows = |node: u64| {
             known.0.get(&node).is_some_and(|known| known.iter().any(|name| name == feature.name()))
         };

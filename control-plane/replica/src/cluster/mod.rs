@@ -1,5 +1,6 @@
 //! Changes to the cluster: proposals, features, membership, bootstrap and backups.
 
+mod absent_brokers;
 pub mod backup;
 pub mod bootstrap;
 mod crl_import;
@@ -15,6 +16,7 @@ pub(crate) mod removal;
 pub(crate) mod stored_fences;
 mod supersession;
 pub mod survey;
+pub mod upgrade;
 mod upkeep;
 
 use std::sync::Arc;
@@ -52,6 +54,7 @@ pub struct Cluster {
     pub seal: Arc<Keyring>,
     /// The shared secrets that this replica accepts.
     pub secrets: v1::SecretDigests,
+    pub upgrade: upgrade::UpgradeGate,
 }
 
 impl Cluster {

@@ -4,7 +4,8 @@ use revoq_api::AdminAction;
 
 use super::*;
 
-const WITHOUT_ROUTE: [(AdminAction, &str); 5] = [
+const WITHOUT_ROUTE: [(AdminAction, &str); 6] = [
+    (AdminAction::FinalizeUpgrade, "ends the possibility of a rollback, so `revoqctl` confirms it"),
     (AdminAction::AcceptClock, "acts on one replica, and a load balancer may select any"),
     (AdminAction::Restore, "acts on one replica, and a load balancer may select any"),
     (AdminAction::RecoverMessages, "discards data, so `revoqctl` first shows the loss and confirms it"),
