@@ -10,6 +10,7 @@ mod clock;
 mod connections;
 mod consensus;
 mod devices;
+mod failover;
 mod fleet;
 mod http;
 mod lifecycle;
@@ -85,6 +86,8 @@ enum BenchCommand {
     Scale(scale::ScaleArguments),
     /// Take a fleet of devices through outages, and check that all get online again.
     Fleet(Box<outages::FleetArguments>),
+    /// Measure the outage after the leader crashes, compared with another release, and after its disk hangs.
+    Failover(failover::FailoverArguments),
     /// Kill a broker node, and measure the time until its clients are served again and suspensions meanwhile.
     Storm(storm::StormArguments),
     /// Measure the cost of handshakes and idle connections for a broker node and for other servers.
@@ -139,6 +142,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Webhooks(arguments) => Box::pin(webhooks::run(&arguments)).await,
         BenchCommand::Scale(arguments) => Box::pin(scale::run(&arguments)).await,
         BenchCommand::Fleet(arguments) => Box::pin(outages::run(&arguments)).await,
+        BenchCommand::Failover(arguments) => Box::pin(failover::run(&arguments)).await,
         BenchCommand::Storm(arguments) => Box::pin(storm::run(&arguments)).await,
         BenchCommand::Connections(arguments) => Box::pin(connections::run(&arguments)).await,
         BenchCommand::Consensus(arguments) => consensus::run(&arguments).await,
