@@ -45,7 +45,7 @@ impl Reader for WriteBackReader<'_> {
             return Ok(());
         }
         let read = self.store.with_stored_row(key, |value| {
-            cache.insert(key, value);
+            cache.insert_if_repeated(key, value);
             visit_stored(value);
         });
         read.map_err(|error| ReadError(error.to_string()))

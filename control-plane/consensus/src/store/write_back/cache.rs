@@ -1,5 +1,6 @@
 //! A cache of the machine's reads from RocksDB. It describes the stored rows, which dirty rows may hide.
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 
 use lru::LruCache;
@@ -18,6 +19,9 @@ const SCAN_SHARE: usize = 8;
 pub(crate) struct ReadCache {
     rows: LruCache<Vec<u8>, Option<Vec<u8>>>,
     row_bytes: usize,
+    /// Hashes of the keys that were recently read from RocksDB, each in the slot that other bits select.
+    missed: Vec<u8>,
+    hasher: RandomState,
     /// By the start of the range. Valid until the next flush.
     scans: HashMap<Vec<u8>, ScannedRange>,
     scan_bytes: usize,
@@ -78,7 +82,16 @@ impl ScannedRange {
 
 impl ReadCache {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { rows: LruCache::unbounded(), row_bytes: 0, scans: HashMap::new(), scan_bytes: 0, bytes_max }
+        let (missed, hasher) = (vec![0; 1 << u16::BITS], RandomState::new());
+        Self {
+            rows: LruCache::unbounded(),
+            row_bytes: 0,
+            missed,
+            hasher,
+            scans: HashMap::new(),
+            scan_bytes: 0,
+            bytes_max,
+        }
     }
 
     /// Returns the memory in use.
@@ -103,6 +116,15 @@ impl ReadCache {
             && let Some((key, value)) = self.rows.pop_lru()
         {
             self.row_bytes -= item_bytes(&key, value.as_deref());
+        }
+    }
+
+    /// Like [`ReadCache::insert`], if the key was read recently. A connecting fleet reads most rows only once, and
+    /// caching those costs as much as reading them.
+    pub(crate) fn insert_if_repeated(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let [low, high, tag, ..] = self.hasher.hash_one(key).to_le_bytes();
+        if std::mem::replace(&mut self.missed[usize::from(u16::from_le_bytes([low, high]))], tag) == tag {
+            self.insert(key, value);
         }
     }
 
