@@ -338,7 +338,7 @@ pub enum UpgradeRule {
     #[n(3)]
     Ordering = 3,
     /// Queues that need sweeping are indexed, sweeps and purges are batched, and the progress of purges is
-    /// stored.
+    /// stored. Unchanged subscriptions and index entries are not rewritten.
     #[n(4)]
     IncrementalMaintenance = 4,
     /// The log matches shared subscriptions for a broker node without a lease, and keeps a retained message

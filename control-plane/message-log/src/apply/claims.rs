@@ -3,7 +3,7 @@
 use revoq_rows::ReadError;
 
 use super::{CommandOrigin, events, groups, handovers, progress, sessions, wills};
-use crate::command::{ClaimCommand, Client, DetachCommand, Fingerprint, UpgradeRule, WillAuthorization};
+use crate::command::{ClaimCommand, Client, DetachCommand, UpgradeRule, WillAuthorization};
 use crate::records::{DeliveryProgressRow, PurgedCredentialRow, SessionRow, WillRow};
 use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Outcome, Position, Process, TAKEOVERS_MAX, Takeover};
@@ -48,6 +48,8 @@ pub(super) fn claim(
         transaction.usage(tenant)?.sessions += 1;
     }
     let is_present = before.is_some();
+    let indexed = before.as_ref().map_or(&[][..], |before| &before.fingerprints);
+    sessions::index_credentials(transaction, &key, indexed, &claim.fingerprints)?;
     let taken_over = connected.filter(|_| is_present);
     let (number, streams_opened) =
         before.map_or((position, 0), |before| (before.number, before.streams_opened));
@@ -62,7 +64,7 @@ pub(super) fn claim(
         );
         groups::go_online(transaction, tenant, &groups)?;
     }
-    index_connection(transaction, &key, &process, position, &claim.fingerprints);
+    index_connection(transaction, &key, &process, position);
     let session = SessionRow {
         number,
         claim: position,
@@ -101,18 +103,14 @@ fn stored_will(
     }))
 }
 
-/// Indexes a connected session by its process and by its client's credentials.
+/// Indexes a connected session by its process.
 fn index_connection(
     transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
     process: &Process,
     claim: Position,
-    fingerprints: &[Fingerprint],
 ) {
     transaction.put([&keys::held(process), key].concat(), &claim);
-    for fingerprint in fingerprints {
-        transaction.mark([&keys::credential_sessions(fingerprint), key].concat());
-    }
 }
 
 /// Whether a credential has become invalid since the client was accepted.
@@ -126,7 +124,7 @@ fn is_outdated(transaction: &LogEntryTransaction<'_>, claim: &ClaimCommand<'_>) 
     Ok(false)
 }
 
-/// Returns the session to resume, removed from all indexes. Ends the session if it cannot be resumed.
+/// Returns the session to resume, without its process and timer. Ends the session if it cannot be resumed.
 fn take_over(
     transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
@@ -271,7 +269,8 @@ pub(super) fn reattach(
         sessions::remove_from_indexes(transaction, &key, &session);
         (session.holder, session.expires_at, session.due, session.offline_since) =
             (Some(process), None, None, None);
-        index_connection(transaction, &key, &process, claim, &session.fingerprints);
+        index_connection(transaction, &key, &process, claim);
+        sessions::index_credentials(transaction, &key, &session.fingerprints, &session.fingerprints)?;
         let groups = progress::set_connected(transaction, (client.tenant, session.number), true)?;
         groups::go_online(transaction, client.tenant, &groups)?;
         events::connected(transaction, (&key, claim), "node_recovered")?;

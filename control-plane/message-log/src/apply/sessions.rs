@@ -3,9 +3,9 @@
 use revoq_rows::{ReadError, Reader as _};
 
 use super::{groups, progress, subscriptions, wills};
-use crate::keys;
 use crate::records::SessionRow;
 use crate::transaction::LogEntryTransaction;
+use crate::{Fingerprint, UpgradeRule, keys};
 
 /// Handles the end of a session's connection. The will fires or is delayed, and the session goes offline or
 /// ends.
@@ -33,9 +33,7 @@ pub(super) fn go_offline(
         // If the session ends first, the will fires then (MQTT 5.0 section 3.1.3.2.2).
         will.due = Some(after(will.delay_s));
     }
-    for fingerprint in &session.fingerprints {
-        transaction.mark([keys::credential_sessions(fingerprint), key.to_vec()].concat());
-    }
+    index_credentials(transaction, key, &session.fingerprints, &session.fingerprints)?;
     store_offline(transaction, key, session);
     Ok(())
 }
@@ -79,6 +77,7 @@ pub(super) fn end(
 ) -> Result<(), ReadError> {
     let (tenant, number) = (keys::tenant(key)?, session.number);
     remove_from_indexes(transaction, key, session);
+    index_credentials(transaction, key, &session.fingerprints, &[])?;
     if let Some(will) = &session.will {
         wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
@@ -94,7 +93,22 @@ pub(super) fn end(
     Ok(())
 }
 
-/// Removes the session from the indexes by broker process, by credential and by timer.
+/// Updates the index of sessions by credential. Earlier releases rewrite it even if nothing changes.
+pub(super) fn index_credentials(
+    transaction: &mut LogEntryTransaction<'_>,
+    key: &[u8],
+    before: &[Fingerprint],
+    after: &[Fingerprint],
+) -> Result<(), ReadError> {
+    if before != after || !transaction.is_enabled(UpgradeRule::IncrementalMaintenance)? {
+        let entry = |fingerprint| [&keys::credential_sessions(fingerprint), key].concat();
+        before.iter().for_each(|fingerprint| transaction.delete(entry(fingerprint)));
+        after.iter().for_each(|fingerprint| transaction.mark(entry(fingerprint)));
+    }
+    Ok(())
+}
+
+/// Removes the session from the indexes by broker process and by timer.
 pub(super) fn remove_from_indexes(
     transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
@@ -102,9 +116,6 @@ pub(super) fn remove_from_indexes(
 ) {
     if let Some(holder) = &session.holder {
         transaction.delete([keys::held(holder), key.to_vec()].concat());
-    }
-    for fingerprint in &session.fingerprints {
-        transaction.delete([keys::credential_sessions(fingerprint), key.to_vec()].concat());
     }
     if let Some(due) = session.due {
         transaction.delete(keys::timer(due, key));

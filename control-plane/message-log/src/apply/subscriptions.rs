@@ -30,6 +30,15 @@ pub(super) fn subscribe(
     let key = keys::subscription(session.tenant, session.number, filter);
     let before = transaction.row::<SubscriptionRow>(&key)?;
     let is_new = before.is_none();
+    let has_retained = has_retained_to_read(transaction, subscribe, is_new)?;
+    if let Some(SubscriptionRow { filter: filter @ Some(_), terms: stored, since, .. }) = &before
+        && is_queued
+        && !has_retained
+        && stored == terms
+        && transaction.is_enabled(UpgradeRule::IncrementalMaintenance)?
+    {
+        return Ok(Outcome::Subscribed { filter: *filter, is_new, since: *since });
+    }
     let row = match before {
         Some(before) if is_queued && before.filter.is_some() => Some(before),
         before => {
@@ -45,7 +54,7 @@ pub(super) fn subscribe(
         return Ok(Outcome::Full);
     };
     row.terms = terms.to_vec();
-    if has_retained_to_read(transaction, subscribe, is_new)? {
+    if has_retained {
         row.reads_after = Some(String::new());
     }
     transaction.put(key, &row);
