@@ -5,6 +5,7 @@ use std::io;
 use std::task::{Context, Poll, ready};
 
 use bytes::Buf;
+use revoq_credentials::SessionStorageMode;
 use revoq_credentials::will::WillDenial;
 use revoq_mqtt::ReasonCode;
 use revoq_session::{CloseCause, CloseReason, Error, SessionOutput};
@@ -19,6 +20,9 @@ impl MqttConnection {
     /// Closes the connection within the deadline. Afterwards, the socket only needs to be dropped.
     pub(super) async fn close(&mut self, event: ConnectionEvent) {
         let event = self.process_final_input(event).await;
+        if let ConnectionEvent::Closed(CloseReason { cause: CloseCause::ConnectionLost, .. }) = event {
+            Box::pin(self.await_teardown()).await;
+        }
         let why = match &event {
             ConnectionEvent::Shut(why) => Some(*why),
             ConnectionEvent::Closed(_)
@@ -48,6 +52,23 @@ impl MqttConnection {
         if closed.is_err() {
             self.stream.reset_on_drop();
             self.server.metrics.resets.inc();
+        }
+    }
+
+    /// Lets connected clients run while a fleet's connections are cleaned up. A takeover or cut ends the wait.
+    async fn await_teardown(&mut self) {
+        let entry = self.accepted.as_ref().map(|client| client.registered.entry());
+        // A session on this node must start to queue before its mailbox fills.
+        let Some(entry) = entry.filter(|entry| entry.storage == SessionStorageMode::Replicated) else {
+            return;
+        };
+        let shut = poll_fn(|cx| {
+            entry.gate.register(cx.waker());
+            if entry.gate.is_open() { Poll::Pending } else { Poll::Ready(()) }
+        });
+        tokio::select! {
+            () = shut => {}
+            () = self.server.limiter.shedder.teardown_turn() => {}
         }
     }
 

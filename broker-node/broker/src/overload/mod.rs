@@ -11,11 +11,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use revoq_overload::{AdmissionControl, Bottleneck, Decision, Step, Ticket};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
 use crate::clock;
 use crate::metrics::Metrics;
 pub(crate) use report::report;
+
+/// The lost connections that are cleaned up per worker thread between two turns of the connected clients.
+const TEARDOWNS_PER_ROUND: usize = 128;
 
 /// The response to a waiting connection. Only a claim has a permit.
 type Turn = Result<Option<Permit>, Bottleneck>;
@@ -26,6 +29,7 @@ pub(crate) struct LoadShedder {
     state: Mutex<ShedderState>,
     /// Notified when a round is due.
     due: Notify,
+    teardowns: Semaphore,
     metrics: Arc<Metrics>,
 }
 
@@ -54,7 +58,12 @@ impl LoadShedder {
         let workers = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         let state =
             ShedderState { control: AdmissionControl::new(workers, rand::random()), is_running: false };
-        Arc::new(LoadShedder { state: Mutex::new(state), due: Notify::new(), metrics })
+        Arc::new(LoadShedder {
+            state: Mutex::new(state),
+            due: Notify::new(),
+            teardowns: Semaphore::new(workers * TEARDOWNS_PER_ROUND),
+            metrics,
+        })
     }
 
     /// Waits until the connection may take a step, or is shed.
@@ -70,6 +79,12 @@ impl LoadShedder {
         };
         // The sender is dropped only when the runtime shuts down.
         receiver.await.unwrap_or(Err(Bottleneck::Cpu))
+    }
+
+    /// Waits until a lost connection may be cleaned up.
+    pub(crate) async fn teardown_turn(&self) {
+        let _permit = self.teardowns.acquire().await;
+        tokio::task::yield_now().await;
     }
 
     /// Runs a credential check, and counts it while it waits.

@@ -26,8 +26,7 @@ const ACK_DELAY: Duration = Duration::from_millis(20);
 
 /// The idle timeout of a peer's streams. A large frame on a slow link looks like silence, and every new stream
 /// sends it again. The timeout therefore doubles each time it expires, until frames arrive promptly again.
-#[derive(Default)]
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub(super) struct IdleTimeout {
     doublings: u32,
 }
