@@ -1,5 +1,6 @@
 //! The state of the entry being applied: its rows, positions, budgets and effects.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use minicbor::{CborLen, Decode, Encode};
@@ -58,6 +59,8 @@ pub(crate) struct LogEntryTransaction<'a> {
     pub(crate) effects: Vec<Effect>,
     /// The session keys of the clients whose presence events may be due at the end of the entry.
     pub(crate) presence_due: Vec<Vec<u8>>,
+    /// The results of [`Self::is_enabled`].
+    rules: RefCell<Vec<(UpgradeRule, bool)>>,
     /// The results of [`Self::has_events`], by tenant.
     event_settings: BTreeMap<String, bool>,
     /// A per-tenant cache of the rows that almost every command reads. They are written with the other rows.
@@ -103,6 +106,7 @@ impl<'a> LogEntryTransaction<'a> {
             copied_bytes: 0,
             effects: Vec::new(),
             presence_due: Vec::new(),
+            rules: RefCell::default(),
             event_settings: BTreeMap::new(),
             tenants: Vec::new(),
             tenant_indexes: BTreeMap::new(),
@@ -170,7 +174,18 @@ impl<'a> LogEntryTransaction<'a> {
     }
 
     pub(crate) fn is_enabled(&self, rule: UpgradeRule) -> Result<bool, ReadError> {
-        self.exists(&keys::enabled(rule))
+        let mut rules = self.rules.borrow_mut();
+        if let Some((_, is_enabled)) = rules.iter().find(|(known, _)| *known == rule) {
+            return Ok(*is_enabled);
+        }
+        let is_enabled = self.exists(&keys::enabled(rule))?;
+        rules.push((rule, is_enabled));
+        Ok(is_enabled)
+    }
+
+    pub(crate) fn enable(&mut self, rule: UpgradeRule) {
+        self.rules.get_mut().clear();
+        self.mark(keys::enabled(rule));
     }
 
     pub(crate) fn put<T: Encode<()>>(&mut self, key: Vec<u8>, value: &T) {

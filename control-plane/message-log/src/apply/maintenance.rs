@@ -37,7 +37,7 @@ pub(super) fn perform(
         }
         LogCommand::Discard(discard) => discards::perform(transaction, discard),
         LogCommand::Enable(rule) => {
-            transaction.mark(keys::enabled(*rule));
+            transaction.enable(*rule);
             Ok(Outcome::Done)
         }
         LogCommand::DecideWills(decisions) => wills::decide(transaction, decisions),
