@@ -534,21 +534,24 @@ async fn reading_pauses_while_too_many_packets_are_pending_and_then_resumes() {
 #[tokio::test]
 async fn unanswered_claims_leave_room_for_other_commands() {
     let replica = InMemoryReplica::start().await;
-    let broker = node(&replica);
+    let mut limits = Limits::default();
+    limits.session.connect_size_max = limits.packet_size_max;
+    let broker = TestBroker::with_log(replica.channel(), limits, settings());
     broker.tcp_with("one", PERSISTENT).await;
     replica.block_commits(true);
     let mut clients = Vec::new();
-    for number in 0..150 {
-        // A CONNECT of 60,022 bytes, whose will has a payload of 60,000 bytes.
-        let mut connect = vec![0x10, 0xf6, 0xd4, 3, 0, 4, b'M', b'Q', b'T', b'T', 5, 6, 0, 60, 0, 0, 3];
-        connect.extend(format!("{number:03}").bytes());
-        connect.extend([0, 0, 1, b'w', 0xea, 0x60]);
-        connect.resize(connect.len() + 60_000, 0);
+    // Five user properties of 60,000 bytes, preceded by their length. 13 such wills fit within the limit.
+    let properties = [&[0x26, 0, 0, 0xea, 0x60][..], &[b'x'; 60_000]].concat().repeat(5);
+    let properties = packet(0, &properties).split_off(1);
+    for number in 0..30 {
+        let header = b"\0\x04MQTT\x05\x06\0\x3c\0\0\x03".as_slice();
+        let connect =
+            packet(0x10, &[header, format!("{number:03}").as_bytes(), &properties, b"\0\x01w\0\0"].concat());
         let mut client = broker.socket().await;
         client.send(&connect).await;
         clients.push(client);
     }
-    broker.until("waiting claims", |node| node.metrics.limits.pending_claims.get() >= 80).await;
+    broker.until("waiting claims", |node| node.metrics.limits.pending_claims.get() >= 17).await;
     assert!(broker.node.log_client.has_room());
     replica.block_commits(false);
     for client in &mut clients {
