@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Buf;
 use revoq_credentials::SessionStorageMode;
@@ -14,7 +15,11 @@ use super::effects::unrouted;
 use super::{AcceptedClient, ConnectionEvent, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock;
+use crate::messages::StorageResponse;
 use crate::transport::network;
+
+/// How long the socket stays open after a DISCONNECT, while the message log records its expiry interval.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl MqttConnection {
     /// Closes the connection within the deadline. Afterwards, the socket only needs to be dropped.
@@ -46,7 +51,11 @@ impl MqttConnection {
             Some(CloseCause::Disconnected(_) | CloseCause::ConnectionLost | CloseCause::Cut(_)) | None => {}
         }
         self.log_overflow(reason.as_ref(), why);
-        self.detach(reason, why);
+        // No cut reaches a detached connection, so one with output left must not linger.
+        let is_written = self.unwritten.is_empty() && self.session.write_buffer().is_empty();
+        if let Some(recorded) = self.detach(reason, why).filter(|_| is_written) {
+            let _ = tokio::time::timeout(RECORD_TIMEOUT, recorded).await;
+        }
         let deadline = self.server.access.view.load().settings().cut_deadline;
         let closed = tokio::time::timeout(deadline, poll_fn(|cx| self.poll_close(cx))).await;
         if closed.is_err() {
@@ -134,12 +143,13 @@ impl MqttConnection {
 
     /// Removes the client from the registry and router, or leaves its persistent session there. Publishes or
     /// schedules its will.
-    fn detach(&mut self, reason: Option<CloseReason>, why: Option<DisconnectCause>) {
-        let Some(AcceptedClient { registered, mut subscriptions, effects, is_will_void, .. }) =
-            self.accepted.take()
-        else {
-            return;
-        };
+    fn detach(
+        &mut self,
+        reason: Option<CloseReason>,
+        why: Option<DisconnectCause>,
+    ) -> Option<StorageResponse> {
+        let AcceptedClient { registered, mut subscriptions, effects, is_will_void, .. } =
+            self.accepted.take()?;
         let entry = registered.entry();
         subscriptions.close(
             entry,
@@ -148,7 +158,7 @@ impl MqttConnection {
         );
         // Shut the gate after a clean disconnect too, because nothing would read messages posted from now on.
         entry.gate.shut(DisconnectCause::AdminDisconnect);
-        if let Some(mut reason) = reason {
+        let recorded = if let Some(mut reason) = reason {
             tracing::debug!(connection = entry.id, cause = ?reason.cause, "connection ended");
             reason.will.take_if(|_| is_will_void);
             let is_cut = why.is_some_and(DisconnectCause::is_cut);
@@ -159,11 +169,13 @@ impl MqttConnection {
                 self.server.metrics.dropped_wills(WillDenial::Credential).inc();
             }
             let cause = presence_reason(&reason.cause, why);
-            self.server.sessions.detach(entry, (subscriptions, unrouted(effects)), (reason, cause));
+            self.server.sessions.detach(entry, (subscriptions, unrouted(effects)), (reason, cause))
         } else {
             self.server.sessions.end(entry, subscriptions, None, Vec::new());
-        }
+            None
+        };
         self.update_counters();
+        recorded
     }
 
     /// Writes the remaining bytes, shuts down the write side, and waits for the client to close its side.

@@ -638,3 +638,16 @@ async fn a_client_that_closes_its_socket_during_backpressure_is_noticed() {
     assert_eq!((paused.receive().await, waiting.receive().await), (None, None));
     staying.ping().await;
 }
+
+#[tokio::test]
+async fn a_disconnect_that_ends_the_session_is_recorded_before_the_socket_closes() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let (mut client, _) = broker.tcp_with("one", PERSISTENT).await;
+    replica.block_commits(true);
+    client.send(&[0xe0, 7, 0, 5, 0x11, 0, 0, 0, 0]).await;
+    broker.until("the session to end", |node| node.sessions.len().0 == 0).await;
+    assert!(client.stream.try_read(&mut [0]).is_err(), "the socket is open");
+    replica.block_commits(false);
+    assert_eq!((client.receive().await, replica.totals().sessions), (None, 0));
+}

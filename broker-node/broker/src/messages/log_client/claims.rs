@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use revoq_credentials::DeviceName;
 use revoq_message::Message;
 use revoq_message_log::{
@@ -22,6 +23,7 @@ use super::{
 };
 use crate::access::{ConnectionEntry, DisconnectCause};
 use crate::clock;
+use crate::messages::StorageResponse;
 
 /// The maximum total size of unanswered claims, in bytes. The leader holds a claim until this node has confirmed
 /// the client's will, so claims may fill only half of the command queue. A full queue would never drain.
@@ -98,6 +100,8 @@ pub(crate) struct SessionClaim {
     pub(crate) reason: Option<&'static str>,
     streams_opened: u32,
     last_message: LastMessage,
+    /// Receives the response to the report that the connection has ended.
+    on_release: Option<oneshot::Sender<LogCommandResult>>,
     /// Set if the log stores the session.
     queue_reader: Option<Arc<QueueReader>>,
     /// Set if the client was accepted before its id was claimed. Passes the will report and the reason to the
@@ -296,6 +300,7 @@ impl SessionClaim {
             queue_reader,
             reason: None,
             last_message: LastMessage::at(clock::now().boot),
+            on_release: None,
             provisional: None,
         })
     }
@@ -341,6 +346,7 @@ impl SessionClaim {
             queue_reader: None,
             reason: None,
             last_message: LastMessage::at(clock::now().boot),
+            on_release: None,
             provisional: Some(ended),
         }
     }
@@ -411,6 +417,16 @@ impl SessionClaim {
         Ok(Some((subscriptions, state)))
     }
 
+    /// If DISCONNECT has set another expiry interval, resolves when the log has recorded the release. A claim from
+    /// another node could overtake the release until then, and resume a session that should have ended.
+    pub(crate) fn until_expiry_changed(&mut self, expiry_s: u32) -> Option<StorageResponse> {
+        (expiry_s != self.requested_expiry_s).then(|| {
+            let (sender, receiver) = oneshot::channel();
+            self.on_release = Some(sender);
+            receiver.map(|response| response.is_ok()).boxed()
+        })
+    }
+
     /// Releases the client id after the connection has ended. The session is stored for `expiry_s` seconds.
     pub(crate) fn release(mut self, expiry_s: u32, will: WillReport, streams_opened: u32) {
         (self.expiry_s, self.will, self.streams_opened) = (expiry_s, will, streams_opened);
@@ -445,6 +461,8 @@ impl Drop for SessionClaim {
             return state.submit_departure(self.claim, EncodedCommand::new(&detach));
         }
         drop(state);
-        self.submit_no_wait(&detach);
+        let waiter =
+            self.on_release.take().map(|sender| CommandWaiter { sender, action: LogResponseAction::Nothing });
+        self.log_client.submit(self.generation, EncodedCommand::new(&detach), waiter);
     }
 }

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use revoq_credentials::{Fingerprint, Principal, SessionStorageMode, View};
-use revoq_session::{CloseReason, Delivery, Message, SessionState};
+use revoq_session::{CloseCause, CloseReason, Delivery, Message, SessionState};
 
 use super::log_client::{ClaimError, ClaimRequest, LogClient};
 use super::storage::LocalStorage;
-use super::{ClientSubscriptions, NodeMessageRouter, PendingPublish};
+use super::{ClientSubscriptions, NodeMessageRouter, PendingPublish, StorageResponse};
 use crate::access::{AccessControl, ClientRights, ConnectionEntry, DisconnectCause, RightsUpdate};
 use crate::clock;
 use crate::metrics::Metrics;
@@ -119,24 +119,30 @@ impl SessionManager {
     }
 
     /// Handles the end of a connection: its session is either stored or ended. `unrouted` are its messages
-    /// that still wait for storage, and `cause` is the reason in its presence event.
+    /// that still wait for storage, and `cause` is the reason in its presence event. The socket should stay open
+    /// until the returned future resolves.
     pub(crate) fn detach(
         self: &Arc<SessionManager>,
         entry: &Arc<ConnectionEntry>,
         (mut subscriptions, unrouted): (ClientSubscriptions, Vec<PendingPublish>),
         (mut reason, cause): (CloseReason, &'static str),
-    ) {
+    ) -> Option<StorageResponse> {
         let (view, ConnectionEntry { principal, client_id, .. }) = (self.view.load(), &**entry);
         let is_remapped = subscriptions.renew(&view, principal, client_id) == RightsUpdate::TopicsRemapped;
         if let Some(mut claim) = subscriptions.take_claim() {
             claim.reason = Some(cause);
-            return self.detach_replicated(entry, (subscriptions, unrouted), claim, reason, is_remapped);
+            let expiry_s = reason.session.as_ref().map_or(0, |state| state.expiry_s());
+            let is_disconnect = matches!(reason.cause, CloseCause::Disconnected(_));
+            let recorded = is_disconnect.then(|| claim.until_expiry_changed(expiry_s)).flatten();
+            self.detach_replicated(entry, (subscriptions, unrouted), claim, reason, is_remapped);
+            return recorded;
         }
         let session = reason.session.take();
         match session.filter(|_| !is_remapped && !self.is_revoked(principal)) {
             Some(state) => self.store_offline(entry, subscriptions, reason, state),
             None => self.end(entry, subscriptions, reason.will, reason.transferable),
         }
+        None
     }
 
     /// Ends a session together with its connection.
