@@ -60,12 +60,16 @@ pub async fn wait(api: &ControlPlaneClient, revision: u64, limit: Option<Duratio
     let progress = ProgressIndicator::bar(0, format!("revision {revision}: broker nodes confirmed"));
     let mut last = FenceUpdate { revision, ..Default::default() };
     let mut retry_deadline = Instant::now() + api.timeout();
+    let mut is_explained = false;
     loop {
-        let followed = timeout_at(deadline, follow(api, revision, &progress, &mut last)).await;
+        let followed =
+            timeout_at(deadline, follow(api, revision, &progress, &mut last, &mut is_explained)).await;
         let status = match followed {
             // On timeout, return the latest known state.
             Err(_) | Ok(Ok(())) => {
-                blocked_fence::recovery_advice(&last).inspect(|text| progress.note(text));
+                blocked_fence::recovery_advice(&last)
+                    .filter(|_| !is_explained)
+                    .inspect(|text| progress.note(text));
                 return Ok(last.into());
             }
             Ok(Err(FenceStreamError { received_update: true, status })) => {
@@ -92,6 +96,7 @@ async fn follow(
     revision: u64,
     progress: &ProgressIndicator,
     last: &mut FenceUpdate,
+    is_explained: &mut bool,
 ) -> Result<(), FenceStreamError> {
     let (address, channel) = api.channel().current();
     let failed = |received_update: bool, status: Status| {
@@ -104,7 +109,10 @@ async fn follow(
     let mut explain_at = Instant::now() + EXPLAIN_AFTER;
     loop {
         let Ok(message) = timeout_at(explain_at, updates.message()).await else {
-            blocked_fence::explain(last, SystemTime::now()).inspect(|text| progress.note(text));
+            if let Some(text) = blocked_fence::explain(last, SystemTime::now()) {
+                progress.note(&text);
+                *is_explained = true;
+            }
             explain_at = Instant::now() + EXPLAIN_EVERY;
             continue;
         };
