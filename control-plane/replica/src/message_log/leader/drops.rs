@@ -37,7 +37,8 @@ impl DroppedMessageLogger {
                 tenant,
                 evicted,
                 rejected,
-                "messages were dropped because of a quota or low disk space; `revoqctl session queues` lists the queues"
+                "messages were dropped because of a quota, low disk space or too many shared subscriptions; \
+                 `revoqctl session queues` lists the queues"
             );
         }
     }
