@@ -70,12 +70,19 @@ async fn revoke_behind_a_broker(fleet: &ProcessFleet) -> Result<()> {
     fleet.broker_process(0).pause().await?;
     let last = force_recovery(fleet).await?;
     succeed(fleet, NO_UNKNOWN_BROKERS).await?;
-    let revoked = fleet.transition(SURVIVOR, v1::Transition::Revoke, stolen.selector(), false).await?;
+    let is_migrated = fleet.status(SURVIVOR).await?.features.iter().any(|name| name == "derived-denials");
+    let done = fleet.transition(SURVIVOR, v1::Transition::Revoke, stolen.selector(), false).await;
+    let revision = match done {
+        Err(error) if !is_migrated && format!("{error:?}").contains("is committed") => {
+            fleet.status(SURVIVOR).await?.revision
+        }
+        done => done?.revision,
+    };
     for n in 0..20 {
         fleet.issue(&format!("later-{n}")).await?;
     }
     fleet.broker_process(0).resume().await?;
-    let fence = fleet.fence(SURVIVOR, revoked.revision).await?;
+    let fence = fleet.fence(SURVIVOR, revision).await?;
     ensure!(fence.nodes[1].state() == v1::FenceState::Confirmed, "{fence:?}");
     ensure!(session.ping().await.is_err(), "the session outlived the fence");
     resume(fleet, &honest).await?;
@@ -288,7 +295,10 @@ async fn fences_wait_for_an_unreachable_broker_whose_join_was_lost() -> Result<(
     succeed(&fleet, &format!("{context} audit replay audit.json --finish")).await?;
 
     let blocked = run(&fleet, "device revoke stolen --yes --wait").await?;
-    ensure!(blocked.code == 7 && blocked.err.contains("`revoqctl node declare-dead 0`"), "{blocked:?}");
+    ensure!(
+        blocked.code == 7 && blocked.err.matches("`revoqctl node declare-dead 0`").count() == 1,
+        "{blocked:?}"
+    );
     ensure!(warnings(&fleet).await?.contains("`revoqctl node declare-dead 0`"));
     fleet.broker_process(0).kill().await?;
     succeed(&fleet, NO_UNKNOWN_BROKERS).await?;

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::commands::words;
 use super::{TIMEOUT, current, start_released};
+use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore, single_replica_plan, succeed};
 
 const HOLD: (&str, &str) = ("REVOQ_CONTROL_UPGRADE_HOLD", "true");
 const FINALIZE: &str = "cluster finalize-upgrade --yes";
@@ -211,4 +212,60 @@ async fn a_hold_does_not_affect_a_new_cluster() -> Result<()> {
     expect_final(fleet).await?;
     fails(fleet, "cluster finalize-upgrade", "--yes").await?;
     fleet.revoqctl_ok(&words(FINALIZE)).await.map(drop)
+}
+
+/// Takes a backup during a hold, which every later start of the replica has too.
+async fn back_up_on_hold(release: &UnpackedRelease) -> Result<ProcessFleet> {
+    let mut config = single_replica_plan();
+    config.replica_environment.push(HOLD);
+    let fleet = start_released(release, config).await?;
+    fleet.issue("meter").await?;
+    fleet.upgrade_replica(0).await?;
+    fleet.upgrade_broker(0).await?;
+    expect_postponed(&fleet, "on hold").await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    Ok(fleet)
+}
+
+/// Restores the backup and replays the audit log. Returns a certificate that is in neither.
+async fn lose_certificate(fleet: &ProcessFleet) -> Result<LeafCertificate> {
+    let log = succeed(fleet, "audit list --all --output json").await?.out;
+    std::fs::write(fleet.directory().join("audit.json"), log)?;
+    let lost = fleet.issue("meter").await?.leaf;
+    destroy_all_replicas(fleet).await?;
+    let context = restore(fleet, &fleet.directory().join("state.backup")).await?;
+    succeed(fleet, &format!("{context} audit replay audit.json --finish")).await?;
+    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
+    fleet.set("anonymous", "refuse").await?;
+    connect(fleet, &lost, "meter").await?;
+    Ok(lost)
+}
+
+async fn revoke_lost(fleet: &ProcessFleet, lost: &LeafCertificate) -> Result<()> {
+    succeed(fleet, "device revoke meter --yes --wait").await?;
+    let attempt = MqttTestClient::connect(fleet.broker(0), fleet.tls(Some(lost))?, Version::V5, "").await?;
+    ensure!(attempt.is_err(), "the lost certificate is accepted");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_after_a_restore_fails_until_the_upgrade_is_final() -> Result<()> {
+    let release = UnpackedRelease::find(THIRD)?;
+    let fleet = &back_up_on_hold(&release).await?;
+    let lost = lose_certificate(fleet).await?;
+    for denial in ["device suspend meter", "device suspend meter", "certificate revoke --issued-before now"] {
+        fails(fleet, &format!("{denial} --yes --wait"), "is committed, but").await?;
+    }
+    ensure!(succeed(fleet, "device show meter").await?.out.contains("suspended"));
+    succeed(fleet, FINALIZE).await?;
+    revoke_lost(fleet, &lost).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_repeats_the_finalization_despite_a_hold() -> Result<()> {
+    let release = UnpackedRelease::find(THIRD)?;
+    let fleet = &back_up_on_hold(&release).await?;
+    succeed(fleet, FINALIZE).await?;
+    let lost = lose_certificate(fleet).await?;
+    revoke_lost(fleet, &lost).await
 }

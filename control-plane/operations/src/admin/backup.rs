@@ -16,7 +16,7 @@ use revoq_proto::v1::replay_response::Unfinished;
 use revoq_replica::Error;
 use revoq_replica::cluster::backup::{BackupContents, take};
 
-use super::{AdminOperations, RequestedSelector, precautions};
+use super::{AdminOperations, RequestedSelector, precautions, upgrade};
 use crate::access::AuthorizationProof;
 
 const NO_MESSAGE_LOG: &str = "this cluster has no message log, because its broker nodes keep sessions in memory \
@@ -180,6 +180,10 @@ impl AdminOperations {
             let original_time = self.state.is_in_use(Feature::DerivedDenials).then(|| original_time(&entry));
             done =
                 AdminOperations { original_time, ..self.clone() }.replay_operation(permit, operation).await;
+        } else if entry.action == upgrade::FINALIZE_ACTION {
+            done = Box::pin(self.finalize_upgrade(permit.caller(), v1::FinalizeUpgradeRequest {}))
+                .await
+                .map(drop);
         }
         let reason = match done {
             _ if redo.is_lost && done.as_ref().err().is_none_or(needs_no_replay) => {

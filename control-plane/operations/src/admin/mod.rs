@@ -32,6 +32,7 @@ mod imported_policies;
 mod jwts;
 mod keys;
 mod links;
+mod lost_certificates;
 mod messages;
 mod nodes;
 mod operator_queries;

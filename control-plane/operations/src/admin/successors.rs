@@ -60,6 +60,9 @@ impl AdminOperations {
         if !query::derives_denials(&reader)? && renewal::has_exchanged_certificates(&reader, tenant)? {
             return Err(not_reached());
         }
+        if !query::derives_denials(&reader)? {
+            self.check_lost_certificates(false).await?;
+        }
         self.reach_successors(Revision(reader.applied()), query::has_format_4(&reader)?).await
     }
 }

@@ -20,7 +20,7 @@ use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
 use tracing::warn;
 
 use super::serials::parse_selector;
-use super::{AdminOperations, RequestedSelector, audit, overlaps, successors, warnings};
+use super::{AdminOperations, RequestedSelector, audit, lost_certificates, overlaps, successors, warnings};
 use crate::access::AuthorizationProof;
 
 /// The result of a transition.
@@ -60,7 +60,12 @@ impl AdminOperations {
         let selector = parse_selector(request.selector.unwrap_or_default())?;
         let transition = transition(request.transition, request.reason)?;
         let (comment, dry_run) = (request.comment, request.dry_run);
-        let done = self.apply_transition(caller, selector, transition, comment, dry_run).await?;
+        let may_miss = lost_certificates::may_be_denied_by(&selector.selector, transition)
+            && self.precedes_migration()?;
+        let mut done = self.apply_transition(caller, selector, transition, comment, dry_run).await?;
+        if may_miss {
+            done.warnings.extend(self.check_lost_certificates(dry_run).await?);
+        }
         let response = v1::TransitionResponse {
             revision: done.revision.0,
             credentials: done.credentials,

@@ -9,6 +9,9 @@ use revoq_replica::cluster::features::NodeFeatures;
 
 use super::AdminOperations;
 
+/// The action of a finalization in the audit log.
+pub(super) const FINALIZE_ACTION: &str = "cluster.finalize-upgrade";
+
 /// The features without which a denial can be missed, each with the fault that it fixes.
 const CREDENTIAL_FIXES: &[(Feature, &str)] = &[
     (Feature::DurableRevocation, "a denial can miss certificates below an authority, or be pruned too early"),
@@ -37,7 +40,7 @@ impl AdminOperations {
     ) -> Result<v1::ChangeResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::FinalizeUpgrade)?;
         if Box::pin(self.cluster.finalize_upgrade()).await? {
-            self.audit(permit, "cluster.finalize-upgrade", "cluster".to_owned(), String::new()).await?;
+            self.audit(permit, FINALIZE_ACTION, "cluster".to_owned(), String::new()).await?;
         }
         Box::pin(self.cluster.migrate_to_format_4()).await?;
         Ok(v1::ChangeResponse { revision: self.read(permit).await?.applied(), warnings: Vec::new() })

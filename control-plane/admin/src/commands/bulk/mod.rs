@@ -32,7 +32,11 @@ fn split<T>(entries: &[T], entries_max: usize, size: impl Fn(&T) -> usize) -> Ve
     entries.split_inclusive(is_last).collect()
 }
 
-/// Sends a request for each part behind a progress bar, and returns the responses in order.
+/// The start of a replica's error for a denial that is committed, but may miss certificates.
+const COMMITTED: &str = "the change is committed, but";
+
+/// Sends a request for each part behind a progress bar, and returns the responses in order. A part that is
+/// committed but not fully enforced fails the command only after the other parts are committed too.
 async fn send_all<'a, T, R, F: Future<Output = Result<R, Error>>>(
     parts: &[&'a [T]],
     dry_run: bool,
@@ -41,17 +45,22 @@ async fn send_all<'a, T, R, F: Future<Output = Result<R, Error>>>(
     let total: usize = parts.iter().map(|part| part.len()).sum();
     let progress = ProgressIndicator::bar(total as u64, if dry_run { "checking" } else { "committing" });
     let mut pending = stream::iter(parts.iter().copied()).map(send).buffered(IN_FLIGHT_MAX);
-    let (mut responses, mut done) = (Vec::new(), 0);
-    while let Some(response) = pending.next().await {
+    let (mut responses, mut done, mut unenforced) = (Vec::new(), 0, None);
+    for part in parts {
+        let Some(response) = pending.next().await else { break };
         let interrupted = |error| {
             if dry_run { error } else { Error::BulkInterrupted { done, total, source: Box::new(error) } }
         };
-        let response = response.map_err(interrupted)?;
-        done += parts[responses.len()].len();
-        responses.push(response);
+        match response {
+            Err(Error::Status(status)) if status.message().starts_with(COMMITTED) => {
+                unenforced = Some(Error::Status(status));
+            }
+            response => responses.push(response.map_err(interrupted)?),
+        }
+        done += part.len();
         progress.set(done as u64);
     }
-    Ok(responses)
+    unenforced.map_or(Ok(responses), Err)
 }
 
 /// The entry that a response refers to.

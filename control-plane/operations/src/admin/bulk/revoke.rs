@@ -42,6 +42,9 @@ impl AdminOperations {
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
         self.cluster.require_feature_for_change(Feature::Batches, dry_run).await?;
+        let names_device = entries.iter().any(|entry| matches!(entry.target, Some(Target::Device(_))));
+        let may_miss =
+            (names_device || reason != RevocationReason::Superseded) && self.precedes_migration()?;
         let (plan, unseen, external) = Default::default();
         let mut planner = RevocationPlanner { tenant, reason, comment, issuers, external, plan, unseen };
         let planner = run_blocking(move || {
@@ -64,10 +67,14 @@ impl AdminOperations {
             let operation = Operation::RevokeUnseenSerial { serial: serial.clone(), comment: String::new() };
             response.warnings.extend(self.precautions_warning(permit, &operation, dry_run).await?);
         }
-        match dry_run {
+        let mut response = match dry_run {
             true => Box::pin(self.count_revocations(permit, planner, response)).await,
             false => Box::pin(self.commit_revocations(permit, planner, response)).await,
+        }?;
+        if may_miss {
+            response.warnings.extend(self.check_lost_certificates(dry_run).await?);
         }
+        Ok(response)
     }
 
     async fn commit_revocations(
@@ -76,11 +83,13 @@ impl AdminOperations {
         mut planner: RevocationPlanner,
         mut response: v1::BulkRevokeResponse,
     ) -> Result<v1::BulkRevokeResponse, Error> {
+        let had_format_4 = query::has_format_4(&self.state.stale_read()?)?;
         let plan = std::mem::take(&mut planner.plan);
         let done = self.commit_plan(permit, &planner.tenant, "revoke", plan).await?;
         (response.revision, response.credentials, response.unchanged) =
             (done.revision.0, done.changed, done.unchanged);
         if planner.unseen.is_empty() {
+            response.revision = self.reach_successors(done.revision, had_format_4).await?.0;
             return Ok(response);
         }
         // Read after the commit, when no further CA certificate with one of these numbers can be added.
