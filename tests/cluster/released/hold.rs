@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
+use rcgen::RevocationReason::KeyCompromise;
 use revoq_mqtt::{Connect, Version};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
@@ -257,7 +258,16 @@ async fn a_denial_after_a_restore_fails_until_the_upgrade_is_final() -> Result<(
         fails(fleet, &format!("{denial} --yes --wait"), "is committed, but").await?;
     }
     ensure!(succeed(fleet, "device show meter").await?.out.contains("suspended"));
+    let supplier = ExternalAuthority::root("Supplier")?;
+    std::fs::write(fleet.directory().join("supplier.pem"), supplier.pem())?;
+    std::fs::write(fleet.directory().join("supplier.crl"), supplier.crl(1, [(7, KeyCompromise)])?)?;
+    succeed(fleet, "authority trust supplier --certificate supplier.pem").await?;
+    let import = "crl import supplier supplier.crl --wait";
+    for _ in 0..2 {
+        fails(fleet, import, "is committed, but").await?;
+    }
     succeed(fleet, FINALIZE).await?;
+    succeed(fleet, import).await?;
     revoke_lost(fleet, &lost).await
 }
 

@@ -175,6 +175,7 @@ impl AdminOperations {
     ) -> Result<v1::CrlImportResponse, Error> {
         let (tenant, dry_run) = (job.tenant.clone(), job.dry_run);
         let had_format_4 = query::has_format_4(&self.state.stale_read()?)?;
+        let may_miss = self.precedes_migration()?;
         let CrlOutcome { reports, changes, warnings, .. } = self.crls.load_for_request(job, file).await?;
         let mut response = v1::CrlImportResponse { warnings, ..totals(&reports) };
         if dry_run {
@@ -191,6 +192,9 @@ impl AdminOperations {
             if response.issuers > 0 && !had_format_4 {
                 response.revision = self.ensure_successors_reached(&tenant).await?.0;
             }
+        }
+        if may_miss && response.entries > 0 {
+            response.warnings.extend(self.check_lost_certificates(dry_run).await?);
         }
         Ok(response)
     }
