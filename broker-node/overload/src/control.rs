@@ -140,6 +140,11 @@ impl<T> AdmissionControl<T> {
         self.starts_left = self.starts_per_round;
     }
 
+    /// Begins a round although earlier tasks still wait for the CPU. New clients only trickle in.
+    pub fn begin_early_round(&mut self, now: u64) {
+        self.starts_left = usize::from(self.trickle_at <= now);
+    }
+
     /// Returns the next client whose wait ends. Clients that have started come first.
     pub fn poll(&mut self, now: u64) -> Option<(T, Decision)> {
         for queue in [START, START_REJECTED, CLAIM] {
@@ -243,6 +248,18 @@ mod tests {
         let mut control = AdmissionControl::new(1, 0);
         (0..100 * STARTS_PER_ROUND).for_each(|client| _ = control.enqueue(0, STEP, client));
         assert!((0..100).all(|_| round(&mut control, 0).len() == STARTS_PER_ROUND));
+    }
+
+    #[test]
+    fn a_node_that_is_behind_starts_only_a_trickle() {
+        let mut control = AdmissionControl::new(1, 0);
+        (0..100).for_each(|client| _ = control.enqueue(0, STEP, client));
+        let starts = [0, TRICKLE_MS - 1, TRICKLE_MS].map(|now| {
+            control.begin_early_round(now);
+            std::iter::from_fn(|| control.poll(now)).count()
+        });
+        assert_eq!(starts, [1, 0, 1]);
+        assert_eq!(round(&mut control, TRICKLE_MS).len(), STARTS_PER_ROUND);
     }
 
     #[test]

@@ -7,18 +7,22 @@ use std::time::Duration;
 
 use revoq_proto::open_files::{self, Peer};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{unconstrained, yield_now};
 
 use crate::connection::MqttServer;
 use crate::transport::{ConnectionLimit, IncomingConnection, TransportLayers, canonical};
 
 /// The delay after running out of file descriptors, to let other connections close before a retry.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// Accepting must far outpace handshakes, which tokio's own budget does not allow. Otherwise clients wait in the
+/// kernel's backlog, which returns the oldest first, when they are about to time out.
+const ACCEPTS_PER_TURN: usize = 1024;
 
 /// Serves a socket until the node stops.
 pub(crate) async fn serve(server: &Arc<MqttServer>, listener: TcpListener, layers: Arc<TransportLayers>) {
-    loop {
+    for count in (1..=ACCEPTS_PER_TURN).cycle() {
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = unconstrained(listener.accept()) => accepted,
             () = server.access.stopping.cancelled() => return,
         };
         match accepted {
@@ -27,6 +31,9 @@ pub(crate) async fn serve(server: &Arc<MqttServer>, listener: TcpListener, layer
             }
             Ok((socket, address)) => accept_connection(server, socket, canonical(address), &layers),
             Err(error) => handle_accept_error(server, &error).await,
+        }
+        if count == ACCEPTS_PER_TURN {
+            yield_now().await;
         }
     }
 }

@@ -1,5 +1,7 @@
 use std::net::TcpStream;
+use std::os::fd::AsFd;
 
+use futures_util::FutureExt;
 use revoq_credentials::LeaseGracePeriod;
 use revoq_routing::SharedSubscriptionStrategy;
 use rustls::sign::CertifiedKey;
@@ -106,4 +108,17 @@ async fn listeners_open_when_the_node_is_ready_and_stay_open() {
     until("the view is stale", || node.access.freshness.state(clock::now()) != LeaseState::Fresh).await;
     assert!(reaches(tcp) && reaches(tls), "clients can connect to receive a rejection");
     node.access.drain();
+}
+
+#[tokio::test]
+async fn a_burst_leaves_the_kernels_backlog_in_one_turn() {
+    let node = isolated_node(Limits::default(), SharedSubscriptionStrategy::default(), Arc::default());
+    let listener = bind("a test", "127.0.0.1:0".parse().expect("an address"), false).expect("a port is free");
+    let address = listener.local_addr().expect("a bound socket");
+    let backlog = std::net::TcpListener::from(listener.as_fd().try_clone_to_owned().expect("a descriptor"));
+    let _clients: Vec<_> = (0..400).map(|_| TcpStream::connect(address).expect("a connection")).collect();
+    // This tells the runtime that the listener is readable.
+    listener.accept().await.expect("an accepted socket");
+    assert!(tcp::serve(&node.server, listener, Arc::default()).now_or_never().is_none());
+    assert_eq!(backlog.accept().expect_err("an empty backlog").kind(), std::io::ErrorKind::WouldBlock);
 }

@@ -19,6 +19,8 @@ pub(crate) use report::report;
 
 /// The lost connections that are cleaned up per worker thread between two turns of the connected clients.
 const TEARDOWNS_PER_ROUND: usize = 128;
+/// With more tasks in the runtime's shared queue, the node is behind. A task that yields can overtake those.
+const READY_TASKS_MAX: usize = 64;
 
 /// The response to a waiting connection. Only a claim has a permit.
 type Turn = Result<Option<Permit>, Bottleneck>;
@@ -152,7 +154,11 @@ impl LoadShedder {
     /// Returns the milliseconds until the next round.
     fn run_round(self: &Arc<Self>) -> Option<u64> {
         let (mut state, now) = (self.state.lock(), clock::now().boot);
-        state.control.begin_round();
+        if Handle::current().metrics().global_queue_depth() > READY_TASKS_MAX {
+            state.control.begin_early_round(now);
+        } else {
+            state.control.begin_round();
+        }
         let decisions: Vec<_> = std::iter::from_fn(|| state.control.poll(now)).collect();
         let due = state.control.next_timeout(now);
         state.is_running = due.is_some();
