@@ -1,8 +1,9 @@
 //! Protobuf services, generated code, and conversions to and from domain types.
 //!
-//! - [`v1`]: messages, clients and servers, generated from `proto/revoq/v1/*.proto`.
+//! - [`v1`]: messages, clients and servers, generated from `proto/revoq/v1/*.proto`. The messages are also the
+//!   requests and responses of operations on every transport. The sans-IO crates never use them.
 //! - [`codec`]: the gRPC codec.
-//! - [`convert`]: conversions to and from domain types. Only API adapters and clients use generated types.
+//! - [`convert`]: conversions to and from domain types.
 //! - [`backup`]: the header of a backup file.
 //! - [`client`]: channels to the control plane, with failover between replicas.
 //! - [`context`] and [`token`]: administrator bundles and join tokens.
