@@ -31,6 +31,10 @@ pub(super) const QUICK_RETRY: Duration = Duration::from_millis(50);
 const SESSION_EXPIRY_S: u32 = 24 * 3_600;
 const PAYLOAD_BYTES: usize = 100;
 
+/// The attempts that begin between two turns of the process's other devices. Real devices have a CPU each, so
+/// their responses do not queue behind the retries of others.
+static STARTS: Semaphore = Semaphore::const_new(512);
+
 /// The measurements that the devices of a process share.
 #[derive(Default)]
 pub(crate) struct Recorder {
@@ -118,6 +122,9 @@ impl Device {
 
     /// Makes one attempt to get online, and records its outcome.
     async fn attempt(&mut self) -> Option<MqttClient> {
+        let turn = STARTS.acquire().await;
+        tokio::task::yield_now().await;
+        drop(turn);
         let outcome = Box::pin(self.open_session()).await;
         let activity = &mut self.recorder.lock().report.activity;
         match outcome {
