@@ -92,7 +92,7 @@ impl Drop for GaugeGuard {
 pub(crate) struct SheddingMetrics {
     pub(crate) waiting: U64Gauge,
     /// Indexed by [`Bottleneck`].
-    shed: [Counter; 3],
+    shed: [Counter; 4],
 }
 
 /// Handshakes by result.
@@ -348,7 +348,7 @@ impl SheddingMetrics {
         let shed = b.counters("connections_shed", "New connections that did not get their turn", "reason");
         SheddingMetrics {
             waiting: b.gauge("connections_waiting", "New connections that wait for their turn"),
-            shed: ["cpu", "credentials", "message_log"].map(|reason| shed.of(reason)),
+            shed: ["cpu", "credentials", "message_log", "network"].map(|reason| shed.of(reason)),
         }
     }
 

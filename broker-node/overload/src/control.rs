@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use crate::Window;
+use crate::handshakes::{Handshake, Handshakes};
 use crate::queue::WaitQueue;
 use crate::rejected::RejectedAddresses;
 
@@ -36,6 +37,8 @@ pub enum Bottleneck {
     Credentials,
     /// Claims and session reads.
     MessageLog,
+    /// The path to the clients, on which their handshakes time out.
+    Network,
 }
 
 /// The end of a wait.
@@ -67,6 +70,7 @@ pub struct Ticket {
 #[derive(Debug)]
 pub struct AdmissionControl<T> {
     queues: [WaitQueue<T>; 3],
+    handshakes: Handshakes,
     credentials: Window,
     claims: Window,
     rejected: RejectedAddresses,
@@ -82,6 +86,7 @@ impl<T> AdmissionControl<T> {
     pub fn new(workers: usize, seed: u64) -> AdmissionControl<T> {
         AdmissionControl {
             queues: std::array::from_fn(|_| WaitQueue::new()),
+            handshakes: Handshakes::default(),
             credentials: Window::default(),
             claims: Window::default(),
             rejected: RejectedAddresses::new(seed),
@@ -113,6 +118,21 @@ impl<T> AdmissionControl<T> {
     /// Removes a client that gave up. Returns what it was waiting for, if it timed out in the queue.
     pub fn leave(&mut self, now: u64, ticket: Ticket) -> Option<Bottleneck> {
         self.queues[ticket.queue].leave(now, ticket.number).then(|| self.bottleneck(ticket.queue))
+    }
+
+    /// Records that the node responds to a `ClientHello`.
+    pub fn begin_handshake(&mut self, now: u64) -> Handshake {
+        self.handshakes.begin(now)
+    }
+
+    /// Ends a handshake, whose client has either responded, validly or not, or left.
+    pub fn end_handshake(&mut self, now: u64, handshake: Handshake, has_responded: bool) {
+        self.handshakes.end(now, handshake, has_responded);
+    }
+
+    /// Records that a client left between CONNECT and CONNACK.
+    pub fn record_departure(&mut self) {
+        self.handshakes.record_departure();
     }
 
     /// Records that a credential check has to wait.
@@ -206,7 +226,10 @@ impl<T> AdmissionControl<T> {
         if self.claims.is_filled_by(self.queues[CLAIM].len()) {
             return Some(Bottleneck::MessageLog);
         }
-        (!self.credentials.has_room()).then_some(Bottleneck::Credentials)
+        if !self.credentials.has_room() {
+            return Some(Bottleneck::Credentials);
+        }
+        (!self.handshakes.has_room()).then_some(Bottleneck::Network)
     }
 
     fn bottleneck(&self, queue: usize) -> Bottleneck {

@@ -10,7 +10,7 @@ pub const WAITING_MAX: usize = 16_384;
 /// A wait of this length shows overload.
 const OVERLOAD_WAIT_MS: u64 = 5_000;
 /// So does a client that gives up after at least this long. An earlier one may be a health check.
-const PATIENCE_MIN_MS: u64 = 500;
+pub(crate) const PATIENCE_MIN_MS: u64 = 500;
 /// How long overload is assumed after a client gave up.
 const OVERLOAD_MS: u64 = 5_000;
 

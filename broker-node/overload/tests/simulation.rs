@@ -1,10 +1,10 @@
-//! Fleets that reconnect at once, in simulated time. Each node's CPU and the shared message log serve their work
-//! in order of arrival. Devices time out, wait 1 to 5 s, and try another node.
+//! Fleets that reconnect at once, in simulated time. Each node's CPU, the devices' uplink and the message log serve
+//! their work in order of arrival. Devices time out, wait 1 to 5 s, and try another node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
 
-use revoq_overload::{AdmissionControl, Decision, Step, Ticket};
+use revoq_overload::{AdmissionControl, Decision, Handshake, Step, Ticket};
 
 const STEP_MS: u64 = 10;
 
@@ -17,6 +17,8 @@ struct Scenario {
     nodes: u32,
     /// Per node.
     handshakes_per_s: u32,
+    /// The handshakes that the uplink carries.
+    uplink_per_s: u32,
     claims_per_s: u32,
     commit_ms: u64,
     round_trip_ms: u64,
@@ -30,6 +32,7 @@ const SMALL: Scenario = Scenario {
     revoked: 0,
     nodes: 4,
     handshakes_per_s: 2_000,
+    uplink_per_s: u32::MAX,
     claims_per_s: 1_000,
     commit_ms: 10,
     round_trip_ms: 100,
@@ -57,6 +60,7 @@ enum Event {
 struct Device {
     attempt: u32,
     ticket: Option<Ticket>,
+    handshake: Option<Handshake>,
 }
 
 struct Node {
@@ -80,6 +84,7 @@ struct World {
     events: BTreeMap<u64, Vec<Event>>,
     devices: Vec<Device>,
     nodes: Vec<Node>,
+    uplink: VecDeque<Attempt>,
     log: VecDeque<(Attempt, u64)>,
     outcome: Outcome,
 }
@@ -98,6 +103,7 @@ impl Scenario {
             events: BTreeMap::new(),
             devices: vec![Device::default(); (self.devices + self.revoked) as usize],
             nodes: (0..self.nodes).map(node).collect(),
+            uplink: VecDeque::new(),
             log: VecDeque::new(),
             outcome: Outcome::default(),
         };
@@ -107,7 +113,7 @@ impl Scenario {
             let delay = world.random(5_000) + if device < self.devices { storm_at } else { 0 };
             world.schedule(delay, Event::Connect(device));
         }
-        let best_rate = self.claims_per_s.min(self.nodes * self.handshakes_per_s);
+        let best_rate = self.claims_per_s.min(self.uplink_per_s).min(self.nodes * self.handshakes_per_s);
         let end = storm_at + u64::from(self.devices / best_rate) * 10 * percent;
         while world.now < end && world.outcome.online < self.devices {
             world.step();
@@ -142,6 +148,10 @@ impl World {
         self.now += STEP_MS;
         self.events.remove(&self.now).into_iter().flatten().for_each(|event| self.handle(event));
         (0..self.nodes.len()).for_each(|node| self.run_node(node));
+        for _ in 0..u64::from(self.scenario.uplink_per_s) * STEP_MS / 1_000 {
+            let Some(attempt) = self.uplink.pop_front() else { break };
+            self.schedule(self.scenario.round_trip_ms, Event::HandshakeDone(attempt));
+        }
         for _ in 0..u64::from(self.scenario.claims_per_s) * STEP_MS / 1_000 {
             let Some((attempt, since)) = self.log.pop_front() else { break };
             self.outcome.log_delay_ms = self.outcome.log_delay_ms.max(self.now - since);
@@ -158,7 +168,11 @@ impl World {
                 }
             }
             let Some(attempt) = self.nodes[node].handshakes.pop_front() else { break };
-            self.schedule(self.scenario.round_trip_ms, Event::HandshakeDone(attempt));
+            if !self.has_left(attempt) {
+                self.devices[attempt.device as usize].handshake =
+                    Some(self.nodes[node].control.begin_handshake(self.now));
+                self.uplink.push_back(attempt);
+            }
         }
     }
 
@@ -173,6 +187,7 @@ impl World {
             Event::Timeout(attempt) | Event::HandshakeDone(attempt) if self.has_left(attempt) => {}
             Event::Timeout(attempt) => self.fail(attempt),
             Event::HandshakeDone(attempt) => {
+                self.end_handshake(attempt, true);
                 let is_revoked = attempt.device >= self.scenario.devices;
                 self.nodes[attempt.node].control.record_verdict(
                     self.now,
@@ -221,7 +236,14 @@ impl World {
         }
     }
 
+    fn end_handshake(&mut self, attempt: Attempt, has_responded: bool) {
+        if let Some(handshake) = self.devices[attempt.device as usize].handshake.take() {
+            self.nodes[attempt.node].control.end_handshake(self.now, handshake, has_responded);
+        }
+    }
+
     fn fail(&mut self, attempt: Attempt) {
+        self.end_handshake(attempt, false);
         let device = &mut self.devices[attempt.device as usize];
         device.attempt += 1;
         if let Some(ticket) = device.ticket.take() {
@@ -251,6 +273,20 @@ fn fleets_converge_whichever_resource_is_scarce() {
     Scenario { round_trip_ms: 1_000, ..SMALL }.assert_converges(150);
     Scenario { timeout_ms: 3_000, ..SMALL }.assert_converges(115);
     Scenario { devices: 20_000, claims_per_s: 200, ..SMALL }.assert_converges(115);
+}
+
+#[test]
+fn a_fleet_converges_through_a_congested_uplink() {
+    let congested = Scenario { handshakes_per_s: 1_000, uplink_per_s: 1_000, claims_per_s: 10_000, ..SMALL };
+    congested.assert_converges(180);
+    assert!(Scenario { has_control: false, ..congested }.run(180).online < congested.devices / 5);
+}
+
+#[test]
+fn a_fleet_of_slow_devices_converges() {
+    Scenario { round_trip_ms: 4_000, handshakes_per_s: 200, ..SMALL }.assert_converges(115);
+    // These time out after a short wait, which at first looks like congestion.
+    Scenario { round_trip_ms: 7_000, handshakes_per_s: 200, ..SMALL }.assert_converges(160);
 }
 
 #[test]

@@ -24,6 +24,7 @@ pub(super) struct WaitingClient<'a> {
     /// `false` if the client authenticates with its first topic, so that it has already sent more than CONNECT.
     is_waiting: bool,
     has_will: bool,
+    has_left: bool,
     since: Instant,
 }
 
@@ -34,7 +35,13 @@ impl<'a> WaitingClient<'a> {
         auth_method: &AuthMethod,
     ) -> WaitingClient<'a> {
         let is_waiting = !matches!(auth_method, AuthMethod::TopicToken(_));
-        WaitingClient { connection, is_waiting, has_will: request.will.is_some(), since: Instant::now() }
+        WaitingClient {
+            connection,
+            is_waiting,
+            has_will: request.will.is_some(),
+            has_left: false,
+            since: Instant::now(),
+        }
     }
 
     /// Runs `work`, unless the client leaves first.
@@ -73,6 +80,9 @@ impl<'a> WaitingClient<'a> {
             && self.connection.unread.len() <= DISCONNECT_BYTES_MAX
         {
             if let Ok(0) | Err(_) = ready!(self.connection.read_once(cx)) {
+                if !std::mem::replace(&mut self.has_left, true) {
+                    self.connection.server.limiter.shedder.record_departure();
+                }
                 return Poll::Ready(());
             }
         }

@@ -9,7 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_overload::{AdmissionControl, Bottleneck, Decision, Step, Ticket};
+use revoq_overload::{AdmissionControl, Bottleneck, Decision, Handshake, Step, Ticket};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
@@ -49,6 +49,13 @@ pub(crate) struct Permit {
     is_complete: bool,
 }
 
+/// Counts a handshake as waiting for its client, until it is dropped.
+pub(crate) struct StartedHandshake<'a> {
+    shedder: &'a Arc<LoadShedder>,
+    handshake: Handshake,
+    has_responded: bool,
+}
+
 /// A place in a queue, which is given up on drop.
 struct QueuePlace<'a> {
     shedder: &'a Arc<LoadShedder>,
@@ -81,6 +88,17 @@ impl LoadShedder {
         };
         // The sender is dropped only when the runtime shuts down.
         receiver.await.unwrap_or(Err(Bottleneck::Cpu))
+    }
+
+    /// Records that the node responds to a `ClientHello`.
+    pub(crate) fn begin_handshake<'a>(self: &'a Arc<Self>) -> StartedHandshake<'a> {
+        let handshake = self.state.lock().control.begin_handshake(clock::now().boot);
+        StartedHandshake { shedder: self, handshake, has_responded: false }
+    }
+
+    /// Records that a client left between CONNECT and CONNACK.
+    pub(crate) fn record_departure(&self) {
+        self.state.lock().control.record_departure();
     }
 
     /// Waits until a lost connection may be cleaned up.
@@ -193,6 +211,19 @@ impl Drop for Permit {
     }
 }
 
+impl StartedHandshake<'_> {
+    /// Records whether the client has responded, validly or not.
+    pub(crate) fn end(mut self, has_responded: bool) {
+        self.has_responded = has_responded;
+    }
+}
+
+impl Drop for StartedHandshake<'_> {
+    fn drop(&mut self) {
+        self.shedder.update(|control, now| control.end_handshake(now, self.handshake, self.has_responded));
+    }
+}
+
 impl Drop for QueuePlace<'_> {
     fn drop(&mut self) {
         if let Some(bottleneck) = self.shedder.update(|control, now| control.leave(now, self.ticket)) {
@@ -207,5 +238,6 @@ pub(crate) fn describe(bottleneck: Bottleneck) -> &'static str {
         Bottleneck::Cpu => "overloaded: too many clients are waiting for this node's CPU",
         Bottleneck::Credentials => "overloaded: too many clients are waiting for credential checks",
         Bottleneck::MessageLog => "overloaded: too many clients are waiting for the message log",
+        Bottleneck::Network => "overloaded: the handshakes of too many clients are timing out",
     }
 }

@@ -14,16 +14,17 @@ const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Never returns.
 pub(crate) async fn report(channel: ControlChannel, metrics: Arc<Metrics>) {
-    let mut reported = [0; 3];
+    let mut reported = [0; 4];
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let totals = [Bottleneck::Cpu, Bottleneck::Credentials, Bottleneck::MessageLog]
+        let totals = [Bottleneck::Cpu, Bottleneck::Credentials, Bottleneck::MessageLog, Bottleneck::Network]
             .map(|bottleneck| metrics.shed.of(bottleneck).get());
         if totals == reported {
             continue;
         }
-        let [cpu, credentials, message_log] = std::array::from_fn(|index| totals[index] - reported[index]);
-        let report = ShedConnections { cpu, credentials, message_log };
+        let [cpu, credentials, message_log, network] =
+            std::array::from_fn(|index| totals[index] - reported[index]);
+        let report = ShedConnections { cpu, credentials, message_log, network };
         let call = |channel| async move { LoadReportsClient::new(channel).report(report).await };
         match channel.call(Persistence::READ, call).await {
             Ok(_) => reported = totals,

@@ -1,6 +1,7 @@
 //! Transport handshakes: TLS, WebSocket, WebSocket over TLS, and QUIC.
 
 use std::fmt::Display;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ use super::{
 use crate::access::{ClientTransportKind, RefusalLog, RefusedClient};
 use crate::clock;
 use crate::metrics::Metrics;
-use crate::overload;
+use crate::overload::{self, StartedHandshake};
 
 /// How long the client has to read the alert or HTTP response after a failed handshake.
 const REJECTION_LINGER: Duration = Duration::from_secs(1);
@@ -150,7 +151,7 @@ struct HandshakeAttempt<'a> {
     rejection: &'a CertificateRejection,
 }
 
-impl HandshakeAttempt<'_> {
+impl<'a> HandshakeAttempt<'a> {
     async fn accept(
         &mut self,
         incoming: IncomingConnection,
@@ -215,8 +216,12 @@ impl HandshakeAttempt<'_> {
     }
 
     /// Waits until admission control lets the handshake start, unless the peer has `left` by then.
-    async fn await_turn(&mut self, left: impl Future<Output = ()>) -> Result<(), HandshakeFailure> {
-        let turn = self.connection_permit.limiter().shedder.turn(Step::Start(network(self.address.ip())));
+    async fn await_turn(
+        &mut self,
+        left: impl Future<Output = ()>,
+    ) -> Result<StartedHandshake<'a>, HandshakeFailure> {
+        let shedder = &self.connection_permit.limiter().shedder;
+        let turn = shedder.turn(Step::Start(network(self.address.ip())));
         let turn = tokio::select! {
             biased;
             turn = turn => turn,
@@ -230,7 +235,7 @@ impl HandshakeAttempt<'_> {
             return Err(HandshakeFailure::Closed);
         }
         self.slot.start();
-        Ok(())
+        Ok(shedder.begin_handshake())
     }
 
     async fn accept_tls(
@@ -242,11 +247,14 @@ impl HandshakeAttempt<'_> {
         let handshakes = &self.handshake.metrics.handshakes;
         let mut socket = TlsSocket::new(socket);
         let accepted = match socket.read_client_hello().await {
+            Ok(()) if socket.is_silent() => return Err(HandshakeFailure::Closed),
             Ok(()) => {
-                if !socket.is_silent() {
-                    self.await_turn(until_closed(socket.tcp())).await?;
-                }
-                tls.accept(socket).await
+                let started = self.await_turn(until_closed(socket.tcp())).await?;
+                let accepted = tls.accept(socket).await;
+                started.end(
+                    accepted.as_ref().err().is_none_or(|(error, _)| error.kind() == ErrorKind::InvalidData),
+                );
+                accepted
             }
             Err(error) => Err((error, socket)),
         };
@@ -318,9 +326,10 @@ impl HandshakeAttempt<'_> {
         multi_stream: bool,
         listener: ListenerRules,
     ) -> Result<(TransportStream, PeerInfo), HandshakeFailure> {
-        self.await_turn(std::future::pending()).await?;
-        let connecting = async { incoming.accept()?.await };
-        let connection = connecting.await.map_err(|error| {
+        let started = self.await_turn(std::future::pending()).await?;
+        let connected = async { incoming.accept()?.await }.await;
+        started.end(matches!(connected, Ok(_) | Err(quinn::ConnectionError::TransportError(_))));
+        let connection = connected.map_err(|error| {
             self.handshake.metrics.handshakes.failed.inc();
             self.record_failure(HandshakeFailureCause::of_quic(&error, self.rejection), &error);
             HandshakeFailure::Closed

@@ -6,11 +6,12 @@ use revoq_proto::v1;
 
 use super::warnings::format_truncated_list;
 
-const CAUSES: [&str; 3] = [
+const CAUSES: [&str; 4] = [
     "their CPU is saturated: if this lasts, add broker nodes",
     "credential lookups or password hashing cannot keep up: if this lasts, check the CPU of the replicas and of \
      these nodes",
     "the message log cannot keep up: if this lasts, check the CPU, disks and network of the replicas",
+    "their clients time out during TLS handshakes: if this lasts, check the load balancer and the devices' network",
 ];
 
 /// Returns one warning for each resource that is the main bottleneck of some node.
@@ -21,7 +22,8 @@ pub(super) fn warnings(
     let mut names = BTreeMap::<&str, Vec<&str>>::new();
     for node in brokers {
         let Some(shed) = reports.get(&node.node) else { continue };
-        if let Some((_, cause)) = [shed.cpu, shed.credentials, shed.message_log].into_iter().zip(CAUSES).max()
+        if let Some((_, cause)) =
+            [shed.cpu, shed.credentials, shed.message_log, shed.network].into_iter().zip(CAUSES).max()
         {
             names.entry(cause).or_default().push(&node.name);
         }

@@ -1,0 +1,119 @@
+//! Detects congestion between the node and its clients, such as a saturated uplink or gateway.
+
+use crate::queue::PATIENCE_MIN_MS;
+
+/// The limit on unanswered handshakes right after congestion.
+const LIMIT_MIN: u64 = 64;
+/// The responses that raise the limit by one.
+const RESPONSES_PER_STEP: u64 = 4;
+/// The responses that make up for one timeout.
+const LOSS_WEIGHT: u64 = 4;
+
+/// Identifies a handshake that has started.
+#[derive(Clone, Copy, Debug)]
+pub struct Handshake {
+    number: u64,
+    since: u64,
+}
+
+/// Limits the handshakes in progress after clients have timed out in a queue that they share.
+///
+/// A shared queue delays all clients in order, whereas a slow client is overtaken. A handshake therefore counts as
+/// *unanswered* only until its own client or any later one responds.
+#[derive(Debug, Default)]
+pub(crate) struct Handshakes {
+    started: u64,
+    /// The highest number whose client has responded.
+    answered: u64,
+    /// Whether that client took long enough for the network to be a cause of timeouts.
+    is_slow: bool,
+    /// The recent timeouts by their weight, minus the responses.
+    losses: u64,
+    /// The responses since the last congestion, if there was any.
+    responses: Option<u64>,
+}
+
+impl Handshakes {
+    pub(crate) fn has_room(&self) -> bool {
+        self.responses
+            .is_none_or(|count| self.started - self.answered < LIMIT_MIN + count / RESPONSES_PER_STEP)
+    }
+
+    pub(crate) fn begin(&mut self, now: u64) -> Handshake {
+        self.started += 1;
+        Handshake { number: self.started, since: now }
+    }
+
+    pub(crate) fn end(&mut self, now: u64, handshake: Handshake, has_responded: bool) {
+        let is_slow = handshake.since + PATIENCE_MIN_MS <= now;
+        let is_unanswered = self.answered < handshake.number;
+        if has_responded {
+            if is_unanswered {
+                (self.answered, self.is_slow) = (handshake.number, is_slow);
+            }
+            self.losses = self.losses.saturating_sub(1);
+            self.responses = self.responses.map(|count| count + 1);
+        } else if is_slow && (is_unanswered || self.is_slow) {
+            self.record_loss();
+        }
+    }
+
+    /// Records that a client finished its handshake, but left before CONNACK.
+    pub(crate) fn record_departure(&mut self) {
+        if self.is_slow {
+            self.record_loss();
+        }
+    }
+
+    fn record_loss(&mut self) {
+        self.losses += LOSS_WEIGHT;
+        if self.losses >= LIMIT_MIN * LOSS_WEIGHT {
+            (self.losses, self.responses) = (0, Some(0));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stalled(handshakes: &mut Handshakes) -> Vec<Handshake> {
+        (0..LIMIT_MIN).map(|_| handshakes.begin(0)).collect()
+    }
+
+    #[test]
+    fn timeouts_limit_the_handshakes_until_a_client_responds() {
+        let mut handshakes = Handshakes::default();
+        for handshake in stalled(&mut handshakes) {
+            assert!(handshakes.has_room());
+            handshakes.end(5_000, handshake, false);
+        }
+        assert!(!handshakes.has_room());
+        let next = handshakes.begin(5_000);
+        handshakes.end(5_001, next, true);
+        assert!(handshakes.has_room());
+    }
+
+    #[test]
+    fn departures_show_congestion_only_after_slow_handshakes() {
+        for (now, has_room) in [(1, true), (5_000, false)] {
+            let mut handshakes = Handshakes::default();
+            let started: Vec<_> = (0..4).flat_map(|_| stalled(&mut handshakes)).collect();
+            for handshake in &started[..started.len() / 2] {
+                handshakes.end(now, *handshake, true);
+                handshakes.record_departure();
+            }
+            assert_eq!(handshakes.has_room(), has_room);
+        }
+    }
+
+    #[test]
+    fn overtaken_clients_and_health_checks_show_no_congestion() {
+        let mut handshakes = Handshakes::default();
+        let (slow, quick) = (stalled(&mut handshakes), handshakes.begin(0));
+        handshakes.end(0, quick, true);
+        stalled(&mut handshakes).into_iter().for_each(|check| handshakes.end(1, check, false));
+        slow.into_iter().for_each(|handshake| handshakes.end(5_000, handshake, false));
+        assert!(handshakes.has_room());
+    }
+}
