@@ -10,6 +10,7 @@ const DOUBLINGS_MAX: u64 = 4;
 
 /// The election timer of one replica. Time and randomness are arguments.
 pub(crate) struct ElectionTimer {
+    node: u64,
     timeout_min: Duration,
     timeout_max: Duration,
     /// When the last request of a leader ended.
@@ -22,11 +23,14 @@ pub(crate) struct ElectionTimer {
     started: Instant,
     /// The position of the timeout within its range, from 0 to 1.
     jitter: f64,
+    /// The first pre-vote since the term changed or a leader made contact.
+    first_attempt: Option<Instant>,
 }
 
 impl ElectionTimer {
     pub(super) fn new(config: &Config, now: Instant, term: u64) -> Self {
         Self {
+            node: config.node,
             timeout_min: config.election_min,
             timeout_max: config.election_max,
             last_contact: None,
@@ -35,12 +39,28 @@ impl ElectionTimer {
             term,
             started: now,
             jitter: 0.0,
+            first_attempt: None,
         }
     }
 
     /// Starts a new timeout, after an attempt or a change of the vote.
     pub(super) fn restart(&mut self, now: Instant, term: u64, jitter: f64) {
+        self.first_attempt = self.first_attempt.filter(|_| term == self.term);
         (self.started, self.term, self.jitter) = (now, term, jitter);
+    }
+
+    /// Records that this replica starts a pre-vote.
+    pub(super) fn record_attempt(&mut self, now: Instant) {
+        self.first_attempt.get_or_insert(now);
+    }
+
+    /// Returns whether this replica refuses the pre-vote of a `rival` with an equal log, in favor of its own.
+    ///
+    /// Pre-votes that cross would both succeed, and split the vote. Between distant replicas they usually cross,
+    /// so the lower node id has precedence. The precedence expires, because this replica may be unable to win.
+    pub(super) fn has_precedence(&self, now: Instant, rival: u64, rival_term: u64) -> bool {
+        let is_campaigning = self.first_attempt.is_some_and(|first| now < first + 2 * self.timeout_max);
+        is_campaigning && rival_term == self.term + 1 && self.node < rival
     }
 
     /// Records that `term` has a working leader, which ends the backoff.
@@ -54,6 +74,7 @@ impl ElectionTimer {
         if is_current {
             self.record_leader(term);
             self.open_requests += 1;
+            self.first_attempt = None;
         }
         is_current
     }
@@ -112,6 +133,29 @@ mod tests {
         }
         timer.record_leader(99);
         assert_eq!(timer.remaining(now).as_millis(), 300);
+    }
+
+    #[test]
+    fn only_one_of_two_crossing_pre_votes_succeeds() {
+        let (mut first, now) = timer();
+        let mut second = ElectionTimer::new(&Config::new(2, 1), now, 5);
+        assert!(!first.has_precedence(now, 2, 6));
+        first.record_attempt(now);
+        second.record_attempt(now);
+        assert!(first.has_precedence(now, 2, 6));
+        assert!(!second.has_precedence(now, 1, 6));
+        assert!(!first.has_precedence(now, 2, 7));
+    }
+
+    #[test]
+    fn a_replica_that_cannot_win_loses_its_precedence() {
+        let (mut timer, start) = timer();
+        for (millis, term, expected) in [(0, 5, true), (1199, 5, true), (1200, 5, false), (1500, 6, true)] {
+            let now = start + Duration::from_millis(millis);
+            timer.restart(now, term, 0.0);
+            timer.record_attempt(now);
+            assert_eq!(timer.has_precedence(now, 2, term + 1), expected, "after {millis} ms");
+        }
     }
 
     #[test]

@@ -80,11 +80,17 @@ impl<M: Machine> Group<M> {
             return Ok(VoteResponse::new(vote, None, false));
         }
         self.release_leader(vote).await?;
-        let response = match kind {
-            Kind::PreVote => self.raft().pre_vote(request).await,
-            _ => self.raft().vote(request).await,
-        };
-        response.map_err(|_| Fatal::Stopped)
+        if kind != Kind::PreVote {
+            return self.raft().vote(request).await.map_err(|_| Fatal::Stopped);
+        }
+        let (rival, rival_log) = (request.vote.leader_id, request.last_log_id);
+        let mut response = self.raft().pre_vote(request).await.map_err(|_| Fatal::Stopped)?;
+        if response.last_log_id == rival_log
+            && self.inner.election.lock().has_precedence(Instant::now(), rival.voted_for, rival.term)
+        {
+            response.vote_granted = false;
+        }
+        Ok(response)
     }
 
     /// Sends heartbeats. Returns the time until the next ones, or `None` if there is no other member.
@@ -113,6 +119,7 @@ impl<M: Machine> Group<M> {
         if timed_vote.replace(vote) != Some(vote) {
             restart();
         } else if remaining().is_zero() {
+            self.inner.election.lock().record_attempt(Instant::now());
             self.release_leader(vote).await?;
             self.raft().trigger().elect(true).await?;
             restart();
