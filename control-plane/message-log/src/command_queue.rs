@@ -263,7 +263,8 @@ impl CommandQueue {
             // Sequence numbers in a frame must be consecutive, but an answered command can leave a gap.
             let follows = count == 0 || *number == first + count;
             let fits = count < FRAME_COMMANDS_MAX && commands.len() + bytes.len() <= FRAME_BYTES;
-            if count > 0 && !(follows && fits) {
+            // Items do not wait for a large command: the first frame must arrive before any lease is granted.
+            if (count > 0 || !frame.is_empty()) && !(follows && fits) {
                 has_more = true;
                 break;
             }
@@ -322,6 +323,15 @@ mod tests {
                 assert_eq!(sent(&mut queue), [expected]);
             }
         }
+    }
+
+    #[test]
+    fn a_large_command_does_not_delay_the_first_frame() {
+        let mut queue = CommandQueue::default();
+        queue.push(vec![7; FRAME_BYTES + 1]);
+        queue.open(Vec::new());
+        assert_eq!(queue.take_frame(), Some(NodeToLeader::StartDelivery(Vec::new()).to_frame()));
+        assert_eq!(sent(&mut queue), [FRAME_BYTES + 1]);
     }
 
     #[test]

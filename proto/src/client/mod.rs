@@ -1,5 +1,6 @@
 //! Channels to the control plane, with mutual TLS and failover between replicas.
 mod failover;
+mod frames;
 mod identity;
 
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use tonic::transport::Endpoint;
 
 pub use failover::{ControlChannel, Persistence, is_unsent};
+pub use frames::with_small_frames;
 pub use identity::{Identity, Tls};
 
 use crate::Error;

@@ -6,6 +6,7 @@ mod deliveries;
 pub(crate) mod log_client;
 pub(crate) mod mesh;
 mod publish;
+pub(crate) mod receive_progress;
 mod retained;
 mod router;
 pub(crate) mod sessions;

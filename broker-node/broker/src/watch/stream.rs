@@ -18,6 +18,7 @@ use super::apply::{self, AppliedChanges, PartialSnapshot};
 use super::epoch::{EpochId, is_left_behind, report_before_exit, report_denials};
 use super::{WatchDriver, messages, sessions, usage};
 use crate::clock::{self, ClockReading, duration_millis};
+use crate::messages::receive_progress::ReceiveProgress;
 
 /// The capacity of the outbound queue. Messages are small, and few unless sessions are being listed.
 const OUTBOUND_MAX: usize = 256;
@@ -57,6 +58,7 @@ struct WatchStream<'a> {
     changes_epoch: bool,
     snapshot: Option<PartialSnapshot>,
     taps: messages::RequestedTaps,
+    progress: ReceiveProgress,
     last_received: Instant,
     /// When the last renewal was sent, and when the next is due.
     renewed: tokio::time::Instant,
@@ -88,6 +90,7 @@ pub(super) async fn watch(
         changes_epoch: false,
         snapshot: None,
         taps: messages::RequestedTaps::default(),
+        progress: ReceiveProgress::default(),
         last_received: Instant::now(),
         renewed: tokio::time::Instant::now(),
         renew_at: tokio::time::Instant::now(),
@@ -126,8 +129,8 @@ impl WatchStream<'_> {
             address: self.driver.mesh_address().await,
         }))
         .await?;
-        let mut client =
-            v1::node_client::NodeClient::new(replica).max_decoding_message_size(GRPC_MESSAGE_MAX);
+        let mut client = v1::node_client::NodeClient::new(self.progress.channel(replica))
+            .max_decoding_message_size(GRPC_MESSAGE_MAX);
         let opening = client.watch(ReceiverStream::new(outbound));
         let response = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
         let response = response.map_err(|_| Status::unavailable("no response to Watch"))??;
@@ -192,6 +195,9 @@ impl WatchStream<'_> {
     /// Detects a replica that is silent or has lost its leader. Its stream stays open but renews nothing.
     fn check_liveness(&self) -> Result<(), Status> {
         let lease = self.lease();
+        if self.progress.is_transferring(lease) {
+            return Ok(());
+        }
         if self.last_received.elapsed() > lease {
             return Err(Status::unavailable("the replica is not responding"));
         }

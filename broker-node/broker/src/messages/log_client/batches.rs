@@ -7,7 +7,7 @@ use revoq_proto::v1::message_reads_client::MessageReadsClient;
 use revoq_proto::v1::{self, small_read, small_reply};
 
 use super::driver::client;
-use super::reads::READ_RETRY_POLICY;
+use super::reads::{READ_RETRY_POLICY, unless_stalled};
 use crate::batcher::{BatchLimits, Batcher};
 
 const LIMITS: BatchLimits = BatchLimits { calls: 4, requests: 500, bytes: 256 * 1024 };
@@ -59,7 +59,7 @@ impl BatchedReads {
 async fn read_pages(replicas: ControlChannel, pages: Vec<v1::PageRequest>) -> Vec<v1::PageReply> {
     let call = |channel| {
         let request = v1::PagesRequest { pages: pages.clone() };
-        async move { client(channel).pages(request).await }
+        unless_stalled(channel, |channel| async move { client(channel).pages(request).await })
     };
     let reply = replicas.call(READ_RETRY_POLICY, call).await;
     reply.inspect_err(log_failure).map(|reply| reply.into_inner().pages).unwrap_or_default()
@@ -68,7 +68,7 @@ async fn read_pages(replicas: ControlChannel, pages: Vec<v1::PageRequest>) -> Ve
 async fn read_small(replicas: ControlChannel, reads: Vec<v1::SmallRead>) -> Vec<v1::SmallReply> {
     let call = |channel| {
         let request = v1::SmallReadsRequest { reads: reads.clone() };
-        async move { MessageReadsClient::new(channel).read(request).await }
+        unless_stalled(channel, |channel| async move { MessageReadsClient::new(channel).read(request).await })
     };
     let reply = replicas.call(ONE_ROUND, call).await;
     reply.inspect_err(log_failure).map(|reply| reply.into_inner().replies).unwrap_or_default()

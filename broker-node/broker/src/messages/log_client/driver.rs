@@ -17,6 +17,7 @@ use revoq_message_log::{
     SharedPublishCommand, StreamResumption,
 };
 use revoq_mqtt::PACKET_SIZE_MAX;
+use revoq_proto::client::ControlChannel;
 use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::messages_client::MessagesClient;
 use revoq_routing::InterestNotice;
@@ -29,6 +30,7 @@ use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading, duration_millis};
 
 use crate::messages::mesh::{SharedSubscriptionStore, log_filter_notice, log_group_notice};
+use crate::messages::receive_progress::{ObservedChannel, ReceiveProgress};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// Short compared with an election, because clients wait during this backoff.
@@ -42,7 +44,7 @@ const RENEWALS_PER_LEASE: u32 = 3;
 const FRAME_MAX: usize = PACKET_SIZE_MAX as usize + 1024 * 1024;
 
 /// Creates a client for a replica's message service.
-pub(super) fn client(replica: Channel) -> MessagesClient<Channel> {
+pub(super) fn client(replica: ObservedChannel) -> MessagesClient<ObservedChannel> {
     MessagesClient::new(replica).max_decoding_message_size(FRAME_MAX)
 }
 
@@ -93,9 +95,28 @@ impl Stream for OutgoingLogFrames {
     }
 }
 
-/// Repeats a renewal on a stream of its own, where it does not wait behind commands. The frame names no
+/// Makes the replica with this address the current one. Returns `false` if it is unknown.
+fn prefer(replicas: &ControlChannel, wanted: &str) -> bool {
+    for _ in replicas.addresses() {
+        match replicas.current() {
+            (address, _) if address == wanted => return true,
+            (address, _) => replicas.failed(address),
+        }
+    }
+    false
+}
+
+/// Returns a channel with a new connection to the current replica.
+fn second_connection(leader: &ControlChannel) -> Channel {
+    let replicas = leader.for_message_log();
+    prefer(&replicas, leader.current().0);
+    replicas.current().1
+}
+
+/// Repeats a renewal on a second connection, where it does not wait behind commands. The frame names no
 /// process, so a replica of an earlier release rejects it instead of replacing the main stream.
-fn renew_urgently(mut client: MessagesClient<Channel>, incarnation: &[u8], sequence: u64) {
+fn renew_urgently(replica: Channel, incarnation: &[u8], sequence: u64) {
+    let mut client = MessagesClient::new(replica);
     let Ok(incarnation) = incarnation.try_into() else { return };
     let items = NodeToLeader::UrgentRenew { incarnation, sequence }.to_frame().into();
     let frames = futures_util::stream::iter([MessagesFrame { incarnation: Bytes::new(), items }]);
@@ -112,8 +133,10 @@ struct LogStreamReader<'a> {
     sequence: &'a mut u64,
     renewals: VecDeque<LeaseRenewal>,
     resumption: &'a mut StreamResumption,
+    received: ReceiveProgress,
     last_frame_at: Instant,
-    /// When the initial announcement last made progress. No lease is granted until it is complete.
+    /// When the first frame or the initial announcement last made progress. No lease is granted before both are
+    /// complete.
     progress_at: Instant,
     /// Whether the interest of persistent sessions has been fully announced.
     is_announced: bool,
@@ -179,23 +202,12 @@ impl LogClient {
             }
             self.record_failure(address, status.message());
             let leader_hint = status.metadata().get("leader").and_then(|leader| leader.to_str().ok());
-            if !leader_hint.is_some_and(|leader| self.prefer(leader)) {
+            if !leader_hint.is_some_and(|leader| prefer(&self.leader, leader)) {
                 self.leader.failed(address);
             }
             tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.5))).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
-    }
-
-    /// Selects the replica with this address for the next attempt. Returns `false` if it is unknown.
-    fn prefer(&self, leader: &str) -> bool {
-        for _ in self.leader.addresses() {
-            match self.leader.current() {
-                (address, _) if address == leader => return true,
-                (address, _) => self.leader.failed(address),
-            }
-        }
-        false
     }
 
     /// Cuts the connection that made this claim, because it has lost its client id.
@@ -236,6 +248,7 @@ impl<'a> LogStreamReader<'a> {
             sequence,
             renewals,
             resumption,
+            received: ReceiveProgress::default(),
             last_frame_at,
             progress_at: last_frame_at,
             is_announced,
@@ -256,7 +269,7 @@ impl<'a> LogStreamReader<'a> {
     }
 
     async fn try_read_stream(&mut self, replica: Channel) -> Result<std::convert::Infallible, Status> {
-        let mut client = client(replica);
+        let mut client = client(self.received.channel(replica));
         let outgoing = OutgoingLogFrames::begin(self.log_client.clone(), self.resumption.begin_stream());
         let incarnation = Arc::clone(&outgoing.incarnation);
         let opening = client.serve(outgoing);
@@ -269,13 +282,21 @@ impl<'a> LogStreamReader<'a> {
         self.log_client.state.lock().open(advertised_max.unwrap_or(COMMAND_BYTES_PORTABLE));
         self.last_frame_at = Instant::now();
         let mut renewal = pin!(sleep_until(self.last_frame_at));
+        let (mut urgent, mut is_served) = (None, false);
         loop {
             tokio::select! {
                 // After a pause of this process, waiting frames show that the replica was not silent.
                 biased;
                 frame = frames.message() => {
                     let frame = frame?.ok_or_else(|| Status::unavailable("the replica ended the stream"))?;
-                    self.last_frame_at = Instant::now();
+                    if frame.items.is_empty() {
+                        // Before any other frame, a keepalive means that the replica is still receiving our first one.
+                        if !is_served {
+                            self.progress_at = Instant::now();
+                        }
+                        continue;
+                    }
+                    (self.last_frame_at, is_served) = (Instant::now(), true);
                     self.handle_frame(&frame.items)?;
                     if self.last_frame_at < renewal.deadline() {
                         continue;
@@ -286,7 +307,8 @@ impl<'a> LogStreamReader<'a> {
             let is_overdue = self.is_announced && !self.renewals.is_empty();
             self.renew();
             if is_overdue && let Some(incarnation) = incarnation.get() {
-                renew_urgently(client.clone(), incarnation, *self.sequence);
+                let replica = urgent.get_or_insert_with(|| second_connection(&self.log_client.leader));
+                renew_urgently(replica.clone(), incarnation, *self.sequence);
             }
             renewal.as_mut().reset(Instant::now() + self.lease() / RENEWALS_PER_LEASE);
         }
@@ -298,12 +320,14 @@ impl<'a> LogStreamReader<'a> {
 
     /// Detects a replica that is silent or no longer the leader. Its stream stays open but renews no lease.
     fn check_liveness(&self, lease: Duration) -> Result<(), Status> {
+        if self.progress_at.elapsed() <= lease || self.received.is_transferring(lease) {
+            return Ok(());
+        }
         if self.last_frame_at.elapsed() > lease {
             return Err(Status::unavailable("the replica is silent"));
         }
         let oldest = self.renewals.front().map(|oldest| clock::now().boot.saturating_sub(oldest.sent.boot));
-        if oldest.is_some_and(|waited| waited > duration_millis(lease)) && self.progress_at.elapsed() > lease
-        {
+        if oldest.is_some_and(|waited| waited > duration_millis(lease)) {
             return Err(Status::unavailable("the replica grants no lease"));
         }
         Ok(())

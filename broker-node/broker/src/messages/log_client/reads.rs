@@ -17,15 +17,17 @@ use revoq_session::SessionState;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
+use tonic::transport::Channel;
 
 use super::driver::client;
 use super::queue_reader::StoredMessageRef;
 use super::{ClaimError, LogClient, QueueReader, SessionClaim};
 use crate::clock;
 use crate::messages::ClusterEpoch;
+use crate::messages::receive_progress::{ObservedChannel, ReceiveProgress};
 
-/// The timeout for one replica. The replica may wait until its state is recent enough and it has memory for
-/// the response, which may hold the largest message. HTTP/2 pings detect a dead replica sooner.
+/// How long one replica may send nothing of its response. The replica may wait until its state is recent enough
+/// and it has memory for the response. HTTP/2 pings detect a dead replica sooner.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for statistics. The `$SYS` topics wait for them.
 const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,8 +49,9 @@ const LAG_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The delay before retrying after no replica responded.
 const FAILURE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// It has no timeout of its own, so each attempt must use [`unless_stalled`].
 pub(super) const READ_RETRY_POLICY: Persistence =
-    Persistence { repeatable: true, patience: RETRY_TIMEOUT, answer_timeout: RESPONSE_TIMEOUT };
+    Persistence { patience: RETRY_TIMEOUT, ..Persistence::READ };
 
 /// A subscription of a resumed session.
 pub(crate) struct RestoredSubscription {
@@ -166,7 +169,7 @@ impl LogClient {
     async fn read_session_page(&self, request: v1::ResumeRequest) -> Result<v1::ResumeReply, Status> {
         let call = |channel| {
             let request = request.clone();
-            async move { client(channel).resume(request).await }
+            unless_stalled(channel, |channel| async move { client(channel).resume(request).await })
         };
         let _permit = self.reads.acquire().await;
         Ok(self.replicas.call(READ_RETRY_POLICY, call).await?.into_inner())
@@ -179,7 +182,7 @@ impl LogClient {
         }
         let request = v1::StatisticsRequest { tenants: tenants.iter().map(ToString::to_string).collect() };
         // Ask the leader, because it is the only replica that is known to respond and to be current.
-        let mut leader = client(self.leader.current().1);
+        let mut leader = client(ReceiveProgress::default().channel(self.leader.current().1));
         match timeout(STATISTICS_TIMEOUT, leader.statistics(request)).await {
             Ok(Ok(reply)) => reply.into_inner().tenants,
             // A replica of an earlier release does not have this call.
@@ -208,7 +211,7 @@ impl LogClient {
         loop {
             let call = |channel| {
                 let request = current_request();
-                async move { client(channel).retained(request).await }
+                unless_stalled(channel, |channel| async move { client(channel).retained(request).await })
             };
             let permit = self.reads.acquire().await;
             let reply = Box::pin(self.replicas.call(READ_RETRY_POLICY, call)).await;
@@ -248,6 +251,24 @@ impl LogClient {
         reader.add_page(messages, Position(page.until));
         if is_empty && reader.next_page().is_some() {
             tokio::time::sleep(LAG_RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Reads from one replica, for as long as the response keeps arriving.
+pub(super) async fn unless_stalled<T, F>(
+    replica: Channel,
+    read: impl FnOnce(ObservedChannel) -> F,
+) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let progress = ReceiveProgress::default();
+    tokio::select! {
+        biased;
+        response = read(progress.channel(replica)) => response,
+        () = progress.stalled(RESPONSE_TIMEOUT) => {
+            Err(Status::deadline_exceeded(format!("the replica sent nothing for {RESPONSE_TIMEOUT:?}")))
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The streams of broker nodes, between the gRPC service and the leader's driver.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{Stream, unfold};
@@ -9,6 +11,7 @@ use revoq_message_log::{FrameDecoder, NodeToLeader, Process};
 use revoq_proto::v1::MessagesFrame;
 use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
@@ -20,6 +23,9 @@ const INBOUND_BYTES_MAX: u32 = 8 * 1024 * 1024;
 /// The maximum number of outgoing frames buffered per stream. The rest stay with the leader, which may skip
 /// messages.
 const OUTBOUND_FRAMES_MAX: usize = 4;
+/// An idle stream carries an empty frame at this interval. Otherwise the node would send a ping, which on a slow
+/// link waits behind a large command until the connection is closed as dead.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Accepts streams for the driver. Clones share one queue.
 #[derive(Clone)]
@@ -72,6 +78,9 @@ impl BrokerStreamHandle {
 /// The outgoing half of a stream.
 struct OutboundFrames {
     frames: mpsc::Receiver<Vec<u8>>,
+    /// Whether the driver has sent a frame. Until then, an empty frame means that the node's first frame is
+    /// still arriving.
+    is_served: bool,
     ended: Option<oneshot::Receiver<Status>>,
     room: Arc<Notify>,
     _over: DropGuard,
@@ -80,7 +89,13 @@ struct OutboundFrames {
 impl OutboundFrames {
     /// Returns the next frame, and finally the status that ended the stream.
     async fn next(&mut self) -> Option<Result<MessagesFrame, Status>> {
-        if let Some(items) = self.frames.recv().await {
+        let items = if self.is_served {
+            timeout(KEEPALIVE_INTERVAL, self.frames.recv()).await.unwrap_or(Some(Vec::new()))
+        } else {
+            self.frames.recv().await
+        };
+        if let Some(items) = items {
+            self.is_served |= !items.is_empty();
             // The driver waits only if the buffer was full.
             if self.frames.capacity() <= 1 {
                 self.room.notify_one();
@@ -121,8 +136,13 @@ impl StreamAcceptor {
         let stream = self.last.fetch_add(1, Ordering::Relaxed);
         let link = BrokerStreamHandle { stream, frames, end, _over: over.clone().drop_guard() };
         let room = Arc::clone(&self.room);
-        let replies =
-            OutboundFrames { frames: taken, ended: Some(ended), room, _over: over.clone().drop_guard() };
+        let replies = OutboundFrames {
+            frames: taken,
+            is_served: false,
+            ended: Some(ended),
+            room,
+            _over: over.clone().drop_guard(),
+        };
         tokio::spawn(forward_frames(self.clone(), node, inbound, link, over));
         unfold(replies, |mut replies| async { replies.next().await.map(|reply| (reply, replies)) })
     }
@@ -156,7 +176,8 @@ async fn forward_frames(
     over: CancellationToken,
 ) {
     let stream = link.stream;
-    let MessagesFrame { incarnation, items } = match over.run_until_cancelled(first(&mut inbound)).await {
+    let opening = over.run_until_cancelled(first(&mut inbound, &link.frames)).await;
+    let MessagesFrame { incarnation, items } = match opening {
         Some(Ok(first)) => first,
         Some(Err(status)) => return link.end(status),
         None => return,
@@ -184,7 +205,16 @@ async fn forward_frames(
     }
 }
 
-/// Reads the first frame, which identifies the node's process.
-async fn first(inbound: &mut Streaming<MessagesFrame>) -> Result<MessagesFrame, Status> {
-    inbound.message().await?.ok_or_else(|| Status::invalid_argument("the stream is empty"))
+/// Reads the first frame, which identifies the node's process, and sends keepalives meanwhile.
+async fn first(
+    inbound: &mut Streaming<MessagesFrame>,
+    outbound: &mpsc::Sender<Vec<u8>>,
+) -> Result<MessagesFrame, Status> {
+    let mut reading = pin!(inbound.message());
+    loop {
+        match timeout(KEEPALIVE_INTERVAL, &mut reading).await {
+            Ok(frame) => return frame?.ok_or_else(|| Status::invalid_argument("the stream is empty")),
+            Err(_) => _ = outbound.try_send(Vec::new()),
+        }
+    }
 }

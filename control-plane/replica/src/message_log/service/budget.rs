@@ -16,6 +16,7 @@ use futures_util::future::MapOk;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
+use revoq_proto::client::with_small_frames;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use tonic::Response;
@@ -175,7 +176,8 @@ impl<R, S: Service<R, Response = HttpResponse>> Service<R> for HoldUntilSent<S> 
 
 fn hold(mut response: HttpResponse) -> HttpResponse {
     let Some(reservation) = response.extensions_mut().remove::<Arc<MemoryReservation>>() else {
-        return response;
+        // Only the leader's stream has a body without a reservation.
+        return response.map(with_small_frames);
     };
     let unsent =
         move |bytes| Bytes::from_owner(UnsentBytes { bytes, _reservation: Arc::clone(&reservation) });
