@@ -26,17 +26,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming, async_trait};
+use tower::util::MapRequestLayer;
 
-use super::driver::{OutgoingMeshFrames, read_stream};
+use super::driver::{IncomingMeshFrames, OutgoingMeshFrames, read_stream};
 use super::peer::MeshPeer;
 use super::tls::MeshCredentials;
 use super::{Mesh, MeshInboundHandler, capacity};
 use crate::config::with_port;
 use crate::error::Error;
+use crate::messages::receive_progress::ReceiveProgress;
 
-/// Covers both the TCP and TLS handshakes. Short, so that a link recovers soon after the peer becomes
-/// reachable.
+/// Covers the TCP handshake. Short, so that a link recovers soon after the peer becomes reachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a reachable peer may take for the TLS handshake, and again to open the stream.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(800);
 const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(1);
@@ -141,13 +144,14 @@ impl MeshLinkContext {
     }
 
     /// Opens a stream.
-    async fn link(&self, peer: &Arc<MeshPeer>) -> Result<(u64, Streaming<MeshFrame>), Status> {
-        let channel = self.connect(peer).await?;
+    async fn link(&self, peer: &Arc<MeshPeer>) -> Result<(u64, IncomingMeshFrames), Status> {
+        let progress = ReceiveProgress::default();
+        let channel = progress.channel(self.connect(peer).await?);
         let mut client = MeshClient::new(channel).max_decoding_message_size(FRAME_MAX);
         let stream = peer.begin_stream();
-        let opened = timeout(CONNECT_TIMEOUT, client.link(self.outgoing_frames(peer, stream))).await;
+        let opened = timeout(HANDSHAKE_TIMEOUT, client.link(self.outgoing_frames(peer, stream))).await;
         let frames = opened.map_err(|_| Status::unavailable("the peer did not respond"))??.into_inner();
-        Ok((stream, frames))
+        Ok((stream, IncomingMeshFrames { frames, progress }))
     }
 
     fn outgoing_frames(&self, peer: &Arc<MeshPeer>, stream: u64) -> OutgoingMeshFrames {
@@ -161,15 +165,14 @@ impl MeshLinkContext {
         let connector = tower::service_fn(move |_| {
             let (tls, address) = (tls.clone(), address.clone());
             async move {
-                let socket = TcpStream::connect(address).await?;
+                let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
                 socket.set_nodelay(true)?;
                 // Nodes identify each other by certificate, so the server name is irrelevant.
                 let name = ServerName::try_from("revoq").map_err(io::Error::other)?;
-                tls.connect(name, socket).await.map(TokioIo::new)
+                timeout(HANDSHAKE_TIMEOUT, tls.connect(name, socket)).await?.map(TokioIo::new)
             }
         });
         let endpoint = Endpoint::from_static("http://revoq")
-            .connect_timeout(CONNECT_TIMEOUT)
             .initial_stream_window_size(WINDOW)
             .initial_connection_window_size(WINDOW);
         endpoint.connect_with_connector(connector).await.map_err(|error| {
@@ -187,6 +190,7 @@ impl MeshLinkContext {
         let serving = Server::builder()
             .initial_stream_window_size(WINDOW)
             .initial_connection_window_size(WINDOW)
+            .layer(MapRequestLayer::new(ReceiveProgress::attach))
             .add_service(service)
             .serve_with_incoming(ReceiverStream::new(accepted));
         tokio::select! {
@@ -288,7 +292,7 @@ async fn accept_tls(
         tokio::spawn(async move {
             // If this fails, the socket is only slower.
             let _ = socket.set_nodelay(true);
-            match timeout(CONNECT_TIMEOUT, tls.accept(socket)).await {
+            match timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)).await {
                 // The send fails only when the node is shutting down.
                 Ok(Ok(stream)) => _ = ready.send(Ok(stream)).await,
                 Ok(Err(error)) => tracing::debug!(%error, "a handshake with another node failed"),
@@ -316,7 +320,9 @@ impl mesh_server::Mesh for MeshService {
         // The peer may learn of this node before this node learns of the peer.
         let peer =
             peer.ok_or_else(|| Status::unavailable("the peer does not know the connecting node yet"))?;
-        let (frames, stream) = (request.into_inner(), peer.begin_stream());
+        let progress = request.extensions().get().cloned().expect("the server's layer has attached it");
+        let (frames, stream) =
+            (IncomingMeshFrames { frames: request.into_inner(), progress }, peer.begin_stream());
         let outgoing = links.outgoing_frames(&peer, stream);
         let (links, remote) = (links.clone(), peer.clone());
         tokio::spawn(async move {

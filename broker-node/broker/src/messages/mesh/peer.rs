@@ -7,7 +7,6 @@ use revoq_credentials::Peer as PeerRecord;
 use revoq_proto::v1::mesh_frame::Hello;
 use tokio_util::sync::CancellationToken;
 
-use super::driver::IdleTimeout;
 use super::link::MeshLinkSendState;
 
 /// The version of the item encoding. See [`super::stream`].
@@ -34,7 +33,6 @@ pub(crate) struct MeshPeer {
     pub(super) gone: CancellationToken,
     /// Counts the peer's incarnations.
     pub(super) processes: AtomicU64,
-    pub(super) idle_timeout: Mutex<IdleTimeout>,
 }
 
 /// The receive state of a link.
@@ -55,7 +53,6 @@ impl MeshPeer {
             receiving: Mutex::default(),
             gone: CancellationToken::new(),
             processes: AtomicU64::new(0),
-            idle_timeout: Mutex::default(),
         }
     }
 
