@@ -23,6 +23,9 @@ const REPLICAS: [TestClusterHost; 3] = [Replica(0), Replica(1), Replica(2)];
 const FAULT_TIME_MIN: Duration = Duration::from_secs(6);
 const SLOW_FSYNC: Duration = Duration::from_millis(400);
 const HANGING_FSYNC: Duration = Duration::from_secs(3_600);
+/// On [`NARROW_LINK`], a message of this size takes 12 s, which exceeds every timeout of a broker node.
+const LARGE_BYTES: usize = 900_000;
+const NARROW_LINK: Fault = Fault::BytesPerSecond(75_000);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
@@ -120,6 +123,70 @@ async fn an_entry_that_takes_seconds_to_transfer_is_committed() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_large_message_reaches_the_log_over_a_narrow_link() -> Result<()> {
+    let cluster = SlowCluster::start().await?;
+    let mut publisher = cluster.fleet.connect(0, &cluster.backend, "publisher").await?;
+    cluster.inject(Broker(0), NARROW_LINK).await?;
+    let (node, start) = (cluster.fleet.broker_process(0), cluster.fleet.broker_process(0).log_length());
+    retain(&mut publisher, "bulk", &"x".repeat(LARGE_BYTES)).await?;
+    expect_same_log_stream(node, start)
+}
+
+#[tokio::test]
+async fn a_large_message_is_pushed_over_a_narrow_link() -> Result<()> {
+    let cluster = SlowCluster::start().await?;
+    let mut backend = cluster.connect_backend(0).await?;
+    let mut publisher = cluster.fleet.connect(1, &cluster.backend, "publisher").await?;
+    cluster.inject(Broker(0), NARROW_LINK).await?;
+    let (node, start) = (cluster.fleet.broker_process(0), cluster.fleet.broker_process(0).log_length());
+    publisher.publish_acknowledged("telemetry", &"x".repeat(LARGE_BYTES)).await?;
+    expect_message(&mut backend, LARGE_BYTES).await?;
+    expect_same_log_stream(node, start)
+}
+
+#[tokio::test]
+async fn a_large_message_is_read_over_a_narrow_link() -> Result<()> {
+    let cluster = SlowCluster::start().await?;
+    let mut publisher = cluster.fleet.connect(1, &cluster.backend, "publisher").await?;
+    publisher.publish_acknowledged("telemetry", &"x".repeat(LARGE_BYTES)).await?;
+    cluster.inject(Broker(0), NARROW_LINK).await?;
+    expect_message(&mut cluster.connect_backend(0).await?, LARGE_BYTES).await
+}
+
+#[tokio::test]
+async fn a_large_message_crosses_the_mesh_over_a_narrow_link() -> Result<()> {
+    let cluster = SlowCluster::start().await?;
+    let mut clients = MeshClients::connect(&cluster).await?;
+    cluster.inject(Broker(0), NARROW_LINK).await?;
+    clients.send(LARGE_BYTES).await?;
+    clients.expect(LARGE_BYTES).await?;
+    for node in 0..2 {
+        let resent = cluster.fleet.metric(node, "revoq_broker_mesh_resent_items_total", "").await?;
+        ensure!(resent == 0.0, "node {node} has resent {resent} items");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn distant_nodes_link_again_after_one_way_loss() -> Result<()> {
+    let cluster = SlowCluster::start().await?;
+    let (fleet, mut clients) = (&cluster.fleet, MeshClients::connect(&cluster).await?);
+    fleet.hosts().set_speed(&[Broker(0)], &[Broker(1)], round_trip(600))?;
+    for (from, to) in [(0, 1), (1, 0)] {
+        fleet.hosts().cut_oneway(Broker(from), Broker(to)).await?;
+        clients.send(100 + from).await?;
+        until("the link is down", TIMEOUT, || async {
+            Ok((fleet.metric(to, "revoq_broker_mesh_links", "").await? == 0.0).then_some(()))
+        })
+        .await?;
+        fleet.hosts().heal().await?;
+        clients.expect(100 + from).await?;
+        fleet.wait_linked().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn every_slow_fault_on_the_leader() -> Result<()> {
     survives_all(Role::Leader).await
 }
@@ -160,7 +227,15 @@ async fn survives(role: Role, fault: Fault) -> Result<()> {
     };
     // A slow broker node must serve, but one that is cut off cannot.
     let broker = usize::from(matches!(fault, Fault::IncomingLoss | Fault::OutgoingLoss));
+    let mut mesh = match role {
+        Role::BrokerNode if broker == 0 => Some(MeshClients::connect(&cluster).await?),
+        _ => None,
+    };
     let service = async {
+        if let Some(mesh) = &mut mesh {
+            mesh.send(LARGE_BYTES / 2).await?;
+            mesh.expect(LARGE_BYTES / 2).await?;
+        }
         cluster.expect_service((leader + 2) % 3, broker).await?;
         cluster.expect_delivery(broker).await
     };
@@ -276,6 +351,49 @@ impl SlowCluster {
         }
         Ok(())
     }
+}
+
+/// A clean session on each broker node, which subscribes to the messages of the other.
+struct MeshClients(Vec<MqttTestClient>);
+
+impl MeshClients {
+    async fn connect(cluster: &SlowCluster) -> Result<MeshClients> {
+        cluster.fleet.wait_linked().await?;
+        let mut clients = Vec::new();
+        for node in 0..2 {
+            let mut client = cluster.fleet.connect(node, &cluster.backend, &format!("mesh-{node}")).await?;
+            client.subscribe(&format!("from/{}", 1 - node)).await?;
+            clients.push(client);
+        }
+        Ok(MeshClients(clients))
+    }
+
+    async fn send(&mut self, bytes: usize) -> Result<()> {
+        for (node, client) in self.0.iter_mut().enumerate() {
+            client.publish(&format!("from/{node}"), &"x".repeat(bytes)).await?;
+        }
+        Ok(())
+    }
+
+    async fn expect(&mut self, bytes: usize) -> Result<()> {
+        for client in &mut self.0 {
+            expect_message(client, bytes).await.context("receiving through the mesh")?;
+        }
+        Ok(())
+    }
+}
+
+async fn expect_message(client: &mut MqttTestClient, bytes: usize) -> Result<()> {
+    let received = client.next_message().await?.payload.len();
+    ensure!(received == bytes, "the message has {received} bytes, not {bytes}");
+    Ok(())
+}
+
+/// Fails if a broker node has lost its stream since its log had the length `start`.
+fn expect_same_log_stream(node: &NodeProcess, start: usize) -> Result<()> {
+    let log = node.log_since(start);
+    ensure!(!log.contains("the stream to the message log ended"), "{log}");
+    Ok(())
 }
 
 fn round_trip(millis: u64) -> LinkSpeed {

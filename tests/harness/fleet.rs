@@ -26,6 +26,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const GRPC_PORT: u16 = 9440;
 const MQTT_PORT: u16 = 8883;
+const MESH_PORT: u16 = 7490;
 const HTTP_PORT: u16 = 7480;
 const TOKEN_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 /// The size of a small disk: enough for the log files that RocksDB preallocates in both stores.
@@ -60,7 +61,7 @@ pub struct FleetConfig {
     pub binaries: Vec<(TestClusterHost, PathBuf)>,
     /// The index of a replica that gets its own [`SmallDisk`].
     pub small_disk: Option<usize>,
-    /// Whether connections always pass through relays, which [`TestHosts::set_speed`] requires.
+    /// Whether all connections, including mesh links, pass through relays. [`TestHosts::set_speed`] requires it.
     pub has_relays: bool,
 }
 
@@ -506,6 +507,11 @@ impl BrokerProcess {
         daemon.add_flag("--tls-listen", tls.listen.to_string());
         daemon.add_flag("--http-listen", http.listen.to_string());
         daemon.add_flag("--tls-names", "localhost");
+        if config.has_relays {
+            let mesh = hosts.listener(host, MESH_PORT).await?;
+            daemon.add_flag("--mesh-listen", mesh.listen.to_string());
+            daemon.add_flag("--advertise", mesh.reached.to_string());
+        }
         // Cover both multi-threaded and single-threaded scheduling, regardless of the CPU count.
         daemon.add_flag("--worker-threads", if n.is_multiple_of(2) { "2" } else { "1" });
         let mut other_listeners = Vec::new();
