@@ -24,8 +24,8 @@ pub const UNKNOWN_BROKERS: NodeId = NodeId(0);
 
 /// Explains why fences wait for [`UNKNOWN_BROKERS`], and how to proceed.
 pub const UNKNOWN_BROKERS_ADVICE: &str = "the cluster was recovered, and broker nodes that it does not know may \
-    still be serving, so fences wait for one lease and grace period (unknown-brokers, node 0). If `revoqctl cluster \
-    nodes` lists every running broker node, a cluster administrator can end the wait with `revoqctl node \
+    still be serving, so fences wait for them (unknown-brokers, node 0). Stop every broker process that `revoqctl \
+    cluster nodes` does not list as fresh. A cluster administrator can then end the wait with `revoqctl node \
     declare-dead 0`";
 
 /// A broker node that gets no lease.
@@ -49,6 +49,14 @@ pub struct NodeFence {
     /// An administrator has removed the node, and only this row remains.
     #[n(5)]
     pub is_removed: bool,
+}
+
+impl NodeFence {
+    /// Whether this row stands for nodes that may use any `lease` and `stale_grace`, so that no wait is a proof.
+    /// A forced recovery may have lost an increase that only an unreachable node knows.
+    pub fn has_unknown_terms(&self) -> bool {
+        self.node == UNKNOWN_BROKERS && self.joined.is_none()
+    }
 }
 
 /// The state of a [`NodeFence`].

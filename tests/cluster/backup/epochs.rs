@@ -269,9 +269,7 @@ async fn a_recovered_cluster_remembers_the_grace_period_that_a_broker_still_has(
     fleet.broker_process(0).pause().await?;
     succeed(&fleet, "setting set stale_grace 2s").await?;
     succeed(&fleet, "cluster backup state.backup").await?;
-    destroy_all_replicas(&fleet).await?;
-    let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
-    succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    restore_without_log(&fleet).await?;
     let fence = fleet.set("anonymous", "refuse").await?;
     ensure!(fence.nodes.last().is_some_and(|node| node.state() == v1::FenceState::Unconfirmed), "{fence:?}");
     Ok(())
@@ -309,10 +307,35 @@ async fn fences_wait_for_an_unreachable_broker_whose_join_was_lost() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_wait_for_unknown_brokers_ends_with_the_grace_period() -> Result<()> {
+async fn no_fence_relies_on_a_grace_period_whose_increase_may_be_lost() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { brokers: 1, ..FleetConfig::default() }).await?;
+    let stolen = fleet.issue("stolen").await?;
     stop_survivor(&fleet).await?;
+    in_lost_history(&fleet, "setting set stale_grace 1h --wait").await?;
+    let _session = resume(&fleet, &stolen).await?;
+    fleet.broker_process(0).pause().await?;
     force_recovery(&fleet).await?;
+    succeed(&fleet, "audit replay --finish").await?;
+    let blocked = run(&fleet, "device revoke stolen --yes --wait").await?;
+    ensure!(blocked.code == 7 && blocked.err.contains("`revoqctl node declare-dead 0`"), "{blocked:?}");
+    ensure!(warnings(&fleet).await?.contains("`revoqctl node declare-dead 0`"));
+    fleet.broker_process(0).kill().await?;
+    succeed(&fleet, NO_UNKNOWN_BROKERS).await?;
+    succeed(&fleet, "device delete stolen --yes --wait").await.map(drop)
+}
+
+/// Restores `state.backup`, and opens the cluster without replaying anything.
+async fn restore_without_log(fleet: &ProcessFleet) -> Result<()> {
+    destroy_all_replicas(fleet).await?;
+    let context = restore(fleet, &fleet.directory().join("state.backup")).await?;
+    succeed(fleet, &format!("{context} audit replay --finish")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_restore_the_wait_for_unknown_brokers_ends_with_the_grace_period() -> Result<()> {
+    let fleet = ProcessFleet::start(single_replica_plan()).await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    restore_without_log(&fleet).await?;
     let is_fenced =
         || async { Ok(succeed(&fleet, "audit list --all").await?.out.contains("node 0").then_some(())) };
     until("the unknown broker nodes are fenced", RESTORE_TIMEOUT, is_fenced).await?;

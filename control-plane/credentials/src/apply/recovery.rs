@@ -65,11 +65,15 @@ pub(super) fn begin_epoch(
         Epoch { first, kept, time, last_entry, is_forced, lost_log, repeated: 0, failed: 0, lease_settings };
     transaction.put(keys::epoch(first), &epoch);
     lost_certificates::begin_gap(transaction)?;
-    Ok(await_lost_leases(transaction, kept)?)
+    Ok(await_lost_leases(transaction, kept, is_forced)?)
 }
 
 /// Makes fences wait for the nodes that may have joined or returned in the lost history.
-fn await_lost_leases(transaction: &mut CommandTransaction<'_>, kept: Revision) -> Result<(), ReadError> {
+fn await_lost_leases(
+    transaction: &mut CommandTransaction<'_>,
+    kept: Revision,
+    is_forced: bool,
+) -> Result<(), ReadError> {
     let revision = transaction.revision;
     let earlier = query::node_fence(transaction, UNKNOWN_BROKERS)?;
     let unknown = earlier.filter(|row| row.state == NodeFencing::Pending).unwrap_or_else(|| NodeFence {
@@ -80,6 +84,8 @@ fn await_lost_leases(transaction: &mut CommandTransaction<'_>, kept: Revision) -
         revision,
         is_removed: true,
     });
+    // Only the replay after a restore repeats the lost settings. See `NodeFence::has_unknown_terms`.
+    let unknown = NodeFence { joined: unknown.joined.filter(|_| !is_forced), ..unknown };
     let members = query::node_fences(transaction)?.into_iter().filter(|row| !row.is_removed);
     for row in members.chain([unknown]) {
         let pending = NodeFence { state: NodeFencing::Pending, revision, ..row };

@@ -163,8 +163,7 @@ impl LeaseTracker {
         target: u64,
         now: MonotonicTime,
     ) -> impl Iterator<Item = (MonotonicTime, LeaseGracePeriod)> {
-        let presumed =
-            self.presumed_lease_end(now, node).map(|end| (end, self.terms.grace(now, node.joined)));
+        let presumed = self.presumed_lease_end(now, node).map(|end| (end, self.presumed_grace(now, node)));
         let processes = node.incarnations.iter().flat_map(move |process| {
             let grace = self.terms.grace(now, process.acknowledged.max(node.joined));
             process.lease_ends(target).map(move |end| (end, grace))

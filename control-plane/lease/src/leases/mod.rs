@@ -388,6 +388,14 @@ impl LeaseTracker {
         Some(leading.elected + with_margin(self.terms.lease_max(now)))
     }
 
+    /// The longest grace period that may follow a lease from an earlier leader.
+    pub(crate) fn presumed_grace(&self, now: MonotonicTime, node: &TrackedNode) -> LeaseGracePeriod {
+        if node.fence.as_ref().is_some_and(NodeFence::has_unknown_terms) {
+            return LeaseGracePeriod::Never;
+        }
+        self.terms.grace(now, node.joined)
+    }
+
     /// Takes the queued renewals, to be covered by a leadership proof that starts after this call.
     pub fn begin_proof(&mut self) -> Option<RenewalBatch> {
         let leading = self.leading.as_mut().filter(|leading| !leading.batch.is_empty())?;

@@ -90,7 +90,7 @@ impl LeaseTracker {
             LeaseGracePeriod::Bounded(grace) => Some(end + with_margin(grace)),
             LeaseGracePeriod::Never => None,
         };
-        let grace = self.terms.grace(now, node.joined);
+        let grace = self.presumed_grace(now, node);
         let presumed = self.presumed_lease_end(now, node).map(|end| grace_end(end, grace));
         let processes = node.incarnations.iter().flat_map(|process| {
             let grace = self.terms.grace(now, process.acknowledged.max(node.joined));
