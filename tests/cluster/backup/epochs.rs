@@ -42,10 +42,14 @@ async fn force_recovery(fleet: &ProcessFleet) -> Result<u64> {
     let done = succeed(fleet, &line).await?;
     ensure!(done.err.contains("are lost"), "{done:?}");
     fleet.replica_process(SURVIVOR).wait_for_exit(RESTORE_TIMEOUT).await?;
+    start_survivor(fleet).await?;
+    Ok(last)
+}
+
+async fn start_survivor(fleet: &ProcessFleet) -> Result<()> {
     fleet.start_replica(SURVIVOR).await?;
     let is_ready = || async { Ok(fleet.replica_ready(SURVIVOR).await.then_some(())) };
-    until("the survivor is ready", RESTORE_TIMEOUT, is_ready).await?;
-    Ok(last)
+    until("the survivor is ready", RESTORE_TIMEOUT, is_ready).await
 }
 
 async fn warnings(fleet: &ProcessFleet) -> Result<String> {
@@ -95,12 +99,17 @@ async fn a_broker_that_is_ahead_of_the_survivor_takes_a_snapshot() -> Result<()>
     revoke_behind_a_broker(&ProcessFleet::start(patient(FleetConfig::default())).await?).await
 }
 
-/// Starts release 0.3.0, and upgrades only the replicas.
-async fn with_old_broker(plan: FleetConfig) -> Result<ProcessFleet> {
+/// Starts release 0.3.0.
+async fn start_released(plan: FleetConfig) -> Result<ProcessFleet> {
     let released = UnpackedRelease::find(THIRD)?;
     let replicas = (0..plan.replicas).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control")));
     let binaries = replicas.chain([(TestClusterHost::Broker(0), released.path("revoq-broker"))]).collect();
-    let fleet = ProcessFleet::start(FleetConfig { binaries, ..patient(plan) }).await?;
+    ProcessFleet::start(FleetConfig { binaries, ..patient(plan) }).await
+}
+
+/// Starts release 0.3.0, and upgrades only the replicas.
+async fn with_old_broker(plan: FleetConfig) -> Result<ProcessFleet> {
+    let fleet = start_released(plan).await?;
     for n in 0..fleet.replicas() {
         fleet.upgrade_replica(n).await?;
     }
@@ -361,4 +370,18 @@ async fn a_restarted_broker_waits_for_the_report_of_a_running_one() -> Result<()
     fleet.broker_ready(0, RESTORE_TIMEOUT).await?;
     ensure!(!is_accepted(&fleet, &stolen).await, "the revoked device is accepted");
     resume(&fleet, &honest).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_fails_after_a_forced_recovery_by_an_earlier_release_with_releases() -> Result<()> {
+    let fleet = start_released(FleetConfig::default()).await?;
+    fleet.issue("meter").await?;
+    stop_survivor(&fleet).await?;
+    force_recovery(&fleet).await?;
+    fleet.replica_process(SURVIVOR).terminate(RESTORE_TIMEOUT).await?;
+    fleet.replica_process(SURVIVOR).replace_binary(revoq_tests::process::binary("revoq-control")?).await;
+    start_survivor(&fleet).await?;
+    let denied = run(&fleet, "device revoke meter --yes --wait").await?;
+    ensure!(denied.code != 0 && denied.err.contains("is committed, but"), "{denied:?}");
+    Ok(())
 }

@@ -7,8 +7,9 @@ use revoq_rows::{ReadError, decode_row};
 use super::lost_certificates::{self, pending};
 use super::{ancestry, certificates, device_denials, lineages};
 use crate::command::{NewCertificate, Operation};
+use crate::epoch::follows_gap;
 use crate::features::Feature;
-use crate::ids::{Fingerprint, Revision};
+use crate::ids::Fingerprint;
 use crate::keys;
 use crate::lineage::HistoryGap;
 use crate::query::{self, row};
@@ -48,17 +49,6 @@ pub(super) fn audit_entry(
         }
         _ => Ok(()),
     }
-}
-
-/// Whether an entry may be the first after a recovery. A forced recovery began by removing the other replicas.
-fn follows_gap(transaction: &CommandTransaction<'_>, entry: &AuditEntry) -> Result<bool, ReadError> {
-    let restored: Option<Revision> = row(transaction, &keys::feature(Feature::Restore.name()))?;
-    let is_restore_pruned = restored.is_some_and(|restored| restored < entry.revision)
-        && entry.number == query::audit_pruned(transaction)?.number + 1;
-    let removes_replica = entry.action == "node.remove"
-        && entry.actor == "control-plane"
-        && entry.before.starts_with("replica ");
-    Ok(is_restore_pruned || removes_replica || entry.action == "restore")
 }
 
 fn operation(entry: &AuditEntry) -> Option<Operation> {

@@ -15,6 +15,7 @@
 mod lease_settings;
 mod reported;
 mod saved_log;
+mod unrecorded;
 
 use minicbor::{Decode, Encode};
 use revoq_rows::{ReadError, Reader};
@@ -28,6 +29,8 @@ pub use lease_settings::PastSetting;
 pub(crate) use lease_settings::lease_settings;
 pub use reported::{LiftedDenials, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
 pub use saved_log::only_denial;
+pub(crate) use unrecorded::follows_gap;
+pub use unrecorded::may_be_recovered;
 
 /// A recovered log continues at the time multiplied by this. No log grows that fast, so indexes never go
 /// backwards, even if every copy of the previous log is lost.

@@ -219,3 +219,34 @@ fn each_recovery_voids_the_declarations_that_nodes_are_dead() {
         assert_eq!(states, nodes.map(|node| (node, NodeFencing::Pending)));
     }
 }
+
+#[test]
+fn a_forced_recovery_by_an_earlier_release_is_recognized() {
+    // The replicas above `kept` are removed. A forced recovery keeps one.
+    for (kept, is_pruned) in [(1, false), (1, true), (3, false), (3, true), (5, true)] {
+        let (mut plane, mut searched) = (TestControlPlane::new(), 0);
+        plane.run_unchecked(Operation::Repair {}).expect("migrates to format 3");
+        let token = crate::apply_admin::token(1, NodeKind::Replica, Some(5));
+        plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
+        let join = |id: u8| crate::apply_admin::join(1, &format!("r{id}"), NodeKind::Replica, 10 + id);
+        for id in 2..=5 {
+            plane.run(join(id)).expect("joins");
+        }
+        for id in kept + 1..=5 {
+            let command = Command::new("control-plane", START, Operation::RemoveNode { node: NodeId(id) });
+            plane.run_command(&command).expect("removes");
+        }
+        plane.run(join(6)).expect("joins");
+        if is_pruned {
+            plane.run(Operation::PruneAudit { until: plane.last_entry().number }).expect("prunes");
+        }
+        for _ in 0..2 {
+            assert_eq!(epoch::may_be_recovered(&plane.store, &mut searched).expect("reads"), kept == 1);
+        }
+        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+        let lost = certificate("default", "pump", 1, Some("ca"), START);
+        if is_pruned {
+            assert_eq!(plane.verdict(&lost) == AdmissionVerdict::Deny(RejectionCause::Unrecorded), kept == 1);
+        }
+    }
+}

@@ -2,8 +2,11 @@
 //!
 //! Before format 4, broker nodes deny issued certificates by fingerprint, which only a row provides.
 
-use revoq_credentials::{Feature, RevocationReason, Selector, Transition, epoch, query};
+use std::sync::atomic::Ordering;
+
+use revoq_credentials::{RevocationReason, Selector, Transition, epoch, query};
 use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
 
 use super::AdminOperations;
 
@@ -33,12 +36,13 @@ impl AdminOperations {
         Ok(!query::derives_denials(&self.state.stale_read()?)?)
     }
 
-    /// After a denial that preceded the migration, fails if the cluster was recovered. A dry run gets a warning.
+    /// After a denial that preceded the migration, fails if the cluster may have been recovered. A dry run gets a
+    /// warning.
     pub(super) async fn check_lost_certificates(&self, dry_run: bool) -> Result<Option<String>, Error> {
-        let reader = self.state.read().await?;
-        // A restore by an earlier release began no epoch.
-        let was_recovered =
-            epoch::current(&reader)?.is_some() || query::is_in_use(&reader, Feature::Restore)?;
+        let (reader, mut searched) = (self.state.read().await?, self.audit_searched.load(Ordering::Relaxed));
+        let (was_recovered, searched) =
+            run_blocking(move || Ok((epoch::may_be_recovered(&reader, &mut searched)?, searched))).await?;
+        self.audit_searched.fetch_max(searched, Ordering::Relaxed);
         if was_recovered && !dry_run {
             return Err(Error::Precondition(format!("the change is committed, but {NOT_REACHED}")));
         }

@@ -67,6 +67,7 @@ mod warnings;
 mod web;
 mod webhooks;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -129,6 +130,8 @@ pub struct AdminOperations {
     secret: Option<Secret>,
     /// The address of this replica's console, once it is being served.
     console: Arc<OnceLock<String>>,
+    /// The audit entries up to this number show no recovery by an earlier release.
+    audit_searched: Arc<AtomicU64>,
     /// Identifies the current request, if it has an idempotency key.
     once: Option<IdempotentRequest>,
     /// When the transition that is being replayed first took effect.
@@ -161,6 +164,7 @@ impl AdminOperations {
             key_encryption_key,
             secret,
             console,
+            audit_searched: Arc::default(),
             once: None,
             original_time: None,
         }
