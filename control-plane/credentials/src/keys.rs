@@ -815,6 +815,10 @@ pub(crate) fn lost_denial(fingerprint: &Fingerprint) -> Vec<u8> {
     RowKeyBuilder::of(b"ed").bytes(&fingerprint.0).end()
 }
 
+pub(crate) fn confirmed_rule(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
+    RowKeyBuilder::of(b"er").text(tenant).text(authority).end()
+}
+
 pub(crate) fn lost_certificate_id(id: &CertificateId) -> Vec<u8> {
     RowKeyBuilder::of(b"ec").bytes(&id.0).end()
 }

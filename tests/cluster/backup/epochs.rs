@@ -385,3 +385,34 @@ async fn a_denial_fails_after_a_forced_recovery_by_an_earlier_release_with_relea
     ensure!(denied.code != 0 && denied.err.contains("is committed, but"), "{denied:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_is_not_confirmed_while_a_lost_registration_can_defeat_it() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
+    let [stolen, old, honest] = [root.leaf("sn-1", 1)?, root.leaf("pump", 2)?, root.leaf("valve", 3)?];
+    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
+    std::fs::write(fleet.directory().join("stolen.der"), &stolen.chain[0])?;
+    succeed(fleet, "authority trust plant --certificate plant.pem --registration on-first-use").await?;
+    succeed(fleet, "device create pump").await?;
+    succeed(fleet, "cluster backup state.backup").await?;
+    succeed(fleet, "certificate register pump stolen.der").await?;
+    restore_without_log(fleet).await?;
+    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
+    fleet.set("anonymous", "refuse").await?;
+    let connect = |leaf| async move {
+        let tls = fleet.tls(Some(leaf))?;
+        anyhow::Ok(MqttTestClient::connect(fleet.broker(0), tls, Version::V5, "").await?.ok())
+    };
+    until("first use continues", RESTORE_TIMEOUT, || connect(&honest)).await?;
+
+    let withheld = run(fleet, "device suspend pump --wait").await?;
+    ensure!(withheld.code != 0 && withheld.err.contains("is committed, but"), "{withheld:?}");
+    ensure!(warnings(fleet).await?.contains("lost registrations"), "the operator is not told");
+    succeed(fleet, "certificate register pump stolen.der").await?;
+    succeed(fleet, "authority registration plant on-first-use").await?;
+    ensure!(!warnings(fleet).await?.contains("lost registrations"), "the warning stays");
+    succeed(fleet, "device delete pump --yes --wait").await?;
+    ensure!(connect(&stolen).await?.is_none() && connect(&old).await?.is_none(), "the device is back");
+    Ok(())
+}

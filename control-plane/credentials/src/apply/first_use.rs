@@ -1,5 +1,7 @@
 //! First-use rules of external authorities, and the certificates that these rules register.
 
+use revoq_rows::ReadError;
+
 use crate::command::NewCertificate;
 use crate::event::Change;
 use crate::first_use::{FirstUse, Taken};
@@ -12,6 +14,7 @@ use crate::records::{Authority, AuthorityView, Device};
 use crate::state::{State, Status};
 use crate::transaction::CommandTransaction;
 
+use super::lost_certificates::pending;
 use super::{OperationResult, tenants};
 
 /// Sets or removes an authority's first-use rule.
@@ -26,12 +29,29 @@ pub(super) fn set(
     let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
     check_rule(&authority)?;
     transaction.put(keys::authority(tenant, name), &authority);
+    confirm_rule(transaction, &authority)?;
     transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
     transaction
         .audit(format!("authority {path}"))
         .before(FirstUse::text(before.first_use.as_ref()))
         .after(FirstUse::text(first_use));
     Ok(OperationResult::one())
+}
+
+/// Records that an operator has set a rule since the latest recovery, which [ends the
+/// doubt](crate::epoch::unconfirmed_rules). A replayed rule predates that recovery.
+pub(super) fn confirm_rule(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+) -> Result<(), ReadError> {
+    if authority.first_use.is_some()
+        && query::derives_denials(transaction)?
+        && query::restored(transaction)?.is_none()
+    {
+        let revision = transaction.revision;
+        transaction.put(keys::confirmed_rule(&authority.tenant, &authority.name), &revision);
+    }
+    Ok(())
 }
 
 /// Refuses a first-use rule for an issuing authority, whose certificates are registered when they are issued.
@@ -63,6 +83,12 @@ pub(super) fn check(
     }
     tenants::check_labels(labels)?;
     check_not_seen_before(transaction, new, twin.as_ref())?;
+    if pending::may_have_missed_denial(transaction, new)? {
+        let subject = format!("certificate {}", new.fingerprint);
+        let problem = "predates a recovery, and the credentials of its device were denied since";
+        let remedy = format!("to accept it: {}", register_command(new));
+        return Err(Refusal::precondition(subject, problem, remedy).into());
+    }
     let is_accepted = |device: &Device| {
         authority.first_use.iter().any(|rule| rule.accepts_existing(labels, &device.labels))
     };

@@ -59,6 +59,7 @@ pub(super) fn create_authority(
     transaction.put(keys::authority_fingerprint(fingerprint), &(tenant, name));
     transaction.count(|counts| counts.authorities += 1)?;
     transaction.count_tenant(tenant, |counts| counts.authorities += 1)?;
+    first_use::confirm_rule(transaction, &authority)?;
     links::queue(transaction, &authority)?;
     transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
     created(transaction, format!("authority {tenant}/{name}"), format!("fingerprint {fingerprint}"));

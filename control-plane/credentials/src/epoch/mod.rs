@@ -13,6 +13,7 @@
 //! log ([`only_denial`]).
 
 mod lease_settings;
+mod registrations;
 mod reported;
 mod saved_log;
 mod unrecorded;
@@ -27,6 +28,7 @@ use crate::restored::RestoreState;
 use crate::{keys, query};
 pub use lease_settings::PastSetting;
 pub(crate) use lease_settings::lease_settings;
+pub use registrations::unconfirmed_rules;
 pub use reported::{LiftedDenials, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
 pub use saved_log::only_denial;
 pub(crate) use unrecorded::follows_gap;

@@ -7,7 +7,7 @@ use crate::replay::{copy, restore};
 use crate::support::*;
 use crate::{passwords, tokens};
 
-fn migrated() -> TestControlPlane {
+pub(crate) fn migrated() -> TestControlPlane {
     let mut plane = TestControlPlane::new();
     for operation in [Operation::Repair {}, Operation::MigrateToFormat4 {}] {
         plane.run_unchecked(operation).expect("migrates");

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use revoq_credentials::*;
 
+use crate::epochs::{force, migrated};
+use crate::replay::{copy, replay, restore};
 use crate::support::*;
 
 fn rule(needs_approval: bool) -> FirstUse {
@@ -264,4 +266,54 @@ fn a_rule_can_accept_existing_devices_that_have_its_labels() {
         refused(&mut plane, &NewCertificate { taken, ..second.clone() }, "did not make it");
     }
     register(&mut plane, &second).expect("has the same labels");
+}
+
+#[test]
+fn a_lost_registration_does_not_outlive_the_denial_of_its_device() {
+    let label = Selector::Label { tenant: TenantName::default(), key: name("site"), value: name("north") };
+    for (selector, transition) in
+        [(device("pump"), Transition::Delete), (label.clone(), REVOKE), (label, Transition::Suspend)]
+    {
+        let mut plane = migrated();
+        trust(&mut plane, "factory", Some(rule(false)));
+        let [kept, lost, unrelated] = [("pump", 1), ("pump", 2), ("valve", 3)]
+            .map(|(of, number)| newcomer(&plane, of, number, "factory", false));
+        register(&mut plane, &kept).expect("registers");
+        force(&mut plane);
+        plane.transition(selector.clone(), transition).expect("denies");
+        plane.time = plane.time.plus(1);
+        for new in [newcomer(&plane, "pump", 4, "factory", false), unrelated] {
+            register(&mut plane, &new).expect("it is newer than the recovery, or of another device");
+        }
+        refused(&mut plane, &lost, "predates a recovery");
+        if transition == Transition::Suspend {
+            plane.transition(selector, Transition::Reactivate).expect("reactivates");
+            register(&mut plane, &lost).expect("the suspension has ended");
+        } else {
+            register(&mut plane, &NewCertificate { taken: None, ..lost }).expect("this is a new grant");
+        }
+    }
+}
+
+#[test]
+fn each_recovery_puts_rules_in_doubt_until_they_are_set_again() {
+    let in_doubt =
+        |plane: &TestControlPlane| epoch::unconfirmed_rules(&plane.store, None).expect("reads").len();
+    let mut plane = migrated();
+    let backup = copy(&plane);
+    trust(&mut plane, "factory", Some(rule(false)));
+    trust(&mut plane, "approved", Some(rule(true)));
+    assert_eq!(in_doubt(&plane), 0);
+    let mut restored = restore(&backup);
+    replay(&mut restored, &plane);
+    assert_eq!(in_doubt(&restored), 1, "a replay confirms nothing");
+    for _ in 0..2 {
+        force(&mut plane);
+        assert_eq!(in_doubt(&plane), 1);
+        let (tenant, authority, first_use) = (TenantName::default(), name("factory"), Some(rule(false)));
+        plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("confirms");
+        assert_eq!(in_doubt(&plane), 0);
+    }
+    trust(&mut plane, "later", Some(rule(false)));
+    assert_eq!(in_doubt(&plane), 0);
 }

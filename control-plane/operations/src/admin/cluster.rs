@@ -52,6 +52,7 @@ impl AdminOperations {
         warnings.extend(warnings::of_drained(&reader)?);
         warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
         warnings.extend(super::successors::status_warning(&reader, caller.scope())?);
+        warnings.extend(super::lost_certificates::registrations_warning(&reader, caller.scope())?);
         warnings.extend(self.state.clock_warnings());
         warnings.extend(summaries.iter().filter_map(expiry::warning));
         let mut nodes = replicas(&query::nodes(&reader)?, &survey.credentials, &group);

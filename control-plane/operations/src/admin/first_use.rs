@@ -1,7 +1,7 @@
 //! The rules by which external authorities register certificates on first use.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{Operation, query};
+use revoq_credentials::{Operation, epoch, query};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -23,8 +23,10 @@ impl AdminOperations {
         let before = query::authority(&reader, &tenant, &authority)?;
         let before = before
             .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{authority}") })?;
+        let confirms =
+            epoch::unconfirmed_rules(&reader, Some(&tenant))?.iter().any(|of| of.name == authority);
         // A no-op does not require the feature.
-        if before.first_use == first_use {
+        if before.first_use == first_use && !confirms {
             return Ok(v1::ChangeResponse { revision: reader.applied(), warnings: Vec::new() });
         }
         drop(reader);

@@ -62,9 +62,13 @@ impl AdminOperations {
         let (comment, dry_run) = (request.comment, request.dry_run);
         let may_miss = lost_certificates::may_be_denied_by(&selector.selector, transition)
             && self.precedes_migration()?;
+        let registered_in = lost_certificates::denies_by_registration(&selector.selector, transition);
         let mut done = self.apply_transition(caller, selector, transition, comment, dry_run).await?;
         if may_miss {
             done.warnings.extend(self.check_lost_certificates(dry_run).await?);
+        }
+        if let Some(tenant) = registered_in {
+            done.warnings.extend(self.check_lost_registrations(&tenant, dry_run).await?);
         }
         let response = v1::TransitionResponse {
             revision: done.revision.0,

@@ -100,6 +100,28 @@ pub(in crate::apply) fn note_deletion(
     Ok(())
 }
 
+/// Whether a recovery may have lost the registration of an external certificate, and all credentials of its
+/// device were denied since.
+pub(in crate::apply) fn may_have_missed_denial(
+    reader: &dyn Reader,
+    external: &NewCertificate,
+) -> Result<bool, ReadError> {
+    let gap = gaps(reader)?.into_iter().find(|gap| external.not_before <= gap.until.max(gap.from));
+    let Some(gap) = gap else { return Ok(false) };
+    let (mut suspended, mut reactivated) = (None, None);
+    let prefix = keys::pending_transitions(&external.tenant, Some(&external.device));
+    for pending in query::rows::<PendingTransition>(reader, prefix, usize::MAX)? {
+        let PendingTransition { selection, transition, at: (revision, _) } = pending;
+        match transition {
+            _ if revision < gap.revision || !matches!(selection, Selection::All) => {}
+            Transition::Suspend => suspended = Some(revision),
+            Transition::Reactivate => reactivated = Some(revision),
+            Transition::Revoke(_) | Transition::Delete => return Ok(true),
+        }
+    }
+    Ok(suspended > reactivated)
+}
+
 /// The transitions that a lost certificate has missed, in order.
 pub(super) fn transitions(
     reader: &dyn Reader,

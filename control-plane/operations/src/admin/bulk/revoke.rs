@@ -45,6 +45,7 @@ impl AdminOperations {
         let names_device = entries.iter().any(|entry| matches!(entry.target, Some(Target::Device(_))));
         let may_miss =
             (names_device || reason != RevocationReason::Superseded) && self.precedes_migration()?;
+        let registered_in = names_device.then(|| tenant.clone());
         let (plan, unseen, external) = Default::default();
         let mut planner = RevocationPlanner { tenant, reason, comment, issuers, external, plan, unseen };
         let planner = run_blocking(move || {
@@ -73,6 +74,9 @@ impl AdminOperations {
         }?;
         if may_miss {
             response.warnings.extend(self.check_lost_certificates(dry_run).await?);
+        }
+        if let Some(tenant) = registered_in.filter(|_| response.rejected.is_empty()) {
+            response.warnings.extend(self.check_lost_registrations(&tenant, dry_run).await?);
         }
         Ok(response)
     }
