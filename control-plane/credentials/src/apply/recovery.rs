@@ -140,8 +140,13 @@ fn deny(transaction: &mut CommandTransaction<'_>, denial: &Denial) -> Result<(),
     Ok(())
 }
 
+/// A row cannot begin as deleted, so a deletion becomes a revocation.
 fn transition(denial: &Denial) -> Transition {
-    denial.reason.map_or(Transition::Suspend, Transition::Revoke)
+    if denial.state == State::Suspended {
+        Transition::Suspend
+    } else {
+        Transition::Revoke(denial.reason.unwrap_or_default())
+    }
 }
 
 /// The status of a credential's new row. It takes over a denial that was repeated while there was no row.

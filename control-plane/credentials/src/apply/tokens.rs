@@ -12,7 +12,7 @@ use crate::token::Token;
 use crate::transaction::CommandTransaction;
 use revoq_rows::ReadError;
 
-use super::{OperationResult, certificates, check_limit, denials, tenants};
+use super::{OperationResult, certificates, check_limit, denials, recovery, tenants};
 
 pub(super) fn add(
     transaction: &mut CommandTransaction<'_>,
@@ -47,7 +47,7 @@ pub(super) fn add(
         tenant: tenant.clone(),
         device: device.clone(),
         not_after: *not_after,
-        status: Status::INACTIVE,
+        status: recovery::take_lost_denial(transaction, fingerprint, Status::INACTIVE)?,
         created: transaction.time,
         first_used: None,
         last_used: None,
@@ -59,7 +59,7 @@ pub(super) fn add(
     transaction.changes.push(Change::Registered(*fingerprint));
     transaction
         .audit(new.to_string())
-        .after(State::Inactive.to_string())
+        .after(token.status.state.to_string())
         .detail(not_after.map(|not_after| format!("until {not_after}")).unwrap_or_default());
     Ok(OperationResult { token: Some(token.id()), ..OperationResult::one() })
 }

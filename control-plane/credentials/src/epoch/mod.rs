@@ -29,7 +29,7 @@ use crate::{keys, query};
 pub use lease_settings::PastSetting;
 pub(crate) use lease_settings::lease_settings;
 pub use registrations::unconfirmed_rules;
-pub use reported::{LiftedDenials, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
+pub use reported::{ChangesSinceRecovery, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
 pub use saved_log::only_denial;
 pub(crate) use unrecorded::follows_gap;
 pub use unrecorded::may_be_recovered;

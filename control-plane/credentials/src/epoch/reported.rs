@@ -64,7 +64,9 @@ pub fn repeat_denial(reader: &dyn Reader, change: &Change) -> Result<Option<Oper
         Change::IssuerHold(hold) => of_hold(reader, hold)?,
         Change::Intermediate(lost) => query::crls::is_unannounced(reader, &lost.tenant, &lost.der)?
             .then(|| RecoveryStep::Announce(lost.clone()).into()),
-        Change::Denied(denial) => of_fingerprint(reader, denial)?,
+        Change::Denied(denial) => {
+            of_fingerprint(reader, denial, query::denied(reader, &denial.fingerprint)?)?
+        }
         _ => None,
     })
 }
@@ -117,9 +119,13 @@ fn of_hold(reader: &dyn Reader, lost: &IssuerHold) -> Result<Option<Operation>, 
     Ok((!is_held).then(|| RecoveryStep::AwaitCrl(lost.tenant.clone(), lost.source.clone()).into()))
 }
 
-fn of_fingerprint(reader: &dyn Reader, lost: &Denial) -> Result<Option<Operation>, ReadError> {
+/// `own` is the denial that counts as being in force.
+fn of_fingerprint(
+    reader: &dyn Reader,
+    lost: &Denial,
+    own: Option<Denial>,
+) -> Result<Option<Operation>, ReadError> {
     let Denial { fingerprint, state, reason, not_after } = *lost;
-    let own = query::denied(reader, &fingerprint)?;
     if own == Some(*lost) || not_after < query::horizon(reader)? {
         return Ok(None);
     }
@@ -187,34 +193,65 @@ fn next_transition(own: Status, state: State, reason: Option<RevocationReason>) 
     }
 }
 
-/// The denials that were lifted since a recovery. A late report must not undo a reactivation.
+/// The changes that precede a late report. The report must not undo the reactivation of what it reports, but the
+/// end of an unrelated suspension must not lift it.
 #[derive(Debug, Default)]
-pub struct LiftedDenials {
+pub struct ChangesSinceRecovery {
+    /// Objects whose latest denial neither survived the recovery nor came from a report.
+    newly_denied: HashSet<Selector>,
     reactivated: HashSet<Selector>,
     /// These names may belong to new devices.
     deleted_devices: HashSet<Selector>,
 }
 
-impl LiftedDenials {
+impl ChangesSinceRecovery {
+    /// Whether a reported denial can need an operation, whatever the changes are.
+    pub fn may_repeat(reader: &dyn Reader, change: &Change) -> Result<bool, ReadError> {
+        Ok(hidden_suspension(reader, change)?.is_some() || repeat_denial(reader, change)?.is_some())
+    }
+
     /// Records an event of the new epoch.
-    pub fn record(&mut self, event: &Event) {
-        let allowed = event.changes.iter().filter_map(state_of).filter(|(_, state)| !state.is_denied());
-        for (object, _) in allowed {
+    pub fn record(&mut self, event: &Event, is_by_broker_node: bool) {
+        let is_report = is_by_broker_node && matches!(event.action.as_str(), "suspend" | "recovery.deny");
+        for (object, state) in event.changes.iter().filter_map(state_of) {
             match (&object, event.action.as_str()) {
+                _ if state.is_denied() && is_report => _ = self.newly_denied.remove(&object),
+                _ if state.is_denied() => _ = self.newly_denied.insert(object),
                 (Selector::Device { .. }, "delete") => _ = self.deleted_devices.insert(object),
-                (Selector::Fingerprint(_), _) | (_, "reactivate") => _ = self.reactivated.insert(object),
+                (Selector::Fingerprint(_), _) | (_, "reactivate") if !self.newly_denied.contains(&object) => {
+                    self.reactivated.insert(object);
+                }
                 _ => {}
             }
         }
     }
 
-    /// Whether a reported denial was lifted. No reactivation lifts a revocation or deletion.
-    pub fn contains(&self, change: &Change) -> bool {
-        state_of(change).is_some_and(|(object, state)| {
-            self.deleted_devices.contains(&object)
-                || (state == State::Suspended && self.reactivated.contains(&object))
-        })
+    /// Like [`repeat_denial`], but allows for the changes. No reactivation lifts a revocation or deletion.
+    pub fn repeat(&self, reader: &dyn Reader, change: &Change) -> Result<Option<Operation>, ReadError> {
+        let Some((object, state)) = state_of(change) else { return repeat_denial(reader, change) };
+        if self.deleted_devices.contains(&object)
+            || (state == State::Suspended && self.reactivated.contains(&object))
+        {
+            return Ok(None);
+        }
+        if self.newly_denied.contains(&object)
+            && let Some(lost) = hidden_suspension(reader, change)?
+        {
+            return of_fingerprint(reader, &lost, None);
+        }
+        repeat_denial(reader, change)
     }
+}
+
+/// The reported suspension of a credential that is suspended only through something else, such as its device.
+fn hidden_suspension(reader: &dyn Reader, change: &Change) -> Result<Option<Denial>, ReadError> {
+    let Change::Denied(lost @ Denial { fingerprint, state: State::Suspended, .. }) = change else {
+        return Ok(None);
+    };
+    let is_hidden = query::denied(reader, fingerprint)?.is_some_and(|own| own.state == State::Suspended)
+        && query::credential_by_fingerprint(reader, fingerprint)?
+            .is_some_and(|own| !own.status().state.is_denied());
+    Ok(is_hidden.then_some(*lost))
 }
 
 fn state_of(change: &Change) -> Option<(Selector, State)> {

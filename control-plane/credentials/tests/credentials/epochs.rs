@@ -1,6 +1,6 @@
 //! A recovery begins an epoch, and takes back the denials of the history that it lost.
 
-use revoq_credentials::epoch::{LiftedDenials, RecoveryStep};
+use revoq_credentials::epoch::{ChangesSinceRecovery, RecoveryStep};
 use revoq_credentials::*;
 
 use crate::replay::{copy, restore};
@@ -22,11 +22,11 @@ pub(crate) fn force(survivor: &mut TestControlPlane) {
     survivor.run(RecoveryStep::Force { kept }.into()).expect("recovers");
 }
 
-pub(crate) fn report(survivor: &mut TestControlPlane, view: &View, lifted: &LiftedDenials) {
+pub(crate) fn report(survivor: &mut TestControlPlane, view: &View, later: &ChangesSinceRecovery) {
     let tenants = epoch::kept_tenants(&survivor.store).expect("reads");
-    for denial in view.denials(&tenants).filter(|denial| !lifted.contains(denial)) {
+    for denial in view.denials(&tenants) {
         for step in 0.. {
-            let Some(operation) = epoch::repeat_denial(&survivor.store, &denial).expect("reads") else {
+            let Some(operation) = later.repeat(&survivor.store, &denial).expect("reads") else {
                 break;
             };
             assert!(step < epoch::STEPS_PER_DENIAL_MAX, "{denial:?}");
@@ -75,7 +75,7 @@ fn every_denial_in_a_view_is_repeated() {
             // The default tenant cannot be deleted.
             _ = lost.transition(selector.clone(), transition);
             force(&mut survivor);
-            report(&mut survivor, &lost.view, &LiftedDenials::default());
+            report(&mut survivor, &lost.view, &ChangesSinceRecovery::default());
             assert_eq!(survivor.verdict(&pump), lost.verdict(&pump), "{transition} {selector}");
             assert_eq!(survivor.state(&pump), lost.state(&pump), "{transition} {selector}");
         }
@@ -91,7 +91,7 @@ fn a_replaced_password_and_a_certificate_without_a_row_stay_denied() {
     let leaf = lost.add("valve", 1, None);
     lost.transition(Selector::Id(leaf.id), REVOKE).expect("revokes");
     force(&mut survivor);
-    report(&mut survivor, &lost.view, &LiftedDenials::default());
+    report(&mut survivor, &lost.view, &ChangesSinceRecovery::default());
     assert_eq!(query::password(&survivor.store, &name("default"), &name("user")).expect("reads"), None);
     assert_eq!(survivor.verdict(&leaf), lost.verdict(&leaf));
     survivor.add("valve", 1, None);
@@ -105,16 +105,69 @@ fn a_late_report_does_not_undo_a_reactivation() {
     for name in ["pump", "valve"] {
         lost.transition(device(name), Transition::Suspend).expect("suspends");
     }
-    let (mut survivor, mut lifted) = (copy(&lost), LiftedDenials::default());
+    let (mut survivor, mut later) = (copy(&lost), ChangesSinceRecovery::default());
     lost.transition(device("valve"), REVOKE).expect("revokes");
     force(&mut survivor);
     for name in ["pump", "valve"] {
         survivor.transition(device(name), Transition::Reactivate).expect("reactivates");
-        lifted.record(survivor.event.as_ref().expect("an event"));
+        later.record(survivor.event.as_ref().expect("an event"), false);
     }
-    report(&mut survivor, &lost.view, &lifted);
+    report(&mut survivor, &lost.view, &later);
     assert_eq!(survivor.verdict(&pump), AdmissionVerdict::Allow);
     assert_eq!(survivor.verdict(&valve), lost.verdict(&valve));
+}
+
+#[test]
+fn a_lost_suspension_outlasts_an_unrelated_one() {
+    for (is_of_device, reports_after) in
+        [(false, Transition::Suspend), (false, Transition::Reactivate), (true, Transition::Reactivate)]
+    {
+        let mut lost = migrated();
+        let pump = lost.add("pump", 1, None);
+        let (mut survivor, mut later) = (copy(&lost), ChangesSinceRecovery::default());
+        let selector = if is_of_device { device("pump") } else { Selector::Id(pump.id) };
+        lost.transition(selector.clone(), Transition::Suspend).expect("suspends");
+        force(&mut survivor);
+        for transition in [Transition::Suspend, Transition::Reactivate] {
+            survivor.transition(device("pump"), transition).expect("changes");
+            later.record(survivor.event.as_ref().expect("an event"), false);
+            if transition == reports_after {
+                report(&mut survivor, &lost.view, &later);
+            }
+        }
+        assert_eq!(survivor.verdict(&pump), lost.verdict(&pump), "{selector}, after {reports_after}");
+    }
+}
+
+#[test]
+fn a_second_report_does_not_undo_the_reactivation_of_the_first() {
+    let mut lost = migrated();
+    let pump = lost.add("pump", 1, None);
+    let (mut survivor, mut later) = (copy(&lost), ChangesSinceRecovery::default());
+    lost.transition(device("pump"), Transition::Suspend).expect("suspends");
+    force(&mut survivor);
+    report(&mut survivor, &lost.view, &later);
+    later.record(survivor.event.as_ref().expect("an event"), true);
+    survivor.transition(device("pump"), Transition::Reactivate).expect("reactivates");
+    later.record(survivor.event.as_ref().expect("an event"), false);
+    report(&mut survivor, &lost.view, &later);
+    assert_eq!(survivor.verdict(&pump), AdmissionVerdict::Allow);
+}
+
+#[test]
+fn no_reactivation_lifts_a_lost_deletion() {
+    let (mut lost, mut survivor) = (migrated(), migrated());
+    let leaf = lost.add("valve", 1, None);
+    let token = lost.run(tokens::add(1, "valve", None)).expect("adds").token.expect("has an id");
+    lost.transition(device("valve"), Transition::Delete).expect("deletes");
+    force(&mut survivor);
+    report(&mut survivor, &lost.view, &ChangesSinceRecovery::default());
+    survivor.add("valve", 1, None);
+    survivor.run(tokens::add(1, "valve", None)).expect("adds");
+    for selector in [Selector::Id(leaf.id), Selector::Token(token)] {
+        let refusal = survivor.transition(selector, Transition::Reactivate);
+        assert!(matches!(refusal, Err(Refusal::Illegal { from: State::Revoked, .. })), "{refusal:?}");
+    }
 }
 
 #[test]
@@ -145,7 +198,7 @@ fn a_superseded_authority_is_repeated_with_its_reason() {
     lost.transition(authority_selector("plant"), Transition::Revoke(RevocationReason::Superseded))
         .expect("retires");
     force(&mut survivor);
-    report(&mut survivor, &lost.view, &LiftedDenials::default());
+    report(&mut survivor, &lost.view, &ChangesSinceRecovery::default());
     let plant = query::authority(&survivor.store, &name("default"), &name("plant")).expect("reads");
     assert_eq!(plant.expect("exists").status.reason, Some(RevocationReason::Superseded));
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use revoq_api::AuthenticatedCaller;
+use revoq_api::{AuthenticatedCaller, is_broker_node};
 use revoq_consensus::{Config, StateReader, Store, force_single_member, restart_as_single_member};
-use revoq_credentials::epoch::{self, LiftedDenials, RecoveryStep, STEPS_PER_DENIAL_MAX};
+use revoq_credentials::epoch::{self, ChangesSinceRecovery, RecoveryStep, STEPS_PER_DENIAL_MAX};
 use revoq_credentials::{Change, Command, Feature, Millis, Operation, Revision};
 use tracing::{error, warn};
 
@@ -52,16 +52,25 @@ impl Cluster {
         denials: Vec<Change>,
     ) -> Result<(), Error> {
         let (state, group) = (self.state.read().await?, self.state.group.clone());
-        let missing = run_blocking(move || {
-            let (mut missing, mut lifted) = (Vec::new(), LiftedDenials::default());
+        let (missing, later) = run_blocking(move || {
+            let (mut candidates, mut later) = (Vec::new(), ChangesSinceRecovery::default());
             for denial in denials {
-                missing.extend(epoch::repeat_denial(&state, &denial)?.map(|_| denial));
+                candidates.extend(ChangesSinceRecovery::may_repeat(&state, &denial)?.then_some(denial));
             }
-            if !missing.is_empty() {
-                group.each_event_after(first.0, &mut |event| lifted.record(event))?;
+            if !candidates.is_empty() {
+                // Only the earlier events show which suspension a reactivation has ended.
+                let has_all_events = group.recent_epoch()?.is_some();
+                group.each_event_after(first.0, &mut |event| {
+                    if has_all_events || event.action != "reactivate" {
+                        later.record(event, is_broker_node(&event.actor));
+                    }
+                })?;
             }
-            missing.retain(|denial| !lifted.contains(denial));
-            Ok(missing)
+            let mut missing = Vec::new();
+            for denial in candidates {
+                missing.extend(later.repeat(&state, &denial)?.map(|_| denial));
+            }
+            Ok((missing, later))
         })
         .await?;
         // One kind at a time, because the denial of a device also denies its credentials.
@@ -69,7 +78,8 @@ impl Cluster {
         let batches: Vec<_> = kinds.flat_map(|kind| kind.chunks(CONCURRENT_DENIALS)).collect();
         for batch in batches {
             self.fencing.links.reports.record_progress(moment());
-            let results = try_join_all(batch.iter().map(|denial| self.repeat_denial(actor, denial))).await?;
+            let results =
+                try_join_all(batch.iter().map(|denial| self.repeat_denial(actor, denial, &later))).await?;
             let count = |wanted| results.iter().filter(|result| **result == wanted).count() as u64;
             let (repeated, failed) = (count(Repetition::Done), count(Repetition::Failed));
             if repeated + failed > 0 && self.state.is_in_use(Feature::DerivedDenials) {
@@ -79,10 +89,15 @@ impl Cluster {
         Ok(())
     }
 
-    async fn repeat_denial(&self, actor: &str, denial: &Change) -> Result<Repetition, Error> {
+    async fn repeat_denial(
+        &self,
+        actor: &str,
+        denial: &Change,
+        later: &ChangesSinceRecovery,
+    ) -> Result<Repetition, Error> {
         let (mut result, mut steps) = (Repetition::Unnecessary, 0);
         loop {
-            let next = epoch::repeat_denial(&self.state.read().await?, denial)?;
+            let next = later.repeat(&self.state.read().await?, denial)?;
             let Some(operation) = next else { return Ok(result) };
             let (action, subject) = (operation.action().to_owned(), operation.subject());
             if steps == STEPS_PER_DENIAL_MAX || !operation.features().all(|one| self.state.is_in_use(one)) {
