@@ -219,14 +219,14 @@ impl ModelCluster {
     }
 
     /// Repeats the denials that a broker node reports. Returns false if the operator is told of a failure.
-    pub(super) fn repeat_denials_of(&mut self, view: &View) -> bool {
+    pub(super) fn repeat_denials_of(&mut self, view: &View, later: &epoch::ChangesSinceRecovery) -> bool {
         if !epoch::awaits_report(&self.store, view.revision()).expect(READ_SUCCEEDS) {
             return true;
         }
         let mut is_complete = true;
         for denial in view.denials(&epoch::kept_tenants(&self.store).expect(READ_SUCCEEDS)) {
             is_complete &= (0..=epoch::STEPS_PER_DENIAL_MAX).any(|_| {
-                let next = epoch::repeat_denial(&self.store, &denial).expect(READ_SUCCEEDS);
+                let next = later.repeat(&self.store, &denial).expect(READ_SUCCEEDS);
                 next.map(|operation| self.commit(operation)).is_none()
             });
         }

@@ -128,7 +128,7 @@ fn admission_with_jwts_matches_the_reference() {
 
 #[test]
 fn histories_keep_the_promises() {
-    let mut unreached = vec![
+    let unreached = vec![
         "returns without a row, accepted: true",
         "returns without a row, accepted: false",
         "RestoreAndReplay",
@@ -141,8 +141,28 @@ fn histories_keep_the_promises() {
         "remove JWT key",
     ];
     // The added seeds deny a device whose rows a recovery loses.
-    for seed in seeds().into_iter().chain([83, 101]) {
-        let script = Script::new(seed);
+    run_histories(Script::new, seeds().into_iter().chain([83, 101]), unreached);
+}
+
+#[test]
+fn histories_around_a_recovery_keep_the_promises() {
+    let unreached = vec![
+        "returns without a row, accepted: true",
+        "returns without a row, accepted: false",
+        "ForceWithLateReport, keeps denials: true",
+        "gives up a lost certificate",
+    ];
+    // These histories are short.
+    run_histories(
+        Script::around_recovery,
+        seeds().into_iter().flat_map(|seed| [seed, seed + 10_000, seed + 20_000]),
+        unreached,
+    );
+}
+
+fn run_histories(script: fn(u64) -> Script, chosen: impl Iterator<Item = u64>, mut unreached: Vec<&str>) {
+    for seed in chosen {
+        let script = script(seed);
         let trace = script.run().unwrap_or_else(|trace| panic!("seed {seed}:\n{}", script.shrink(trace)));
         unreached.retain(|event| !trace.contains(event));
     }

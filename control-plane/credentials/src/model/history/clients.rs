@@ -47,8 +47,20 @@ impl Client {
         found.expect(READ_SUCCEEDS)
     }
 
+    /// The registration that a first-use rule would make for this client now.
+    pub(super) fn first_use(&self, cluster: &ModelCluster) -> Option<Operation> {
+        let (_, presented) = self.certificate()?;
+        (presented.taken.is_some() && self.row(cluster).is_none())
+            .then(|| Operation::AddCertificate { certificate: Box::new(presented.clone()) })
+    }
+
     /// Returns the principal if the client is accepted.
     fn handshake(&self, cluster: &mut ModelCluster, view: &View) -> Option<Principal> {
+        if let Some(registration) = self.first_use(cluster) {
+            cluster.commit(registration).ok()?;
+            let view = cluster.snapshot();
+            return self.handshake(cluster, &view);
+        }
         let principal = match &self.holds {
             Held::Certificate(OWN.., certificate) => issued_principal(certificate),
             Held::Jwt(text) => jwt_principal(cluster, text)?,

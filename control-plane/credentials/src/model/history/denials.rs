@@ -27,14 +27,27 @@ fn reason(ban: Ban) -> RevocationReason {
 
 impl History {
     pub(super) fn transition(&mut self) {
+        let change = self.draw_transition();
+        if let Some(selection) = self.select(change.0) {
+            self.commit_transition(change, selection);
+        }
+    }
+
+    pub(super) fn draw_transition(&mut self) -> (Transition, Option<Ban>) {
         let revocation = REVOCATIONS[self.random.below(REVOCATIONS.len())];
-        let (transition, ban) = match self.random.below(10) {
+        match self.random.below(10) {
             0..3 => (Transition::Suspend, Some(Ban::Suspended)),
             3..6 => (Transition::Reactivate, None),
             6..8 => (Transition::Revoke(reason(revocation)), Some(revocation)),
             _ => (Transition::Delete, Some(Ban::Deleted)),
-        };
-        let Some((how, operation, selected)) = self.select(transition) else { return };
+        }
+    }
+
+    pub(super) fn commit_transition(
+        &mut self,
+        (transition, ban): (Transition, Option<Ban>),
+        (how, operation, selected): (String, Operation, Vec<Basis>),
+    ) {
         let retired = self.credentials(|index| {
             let row = self.clients[index].row(&self.cluster);
             row.is_some_and(|row| row.status().reason == Some(RevocationReason::Superseded))
@@ -81,11 +94,7 @@ impl History {
             }
             2..7 => (Selector::Device { tenant, name: name("d", device) }, vec![Basis::Device(device)]),
             7..12 => (Selector::Authority { tenant, name: name("a", ca) }, vec![Basis::Ca(ca)]),
-            12 => {
-                let owner = |index: usize| self.device(self.promises.credentials[index].device);
-                let selected = self.credentials(|index| owner(index).is_some_and(|of| !of.labels.is_empty()));
-                (Selector::Label { tenant, key: name("key", 0), value: name("value", 0) }, selected)
-            }
+            12 => self.labelled(),
             13..15 => self.issued_before(ca, transition)?,
             _ => {
                 let index = self.pick(|_| true)?;
@@ -110,6 +119,12 @@ impl History {
             }
         };
         Some((selector.to_string(), Operation::Transition { selector, transition, comment }, selected))
+    }
+
+    pub(super) fn labelled(&self) -> (Selector, Vec<Basis>) {
+        let owner = |index: usize| self.device(self.promises.credentials[index].device);
+        let selected = self.credentials(|index| owner(index).is_some_and(|of| !of.labels.is_empty()));
+        (Selector::Label { tenant: tenant(), key: name("key", 0), value: name("value", 0) }, selected)
     }
 
     fn issued_before(&mut self, ca: usize, transition: Transition) -> Option<(Selector, Vec<Basis>)> {

@@ -55,7 +55,7 @@ impl History {
         }
     }
 
-    fn add_client(&mut self, holds: Held, provenance: Provenance, how: &str) {
+    pub(super) fn add_client(&mut self, holds: Held, provenance: Provenance, how: &str) {
         let Provenance { device, signers, .. } = &provenance;
         self.trace.push(format!("{} of device {device} is {how}, {signers:?}", self.clients.len()));
         let (seed, issued) = (self.random.0, self.cluster.time);

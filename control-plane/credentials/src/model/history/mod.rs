@@ -8,6 +8,7 @@ mod certificates;
 mod clients;
 mod denials;
 mod grants;
+mod lost_changes;
 mod recoveries;
 
 use std::collections::{BTreeMap, BTreeSet};

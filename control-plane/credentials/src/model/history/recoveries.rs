@@ -21,11 +21,12 @@ impl SavedState {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Recovery {
+pub(super) enum Recovery {
     RestoreWithoutLog,
     RestoreAndReplay,
     ForceWithoutWitness,
     ForceWithBrokerNode,
+    ForceWithLateReport,
     ForceAndReplay,
 }
 
@@ -58,6 +59,11 @@ impl History {
         let all =
             [RestoreWithoutLog, RestoreAndReplay, ForceWithoutWitness, ForceWithBrokerNode, ForceAndReplay];
         let recovery = all[self.random.below(if self.is_upgraded() { all.len() } else { 1 })];
+        self.recover_by(recovery);
+    }
+
+    pub(super) fn recover_by(&mut self, recovery: Recovery) {
+        use Recovery::*;
         let (SavedState { cluster: saved, confirmed }, lost) =
             (self.saved.clone(), self.cluster.store.clone());
         match recovery {
@@ -69,7 +75,10 @@ impl History {
             RestoreWithoutLog | ForceWithoutWitness => false,
             RestoreAndReplay => true,
             // The operator is told of a denial that cannot be repeated.
-            ForceWithBrokerNode => self.cluster.repeat_denials_of(&self.view),
+            ForceWithBrokerNode => {
+                self.cluster.repeat_denials_of(&self.view, &epoch::ChangesSinceRecovery::default())
+            }
+            ForceWithLateReport => self.report_late(),
             ForceAndReplay => self.cluster.replay_denials(&lost),
         };
         self.trace.push(format!("{recovery:?}, keeps denials: {keeps_denials}"));
@@ -77,7 +86,7 @@ impl History {
             self.promises.confirmed.bans.retain(|denial| confirmed.bans.contains(denial));
             self.promises.confirmed.issuers.clone_from(&confirmed.issuers);
         }
-        if recovery == ForceWithBrokerNode {
+        if matches!(recovery, ForceWithBrokerNode | ForceWithLateReport) {
             // Broker nodes do not hear of denied JWTs while the tenant has no issuer.
             let is_unknown = |client: &Client| matches!(client.holds, Held::Jwt(_)) && !client.has_worked;
             self.promises.confirmed.bans.retain(|denial| {
@@ -109,6 +118,7 @@ impl History {
             if !matches!(client.holds, Held::Certificate(OWN.., _)) {
                 // A broker node ends the sessions that rely on a lookup in another epoch.
                 client.session = None;
+                client.is_offline = client.first_use(&self.cluster).is_some();
             } else if client.row(&self.cluster).is_none() {
                 (client.is_offline, origin.is_in_doubt) = (true, true);
             }

@@ -27,6 +27,7 @@ fn delete_pump(plane: &mut TestControlPlane) {
 fn assert_cutoff(plane: &TestControlPlane) {
     for (issued, expected) in [(None, "deleted"), (Some(NOW + 10), "deleted"), (Some(NOW + 11), "OK")] {
         assert_result(plane, &token(&json!({"iat": issued})), expected);
+        assert_result(plane, &token(&json!({"iat": issued, "nbf": NOW + 30})), expected);
     }
 }
 
