@@ -164,6 +164,8 @@ pub(crate) struct MessageLogMetrics {
     pub(crate) available: U64Gauge,
     /// PUBACK and PUBREC packets that wait for a commit.
     pub(crate) withheld: U64Gauge,
+    pub(crate) buffer_bytes: U64Gauge,
+    pub(crate) pending_bytes: U64Gauge,
 }
 
 /// Counts how often each limit was hit.
@@ -430,6 +432,8 @@ impl MessageLogMetrics {
         MessageLogMetrics {
             available: b
                 .gauge("message_log_available", "1 while the message log serves this node, or is not used"),
+            buffer_bytes: b.gauge("message_log_buffer_bytes", "Memory of the commands that wait to be sent"),
+            pending_bytes: b.gauge("pending_packet_bytes", "Client input that waits to take effect"),
             withheld: b.gauge(
                 "withheld_acknowledgements",
                 "PUBACK and PUBREC packets that wait for the message log",

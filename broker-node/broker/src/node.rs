@@ -85,6 +85,7 @@ impl NodeComponents {
             router: router.clone(),
             view: access.view.clone(),
             metrics: metrics.clone(),
+            outbound: session_config.backlog.clone(),
         }));
         let keeper: Weak<LogClient> = Arc::downgrade(&log_client);
         mesh.set_group_store(keeper);
@@ -182,6 +183,8 @@ impl NodeComponents {
         metrics.lease_left_ms.set(access.freshness.remaining_ms(clock::now()));
         metrics.clock_skew.set(self.epoch.skew_ms(clock::now()) / 1_000);
         metrics.log.available.set(u64::from(self.log_client.outage().is_none()));
+        metrics.log.buffer_bytes.set(self.log_client.buffered_bytes() as u64);
+        metrics.log.pending_bytes.set(self.server.pending_bytes.load(Ordering::Relaxed));
         metrics.ready.set(u64::from(self.not_ready_reason().is_none()));
     }
 }

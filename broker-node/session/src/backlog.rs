@@ -1,16 +1,21 @@
 //! The memory used by the outbound queues of all connected clients.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicIsize, Ordering};
+use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering};
 
-use crate::Message;
+use revoq_mqtt::EncodedPublish;
+
+use crate::{Message, MonotonicMillis};
 
 /// The memory that a message needs in addition to its topic, properties and payload, in bytes.
-const MESSAGE_OVERHEAD: usize = size_of::<Message>() + 64;
+const MESSAGE_OVERHEAD: usize = size_of::<Message>() + size_of::<EncodedPublish>() + 64;
 /// The memory that one queue slot needs, in bytes, including spare capacity.
 const SLOT_SIZE: usize = 64;
 /// The change in a client's in-flight memory, in bytes, at which the shared count is updated.
 const UNREPORTED_BYTES_MAX: usize = 4096;
+/// How long deliveries wait for memory, in milliseconds. Clients that free none in this time have stalled, so
+/// deliveries continue, and the limit disconnects the clients that hold the most.
+const SHORTAGE_MS_MAX: u64 = 30_000;
 
 /// Counts the memory of the messages that are queued or in flight for connected clients. A message for
 /// several clients counts once. Clones share the count.
@@ -19,18 +24,36 @@ const UNREPORTED_BYTES_MAX: usize = 4096;
 #[derive(Clone, Debug)]
 pub struct QueuedMemoryTracker(Arc<QueuedMemoryCounter>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct QueuedMemoryCounter {
     /// Signed, because one thread may release a message before another has finished charging it.
     bytes: AtomicIsize,
     bytes_max: usize,
+    /// The part of `bytes` that is in write buffers.
+    unwritten: AtomicIsize,
+    backlog_shortage: Shortage,
+    write_shortage: Shortage,
+}
+
+/// The time at which deliveries stop waiting for memory, or 0 if there was enough at the last check.
+#[derive(Debug, Default)]
+struct Shortage(AtomicU64);
+
+impl Shortage {
+    fn admits(&self, now: MonotonicMillis, is_short: bool) -> bool {
+        let end = self.0.load(Ordering::Relaxed);
+        if is_short == (end == 0) {
+            self.0.store(if is_short { (now + SHORTAGE_MS_MAX).0 } else { 0 }, Ordering::Relaxed);
+        }
+        !is_short || (end != 0 && now.0 >= end)
+    }
 }
 
 impl QueuedMemoryTracker {
     /// Creates an empty backlog with a limit in bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> QueuedMemoryTracker {
-        QueuedMemoryTracker(Arc::new(QueuedMemoryCounter { bytes: AtomicIsize::new(0), bytes_max }))
+        QueuedMemoryTracker(Arc::new(QueuedMemoryCounter { bytes_max, ..Default::default() }))
     }
 
     /// The memory in use, in bytes.
@@ -51,6 +74,31 @@ impl QueuedMemoryTracker {
     /// can wait in the log instead.
     pub(crate) fn has_room_for_stored(&self) -> bool {
         self.bytes() < self.bytes_max() / 2
+    }
+
+    /// Whether three quarters of the limit are in use.
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        self.bytes() >= self.bytes_max() / 4 * 3
+    }
+
+    /// Whether resumed sessions may take more of their backlogs. They wait while memory
+    /// [is short](QueuedMemoryTracker::is_short), unless that lasts for 30 s.
+    #[must_use]
+    pub fn admits_backlog(&self, now: MonotonicMillis) -> bool {
+        self.0.backlog_shortage.admits(now, self.is_short())
+    }
+
+    /// Whether a large message may be copied to a write buffer. Until then, its subscribers share one copy.
+    pub(crate) fn admits_large_write(&self, now: MonotonicMillis) -> bool {
+        let is_short = self.0.unwritten.load(Ordering::Relaxed) >= (self.bytes_max() / 2).cast_signed();
+        self.0.write_shortage.admits(now, is_short)
+    }
+
+    /// Counts a client's write buffers, whose size in bytes has changed.
+    pub fn resize_unwritten(&self, before: usize, after: usize) {
+        self.0.unwritten.fetch_add(after.cast_signed() - before.cast_signed(), Ordering::Relaxed);
+        self.resize(before, after);
     }
 
     /// Counts a message that enters a queue.
@@ -78,23 +126,27 @@ impl QueuedMemoryTracker {
     }
 }
 
-/// The memory of the messages that one client has not acknowledged.
+/// The memory of one client's in-flight messages, or of those that are read ahead for it. The owner releases
+/// every message that it has charged.
 #[derive(Debug, Default)]
-pub(crate) struct InFlightMemory {
+pub struct HeldMemory {
     tracker: Option<QueuedMemoryTracker>,
     bytes: usize,
     /// The change that the tracker lacks. Batching keeps threads from contending for it on every message.
     unreported: isize,
 }
 
-impl InFlightMemory {
-    pub(crate) fn new(tracker: &QueuedMemoryTracker) -> InFlightMemory {
-        InFlightMemory { tracker: Some(tracker.clone()), bytes: 0, unreported: 0 }
+impl HeldMemory {
+    /// Creates an empty count that is part of `tracker`.
+    #[must_use]
+    pub fn new(tracker: &QueuedMemoryTracker) -> HeldMemory {
+        HeldMemory { tracker: Some(tracker.clone()), bytes: 0, unreported: 0 }
     }
 
     /// The memory in bytes, as if no other client shared the messages.
     #[inline]
-    pub(crate) fn bytes(&self) -> usize {
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 
@@ -107,14 +159,16 @@ impl InFlightMemory {
             || self.tracker.as_ref().is_none_or(|all| self.bytes + all.bytes() < all.bytes_max() / 4 * 3)
     }
 
+    /// Counts a message.
     #[inline]
-    pub(crate) fn charge(&mut self, message: &Message) {
+    pub fn charge(&mut self, message: &Message) {
         self.bytes += QueuedMemoryTracker::unshared_cost(1, message.size());
         self.report(cost(message, message.enter_queue()));
     }
 
+    /// Reverts one [`charge`](HeldMemory::charge).
     #[inline]
-    pub(crate) fn release(&mut self, message: &Message) {
+    pub fn release(&mut self, message: &Message) {
         self.bytes -= QueuedMemoryTracker::unshared_cost(1, message.size());
         self.report(-cost(message, message.leave_queue()));
     }
@@ -142,6 +196,8 @@ impl Eq for QueuedMemoryTracker {}
 
 #[inline]
 fn cost(message: &Message, is_only_queue: bool) -> isize {
-    let bytes = if is_only_queue { QueuedMemoryTracker::unshared_cost(1, message.size()) } else { SLOT_SIZE };
+    // The encoded packet copies the topic and properties, and shares the payload.
+    let size = 2 * message.size() - message.payload().len();
+    let bytes = if is_only_queue { QueuedMemoryTracker::unshared_cost(1, size) } else { SLOT_SIZE };
     bytes.cast_signed()
 }

@@ -18,7 +18,7 @@ mod session;
 mod state;
 
 pub use acks::PublishAckToken;
-pub use backlog::QueuedMemoryTracker;
+pub use backlog::{HeldMemory, QueuedMemoryTracker};
 pub use config::Config;
 pub use error::Error;
 pub use maps::map_will;

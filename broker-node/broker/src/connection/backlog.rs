@@ -17,12 +17,17 @@ const HEADROOM_DIVISOR: usize = 8;
 impl MqttConnection {
     /// Publishes the size of this client's queue. If it has grown, checks the node's limit.
     #[inline]
-    pub(super) fn report_backlog(&self) {
+    pub(super) fn report_backlog(&mut self) {
+        let unwritten = self.unwritten.len()
+            + self.session.unwritten_bytes()
+            + self.sum_over_streams(|stream| stream.unwritten.len());
+        // A buffer keeps its memory until its last byte is written.
+        self.set_write_memory(if unwritten == 0 { 0 } else { unwritten.max(self.write_memory) });
         let Some(accepted) = &self.accepted else { return };
         let reported = &accepted.registered.entry().queue_memory;
         let (before, now) = (
             reported.load(Ordering::Relaxed),
-            self.session.queue_memory() + accepted.subscriptions.held_memory(),
+            self.session.queue_memory() + accepted.subscriptions.held_memory() + self.write_memory,
         );
         if now != before {
             reported.store(now, Ordering::Relaxed);
@@ -30,6 +35,14 @@ impl MqttConnection {
         let backlog = &self.server.session_config.backlog;
         if now > before && backlog.bytes() > backlog.bytes_max() {
             self.server.shed();
+        }
+    }
+
+    #[inline]
+    pub(super) fn set_write_memory(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.write_memory, bytes);
+        if before != bytes {
+            self.server.session_config.backlog.resize_unwritten(before, bytes);
         }
     }
 }

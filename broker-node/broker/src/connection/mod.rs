@@ -112,6 +112,8 @@ struct MqttConnection {
     unwritten: BytesMut,
     /// Whether part of `unwritten` has been written, in which case the rest must come next.
     is_partially_written: bool,
+    /// The memory of the write buffers that counts towards `outbound_bytes_max`, in bytes.
+    write_memory: usize,
     needs_flush: bool,
     pacer: WritePacer,
     /// The protocol of the first bytes received, if there were any.
@@ -234,6 +236,7 @@ impl MqttConnection {
             unread: BytesMut::new(),
             unwritten: BytesMut::new(),
             is_partially_written: false,
+            write_memory: 0,
             needs_flush: false,
             pacer: WritePacer::default(),
             opening: None,
@@ -300,5 +303,11 @@ impl MqttConnection {
                 rejection.into()
             }
         }
+    }
+}
+
+impl Drop for MqttConnection {
+    fn drop(&mut self) {
+        self.set_write_memory(0);
     }
 }

@@ -28,6 +28,15 @@ impl MqttConnection {
         progress
     }
 
+    /// Adds up a size over the data streams.
+    #[inline]
+    pub(super) fn sum_over_streams(&mut self, size: impl Fn(&DataStream) -> usize) -> usize {
+        let Some(streams) = self.stream.take_data_streams() else { return 0 };
+        let sum = streams.open.iter().map(size).sum();
+        self.stream.put_data_streams(streams);
+        sum
+    }
+
     fn serve_streams(
         &mut self,
         cx: &mut Context<'_>,

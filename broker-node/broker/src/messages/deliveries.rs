@@ -156,10 +156,10 @@ impl ClientSubscriptions {
         self.snapshots.withdraw(may_receive)
     }
 
-    /// The memory of loaded retained messages and of the live messages that wait for them, in bytes.
+    /// The memory of loaded retained and queued messages, and of the live messages that wait for them, in bytes.
     #[inline]
     pub(crate) fn held_memory(&self) -> usize {
-        self.snapshots.held_memory()
+        self.snapshots.held_memory() + self.storage.held_memory()
     }
 
     /// Passes the session's delivery progress to storage. Stored messages count as delivered when they are

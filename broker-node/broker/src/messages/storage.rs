@@ -123,6 +123,11 @@ pub(super) trait SessionStorage: Send {
         true
     }
 
+    /// The memory of the queued messages that were read ahead, in bytes.
+    fn held_memory(&self) -> usize {
+        0
+    }
+
     /// Drops the queued messages that were read, but that the client may no longer receive.
     fn withdraw(&self, _may_receive: &dyn Fn(&Delivery) -> bool) {}
 

@@ -15,7 +15,7 @@ use revoq_mqtt::{
     Ack, EncodedPublish, Packet, PacketId, PacketType, QoS, ReasonCode, Recipient, Version, encode,
 };
 
-use crate::backlog::InFlightMemory;
+use crate::backlog::HeldMemory;
 use crate::maps::map_outbound;
 use crate::{Config, Delivery, Error, MonotonicMillis, StreamId, TopicMaps};
 use aliases::OutboundAliases;
@@ -25,6 +25,9 @@ use pacer::AckPacer;
 pub(crate) use queue::{EnqueueResult, OutboundQueue};
 pub(crate) use stream::OutboundStream;
 use window::{PacketIdWaitState, SendWindow};
+
+/// How often a large message that waits for memory is tried again, in milliseconds.
+const WRITE_RETRY_MS: u64 = 250;
 
 /// Counts of drops, pauses and rejections caused by a limit or a slow client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,6 +71,8 @@ pub(crate) struct OutboundState {
     window: SendWindow,
     /// Whether in-flight messages outlive the connection.
     is_persistent: bool,
+    /// When to retry the large messages that wait for memory. In the past if there are none.
+    write_retry_at: MonotonicMillis,
     counters: LimitCounters,
     pub(crate) sent: PacketCount,
     /// Present from the start if a log stores the session. Otherwise it is created for the first stored
@@ -84,6 +89,7 @@ impl Default for OutboundState {
             packet_size_max: u32::MAX,
             window: SendWindow::default(),
             is_persistent: false,
+            write_retry_at: MonotonicMillis(0),
             counters: LimitCounters::default(),
             sent: PacketCount::default(),
             log: None,
@@ -111,7 +117,7 @@ impl OutboundState {
         is_persistent: bool,
         config: &Config,
     ) {
-        self.window = SendWindow::new(window_size, in_flight, InFlightMemory::new(&config.backlog));
+        self.window = SendWindow::new(window_size, in_flight, HeldMemory::new(&config.backlog));
         self.current.queue = queue;
         if self.current.queue.is_stored() {
             self.log();
@@ -128,7 +134,23 @@ impl OutboundState {
     /// The time at which queued messages can be sent although no acknowledgement has arrived.
     #[inline]
     pub(crate) fn paced_until(&self, now: MonotonicMillis) -> Option<MonotonicMillis> {
-        self.current.pacer.blocked_until(now).filter(|_| self.current.queue.len() > 0)
+        let paced = self.current.pacer.blocked_until(now).filter(|_| self.current.queue.len() > 0);
+        paced.into_iter().chain((self.write_retry_at > now).then_some(self.write_retry_at)).min()
+    }
+
+    /// Whether a queue of large messages waits for other clients' write buffers to drain. Waiting must not cause
+    /// an overflow, so it ends when the queue is half full.
+    #[inline]
+    fn awaits_write_memory(&self, now: MonotonicMillis, config: &Config) -> bool {
+        let (messages, bytes) = (self.current.queue.len(), self.current.queue.memory());
+        bytes > messages.saturating_mul(config.write_bytes_high)
+            && (messages == 1 || (messages < config.queue_max / 2 && bytes < config.queue_bytes_max / 2))
+            && !config.backlog.admits_large_write(now)
+    }
+
+    #[inline]
+    pub(crate) fn unwritten_bytes(&self) -> usize {
+        self.current.unwritten_bytes()
     }
 
     /// Whether a new QoS 1 or 2 message may be sent.
@@ -295,7 +317,9 @@ impl OutboundState {
         let waits = self.current.buffer.len() >= config.write_bytes_high
             || self.current.queue.holds(delivery.qos())
             || (delivery.qos() != QoS::AtMostOnce && !self.may_send(now))
-            || (delivery.qos() == QoS::ExactlyOnce && delivery.position().is_some());
+            || (delivery.qos() == QoS::ExactlyOnce && delivery.position().is_some())
+            || (delivery.message().size() >= config.write_bytes_high
+                && !config.backlog.admits_large_write(now));
         if !waits {
             self.send(now, delivery, None);
             return Ok(());
@@ -328,6 +352,10 @@ impl OutboundState {
             if let Some((packet_id, delivery)) = self.window.resend() {
                 self.retransmit(now, packet_id, delivery);
                 continue;
+            }
+            if self.awaits_write_memory(now, config) {
+                self.write_retry_at = now + WRITE_RETRY_MS;
+                break;
             }
             let may_send = self.may_send(now);
             match self.current.queue.pop(may_send, |packet_id| self.window.is_confirmed(packet_id)) {

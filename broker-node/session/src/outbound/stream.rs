@@ -32,6 +32,11 @@ impl OutboundStream {
         OutboundStream { stream, in_flight: InFlightCount::for_stream(stream), ..OutboundStream::default() }
     }
 
+    #[inline]
+    pub(crate) fn unwritten_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
     pub(super) fn is_data(&self) -> bool {
         self.stream != StreamId::CONTROL
     }

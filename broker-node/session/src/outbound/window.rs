@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use revoq_message::{InFlightExchange, InFlightStage};
 use revoq_mqtt::{PacketId, QoS};
 
-use crate::backlog::InFlightMemory;
+use crate::backlog::HeldMemory;
 use crate::{Delivery, StreamId};
 
 /// The maximum number of packets in flight per stream once a connection has several streams, so that 33
@@ -89,7 +89,7 @@ pub(crate) struct SendWindow {
     streams: Vec<StreamId>,
     in_flight: InFlightCount,
     /// The memory of the messages in `retransmit`.
-    pub(super) memory: InFlightMemory,
+    pub(super) memory: HeldMemory,
 }
 
 /// The number of packets in flight on one stream.
@@ -117,7 +117,7 @@ struct RetransmitEntry {
 impl SendWindow {
     /// Creates the window for a new connection. The packets in `in_flight` are retransmitted in order
     /// ([MQTT-4.4.0-1]).
-    pub(crate) fn new(size_max: u16, in_flight: Vec<InFlightExchange>, memory: InFlightMemory) -> SendWindow {
+    pub(crate) fn new(size_max: u16, in_flight: Vec<InFlightExchange>, memory: HeldMemory) -> SendWindow {
         let mut window = SendWindow::default();
         (window.size_max, window.memory) = (size_max, memory);
         let used = in_flight.iter().map(|exchange| slot(exchange.packet_id) + 1).max().unwrap_or(0);
@@ -439,7 +439,7 @@ mod tests {
     use super::*;
 
     fn window(size_max: u16) -> SendWindow {
-        SendWindow::new(size_max, Vec::new(), InFlightMemory::default())
+        SendWindow::new(size_max, Vec::new(), HeldMemory::default())
     }
 
     #[test]

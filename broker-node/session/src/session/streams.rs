@@ -108,6 +108,16 @@ impl Session {
             + streams.map(|stream| stream.outbound.queue.memory()).sum::<usize>()
     }
 
+    /// The bytes in the write buffers of all streams.
+    #[must_use]
+    #[inline]
+    pub fn unwritten_bytes(&self) -> usize {
+        let ConnectionState::Connected(connected) = &self.state else { return 0 };
+        let streams = connected.streams.iter().flat_map(|streams| &streams.open);
+        self.core.outbound.unwritten_bytes()
+            + streams.map(|stream| stream.outbound.unwritten_bytes()).sum::<usize>()
+    }
+
     /// Makes `stream` the current stream. If it is not open, returns false and leaves the control stream
     /// current.
     #[inline]

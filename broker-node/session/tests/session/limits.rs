@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use revoq_mqtt::{Packet, PacketId, Publish, PublishProperties, QoS, Version, encode};
 use revoq_session::{
-    Config, Delivery, LimitCounters, Message, MonotonicMillis, StreamId, SubscriptionParameters,
+    Config, Delivery, LimitCounters, Message, MonotonicMillis, QueuedMemoryTracker, StreamId,
+    SubscriptionParameters,
 };
 
 use crate::driver::ScriptedDriver;
@@ -203,4 +204,24 @@ fn stored_messages_evict_qos_0_messages() {
         }
     }
     assert_eq!(driver.session.take_counters().dropped_queue_full, 2);
+}
+
+#[test]
+fn a_large_message_waits_for_other_write_buffers_unless_they_stall() {
+    for (drained, sent_at) in [(1, 250), (0, 30_000)] {
+        let backlog = QueuedMemoryTracker::new(1_000_000);
+        let mut driver =
+            ScriptedDriver::connected(Config { backlog: backlog.clone(), ..Config::default() }, V5);
+        backlog.resize_unwritten(0, 500_000);
+        assert_eq!(driver.run("deliver topic=t qos=0 size=10").len(), 1);
+        assert!(driver.run("deliver topic=t qos=0 size=70000").is_empty());
+        backlog.resize_unwritten(drained, 0);
+        let mut now = driver.now;
+        while driver.session.unwritten_bytes() == 0 {
+            now = driver.session.next_timeout().expect("a retry");
+            driver.session.handle_timeout(now);
+            driver.session.write_buffer();
+        }
+        assert_eq!(now.since(driver.now), sent_at);
+    }
 }

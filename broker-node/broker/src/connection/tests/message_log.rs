@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use revoq_credentials::{Change, State};
 use revoq_message_log::{Fingerprint, PurgeCredentialCommand};
 use rustls::version::TLS13;
@@ -650,4 +651,110 @@ async fn a_disconnect_that_ends_the_session_is_recorded_before_the_socket_closes
     assert!(client.stream.try_read(&mut [0]).is_err(), "the socket is open");
     replica.block_commits(false);
     assert_eq!((client.receive().await, replica.totals().sessions), (None, 0));
+}
+
+/// A node whose clients have one message in flight.
+fn node_with_memory(replica: &InMemoryReplica, outbound_bytes_max: usize) -> TestBroker {
+    let mut limits = Limits { outbound_bytes_max, ..Limits::default() };
+    limits.session.inflight_max = 1;
+    TestBroker::with_log(replica.channel(), limits, settings())
+}
+
+async fn until_outbound_bytes(broker: &TestBroker, expected: impl std::ops::RangeBounds<usize>) {
+    broker
+        .until("outbound_bytes", |node| expected.contains(&node.server.session_config.backlog.bytes()))
+        .await;
+}
+
+#[tokio::test]
+async fn read_ahead_counts_towards_the_node_limit_and_the_rest_stays_in_the_log() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node_with_memory(&replica, 4_000_000);
+    let (mut publisher, mut stalled) = (broker.tcp("publisher").await, Vec::new());
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        let (mut client, _) = broker.tcp_with(name, PERSISTENT).await;
+        client.subscribe(name).await;
+        for number in 0..200 {
+            publisher.publish(name, &[number; 4_000]).await;
+            publisher.receive().await.expect("PUBACK");
+        }
+        // The session itself holds only 64 messages.
+        until_outbound_bytes(&broker, 500_000..3_000_000).await;
+        stalled.push(client);
+    }
+    for client in &mut stalled[1..] {
+        for number in 0..200 {
+            assert_eq!(take(client).await, [number; 4_000]);
+        }
+    }
+    drop(stalled);
+    until_outbound_bytes(&broker, ..=0).await;
+    assert_eq!(broker.node.metrics.limits.outbound.get(), 0);
+}
+
+#[tokio::test]
+async fn a_returning_fleet_takes_turns_if_one_message_each_exceeds_the_node_limit() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node_with_memory(&replica, 1_000_000);
+    let names: Vec<_> = (0..60).map(|number| format!("device{number}")).collect();
+    for name in &names {
+        broker.tcp_with(name, PERSISTENT).await.0.subscribe("t").await;
+    }
+    broker.until("the fleet to leave", |node| node.sessions.len().0 == 0).await;
+    let (mut publisher, mut fleet) = (broker.tcp("publisher").await, Vec::new());
+    for number in 0..5 {
+        publish(&mut publisher, "t", &vec![number; 30_000]).await;
+    }
+    let (mut live, _) = broker.tcp_with("live", PERSISTENT).await;
+    live.subscribe("marker").await;
+    for name in &names {
+        fleet.push(broker.tcp_with(name, PERSISTENT).await.0);
+    }
+    until_outbound_bytes(&broker, 750_000..1_000_000).await;
+    expect_marker(&mut publisher, "marker", &mut live).await;
+    join_all(fleet.iter_mut().map(|client| async move {
+        for number in 0..5 {
+            assert_eq!(take(client).await, vec![number; 30_000]);
+        }
+    }))
+    .await;
+    until_outbound_bytes(&broker, ..=0).await;
+    assert_eq!(broker.node.metrics.limits.outbound.get(), 0);
+}
+
+#[tokio::test]
+async fn write_buffers_count_towards_the_node_limit_and_a_large_fan_out_takes_turns() {
+    let replica = InMemoryReplica::start().await;
+    let limits = Limits { outbound_bytes_max: 40_000_000, packet_size_max: 9_000_000, ..Limits::default() };
+    let broker = TestBroker::with_log(replica.channel(), limits, settings());
+    let (mut publisher, mut fleet) = (broker.tcp("publisher").await, Vec::new());
+    for number in 0..8 {
+        fleet.push(broker.tcp(&format!("device{number}")).await);
+        fleet[number].subscribe_with("firmware", 0).await;
+    }
+    // This is more than a socket buffers.
+    publisher.publish_qos0("firmware", &vec![0; 8_000_000]).await;
+    until_outbound_bytes(&broker, 20_000_000..40_000_000).await;
+    let received =
+        join_all(fleet.iter_mut().map(|client| async move { receive(client).await.2.len() })).await;
+    assert_eq!(received, [8_000_000; 8]);
+    until_outbound_bytes(&broker, ..=0).await;
+}
+
+#[tokio::test]
+async fn a_subscription_that_completes_after_its_connection_holds_no_memory() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let ((mut gone, _), mut publisher) =
+        (broker.tcp_with("gone", PERSISTENT).await, broker.tcp("publisher").await);
+    replica.block_commits(true);
+    gone.send(&packet(0x82, &[0, 1, 0, 0, 1, b't', 1])).await;
+    drop(gone);
+    broker.until("the connection to end", |node| node.sessions.len().0 == 1).await;
+    replica.block_commits(false);
+    let (mut other, _) = broker.tcp_with("other", PERSISTENT).await;
+    other.subscribe("t").await;
+    publish(&mut publisher, "t", &[0; 10_000]).await;
+    take(&mut other).await;
+    until_outbound_bytes(&broker, ..=0).await;
 }

@@ -16,8 +16,7 @@ const BASE_BYTES: usize = 1024 * 1024;
 const BLOCK_BYTES: usize = 64 * 1024;
 const NODE_BLOCKS_MAX: usize = 256;
 const SESSION_BLOCKS_MAX: usize = 96;
-/// A session that is more entries behind borrows nothing more. This also limits the frames that its messages
-/// keep in memory.
+/// A session that is more entries behind borrows nothing more.
 const LAG_MAX: u64 = 64;
 
 /// The blocks that no session has borrowed.
@@ -29,6 +28,11 @@ pub(super) struct BurstBudget {
 impl BurstBudget {
     pub(super) fn new(refusals: Counter) -> BurstBudget {
         BurstBudget { blocks: Arc::new(Semaphore::new(NODE_BLOCKS_MAX)), refusals }
+    }
+
+    /// Counts a pushed message for which a session has no room.
+    pub(super) fn count_refusal(&self) {
+        self.refusals.inc();
     }
 }
 
@@ -46,7 +50,7 @@ impl BufferAllowance {
             if may_borrow && let Ok(block) = Arc::clone(&budget.blocks).try_acquire_owned() {
                 self.0.push(block);
             } else {
-                budget.refusals.inc();
+                budget.count_refusal();
                 return false;
             }
         }

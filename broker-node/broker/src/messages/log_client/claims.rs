@@ -398,8 +398,10 @@ impl SessionClaim {
         if !self.is_persistent() {
             return Ok(None);
         }
-        let queue_reader =
-            |cursor, sent| Arc::new(QueueReader::new(self.entry.clone(), self.number, cursor, sent));
+        let budget = &self.log_client.read_ahead;
+        let queue_reader = |cursor, sent| {
+            Arc::new(QueueReader::new(self.entry.clone(), self.number, cursor, sent, budget.clone()))
+        };
         let Some(RestoredSession { subscriptions, sent, floor, state }) = resumed else {
             let queue_reader = queue_reader((DeliveryCursor::following(self.claim), self.claim), Vec::new());
             self.log_client.register_new_session(&queue_reader);

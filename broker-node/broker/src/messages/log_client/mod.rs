@@ -26,6 +26,7 @@ mod outage;
 mod publishing;
 mod queue_reader;
 mod queues;
+mod read_ahead;
 mod reads;
 mod session_commands;
 mod sparse;
@@ -46,6 +47,7 @@ use revoq_message::Message;
 use revoq_message_log::{LogCommand, Outcome, Position};
 use revoq_mqtt::QoS;
 use revoq_proto::client::ControlChannel;
+use revoq_session::QueuedMemoryTracker;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -63,6 +65,7 @@ use outage::LogOutage;
 
 pub(crate) use queue_reader::QueueReader;
 use queues::QueueReaderIndex;
+use read_ahead::ReadAheadBudget;
 pub(crate) use reads::RestoredSubscription;
 use state::{CommandWaiter, EncodedCommand, LogClientState, LogGeneration, LogResponseAction};
 pub(super) use storage::ReplicatedStorage;
@@ -100,6 +103,7 @@ pub(crate) struct LogClient {
     /// The free part of [`claims::PENDING_BYTES_MAX`].
     claim_bytes: Semaphore,
     bursts: BurstBudget,
+    read_ahead: Arc<ReadAheadBudget>,
     last_sparse_message: sparse::LastMessage,
     webhooks: webhooks::WebhookFilters,
     outage: Mutex<Option<LogOutage>>,
@@ -127,6 +131,7 @@ pub(crate) struct LogClientDependencies {
     pub(crate) router: Arc<NodeMessageRouter>,
     pub(crate) view: Arc<ArcSwap<View>>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) outbound: QueuedMemoryTracker,
 }
 
 /// The result of a command.
@@ -145,7 +150,7 @@ impl LogCommandResult {
 
 impl LogClient {
     pub(crate) fn new(parts: LogClientDependencies) -> LogClient {
-        let LogClientDependencies { channel, node, epoch, mesh, router, view, metrics } = parts;
+        let LogClientDependencies { channel, node, epoch, mesh, router, view, metrics, outbound } = parts;
         LogClient {
             leader: channel.for_message_log().in_order_of(node),
             batches: BatchedReads::new(&channel),
@@ -156,6 +161,7 @@ impl LogClient {
             needed: Notify::new(),
             reads: Semaphore::new(READS_MAX),
             bursts: BurstBudget::new(metrics.limits.queue_buffer.clone()),
+            read_ahead: Arc::new(ReadAheadBudget::new(outbound)),
             claim_bytes: Semaphore::new(claims::PENDING_BYTES_MAX as usize),
             last_sparse_message: sparse::LastMessage::default(),
             outage: Mutex::default(),

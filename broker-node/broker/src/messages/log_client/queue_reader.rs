@@ -3,13 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoq_message::{Delivery, Message, SubscriptionParameters};
 use revoq_message_log::{DeliveryCursor, Position};
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_ordering::SnapshotProgress;
+use revoq_session::{HeldMemory, QueuedMemoryTracker};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::bursts::{BufferAllowance, BurstBudget};
+use super::read_ahead::{PageReservation, ReadAheadBudget};
 use crate::access::ConnectionEntry;
 
 /// Reads the queues of one connected session.
@@ -17,6 +22,7 @@ pub(crate) struct QueueReader {
     entry: Arc<ConnectionEntry>,
     /// The session number.
     pub(super) session: Position,
+    budget: Arc<ReadAheadBudget>,
     state: Mutex<QueueReaderState>,
 }
 
@@ -41,6 +47,11 @@ struct QueueReaderState {
     buffered: VecDeque<Delivery>,
     bytes: usize,
     allowance: BufferAllowance,
+    /// The memory of `buffered`, which counts towards `outbound_bytes_max`.
+    memory: HeldMemory,
+    /// The memory of all deliveries that the session has taken, in bytes.
+    consumed: usize,
+    backlog: BacklogPhase,
     /// Messages that have been read from the log but not completed.
     unfinished: BTreeSet<u64>,
     /// Messages that were sent on an earlier connection. Pages read from the log may still contain them, even
@@ -48,6 +59,17 @@ struct QueueReaderState {
     sent: BTreeSet<u64>,
     /// Messages that were dropped here without being delivered.
     dropped: Vec<u64>,
+}
+
+/// Until a session has first caught up, it waits for memory, so that a returning fleet stays within the limit.
+enum BacklogPhase {
+    Reading,
+    /// There was no memory for a message of this size.
+    Waiting(usize),
+    Admitted {
+        _reservation: PageReservation,
+    },
+    CaughtUp,
 }
 
 /// A message as stored in the log.
@@ -79,8 +101,10 @@ impl QueueReader {
         session: Position,
         (cursor, read_until): (DeliveryCursor, Position),
         sent: Vec<u64>,
+        budget: Arc<ReadAheadBudget>,
     ) -> QueueReader {
-        QueueReader { entry, session, state: Mutex::new(QueueReaderState::new(cursor, read_until, sent)) }
+        let state = QueueReaderState::new(cursor, read_until, sent, budget.open_account());
+        QueueReader { entry, session, budget, state: Mutex::new(state) }
     }
 
     /// Adds a subscription. Its messages arrive once its queue is known.
@@ -126,15 +150,30 @@ impl QueueReader {
         self.state.lock().queues.keys().copied().collect()
     }
 
+    /// Releases the buffer of a session that has disconnected, and returns its queues. A subscription that
+    /// completes later gets no queue.
+    pub(super) fn close(&self) -> Vec<Position> {
+        let mut state = self.state.lock();
+        state.filters.clear();
+        state.remove_unless(|_| false);
+        state.backlog = BacklogPhase::CaughtUp;
+        std::mem::take(&mut state.queues).into_keys().collect()
+    }
+
+    /// The memory of the buffer in bytes, as if no other session shared its messages.
+    pub(super) fn memory(&self) -> usize {
+        self.state.lock().memory.bytes()
+    }
+
     /// Offers a newly stored message. The session may already have it through another queue.
     pub(super) fn offer(&self, stored: &StoredMessageRef<'_>, bursts: &BurstBudget) {
         let mut state = self.state.lock();
         let is_live = state.accepts_pushes && state.subscribing == 0 && state.cursor.next_page().is_none();
-        let has_room = is_live && state.make_room(stored.position, bursts);
+        let has_room = is_live && state.make_room(stored.position, bursts, &self.budget);
         if state.cursor.take(stored.position, has_room) {
             let was_empty = state.buffered.is_empty();
             state.enqueue(stored, self.session);
-            state.read_until = stored.position;
+            (state.read_until, state.backlog) = (stored.position, BacklogPhase::CaughtUp);
             drop(state);
             if was_empty {
                 self.entry.gate.wake();
@@ -193,19 +232,55 @@ impl QueueReader {
         state.cursor.next_page().filter(|_| state.buffered.is_empty() && state.subscribing == 0)
     }
 
-    /// Adds the messages of a page that is complete up to `until`.
-    pub(super) fn add_page<'a>(&self, messages: impl Iterator<Item = StoredMessageRef<'a>>, until: Position) {
+    /// Lowers the limits of a page, in messages and bytes, to the room in the buffer.
+    pub(super) fn page_limits(&self, (messages, bytes): (u32, u32)) -> (u32, u32) {
+        let room = self.budget.allowance(self.state.lock().consumed);
+        let lower = |limit: u32, room: usize| u32::try_from(room).map_or(limit, |room| room.min(limit));
+        (lower(messages, room.div_ceil(QueuedMemoryTracker::unshared_cost(1, 0))), lower(bytes, room))
+    }
+
+    /// If the last page found no memory, resolves once some is reserved for the next.
+    pub(super) fn until_admitted(self: &Arc<Self>) -> Option<BoxFuture<'static, ()>> {
+        let BacklogPhase::Waiting(size) = self.state.lock().backlog else { return None };
+        // In a task of its own: a connection that stops polling must not hold its turn.
+        let reserved = AbortOnDropHandle::new(tokio::spawn(self.budget.clone().reserve(size)));
+        let reader = self.clone();
+        let admit = async move {
+            // An error means that the runtime is shutting down.
+            if let Ok(reservation) = reserved.await {
+                reader.state.lock().backlog = BacklogPhase::Admitted { _reservation: reservation };
+            }
+        };
+        Some(admit.boxed())
+    }
+
+    /// Adds the messages of a page that is complete up to `until`. Those without room are read again later.
+    pub(super) fn add_page<'a>(
+        &self,
+        messages: impl Iterator<Item = StoredMessageRef<'a>>,
+        mut until: Position,
+    ) {
         let mut state = self.state.lock();
         if state.subscribing > 0 {
             // The page may hold messages of a queue that is not known yet, so it is read again.
             return;
         }
         for stored in messages {
-            if !state.sent.remove(&stored.position.0) {
-                state.enqueue(&stored, self.session);
+            if state.sent.remove(&stored.position.0) {
+                continue;
             }
+            if !state.admit_paged(stored.message, &self.budget) {
+                until = Position(stored.position.0.saturating_sub(1));
+                break;
+            }
+            // As a slice, the message would keep the pages of all sessions in its batch in memory.
+            let message = &Arc::new(stored.message.detached());
+            state.enqueue(&StoredMessageRef { message, ..stored }, self.session);
         }
         state.cursor.advance(until);
+        if state.cursor.next_page().is_none() {
+            state.backlog = BacklogPhase::CaughtUp;
+        }
         state.read_until = state.read_until.max(until);
     }
 
@@ -229,7 +304,9 @@ impl QueueReader {
     pub(crate) fn next_if(&self, accepts: impl FnOnce(&Delivery) -> bool) -> Option<Delivery> {
         let mut state = self.state.lock();
         let delivery = state.buffered.pop_front_if(|delivery| accepts(delivery))?;
-        state.bytes -= delivery.message().size();
+        state.release(&delivery);
+        state.consumed =
+            state.consumed.saturating_add(QueuedMemoryTracker::unshared_cost(1, delivery.message().size()));
         state.release_room();
         Some(delivery)
     }
@@ -242,11 +319,7 @@ impl QueueReader {
     /// Drops the deliveries that the client is no longer authorized to receive.
     pub(crate) fn retain_authorized(&self, is_authorized: impl Fn(&Delivery) -> bool) {
         let mut state = self.state.lock();
-        let all = std::mem::take(&mut state.buffered);
-        let (allowed, denied): (VecDeque<_>, VecDeque<_>) = all.into_iter().partition(is_authorized);
-        state.bytes = allowed.iter().map(|delivery| delivery.message().size()).sum();
-        state.buffered = allowed;
-        state.release_room();
+        let denied = state.remove_unless(is_authorized);
         state.dropped.extend(denied.iter().filter_map(Delivery::position));
     }
 
@@ -268,7 +341,12 @@ impl QueueReader {
 }
 
 impl QueueReaderState {
-    fn new(cursor: DeliveryCursor, read_until: Position, sent: Vec<u64>) -> QueueReaderState {
+    fn new(
+        cursor: DeliveryCursor,
+        read_until: Position,
+        sent: Vec<u64>,
+        memory: HeldMemory,
+    ) -> QueueReaderState {
         QueueReaderState {
             cursor,
             read_until,
@@ -281,6 +359,9 @@ impl QueueReaderState {
             buffered: VecDeque::new(),
             bytes: 0,
             allowance: BufferAllowance::default(),
+            memory,
+            consumed: 0,
+            backlog: BacklogPhase::Reading,
             unfinished: sent.iter().copied().collect(),
             sent: sent.into_iter().collect(),
             dropped: Vec::new(),
@@ -295,10 +376,44 @@ impl QueueReaderState {
     }
 
     /// Returns whether the message at this position may be buffered.
-    fn make_room(&mut self, position: Position, bursts: &BurstBudget) -> bool {
+    fn make_room(&mut self, position: Position, bursts: &BurstBudget, budget: &ReadAheadBudget) -> bool {
+        if !budget.has_room(&self.memory, self.consumed) {
+            bursts.count_refusal();
+            return false;
+        }
         let oldest = self.buffered.front().and_then(Delivery::position).map_or(position, Position);
         let lag = position.index().saturating_sub(oldest.index());
         self.allowance.grow((self.buffered.len(), self.bytes), lag, bursts)
+    }
+
+    /// Returns whether the next message of a page may be buffered.
+    fn admit_paged(&mut self, message: &Message, budget: &ReadAheadBudget) -> bool {
+        if !self.buffered.is_empty() {
+            return budget.has_room(&self.memory, self.consumed);
+        }
+        match self.backlog {
+            BacklogPhase::CaughtUp => {}
+            BacklogPhase::Reading | BacklogPhase::Waiting(_) if !budget.admits_backlog() => {
+                self.backlog = BacklogPhase::Waiting(message.size());
+                return false;
+            }
+            _ => self.backlog = BacklogPhase::Reading,
+        }
+        true
+    }
+
+    fn remove_unless(&mut self, keeps: impl Fn(&Delivery) -> bool) -> VecDeque<Delivery> {
+        let (kept, removed): (VecDeque<_>, VecDeque<_>) =
+            std::mem::take(&mut self.buffered).into_iter().partition(keeps);
+        self.buffered = kept;
+        removed.iter().for_each(|delivery| self.release(delivery));
+        self.release_room();
+        removed
+    }
+
+    fn release(&mut self, delivery: &Delivery) {
+        self.bytes -= delivery.message().size();
+        self.memory.release(delivery.message());
     }
 
     fn release_room(&mut self) {
@@ -321,6 +436,7 @@ impl QueueReaderState {
         match merged {
             Some(delivery) => {
                 self.bytes += message.size();
+                self.memory.charge(message);
                 self.unfinished.insert(position.0);
                 self.buffered.push_back(delivery.with_position(position.0));
             }
@@ -335,8 +451,12 @@ mod tests {
 
     #[test]
     fn the_floor_never_passes_messages_that_were_not_read_from_the_log() {
-        let mut state =
-            QueueReaderState::new(DeliveryCursor::reading(Position(10)), Position(10), vec![11, 15]);
+        let mut state = QueueReaderState::new(
+            DeliveryCursor::reading(Position(10)),
+            Position(10),
+            vec![11, 15],
+            HeldMemory::default(),
+        );
         assert_eq!(state.floor(), Position(10));
         state.unfinished.remove(&11);
         assert_eq!(state.floor(), Position(10), "no page was read, and there may be messages before 15");

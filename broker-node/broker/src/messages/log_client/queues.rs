@@ -108,7 +108,7 @@ impl LogClient {
         if queues.sessions.get(&reader.session).is_some_and(is_same) {
             queues.sessions.remove(&reader.session);
         }
-        for queue in reader.queues() {
+        for queue in reader.close() {
             queues.remove(queue, reader);
         }
         self.release_unused_queues(&mut queues);
@@ -203,7 +203,8 @@ impl LogClient {
         if message.retain() {
             self.mesh.record_retained(position);
         }
-        let message = &Arc::new(message);
+        // As a slice, the message would keep its whole frame in memory.
+        let message = &Arc::new(message.detached());
         let stored = StoredMessageRef { position, publisher, queues, message, is_retained: false };
         let mut all = self.queues.lock();
         all.last_seen = all.last_seen.max(position);

@@ -96,12 +96,13 @@ impl SessionClaim {
 
     /// Reads the session's next page of messages, starting after `after`.
     pub(crate) fn read_page(&self, reader: &Arc<QueueReader>, after: Position) -> BoxFuture<'static, ()> {
+        let (messages_max, bytes_max) = reader.page_limits((PAGE_MESSAGES, PAGE_BYTES));
         let request = v1::PageRequest {
             tenant: self.tenant().to_owned(),
             session: self.number.0,
             after: after.0,
-            messages_max: PAGE_MESSAGES,
-            bytes_max: PAGE_BYTES,
+            messages_max,
+            bytes_max,
             at_least: self.since.max(reader.first_push()).0,
             group: None,
         };

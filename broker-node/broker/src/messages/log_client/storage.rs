@@ -38,7 +38,7 @@ pub(in crate::messages) struct ReplicatedStorage {
     room: Option<oneshot::Receiver<()>>,
     /// Whether the connection has found the log full since it last polled.
     needs_room: Cell<bool>,
-    /// The pending read of the next page of queued messages.
+    /// The pending read of the next page of queued messages, or the wait for its memory.
     page: Option<BoxFuture<'static, ()>>,
     /// The number of queued messages that the session holds and has not finished.
     unfinished: usize,
@@ -155,7 +155,9 @@ impl SessionStorage for ReplicatedStorage {
         if self.page.is_none()
             && let Some(reader) = self.claim.queue_reader()
         {
-            self.page = reader.next_page().map(|after| self.claim.read_page(reader, after));
+            self.page = reader
+                .next_page()
+                .map(|after| reader.until_admitted().unwrap_or_else(|| self.claim.read_page(reader, after)));
         }
         // An error from the channel also signals capacity.
         self.room.take_if(|room| room.poll_unpin(cx).is_ready()).is_some()
@@ -238,6 +240,10 @@ impl SessionStorage for ReplicatedStorage {
 
     fn has_delivered(&self, until: Position) -> bool {
         self.claim.queue_reader().is_none_or(|reader| reader.has_delivered(until))
+    }
+
+    fn held_memory(&self) -> usize {
+        self.claim.queue_reader().map_or(0, |reader| reader.memory())
     }
 
     fn withdraw(&self, may_receive: &dyn Fn(&Delivery) -> bool) {
