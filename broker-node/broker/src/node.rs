@@ -103,6 +103,7 @@ impl NodeComponents {
             session_config,
             metrics: metrics.clone(),
             shed_at: AtomicU64::new(0),
+            pending_bytes: AtomicU64::new(0),
             tasks: TaskTracker::new(),
         };
         let (server, tickets, unopened) = (Arc::new(server), Arc::default(), Arc::default());

@@ -143,6 +143,12 @@ impl<R, S> EffectQueue<R, S> {
         !self.has_started() && !self.has_waiting()
     }
 
+    /// The size of the unfinished effects, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Whether the driver must stop reading from the client.
     #[inline]
     #[must_use]

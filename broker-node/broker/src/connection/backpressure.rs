@@ -1,6 +1,7 @@
 //! Decides when a client is not read, and notices if it leaves meanwhile.
 
 use std::future::poll_fn;
+use std::sync::atomic::Ordering;
 
 use bytes::{Buf, BytesMut};
 use revoq_mqtt::{Packet, PacketType, Peek, ReasonCode, Version, decode, peek};
@@ -34,6 +35,24 @@ impl MqttConnection {
             || (unread.len() >= PARTIAL_BYTES_MAX
                 && (unread[0] != UNSTORED_PUBLISH || self.has_waiting_requests())
                 && self.accepted.as_ref().is_some_and(|client| !client.subscriptions.has_room()))
+    }
+
+    /// Publishes the size of this client's unfinished packets, and of the input behind them.
+    #[inline]
+    pub(super) fn report_pending_bytes(&mut self) {
+        let mut bytes = self.accepted.as_ref().map_or(0, |client| client.effects.bytes());
+        if bytes > 0 || self.was_backpressured {
+            bytes += self.unread.len() + self.sum_over_streams(|stream| stream.unread.len());
+        }
+        self.set_pending_bytes(bytes as u64);
+    }
+
+    #[inline]
+    pub(super) fn set_pending_bytes(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.pending_bytes, bytes);
+        if before != bytes {
+            self.server.pending_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        }
     }
 
     /// Returns whether the connection has closed behind packets that make no progress. Schedules the next check.

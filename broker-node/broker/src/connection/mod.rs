@@ -62,6 +62,8 @@ pub(crate) struct MqttServer {
     pub(crate) metrics: Arc<Metrics>,
     /// When the node last looked for slow clients to disconnect, in milliseconds on the boot clock.
     pub(crate) shed_at: AtomicU64,
+    /// The input of all clients whose packets wait for the message log or for other nodes, in bytes.
+    pub(crate) pending_bytes: AtomicU64,
     /// Tracks one task per connection and one per listener.
     pub(crate) tasks: TaskTracker,
 }
@@ -137,6 +139,8 @@ struct MqttConnection {
     responses: Vec<DeferredResponse>,
     /// Whether the last read was skipped because of backpressure.
     was_backpressured: bool,
+    /// This connection's part of [`MqttServer::pending_bytes`].
+    pending_bytes: u64,
     /// Whether a certificate request is waiting for the control plane.
     is_renewing: bool,
 }
@@ -250,6 +254,7 @@ impl MqttConnection {
             authentication: None,
             responses: Vec::new(),
             was_backpressured: false,
+            pending_bytes: 0,
             is_renewing: false,
         }
     }
@@ -309,5 +314,6 @@ impl MqttConnection {
 impl Drop for MqttConnection {
     fn drop(&mut self) {
         self.set_write_memory(0);
+        self.set_pending_bytes(0);
     }
 }

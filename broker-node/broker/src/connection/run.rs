@@ -44,6 +44,7 @@ impl MqttConnection {
         let polled = self.poll_rounds(cx);
         self.update_counters();
         self.report_backlog();
+        self.report_pending_bytes();
         self.respond_to_inspections();
         polled
     }

@@ -1,5 +1,6 @@
 //! Sessions in the message log, on nodes that share nothing else.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -757,4 +758,25 @@ async fn a_subscription_that_completes_after_its_connection_holds_no_memory() {
     publish(&mut publisher, "t", &[0; 10_000]).await;
     take(&mut other).await;
     until_outbound_bytes(&broker, ..=0).await;
+}
+
+#[tokio::test]
+async fn input_that_waits_for_a_stalled_log_is_measured_and_stops_at_its_byte_limits() {
+    let replica = InMemoryReplica::start().await;
+    let limits = Limits { queued_bytes_max: 400_000, ..Limits::default() };
+    let broker = TestBroker::with_log(replica.channel(), limits, settings());
+    let mut client = broker.tcp("one").await;
+    fill_log(&replica, &broker).await;
+    let pending = || broker.node.server.pending_bytes.load(Ordering::Relaxed);
+    let input = packet(0x31, &[&[0, 1, b'a', 0][..], &[0; 999]].concat()).repeat(500);
+    let check = async {
+        broker.until("a full buffer", |node| node.log_client.buffered_bytes() >= 100_000).await;
+        // Once the submitted QoS 0 messages stop waiting, the client's limit and its last reads remain.
+        broker.until("waiting packets", |_| (7_000..48 * 1024).contains(&pending())).await;
+        assert!(broker.node.log_client.buffered_bytes() < 103_000, "more than one message over the limit");
+        replica.block_commits(false);
+    };
+    tokio::join!(client.send(&input), check);
+    broker.until("the remaining packets", |node| node.metrics.published.get() == 509).await;
+    broker.until("empty buffers", |node| pending() == 0 && node.log_client.buffered_bytes() == 0).await;
 }

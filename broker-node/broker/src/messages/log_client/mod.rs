@@ -284,6 +284,11 @@ impl LogClient {
         !self.is_full.load(Ordering::Relaxed)
     }
 
+    /// The memory of the commands that wait behind those in flight, in bytes.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.state.lock().overflow_bytes()
+    }
+
     /// Resolves when there may be room again.
     pub(crate) fn until_room(self: &Arc<LogClient>) -> oneshot::Receiver<()> {
         let mut state = self.state.lock();

@@ -208,6 +208,10 @@ impl LogClientState {
             || self.overflow_bytes < self.overflow_bytes_max
     }
 
+    pub(super) fn overflow_bytes(&self) -> usize {
+        self.overflow_bytes
+    }
+
     /// Starts a check for a stall, if one is needed. The caller waits, and then passes the result to
     /// [`finish_stall_check`](Self::finish_stall_check).
     pub(super) fn begin_stall_check(&mut self) -> Option<u64> {
