@@ -26,7 +26,8 @@ const FAILURES_BEFORE_SPLIT: u32 = 3;
 ///
 /// A rejected batch is halved until one message is left. Many receivers also respond with 400 to a wrong
 /// signature, so the cursor passes that message only if the receiver accepts an empty batch and then rejects the
-/// message again. It stays in the backlog until the receiver proves that it works, by accepting a later message.
+/// message again. The receiver may have been broken until then, so the message is skipped only if the receiver
+/// accepts a later one and then rejects it once more.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     progress: WebhookProgress,
@@ -52,10 +53,20 @@ enum RejectedRun {
         position: Position,
         description: String,
     },
+    /// The receiver has accepted a later batch, so the messages are repeated one by one.
+    Repeating(RepeatedRun),
     /// The run reached the end of the queue, and is repeated.
     AwaitsMessage,
     /// The run reached [`REJECTED_RUN_MAX`]. Only its first message is repeated.
     TooLong,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct RepeatedRun {
+    /// The number of messages that remain, and the last of them.
+    rejected: (u64, Position),
+    /// The same for the accepted batch. It counts as delivered once the run is finished.
+    accepted: (u64, Position),
 }
 
 /// The state of the empty batch that follows the rejection of the message at `rejected_until`.
@@ -74,9 +85,20 @@ pub(crate) struct SentBatch {
     pub(crate) last_id: String,
 }
 
+impl SentBatch {
+    fn describe(&self) -> String {
+        match self.count {
+            0 => "an empty batch; check its secret".to_owned(),
+            1 => format!("message {}", self.last_id),
+            count => format!("{count} messages"),
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestOutcome {
     Delivered,
+    Skipped,
     /// The search for a rejected message continues.
     Searching,
     /// The messages that failed have left the queue.
@@ -109,7 +131,11 @@ impl Delivery {
 
     /// The maximum number of messages in the next request. 0 requests an empty batch.
     pub(crate) fn batch_limit(&self) -> usize {
-        if self.probe == Probe::Due { 0 } else { self.repeat.unwrap_or(self.window) }
+        match self.run {
+            RejectedRun::Repeating(_) => 1,
+            _ if self.probe == Probe::Due => 0,
+            _ => self.repeat.unwrap_or(self.window),
+        }
     }
 
     /// Ends the backoff, because the configuration has changed.
@@ -153,8 +179,10 @@ impl Delivery {
         response: Result<PostResponse, String>,
     ) -> RequestOutcome {
         self.progress.requests += 1;
-        (self.progress.retry_at, self.repeat) = (None, None);
-        if self.run == RejectedRun::AwaitsMessage {
+        self.progress.retry_at = None;
+        let follows_failure = self.repeat.take().is_some();
+        let is_discarded = matches!(self.run, RejectedRun::Repeating(run) if batch.last > run.rejected.1);
+        if is_discarded || self.run == RejectedRun::AwaitsMessage {
             self.run = RejectedRun::None;
         }
         let probe = std::mem::replace(&mut self.probe, Probe::NotNeeded);
@@ -163,7 +191,16 @@ impl Delivery {
             Ok(PostResponse { status, retry_after: None })
                 if batch.count > 0 && REJECTIONS.contains(&status.as_u16()) =>
             {
+                let description = format!("message {}, rejected with {status}", batch.last_id);
                 let count = match self.run {
+                    RejectedRun::Repeating(RepeatedRun { rejected: (count, position), .. })
+                        if follows_failure =>
+                    {
+                        // The receiver must prove again that it works.
+                        self.run = RejectedRun::Passed { count, position, description };
+                        return RequestOutcome::Searching;
+                    }
+                    RejectedRun::Repeating(_) => return self.skip(now, batch, &description),
                     RejectedRun::TooLong => REJECTED_RUN_MAX,
                     _ if probe != Probe::Accepted || batch.last != self.rejected_until => {
                         return self.split(batch);
@@ -172,7 +209,6 @@ impl Delivery {
                     RejectedRun::None | RejectedRun::AwaitsMessage => 1,
                 };
                 if count < REJECTED_RUN_MAX {
-                    let description = format!("message {}, rejected with {status}", batch.last_id);
                     self.run = RejectedRun::Passed { count, position: batch.last, description };
                     return RequestOutcome::Searching;
                 }
@@ -190,12 +226,7 @@ impl Delivery {
                 return self.split(batch);
             }
             Ok(PostResponse { status, retry_after }) => {
-                let request = match batch.count {
-                    0 => "an empty batch; check its secret".to_owned(),
-                    1 => format!("message {}", batch.last_id),
-                    count => format!("{count} messages"),
-                };
-                (format!("the receiver responded with {status} to {request}"), retry_after)
+                (format!("the receiver responded with {status} to {}", batch.describe()), retry_after)
             }
             Err(error) => (error, None),
         };
@@ -218,19 +249,38 @@ impl Delivery {
             self.probe = Probe::Accepted;
             return RequestOutcome::Searching;
         }
-        self.progress.delivered += batch.count as u64;
         self.progress.delivered_at = Some(now);
         if batch.last >= self.rejected_until {
             self.window = self.window.saturating_mul(2);
         }
-        if let RejectedRun::Passed { count, description, .. } =
-            std::mem::replace(&mut self.run, RejectedRun::None)
-        {
-            self.progress.skipped += count;
-            self.set_error(now, &format!("skipped {description}"));
+        if let RejectedRun::Passed { count, position, .. } = self.run {
+            let accepted = (batch.count as u64, batch.last);
+            self.run = RejectedRun::Repeating(RepeatedRun { rejected: (count, position), accepted });
+            return RequestOutcome::Searching;
         }
-        (self.progress.until, self.progress.failing_since, self.failures) = (batch.last, None, 0);
+        self.progress.delivered += batch.count as u64;
+        self.finish(batch);
         RequestOutcome::Delivered
+    }
+
+    fn skip(&mut self, now: u64, batch: &SentBatch, description: &str) -> RequestOutcome {
+        self.progress.skipped += 1;
+        self.set_error(now, &format!("skipped {description}"));
+        self.finish(batch);
+        RequestOutcome::Skipped
+    }
+
+    /// Removes a batch from the backlog, together with the accepted batch that follows the end of a run.
+    fn finish(&mut self, batch: &SentBatch) {
+        (self.progress.until, self.progress.failing_since, self.failures) = (batch.last, None, 0);
+        let RejectedRun::Repeating(run) = std::mem::replace(&mut self.run, RejectedRun::None) else { return };
+        let (RepeatedRun { rejected: (left, last), accepted }, progress) = (run, &mut self.progress);
+        if batch.last < last {
+            self.run =
+                RejectedRun::Repeating(RepeatedRun { rejected: (left.saturating_sub(1), last), accepted });
+        } else {
+            (progress.delivered, progress.until) = (progress.delivered + accepted.0, accepted.1);
+        }
     }
 
     fn split(&mut self, batch: &SentBatch) -> RequestOutcome {

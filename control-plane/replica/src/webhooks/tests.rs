@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -35,18 +36,20 @@ fn send(
 fn exactly_the_rejected_messages_are_skipped_whatever_else_fails() {
     for (poisoned, outage_period) in (0..256_u64).flat_map(|set| [5, 7, 1000].map(|period| (set, period))) {
         let is_poisoned = |message: &u64| poisoned >> (message - 1) & 1 == 1;
-        let (mut delivery, mut accepted) = (new(), Vec::new());
+        let (mut delivery, mut accepted) = (new(), BTreeSet::new());
         while delivery.progress().until.0 < 9 {
             let request = delivery.progress().requests;
             assert!(request < 200, "no progress: {delivery:?}");
-            let (sent, outcome) = send(&mut delivery, 9, |sent| match sent.clone().find(is_poisoned) {
+            send(&mut delivery, 9, |sent| match sent.clone().find(is_poisoned) {
                 _ if request % outage_period == 1 => response(503),
                 Some(_) => response(422),
-                None => response(204),
+                None => {
+                    accepted.extend(sent.clone());
+                    response(204)
+                }
             });
-            accepted.extend(sent.filter(|_| outcome == RequestOutcome::Delivered));
         }
-        assert_eq!(accepted, Vec::from_iter((1..=9).filter(|message| !is_poisoned(message))));
+        assert_eq!(accepted, BTreeSet::from_iter((1..=9).filter(|message| !is_poisoned(message))));
         assert_eq!(delivery.progress().skipped, u64::from(poisoned.count_ones()));
         assert_eq!(delivery.progress().delivered, accepted.len() as u64);
     }
@@ -59,7 +62,7 @@ fn a_rejected_message_costs_few_requests() {
         while delivery.progress().until.0 < 5000 {
             send(&mut delivery, 5000, |sent| response(if sent.contains(&poisoned) { 400 } else { 200 }));
         }
-        assert!(delivery.progress().requests <= 42, "{poisoned}: {delivery:?}");
+        assert!(delivery.progress().requests <= 43, "{poisoned}: {delivery:?}");
     }
 }
 
@@ -97,6 +100,34 @@ fn a_receiver_that_accepts_only_empty_batches_loses_nothing() {
         }
         assert_eq!((delivery.progress().delivered, delivery.progress().skipped), (queued, 0));
     }
+}
+
+#[test]
+fn a_receiver_that_recovers_during_a_run_of_rejections_gets_every_message_once() {
+    for recovery in 0..60 {
+        let (mut delivery, mut accepted) = (new(), Vec::new());
+        while delivery.progress().until.0 < 30 {
+            let works = delivery.progress().requests >= recovery;
+            let (sent, _) =
+                send(&mut delivery, 30, |sent| response(if works || sent.is_empty() { 200 } else { 422 }));
+            accepted.extend(sent.filter(|_| works));
+        }
+        accepted.sort_unstable();
+        assert_eq!(accepted, Vec::from_iter(1..=30), "recovery at request {recovery}");
+        assert_eq!((delivery.progress().delivered, delivery.progress().skipped), (30, 0));
+    }
+}
+
+#[test]
+fn after_a_failure_the_receiver_must_accept_a_message_again_before_one_is_skipped() {
+    let mut delivery = new();
+    let search = [(1..3, 422), (1..2, 422), (1..1, 200), (1..2, 422), (2..3, 200)];
+    for (expected, status) in search.into_iter().chain([(1..2, 503), (1..2, 422), (2..3, 200), (1..2, 422)]) {
+        assert_eq!(delivery.progress().until, Position::START);
+        assert_eq!(send(&mut delivery, 2, |_| response(status)).0, expected);
+    }
+    let WebhookProgress { until, delivered, skipped, .. } = *delivery.progress();
+    assert_eq!((until, delivered, skipped), (Position(2), 1, 1));
 }
 
 #[test]

@@ -200,12 +200,15 @@ impl WebhookSender {
 
     fn record(&mut self, batch: &SentBatch, response: Result<PostResponse, String>) {
         let state = &self.context.cluster.state;
+        let delivered_before = self.delivery.progress().delivered;
         let skipped_before = self.delivery.progress().skipped;
         let outcome = self.delivery.handle_response((state.clock.now().0, rand::random()), batch, response);
         let (skipped, metrics) = (self.delivery.progress().skipped - skipped_before, &state.counts.webhooks);
         match outcome {
             RequestOutcome::Searching | RequestOutcome::Cleared => return,
-            RequestOutcome::Delivered => metrics.delivered.inc_by(batch.count as u64),
+            RequestOutcome::Delivered | RequestOutcome::Skipped => {
+                metrics.delivered.inc_by(self.delivery.progress().delivered - delivered_before)
+            }
             RequestOutcome::Failed => {
                 self.endpoint = None;
                 metrics.failures.inc()
