@@ -12,17 +12,18 @@ use crate::x509::{self, ParsedCertificate, SUPPORTED_KEYS};
 pub struct UnregisteredCertificate {
     /// The leaf certificate, in DER.
     pub leaf: Vec<u8>,
-    /// The intermediates that the client sent; at most [`COMPANIONS_MAX`].
+    /// The intermediates that the client sent. With more than [`COMPANIONS_MAX`], the chain is rejected.
     pub intermediates: Vec<Vec<u8>>,
 }
 
 impl UnregisteredCertificate {
-    /// Splits a presented chain, leaf first. Returns `None` if it is empty.
+    /// Splits a presented chain, leaf first. Returns `None` if it is empty. Only as much of an overlong chain
+    /// is kept as it takes to reject it.
     pub fn from_chain(chain: impl IntoIterator<Item = Vec<u8>>) -> Option<UnregisteredCertificate> {
         let mut chain = chain.into_iter();
         Some(UnregisteredCertificate {
             leaf: chain.next()?,
-            intermediates: chain.take(COMPANIONS_MAX).collect(),
+            intermediates: chain.take(COMPANIONS_MAX + 1).collect(),
         })
     }
 
@@ -76,6 +77,10 @@ impl ExternalAuthorities {
         offered: &[PathCertificate],
         now: Millis,
     ) -> Result<(&AuthorityView, PathCertificate), NotTaken> {
+        if unregistered.intermediates.len() > COMPANIONS_MAX {
+            // Any of them could link the leaf to a denied authority.
+            return Err(NotTaken::ChainTooLong(COMPANIONS_MAX));
+        }
         let parsed = x509::parse(&unregistered.leaf)?;
         let leaf = PathCertificate::new(&unregistered.leaf).ok_or(NotTaken::NotRegistered)?;
         let direct = self.validate_direct_path(&leaf, now);

@@ -199,6 +199,9 @@ pub enum NotTaken {
     /// key.
     #[error("certificate not valid; {0}")]
     Leaf(String),
+    /// The client sent more than this many certificates after its own.
+    #[error("certificate not registered; its chain exceeds companions_max: send at most {0} CA certificates")]
+    ChainTooLong(usize),
     /// No valid path leads to the authority.
     #[error("certificate not valid for {0}; {1}")]
     Path(String, String),

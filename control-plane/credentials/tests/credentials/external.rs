@@ -68,6 +68,22 @@ fn registering_authority(authorities: &ExternalAuthorities, newcomer: &Unregiste
 }
 
 #[test]
+fn a_long_chain_cannot_hide_the_link_to_a_denied_authority() {
+    let root = signer("Root", None);
+    let plant = signer("Plant", Some(&root));
+    let line = signer("Line 7", Some(&plant));
+    let denied = AuthorityView { state: State::Revoked, ..view("default", "root", &root, None) };
+    let authorities = external([denied, view("default", "line", &line, rule("${cn}"))]);
+    for (padding, expected) in [(7, "authority revoked"), (8, "companions_max"), (50, "companions_max")] {
+        let chain =
+            [vec![leaf(&line, |_| {}).leaf], vec![line.der.clone(); padding], vec![plant.der.clone()]];
+        let newcomer = UnregisteredCertificate::from_chain(chain.concat()).expect("a leaf");
+        let verdict = registering_authority(&authorities, &newcomer);
+        assert!(verdict.contains(expected), "{padding}: {verdict}");
+    }
+}
+
+#[test]
 fn the_nearest_authority_decides() {
     let root = signer("Root", None);
     let line = signer("Line 7", Some(&root));
