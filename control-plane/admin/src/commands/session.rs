@@ -118,7 +118,10 @@ pub async fn run(app: &mut CommandContext<'_>, command: SessionCommand) -> Resul
             let call = rpc!(SessionsClient::refused);
             let response = app.api()?.read(v1::ListRefusalsRequest { limit }, call).await?;
             if !response.missing.is_empty() {
-                app.note(&format!("no response from {}", response.missing.join(", ")));
+                app.note(&format!(
+                    "incomplete: no response from {}, or their older refusals exceed the 3 MiB of a response",
+                    response.missing.join(", ")
+                ));
             }
             let mut counts = BTreeMap::new();
             for refusal in &response.refusals {

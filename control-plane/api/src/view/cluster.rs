@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use revoq_credentials::{NodeKind, Role};
 use revoq_proto::convert::values;
-use revoq_proto::v1;
+use revoq_proto::{NO_LINK_TO_MAX, v1};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -193,7 +193,7 @@ pub struct ClusterNodeView {
     pub lease_until: Timestamp,
     /// Features that the responding replica supports and this node does not.
     pub lacks: Vec<String>,
-    /// Other broker nodes that this one has no link to.
+    /// Other broker nodes that this one has no link to; at most 64.
     pub no_link_to: Vec<MeshPeerView>,
     /// When the node began to drain: to reject new clients and disconnect its own.
     pub drained: Timestamp,
@@ -252,7 +252,8 @@ fn abbreviate_names(peers: &[MeshPeerView]) -> String {
     let (named, others) = peers.split_at(peers.len().min(NAMES_MAX));
     let mut names: Vec<_> = named.iter().map(|peer| peer.name.clone()).collect();
     if !others.is_empty() {
-        names.push(format!("{} more", others.len()));
+        let bound = if peers.len() == NO_LINK_TO_MAX { "at least " } else { "" };
+        names.push(format!("{bound}{} more", others.len()));
     }
     names.join(", ")
 }
@@ -356,5 +357,6 @@ mod tests {
         assert_eq!(abbreviate_names(&peers(1..1)), "");
         assert_eq!(abbreviate_names(&peers(1..4)), "b1, b2, b3");
         assert_eq!(abbreviate_names(&peers(1..9)), "b1, b2, b3, 5 more");
+        assert_eq!(abbreviate_names(&peers(1..65)), "b1, b2, b3, at least 61 more");
     }
 }

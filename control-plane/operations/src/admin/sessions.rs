@@ -1,13 +1,14 @@
 //! Live sessions of all broker nodes.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, InspectedClients, Traffic};
 use revoq_credentials::query::SelectorMatches;
 use revoq_credentials::{Feature, Selector, TenantName, query};
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_replica::brokers::sessions::SessionFilter;
+use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter};
 use revoq_rows::Reader;
 
 use super::serials::parse_selector;
@@ -62,12 +63,7 @@ impl AdminOperations {
         let v1::ListRefusalsRequest { limit } = request;
         let permit = self.access.permit(caller, AdminAction::ListRefusals)?;
         let limit = if limit == 0 { REFUSALS_DEFAULT } else { limit.min(REFUSALS_MAX) };
-        let mut refused = self.brokers.refused_clients(self.existing_scope(permit).await?, limit).await;
-        refused.items.sort_by_key(|client| Reverse(client.time_ms));
-        Ok(v1::ListRefusalsResponse {
-            refusals: pages::truncate_to_fit(refused.items),
-            missing: refused.missing,
-        })
+        Ok(newest_refusals(self.brokers.refused_clients(self.existing_scope(permit).await?, limit).await))
     }
 
     /// Returns the connected clients that are furthest behind. Works without the message log.
@@ -169,6 +165,17 @@ fn filter(reader: &dyn Reader, selector: &Selector) -> Result<SessionFilter, Err
     })
 }
 
+/// Returns the refusals that fit in a response. A node with refusals that do not fit counts as missing.
+fn newest_refusals(
+    BrokerResponses { mut items, missing }: BrokerResponses<v1::Refusal>,
+) -> v1::ListRefusalsResponse {
+    items.sort_by_key(|client| Reverse(client.time_ms));
+    let nodes: Vec<_> = items.iter().map(|refusal| refusal.node_name.clone()).collect();
+    let refusals = pages::truncate_to_fit(items);
+    let missing: BTreeSet<_> = nodes.into_iter().skip(refusals.len()).chain(missing).collect();
+    v1::ListRefusalsResponse { refusals, missing: missing.into_iter().collect() }
+}
+
 fn parse_selection(selector: Option<v1::Selector>, client_id: String) -> Result<SessionSelection, Error> {
     match (selector, client_id.as_str()) {
         (None, "") => Ok(SessionSelection::All),
@@ -182,4 +189,23 @@ fn parse_selection(selector: Option<v1::Selector>, client_id: String) -> Result<
 
 pub(super) fn has_sessions(count: &v1::SessionCount) -> bool {
     count.sessions > 0 || count.away > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_whose_refusals_do_not_fit_are_reported() {
+        let refusal = |time_ms: u64| v1::Refusal {
+            time_ms,
+            node_name: format!("b{}", time_ms / 500),
+            client_id: "c".repeat(1_000),
+            ..Default::default()
+        };
+        for (count, expected) in [(3_000, &["silent"][..]), (4_000, &["b0", "b1", "silent"][..])] {
+            let (items, missing) = ((0..count).map(refusal).collect(), vec!["silent".to_owned()]);
+            assert_eq!(newest_refusals(BrokerResponses { items, missing }).missing, expected);
+        }
+    }
 }

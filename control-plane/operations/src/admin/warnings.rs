@@ -21,6 +21,16 @@ pub(super) fn format_truncated_list(items: impl ExactSizeIterator<Item = impl To
     if more == 0 { listed } else { format!("{listed} and {more} more") }
 }
 
+/// Returns the first few warnings, and one that counts the rest.
+pub(super) fn first_few(warnings: impl Iterator<Item = String>, rest: &str) -> Vec<String> {
+    let mut warnings: Vec<_> = warnings.collect();
+    if warnings.len() > NAMES_MAX {
+        let more = warnings.split_off(NAMES_MAX).len();
+        warnings.push(format!("{more} more {rest}"));
+    }
+    warnings
+}
+
 /// Warns about an authority that is trusted although it may not sign certificates. Rejecting it now would
 /// lock its devices out.
 pub(super) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
@@ -61,11 +71,7 @@ pub(super) fn of_certificates(
 ) -> Result<Vec<String>, ReadError> {
     let mut authorities = query::all_authorities(reader)?;
     authorities.retain(|authority| !authority.signs && scope.is_none_or(|scope| authority.tenant == *scope));
-    let mut warnings: Vec<String> = authorities.iter().filter_map(of_key_usage).collect();
-    if warnings.len() > NAMES_MAX {
-        let more = warnings.split_off(NAMES_MAX).len();
-        warnings.push(format!("{more} more authorities lack keyCertSign"));
-    }
+    let mut warnings = first_few(authorities.iter().filter_map(of_key_usage), "authorities lack keyCertSign");
     let incomplete = plan::incomplete_certificates(reader, scope)?;
     if !incomplete.is_empty() {
         let devices =
@@ -171,7 +177,7 @@ pub(super) fn of_drained(reader: &dyn Reader) -> Result<Vec<String>, ReadError> 
              service, run `revoqctl node undrain {name}`"
         )
     };
-    Ok(gone.take(NAMES_MAX).map(text).collect())
+    Ok(first_few(gone.map(text), "broker nodes are drained and not running"))
 }
 
 /// Warns about running broker nodes for which the mesh has no room.
@@ -236,6 +242,13 @@ fn format_unrestricted_tenants(names: &[TenantName], count: u64) -> Option<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn warnings_beyond_the_first_few_are_counted() {
+        let of = |count: u32| first_few((0..count).map(|number| number.to_string()), "nodes");
+        assert_eq!(of(3), ["0", "1", "2"]);
+        assert_eq!(of(5), ["0", "1", "2", "2 more nodes"]);
+    }
 
     #[test]
     fn nodes_outside_a_full_mesh_are_named() {

@@ -4,8 +4,8 @@ use axum::Json;
 use revoq_api::AdminAction;
 use revoq_api::view::{Administrator, AuditEntry, ClusterStatusView, List, Refusal, SessionList};
 use revoq_proto::v1;
-use serde::Deserialize;
-use utoipa::IntoParams;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
 use super::JsonResult;
 use super::api_client::ApiClient;
@@ -50,15 +50,28 @@ pub(super) struct RefusalsQuery {
     limit: BoundedU32<500>,
 }
 
+/// Refused clients.
+#[derive(Serialize, ToSchema)]
+#[schema(as = List_Refusal)]
+pub(super) struct RefusalList {
+    /// Always absent, because refusals are not replicated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
+    /// The refusals, newest first.
+    items: Vec<Refusal>,
+    /// The broker nodes that did not respond, or whose older refusals exceed the 3 MiB of a response.
+    missing: Vec<String>,
+}
+
 /// List refused clients with the cause, newest first.
-#[utoipa::path(get, path = AdminAction::ListRefusals.path(), params(RefusalsQuery), responses((status = 200, body = List<Refusal>)))]
+#[utoipa::path(get, path = AdminAction::ListRefusals.path(), params(RefusalsQuery), responses((status = 200, body = RefusalList)))]
 pub(super) async fn refusals(
     ApiClient { api, caller, .. }: ApiClient,
     RestQueryExtractor(RefusalsQuery { limit }): RestQueryExtractor<RefusalsQuery>,
-) -> JsonResult<List<Refusal>> {
+) -> JsonResult<RefusalList> {
     let answer = api.list_refusals(caller, v1::ListRefusalsRequest { limit: limit.0 }).await?;
     let items = answer.refusals.into_iter().map(Refusal::from).collect();
-    Ok(Json(List { revision: None, items }))
+    Ok(Json(RefusalList { revision: None, items, missing: answer.missing }))
 }
 
 #[derive(Deserialize, IntoParams)]

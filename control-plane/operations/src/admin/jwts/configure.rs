@@ -11,6 +11,7 @@ use revoq_proto::{pem, v1};
 use revoq_replica::Error;
 
 use crate::admin::crls::{url, within};
+use crate::admin::warnings::first_few;
 use crate::admin::{AdminOperations, DAY_MS};
 
 const INTERVAL_MS: RangeInclusive<u64> = 1_000..=DAY_MS;
@@ -222,5 +223,6 @@ fn match_algorithms(
         names if names.is_empty() => "there is no signing key".to_owned(),
         names => format!("no key supports the issuer's algorithms: set them to any of {names}"),
     };
-    Err(Error::Precondition(skipped.iter().take(3).fold(problem, |text, cause| text + "; " + cause)))
+    let causes = first_few(skipped.iter().cloned(), "keys were skipped");
+    Err(Error::Precondition(causes.iter().fold(problem, |text, cause| text + "; " + cause)))
 }
