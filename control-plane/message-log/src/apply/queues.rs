@@ -128,7 +128,7 @@ pub(super) fn make_room(
     Ok(())
 }
 
-/// Has the leader examine a queue until it is empty, because it holds messages that no session will remove.
+/// Marks a queue as a sweep candidate until it is empty, because it holds messages that no session will remove.
 pub(super) fn schedule_sweep(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
