@@ -206,7 +206,7 @@ pub enum LogCommand<'b> {
     #[n(26)]
     RemoveShared(#[b(0)] RemoveSharedCommand<'b>),
     /// From the leader: like [`LogCommand::Purge`], for at most [`MAINTENANCE_BATCH_MAX`] credentials. Needs
-    /// [`UpgradeRule::IncrementalMaintenance`], as do the next two commands.
+    /// [`UpgradeRule::IncrementalMaintenance`], as do the next three commands.
     #[n(230)]
     PurgeCredentials(#[n(0)] Vec<PurgeCredentialCommand>),
     /// From the leader: like [`LogCommand::Sweep`], for at most [`MAINTENANCE_BATCH_MAX`] queues.
@@ -215,6 +215,9 @@ pub enum LogCommand<'b> {
     /// From the leader: record how far sessions have been purged.
     #[n(232)]
     SetPurgeCursor(#[n(0)] PurgeCursor),
+    /// From the leader: add the sessions from before that rule to the counts of offline sessions.
+    #[n(233)]
+    CountSessions,
     /// From the leader: enable or disable presence events. Needs [`UpgradeRule::Ordering`].
     #[n(210)]
     SetEvents {
@@ -338,7 +341,7 @@ pub enum UpgradeRule {
     #[n(3)]
     Ordering = 3,
     /// Queues that need sweeping are indexed, sweeps and purges are batched, and the progress of purges is
-    /// stored. Unchanged subscriptions and index entries are not rewritten.
+    /// stored. Unchanged subscriptions and index entries are not rewritten. Offline sessions are counted.
     #[n(4)]
     IncrementalMaintenance = 4,
     /// The log matches shared subscriptions for a broker node without a lease, and keeps a retained message

@@ -43,6 +43,7 @@
 //! | `V` | | the position up to which every broker node knows the filters of webhooks |
 //! | `G` | tenant, filter number | empty; the queue holds messages that only a sweep removes |
 //! | `X` | | [`PurgeCursor`](crate::PurgeCursor) |
+//! | `T` | | the key before which all sessions have a [tally](crate::records::SessionTally) |
 //! | `Z` | fingerprint | [`PurgedCredentialRow`](crate::records::PurgedCredentialRow) |
 
 use revoq_rows::ReadError;
@@ -53,6 +54,8 @@ use crate::{Position, Process};
 
 /// The length of an encoded timestamp, in bytes.
 const TIME_LEN: usize = 8;
+/// Sorts after every key.
+pub(crate) const END: &[u8] = &[u8::MAX];
 
 #[inline]
 fn of_tenant(tenant: &str, table: u8, rest: &[&[u8]]) -> Vec<u8> {
@@ -260,6 +263,10 @@ pub(crate) fn sweep_candidate(tenant: &str, filter: Position) -> Vec<u8> {
 /// The prefix of the sweep candidates of all tenants.
 pub(crate) fn all_sweep_candidates() -> Vec<u8> {
     of_tenant("", b'G', &[])
+}
+
+pub(crate) fn count_cursor() -> Vec<u8> {
+    of_tenant("", b'T', &[])
 }
 
 pub(crate) fn purge_cursor() -> Vec<u8> {

@@ -48,6 +48,20 @@ pub struct TenantUsage {
     /// The total number of messages that expired while queued.
     #[n(6)]
     pub expired: u64,
+    /// Absent until a session is counted, and incomplete until [`crate::query::are_sessions_counted`].
+    #[n(7)]
+    pub offline: Option<OfflineSessionCounts>,
+}
+
+/// The offline sessions of a tenant.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct OfflineSessionCounts {
+    /// The number of sessions.
+    #[n(0)]
+    pub sessions: u64,
+    /// The number of their subscriptions.
+    #[n(1)]
+    pub subscriptions: u64,
 }
 
 impl TenantUsage {

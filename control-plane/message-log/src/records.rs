@@ -138,6 +138,18 @@ pub(crate) struct DeliveryProgressRow {
     /// The position and length of each in-flight message that has a copy. Absent if there is none.
     #[n(7)]
     pub(crate) copies: Option<Vec<(Position, u64)>>,
+    /// Recorded under [`UpgradeRule::IncrementalMaintenance`](crate::UpgradeRule::IncrementalMaintenance).
+    #[n(8)]
+    pub(crate) tally: Option<SessionTally>,
+}
+
+/// A session's contribution to its tenant's [`OfflineSessionCounts`](crate::quota::OfflineSessionCounts).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct SessionTally {
+    #[n(0)]
+    pub(crate) subscriptions: u64,
+    #[n(1)]
+    pub(crate) is_offline: bool,
 }
 
 impl DeliveryProgressRow {

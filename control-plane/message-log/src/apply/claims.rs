@@ -3,8 +3,8 @@
 use revoq_rows::ReadError;
 
 use super::{CommandOrigin, events, groups, handovers, progress, sessions, wills};
-use crate::command::{ClaimCommand, Client, DetachCommand, UpgradeRule, WillAuthorization};
-use crate::records::{DeliveryProgressRow, PurgedCredentialRow, SessionRow, WillRow};
+use crate::command::{ClaimCommand, Client, DetachCommand, Session, UpgradeRule, WillAuthorization};
+use crate::records::{PurgedCredentialRow, SessionRow, WillRow};
 use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Outcome, Position, Process, TAKEOVERS_MAX, Takeover};
 use crate::{keys, query};
@@ -54,14 +54,7 @@ pub(super) fn claim(
     let (number, streams_opened) =
         before.map_or((position, 0), |before| (before.number, before.streams_opened));
     if is_present || claim.expiry_s > 0 {
-        let progress = keys::progress(tenant, number);
-        let new = DeliveryProgressRow { floor: position, ..DeliveryProgressRow::default() };
-        let before = transaction.row::<DeliveryProgressRow>(&progress)?.unwrap_or(new);
-        let (groups, activity) = (before.groups.clone(), transaction.activity());
-        transaction.put(
-            progress,
-            &DeliveryProgressRow { claim: position, previous_claim: taken_over, activity, ..before },
-        );
+        let groups = progress::claim(transaction, &Session { tenant, number, claim: position }, taken_over)?;
         groups::go_online(transaction, tenant, &groups)?;
     }
     index_connection(transaction, &key, &process, position);

@@ -3,7 +3,9 @@
 
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{STEP_ROWS, claims, discards, events, groups, publishing, queues, quotas, sessions, wills};
+use super::{
+    STEP_ROWS, claims, discards, events, groups, offline_counts, publishing, queues, quotas, sessions, wills,
+};
 use crate::command::{LogCommand, PurgeCredentialCommand};
 use crate::process::Process;
 use crate::records::{NodeRow, PurgedCredentialRow, SessionRow};
@@ -24,7 +26,10 @@ pub(super) fn perform(
         LogCommand::ProcessLost(process) => handle_process_lost(transaction, process),
         LogCommand::Purge(target) => step(transaction, std::slice::from_ref(target), purge),
         LogCommand::Sweep(sweep) => step(transaction, std::slice::from_ref(sweep), queues::sweep),
-        LogCommand::PurgeCredentials(_) | LogCommand::SweepQueues(_) | LogCommand::SetPurgeCursor(_)
+        LogCommand::PurgeCredentials(_)
+        | LogCommand::SweepQueues(_)
+        | LogCommand::SetPurgeCursor(_)
+        | LogCommand::CountSessions
             if !transaction.is_enabled(UpgradeRule::IncrementalMaintenance)? =>
         {
             Ok(Outcome::Unknown)
@@ -35,6 +40,7 @@ pub(super) fn perform(
             transaction.put(keys::purge_cursor(), cursor);
             Ok(Outcome::Done)
         }
+        LogCommand::CountSessions => offline_counts::count_existing(transaction),
         LogCommand::Discard(discard) => discards::perform(transaction, discard),
         LogCommand::Enable(rule) => {
             transaction.enable(*rule);

@@ -11,6 +11,7 @@ mod events;
 mod groups;
 mod handovers;
 mod maintenance;
+mod offline_counts;
 mod progress;
 mod publishing;
 mod queues;
@@ -223,6 +224,7 @@ fn perform<'b>(
         | LogCommand::Purge(_)
         | LogCommand::PurgeCredentials(_)
         | LogCommand::SetPurgeCursor(_)
+        | LogCommand::CountSessions
         | LogCommand::Sweep(_)
         | LogCommand::SweepQueues(_)
         | LogCommand::Discard(_)

@@ -4,12 +4,12 @@ use std::borrow::Cow;
 
 use revoq_rows::ReadError;
 
-use super::{copies, handovers, queues};
+use super::{copies, handovers, offline_counts, queues};
 use crate::command::{InFlightMessage, Session};
 use crate::keys;
-use crate::records::{ConsumerActivity, DeliveryProgressRow, QueueMembership};
+use crate::records::{ConsumerActivity, DeliveryProgressRow, QueueMembership, SessionTally};
 use crate::transaction::LogEntryTransaction;
-use crate::{Outcome, Position};
+use crate::{Outcome, Position, UpgradeRule};
 
 /// Whether the session is persistent and this claim is still current.
 pub(super) fn is_current(
@@ -29,6 +29,22 @@ pub(super) fn reported_by(
     Ok(row.filter(|row| row.claim == session.claim || row.previous_claim == Some(session.claim)))
 }
 
+/// Assigns a new or resumed session to a claim. Returns the session's shared subscriptions.
+pub(super) fn claim(
+    transaction: &mut LogEntryTransaction<'_>,
+    session: &Session<'_>,
+    taken_over: Option<Position>,
+) -> Result<Vec<(u64, Position)>, ReadError> {
+    let key = keys::progress(session.tenant, session.number);
+    let tally = transaction.is_enabled(UpgradeRule::IncrementalMaintenance)?.then(SessionTally::default);
+    let new = DeliveryProgressRow { floor: session.claim, tally, ..DeliveryProgressRow::default() };
+    let mut row = transaction.row(&key)?.unwrap_or(new);
+    (row.claim, row.previous_claim, row.activity) = (session.claim, taken_over, transaction.activity());
+    offline_counts::set_offline(transaction, session.tenant, &mut row, false)?;
+    transaction.put(key, &row);
+    Ok(row.groups)
+}
+
 /// Deletes the progress of a session that has ended.
 pub(super) fn delete(
     transaction: &mut LogEntryTransaction<'_>,
@@ -36,6 +52,7 @@ pub(super) fn delete(
 ) -> Result<(), ReadError> {
     let key = keys::progress(tenant, session);
     if let Some(mut row) = transaction.row::<DeliveryProgressRow>(&key)? {
+        offline_counts::set_offline(transaction, tenant, &mut row, false)?;
         row.exchanges.clear();
         copies::release(transaction, (tenant, session), &mut row)?;
     }
@@ -53,6 +70,9 @@ pub(super) fn set_connected(
     let Some(mut row) = transaction.row::<DeliveryProgressRow>(&key)? else { return Ok(Vec::new()) };
     if let Some(now) = transaction.activity() {
         row.activity = Some(if is_connected { now } else { ConsumerActivity::Offline });
+    }
+    if transaction.has_quotas() || row.tally.is_some() {
+        offline_counts::set_offline(transaction, tenant, &mut row, !is_connected)?;
         transaction.put(key, &row);
     }
     Ok(row.groups)

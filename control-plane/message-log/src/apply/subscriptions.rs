@@ -5,7 +5,7 @@ use revoq_message::SubscriptionParameters;
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{groups, progress, publishing, queues};
+use super::{groups, offline_counts, progress, publishing, queues};
 use crate::command::{FETCHED_MAX, FetchRetainedCommand, RetainedRef, Session, SubscribeCommand};
 use crate::keys;
 use crate::query::{DropCounts, retained};
@@ -48,6 +48,10 @@ pub(super) fn subscribe(
             create(transaction, position, subscribe, is_queued)?
         }
     };
+    let added = i64::from(row.is_some()) - i64::from(!is_new);
+    if added != 0 {
+        offline_counts::add_subscriptions(transaction, session, added)?;
+    }
     let Some(mut row) = row else {
         // The broker node also drops its previous subscription to this filter.
         transaction.delete(key);
@@ -182,6 +186,7 @@ pub(super) fn unsubscribe(
     let was_there = transaction.exists(&key)?;
     if was_there {
         remove(transaction, session.tenant, session.number, key)?;
+        offline_counts::add_subscriptions(transaction, session, -1)?;
     }
     Ok(Outcome::Unsubscribed(was_there))
 }

@@ -20,7 +20,7 @@ use revoq_rows::{ReadError, Reader, decode_row, prefix};
 pub use crate::backlog::{ConsumerState, STALLED_AFTER_MS};
 use crate::command::{Client, InFlightMessage};
 use crate::keys;
-pub use crate::quota::TenantUsage;
+pub use crate::quota::{OfflineSessionCounts, TenantUsage};
 pub use crate::records::WillAuthor;
 use crate::records::{QueueRow, SessionRow, SharedSubscriptionRow};
 use crate::{Position, Process};
@@ -31,7 +31,7 @@ pub use maintenance::{
     UnconfirmedWill, claims, credentials, is_due, is_enabled, overdue_wills, processes, purge_cursor,
     unconfirmed_wills,
 };
-pub use offline::{OfflineSessionCounts, offline};
+pub use offline::{are_sessions_counted, offline};
 pub use pages::{MessagePage, QueuedMessage, message, page};
 pub use persistent::{
     PersistentSession, SessionBacklog, SubscriptionInfo, backlog, devices_with_client_id, offline_in_tenant,
@@ -178,7 +178,7 @@ pub fn tenants(reader: &dyn Reader) -> Result<Vec<String>, ReadError> {
     let mut tenants = Vec::new();
     // Start after the rows that belong to no tenant.
     let mut from = vec![1];
-    while let Some((key, _)) = reader.scan(&from, &[u8::MAX], 1)?.first() {
+    while let Some((key, _)) = reader.scan(&from, keys::END, 1)?.first() {
         let tenant = keys::tenant(key)?;
         from = [tenant.as_bytes(), &[1]].concat();
         tenants.push(tenant.to_owned());

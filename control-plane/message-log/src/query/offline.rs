@@ -4,14 +4,15 @@ use revoq_rows::{ReadError, Reader};
 
 use super::{each_with_prefix, offline_in_tenant};
 use crate::keys;
+use crate::quota::OfflineSessionCounts;
 
-/// The offline sessions of a tenant.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct OfflineSessionCounts {
-    /// The number of sessions.
-    pub sessions: u64,
-    /// The number of their subscriptions.
-    pub subscriptions: u64,
+/// Whether [`crate::LogCommand::CountSessions`] has finished. Each tenant's usage then holds the result of
+/// [`offline`].
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn are_sessions_counted(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(reader.get(&keys::count_cursor())?.as_deref() == Some(keys::END))
 }
 
 /// Counts a tenant's offline sessions. This reads every session of the tenant.

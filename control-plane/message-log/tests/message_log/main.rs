@@ -18,6 +18,7 @@ mod in_flight;
 mod leases;
 mod maintenance;
 mod model;
+mod offline_counts;
 mod oracle;
 mod progress;
 mod publishing;

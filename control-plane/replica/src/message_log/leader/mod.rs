@@ -94,6 +94,7 @@ enum LeaderCommand {
         tenant: String,
     },
     Enable(UpgradeRule),
+    CountSessions,
     DecideWills(Vec<WillDecision>),
     SetQuotas(ClusterQuotas),
     SetTenantQuota {
@@ -126,6 +127,7 @@ impl LeaderCommand {
                 LogCommand::Discard(DiscardTarget::Tenant { tenant, until: Position(u64::MAX) })
             }
             LeaderCommand::Enable(rule) => LogCommand::Enable(*rule),
+            LeaderCommand::CountSessions => LogCommand::CountSessions,
             LeaderCommand::DecideWills(decisions) => LogCommand::DecideWills(decisions.clone()),
             LeaderCommand::SetQuotas(quotas) => LogCommand::SetQuotas(*quotas),
             LeaderCommand::SetTenantQuota { tenant, settings } => {

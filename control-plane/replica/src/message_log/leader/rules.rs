@@ -58,6 +58,9 @@ pub(super) async fn enable(
         // If the driver has stopped, the next leader does this.
         let _ = commands.send(LeaderCommand::Enable(rule)).await;
     }
+    if !query::are_sessions_counted(&context.group.reader()?)? {
+        let _ = commands.send(LeaderCommand::CountSessions).await;
+    }
     Ok(())
 }
 

@@ -20,7 +20,7 @@ use crate::message_log::MessageLog;
 /// Counting offline sessions reads all sessions. The pause after a count is this many times its duration.
 const PAUSE_FACTOR: u32 = 50;
 
-/// The latest count of offline sessions.
+/// The latest count of offline sessions. It is needed only during an upgrade, until the log keeps the counts.
 #[derive(Default)]
 pub(super) struct OfflineSessionStatistics {
     offline: Mutex<HashMap<String, OfflineSessionCounts>>,
@@ -55,9 +55,11 @@ impl OfflineSessionStatistics {
         request: &v1::StatisticsRequest,
     ) -> Result<v1::StatisticsReply, Error> {
         let mut tenants = Vec::with_capacity(request.tenants.len());
+        let is_counted = query::are_sessions_counted(reader)?;
         for tenant in &request.tenants {
             let sums = query::tenant_usage(reader, tenant)?;
-            let offline = self.offline.lock().get(tenant).copied().unwrap_or_default();
+            let offline = if is_counted { sums.offline } else { self.offline.lock().get(tenant).copied() };
+            let offline = offline.unwrap_or_default();
             tenants.push(Counts {
                 retained_messages: sums.retained,
                 queued_messages: sums.queued,
@@ -72,6 +74,9 @@ impl OfflineSessionStatistics {
 
 fn count(group: &Group<MessageLog>) -> Result<HashMap<String, OfflineSessionCounts>, Error> {
     let (reader, mut offline) = (group.reader()?, HashMap::new());
+    if query::are_sessions_counted(&reader)? {
+        return Ok(offline);
+    }
     for tenant in query::tenants(&reader)? {
         let counted = query::offline(&reader, &tenant)?;
         offline.insert(tenant, counted);
