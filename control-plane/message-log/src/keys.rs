@@ -220,6 +220,16 @@ pub(crate) fn queued(tenant: &str, filter: Position, message: Position) -> Vec<u
     of_tenant(tenant, b'Q', &[&number(filter), &number(message)])
 }
 
+/// Returns the queue number in a key from [`queued`].
+pub(crate) fn queue_of_entry(key: &[u8]) -> Result<Position, ReadError> {
+    last_number(&key[..key.len().saturating_sub(size_of::<u64>())])
+}
+
+/// The prefix of the entries of all of a tenant's queues.
+pub(crate) fn all_queued(tenant: &str) -> Vec<u8> {
+    of_tenant(tenant, b'Q', &[])
+}
+
 /// The prefix of the queue of a filter, or of a member of a shared subscription.
 pub(crate) fn queue(tenant: &str, filter: Position) -> Vec<u8> {
     of_tenant(tenant, b'Q', &[&number(filter)])

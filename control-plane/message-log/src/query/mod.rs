@@ -3,6 +3,7 @@
 mod events;
 mod groups;
 mod maintenance;
+mod occupied;
 mod offline;
 mod pages;
 mod persistent;

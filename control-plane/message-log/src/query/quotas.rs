@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use revoq_credentials::settings::quota::{QueueOverflowPolicy, QuotaSettings};
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use super::{each_with_prefix, row, tenant_usage};
+use super::{each_with_prefix, occupied, row, tenant_usage};
 use crate::backlog::{self, ConsumerState};
 use crate::command::{EVICTED_QUEUES_MAX, EvictCommand, QueueId};
 use crate::quota::level;
@@ -55,8 +55,16 @@ struct MeasuredQueue {
 
 impl MeasuredQueue {
     fn consumer(&self, reader: &dyn Reader, tenant: &str, time: u64) -> Result<ConsumerState, ReadError> {
-        let all = backlog::consumers(reader, (tenant, &self.row), (self.oldest, time), usize::MAX)?;
-        Ok(all.into_iter().max().unwrap_or(ConsumerState::Offline))
+        // A whole fleet may share the queue, and the first offline subscriber decides.
+        let mut limit = 64;
+        loop {
+            let states = backlog::consumers(reader, (tenant, &self.row), (self.oldest, time), limit)?;
+            let worst = states.iter().copied().max().unwrap_or(ConsumerState::Offline);
+            if worst == ConsumerState::Offline || states.len() < limit {
+                return Ok(worst);
+            }
+            limit *= 16;
+        }
     }
 }
 
@@ -126,7 +134,7 @@ pub fn evictions(
         )
     });
     let lowest = levels.into_iter().flatten().min().unwrap_or(u64::MAX);
-    each_queue(reader, tenant, |queue| {
+    each_queue(reader, tenant, EmptyQueues::MaySkip, |queue| {
         if queue.row.bytes() <= lowest {
             return Ok(());
         }
@@ -153,7 +161,7 @@ fn levels(reader: &dyn Reader, tenant: &str, time: u64) -> Result<Option<[Option
         return Ok(None);
     };
     let (mut idle, mut consumed) = (Vec::new(), Vec::new());
-    each_queue(reader, tenant, |queue| {
+    each_queue(reader, tenant, EmptyQueues::MaySkip, |queue| {
         if queue.oldest.is_some() {
             match queue.consumer(reader, tenant, time)? {
                 ConsumerState::Consuming => consumed.push(queue.row.bytes()),
@@ -172,18 +180,30 @@ fn levels(reader: &dyn Reader, tenant: &str, time: u64) -> Result<Option<[Option
     Ok(Some([level(&mut idle, idle_budget), level(&mut consumed, budget - idle_bytes.min(idle_budget))]))
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EmptyQueues {
+    Include,
+    MaySkip,
+}
+
 fn each_queue(
     reader: &dyn Reader,
     tenant: &str,
+    empty: EmptyQueues,
     mut each: impl FnMut(MeasuredQueue) -> Result<(), ReadError>,
 ) -> Result<(), ReadError> {
+    let mut measure = |key: &[u8], mut row: QueueRow| {
+        let oldest = backlog::measure(reader, tenant, &mut row)?;
+        each(MeasuredQueue { key: key.to_vec(), row, oldest })
+    };
     for table in keys::queue_tables(tenant) {
-        each_with_prefix(reader, table, |key, bytes| {
-            let mut row = decode_row(key, bytes)?;
-            let oldest = backlog::measure(reader, tenant, &mut row)?;
-            each(MeasuredQueue { key: key.to_vec(), row, oldest })?;
-            Ok(true)
-        })?;
+        if empty == EmptyQueues::MaySkip && table == keys::filters(tenant) {
+            occupied::each_filter(reader, tenant, &mut measure)?;
+        } else {
+            each_with_prefix(reader, table, |key, bytes| {
+                measure(key, decode_row(key, bytes)?).map(|()| true)
+            })?;
+        }
     }
     Ok(())
 }
@@ -200,7 +220,7 @@ pub fn largest_queues(
         largest.sort_by_key(|queue| Reverse(queue.row.bytes()));
         largest.truncate(limit);
     };
-    each_queue(reader, tenant, |queue| {
+    each_queue(reader, tenant, EmptyQueues::Include, |queue| {
         if queue.oldest.is_some() || queue.row.drops() != DropCounts::default() {
             largest.push(queue);
         }

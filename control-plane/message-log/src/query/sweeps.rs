@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
 use super::pages::scan_page;
-use super::{each_with_prefix, is_enabled, row, tenants};
+use super::{each_with_prefix, is_enabled, occupied, row, tenants};
 use crate::records::{DeliveryProgressRow, QueueRow};
 use crate::{Position, SweepQueueCommand, UpgradeRule, keys};
 
@@ -136,16 +136,16 @@ impl SweepFinder {
     }
 }
 
-/// Returns a tenant's queues that hold messages that no session needs, by reading all its filters. Each queue
+/// Returns a tenant's queues that hold messages that no session needs, without using the index. Each queue
 /// is given as its filter number and the position up to which to sweep.
 ///
 /// # Errors
 /// Fails if a row cannot be read.
 pub fn sweepable_queues(reader: &dyn Reader, tenant: &str) -> Result<Vec<(Position, Position)>, ReadError> {
     let mut found = abandoned(reader, tenant)?;
-    each_with_prefix(reader, keys::filters(tenant), |key, bytes| {
-        found.extend(sweepable(reader, tenant, &decode_row(key, bytes)?)?);
-        Ok(true)
+    occupied::each_filter(reader, tenant, |_, queue| {
+        found.extend(sweepable(reader, tenant, &queue)?);
+        Ok(())
     })?;
     Ok(found)
 }

@@ -5,6 +5,7 @@ use revoq_message_log::{LogCommand, Outcome, Position, WillDecision, query};
 use revoq_mqtt::QoS;
 
 use crate::harness::*;
+use crate::quotas::quotas;
 use crate::recording::{RecordingLog, RowAccesses, names, publish};
 
 fn log() -> RecordingLog {
@@ -88,4 +89,28 @@ fn losing_and_resuming_sessions_takes_linear_work_in_bounded_entries() {
 
     query::resume_state(&log, "t", sessions[0].number).expect("the read succeeds");
     assert_eq!(log.accesses.take().scans, 2, "subscriptions and packet identifiers");
+}
+
+#[test]
+fn eviction_reads_only_the_queues_that_hold_messages() {
+    let (mut log, ids) = (log(), names("c", 10_000));
+    let sessions = log.connect(&ids);
+    log.subscribe(&sessions, &ids, None);
+    log.subscribe(&sessions, &["all".to_owned()], None);
+    for topic in ["c/0", "c/7000", "all"] {
+        let message = message(topic, QoS::AtLeastOnce, false, &"x".repeat(1000));
+        log.send(&vec![publish(sessions[1], &message, None); 100]);
+    }
+    log.complete(&LogCommand::ProcessLost(A));
+    log.complete(&LogCommand::SetQuotas(quotas(QueueOverflowPolicy::DropOldest, 100_000)));
+    log.accesses.take();
+
+    let mut commands = Vec::new();
+    assert_eq!(query::sweepable_queues(&log, "t"), Ok(Vec::new()));
+    query::evictions(&log, "t", log.log.time, |evict| commands.push(evict)).expect("the read succeeds");
+    let accesses = log.accesses.take();
+    assert!(accesses.reads + accesses.scans + accesses.scanned_rows < 600, "{accesses:?}");
+    assert_eq!(commands.iter().map(|evict| evict.queues.len()).sum::<usize>(), 3);
+    commands.into_iter().for_each(|evict| log.complete(&LogCommand::Evict(evict)));
+    assert_eq!(query::needs_eviction(&log, "t"), Ok(false));
 }
