@@ -371,6 +371,10 @@ pub(crate) fn latest_pending_will(client: &Client<'_>) -> Vec<u8> {
     of_tenant("", b'O', &[&session(client)])
 }
 
+pub(crate) fn all_latest_pending_wills() -> Vec<u8> {
+    of_tenant("", b'O', &[])
+}
+
 pub(crate) fn enabled(rule: UpgradeRule) -> Vec<u8> {
     of_tenant("", b'E', &[&[rule as u8]])
 }

@@ -62,7 +62,8 @@ pub(super) fn report(
     if is_takeover
         || transaction.exists(&keys::handover(&session)?)?
         || (transaction.has_events(client.tenant)? && transaction.exists(&keys::presence(&session)?)?)
-        || transaction.exists(&keys::latest_pending_will(client))?
+        || (transaction.may_have_unordered_wills()?
+            && transaction.exists(&keys::latest_pending_will(client))?)
     {
         transaction.effects.push(Effect::HandoverPending(ClientKey(session)));
     }

@@ -38,7 +38,7 @@ pub(super) fn claim(
     let key = keys::progress(session.tenant, session.number);
     let tally = transaction.is_enabled(UpgradeRule::IncrementalMaintenance)?.then(SessionTally::default);
     let new = DeliveryProgressRow { floor: session.claim, tally, ..DeliveryProgressRow::default() };
-    let mut row = transaction.row(&key)?.unwrap_or(new);
+    let mut row = if session.number == session.claim { new } else { transaction.row(&key)?.unwrap_or(new) };
     (row.claim, row.previous_claim, row.activity) = (session.claim, taken_over, transaction.activity());
     offline_counts::set_offline(transaction, session.tenant, &mut row, false)?;
     transaction.put(key, &row);

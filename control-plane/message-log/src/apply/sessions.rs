@@ -115,7 +115,7 @@ pub(super) fn remove_from_indexes(
     session: &SessionRow,
 ) {
     if let Some(holder) = &session.holder {
-        transaction.delete([keys::held(holder), key.to_vec()].concat());
+        transaction.delete([&keys::held(holder), key].concat());
     }
     if let Some(due) = session.due {
         transaction.delete(keys::timer(due, key));

@@ -5,7 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 use revoq_message::{ClockEpoch, Message, MonotonicMillis};
-use revoq_rows::{ReadError, Reader as _, decode_row};
+use revoq_rows::{ReadError, decode_row};
 
 use super::{QueueRejectionHandling, handovers, publishing};
 use crate::records::{PendingWillRow, UnconfirmedWillRow, WillAuthor};
@@ -13,6 +13,9 @@ use crate::transaction::LogEntryTransaction;
 use crate::{
     Client, ClientKey, Effect, Fingerprint, Outcome, Position, UpgradeRule, WILLS_MAX, WillDecision, keys,
 };
+
+/// The usual maximum by which an encoded message exceeds [`Message::size`].
+const ENCODING_OVERHEAD_BYTES: usize = 32;
 
 /// Returns the client of the session with this key, as the author of a will.
 pub(super) fn author(session: &[u8], fingerprints: &[Fingerprint]) -> Result<WillAuthor, ReadError> {
@@ -58,8 +61,8 @@ pub(super) fn fire_as(
     if let Some(client) = &client {
         handovers::begin_step(transaction, client, position)?;
     }
-    if let Some(latest) = latest_key(&row)
-        && !transaction.is_enabled(UpgradeRule::Ordering)?
+    if !transaction.is_enabled(UpgradeRule::Ordering)?
+        && let Some(latest) = latest_key(&row)
     {
         transaction.put(latest, &position);
     }
@@ -82,7 +85,8 @@ pub(super) fn decide(
         let key = keys::pending_will(*will);
         let Some(row) = transaction.row::<PendingWillRow>(&key)? else { continue };
         transaction.delete(key);
-        if let Some(latest) = latest_key(&row)
+        if transaction.may_have_unordered_wills()?
+            && let Some(latest) = latest_key(&row)
             && transaction.row(&latest)? == Some(*will)
         {
             transaction.delete(latest);
@@ -116,7 +120,7 @@ pub(super) fn publish_at(
     position: Position,
     will: &Message,
 ) -> Result<(), ReadError> {
-    let mut message = BytesMut::new();
+    let mut message = BytesMut::with_capacity(will.size() + ENCODING_OVERHEAD_BYTES);
     will.received_at(MonotonicMillis(transaction.time)).encode(ClockEpoch(0), &mut message);
     let message = message.freeze();
     if let Some(parsed) = publishing::parse(&message) {
@@ -139,9 +143,9 @@ pub(super) fn confirm(
     will: Position,
 ) -> Result<Outcome, ReadError> {
     let key = keys::unconfirmed_will(will);
-    if let Some(row) = transaction.get(&key)?
-        && let Some(author) = decode_row::<UnconfirmedWillRow<'_>>(&key, &row)?.author
-    {
+    let author =
+        transaction.read(&key, |bytes| Ok(decode_row::<UnconfirmedWillRow<'_>>(&key, bytes)?.author))?;
+    if let Some(author) = author.flatten() {
         handovers::end_step(transaction, &author.0, will)?;
     }
     transaction.delete(key);

@@ -84,7 +84,7 @@ fn losing_and_resuming_sessions_takes_linear_work_in_bounded_entries() {
 
     let accesses = log.accesses.take();
     assert!(accesses.reads <= 22 * SESSIONS && accesses.writes <= 20 * SESSIONS, "{accesses:?}");
-    assert!(accesses.scans <= 100 && accesses.scanned_rows <= SESSIONS + 100, "{accesses:?}");
+    assert!(accesses.scans <= 200 && accesses.scanned_rows <= SESSIONS + 100, "{accesses:?}");
     assert!(accesses.entry_writes_max <= 7000, "{accesses:?}");
 
     query::resume_state(&log, "t", sessions[0].number).expect("the read succeeds");
@@ -113,4 +113,18 @@ fn eviction_reads_only_the_queues_that_hold_messages() {
     assert_eq!(commands.iter().map(|evict| evict.queues.len()).sum::<usize>(), 3);
     commands.into_iter().for_each(|evict| log.complete(&LogCommand::Evict(evict)));
     assert_eq!(query::needs_eviction(&log, "t"), Ok(false));
+}
+
+#[test]
+fn a_claim_reads_only_its_session_progress_and_handover() {
+    let (mut log, ids) = (log(), names("c", 1000));
+    let claims: Vec<_> = ids.iter().map(|id| LogCommand::Claim(claim(id))).collect();
+    // A new session has no progress to read.
+    for rows in [2, 3] {
+        log.accesses.take();
+        log.send(&claims);
+        let accesses = log.accesses.take();
+        assert!(accesses.reads <= rows * ids.len() + 20 && accesses.scans <= 1, "{accesses:?}");
+        log.complete(&LogCommand::ProcessLost(A));
+    }
 }
