@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
-use rocksdb::{IngestExternalFileOptions, WriteBatch};
+use rocksdb::{IngestExternalFileOptions, ReadOptions, WriteBatch};
 use serde::{Deserialize, Serialize};
 
 use super::write_back::WriteBackBuffer;
@@ -53,6 +53,8 @@ pub(crate) struct GroupStore {
     pub(super) buffer: WriteBackBuffer,
     /// The index up to which the state has been flushed and survives a crash.
     flushed: AtomicU64,
+    /// The defaults, which would otherwise be allocated for each read.
+    read_options: ReadOptions,
 }
 
 impl GroupStore {
@@ -61,7 +63,16 @@ impl GroupStore {
         shared.ensure(&log)?;
         shared.ensure(&meta)?;
         let (generation, buffer) = (RwLock::default(), WriteBackBuffer::new(&shared.tuning));
-        let store = Self { shared, log, meta, group, generation, buffer, flushed: AtomicU64::new(0) };
+        let store = Self {
+            shared,
+            log,
+            meta,
+            group,
+            generation,
+            buffer,
+            flushed: AtomicU64::new(0),
+            read_options: ReadOptions::default(),
+        };
         let generation = store.meta(GENERATION)?.unwrap_or(0);
         *store.generation.write() = (generation, store.family_name(generation));
         store.shared.ensure(&store.family_name(generation))?;
@@ -111,7 +122,9 @@ impl GroupStore {
     /// Calls `work` with the value that RocksDB has for the machine's row `key`.
     pub(crate) fn with_stored_row(&self, key: &[u8], work: impl FnOnce(Option<&[u8]>)) -> io::Result<()> {
         self.with_state(|db, family| {
-            work(db.get_pinned_cf(family, row_key(key)).map_err(io_error)?.as_deref());
+            work(
+                db.get_pinned_cf_opt(family, row_key(key), &self.read_options).map_err(io_error)?.as_deref(),
+            );
             Ok(())
         })
     }
