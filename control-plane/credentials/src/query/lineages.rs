@@ -118,6 +118,16 @@ pub(crate) fn denied(
     Ok(own.filter_map(|(id, _)| Some((id, view.lineage_denial(tenant, id)?))).collect())
 }
 
+/// The authorities that issued successors whose lineage is permanently denied.
+pub(super) fn issuers_of_ended(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+) -> Result<BTreeSet<AuthorityName>, ReadError> {
+    let (view, all) = load(reader, tenant)?;
+    let has_ended = |id| view.lineage_denial(tenant, id).is_some_and(|denial| denial.ends_sessions());
+    Ok(all.into_iter().filter(|(id, _)| has_ended(*id)).map(|(_, issuer)| issuer).collect())
+}
+
 /// The successors whose state would change only because of their predecessors' authority paths.
 pub fn affected_by(reader: &dyn Reader, changes: &[Change]) -> Result<Vec<AffectedSuccessors>, ReadError> {
     let mut affected = Vec::new();

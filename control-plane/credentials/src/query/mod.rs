@@ -7,6 +7,7 @@
 mod admissions;
 mod certificates;
 pub mod crls;
+pub mod dependents;
 mod event_settings;
 pub mod expiry;
 pub mod jwt;

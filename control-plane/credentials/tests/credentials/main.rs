@@ -6,6 +6,7 @@ mod apply_transitions;
 mod audit;
 mod cluster_time;
 mod console;
+mod dependents;
 mod drain;
 mod encoding;
 mod epochs;

@@ -1,11 +1,13 @@
 //! Queries for the leader's maintenance tasks.
 
+use std::collections::BTreeSet;
+
 use revoq_rows::{ReadError, Reader, prefix};
 
 use super::pages::scan_page;
 use super::{each_with_prefix, row};
 use crate::keys;
-use crate::records::UnconfirmedWillRow;
+use crate::records::{SessionRow, UnconfirmedWillRow};
 use crate::{Fingerprint, Position, Process, PurgeCursor, UpgradeRule, WILLS_MAX};
 
 /// Returns every process that holds a connection.
@@ -119,6 +121,28 @@ pub fn credentials(
         let Some((fingerprint, session)) = key[skip..].split_first_chunk() else { return Ok(true) };
         Ok(each(Fingerprint(*fingerprint), keys::tenant(session)?))
     })
+}
+
+/// Whether any session has used a credential.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn has_sessions(reader: &dyn Reader, credential: &Fingerprint) -> Result<bool, ReadError> {
+    Ok(!reader.scan_prefix(keys::credential_sessions(credential), 1)?.is_empty())
+}
+
+/// Returns the distinct credentials that the sessions of a tenant have used.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn credentials_in_tenant(reader: &dyn Reader, tenant: &str) -> Result<Vec<Fingerprint>, ReadError> {
+    let mut found = BTreeSet::new();
+    each_with_prefix(reader, keys::sessions(tenant), |key, bytes| {
+        let session: SessionRow = revoq_rows::decode_row(key, bytes)?;
+        found.extend(session.fingerprints.iter().map(|fingerprint| fingerprint.0));
+        Ok(true)
+    })?;
+    Ok(found.into_iter().map(Fingerprint).collect())
 }
 
 /// Returns the cursor of the last [`crate::LogCommand::SetPurgeCursor`].

@@ -29,8 +29,8 @@ pub use events::{audit_cursor, event_settings, has_events};
 pub(crate) use groups::in_flight_qos2;
 pub use groups::offline_member_messages;
 pub use maintenance::{
-    UnconfirmedWill, claims, credentials, is_due, is_enabled, overdue_wills, processes, purge_cursor,
-    unconfirmed_wills,
+    UnconfirmedWill, claims, credentials, credentials_in_tenant, has_sessions, is_due, is_enabled,
+    overdue_wills, processes, purge_cursor, unconfirmed_wills,
 };
 pub use offline::{are_sessions_counted, offline};
 pub use pages::{MessagePage, QueuedMessage, message, page};

@@ -1,15 +1,16 @@
 //! Purges the sessions of permanently invalid credentials, and the data of deleted tenants.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use revoq_consensus::Group;
 use revoq_credentials::lineage::LineageChange;
-use revoq_credentials::query::AdmissionEvaluator;
-use revoq_credentials::{AuthorityView, Change, Event, Fingerprint, TenantName, query};
-use revoq_message_log::{MAINTENANCE_BATCH_MAX, PurgeCredentialCommand, PurgeCursor};
-use revoq_rows::ReadError;
+use revoq_credentials::query::{AdmissionEvaluator, dependents};
+use revoq_credentials::{Change, Event, Fingerprint, TenantName, query};
+use revoq_message_log::{MAINTENANCE_BATCH_MAX, PurgeCredentialCommand, PurgeCursor, query as log};
+use revoq_rows::{ReadError, Reader};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
@@ -23,7 +24,7 @@ use crate::state::machine::CredentialStateMachine;
 /// Without a stored cursor, a new leader repeats the purges of the last lease period plus this time, in case
 /// its predecessor did not finish them.
 const REPEAT_MARGIN: Duration = Duration::from_secs(60);
-/// After an authority or tenant becomes permanently invalid, all sessions are scanned twice. The delay before
+/// After an authority or tenant becomes permanently invalid, its sessions are scanned twice. The delay before
 /// the second scan is one lease period plus this time. By then, no client that was authenticated before the
 /// change can still be accepted.
 const RESCAN_DELAY: Duration = Duration::from_secs(10);
@@ -31,6 +32,32 @@ const RESCAN_DELAY: Duration = Duration::from_secs(10);
 const STRIDE: u64 = 1_000;
 /// The minimum time between two commits of the cursor.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(5);
+/// Beyond this many changes of one tenant, a scan covers all its sessions.
+const CHANGES_PER_TENANT_MAX: usize = 1_000;
+
+/// The sessions that a scan evaluates.
+#[derive(Clone, Default)]
+struct ScanScope {
+    /// Set if the changes are unknown.
+    is_everything: bool,
+    /// The changes whose dependents are evaluated. `None` stands for the whole tenant.
+    tenants: BTreeMap<TenantName, Option<Vec<Change>>>,
+}
+
+impl ScanScope {
+    /// Adds the credentials that an event may invalidate without listing them.
+    fn add(&mut self, event: &Event) {
+        for change in &event.changes {
+            // The gaps are also announced when the migration has given every successor its lineage.
+            self.is_everything |= matches!(change, Change::Lineage(LineageChange::Gaps(_)));
+            let Some(tenant) = dependents::tenant(change) else { continue };
+            match self.tenants.entry(tenant.clone()).or_insert_with(|| Some(Vec::new())) {
+                Some(changes) if changes.len() < CHANGES_PER_TENANT_MAX => changes.push(change.clone()),
+                changes => *changes = None,
+            }
+        }
+    }
+}
 
 /// Purges the sessions of credentials as they become permanently invalid, starting at the stored cursor.
 ///
@@ -40,10 +67,11 @@ pub(super) async fn follow(
     context: Arc<LeaderContext>,
     commands: mpsc::Sender<LeaderCommand>,
 ) -> Result<(), Error> {
-    let mut stored = revoq_message_log::query::purge_cursor(&context.group.reader()?)?;
+    let mut stored = log::purge_cursor(&context.group.reader()?)?;
     let mut cursor = first_cursor(&context, stored)?;
     let rescan_at = || Instant::now() + context.cluster.fencing.leases.lease() + RESCAN_DELAY;
     let mut scan_at = cursor.needs_scan.then(Instant::now);
+    let mut pending = ScanScope { is_everything: cursor.needs_scan, ..ScanScope::default() };
     // No scan before this time is the last one. The previous leader may have been between its two scans.
     let mut settled_at = if stored == Some(cursor) { rescan_at() } else { Instant::now() };
     let mut store_at = Instant::now();
@@ -54,27 +82,33 @@ pub(super) async fn follow(
         cursor.needs_scan = scan_at.is_some();
         tokio::select! {
             batch = events.next() => {
-                let (batch, mut purges, mut is_wide) = (batch.unwrap_or_default(), Vec::new(), false);
+                let (batch, mut purges, mut scope) = (batch.unwrap_or_default(), Vec::new(), ScanScope::default());
                 for event in batch.iter().flatten() {
-                    is_wide |= collect_purges(event, &mut purges);
+                    purges.extend(listed_purges(event));
+                    scope.add(event);
+                    pending.add(event);
                     cursor.revision = event.revision.0;
                 }
                 send(&context, &commands, &purges).await?;
                 if batch.last().is_none_or(Result::is_err) {
                     // Some events are unavailable, so any credential may have become invalid.
                     cursor.revision = context.cluster.state.stale_read()?.applied();
-                    (events, is_wide) = (events_after(cursor.revision), true);
+                    events = events_after(cursor.revision);
+                    (scope.is_everything, pending.is_everything) = (true, true);
                 }
-                if is_wide {
-                    scan_all_sessions(&context, &commands).await?;
+                if scope.is_everything || !scope.tenants.is_empty() {
+                    scan(&context, &commands, scope).await?;
                     settled_at = rescan_at();
-                    scan_at = Some(settled_at);
+                    scan_at.get_or_insert(settled_at);
                 }
             }
             () = sleep_until(scan_at.unwrap_or_else(Instant::now)), if scan_at.is_some() => {
                 let again = (Instant::now() < settled_at).then_some(settled_at);
-                let is_done = scan_all_sessions(&context, &commands).await?;
+                let is_done = scan(&context, &commands, pending.clone()).await?;
                 scan_at = if is_done { again } else { Some(Instant::now() + RESCAN_DELAY) };
+                if scan_at.is_none() {
+                    pending = ScanScope::default();
+                }
             }
             () = sleep_until(store_at), if stored != Some(cursor) => {
                 store_at = Instant::now() + CURSOR_INTERVAL;
@@ -119,25 +153,14 @@ fn revision_before(group: &Group<CredentialStateMachine>, time: u64) -> Result<u
     Ok(revision)
 }
 
-/// Adds a purge for each credential that an event permanently invalidates. Returns `true` if the event
-/// also invalidates credentials that it does not list, such as those of an authority or tenant.
-fn collect_purges(event: &Event, purges: &mut Vec<PurgeCredentialCommand>) -> bool {
-    let mut is_wide = false;
-    for change in &event.changes {
-        match change {
-            Change::Denied(denial) if denial.state.ends_sessions(denial.reason) => {
-                purges.push(purge(denial.fingerprint, event.revision.0));
-            }
-            Change::Tenant { state, .. } | Change::Authority(AuthorityView { state, .. }) => {
-                is_wide |= state.ends_sessions(None);
-            }
-            // The gaps are also announced when the migration has given every successor its lineage.
-            Change::SerialRevoked(_)
-            | Change::Lineage(LineageChange::Exemption(.., None) | LineageChange::Gaps(_)) => is_wide = true,
-            _ => {}
+/// Returns a purge for each credential that an event lists as permanently invalid.
+fn listed_purges(event: &Event) -> impl Iterator<Item = PurgeCredentialCommand> {
+    event.changes.iter().filter_map(|change| match change {
+        Change::Denied(denial) if denial.state.ends_sessions(denial.reason) => {
+            Some(purge(denial.fingerprint, event.revision.0))
         }
-    }
-    is_wide
+        _ => None,
+    })
 }
 
 fn purge(fingerprint: Fingerprint, revision: u64) -> PurgeCredentialCommand {
@@ -160,15 +183,15 @@ async fn send(
     Ok(())
 }
 
-/// Purges the sessions of all permanently invalid credentials, and the data of deleted tenants.
+/// Purges the sessions in `scope` whose credentials are permanently invalid, and the data of deleted tenants.
 /// Returns `false` if it must be retried.
-async fn scan_all_sessions(
+async fn scan(
     context: &Arc<LeaderContext>,
     commands: &mpsc::Sender<LeaderCommand>,
+    scope: ScanScope,
 ) -> Result<bool, Error> {
     let state = Arc::clone(context);
-    let (revision, ended) = run_blocking(move || ended(&state)).await?;
-    let purges: Vec<_> = ended.into_iter().map(|fingerprint| purge(fingerprint, revision)).collect();
+    let purges = run_blocking(move || find_purges(&state, scope)).await?;
     send(context, commands, &purges).await?;
     // The set of tenants is unknown while the credentials group has no quorum.
     let forgotten = discard_deleted_tenants(context, commands).await;
@@ -181,7 +204,7 @@ async fn discard_deleted_tenants(
     commands: &mpsc::Sender<LeaderCommand>,
 ) -> Result<(), Error> {
     let group = context.group.clone();
-    let tenants = run_blocking(move || Ok(revoq_message_log::query::tenants(&group.reader()?)?)).await?;
+    let tenants = run_blocking(move || Ok(log::tenants(&group.reader()?)?)).await?;
     // This read is newer than the list above, so a missing tenant has been deleted.
     let state = context.cluster.state.read().await?;
     let gone = run_blocking(move || {
@@ -202,32 +225,42 @@ async fn discard_deleted_tenants(
     Ok(())
 }
 
-/// Returns the applied revision, and the credentials that have sessions but are permanently invalid at that
-/// revision.
-fn ended(context: &LeaderContext) -> Result<(u64, Vec<Fingerprint>), Error> {
+/// Returns a purge for each credential in `scope` that has sessions but is permanently invalid.
+fn find_purges(context: &LeaderContext, mut scope: ScanScope) -> Result<Vec<PurgeCredentialCommand>, Error> {
     let (state, sessions) = (context.cluster.state.stale_read()?, context.group.reader()?);
-    let (mut ended, mut failed) = (Vec::new(), Ok(()));
-    let mut admissions = AdmissionEvaluator::new(&state)?;
-    revoq_message_log::query::credentials(&sessions, |fingerprint, tenant| {
-        let fingerprint = Fingerprint(fingerprint.0);
-        match has_ended(&mut admissions, &fingerprint, tenant) {
-            Ok(true) if ended.last() != Some(&fingerprint) => ended.push(fingerprint),
-            Ok(_) => {}
-            Err(error) => failed = Err(error),
+    if scope.is_everything {
+        scope.tenants =
+            log::tenants(&sessions)?.iter().filter_map(|name| Some((name.parse().ok()?, None))).collect();
+    }
+    let (mut admissions, mut purges) = (AdmissionEvaluator::new(&state)?, Vec::new());
+    for (tenant, changes) in scope.tenants {
+        let dependents =
+            changes.map(|changes| dependents::certificates(&state, &tenant, &changes)).transpose()?;
+        for fingerprint in with_sessions(&sessions, &tenant, dependents.flatten())? {
+            let owner = admissions.session_owner(&tenant, &fingerprint)?;
+            if admissions.view().ends_session(&owner) {
+                purges.push(purge(fingerprint, state.applied()));
+            }
         }
-        failed.is_ok()
-    })?;
-    failed?;
-    Ok((state.applied(), ended))
+    }
+    Ok(purges)
 }
 
-/// Returns whether a tenant's sessions that used a credential must end.
-fn has_ended(
-    admissions: &mut AdmissionEvaluator<'_>,
-    fingerprint: &Fingerprint,
-    tenant: &str,
-) -> Result<bool, ReadError> {
-    let Ok(tenant) = tenant.parse::<TenantName>() else { return Ok(false) };
-    let owner = admissions.session_owner(&tenant, fingerprint)?;
-    Ok(admissions.view().ends_session(&owner))
+/// Returns the `candidates` that have sessions. `None` stands for all credentials of the tenant.
+fn with_sessions(
+    sessions: &dyn Reader,
+    tenant: &TenantName,
+    candidates: Option<Vec<Fingerprint>>,
+) -> Result<Vec<Fingerprint>, ReadError> {
+    let Some(candidates) = candidates else {
+        let all = log::credentials_in_tenant(sessions, tenant.as_str())?;
+        return Ok(all.into_iter().map(|used| Fingerprint(used.0)).collect());
+    };
+    let mut found = Vec::new();
+    for candidate in candidates {
+        if log::has_sessions(sessions, &revoq_message_log::Fingerprint(candidate.0))? {
+            found.push(candidate);
+        }
+    }
+    Ok(found)
 }
