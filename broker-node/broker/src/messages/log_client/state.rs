@@ -52,6 +52,8 @@ pub(super) struct LogClientState {
     is_open: bool,
     /// The highest position that is known to be committed.
     pub(super) committed: Position,
+    /// Every node with a lease knows the filters of the queues up to this number.
+    pub(super) known_queues: Position,
     /// The log's time in milliseconds as last reported by the replica, and when that report arrived.
     time: Option<(u64, Instant)>,
     /// This process's incarnation, sent in the first frame of a stream.
@@ -150,6 +152,7 @@ impl LogClientState {
         (self.overflow_bytes, self.overflow_bytes_max) = (0, 0);
         self.generation.0 += 1;
         self.committed = Position::START;
+        self.known_queues = Position::START;
         self.until_room.clear();
         let mut waiters: Vec<_> = self.waiters.drain().map(|(_, waiter)| waiter).collect();
         waiters.extend(self.overflow.drain(..).filter_map(|(_, waiter)| waiter));
@@ -166,6 +169,10 @@ impl LogClientState {
             return None;
         }
         self.committed = self.committed.max(result.position);
+        if let Outcome::Subscribed { filter: Some(_), since, .. } = result.outcome {
+            // The leader has held this response until all nodes had the interest as of that entry.
+            self.known_queues = self.known_queues.max(Position::end_of(since.index()));
+        }
         if std::mem::take(&mut self.overflow_bytes_max) > 0 {
             // Clients that have to wait again start the next check for a stall.
             self.until_room.clear();
