@@ -166,6 +166,13 @@ impl SnapshotMerger {
         self.snapshots[first..].iter_mut().take_while(move |snapshot| snapshot.request == request)
     }
 
+    /// Records that the log has had no retained message for a filter at some time since the request started.
+    pub fn skip_log(&mut self, request: RequestId, filter: &TopicFilter) {
+        for snapshot in self.of_request(request).filter(|snapshot| snapshot.is_from_log()) {
+            snapshot.cursors.retain(|cursor| cursor.filter != *filter);
+        }
+    }
+
     /// Records that the log queues the filter's QoS 1 and 2 messages after `position` for the session.
     pub fn set_queue_start(&mut self, request: RequestId, filter: &TopicFilter, position: Position) {
         for snapshot in self.of_request(request).filter(|snapshot| snapshot.is_from_log()) {

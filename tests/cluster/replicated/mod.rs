@@ -8,6 +8,7 @@ mod large;
 mod outage;
 mod partition;
 mod quotas;
+mod resubscribe;
 mod rolling;
 mod shared;
 mod statistics;

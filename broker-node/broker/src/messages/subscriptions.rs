@@ -1,4 +1,9 @@
 //! One client's subscriptions, and its slot in its tenant's router.
+//!
+//! Most devices repeat their subscriptions when they resume a session. Such a SUBSCRIBE changes nothing in the
+//! message log unless retained messages match, whose delivery the log must track. Its commands are therefore
+//! deferred, and dropped if a read finds no such message. The first change submits all deferred commands, so the
+//! log receives commands in the order of the packets.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,9 +20,10 @@ use revoq_routing::{QosClasses, stable_hash};
 use revoq_session::{
     Delivery, Message, PublishAckToken, Session, SessionState, SubscriptionParameters, TopicMaps,
 };
+use tokio::sync::oneshot;
 
 use super::deliveries::PendingRead;
-use super::log_client::{RestoredSubscription, SessionClaim};
+use super::log_client::{LogClient, RestoredSubscription, SessionClaim};
 use super::mesh::PeerAckFuture;
 use super::storage::{LocalStorage, SessionStorage, StoredSubscription};
 use super::sys_stats::TenantStats;
@@ -43,6 +49,17 @@ pub(crate) struct ClientSubscriptions {
     has_queue: bool,
     /// Whether a message from this client was sent to another node.
     pub(super) has_forwarded: bool,
+    /// The log that has exactly these subscriptions, all [settled](LogClient::are_settled), until the first change.
+    pub(super) unchanged_in: Option<Arc<LogClient>>,
+    deferred: Vec<DeferredSubscription>,
+}
+
+/// A repeated subscription that must be stored only if retained messages match.
+struct DeferredSubscription {
+    request: RequestId,
+    filter: TopicFilter,
+    terms: SubscriptionParameters,
+    response: oneshot::Sender<BoxFuture<'static, StoredSubscription>>,
 }
 
 /// A SUBSCRIBE that has not been acknowledged yet.
@@ -50,6 +67,8 @@ pub(crate) struct PendingSubscribe {
     request: RequestId,
     /// The reason code for each filter, normally the granted QoS. `None` after a takeover.
     reasons: Option<Vec<ReasonCode>>,
+    /// Resolves to whether the request's deferred subscriptions need not be stored.
+    lacks_retained: Option<BoxFuture<'static, bool>>,
     /// The responses of storage, each with its filter's index in `reasons`.
     stored: VecDeque<(usize, TopicFilter, BoxFuture<'static, StoredSubscription>)>,
     /// Resolves when other nodes know of the subscriptions.
@@ -76,6 +95,8 @@ impl ClientSubscriptions {
             has_queue: storage.has_queue(),
             storage,
             has_forwarded: false,
+            unchanged_in: None,
+            deferred: Vec::new(),
         };
         new.count(true);
         new
@@ -207,6 +228,9 @@ impl ClientSubscriptions {
             let filter = filter.detached();
             let (is_new, version) = self.tenant_router.subscribe(&filter, target, terms);
             let index = if is_new { None } else { self.filters().position(|other| *other == filter) };
+            if index.is_none_or(|index| self.filters[index].terms != terms) {
+                self.begin_changes();
+            }
             if let Some(index) = index {
                 let previous = std::mem::replace(&mut self.filters[index].terms, terms);
                 if previous != terms {
@@ -224,13 +248,65 @@ impl ClientSubscriptions {
             if index.is_none() {
                 self.filters.push(Subscription::new(filter.clone(), terms, reads_log.then_some(request)));
             }
-            let response = self.storage.subscribe(&filter, terms, is_new);
+            let response = match self.unchanged_in {
+                None => self.storage.subscribe(&filter, terms, is_new),
+                Some(_) if reads_log && terms.options.qos > QoS::AtMostOnce => {
+                    Some(self.defer(request, filter.clone(), terms))
+                }
+                Some(_) => None,
+            };
             stored.extend(response.map(|response| (reasons.len(), filter, response)));
             reasons.push(terms.granted());
         }
         let peers_acked = self.tenant_router.announce_filters(self.wanted().skip(known));
         self.tenant_router.withdraw_filters(replaced.iter().map(|(filter, wants)| (filter, *wants)));
-        PendingSubscribe { request, reasons: Some(reasons), stored, peers_acked }
+        let lacks_retained = self.unchanged_in.clone().map(|log| {
+            let filters = stored.iter().map(|(_, filter, _)| filter.as_str().to_owned()).collect();
+            log.lacks_retained(entry.principal.tenant.to_string(), filters).boxed()
+        });
+        PendingSubscribe { request, reasons: Some(reasons), lacks_retained, stored, peers_acked }
+    }
+
+    fn defer(
+        &mut self,
+        request: RequestId,
+        filter: TopicFilter,
+        terms: SubscriptionParameters,
+    ) -> BoxFuture<'static, StoredSubscription> {
+        let (response, submitted) = oneshot::channel();
+        self.deferred.push(DeferredSubscription { request, filter, terms, response });
+        Box::pin(async move {
+            match submitted.await {
+                Ok(response) => response.await,
+                Err(_) => StoredSubscription::Stored(None),
+            }
+        })
+    }
+
+    /// Submits the deferred subscriptions. All later ones are submitted at once.
+    fn begin_changes(&mut self) {
+        self.unchanged_in = None;
+        for DeferredSubscription { filter, terms, response, .. } in std::mem::take(&mut self.deferred) {
+            if let Some(stored) = self.storage.subscribe(&filter, terms, false) {
+                // The receiver is gone only if the connection has ended.
+                drop(response.send(stored));
+            }
+        }
+    }
+
+    /// Waits until the deferred subscriptions of a request are dropped or submitted.
+    fn poll_deferred(&mut self, cx: &mut Context<'_>, subscribe: &mut PendingSubscribe) -> Poll<()> {
+        let Some(lacks_retained) = &mut subscribe.lacks_retained else { return Poll::Ready(()) };
+        if self.unchanged_in.is_some() && ready!(lacks_retained.poll_unpin(cx)) {
+            for repeated in self.deferred.extract_if(.., |repeated| repeated.request == subscribe.request) {
+                self.snapshots.skip_log(repeated.request, &repeated.filter);
+            }
+            self.deferred.shrink_to_fit();
+        } else {
+            self.begin_changes();
+        }
+        subscribe.lacks_retained = None;
+        Poll::Ready(())
     }
 
     /// Waits until storage and the other nodes have the subscriptions, and their retained messages are
@@ -241,6 +317,7 @@ impl ClientSubscriptions {
         subscribe: &mut PendingSubscribe,
         session: &mut Session,
     ) -> Poll<Option<Vec<ReasonCode>>> {
+        ready!(self.poll_deferred(cx, subscribe));
         while let Some((index, filter, response)) = subscribe.stored.front_mut() {
             match ready!(response.poll_unpin(cx)) {
                 StoredSubscription::Stored(None) => {}
@@ -288,6 +365,7 @@ impl ClientSubscriptions {
                 let terms = self.filters.remove(index).terms;
                 self.tenant_router.withdraw_filters(std::iter::once((filter, wants(terms, self.has_queue))));
             }
+            self.begin_changes();
             last = self.storage.unsubscribe(filter);
             self.snapshots.remove(filter);
             ReasonCode::Success

@@ -1,4 +1,6 @@
-//! The commands that change a persistent session in the message log.
+//! The commands that change a persistent session in the message log, and the checks that make one unnecessary.
+
+use std::sync::Arc;
 
 use revoq_message::{Delivery, SubscriptionParameters};
 use revoq_message_log::{
@@ -7,11 +9,15 @@ use revoq_message_log::{
 };
 use revoq_mqtt::{PacketId, QoS, Topic, TopicFilter};
 use revoq_ordering::{Checkpoint, SnapshotProgress};
+use revoq_proto::v1;
 use revoq_routing::stable_hash;
 use revoq_session::DeliveryProgress;
 use tokio::sync::oneshot;
 
-use super::{CommandWaiter, EncodedCommand, LogCommandResult, LogResponseAction, SessionClaim};
+use super::{
+    CommandWaiter, EncodedCommand, LogClient, LogCommandResult, LogResponseAction, RestoredSubscription,
+    SessionClaim,
+};
 use crate::clock;
 
 /// The maximum total size of the copies in one command, in bytes, unless a single copy is larger.
@@ -23,6 +29,38 @@ fn exchange((packet_id, position): (PacketId, u64), is_at_least_once: bool) -> I
 
 fn cursor(Checkpoint { filter, next }: &Checkpoint) -> RetainedCursor<'_> {
     RetainedCursor { filter: filter.as_str(), next: next.as_ref().map(Topic::as_str) }
+}
+
+impl LogClient {
+    /// Whether the SUBSCRIBEs that made these subscriptions have taken full effect. Their connection may have
+    /// ended before every node knew the filters, or before the retained messages were delivered.
+    pub(in crate::messages) fn are_settled(&self, subscriptions: &[RestoredSubscription]) -> bool {
+        let known = self.state.lock().known_queues;
+        subscriptions.iter().all(|RestoredSubscription { terms, queue, reads_after, .. }| {
+            reads_after.is_none()
+                && queue.map_or(terms.options.qos == QoS::AtMostOnce, |queue| queue <= known)
+        })
+    }
+
+    /// Whether a read behind a barrier shows that no retained message matches these filters.
+    pub(in crate::messages) async fn lacks_retained(
+        self: Arc<LogClient>,
+        tenant: String,
+        mut filters: Vec<String>,
+    ) -> bool {
+        let Some(filter) = filters.pop() else { return true };
+        let request = v1::RetainedRequest {
+            tenant,
+            filter,
+            further_filters: filters,
+            is_current: true,
+            messages_max: 1,
+            ..v1::RetainedRequest::default()
+        };
+        // A batched read has a reply only if no page follows.
+        let reply = self.batches.retained(request).await;
+        reply.is_some_and(|reply| reply.further.iter().chain([&reply]).all(|page| page.messages.is_empty()))
+    }
 }
 
 impl SessionClaim {

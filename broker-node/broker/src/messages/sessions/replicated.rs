@@ -74,6 +74,8 @@ impl SessionManager {
         subscriptions.snapshots.progress = progress;
         let Some((subscribed, state)) = resumed else { return Ok((subscriptions, None)) };
         self.metrics.sessions_resumed.inc();
+        subscriptions.unchanged_in =
+            self.log_client.are_settled(&subscribed).then(|| self.log_client.clone());
         if let Some(peers_acked) = subscriptions.restore(entry, subscribed, resumed_at) {
             peers_acked.await;
         }
