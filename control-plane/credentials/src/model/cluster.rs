@@ -48,6 +48,30 @@ pub(super) fn snapshot_changes(store: &MemoryStore) -> impl Iterator<Item = Chan
     changes.into_iter()
 }
 
+/// The certificates of a tenant whose sessions must end.
+fn ended_certificates(store: &MemoryStore, tenant: &TenantName) -> Vec<Fingerprint> {
+    let all = query::rows_of_index(store, revoq_rows::prefix(keys::of_tenant(tenant)), usize::MAX);
+    let mut admissions = query::AdmissionEvaluator::new(store).expect(READ_SUCCEEDS);
+    let has_ended = |fingerprint: &Fingerprint| {
+        let owner = admissions.session_owner(tenant, fingerprint).expect(READ_SUCCEEDS);
+        admissions.view().ends_session(&owner)
+    };
+    all.expect(READ_SUCCEEDS).into_iter().map(|one| one.fingerprint).filter(has_ended).collect()
+}
+
+/// Checks that the purge after these changes finds every certificate whose sessions they end.
+fn check_dependents(store: &MemoryStore, tenant: &TenantName, changes: &[Change], before: Vec<Fingerprint>) {
+    let mut unlisted = changes.to_vec();
+    unlisted.retain(|change| query::dependents::tenant(change) == Some(tenant));
+    let found = query::dependents::certificates(store, tenant, &unlisted).expect(READ_SUCCEEDS);
+    let Some(mut found) = found else { return };
+    found.extend(before);
+    for ended in ended_certificates(store, tenant) {
+        let lists = |change: &Change| matches!(change, Change::Denied(denial) if denial.fingerprint == ended);
+        assert!(found.contains(&ended) || changes.iter().any(lists), "{ended} keeps its sessions");
+    }
+}
+
 impl ModelCluster {
     /// A new cluster, as the first release would have written it.
     pub(super) fn initialized(reverted: Option<DisabledBugFix>) -> ModelCluster {
@@ -91,7 +115,13 @@ impl ModelCluster {
         let command = Command { original_time, ..Command::new("model", self.time, operation) };
         let command = Command::decode(&command.encode()).expect("the command decodes");
         let applied = apply(&self.store, self.revision, &command).expect(READ_SUCCEEDS);
+        let changes = applied.event.as_ref().map_or(&[][..], |event| &event.changes);
+        let tenant = changes.iter().find_map(query::dependents::tenant);
+        let before = tenant.map(|tenant| (tenant, ended_certificates(&self.store, tenant)));
         self.store.commit(&applied.writes);
+        if let Some((tenant, ended)) = before {
+            check_dependents(&self.store, tenant, changes, ended);
+        }
         self.events.extend(applied.event);
         applied.result
     }
