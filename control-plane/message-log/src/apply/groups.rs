@@ -22,7 +22,7 @@ const REDISTRIBUTED_MAX: usize = 256;
 /// A shared subscription of a tenant, and the number of a member's queue in it.
 type GroupMember = (u64, Position);
 
-/// Makes a connected session a member of the shared subscription `filter`.
+/// Makes a session a member of the shared subscription `filter`.
 pub(super) fn join(
     transaction: &mut LogEntryTransaction<'_>,
     (tenant, session): (&str, Position),
@@ -38,6 +38,12 @@ pub(super) fn join(
     transaction.group_filters.remove(tenant);
     transaction.put(keys::member(tenant, group, number), &QueueRow::new(number, session));
     change_progress(transaction, (tenant, session), |groups| groups.push((group, number)))?;
+    // The command may arrive after its process was declared lost.
+    let progress = transaction.row::<DeliveryProgressRow>(&keys::progress(tenant, session))?;
+    if progress.and_then(|progress| progress.tally).is_some_and(|tally| tally.is_offline) {
+        store_and_announce(transaction, tenant, group, &row);
+        return Ok(());
+    }
     mark_connected(transaction, tenant, (group, number), row)
 }
 

@@ -21,7 +21,9 @@ fn offline_counts_follow_every_change_of_a_session() {
         for step in 0..150 {
             let (at, terms) = (random.below(3), terms(random.pick(&[QoS::AtMostOnce, QoS::AtLeastOnce])));
             let (client, session) = (clients[at], sessions[at]);
-            let (filter, group) = random.pick(&[("a", None), ("b/#", None)]);
+            // Until it is counted, an offline session joins a group as a connected member.
+            let shared = ("$share/g/c", (step > 45).then_some(1));
+            let (filter, group) = random.pick(&[("a", None), ("b/#", None), shared]);
             let subscribe = SubscribeCommand { session, filter, terms: &terms, group };
             match (step, random.below(12)) {
                 (30, _) => _ = log.apply_as_leader(ENABLE),
