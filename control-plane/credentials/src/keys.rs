@@ -94,6 +94,7 @@
 //! | `rp` | | progress of the migration to format 3 |
 //! | `r4` | | progress of the migration to format 4 |
 //! | `se` | key | value |
+//! | `sh` | revision, key | the value of `lease` or `stale_grace` that the revision replaced |
 //! | `sd` | tenant | –; tenants that follow the CRL distribution points in their certificates |
 //! | `so` | key | the value of a [`ControlSetting`](crate::settings::control::ControlSetting) |
 //! | `qu` | tenant (empty: the cluster) | [`QuotaSettings`](crate::settings::quota::QuotaSettings) |
@@ -803,6 +804,12 @@ pub(crate) fn message_log_bootstrap_replica() -> Vec<u8> {
 
 pub(crate) fn restored() -> Vec<u8> {
     table(*b"rb")
+}
+
+pub(crate) const REPLACED_SETTINGS: [u8; 2] = *b"sh";
+
+pub(crate) fn replaced_setting(revision: Revision, key: &str) -> Vec<u8> {
+    RowKeyBuilder::of(&REPLACED_SETTINGS).number(revision.0).text(key).end()
 }
 
 pub(crate) const EPOCHS: [u8; 2] = *b"ep";

@@ -229,6 +229,27 @@ async fn silent_broker_is_fenced_by_timeout() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_earlier_grace_period_outlasts_its_event_and_a_restart() -> Result<()> {
+    let mut replicas = TestCluster::start_with(1, |config| {
+        (config.limits.changes_kept, config.limits.changes_in_memory) = (20, 10);
+    })
+    .await?;
+    set(&replicas, 0, "stale_grace", "never").await?;
+    let silent = FakeBroker::start(&replicas, 0, "silent").await?;
+    silent.mute.store(true, Ordering::SeqCst);
+    let mut revision = set(&replicas, 0, "stale_grace", "400ms").await?;
+    for value in ["1s", "2s"].repeat(25) {
+        revision = set(&replicas, 0, "cut_deadline", value).await?;
+    }
+    replicas.stop().await;
+    replicas.restart().await?;
+    let update = completed(fence(&replicas, 0, revision).await?).await?;
+    ensure!(state(&update, &silent)? == FenceState::Unconfirmed, "{update:?}");
+    replicas.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fence_continues_after_a_leader_change() -> Result<()> {
     let mut replicas = TestCluster::start(3).await?;
     let follower = replicas.follower().await?;

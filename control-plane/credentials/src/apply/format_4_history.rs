@@ -1,13 +1,14 @@
 //! The passes of the [migration to format 4](super::format_4) that derive denials for existing certificates.
 //!
-//! Earlier releases kept no rows about recoveries or deleted predecessors, so those come from the audit log.
+//! Earlier releases kept no rows about recoveries, deleted predecessors or past lease settings, so those come
+//! from the audit log.
 
 use revoq_rows::{ReadError, decode_row};
 
 use super::lost_certificates::{self, pending};
 use super::{ancestry, certificates, device_denials, lineages};
 use crate::command::{NewCertificate, Operation};
-use crate::epoch::follows_gap;
+use crate::epoch::{ReplacedSetting, follows_gap};
 use crate::features::Feature;
 use crate::ids::Fingerprint;
 use crate::keys;
@@ -26,6 +27,9 @@ pub(super) fn audit_entry(
     bytes: &[u8],
 ) -> Result<(), ReadError> {
     let entry: AuditEntry = decode_row(key, bytes)?;
+    if let Some(replaced) = ReplacedSetting::from_audit(&entry) {
+        transaction.put(replaced.row_key(), &replaced);
+    }
     if follows_gap(transaction, &entry)? {
         let from = lost_certificates::entry_time(transaction, entry.number - 1)?;
         lost_certificates::add_gap(

@@ -1,5 +1,6 @@
 //! Settings and ticket keys.
 
+use crate::epoch::ReplacedSetting;
 use crate::event::Change;
 use crate::features::Feature;
 use crate::ids::Fingerprint;
@@ -67,6 +68,11 @@ fn write(
     }
     if changed {
         transaction.changes.push(Change::Setting { key: key.to_owned(), value: after.clone() });
+        if let Some(replaced) = ReplacedSetting::new(transaction.revision, key, &before)
+            && transaction.uses(Feature::DerivedDenials)?
+        {
+            transaction.put(replaced.row_key(), &replaced);
+        }
     }
     let subject = format!("setting {key}");
     transaction.audit(subject).before(before).after(after);

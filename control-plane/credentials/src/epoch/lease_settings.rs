@@ -1,4 +1,4 @@
-//! Finds the lease settings that broker nodes of an earlier epoch may still use.
+//! Finds the lease settings that unreachable broker nodes may still use.
 
 use minicbor::{Decode, Encode};
 use revoq_rows::{ReadError, Reader};
@@ -7,8 +7,8 @@ use crate::ids::Revision;
 use crate::records::AuditEntry;
 use crate::{keys, query};
 
-/// The number of audit entries that are searched. By default, a replica that restarts reads as many events.
-const SEARCHED_ENTRIES: usize = 100_000;
+const KEYS: [&str; 2] = ["lease", "stale_grace"];
+const ENTRIES_PER_READ: usize = 1_000;
 
 /// A value that a setting has had.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -24,25 +24,66 @@ pub struct PastSetting {
     pub value: String,
 }
 
-/// The past and current values of `lease` and `stale_grace`, oldest first.
-pub(crate) fn lease_settings(reader: &dyn Reader) -> Result<Vec<PastSetting>, ReadError> {
+/// A change of a lease setting. It has a row of its own, because a broker node can use the old value for longer
+/// than events and audit entries are kept.
+#[derive(Debug, Encode, Decode)]
+pub(crate) struct ReplacedSetting {
+    #[n(0)]
+    revision: Revision,
+    #[n(1)]
+    key: String,
+    #[n(2)]
+    before: String,
+}
+
+impl ReplacedSetting {
+    /// Returns `None` for other settings.
+    pub(crate) fn new(revision: Revision, key: &str, before: &str) -> Option<ReplacedSetting> {
+        KEYS.contains(&key).then(|| ReplacedSetting {
+            revision,
+            key: key.to_owned(),
+            before: before.to_owned(),
+        })
+    }
+
+    pub(crate) fn from_audit(entry: &AuditEntry) -> Option<ReplacedSetting> {
+        ReplacedSetting::new(entry.revision, entry.subject.strip_prefix("setting ")?, &entry.before)
+            .filter(|_| entry.outcome == "ok" && entry.before != entry.after)
+    }
+
+    pub(crate) fn row_key(&self) -> Vec<u8> {
+        keys::replaced_setting(self.revision, &self.key)
+    }
+}
+
+/// The past and current values of `lease` and `stale_grace`, oldest first. Before format 4, this reads the whole
+/// audit log.
+pub fn lease_settings(reader: &dyn Reader) -> Result<Vec<PastSetting>, ReadError> {
     let settings = query::settings(reader)?;
-    let mut earliest = ["lease", "stale_grace"].map(|key| PastSetting {
+    let mut earliest = KEYS.map(|key| PastSetting {
         revision: Revision(0),
         key: key.to_owned(),
-        value: settings.show(key).expect("the setting exists"),
+        value: settings.show(key).unwrap_or_default(),
     });
-    let (last, mut found) = (query::audit_head(reader)?.map_or(0, |head| head.number), Vec::new());
-    for number in (1..=last).rev().take(SEARCHED_ENTRIES) {
-        let Some(entry) = query::row::<AuditEntry>(reader, &keys::audit(number))? else { break };
-        if entry.outcome == "ok"
-            && entry.before != entry.after
-            && let Some(key) = entry.subject.strip_prefix("setting ")
-            && let Some(setting) = earliest.iter_mut().find(|setting| setting.key == key)
-        {
-            found.push(PastSetting { revision: entry.revision, ..setting.clone() });
-            setting.value = entry.before;
+    let mut found = Vec::new();
+    for ReplacedSetting { revision, key, before } in changes(reader)?.into_iter().rev() {
+        if let Some(setting) = earliest.iter_mut().find(|setting| setting.key == key) {
+            found.push(PastSetting { revision, key, value: std::mem::replace(&mut setting.value, before) });
         }
     }
     Ok(earliest.into_iter().chain(found.into_iter().rev()).collect())
+}
+
+/// Oldest first.
+fn changes(reader: &dyn Reader) -> Result<Vec<ReplacedSetting>, ReadError> {
+    if query::has_format_4(reader)? {
+        return query::rows(reader, keys::table(keys::REPLACED_SETTINGS), usize::MAX);
+    }
+    let (mut after, mut changes) = (0, Vec::new());
+    loop {
+        let entries = query::audit(reader, after, ENTRIES_PER_READ)?;
+        let Some(last) = entries.last() else { return Ok(changes) };
+        after = last.number;
+        changes.extend(entries.iter().filter_map(ReplacedSetting::from_audit));
+    }
 }

@@ -26,8 +26,8 @@ use crate::ids::{Millis, Revision};
 use crate::records::AuditEntry;
 use crate::restored::RestoreState;
 use crate::{keys, query};
-pub use lease_settings::PastSetting;
-pub(crate) use lease_settings::lease_settings;
+pub(crate) use lease_settings::ReplacedSetting;
+pub use lease_settings::{PastSetting, lease_settings};
 pub use registrations::unconfirmed_rules;
 pub use reported::{ChangesSinceRecovery, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
 pub use saved_log::only_denial;
@@ -66,7 +66,7 @@ pub struct Epoch {
     #[n(7)]
     pub failed: u64,
     /// The values of `lease` and `stale_grace` up to the recovery, oldest first. Broker nodes may still use any
-    /// of them, and the events that announced them do not survive a recovery.
+    /// of them, and the events that announced them do not survive a recovery. Needed only before format 4.
     #[n(8)]
     pub lease_settings: Vec<PastSetting>,
 }

@@ -253,6 +253,22 @@ fn an_epoch_keeps_the_earlier_lease_settings() {
 }
 
 #[test]
+fn earlier_lease_settings_survive_the_migration_and_pruning() {
+    let mut plane = TestControlPlane::new();
+    plane.run_unchecked(Operation::Repair {}).expect("migrates to format 3");
+    let set = |value: &str| Operation::set_setting("stale_grace".to_owned(), Some(value.to_owned()), None);
+    let values = |plane: &TestControlPlane| -> Vec<String> {
+        epoch::lease_settings(&plane.store).expect("reads").into_iter().map(|past| past.value).collect()
+    };
+    plane.run(set("1h")).expect("sets");
+    assert_eq!(values(&plane), ["5s", "5m", "1h"]);
+    plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+    plane.run(set("2s")).expect("sets");
+    plane.run(Operation::PruneAudit { until: plane.last_entry().number }).expect("prunes");
+    assert_eq!(values(&plane), ["5s", "5m", "1h", "2s"]);
+}
+
+#[test]
 fn each_recovery_voids_the_declarations_that_nodes_are_dead() {
     let mut plane = migrated();
     let token = crate::apply_admin::token(1, NodeKind::Broker, None);

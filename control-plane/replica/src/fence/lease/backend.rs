@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use revoq_consensus::Group;
-use revoq_credentials::epoch::{self, Epoch};
+use revoq_credentials::epoch::{self, Epoch, PastSetting};
 use revoq_credentials::{Event, Settings, query};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
 
@@ -20,6 +20,11 @@ pub trait LeaseBackend: Send + Sync + 'static {
 
     /// Returns the applied revision and the settings.
     fn settings(&self) -> Result<(u64, Settings), Error>;
+
+    /// Returns every value that the lease settings have had, oldest first, or `None` before format 4.
+    fn lease_settings(&self) -> Result<Option<Vec<PastSetting>>, Error> {
+        Ok(None)
+    }
 
     /// Returns the current epoch, if a recovery began it and every later event is still stored.
     fn recent_epoch(&self) -> Result<Option<Epoch>, Error> {
@@ -51,6 +56,11 @@ impl LeaseBackend for Group<CredentialStateMachine> {
     fn settings(&self) -> Result<(u64, Settings), Error> {
         let reader = self.reader()?;
         Ok((reader.applied(), query::settings(&reader)?))
+    }
+
+    fn lease_settings(&self) -> Result<Option<Vec<PastSetting>>, Error> {
+        let reader = self.reader()?;
+        Ok(query::has_format_4(&reader)?.then(|| epoch::lease_settings(&reader)).transpose()?)
     }
 
     fn recent_epoch(&self) -> Result<Option<Epoch>, Error> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_credentials::Settings;
+use revoq_credentials::epoch::PastSetting;
 use revoq_lease::{
     IncarnationId, LeaseRenewal, LeaseTerms, LeaseTracker, RenewalBatch, RenewalError, RevisionAck,
     SessionCutReport,
@@ -44,11 +45,23 @@ pub(super) struct LeaseTable {
     settings: Settings,
     /// Setting changes up to this revision are in `leases`.
     settings_at: u64,
+    /// Whether `leases` also knows the settings whose events are not stored.
+    has_history: bool,
     /// The last values read from [`ChangeTracker`].
     nodes: u64,
     restored: u64,
     /// The nodes that renew their leases.
     pub(super) served: HashMap<u64, BrokerRenewalInfo>,
+}
+
+impl LeaseTable {
+    fn record_settings(&mut self, history: &[PastSetting]) {
+        for past in history {
+            if self.settings.set(&past.key, Some(&past.value)).is_ok() {
+                self.leases.set_terms(moment(), past.revision.0, LeaseTerms::from(&self.settings));
+            }
+        }
+    }
 }
 
 /// The effects of a batch of messages about brokers.
@@ -91,6 +104,7 @@ impl LeaseKeeper {
             leases: LeaseTracker::new(LeaseTerms::from(&settings)),
             settings,
             settings_at: 0,
+            has_history: false,
             nodes: 0,
             // Forces the initial read.
             restored: u64::MAX,
@@ -293,7 +307,13 @@ impl LeaseKeeper {
             self.take_settings(table);
             let (revision, settings) = self.backend.settings()?;
             table.leases.set_terms(moment(), revision, LeaseTerms::from(&settings));
-            (table.settings, table.restored) = (settings, restored);
+            (table.settings, table.restored, table.has_history) = (settings, restored, false);
+        }
+        if !table.has_history
+            && let Some(history) = self.backend.lease_settings()?
+        {
+            table.record_settings(&history);
+            table.has_history = true;
         }
         self.take_settings(table);
         let nodes = self.marks.nodes();
@@ -310,11 +330,7 @@ impl LeaseKeeper {
 
     fn take_settings_of_earlier_epochs(&self, table: &mut LeaseTable) -> Result<(), Error> {
         if let Some(epoch) = self.backend.recent_epoch()?.filter(|epoch| epoch.first.0 > table.settings_at) {
-            for past in &epoch.lease_settings {
-                if table.settings.set(&past.key, Some(&past.value)).is_ok() {
-                    table.leases.set_terms(moment(), past.revision.0, LeaseTerms::from(&table.settings));
-                }
-            }
+            table.record_settings(&epoch.lease_settings);
             table.settings_at = epoch.first.0;
         }
         Ok(())
