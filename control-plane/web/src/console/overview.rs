@@ -51,7 +51,6 @@ async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<
         browser.api().notable_changes(&caller, CHANGES_SHOWN),
     );
     let changes = changes?;
-    let refusals = refused?.map(|all| all.refusals.into_iter().map(Refusal::from).collect::<Vec<_>>());
     Ok(html! {
         @match figures? {
             Some(figures) => (figures),
@@ -66,8 +65,11 @@ async fn render_overview(browser: &ConsoleSession, timeout: Duration) -> Result<
         }
         section {
             h2 { "Refused clients" }
-            @match refusals {
-                Some(refusals) => (causes(&refusals, browser.api().now())),
+            @match refused? {
+                Some(all) => {
+                    (causes(&all.refusals.into_iter().map(Refusal::from).collect::<Vec<_>>(), browser.api().now()))
+                    (parts::missing_nodes(&all.missing))
+                },
                 None => p { "Querying the broker nodes …" },
             }
         }
