@@ -21,7 +21,7 @@ pub(super) fn append(transaction: &mut CommandTransaction<'_>, command: &Command
     let mut record =
         has_record.then(|| replay::record(&command.operation, !drafts[0].before.is_empty())).flatten();
     for draft in drafts {
-        let entry = AuditEntry { record: record.take(), ..entry(transaction, command, &draft, head) };
+        let entry = AuditEntry { record: record.take(), ..entry(transaction, command, &draft, head)? };
         transaction.put(keys::audit(entry.number), &entry);
         head = AuditHead { number: entry.number, hash: entry.hash };
     }
@@ -34,28 +34,29 @@ fn entry(
     command: &Command,
     draft: &AuditEntryDraft,
     head: AuditHead,
-) -> AuditEntry {
-    let text = |text: &str| truncate(text, AUDIT_TEXT_BYTES_MAX);
+) -> Result<AuditEntry, ReadError> {
+    let text = |text: &str| truncate(transaction, text, AUDIT_TEXT_BYTES_MAX);
     let mut entry = AuditEntry {
         number: head.number + 1,
         revision: transaction.revision,
         time: command.time,
-        actor: truncate(&command.actor, ACTOR_BYTES_MAX),
-        action: text(command.operation.action()),
-        subject: text(&draft.subject),
-        before: text(&draft.before),
-        after: text(&draft.after),
-        detail: text(&replay::dated_detail(command.original_time, &draft.detail)),
-        outcome: text(if draft.outcome.is_empty() { "ok" } else { &draft.outcome }),
+        actor: truncate(transaction, &command.actor, ACTOR_BYTES_MAX)?,
+        action: text(command.operation.action())?,
+        subject: text(&draft.subject)?,
+        before: text(&draft.before)?,
+        after: text(&draft.after)?,
+        detail: text(&replay::dated_detail(command.original_time, &draft.detail))?,
+        outcome: text(if draft.outcome.is_empty() { "ok" } else { &draft.outcome })?,
         previous_hash: head.hash,
         hash: audit::GENESIS,
         record: None,
     };
     entry.hash = audit::hash(&entry);
-    entry
+    Ok(entry)
 }
 
-/// Truncates text to at most `bytes_max` bytes, at a character boundary.
-fn truncate(text: &str, bytes_max: usize) -> String {
-    text[..text.floor_char_boundary(bytes_max)].to_owned()
+/// Truncates text to at most `bytes_max` bytes, at a character boundary. Since format 4, an ellipsis shows that.
+fn truncate(transaction: &CommandTransaction<'_>, text: &str, bytes_max: usize) -> Result<String, ReadError> {
+    let mark = if text.len() > bytes_max && transaction.uses(Feature::DerivedDenials)? { "…" } else { "" };
+    Ok([&text[..text.floor_char_boundary(bytes_max - mark.len())], mark].concat())
 }

@@ -113,11 +113,14 @@ fn a_recorded_refusal_only_adds_an_audit_entry() {
         code: "permission_denied".to_owned(),
         detail: "ä".repeat(2_000),
     };
-    plane.run(operation).expect("is recorded");
+    plane.run(operation.clone()).expect("is recorded");
     let entry = plane.last_entry();
     assert_eq!((entry.action.as_str(), entry.outcome.as_str()), ("authority.create", "permission_denied"));
     assert_eq!(entry.detail.len(), limits::AUDIT_TEXT_BYTES_MAX, "long text is truncated");
     assert_eq!(plane.event, None);
+    let mut plane = crate::epochs::migrated();
+    plane.run(operation).expect("is recorded");
+    assert_eq!(plane.last_entry().detail, "ä".repeat(510) + "…");
 }
 
 #[test]
