@@ -218,6 +218,7 @@ impl SnapshotMerger {
         let read = self.snapshots.iter().find_map(|snapshot| {
             let is_needed = order.is_next(snapshot) || snapshot.at.is_none();
             let may_read = snapshot.phase != SnapshotPhase::Subscribing
+                && snapshot.deferred.is_none()
                 && !(snapshot.is_from_log() && self.is_reading_log);
             (is_needed && may_read).then(|| snapshot.next_read())?
         })?;
@@ -257,6 +258,42 @@ impl SnapshotMerger {
             self.latest_start = self.latest_start.max(at);
             self.separate_earlier(index, at, subscriptions);
         }
+    }
+
+    /// Drops the page that a request has just received from the log. It is read again after
+    /// [`SnapshotMerger::admit`]. SUBACK does not wait for that.
+    pub fn defer(&mut self, request: RequestId) {
+        self.of_request(request).for_each(Snapshot::defer);
+    }
+
+    /// [Defers](SnapshotMerger::defer) the pages that wait for the session's queue or for an earlier snapshot,
+    /// which may need their memory.
+    pub fn defer_blocked(&mut self, has_received_queue: impl Fn(Position) -> bool) {
+        if self.is_reading_log {
+            // The response must find the cursors where the read has left them.
+            return;
+        }
+        let mut order = StreamOrder::default();
+        for snapshot in &mut self.snapshots {
+            if !(order.is_next(snapshot) && snapshot.queue_start.is_none_or(&has_received_queue)) {
+                snapshot.defer();
+            }
+        }
+    }
+
+    /// Returns a request whose deferred page could be delivered now, and the memory of that page in bytes.
+    #[must_use]
+    pub fn next_deferred(&self, has_received_queue: impl Fn(Position) -> bool) -> Option<(RequestId, usize)> {
+        let mut order = StreamOrder::default();
+        self.snapshots.iter().filter(|snapshot| order.is_next(snapshot)).find_map(|snapshot| {
+            let bytes = snapshot.deferred.filter(|_| snapshot.phase == SnapshotPhase::Delivering)?;
+            snapshot.queue_start.is_none_or(&has_received_queue).then_some((snapshot.request, bytes))
+        })
+    }
+
+    /// Lets a request read its deferred page.
+    pub fn admit(&mut self, request: RequestId) {
+        self.of_request(request).for_each(|snapshot| snapshot.deferred = None);
     }
 
     /// Finds the held messages that were published before the snapshot at `index`. They are delivered before

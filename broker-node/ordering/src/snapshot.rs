@@ -75,6 +75,8 @@ pub(crate) struct Snapshot {
     pub(crate) queue_start: Option<Position>,
     /// Whether live messages no longer wait for this snapshot.
     pub(crate) is_overtaken: bool,
+    /// The memory of a page that was dropped for lack of it, in bytes. Nothing is read while this is set.
+    pub(crate) deferred: Option<usize>,
     pub(crate) cursors: VecDeque<FilterCursor>,
     /// Live messages that arrived after the request, but were published before the snapshot.
     pub(crate) earlier: VecDeque<Delivery>,
@@ -148,6 +150,7 @@ impl Snapshot {
             read_at: None,
             queue_start: None,
             is_overtaken: false,
+            deferred: None,
             cursors: VecDeque::new(),
             earlier: VecDeque::new(),
             later: VecDeque::new(),
@@ -207,6 +210,15 @@ impl Snapshot {
                 (cursor.loaded, cursor.after, cursor.is_read) =
                     (VecDeque::new(), cursor.delivered.clone(), false);
             }
+        }
+    }
+
+    /// Drops the pages that are loaded from the log, until there is memory for them.
+    pub(crate) fn defer(&mut self) {
+        let bytes = self.page_memory();
+        if bytes > 0 {
+            self.deferred = Some(bytes);
+            self.unload();
         }
     }
 

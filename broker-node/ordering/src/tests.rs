@@ -221,3 +221,22 @@ fn a_checkpoint_passes_only_messages_that_are_acknowledged_or_copied() {
     assert_eq!(client.finish(2), [last], "the log must delete the copy");
     assert_eq!(client.checkpoints(), [None]);
 }
+
+#[test]
+fn a_page_behind_the_queue_holds_no_memory_and_keeps_its_place() {
+    let mut client = TestClient::default();
+    let request = client.subscribe();
+    client.merger.set_queue_start(request, &filter(), Position(10));
+    client.page(vec![stored("a", 9)], None);
+    client.merger.defer_blocked(|_| false);
+    client.merger.charge_pages(&client.config);
+    assert_eq!(client.config.backlog.bytes(), 0);
+    assert!(client.merger.acknowledge(request));
+    client.live("b", 11);
+    assert_eq!(client.received(), "");
+    assert!(client.merger.next_read().is_none() && client.merger.next_deferred(|_| false).is_none());
+    let (deferred, _) = client.merger.next_deferred(|_| true).expect("the queue has been received");
+    client.merger.admit(deferred);
+    client.page(vec![stored("a", 9)], None);
+    assert_eq!(client.received(), "a=9 b=11");
+}

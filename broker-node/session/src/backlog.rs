@@ -31,7 +31,6 @@ struct QueuedMemoryCounter {
     bytes_max: usize,
     /// The part of `bytes` that is in write buffers.
     unwritten: AtomicIsize,
-    backlog_shortage: Shortage,
     write_shortage: Shortage,
 }
 
@@ -80,13 +79,6 @@ impl QueuedMemoryTracker {
     #[must_use]
     pub fn is_short(&self) -> bool {
         self.bytes() >= self.bytes_max() / 4 * 3
-    }
-
-    /// Whether resumed sessions may take more of their backlogs. They wait while memory
-    /// [is short](QueuedMemoryTracker::is_short), unless that lasts for 30 s.
-    #[must_use]
-    pub fn admits_backlog(&self, now: MonotonicMillis) -> bool {
-        self.0.backlog_shortage.admits(now, self.is_short())
     }
 
     /// Whether a large message may be copied to a write buffer. Until then, its subscribers share one copy.

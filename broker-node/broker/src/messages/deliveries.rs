@@ -5,9 +5,10 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use revoq_message_log::Position;
-use revoq_ordering::{DeliverySink, SnapshotPage, SnapshotRead};
+use revoq_ordering::{DeliverySink, RetainedSource, SnapshotPage, SnapshotRead};
 use revoq_session::{Delivery, MonotonicMillis, Session, SessionState};
 
+use super::log_client::MemoryTurn;
 use super::storage::SessionStorage;
 use super::{ClientSubscriptions, ExchangeUpdate, StorageResponse, TenantRouter};
 use crate::access::{ClientRights, ConnectionEntry};
@@ -116,10 +117,33 @@ impl ClientSubscriptions {
     /// Drives the reads from storage. Returns whether any has completed.
     #[inline]
     pub(crate) fn poll_storage(&mut self, cx: &mut Context<'_>, session: &mut Session) -> bool {
-        let has_snapshots = !self.snapshots.is_empty() || self.read.is_some();
-        let is_progress = self.storage.poll(cx) | (has_snapshots && self.poll_snapshots(cx, session));
+        let has_snapshots = !self.snapshots.is_empty() || self.read.is_some() || self.turn.is_active();
+        if has_snapshots {
+            self.poll_turn(cx, session);
+        }
+        let is_progress =
+            self.storage.poll(cx, session) | (has_snapshots && self.poll_snapshots(cx, session));
         self.snapshots.charge_pages(self.tenant_router.session_config());
         is_progress
+    }
+
+    /// While memory is short, keeps only the retained pages that can be delivered, and reads the others in turn.
+    fn poll_turn(&mut self, cx: &mut Context<'_>, session: &Session) {
+        let Some(budget) = self.storage.read_budget() else { return };
+        let has_received_queue = |until| self.storage.has_delivered(until);
+        if budget.is_short() {
+            self.snapshots.defer_blocked(has_received_queue);
+        }
+        if self.read.is_none() {
+            // The subscription may have ended before its page was requested.
+            self.turn.finish_read();
+        }
+        let deferred = self.snapshots.next_deferred(has_received_queue);
+        if self.turn.poll(cx, budget, session, deferred.map(|(_, bytes)| bytes))
+            && let Some((request, _)) = deferred
+        {
+            self.snapshots.admit(request);
+        }
     }
 
     /// Reads the pages that the snapshots need next. Returns whether anything changed.
@@ -146,6 +170,12 @@ impl ClientSubscriptions {
             return false;
         };
         self.snapshots.handle_page(&pending.read, page, &mut self.filters);
+        if pending.read.source == RetainedSource::Log
+            && !self.turn.finish_read()
+            && self.tenant_router.session_config().backlog.is_short()
+        {
+            self.snapshots.defer(pending.read.request);
+        }
         true
     }
 
@@ -198,7 +228,7 @@ impl ClientSubscriptions {
     ) {
         self.collect_progress(session, clock::tick(clock::now()));
         self.storage.close(state, &mut self.snapshots.progress);
-        self.read = None;
+        (self.read, self.turn) = (None, MemoryTurn::default());
         entry.mailbox.put_back(&mut self.snapshots.suspend());
     }
 }

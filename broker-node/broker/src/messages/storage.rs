@@ -13,7 +13,7 @@ use revoq_session::{
     Delivery, Message, MonotonicMillis, PublishAckToken, Session, SessionState, SubscriptionParameters,
 };
 
-use super::log_client::SessionClaim;
+use super::log_client::{ReadAheadBudget, SessionClaim};
 use super::mesh::LogGroups;
 use super::publish::PublishStage;
 use super::tenant_router::Retention;
@@ -72,8 +72,13 @@ pub(super) trait SessionStorage: Send {
         true
     }
 
+    /// The memory for pages, if reading them needs any.
+    fn read_budget(&self) -> Option<&Arc<ReadAheadBudget>> {
+        None
+    }
+
     /// Waits for room, and for the next page of the queue. Returns whether either has arrived.
-    fn poll(&mut self, _cx: &mut Context<'_>) -> bool {
+    fn poll(&mut self, _cx: &mut Context<'_>, _session: &Session) -> bool {
         false
     }
 

@@ -23,7 +23,7 @@ use revoq_session::{
 use tokio::sync::oneshot;
 
 use super::deliveries::PendingRead;
-use super::log_client::{LogClient, RestoredSubscription, SessionClaim};
+use super::log_client::{LogClient, MemoryTurn, RestoredSubscription, SessionClaim};
 use super::mesh::PeerAckFuture;
 use super::storage::{LocalStorage, SessionStorage, StoredSubscription};
 use super::sys_stats::TenantStats;
@@ -44,6 +44,8 @@ pub(crate) struct ClientSubscriptions {
     pub(super) snapshots: SnapshotMerger,
     /// The read of retained messages that storage has not answered yet.
     pub(super) read: Option<Box<PendingRead>>,
+    /// The turn to read a retained page again for which there was no memory.
+    pub(super) turn: MemoryTurn,
     pub(super) storage: Box<dyn SessionStorage>,
     /// Whether storage queues the client's QoS 1 and 2 messages, so that the router must not deliver them.
     has_queue: bool,
@@ -92,6 +94,7 @@ impl ClientSubscriptions {
             filters: Vec::new(),
             snapshots: SnapshotMerger::default(),
             read: None,
+            turn: MemoryTurn::default(),
             has_queue: storage.has_queue(),
             storage,
             has_forwarded: false,

@@ -724,6 +724,61 @@ async fn a_returning_fleet_takes_turns_if_one_message_each_exceeds_the_node_limi
 }
 
 #[tokio::test]
+async fn a_fleet_gets_its_backlog_and_retained_messages_whoever_holds_the_memory() {
+    for (stalled_messages, stalled_bytes) in [(0, 0), (76, 750_000)] {
+        let replica = InMemoryReplica::start().await;
+        let broker = node_with_memory(&replica, 1_000_000);
+        let names: Vec<_> = (0..80).map(|number| format!("device{number}")).collect();
+        for name in &names {
+            broker.tcp_with(name, PERSISTENT).await.0.subscribe("t").await;
+        }
+        broker.until("the fleet to leave", |node| node.sessions.len().0 == 0).await;
+        let (mut publisher, mut stalled) = (broker.tcp("publisher").await, broker.tcp("stalled").await);
+        stalled.subscribe("camera").await;
+        for number in 10..20 {
+            publisher.publish_retained(&format!("r/{number}"), &[number; 1_000]).await;
+        }
+        for number in 0..10 {
+            publish(&mut publisher, "t", &[number; 1_000]).await;
+        }
+        for _ in 0..stalled_messages {
+            publish(&mut publisher, "camera", &[0; 10_000]).await;
+        }
+        until_outbound_bytes(&broker, stalled_bytes..).await;
+        let mut fleet = Vec::new();
+        for name in &names {
+            let (mut client, _) = broker.tcp_with(name, PERSISTENT).await;
+            client.send(&packet(0x82, &[0, 1, 0, 0, 3, b'r', b'/', b'#', 1])).await;
+            fleet.push(client);
+        }
+        for mut received in join_all(fleet.iter_mut().map(|client| take_last_bytes(client, 20))).await {
+            // Messages of different QoS have no order.
+            received.sort_by_key(|number| *number >= 10);
+            assert_eq!(received, (0..20).collect::<Vec<u8>>());
+        }
+        assert_eq!(broker.node.metrics.limits.outbound.get(), 0);
+        drop(stalled);
+        until_outbound_bytes(&broker, ..=0).await;
+    }
+}
+
+/// Returns the last byte of each of the next messages, which it acknowledges. Skips other packets.
+async fn take_last_bytes<S: AsyncStream>(client: &mut TestClient<S>, count: usize) -> Vec<u8> {
+    let mut received = Vec::new();
+    while received.len() < count {
+        let (first, body) = client.receive().await.expect("the client stays connected");
+        if first == 0x32 {
+            let at = 2 + usize::from(body[1]);
+            client.send(&[0x40, 2, body[at], body[at + 1]]).await;
+        }
+        if first >> 4 == 3 {
+            received.push(body[body.len() - 1]);
+        }
+    }
+    received
+}
+
+#[tokio::test]
 async fn write_buffers_count_towards_the_node_limit_and_a_large_fan_out_takes_turns() {
     let replica = InMemoryReplica::start().await;
     let limits = Limits { outbound_bytes_max: 40_000_000, packet_size_max: 9_000_000, ..Limits::default() };

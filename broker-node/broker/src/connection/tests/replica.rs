@@ -99,7 +99,7 @@ impl InMemoryReplica {
         let mut server = Server::builder().tls_config(tls).expect("a certificate");
         let serving = server
             .add_service(MessagesServer::new(replica.clone()))
-            .serve_with_incoming(TcpIncoming::from(listener));
+            .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
         tokio::spawn(serving);
         tokio::spawn(replica.clone().run_timers());
         replica

@@ -3,18 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoq_message::{Delivery, Message, SubscriptionParameters};
 use revoq_message_log::{DeliveryCursor, Position};
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_ordering::SnapshotProgress;
 use revoq_session::{HeldMemory, QueuedMemoryTracker};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::bursts::{BufferAllowance, BurstBudget};
-use super::read_ahead::{PageReservation, ReadAheadBudget};
+use super::read_ahead::ReadAheadBudget;
 use crate::access::ConnectionEntry;
 
 /// Reads the queues of one connected session.
@@ -66,9 +63,8 @@ enum BacklogPhase {
     Reading,
     /// There was no memory for a message of this size.
     Waiting(usize),
-    Admitted {
-        _reservation: PageReservation,
-    },
+    /// Memory is reserved for the next page.
+    Admitted,
     CaughtUp,
 }
 
@@ -239,19 +235,23 @@ impl QueueReader {
         (lower(messages, room.div_ceil(QueuedMemoryTracker::unshared_cost(1, 0))), lower(bytes, room))
     }
 
-    /// If the last page found no memory, resolves once some is reserved for the next.
-    pub(super) fn until_admitted(self: &Arc<Self>) -> Option<BoxFuture<'static, ()>> {
+    /// The size of the message for which the last page found no memory, if any.
+    pub(super) fn wanted_bytes(&self) -> Option<usize> {
         let BacklogPhase::Waiting(size) = self.state.lock().backlog else { return None };
-        // In a task of its own: a connection that stops polling must not hold its turn.
-        let reserved = AbortOnDropHandle::new(tokio::spawn(self.budget.clone().reserve(size)));
-        let reader = self.clone();
-        let admit = async move {
-            // An error means that the runtime is shutting down.
-            if let Ok(reservation) = reserved.await {
-                reader.state.lock().backlog = BacklogPhase::Admitted { _reservation: reservation };
-            }
-        };
-        Some(admit.boxed())
+        Some(size)
+    }
+
+    /// Records that memory is reserved for the next page.
+    pub(super) fn admit(&self) {
+        let mut state = self.state.lock();
+        if matches!(state.backlog, BacklogPhase::Waiting(_)) {
+            state.backlog = BacklogPhase::Admitted;
+        }
+    }
+
+    /// Whether the reserved memory is still unused.
+    pub(super) fn is_admitted(&self) -> bool {
+        matches!(self.state.lock().backlog, BacklogPhase::Admitted)
     }
 
     /// Adds the messages of a page that is complete up to `until`. Those without room are read again later.
@@ -393,7 +393,7 @@ impl QueueReaderState {
         }
         match self.backlog {
             BacklogPhase::CaughtUp => {}
-            BacklogPhase::Reading | BacklogPhase::Waiting(_) if !budget.admits_backlog() => {
+            BacklogPhase::Reading | BacklogPhase::Waiting(_) if budget.is_short() => {
                 self.backlog = BacklogPhase::Waiting(message.size());
                 return false;
             }

@@ -15,7 +15,7 @@ use revoq_session::{
 };
 use tokio::sync::oneshot;
 
-use super::{LogCommandResult, SessionClaim};
+use super::{LogCommandResult, MemoryTurn, ReadAheadBudget, SessionClaim};
 use crate::messages::storage::{LocalStorage, SessionStorage, StoredSubscription};
 use crate::messages::sys_stats::SYS;
 use crate::messages::{ExchangeUpdate, PendingPublish, PublisherIdentity, StorageResponse, TenantRouter};
@@ -38,8 +38,9 @@ pub(in crate::messages) struct ReplicatedStorage {
     room: Option<oneshot::Receiver<()>>,
     /// Whether the connection has found the log full since it last polled.
     needs_room: Cell<bool>,
-    /// The pending read of the next page of queued messages, or the wait for its memory.
+    /// The pending read of the next page of queued messages.
     page: Option<BoxFuture<'static, ()>>,
+    turn: MemoryTurn,
     /// The number of queued messages that the session holds and has not finished.
     unfinished: usize,
     /// Delivery progress not yet reported to the log.
@@ -57,6 +58,7 @@ impl ReplicatedStorage {
             room: None,
             needs_room: Cell::new(false),
             page: None,
+            turn: MemoryTurn::default(),
             unfinished: 0,
             progress: DeliveryProgress::default(),
             report_at: None,
@@ -148,16 +150,28 @@ impl SessionStorage for ReplicatedStorage {
         has_room
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> bool {
+    fn read_budget(&self) -> Option<&Arc<ReadAheadBudget>> {
+        Some(&self.claim.log_client().read_ahead)
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>, session: &Session) -> bool {
         if self.needs_room.take() && self.room.is_none() {
             self.room = Some(self.claim.log_client().until_room());
         }
         if self.page.is_none()
             && let Some(reader) = self.claim.queue_reader()
         {
-            self.page = reader
-                .next_page()
-                .map(|after| reader.until_admitted().unwrap_or_else(|| self.claim.read_page(reader, after)));
+            let next = reader.next_page();
+            if next.is_some() || self.turn.is_active() {
+                if !reader.is_admitted() {
+                    self.turn.finish_read();
+                }
+                if self.turn.poll(cx, &self.claim.log_client().read_ahead, session, reader.wanted_bytes()) {
+                    reader.admit();
+                }
+                let next = next.filter(|_| reader.wanted_bytes().is_none());
+                self.page = next.map(|after| self.claim.read_page(reader, after));
+            }
         }
         // An error from the channel also signals capacity.
         self.room.take_if(|room| room.poll_unpin(cx).is_ready()).is_some()
@@ -304,6 +318,7 @@ impl SessionStorage for ReplicatedStorage {
     }
 
     fn close(&mut self, state: Option<&SessionState>, retained: &mut SnapshotProgress) {
+        self.turn = MemoryTurn::default();
         self.report_progress(retained);
         let Some(state) = state.filter(|_| self.has_queue()) else { return };
         let mut in_flight: Vec<_> = state.unacknowledged().collect();
