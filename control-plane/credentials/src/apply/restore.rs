@@ -13,7 +13,7 @@ use crate::state::Status;
 use crate::transaction::CommandTransaction;
 use crate::x509;
 
-use super::{OperationResult, certificates, crls, enrolment_tokens, first_use, nodes, recovery, settings};
+use super::{OperationResult, certificates, crls, first_use, nodes, recovery, settings};
 
 /// The lost cluster may have assigned node ids after the backup. Skipping this many avoids reusing them.
 const NODE_IDS_SKIPPED: u64 = 1_000_000;
@@ -36,7 +36,6 @@ pub(super) fn restore(
     for token in query::join_tokens(transaction)? {
         nodes::remove_token(transaction, &token)?;
     }
-    enrolment_tokens::remove_all(transaction)?;
     crls::await_reload(transaction)?;
     let id = NodeId(query::counts(transaction)?.last_node.0 + NODE_IDS_SKIPPED);
     nodes::add_node(transaction, &Node { id, ..node.clone() })?;

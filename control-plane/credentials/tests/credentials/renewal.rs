@@ -171,6 +171,15 @@ fn a_token_works_once_and_only_while_it_and_its_device_are_valid() {
 }
 
 #[test]
+fn forced_recovery_deletes_the_enrolment_tokens() {
+    let (mut survivor, _) = start();
+    create_token(&mut survivor);
+    issue(&mut copy(&survivor), RenewalProof::Token(TOKEN)).expect("enrols in the lost history");
+    crate::epochs::force(&mut survivor);
+    issue(&mut survivor, RenewalProof::Token(TOKEN)).expect_err("the token was used");
+}
+
+#[test]
 fn replay_restores_successors_and_supersession_but_no_token() {
     let (mut lost, first) = start();
     create_token(&mut lost);
