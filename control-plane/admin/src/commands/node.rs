@@ -63,7 +63,7 @@ pub enum NodeCommand {
         /// nodes that the cluster does not know
         node: u64,
         /// Do not ask for confirmation
-        #[arg(long)]
+        #[arg(long, short)]
         yes: bool,
     },
 }
