@@ -251,6 +251,30 @@ async fn an_old_broker_follows_each_restore_with_releases() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_by_lost_labels_is_listed_and_revokes_no_other_device() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..FleetConfig::default() }).await?;
+    for (device, site) in [("stayed", "east"), ("moved", "west")] {
+        fleet.issue(device).await?;
+        succeed(&fleet, &format!("device label {device} site={site}")).await?;
+    }
+    stop_survivor(&fleet).await?;
+    in_lost_history(&fleet, "certificate revoke --label site=east --yes").await?;
+    in_lost_history(&fleet, "device label moved site=north").await?;
+    in_lost_history(&fleet, "device label stayed site=west").await?;
+    in_lost_history(&fleet, "certificate delete --label site=west --yes").await?;
+    let saved = in_lost_history(&fleet, "audit list --all --output json").await?;
+    std::fs::write(fleet.directory().join("audit.json"), saved)?;
+    force_recovery(&fleet).await?;
+    let replayed = succeed(&fleet, "audit replay audit.json").await?;
+    ensure!(replayed.out.matches("labels may have been lost").count() == 1, "{replayed:?}");
+    for (device, state) in [("stayed", "revoked"), ("moved", "suspended")] {
+        let shown = succeed(&fleet, &format!("certificate list --device {device}")).await?;
+        ensure!(shown.out.contains(state), "{shown:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_revokes_a_device_that_a_password_created() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..single_replica_plan() }).await?;
     succeed(&fleet, "cluster backup state.backup").await?;

@@ -56,7 +56,8 @@ async fn finish_without_files_warns_of_a_failed_replay() -> Result<()> {
     let opened = succeed(&fleet, &format!("{context} audit replay --finish")).await?;
     ensure!(opened.err.contains("Warning: an earlier replay failed"), "{opened:?}");
     ensure!(
-        opened.err.contains(&format!(" to {last}\n")) && opened.err.contains("valid again"),
+        opened.err.contains(&format!(" to {last}, nor any later one\n"))
+            && opened.err.contains("valid again"),
         "{opened:?}"
     );
     fleet.wait_ready().await

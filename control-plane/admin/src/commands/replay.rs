@@ -176,8 +176,11 @@ impl AuditReplayResult {
 
     fn failure(&self) -> Option<String> {
         let (first, last) = (self.until + 1, self.submitted);
-        (first <= last)
-            .then(|| format!("an earlier replay failed, and did not complete entries {first} to {last}"))
+        (first <= last).then(|| {
+            format!(
+                "an earlier replay failed, and did not complete entries {first} to {last}, nor any later one"
+            )
+        })
     }
 
     /// The warnings of `--finish` without files. A run that failed to read its export files leaves no record

@@ -30,7 +30,7 @@ pub(crate) use lease_settings::ReplacedSetting;
 pub use lease_settings::{PastSetting, lease_settings};
 pub use registrations::unconfirmed_rules;
 pub use reported::{ChangesSinceRecovery, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
-pub use saved_log::only_denial;
+pub use saved_log::{kept_predecessor, only_denial, precaution_for_labels};
 pub(crate) use unrecorded::follows_gap;
 pub use unrecorded::may_be_recovered;
 

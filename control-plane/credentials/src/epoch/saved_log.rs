@@ -8,11 +8,11 @@ use crate::crl::CrlStep;
 use crate::event::{Change, Denial};
 use crate::ids::Millis;
 use crate::jwt::JwtStep;
-use crate::records::AuditEntry;
+use crate::records::{AuditEntry, AuditHead};
 use crate::renewal::RenewalCommand;
 use crate::replay::{self, ReplayAction};
 use crate::selector::Selector;
-use crate::state::{State, Status};
+use crate::state::{State, Status, Transition};
 use crate::{keys, query};
 
 /// The actions whose replay only takes access away.
@@ -80,4 +80,34 @@ pub fn only_denial(
         _ if DENYING_ACTIONS.contains(&entry.action.as_str()) => action,
         _ => skipped,
     })
+}
+
+/// Replaces a denial by label if the labels may differ from those that it saw: after a skipped entry, or a change
+/// since the recovery. It could hit the wrong devices, so it only suspends them, and the operator must repeat it.
+pub fn precaution_for_labels(
+    reader: &dyn Reader,
+    action: &ReplayAction,
+    has_skipped: bool,
+) -> Result<Option<ReplayAction>, ReadError> {
+    let Some(Operation::Transition { selector: selector @ Selector::Label { .. }, comment, .. }) =
+        &action.operation
+    else {
+        return Ok(None);
+    };
+    let changed = query::row(reader, &keys::labels_changed())?;
+    if !has_skipped && changed.map_or(Ok(true), |revision| super::is_earlier(reader, revision))? {
+        return Ok(None);
+    }
+    let (selector, comment) = (selector.clone(), comment.clone());
+    let operation = Operation::Transition { selector, transition: Transition::Suspend, comment };
+    Ok(Some(ReplayAction { operation: Some(operation), is_lost: true }))
+}
+
+/// The survivor's own entry that a saved entry follows, if any. The survivor may have kept it without knowing that
+/// it was committed.
+pub fn kept_predecessor(reader: &dyn Reader, saved: &AuditEntry) -> Result<Option<AuditHead>, ReadError> {
+    let own: Option<AuditEntry> = query::row(reader, &keys::audit(saved.number.saturating_sub(1)))?;
+    Ok(own
+        .filter(|own| own.hash == saved.previous_hash)
+        .map(|own| AuditHead { number: own.number, hash: own.hash }))
 }

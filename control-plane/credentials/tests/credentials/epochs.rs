@@ -269,6 +269,21 @@ fn earlier_lease_settings_survive_the_migration_and_pruning() {
 }
 
 #[test]
+fn a_saved_log_may_follow_an_entry_that_the_survivor_did_not_know_to_be_committed() {
+    let mut lost = migrated();
+    let (kept, mut diverged) = (lost.revision, copy(&lost));
+    diverged.run(create_device("default", "other", &[])).expect("creates");
+    lost.run(create_device("default", "shared", &[])).expect("creates");
+    let (shared, mut survivor) = (lost.last_entry(), copy(&lost));
+    lost.run(create_device("default", "lost", &[])).expect("creates");
+    survivor.run(RecoveryStep::Force { kept }.into()).expect("recovers");
+    let found = [survivor, diverged].map(|plane| {
+        epoch::kept_predecessor(&plane.store, &lost.last_entry()).expect("reads").map(|head| head.number)
+    });
+    assert_eq!(found, [Some(shared.number), None]);
+}
+
+#[test]
 fn each_recovery_voids_the_declarations_that_nodes_are_dead() {
     let mut plane = migrated();
     let token = crate::apply_admin::token(1, NodeKind::Broker, None);

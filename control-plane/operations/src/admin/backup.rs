@@ -25,6 +25,11 @@ const NO_MESSAGE_LOG: &str = "this cluster has no message log, because its broke
 /// A running broker node tries to connect at least once in this time.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 
+const LACKS_DATA: &str = "the audit log lacks its data: repeat it manually";
+const NO_DENIAL: &str = "only denials are replayed after a forced recovery: repeat it manually";
+const OTHER_LABELS: &str = "labels may have been lost, so it only suspended the devices that have the label now: restore \
+                            the labels, repeat it, and reactivate the credentials that it should not have reached";
+
 impl AdminOperations {
     /// Streams an encrypted backup of the credential state, and optionally of the message log.
     pub(super) async fn take_backup(
@@ -74,6 +79,9 @@ impl AdminOperations {
             progress.submitted = progress.submitted.max(last.number);
             note(until, false, progress).await?;
         }
+        if let Some(first) = entries.first().filter(|_| forced.is_some()) {
+            until = epoch::kept_predecessor(&self.read(permit).await?, first)?.unwrap_or(until);
+        }
         let mut verifier = AuditChainVerifier::after(until.number, until.hash);
         let mut unfinished = Vec::new();
         for entry in entries {
@@ -90,7 +98,8 @@ impl AdminOperations {
                 ))
             })?;
             until = AuditHead { number: entry.number, hash: entry.hash };
-            unfinished.extend(Box::pin(self.redo(permit, entry)).await?);
+            let has_skipped = progress.unfinished > 0 || !unfinished.is_empty();
+            unfinished.extend(Box::pin(self.redo(permit, entry, has_skipped)).await?);
         }
         progress.unfinished += unfinished.len() as u64;
         if until != restored.replayed || is_complete {
@@ -129,15 +138,17 @@ impl AdminOperations {
         Ok((restored, None))
     }
 
-    /// Creates the device that an entry needs, and returns the work that repeats the entry.
+    /// Creates the device that an entry needs, and returns the work that repeats the entry, with the reason to
+    /// give if it is lost.
     async fn prepare_redo(
         &self,
         permit: AuthorizationProof<'_>,
         entry: &AuditEntry,
-    ) -> Result<ReplayAction, Error> {
+        has_skipped: bool,
+    ) -> Result<(ReplayAction, &'static str), Error> {
         let action = action_for(entry).map_err(|damaged| Error::Precondition(damaged.to_string()))?;
         if action.operation.is_none() && !action.is_lost {
-            return Ok(action);
+            return Ok((action, LACKS_DATA));
         }
         let state = self.read(permit).await?;
         let create = missing_device(&state, entry)?;
@@ -148,19 +159,21 @@ impl AdminOperations {
                 Err(error) => return Err(error),
             }
         }
-        Ok(if query::restored(&state)?.is_some() {
-            action
-        } else {
-            epoch::only_denial(&state, entry, action)?
-        })
+        if query::restored(&state)?.is_some() {
+            return Ok((action, LACKS_DATA));
+        }
+        let action = epoch::only_denial(&state, entry, action)?;
+        let precaution = epoch::precaution_for_labels(&state, &action, has_skipped)?;
+        Ok(precaution.map_or((action, NO_DENIAL), |precaution| (precaution, OTHER_LABELS)))
     }
 
     async fn redo(
         &self,
         permit: AuthorizationProof<'_>,
         entry: AuditEntry,
+        has_skipped: bool,
     ) -> Result<Vec<Unfinished>, Error> {
-        let redo = self.prepare_redo(permit, &entry).await?;
+        let (redo, if_lost) = self.prepare_redo(permit, &entry, has_skipped).await?;
         let unfinished = |subject, reason| Unfinished {
             number: entry.number,
             action: entry.action.clone(),
@@ -186,14 +199,7 @@ impl AdminOperations {
                 .map(drop);
         }
         let reason = match done {
-            _ if redo.is_lost && done.as_ref().err().is_none_or(needs_no_replay) => {
-                match self.state.is_open() {
-                    true => {
-                        "only denials are replayed after a forced recovery: repeat it manually".to_owned()
-                    }
-                    false => "the audit log lacks its data: repeat it manually".to_owned(),
-                }
-            }
+            _ if redo.is_lost && done.as_ref().err().is_none_or(needs_no_replay) => if_lost.to_owned(),
             Ok(()) => return Ok(left),
             Err(Error::Refused(Refusal::NotFound { what, .. })) if what == "authority" => {
                 "the authority is not in the backup: if you add it again, repeat this change".to_owned()
