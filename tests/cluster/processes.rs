@@ -1,20 +1,16 @@
 //! The binaries as an operator runs them: a replica, a broker node with a server certificate from files, and
 //! `revoqctl`.
 
-use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use revoq_tests::hosts::proxies::reserve_port;
 use revoq_tests::process::{OutputFollower, ProcessOutput, binary, run, run_with};
 use revoq_tests::until;
 use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port())
-}
 
 async fn revoqctl(directory: &Path, arguments: &[&str]) -> Result<ProcessOutput> {
     let mut command = Command::new(binary("revoqctl")?);
@@ -59,7 +55,8 @@ async fn mosquitto_publish(directory: &Path, port: u16) -> Result<ProcessOutput>
 async fn a_server_certificate_from_files_is_reloaded_without_a_restart() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path();
-    let (grpc, tls) = (format!("127.0.0.1:{}", free_port()?), free_port()?);
+    let ((grpc, _grpc_reservation), (tls, _tls_reservation)) = (reserve_port().await?, reserve_port().await?);
+    let (grpc, tls) = (grpc.to_string(), tls.port());
     let mut control = Command::new(binary("revoq-control")?);
     control.args(["--name", "control-1", "--data", "data", "--listen", &grpc]).current_dir(directory);
     let _control = OutputFollower::start(&mut control)?;

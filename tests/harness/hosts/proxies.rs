@@ -41,7 +41,7 @@ const SOCKET_TABLE_READS: usize = 3;
 ///
 /// A port is unbound until its process starts and during a restart, so probing alone could give two tests
 /// the same port.
-async fn reserve_port() -> Result<(SocketAddr, UnixDatagram)> {
+pub async fn reserve_port() -> Result<(SocketAddr, UnixDatagram)> {
     for _ in 0..ATTEMPTS {
         let port = rand::rng().random_range(PORTS);
         let address = SocketAddr::from(([127, 0, 0, 1], port));

@@ -1,8 +1,7 @@
 //! A revocation in Vault, easy-rsa, `openssl ca` or strongSwan ends `mosquitto_sub` on every broker node.
 
-use std::net::TcpListener;
-
 use anyhow::{Context, Result, ensure};
+use revoq_tests::hosts::proxies::reserve_port;
 use revoq_tests::process::{OutputFollower, run, run_with};
 use revoq_tests::{ClusterAccess, InProcessTestCluster};
 use serde_json::{Value, json};
@@ -153,7 +152,7 @@ struct Vault {
 impl Vault {
     async fn start(cluster: &ClusterAccess) -> Result<Vault> {
         // Vault does not report an ephemeral port.
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let (address, _reservation) = reserve_port().await?;
         write(cluster, "vault.hcl", "disable_clustering = true")?;
         let line = format!(
             "server -dev -dev-no-store-token -dev-root-token-id=root -dev-listen-address={address} \
