@@ -2,7 +2,7 @@
 
 use revoq_rows::ReadError;
 
-use super::{OperationResult, crls, denials, enrolment_tokens, jwt, lost_certificates};
+use super::{OperationResult, crls, denials, enrolment_tokens, jwt, lost_certificates, nodes};
 use crate::epoch::{self, Epoch, RecoveryStep};
 use crate::event::Denial;
 use crate::ids::{Fingerprint, Revision};
@@ -65,8 +65,14 @@ pub(super) fn begin_epoch(
         Epoch { first, kept, time, last_entry, is_forced, lost_log, repeated: 0, failed: 0, lease_settings };
     transaction.put(keys::epoch(first), &epoch);
     lost_certificates::begin_gap(transaction)?;
-    // They may have been used or deleted in the lost history.
+    // These may have been used up, deleted or ended in the lost history.
     enrolment_tokens::remove_all(transaction)?;
+    for token in query::join_tokens(transaction)?.iter().filter(|token| token.uses_left.is_some()) {
+        nodes::remove_token(transaction, token)?;
+    }
+    for sign_in in query::sign_ins(transaction)? {
+        transaction.delete(keys::sign_in(&sign_in.fingerprint));
+    }
     Ok(await_lost_leases(transaction, kept, is_forced)?)
 }
 

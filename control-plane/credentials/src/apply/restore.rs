@@ -18,8 +18,8 @@ use super::{OperationResult, certificates, crls, first_use, nodes, recovery, set
 /// The lost cluster may have assigned node ids after the backup. Skipping this many avoids reusing them.
 const NODE_IDS_SKIPPED: u64 = 1_000_000;
 
-/// Replaces the lost replicas with a single replica. Also deletes the join tokens, which may have been used
-/// up since the backup, and replaces the ticket keys, which may have been retired.
+/// Replaces the lost replicas with a single replica. Also deletes all join tokens, and replaces the ticket keys,
+/// which may have been retired.
 pub(super) fn restore(
     transaction: &mut CommandTransaction<'_>,
     node: &Node,

@@ -151,6 +151,16 @@ fn joining() {
 }
 
 #[test]
+fn forced_recovery_deletes_the_join_tokens_that_may_be_used_up() {
+    let mut plane = TestControlPlane::new();
+    plane.run(Operation::CreateJoinToken { token: token(1, NodeKind::Replica, Some(1)) }).expect("creates");
+    plane.run(Operation::CreateJoinToken { token: token(2, NodeKind::Broker, None) }).expect("creates");
+    crate::epochs::force(&mut plane);
+    assert!(refused(&mut plane, join(1, "r2", NodeKind::Replica, 10)).starts_with("token_invalid"));
+    plane.run(join(2, "b1", NodeKind::Broker, 11)).expect("joins");
+}
+
+#[test]
 fn invalid_join_tokens_are_refused() {
     let mut plane = TestControlPlane::new();
     for (token, text) in [

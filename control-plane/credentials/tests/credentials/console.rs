@@ -45,6 +45,18 @@ fn a_link_signs_in_one_browser_once() {
 }
 
 #[test]
+fn a_recovery_ends_the_links_and_sign_ins() {
+    let mut plane = TestControlPlane::new();
+    let end = START.plus(60 * MINUTE);
+    plane.run(offer(LINK, end)).expect("offers");
+    plane.run(redeem(LINK, COOKIE, end)).expect("signs in");
+    plane.run(offer(LINK, end)).expect("offers");
+    crate::epochs::force(&mut plane);
+    assert!(!is_open(&plane, &COOKIE), "the user may have signed out");
+    plane.run(redeem(LINK, COOKIE, end)).expect_err("the link may have been opened");
+}
+
+#[test]
 fn a_link_expires() {
     let mut plane = TestControlPlane::new();
     plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
