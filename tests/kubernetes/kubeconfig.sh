@@ -1,8 +1,9 @@
-# The cluster of lab.sh if only KUBECONFIG is set: a new namespace in an existing cluster. kube-lab.sh describes the functions.
+# The cluster of lab.sh if only KUBECONFIG is set: a new namespace in an existing cluster.
 # shellcheck shell=bash disable=SC2034,SC2154
 
 type -P kubectl >/dev/null || die "kubectl is missing: install it, then try again"
 namespace=${REVOQ_KUBE_NAMESPACE:-revoq-test}
+# Commands that load an image archive, and that run a local program on the cluster's network.
 read -r -a load <<<"${REVOQ_KUBE_LOAD:-}"
 read -r -a on_network <<<"${REVOQ_KUBE_RUN:-}"
 if [ -n "${REVOQ_KUBE_IMAGE:-}" ]; then
@@ -19,6 +20,7 @@ export KUBECONFIG=$work/kubeconfig
 unset "${!HELM_KUBE@}"
 require_helm
 
+# start_cluster NODES: provides an empty namespace. Only a lab uses the number of nodes.
 start_cluster() {
   say "using the namespace $namespace in the context $(kubectl config current-context)"
   kubectl create namespace "$namespace" ||
@@ -30,6 +32,7 @@ stop_cluster() { command kubectl delete namespace "$namespace" --timeout 300s; }
 kubectl() { timeout 60 kubectl -n "$namespace" "$@"; }
 helm() { command "$HELM" --namespace "$namespace" "$@"; }
 
+# chart install|upgrade|template|uninstall ARGUMENT…: acts on the release `revoq` without waiting for its pods.
 chart() {
   case $1 in
     template) helm template revoq deploy/helm/revoq "${@:2}" ;;

@@ -1,9 +1,10 @@
 # Sourced by the tests that start a Kubernetes cluster, after deploy/setup.sh: the cluster, a folder for files, and their end.
 # shellcheck shell=bash
 
+. tests/adapter.sh
 . tests/kubernetes/helm.sh
 
-[ -n "${KUBE_LAB:-}${KUBECONFIG:-}" ] || die "set KUBE_LAB or KUBECONFIG: see tests/kubernetes/suite --help"
+has_lab || [ -n "${KUBECONFIG:-}" ] || die "set KUBECONFIG: see tests/kubernetes/suite --help"
 packages mosquitto-clients curl jq openssl python3
 
 work=$(mktemp -d)
@@ -22,14 +23,14 @@ finish() {
 trap finish EXIT
 trap 'exit 130' INT TERM
 
-if [ -n "${KUBE_LAB:-}" ]; then . tests/kubernetes/kube-lab.sh; else . tests/kubernetes/kubeconfig.sh; fi
+if has_lab; then use_lab; else . tests/kubernetes/kubeconfig.sh; fi
 
 # These return whether the cluster supports a step, and otherwise report the step as skipped.
 skip_step() {
   skip "tests/kubernetes/${0##*/}: $1 needs $2"
   return 1
 }
-with_lab() { [ -n "${KUBE_LAB:-}" ] || skip_step "$1" "kube-lab (KUBE_LAB)"; }
+with_lab() { has_lab || skip_step "$1" "a lab (tests/adapter.sh)"; }
 with_network() { [ ${#on_network[@]} != 0 ] || skip_step "$1" "access to the cluster's network (REVOQ_KUBE_RUN)"; }
 
 # with_release COMMIT: the same for an upgrade from that release. Puts its binaries into $work/released, from the archive in
