@@ -4,44 +4,30 @@
 //! prints a table and one line of JSON. Only `cluster`, `cleanup` and `fleet --context` use an existing
 //! cluster.
 
-mod admission;
 mod client;
-mod clock;
 mod connections;
 mod consensus;
+mod credentials;
 mod devices;
-mod failover;
-mod fleet;
-mod http;
-mod lifecycle;
 mod load;
-mod machine;
-mod mesh;
-mod messages;
-mod node;
-mod outages;
-mod persistent;
-mod process;
+mod messaging;
+mod observers;
+mod recovery;
 mod remote;
-mod replica;
-mod revoke;
-mod scale;
+mod report;
 mod servers;
-mod sessions;
-mod start;
-mod statistics;
-mod storm;
-mod successors;
-mod suite;
-mod traffic;
-mod usage;
+mod system;
 mod watch;
-mod watchers;
-mod webhooks;
 
 use std::io::IsTerminal as _;
 
 use clap::{Parser, Subcommand};
+
+use credentials::{admission, lifecycle, revoke, start, successors};
+use messaging::{mesh, messages, persistent, scale, sessions, webhooks};
+use recovery::{failover, fleet, storm};
+use servers::{node, replica};
+use watch::watchers;
 
 /// The same allocator as in the replica and broker node binaries.
 #[global_allocator]
@@ -85,7 +71,7 @@ enum BenchCommand {
     /// Measure how the cost per delivery and per connect grows with the number of broker nodes.
     Scale(scale::ScaleArguments),
     /// Take a fleet of devices through outages, and check that all get online again.
-    Fleet(Box<outages::FleetArguments>),
+    Fleet(Box<fleet::FleetArguments>),
     /// Measure the outage after the leader crashes, compared with another release, and after its disk hangs.
     Failover(failover::FailoverArguments),
     /// Kill a broker node, and measure the time until its clients are served again and suspensions meanwhile.
@@ -125,7 +111,7 @@ async fn main() -> anyhow::Result<()> {
         .init();
     // Without options, `fleet` is the process of clients that `revoke` starts.
     if std::env::args_os().skip(1).eq(["fleet"]) && !std::io::stdin().is_terminal() {
-        return fleet::worker().await;
+        return observers::worker().await;
     }
     match BenchArguments::parse().command {
         BenchCommand::Revoke(arguments) => revoke::run(&arguments).await,
@@ -141,7 +127,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Persistent(arguments) => Box::pin(persistent::run(&arguments)).await,
         BenchCommand::Webhooks(arguments) => Box::pin(webhooks::run(&arguments)).await,
         BenchCommand::Scale(arguments) => Box::pin(scale::run(&arguments)).await,
-        BenchCommand::Fleet(arguments) => Box::pin(outages::run(&arguments)).await,
+        BenchCommand::Fleet(arguments) => Box::pin(fleet::run(&arguments)).await,
         BenchCommand::Failover(arguments) => Box::pin(failover::run(&arguments)).await,
         BenchCommand::Storm(arguments) => Box::pin(storm::run(&arguments)).await,
         BenchCommand::Connections(arguments) => Box::pin(connections::run(&arguments)).await,

@@ -10,9 +10,9 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::load::{HandshakesJob, IdleConnectionsJob, LoadProcess};
-use crate::machine::{MachineInfo, raise_file_limit};
+use crate::report::statistics::MedianAndRange;
 use crate::servers::{ComparedServers, LOGIN, ServerKind, ServerProcess, TcpOrTls};
-use crate::statistics::MedianAndRange;
+use crate::system::machine::{MachineInfo, raise_file_limit};
 
 /// Idle time before memory usage is read.
 const SETTLE_TIME: Duration = Duration::from_millis(1_500);

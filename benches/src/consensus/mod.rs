@@ -11,8 +11,8 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use crate::machine::MachineInfo;
-use crate::statistics::MedianAndRange;
+use crate::report::statistics::MedianAndRange;
+use crate::system::machine::MachineInfo;
 use messages::MESSAGE_BYTES;
 use run::{ConsensusRun, MESSAGES_MAX, ProposalLoadMode};
 

@@ -13,8 +13,8 @@ use super::ConsensusArguments;
 use super::load::ConsensusWorkload;
 use super::messages::count_remaining;
 use super::replicas::InProcessReplicas;
-use crate::statistics::LatencySummary;
-use crate::usage::cpu_us;
+use crate::report::statistics::LatencySummary;
+use crate::system::usage::cpu_us;
 
 /// The maximum number of messages per entry, which keeps it below the command size limit.
 pub(super) const MESSAGES_MAX: usize = 3_500;

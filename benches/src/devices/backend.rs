@@ -14,8 +14,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::device::{ONLINE, QUICK_RETRY, RESPONSE_TIMEOUT, STATUS_PREFIX, persistent};
 use super::{Causes, Connector};
 use crate::client::{MqttClient, unexpected};
-use crate::clock::within;
-use crate::fleet::subscribe;
+use crate::observers::subscribe;
+use crate::system::clock::within;
 
 /// After this long without progress, a subscriber regards the remaining messages as missing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 
 use crate::client::{MqttClient, MqttStream};
-use crate::fleet::ClientCertificate;
+use crate::observers::ClientCertificate;
 
 /// Each client of a local cluster has its own address, so the kernel never searches for a free port.
 const FIRST_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 0);

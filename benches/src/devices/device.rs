@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::connector::{Connector, UnansweredHello};
 use super::{Behavior, DeviceReport};
 use crate::client::{MqttClient, unexpected};
-use crate::clock::now_ns;
-use crate::fleet::subscribe;
+use crate::observers::subscribe;
+use crate::system::clock::now_ns;
 
 pub(crate) const TELEMETRY_FILTER: &str = "telemetry/+";
 /// Matches the wills of [`Behavior::Storm`].

@@ -69,7 +69,7 @@ pub(crate) struct DeviceReport {
 /// The connections and latencies of some devices during an interval.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Activity {
-    /// The times at which devices got online, by [`crate::clock::now_ns`].
+    /// The times at which devices got online, by [`crate::system::clock::now_ns`].
     pub(crate) arrivals_ns: Vec<u64>,
     /// Arrivals whose CONNACK had Session Present.
     pub(crate) resumed: usize,

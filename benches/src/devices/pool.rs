@@ -6,7 +6,7 @@ use anyhow::Result;
 use futures_util::future::try_join_all;
 
 use super::{Activity, Behavior, Credential, DeviceJob, DeviceReport, Network, Order, Pace};
-use crate::process::WorkerProcess;
+use crate::system::process::WorkerProcess;
 
 const DEVICES_PER_PROCESS_MAX: u64 = 19_000;
 /// File descriptors for everything other than MQTT connections.

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::device::{Device, Recorder};
 use super::{Behavior, Connector, DeviceJob, DeviceReport, Order, Pace};
-use crate::clock::now_ns;
-use crate::process::{ParentRequestReader, respond};
+use crate::system::clock::now_ns;
+use crate::system::process::{ParentRequestReader, respond};
 
 /// Follows the parent's orders until standard input closes. A single thread needs the least CPU time.
 pub(crate) async fn worker() -> Result<()> {

@@ -5,7 +5,7 @@ use revoq_mqtt::QoS;
 
 use super::ConnectsJob;
 use super::connection::open_spread;
-use crate::usage::{IntervalUsage, UsageMeter};
+use crate::system::usage::{IntervalUsage, UsageMeter};
 
 /// Returns the servers' usage from the first TCP connect to the last CONNACK or SUBACK.
 pub(super) fn run(job: &ConnectsJob) -> Result<IntervalUsage> {

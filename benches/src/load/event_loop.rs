@@ -15,9 +15,9 @@ use super::connection::{LoadConnection, open_spread};
 use super::order::SequenceTracker;
 use super::wire::frame;
 use super::{DeliveryCounts, DeliveryResults, MessagesJob, TrafficShape};
-use crate::clock::now_ns;
-use crate::statistics::LatencySummary;
-use crate::usage::UsageMeter;
+use crate::report::statistics::LatencySummary;
+use crate::system::clock::now_ns;
+use crate::system::usage::UsageMeter;
 
 const READ_BUFFER_BYTES: usize = 128 * 1024;
 /// The longest time that one iteration waits for events.

@@ -8,7 +8,7 @@ use rustls::ClientConfig;
 
 use super::connection::{LoadConnection, open_in_parallel, tls};
 use super::{HandshakeResults, HandshakesJob};
-use crate::usage::cpu_us;
+use crate::system::usage::cpu_us;
 
 /// Unmeasured handshakes per thread, which warm up the code and obtain tickets.
 const WARM_UP_HANDSHAKES: usize = 2;

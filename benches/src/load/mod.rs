@@ -21,10 +21,10 @@ use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::ClientCertificate;
-use crate::process::{ParentRequestReader, WorkerProcess, respond};
-use crate::statistics::LatencySummary;
-use crate::usage::IntervalUsage;
+use crate::observers::ClientCertificate;
+use crate::report::statistics::LatencySummary;
+use crate::system::process::{ParentRequestReader, WorkerProcess, respond};
+use crate::system::usage::IntervalUsage;
 
 pub(crate) use connection::{CONNECTS_IN_FLIGHT, tls};
 pub(crate) use counts::DeliveryCounts;

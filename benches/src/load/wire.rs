@@ -79,7 +79,7 @@ pub(super) struct PayloadStamp {
     pub(super) publisher: u32,
     /// Starts at 0.
     pub(super) sequence: u64,
-    /// When the message was sent, by [`crate::clock::now_ns`].
+    /// When the message was sent, by [`crate::system::clock::now_ns`].
     pub(super) sent_ns: u64,
 }
 

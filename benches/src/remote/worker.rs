@@ -20,8 +20,8 @@ use super::results::{Second, WorkerResult};
 use super::revocation::RevocationProbe;
 use super::state::RunState;
 use super::tenant::{BenchTenant, Device};
-use crate::machine::MachineInfo;
-use crate::usage::ResourceUsage;
+use crate::system::machine::MachineInfo;
+use crate::system::usage::ResourceUsage;
 
 /// How much longer than the run its certificates last. Broker nodes keep the denial of a deleted certificate
 /// until it expires.

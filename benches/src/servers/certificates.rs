@@ -8,8 +8,8 @@ use rcgen::{
     PKCS_ECDSA_P256_SHA256, SanType,
 };
 
-use crate::fleet::ClientCertificate;
 use crate::load::ClientTlsCredentials;
+use crate::observers::ClientCertificate;
 
 /// An authority with a server certificate and a client certificate, in files and in memory.
 pub(crate) struct BenchAuthority {

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Result;
 
 use super::{ControlPlaneFixture, ServerProcess};
-use crate::http::until_metric;
+use crate::system::http::until_metric;
 
 /// How many processes a cluster has.
 #[derive(Clone, Copy, Debug)]

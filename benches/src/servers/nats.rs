@@ -11,9 +11,9 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 use super::{POLL_INTERVAL, first_line, free_addresses};
-use crate::clock::within;
-use crate::http::get;
 use crate::load::{LoadProcess, ServerTarget};
+use crate::system::clock::within;
+use crate::system::http::get;
 
 const NODES: usize = 3;
 /// Each node listens for NATS clients, other nodes, monitoring and MQTT clients.

@@ -16,11 +16,11 @@ use tonic::transport::Channel;
 
 use super::revoq::{DEVICE, credentials, start_node};
 use super::{ClusterSize, POLL_INTERVAL, ProcessRoles, ServerProcess, TcpOrTls, free_addresses};
-use crate::clock::{now_ns, within};
-use crate::http::{metric, until_metric, until_ready};
 use crate::load::{LoadProcess, ServerTarget};
-use crate::replica::{AUTHORITY, TENANT};
-use crate::statistics::LatencySummary;
+use crate::report::statistics::LatencySummary;
+use crate::servers::replica::{AUTHORITY, TENANT};
+use crate::system::clock::{now_ns, within};
+use crate::system::http::{metric, until_metric, until_ready};
 
 /// A broker node joins with its token again after each restart.
 const TOKEN_TTL_MS: u64 = 24 * 3_600_000;

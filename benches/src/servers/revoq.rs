@@ -10,10 +10,10 @@ use tokio::process::Command;
 use tonic::transport::Channel;
 
 use super::{ServerKind, ServerProcess, first_line, free_addresses};
-use crate::fleet::ClientCertificate;
-use crate::http::until_ready;
 use crate::load::ClientTlsCredentials;
-use crate::replica::{AUTHORITY, ChangeRetention, ReplicaCluster, TENANT};
+use crate::observers::ClientCertificate;
+use crate::servers::replica::{AUTHORITY, ChangeRetention, ReplicaCluster, TENANT};
+use crate::system::http::until_ready;
 
 /// The username and password that devices may send in addition to their certificate.
 pub(crate) const LOGIN: (&str, &str) = ("device", "pencil");

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::usage::{IntervalUsage, ProcessUsage};
+use crate::system::usage::{IntervalUsage, ProcessUsage};
 
 /// The roles in a list of processes that has the replicas first, and then the broker nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

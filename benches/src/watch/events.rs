@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 
 use super::fixture::WatchFixture;
 use super::pool::WatcherPool;
-use crate::statistics::LatencySummary;
+use crate::report::statistics::LatencySummary;
 
 /// An event that has not reached a broker within this time counts as missed.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use revoq_proto::v1;
 
-use crate::replica::{AUTHORITY, ChangeRetention, ReplicaCluster, TENANT};
+use crate::servers::replica::{AUTHORITY, ChangeRetention, ReplicaCluster, TENANT};
 
 const REPLICAS: usize = 3;
 

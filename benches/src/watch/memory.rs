@@ -6,7 +6,7 @@ use super::events::burst;
 use super::fixture::WatchFixture;
 use super::pool::WatcherPool;
 use super::run::brokers_per_replica;
-use crate::usage::ResourceUsage;
+use crate::system::usage::ResourceUsage;
 
 /// Each replica's baseline memory usage without watchers.
 ///

@@ -8,12 +8,13 @@ mod memory;
 mod pool;
 mod report;
 mod run;
+pub(crate) mod watchers;
 
 use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
-use crate::machine::MachineInfo;
+use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench watch`.
 #[derive(Args, Clone, Debug, Serialize)]

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail};
 
 use super::WatchArguments;
 use super::fixture::WatchFixture;
-use crate::watchers::{WatcherCounters, WatcherStatus, WatchersJob, WatchersProcess};
+use crate::watch::watchers::{WatcherCounters, WatcherStatus, WatchersJob, WatchersProcess};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

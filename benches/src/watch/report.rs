@@ -2,7 +2,7 @@
 
 use super::events::EventDeliveryStats;
 use super::run::{MassConnectResults, WatchRun};
-use crate::statistics::MedianAndRange;
+use crate::report::statistics::MedianAndRange;
 
 pub(crate) fn print(runs: &[WatchRun]) {
     println!("medians of the runs [lowest – highest]");

@@ -10,10 +10,10 @@ use super::events::{EventDeliveryStats, burst, measure_delivery, steady};
 use super::fixture::WatchFixture;
 use super::memory::MemoryBaseline;
 use super::pool::WatcherPool;
-use crate::clock::now_ns;
-use crate::replica::ChangeRetention;
-use crate::usage::ResourceUsage;
-use crate::watchers::WatcherStatus;
+use crate::servers::replica::ChangeRetention;
+use crate::system::clock::now_ns;
+use crate::system::usage::ResourceUsage;
+use crate::watch::watchers::WatcherStatus;
 
 /// Certificates whose state is changed. There are more of them than calls in flight.
 const CERTIFICATES: usize = 200;

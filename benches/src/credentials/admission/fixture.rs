@@ -1,0 +1,165 @@
+//! A cluster of any release, with issued certificates and with successors of a manufacturer's certificates.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use revoq_credentials::Fingerprint;
+use revoq_mqtt::{Packet, Publish, PublishProperties, QoS};
+use revoq_proto::{pem, v1};
+use rustls::ClientConfig;
+
+use crate::client::MqttClient;
+use crate::load::{ClientTlsCredentials, tls};
+use crate::observers::ClientCertificate;
+use crate::servers::replica::{AUTHORITY, TENANT};
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, issue_certificate};
+use crate::system::clock::within;
+
+/// The broker node on which devices renew and first connect.
+const SETUP_NODE: usize = 0;
+/// The broker node whose caches know no certificate before it is measured.
+pub(super) const MEASURED_NODE: usize = 1;
+pub(super) const REPLICAS: usize = 3;
+const IN_FLIGHT: usize = 16;
+const SETUP_TIMEOUT: Duration = Duration::from_secs(600);
+/// Longer than a broker node waits before it reports the use of a certificate.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
+
+pub(super) struct AdmissionCluster {
+    pub(super) cluster: ReleaseCluster,
+    pub(super) issued: Vec<BenchDevice>,
+    pub(super) renewed: Vec<BenchDevice>,
+}
+
+pub(super) struct BenchDevice {
+    pub(super) name: String,
+    pub(super) fingerprint: Fingerprint,
+    tls: Arc<ClientConfig>,
+}
+
+impl AdmissionCluster {
+    /// Starts a cluster with `count` devices of each kind, all of which have connected before.
+    pub(super) async fn start(broker: &Path, count: usize) -> Result<AdmissionCluster> {
+        let size = ClusterSize { replicas: REPLICAS, nodes: 2 };
+        let cluster = ReleaseCluster::start_with_message_log(broker, size).await?;
+        let mut this = AdmissionCluster { cluster, issued: Vec::new(), renewed: Vec::new() };
+        within(SETUP_TIMEOUT, "preparing the devices", async {
+            let issuer = this.trust_manufacturer().await?;
+            this.issued = concurrently((0..count).map(|n| this.issue(n))).await?;
+            this.renewed = concurrently((0..count).map(|n| this.exchange(&issuer, n))).await?;
+            this.reconnect(SETUP_NODE, &this.issued).await?;
+            this.supersede().await
+        })
+        .await?;
+        Ok(this)
+    }
+
+    /// Trusts a root and its intermediate, enables renewal, and returns the intermediate.
+    async fn trust_manufacturer(&self) -> Result<Issuer<'static, KeyPair>> {
+        let ca = |name| named(name, IsCa::Ca(BasicConstraints::Unconstrained));
+        let (root_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+        let root = ca("root").self_signed(&root_key)?;
+        let line = ca("line").signed_by(&key, &Issuer::new(ca("root"), root_key))?;
+        let channel = &self.cluster.channel;
+        for (name, certificate) in [("root", root), ("line", line)] {
+            let (tenant, name, certificate) = (TENANT.into(), name.into(), certificate.der().to_vec().into());
+            let request = v1::TrustAuthorityRequest { tenant, name, certificate, ..Default::default() };
+            v1::authorities_client::AuthoritiesClient::new(channel.clone()).trust(request).await?;
+        }
+        let (tenant, authority) = (TENANT.into(), AUTHORITY.into());
+        let request = v1::EnableRenewalRequest { tenant, authority, ttl_ms: 0, accept_external: true };
+        let enabled = v1::renewals_client::RenewalsClient::new(channel.clone()).enable(request).await?;
+        self.fence(enabled.into_inner().revision).await?;
+        Ok(Issuer::new(ca("line"), key))
+    }
+
+    async fn issue(&self, number: usize) -> Result<BenchDevice> {
+        let name = format!("issued-{number}");
+        let issued = issue_certificate(self.cluster.channel.clone(), AUTHORITY, name.clone()).await?;
+        self.device(name, issued.leaf)
+    }
+
+    /// Registers a manufacturer's certificate, and exchanges it over MQTT.
+    async fn exchange(&self, issuer: &Issuer<'_, KeyPair>, number: usize) -> Result<BenchDevice> {
+        let (name, key) = (format!("renewed-{number}"), KeyPair::generate()?);
+        let der = named(&name, IsCa::NoCa).signed_by(&key, issuer)?.der().to_vec();
+        let (tenant, device, certificate) = (TENANT.into(), name.clone(), der.clone().into());
+        let mut certificates = v1::certificates_client::CertificatesClient::new(self.cluster.channel.clone());
+        certificates.register(v1::RegisterCertificateRequest { tenant, device, certificate }).await?;
+        let old = self.device(name, ClientCertificate { chain: vec![der], key: key.serialize_der() })?;
+
+        let (mut client, key) = (self.connect(SETUP_NODE, &old).await?, KeyPair::generate()?);
+        let csr = CertificateParams::default().serialize_request(&key)?.der().to_vec();
+        let request = Publish {
+            dup: false,
+            qos: QoS::AtMostOnce,
+            retain: false,
+            topic: "$revoq/certificate/renew".parse()?,
+            packet_id: None,
+            properties: PublishProperties::default(),
+            payload: csr.into(),
+        };
+        client.send(&Packet::Publish(request)).await?;
+        let mut chain = match client.read().await? {
+            Some(Packet::Publish(response)) if response.topic.as_str().ends_with("/accepted") => {
+                pem::decode_all("chain", pem::CERTIFICATE, std::str::from_utf8(&response.payload)?)?
+            }
+            other => bail!("{} was not renewed: {other:?}", old.name),
+        };
+        chain.truncate(1);
+        self.device(old.name, ClientCertificate { chain, key: key.serialize_der() })
+    }
+
+    /// Connects the successors, and waits until all their predecessors are superseded.
+    async fn supersede(&self) -> Result<()> {
+        let mut client = v1::cluster_client::ClusterClient::new(self.cluster.channel.clone());
+        while client.status(v1::ClusterStatusRequest::default()).await?.into_inner().denied
+            < self.renewed.len() as u64
+        {
+            self.reconnect(SETUP_NODE, &self.renewed).await?;
+            tokio::time::sleep(REPORT_DELAY).await;
+        }
+        Ok(())
+    }
+
+    fn device(&self, name: String, leaf: ClientCertificate) -> Result<BenchDevice> {
+        let fingerprint = Fingerprint::of(&leaf.chain[0]);
+        let tls = tls(&ClientTlsCredentials { root: self.cluster.root.clone(), leaf }, false)?;
+        Ok(BenchDevice { name, fingerprint, tls })
+    }
+
+    pub(super) async fn connect(&self, node: usize, device: &BenchDevice) -> Result<MqttClient> {
+        let address = self.cluster.nodes[node].target(TcpOrTls::Tls).address;
+        MqttClient::connect(address, device.tls.clone(), &device.name).await
+    }
+
+    /// Connects each device with a full handshake, and closes the connection.
+    pub(super) async fn reconnect(&self, node: usize, devices: &[BenchDevice]) -> Result<()> {
+        concurrently(devices.iter().map(async |device| self.connect(node, device).await.map(drop))).await?;
+        Ok(())
+    }
+
+    pub(super) async fn fence(&self, revision: u64) -> Result<()> {
+        let mut client = v1::credentials_client::CredentialsClient::new(self.cluster.channel.clone());
+        let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
+        while !updates.message().await?.context("the fence ended early")?.complete {}
+        Ok(())
+    }
+}
+
+pub(super) async fn concurrently<T>(
+    work: impl Iterator<Item = impl Future<Output = Result<T>>>,
+) -> Result<Vec<T>> {
+    stream::iter(work).buffered(IN_FLIGHT).try_collect().await
+}
+
+fn named(name: &str, is_ca: IsCa) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = is_ca;
+    params
+}

@@ -1,0 +1,103 @@
+//! One measurement in one cluster.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use revoq_proto::v1;
+use revoq_proto::v1::selector::Selector;
+
+use super::AdmissionArguments;
+use super::fixture::{AdmissionCluster, BenchDevice, MEASURED_NODE, REPLICAS, concurrently};
+use crate::report::statistics::MedianAndRange;
+use crate::servers::replica::{AUTHORITY, TENANT};
+use crate::system::clock::within;
+use crate::system::usage::UsageMeter;
+
+const CACHED_PASSES: usize = 3;
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct Figure {
+    pub(super) name: String,
+    pub(super) us: f64,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Scenario {
+    IssuedHandshakes,
+    RenewedHandshakes,
+    Fences,
+}
+
+impl Scenario {
+    /// Suspensions come last, because they invalidate caches.
+    pub(super) const ALL: [Scenario; 3] =
+        [Scenario::IssuedHandshakes, Scenario::RenewedHandshakes, Scenario::Fences];
+
+    /// Each run has its own devices, and returns the same figures in the same order.
+    pub(super) async fn measure(
+        self,
+        cluster: &AdmissionCluster,
+        arguments: &AdmissionArguments,
+        run: usize,
+    ) -> Result<Vec<Figure>> {
+        let own = run * arguments.certificates.get()..(run + 1) * arguments.certificates.get();
+        match self {
+            Scenario::IssuedHandshakes => handshakes(cluster, "issued", &cluster.issued[own]).await,
+            Scenario::RenewedHandshakes => handshakes(cluster, "renewed", &cluster.renewed[own]).await,
+            Scenario::Fences => fences(cluster, &cluster.renewed[own], arguments.suspensions.get()).await,
+        }
+    }
+}
+
+async fn handshakes(cluster: &AdmissionCluster, kind: &str, devices: &[BenchDevice]) -> Result<Vec<Figure>> {
+    let mut figures = Vec::new();
+    for (cache, passes) in [("uncached", 1), ("cached", CACHED_PASSES)] {
+        let meter = UsageMeter::start(&cluster.cluster.processes())?;
+        for _ in 0..passes {
+            cluster.reconnect(MEASURED_NODE, devices).await?;
+        }
+        let usage = meter.read()?;
+        let replicas: f64 = usage.processes[..REPLICAS].iter().map(|process| process.cpu_us).sum();
+        for (part, us) in [("broker nodes", usage.cpu_us() - replicas), ("replicas", replicas)] {
+            let name = format!("handshake CPU, {kind}, {cache}: {part}");
+            figures.push(Figure { name, us: us / (passes * devices.len()) as f64 });
+        }
+    }
+    Ok(figures)
+}
+
+async fn fences(cluster: &AdmissionCluster, devices: &[BenchDevice], count: usize) -> Result<Vec<Figure>> {
+    let certificate = Selector::Fingerprint(devices[0].fingerprint.0.to_vec().into());
+    let device = Selector::Device(v1::DeviceName { tenant: TENANT.into(), name: devices[0].name.clone() });
+    let authority = Selector::Authority(v1::AuthorityName { tenant: TENANT.into(), name: AUTHORITY.into() });
+    let connect = async |devices: &[BenchDevice]| {
+        concurrently(devices.iter().map(|device| cluster.connect(MEASURED_NODE, device))).await
+    };
+    let mut figures = Vec::new();
+    for (name, selector, affected, count) in [
+        ("a certificate", certificate, 1, count),
+        ("a device", device, 1, count),
+        ("an authority", authority, devices.len(), count.div_ceil(10)),
+    ] {
+        let (_bystanders, mut samples) = (connect(&devices[affected..]).await?, Vec::new());
+        for _ in 0..count {
+            let (sessions, called) = (connect(&devices[..affected]).await?, Instant::now());
+            change(cluster, &selector, v1::Transition::Suspend).await?;
+            samples.push(called.elapsed().as_secs_f64() * 1e6);
+            let cuts = sessions.into_iter().map(async |session| Ok(session.wait_for_disconnect().await));
+            within(CLOSE_TIMEOUT, "waiting for the cut", concurrently(cuts)).await?;
+            change(cluster, &selector, v1::Transition::Reactivate).await?;
+        }
+        let us = MedianAndRange::of(samples).median;
+        figures.push(Figure { name: format!("fence, suspending {name}"), us });
+    }
+    Ok(figures)
+}
+
+/// Makes a transition and waits for its fence.
+async fn change(cluster: &AdmissionCluster, selector: &Selector, transition: v1::Transition) -> Result<()> {
+    let selector = Some(v1::Selector { selector: Some(selector.clone()) });
+    let request = v1::TransitionRequest { transition: transition.into(), selector, ..Default::default() };
+    let mut client = v1::credentials_client::CredentialsClient::new(cluster.cluster.channel.clone());
+    cluster.fence(client.transition(request).await?.into_inner().revision).await
+}

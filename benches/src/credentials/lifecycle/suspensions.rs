@@ -1,0 +1,77 @@
+//! Suspensions on a fixed schedule. Each is timed from when it was due until its fence, so a stall counts
+//! for every suspension that it delays.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use futures_util::future::try_join_all;
+use revoq_proto::v1;
+use revoq_proto::v1::credentials_client::CredentialsClient;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+use tonic::transport::Channel;
+
+use crate::report::statistics::LatencySummary;
+use crate::servers::issue_certificate;
+use crate::servers::replica::AUTHORITY;
+
+/// The certificates that take turns. Each is reactivated after its fence.
+const CERTIFICATES: u32 = 32;
+
+pub(super) struct SuspensionLoad {
+    channel: Channel,
+    interval: Duration,
+    fingerprints: Vec<Vec<u8>>,
+}
+
+impl SuspensionLoad {
+    pub(super) async fn new(channel: Channel, per_second: u32) -> Result<SuspensionLoad> {
+        let issue = |number| issue_certificate(channel.clone(), AUTHORITY, format!("probe-{number}"));
+        let issued = try_join_all((0..CERTIFICATES).map(issue)).await?;
+        let fingerprints = issued.into_iter().map(|one| one.fingerprint).collect();
+        Ok(SuspensionLoad { channel, interval: Duration::from_secs(1) / per_second, fingerprints })
+    }
+
+    pub(super) async fn during<T>(
+        &self,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<(T, LatencySummary)> {
+        let (end, started, mut tasks) = (watch::Sender::new(None::<Instant>), Instant::now(), Vec::new());
+        for (turn, fingerprint) in (0..).zip(&self.fingerprints) {
+            let (channel, fingerprint, mut end) =
+                (self.channel.clone(), fingerprint.clone(), end.subscribe());
+            let (mut due, period) = (started + self.interval * turn, self.interval * CERTIFICATES);
+            tasks.push(tokio::spawn(async move {
+                let mut nanoseconds = Vec::new();
+                while timeout_at(due, end.wait_for(|end| end.is_some_and(|end| end < due))).await.is_err() {
+                    fence(&channel, change(&channel, &fingerprint, v1::Transition::Suspend).await?).await?;
+                    nanoseconds.push(u64::try_from(due.elapsed().as_nanos())?);
+                    change(&channel, &fingerprint, v1::Transition::Reactivate).await?;
+                    due += period;
+                }
+                anyhow::Ok(nanoseconds)
+            }));
+        }
+        let result = work.await?;
+        end.send_replace(Some(Instant::now()));
+        let samples = try_join_all(tasks).await?.into_iter().collect::<Result<Vec<_>>>()?;
+        Ok((result, LatencySummary::of(samples.concat())))
+    }
+}
+
+async fn change(channel: &Channel, fingerprint: &[u8], transition: v1::Transition) -> Result<u64> {
+    let selector = Some(v1::selector::Selector::Fingerprint(fingerprint.to_vec().into()));
+    let request = v1::TransitionRequest {
+        transition: transition.into(),
+        selector: Some(v1::Selector { selector }),
+        ..Default::default()
+    };
+    Ok(CredentialsClient::new(channel.clone()).transition(request).await?.into_inner().revision)
+}
+
+pub(super) async fn fence(channel: &Channel, revision: u64) -> Result<()> {
+    let mut updates =
+        CredentialsClient::new(channel.clone()).fence(v1::FenceRequest { revision }).await?.into_inner();
+    while !updates.message().await?.context("the fence ended early")?.complete {}
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! Suspends one certificate at a time.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use revoq_proto::v1::selector::Selector;
+use serde::Serialize;
+
+use super::baseline::{BaselineSamples, LatencyBaseline};
+use super::fixture::{RevokeFixture, SuspensionTimestamps};
+use super::{RevokeArguments, SessionCutCounts, node_rows, row};
+use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
+use crate::report::statistics::LatencySummary;
+
+/// The number of suspensions between two baseline samples.
+const BASELINE_EVERY: usize = 5;
+/// A session that is still open after this time counts as wrongly left open.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Serialize)]
+pub(crate) struct SingleSuspensionRun {
+    floor: LatencyBaseline,
+    /// From the call to the last gate on the slowest node.
+    suspension_to_farthest_gate: LatencySummary,
+    /// From the leader's commit to each node's gates.
+    commit_to_gate: Vec<LatencySummary>,
+    /// From the leader's commit until clients see their sockets close, per node.
+    commit_to_socket_closed: Vec<LatencySummary>,
+    /// The median time to the last gate, divided by the median baseline.
+    ratio_p50: f64,
+    verdict: SessionCutCounts,
+}
+
+pub(crate) async fn run(arguments: &RevokeArguments) -> Result<SingleSuspensionRun> {
+    let fixture = RevokeFixture::start(arguments).await?;
+    let issued = fixture.issue("bench", arguments.certificates).await?;
+    let mut fleet = FleetProcess::open(&ClientFleetJob {
+        name: "idle".to_owned(),
+        root: fixture.root.clone(),
+        brokers: fixture.brokers(),
+        leaves: issued.iter().map(|issued| issued.leaf.clone()).collect(),
+        sessions: arguments.sessions,
+        flows: 0,
+        flow_every_ms: 1_000,
+    })
+    .await?;
+    let mut floor = BaselineSamples::default();
+    let mut farthest = Vec::new();
+    let mut nodes = vec![Vec::new(); arguments.brokers];
+    let mut sockets = nodes.clone();
+    let mut verdict = SessionCutCounts::default();
+    let mut suspended = HashSet::new();
+    for (n, certificate) in issued.iter().enumerate().take(arguments.suspensions.unwrap_or(usize::MAX)) {
+        if n % BASELINE_EVERY == 0 {
+            floor.take(&fixture).await?;
+        }
+        suspended.insert(n);
+        let selector = Selector::Fingerprint(certificate.fingerprint.clone().into());
+        let SuspensionTimestamps { called, committed, gates } = fixture.suspend(selector).await?;
+        farthest.push(gates.iter().map(|gate| gate.saturating_sub(called)).max().unwrap_or_default());
+        for (node, gate) in nodes.iter_mut().zip(&gates) {
+            node.push(gate.saturating_sub(committed));
+        }
+        let expected = sessions_of(arguments, n);
+        for (broker, at_ns) in closed(&mut fleet, expected, &suspended, &mut verdict).await? {
+            sockets[broker].push(at_ns.saturating_sub(committed));
+        }
+    }
+    for report in fleet.stop().await? {
+        if let ClientFleetReport::Closed { .. } = report {
+            verdict.wrongly_cut += 1;
+        }
+    }
+    fixture.shutdown().await;
+    let floor = floor.summarize();
+    let farthest = LatencySummary::of(farthest);
+    Ok(SingleSuspensionRun {
+        floor,
+        suspension_to_farthest_gate: farthest,
+        commit_to_gate: nodes.into_iter().map(LatencySummary::of).collect(),
+        commit_to_socket_closed: sockets.into_iter().map(LatencySummary::of).collect(),
+        ratio_p50: farthest.p50_us / floor.p50_us,
+        verdict,
+    })
+}
+
+/// How many sessions use leaf `n`.
+fn sessions_of(arguments: &RevokeArguments, n: usize) -> usize {
+    (arguments.sessions + arguments.certificates - 1 - n) / arguments.certificates
+}
+
+/// Waits for `expected` sessions to be cut, and counts each outcome in `verdict`.
+async fn closed(
+    fleet: &mut FleetProcess,
+    expected: usize,
+    suspended: &HashSet<usize>,
+    verdict: &mut SessionCutCounts,
+) -> Result<Vec<(usize, u64)>> {
+    let mut ends = Vec::new();
+    while ends.len() < expected {
+        match tokio::time::timeout(CLOSE_TIMEOUT, fleet.next()).await {
+            Ok(Ok(Some(ClientFleetReport::Closed { leaf, broker, at_ns, reason })))
+                if suspended.contains(&leaf) =>
+            {
+                verdict.count_cut(reason);
+                ends.push((broker, at_ns));
+            }
+            Ok(Ok(Some(ClientFleetReport::Closed { .. }))) => verdict.wrongly_cut += 1,
+            Ok(other) => bail!("the worker failed: {other:?}"),
+            Err(_) => {
+                verdict.wrongly_left += expected - ends.len();
+                break;
+            }
+        }
+    }
+    Ok(ends)
+}
+
+pub(crate) fn print(runs: &[SingleSuspensionRun]) {
+    println!("microseconds; medians of the runs [lowest – highest]");
+    row("baseline: quorum commit of an empty entry, p50", runs, |run| run.floor.empty_commit.p50_us);
+    row("baseline: gRPC round trip on loopback, p50", runs, |run| run.floor.round_trip.p50_us);
+    row("baseline, p50", runs, |run| run.floor.p50_us);
+    row("suspension → gate on the slowest node, p50", runs, |run| run.suspension_to_farthest_gate.p50_us);
+    row("suspension → gate on the slowest node, p99", runs, |run| run.suspension_to_farthest_gate.p99_us);
+    row("suspension → gate on the slowest node, max", runs, |run| run.suspension_to_farthest_gate.max_us);
+    row("  … p50 as a multiple of the baseline", runs, |run| run.ratio_p50);
+    for node in 0..runs[0].commit_to_gate.len() {
+        node_rows("commit → gate", node, runs, |run| run.commit_to_gate[node]);
+        node_rows("commit → socket closed", node, runs, |run| run.commit_to_socket_closed[node]);
+    }
+    let total =
+        |figure: fn(&SessionCutCounts) -> usize| runs.iter().map(|run| figure(&run.verdict)).sum::<usize>();
+    println!(
+        "sessions cut {} (with DISCONNECT {}), wrongly cut {}, wrongly left open {}",
+        total(|verdict| verdict.cut),
+        total(|verdict| verdict.told_why),
+        total(|verdict| verdict.wrongly_cut),
+        total(|verdict| verdict.wrongly_left)
+    );
+}

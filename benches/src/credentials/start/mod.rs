@@ -1,0 +1,145 @@
+//! `revoq-bench start`: start times, memory and the first page of lists, with many certificates.
+
+mod certificates;
+mod cluster;
+mod console;
+mod fill;
+mod pages;
+mod run;
+mod table;
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use serde::Serialize;
+
+use crate::report::statistics::MedianAndRange;
+use crate::system::machine::MachineInfo;
+use certificates::FleetSize;
+use cluster::StoredCluster;
+use fill::FillTimings;
+use run::{BrokerStart, StartRun};
+
+/// Options of `revoq-bench start`.
+#[derive(Args, Clone, Debug, Serialize)]
+pub(crate) struct StartArguments {
+    /// Certificates that the control plane has issued. Generating a million needs about 1 GB of memory.
+    #[arg(long, default_value_t = 1_000_000)]
+    certificates: usize,
+    /// How many of the certificates are suspended.
+    #[arg(long, default_value_t = 10_000)]
+    denied: usize,
+    /// Revoke the denied certificates instead of suspending them.
+    #[arg(long)]
+    revoke: bool,
+    /// Keep the cluster in this directory, and reuse it if it is already filled [default: a temporary one].
+    #[arg(long)]
+    data: Option<PathBuf>,
+    /// Replicas of the control plane: 1, 3 or 5.
+    #[arg(long, default_value_t = 3)]
+    replicas: usize,
+    /// Sequential suspensions to measure once the broker is ready.
+    #[arg(long, default_value_t = 200)]
+    suspensions: usize,
+    /// Brokers to start, one at a time, each after restarting a replica.
+    #[arg(long, default_value_t = 5)]
+    runs: usize,
+}
+
+impl StartArguments {
+    fn size(&self) -> FleetSize {
+        FleetSize { certificates: self.certificates, denied: self.denied, revoke: self.revoke }
+    }
+}
+
+/// The JSON output.
+#[derive(Serialize)]
+struct StartJsonOutput<'a> {
+    bench: &'static str,
+    machine: &'a MachineInfo,
+    parameters: &'a StartArguments,
+    filled: FillTimings,
+    fill_method: &'static str,
+    /// The size of one replica's credential store.
+    store_bytes: u64,
+    /// A broker of an empty cluster.
+    baseline: BrokerStart,
+    runs: &'a [StartRun],
+}
+
+/// Generates the state once and measures each run against it, then prints a table and a line of JSON.
+pub(crate) async fn run(arguments: &StartArguments) -> Result<()> {
+    let StartArguments { certificates, denied, replicas, runs, .. } = *arguments;
+    for (flag, value) in [("--runs", runs), ("--replicas", replicas), ("--certificates", certificates)] {
+        ensure!(value > 0, "{flag} must be at least 1");
+    }
+    ensure!(denied <= certificates, "--denied must not exceed --certificates");
+    let machine = MachineInfo::read();
+    println!("{machine}");
+    let state = if arguments.revoke { "revoked" } else { "suspended" };
+    println!(
+        "{replicas} replicas with fsync, each a process; {certificates} certificates, {denied} of them {state}; \
+         {runs} broker(s), each a separate process that joins with a token"
+    );
+    let temporary = tempfile::tempdir()?;
+    let directory = arguments.data.as_deref().unwrap_or(temporary.path());
+    let filled = Box::pin(cluster::prepare(directory, arguments.size())).await;
+    let filled = filled.with_context(|| format!("preparing the directory {}", directory.display()))?;
+    println!("filled in {:.1} s: {}", filled.added_s + filled.denied_s, fill::METHOD);
+    let baseline = Box::pin(run::baseline()).await?;
+    let mut cluster = StoredCluster::start(directory, replicas).await?;
+    let mut results = Vec::new();
+    for n in 0..runs {
+        results.push(Box::pin(run::run(&mut cluster, arguments, n)).await?);
+    }
+    let store_bytes = cluster.store_bytes()?;
+    cluster.stop().await?;
+    println!("credential store of one replica: {} MiB", store_bytes >> 20);
+    print_table(&results, &baseline);
+    let line = StartJsonOutput {
+        bench: "start",
+        machine: &machine,
+        parameters: arguments,
+        filled,
+        fill_method: fill::METHOD,
+        store_bytes,
+        baseline,
+        runs: &results,
+    };
+    println!("{}", serde_json::to_string(&line)?);
+    Ok(())
+}
+
+fn print_table(runs: &[StartRun], baseline: &BrokerStart) {
+    let empty = &baseline.memory;
+    println!(
+        "medians of the runs [lowest – highest]; restarts are graceful and keep the kernel's page cache"
+    );
+    row("replica: process started → serving, ms", runs, |run| run.replica_start_ms);
+    row("replica: memory, MiB", runs, |run| run.replica.memory_mib);
+    row("replica: peak memory, including the binary, MiB", runs, |run| run.replica.peak_mib);
+    row("broker: process started → joined, ms", runs, |run| run.broker.member_ms);
+    row("broker: process started → ready, ms", runs, |run| run.broker.ready_ms);
+    row("broker: certificates in the denied set", runs, |run| run.broker.denied);
+    row("broker: memory, MiB", runs, |run| run.broker.memory.memory_mib);
+    row("broker: memory above a broker without denials, MiB", runs, |run| {
+        run.broker.memory.memory_mib - empty.memory_mib
+    });
+    row("broker: peak above a broker without denials, MiB", runs, |run| {
+        run.broker.memory.peak_mib - empty.peak_mib
+    });
+    row("commit → ack of a suspension, µs, p50", runs, |run| run.commit_to_ack.p50_us);
+    row("commit → ack of a suspension, µs, p99", runs, |run| run.commit_to_ack.p99_us);
+    println!(
+        "first pages, ms: once after each restart, in this order; up to {} rows by gRPC",
+        pages::PAGE_SIZE
+    );
+    for (at, page) in runs[0].pages.iter().enumerate() {
+        row(&page.name, runs, |run| run.pages[at].ms);
+    }
+}
+
+fn row(name: &str, runs: &[StartRun], figure: impl Fn(&StartRun) -> f64) {
+    println!("{name:<60} {}", MedianAndRange::of(runs.iter().map(figure)));
+}

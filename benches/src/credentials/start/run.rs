@@ -1,0 +1,141 @@
+//! Measures the start of one replica and one broker.
+
+use std::time::Instant;
+
+use anyhow::{Context, Result};
+use revoq_proto::v1;
+use revoq_proto::v1::credentials_client::CredentialsClient;
+use serde::Serialize;
+use tokio::net::TcpListener;
+use tonic::transport::Channel;
+
+use super::StartArguments;
+use super::certificates::fingerprint;
+use super::cluster::StoredCluster;
+use super::pages::{self, PageTiming};
+use crate::report::statistics::LatencySummary;
+use crate::servers::node::{BrokerParameters, BrokerProcess};
+use crate::system::http::{metric, until_ready};
+use crate::system::usage::ResourceUsage;
+
+/// The results of one run.
+#[derive(Debug, Serialize)]
+pub(super) struct StartRun {
+    #[serde(flatten)]
+    pub(super) broker: BrokerStart,
+    /// From the leader's commit of a suspension until it receives this broker's ack.
+    pub(super) commit_to_ack: LatencySummary,
+    /// From the start of the replica's process until it serves reads.
+    pub(super) replica_start_ms: f64,
+    /// The replica's memory at the end of the run.
+    pub(super) replica: ProcessMemory,
+    pub(super) pages: Vec<PageTiming>,
+}
+
+/// The results for one broker.
+#[derive(Debug, Serialize)]
+pub(super) struct BrokerStart {
+    /// From the start of the process until it has joined.
+    pub(super) member_ms: f64,
+    /// From the start of the process until `/readyz` returns 200.
+    pub(super) ready_ms: f64,
+    /// Denied certificates in the broker's view.
+    pub(super) denied: f64,
+    #[serde(flatten)]
+    pub(super) memory: ProcessMemory,
+}
+
+/// The resident memory of a process.
+#[derive(Debug, Serialize)]
+pub(super) struct ProcessMemory {
+    /// The current size, excluding file mappings.
+    pub(super) memory_mib: f64,
+    /// The kernel's high-water mark, which includes the mapped binary.
+    pub(super) peak_mib: f64,
+}
+
+impl ProcessMemory {
+    fn of(process: u32) -> Result<ProcessMemory> {
+        let memory_mib = ResourceUsage::of(process)?.memory as f64 / 1_048_576.0;
+        let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix(" kB"));
+        let peak_kib: f64 = peak.context("the process status has no VmHWM")?.trim().parse()?;
+        Ok(ProcessMemory { memory_mib, peak_mib: peak_kib / 1_024.0 })
+    }
+}
+
+/// Restarts a replica, starts broker `n`, measures both, and stops the broker.
+pub(super) async fn run(
+    cluster: &mut StoredCluster,
+    arguments: &StartArguments,
+    n: usize,
+) -> Result<StartRun> {
+    let replica_start_ms = cluster.restart().await?.as_secs_f64() * 1e3;
+    let (node, broker) = start_broker(cluster, n).await?;
+    let channel = cluster.channel().await?;
+    let pages = Box::pin(pages::measure(channel.clone(), arguments.certificates / 2)).await?;
+    let commit_to_ack = suspend(&channel, arguments, n).await?;
+    node.stop().await?;
+    let replica = ProcessMemory::of(cluster.first().process())?;
+    Ok(StartRun { broker, commit_to_ack, replica_start_ms, replica, pages })
+}
+
+/// Measures a broker of an empty cluster.
+pub(super) async fn baseline() -> Result<BrokerStart> {
+    let directory = tempfile::tempdir()?;
+    let mut cluster = StoredCluster::start(directory.path(), 1).await?;
+    let (node, broker) = start_broker(&mut cluster, 0).await?;
+    node.stop().await?;
+    cluster.stop().await?;
+    Ok(broker)
+}
+
+async fn start_broker(cluster: &mut StoredCluster, n: usize) -> Result<(BrokerProcess, BrokerStart)> {
+    let token = cluster.first().broker_token().await?;
+    let http = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
+    let job = BrokerParameters { name: format!("broker-{n}"), replicas: cluster.addresses(), token, http };
+    let begun = Instant::now();
+    let mut node = BrokerProcess::start(&job).await?;
+    let (member, ready) = tokio::try_join!(
+        async {
+            node.wait_until_joined().await?;
+            Ok::<_, anyhow::Error>(begun.elapsed())
+        },
+        async {
+            until_ready(http).await?;
+            Ok(begun.elapsed())
+        }
+    )?;
+    let denied = metric(http, "revoq_broker_denied_certificates").await?;
+    let memory = ProcessMemory::of(node.process())?;
+    let (member_ms, ready_ms) = (member.as_secs_f64() * 1e3, ready.as_secs_f64() * 1e3);
+    Ok((node, BrokerStart { member_ms, ready_ms, denied, memory }))
+}
+
+/// Suspends and reactivates otherwise active certificates, one at a time.
+async fn suspend(channel: &Channel, arguments: &StartArguments, n: usize) -> Result<LatencySummary> {
+    let mut client = CredentialsClient::new(channel.clone());
+    let mut times = Vec::new();
+    // An interrupted run may have left a certificate suspended, so each run starts elsewhere.
+    let (size, first) = (arguments.size(), rand::random_range(0..arguments.certificates));
+    let allowed = (first..size.certificates).chain(0..first).filter(|which| !size.is_denied(*which));
+    for which in allowed.cycle().take(arguments.suspensions) {
+        for transition in [v1::Transition::Suspend, v1::Transition::Reactivate] {
+            let selector = v1::selector::Selector::Fingerprint(fingerprint(which).0.to_vec().into());
+            let request = v1::TransitionRequest {
+                transition: transition.into(),
+                selector: Some(v1::Selector { selector: Some(selector) }),
+                ..Default::default()
+            };
+            let revision = client.transition(request).await?.into_inner().revision;
+            let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
+            while let Some(update) = updates.message().await? {
+                let this = update.nodes.iter().find(|node| node.name == format!("broker-{n}"));
+                if update.complete {
+                    times.extend(this.map(|node| node.confirmed_micros * 1_000));
+                }
+            }
+        }
+    }
+    Ok(LatencySummary::of(times))
+}

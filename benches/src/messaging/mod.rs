@@ -1,0 +1,10 @@
+//! Benchmarks of message delivery.
+
+pub(crate) mod mesh;
+pub(crate) mod messages;
+pub(crate) mod persistent;
+pub(crate) mod scale;
+pub(crate) mod sessions;
+pub(crate) mod suite;
+pub(crate) mod traffic;
+pub(crate) mod webhooks;

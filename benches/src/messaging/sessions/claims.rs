@@ -1,0 +1,65 @@
+//! Measures connecting to persistent sessions. CONNACK waits for each session's claim in the message log.
+
+use anyhow::{Result, ensure};
+use serde::Serialize;
+
+use super::fixture::SessionsFixture;
+use super::{SessionsArguments, print_json, row};
+use crate::system::machine::MachineInfo;
+use crate::system::usage::cpu_us;
+
+/// The default number of clients.
+const SESSIONS: usize = 20_000;
+
+/// The results of one round.
+#[derive(Debug, Serialize)]
+struct ClientIdClaimResults {
+    /// Claims of new sessions.
+    new: ClaimThroughput,
+    /// Claims of resumed sessions.
+    again: ClaimThroughput,
+}
+
+/// The rate and cost of claims, each followed by a disconnect.
+#[derive(Debug, Serialize)]
+struct ClaimThroughput {
+    per_s: f64,
+    /// CPU time per claim of all replicas and broker nodes, in microseconds.
+    cpu_us: f64,
+}
+
+pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) -> Result<()> {
+    let SessionsArguments { replicas, runs, .. } = arguments;
+    let sessions = arguments.sessions.unwrap_or(SESSIONS);
+    ensure!(sessions > 0, "--sessions must be at least 1");
+    println!(
+        "{replicas} replicas with fsync; {sessions} clients connect and disconnect, \
+         without sockets or handshakes; {runs} run(s)"
+    );
+    let mut fixture = SessionsFixture::start(arguments).await?;
+    let (_, mut log_client) = fixture.log_client().await?;
+    let processes = fixture.processes();
+    let used = || processes.iter().map(|process| cpu_us(*process)).sum::<Result<f64>>();
+    let mut all = Vec::new();
+    for round in 0..*runs {
+        let mut claims = Vec::new();
+        for _ in 0..2 {
+            let before = used()?;
+            let time =
+                log_client.connect_and_disconnect(round * sessions..(round + 1) * sessions, false).await?;
+            let (count, cpu_us) = (sessions as f64, used()? - before);
+            claims.push(ClaimThroughput { per_s: count / time.as_secs_f64(), cpu_us: cpu_us / count });
+        }
+        if let (Some(again), Some(new)) = (claims.pop(), claims.pop()) {
+            all.push(ClientIdClaimResults { new, again });
+        }
+    }
+    println!("medians of the runs [lowest – highest]");
+    row("new sessions per second", &all, |run| run.new.per_s);
+    row("CPU per new session, µs", &all, |run| run.new.cpu_us);
+    row("resumed sessions per second", &all, |run| run.again.per_s);
+    row("CPU per resumed session, µs", &all, |run| run.again.cpu_us);
+    let versions = [("revoq", fixture.cluster.version())];
+    print_json("sessions", machine, arguments, &versions, &all)?;
+    fixture.cluster.stop().await
+}

@@ -1,0 +1,211 @@
+//! `failover`: the outage after the leader of both Raft groups crashes, or its disk hangs.
+
+use std::fs::Permissions;
+use std::net::SocketAddr;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use revoq_mqtt::{Packet, PacketId, Publish, PublishProperties, QoS};
+use revoq_proto::client::{Options, Tls, endpoint};
+use revoq_proto::v1;
+use serde::Serialize;
+use tempfile::TempDir;
+use tokio::net::TcpStream;
+use tokio::process::Command;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio_util::either::Either;
+
+use crate::client::{MqttClient, unexpected};
+use crate::devices::persistent;
+use crate::report::statistics::MedianAndRange;
+use crate::servers::replica::{AUTHORITY, TENANT};
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary, print_json};
+use crate::system::clock::within;
+use crate::system::machine::MachineInfo;
+
+const CRASH_RATIO_MAX: f64 = 1.2;
+const HANG_OUTAGE_MAX_S: f64 = 15.0;
+/// Long enough to fill RocksDB's write buffers.
+const HANG_TIME: Duration = Duration::from_secs(30);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// One payload per interval is 3 MB/s.
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
+static PAYLOAD: [u8; 60_000] = [b'x'; 60_000];
+
+#[derive(clap::Args, Serialize)]
+pub(crate) struct FailoverArguments {
+    /// The directory with revoq-control and revoq-broker. The default is the directory of this binary.
+    #[arg(long)]
+    binaries: Option<PathBuf>,
+    /// A directory with the binaries of another release, to compare the crashes with.
+    #[arg(long)]
+    beside: Option<PathBuf>,
+    /// The number of crashes per release, each in a new cluster.
+    #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u16).range(1..))]
+    runs: u16,
+}
+
+/// The longest waits after one fault, in seconds.
+#[derive(Serialize)]
+struct Outage {
+    release: &'static str,
+    version: String,
+    is_crash: bool,
+    commit_s: f64,
+    puback_s: f64,
+}
+
+/// Prints a summary and a line of JSON. Fails if this build exceeds a threshold.
+pub(crate) async fn run(arguments: &FailoverArguments) -> Result<()> {
+    let (machine, current) = (MachineInfo::read(), broker_binary(arguments.binaries.as_deref())?);
+    println!("{machine}");
+    let disks = with_slow_fsync(&current).await?;
+    let mut releases = vec![("current", current)];
+    if let Some(directory) = &arguments.beside {
+        releases.push(("beside", broker_binary(Some(directory))?));
+    }
+    let mut runs = Vec::new();
+    for _ in 0..arguments.runs {
+        for (release, broker) in &releases {
+            runs.push(measure(release, broker, None).await?);
+        }
+    }
+    let ratio =
+        compare("commit", &runs, |run| run.commit_s).max(compare("PUBACK", &runs, |run| run.puback_s));
+    let hang = measure("current", &disks.path().join("revoq-broker"), Some(disks.path())).await?;
+    println!(
+        "hanging disk: longest wait for a commit {:.2} s, for a PUBACK {:.2} s",
+        hang.commit_s, hang.puback_s
+    );
+    let hang_s = hang.commit_s.max(hang.puback_s);
+    runs.push(hang);
+    let versions: Vec<_> =
+        runs[..releases.len()].iter().map(|run| (run.release, run.version.as_str())).collect();
+    print_json("failover", &machine, arguments, &versions, &runs)?;
+    ensure!(
+        ratio <= CRASH_RATIO_MAX,
+        "failover takes {ratio:.2} times as long; the limit is {CRASH_RATIO_MAX}"
+    );
+    ensure!(
+        hang_s <= HANG_OUTAGE_MAX_S,
+        "a hanging disk cost {hang_s:.1} s; the limit is {HANG_OUTAGE_MAX_S} s"
+    );
+    Ok(())
+}
+
+/// Prints one figure of the crashes. Returns the ratio of the medians, or 1 without another release.
+fn compare(name: &str, runs: &[Outage], figure: fn(&Outage) -> f64) -> f64 {
+    let (current, beside): (Vec<_>, Vec<_>) = runs.iter().partition(|run| run.release == "current");
+    let current = MedianAndRange::of(current.into_iter().map(figure));
+    println!("crash to the first {name}: {current:.2} s");
+    if beside.is_empty() {
+        return 1.0;
+    }
+    let beside = MedianAndRange::of(beside.into_iter().map(figure));
+    let ratio = current.median / beside.median;
+    println!("  other release: {beside:.2} s, ratio {ratio:.2}");
+    ratio
+}
+
+/// Kills the leader of a new cluster. With the directory of [`with_slow_fsync`], hangs its disk instead.
+async fn measure(release: &'static str, broker: &Path, disks: Option<&Path>) -> Result<Outage> {
+    let mut cluster =
+        ReleaseCluster::start_with_message_log(broker, ClusterSize { replicas: 3, nodes: 1 }).await?;
+    let leader = cluster.message_log_leader().await?;
+    let (follower, tls) =
+        (&cluster.bundle.endpoints[(leader + 1) % 3], Tls::Mutual(cluster.bundle.identity()));
+    let channel = endpoint(follower, &tls, Options::default())?.connect().await?;
+    let mut certificates = v1::certificates_client::CertificatesClient::new(channel);
+    let (node, mut client, mut devices) = (cluster.addresses(TcpOrTls::Tcp)[0], None, 0_u64);
+    within(OUTAGE_TIMEOUT, "publishing before the fault", publish(node, &mut client)).await?;
+    sleep(SETTLE_TIME).await;
+    let failed = Instant::now();
+    match disks {
+        Some(disks) => std::fs::write(disks.join(cluster.processes()[leader].to_string()), "3600000")?,
+        None => cluster.kill_replica(leader).await?,
+    }
+    let commit = async || {
+        devices += 1;
+        let (tenant, authority, device) = (TENANT.into(), AUTHORITY.into(), format!("probe-{devices}"));
+        certificates
+            .issue(v1::IssueCertificateRequest { tenant, authority, device, ..Default::default() })
+            .await?;
+        anyhow::Ok(())
+    };
+    let duration = if disks.is_some() { HANG_TIME } else { Duration::ZERO };
+    let (commit_s, puback_s) = tokio::try_join!(
+        longest_wait(failed, duration, commit),
+        longest_wait(failed, duration, async || publish(node, &mut client).await)
+    )?;
+    let version = cluster.version().to_owned();
+    cluster.stop().await?;
+    Ok(Outage { release, version, is_crash: disks.is_none(), commit_s, puback_s })
+}
+
+/// Repeats `probe` until it succeeds later than `duration` after `start`. Returns the longest time without a
+/// success, in seconds.
+async fn longest_wait(
+    start: Instant,
+    duration: Duration,
+    mut probe: impl AsyncFnMut() -> Result<()>,
+) -> Result<f64> {
+    let (mut succeeded, mut longest, mut pace) = (start, Duration::ZERO, interval(PROBE_INTERVAL));
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while succeeded <= start + duration {
+        pace.tick().await;
+        match within(OUTAGE_TIMEOUT, "waiting for service to resume", probe()).await {
+            Ok(()) => (longest, succeeded) = (longest.max(succeeded.elapsed()), Instant::now()),
+            Err(error) if succeeded.elapsed() >= OUTAGE_TIMEOUT => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Ok(longest.as_secs_f64())
+}
+
+/// Publishes a retained message, whose PUBACK waits for the message log. Connects first if necessary.
+async fn publish(node: SocketAddr, connected: &mut Option<MqttClient>) -> Result<()> {
+    let mut client = match connected.take() {
+        Some(client) => client,
+        None => {
+            let tcp = TcpStream::connect(node).await?;
+            tcp.set_nodelay(true)?;
+            MqttClient::over(Either::Left(tcp), persistent("probe")?).await?.0
+        }
+    };
+    let message = Publish {
+        dup: false,
+        qos: QoS::AtLeastOnce,
+        retain: true,
+        topic: "probe".parse()?,
+        packet_id: Some(PacketId::FIRST),
+        properties: PublishProperties::default(),
+        payload: PAYLOAD.as_slice().into(),
+    };
+    client.send(&Packet::Publish(message)).await?;
+    match client.read().await? {
+        Some(Packet::PubAck(ack)) if !ack.reason.is_error() => *connected = Some(client),
+        other => return Err(unexpected(other)),
+    }
+    Ok(())
+}
+
+/// Returns a directory of binaries. A file in it that is named after a replica's PID delays that replica's fsyncs.
+async fn with_slow_fsync(broker: &Path) -> Result<TempDir> {
+    let (directory, broker) = (TempDir::new()?, std::path::absolute(broker)?);
+    let file = |name: &str| directory.path().join(name);
+    std::fs::write(file("slow.c"), include_str!("../../../tests/harness/hosts/slow_fsync.c"))?;
+    let mut compiler = Command::new("cc");
+    compiler.current_dir(directory.path()).args(["-shared", "-fPIC", "-o", "slow.so", "slow.c"]);
+    compiler.arg(format!("-DDIRECTORY=\"{}\"", directory.path().display()));
+    let status = compiler.status().await.context("running cc; install a C compiler")?;
+    ensure!(status.success(), "cannot compile the library that delays fsync: {status}");
+    symlink(&broker, file("revoq-broker"))?;
+    symlink(broker.with_file_name("revoq-control"), file("revoq-control.real"))?;
+    let script = "#!/bin/sh\nexport LD_PRELOAD=\"$(dirname \"$0\")/slow.so\"\nexec \"$0.real\" \"$@\"\n";
+    std::fs::write(file("revoq-control"), script)?;
+    std::fs::set_permissions(file("revoq-control"), Permissions::from_mode(0o755))?;
+    Ok(directory)
+}

@@ -1,0 +1,5 @@
+//! Benchmarks of the time until service resumes after a fault.
+
+pub(crate) mod failover;
+pub(crate) mod fleet;
+pub(crate) mod storm;

@@ -1,0 +1,3 @@
+//! The output of a benchmark: tables, JSON and thresholds.
+
+pub(crate) mod statistics;

@@ -1,0 +1,180 @@
+//! Simulated brokers that only watch, many per process.
+//!
+//! Each is a real node of the cluster, with its own certificate and connection. It acknowledges events
+//! immediately and renews its lease.
+
+mod broker;
+mod counters;
+mod join;
+mod work;
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail};
+use serde::{Deserialize, Serialize};
+
+use crate::system::process::WorkerProcess;
+use crate::system::usage::ResourceUsage;
+
+pub(crate) use join::JoinClient;
+pub(crate) use work::worker;
+
+/// The parameters of a process of brokers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct WatchersJob {
+    /// The prefix of node names.
+    pub(crate) name: String,
+    pub(crate) brokers: usize,
+    /// `host:port` of each replica.
+    pub(crate) replicas: Vec<String>,
+    /// A join token for any number of brokers.
+    pub(crate) token: String,
+}
+
+/// A request to a process of brokers.
+#[derive(Debug, Serialize, Deserialize)]
+enum WatchersRequest {
+    /// Every broker opens its stream.
+    Watch,
+    /// Every broker drops its connection and fails over to its next replica, as after a lost connection.
+    Drop,
+    /// Report and reset the counters.
+    Tally,
+    /// Report the status of each broker.
+    Standings,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum WatchersResponse {
+    Joined,
+    Done,
+    Tally(WatcherCounters),
+    Standings(Vec<WatcherStatus>),
+    Failed(String),
+}
+
+/// The counters of the brokers in one process.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct WatcherCounters {
+    /// Acks, by the revision of their event.
+    pub(crate) acknowledged: BTreeMap<u64, EventAcks>,
+    /// Attempts to open a stream.
+    pub(crate) streams: u64,
+    /// Streams on which a broker resumed from its revision without a snapshot.
+    pub(crate) resumed: u64,
+    /// Snapshots received.
+    pub(crate) snapshots: u64,
+    /// Events that a broker received twice or out of order.
+    pub(crate) repeated: u64,
+    /// Leases that expired.
+    pub(crate) lapsed: u64,
+    /// Why streams ended, and how often.
+    pub(crate) lost: BTreeMap<String, u64>,
+}
+
+impl WatcherCounters {
+    /// Adds the counters of `other`.
+    pub(crate) fn add(&mut self, other: WatcherCounters) {
+        for (revision, more) in other.acknowledged {
+            let sum = self.acknowledged.entry(revision).or_default();
+            sum.brokers += more.brokers;
+            sum.last_ns = sum.last_ns.max(more.last_ns);
+        }
+        self.streams += other.streams;
+        self.resumed += other.resumed;
+        self.snapshots += other.snapshots;
+        self.repeated += other.repeated;
+        self.lapsed += other.lapsed;
+        for (reason, more) in other.lost {
+            *self.lost.entry(reason).or_default() += more;
+        }
+    }
+}
+
+/// The acks of one event.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct EventAcks {
+    /// The number of brokers that acknowledged the event.
+    pub(crate) brokers: u64,
+    /// When the last ack was sent, by [`crate::system::clock::now_ns`].
+    pub(crate) last_ns: u64,
+}
+
+/// The status of one broker.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct WatcherStatus {
+    /// The replica that serves its stream, as an index into [`WatchersJob::replicas`].
+    pub(crate) replica: usize,
+    /// When the current stream was requested, by [`crate::system::clock::now_ns`], or 0 without a stream.
+    pub(crate) asked_ns: u64,
+    /// When the first lease grant arrived on the current stream, or 0 if none has.
+    pub(crate) granted_ns: u64,
+    /// Whether the current stream delivered a snapshot.
+    pub(crate) snapshot: bool,
+}
+
+/// A process of brokers, killed on drop.
+pub(crate) struct WatchersProcess {
+    process: WorkerProcess,
+    /// The number of brokers in the process.
+    pub(crate) brokers: usize,
+}
+
+impl WatchersProcess {
+    /// Starts a process whose brokers join the cluster. Use [`WatchersProcess::joined`] to wait for them.
+    pub(crate) async fn start(job: &WatchersJob) -> Result<WatchersProcess> {
+        let mut process = WorkerProcess::start("watchers")?;
+        process.send(job).await?;
+        Ok(WatchersProcess { process, brokers: job.brokers })
+    }
+
+    /// Waits until every broker has joined.
+    pub(crate) async fn joined(&mut self) -> Result<()> {
+        match self.process.receive().await? {
+            Some(WatchersResponse::Joined) => Ok(()),
+            other => bail!("the brokers failed to join: {other:?}"),
+        }
+    }
+
+    pub(crate) async fn watch(&mut self) -> Result<()> {
+        self.execute(&WatchersRequest::Watch).await
+    }
+
+    pub(crate) async fn drop_connections(&mut self) -> Result<()> {
+        self.execute(&WatchersRequest::Drop).await
+    }
+
+    async fn execute(&mut self, order: &WatchersRequest) -> Result<()> {
+        match self.process.request(order).await? {
+            WatchersResponse::Done => Ok(()),
+            other => bail!("the request to the brokers failed: {other:?}"),
+        }
+    }
+
+    pub(crate) async fn take_counters(&mut self) -> Result<WatcherCounters> {
+        match self.process.request(&WatchersRequest::Tally).await? {
+            WatchersResponse::Tally(tally) => Ok(tally),
+            other => bail!("expected counters, got {other:?}"),
+        }
+    }
+
+    pub(crate) async fn statuses(&mut self) -> Result<Vec<WatcherStatus>> {
+        match self.process.request(&WatchersRequest::Standings).await? {
+            WatchersResponse::Standings(statuses) => Ok(statuses),
+            other => bail!("expected statuses, got {other:?}"),
+        }
+    }
+
+    /// Suspends the process, so that its brokers read nothing until [`WatchersProcess::resume`].
+    pub(crate) fn pause(&self) -> Result<()> {
+        self.process.pause()
+    }
+
+    pub(crate) fn resume(&self) -> Result<()> {
+        self.process.resume()
+    }
+
+    pub(crate) fn usage(&self) -> Result<ResourceUsage> {
+        ResourceUsage::of(self.process.id())
+    }
+}
