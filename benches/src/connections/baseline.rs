@@ -12,7 +12,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, ServerConfig, ServerConnection};
 
-use crate::load::tls;
 use crate::servers::BenchAuthority;
 
 /// Warm-up handshakes that are not measured.
@@ -24,7 +23,7 @@ const FLIGHTS_MAX: usize = 8;
 pub(super) fn measure(count: usize, resume: bool) -> Result<f64> {
     let directory = tempfile::tempdir()?;
     let authority = BenchAuthority::new(directory.path())?;
-    let (server, client) = (server(&authority)?, tls(&authority.credentials, resume)?);
+    let (server, client) = (server(&authority)?, authority.credentials.config(resume)?);
     let mut used = 0;
     for n in 0..WARM_UP_HANDSHAKES + count {
         let (nanoseconds, kind) = handshake(&server, &client)?;

@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-use revoq_mqtt::{Ack, Connect, Packet, Publish, ReasonCode, Version};
+use revoq_mqtt::Connect;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::device::{ONLINE, QUICK_RETRY, RESPONSE_TIMEOUT, STATUS_PREFIX, persistent};
+use super::device::{ONLINE, QUICK_RETRY, RESPONSE_TIMEOUT, STATUS_PREFIX};
 use super::{Causes, Connector};
-use crate::client::{MqttClient, unexpected};
-use crate::observers::subscribe;
+use crate::client::{MqttClient, clean, persistent};
 use crate::system::clock::within;
 
 /// After this long without progress, a subscriber regards the remaining messages as missing.
@@ -38,7 +37,7 @@ impl Backend {
     pub(crate) async fn start(connector: Connector, filter: &str) -> Result<Backend> {
         let connect = persistent("backend")?;
         let mut client = open(&connector, &connect).await.context("connecting the backend")?;
-        within(IDLE_TIMEOUT, "subscribing the backend", subscribe(&mut client, filter)).await?;
+        within(IDLE_TIMEOUT, "subscribing the backend", client.subscribe(filter)).await?;
         let state = Arc::<Mutex<BackendState>>::default();
         let shared = state.clone();
         let task = tokio::spawn(async move {
@@ -77,12 +76,12 @@ impl Backend {
 
 /// Returns how many of the devices numbered below `devices` have the retained status `online`.
 pub(crate) async fn count_online_statuses(connector: &Connector, devices: usize) -> Result<usize> {
-    let connect = Connect { keepalive_s: 0, ..Connect::new(Version::V5, "statuses".parse()?) };
+    let connect = clean("statuses")?;
     let mut client = open(connector, &connect).await?;
-    within(IDLE_TIMEOUT, "subscribing", subscribe(&mut client, &format!("{STATUS_PREFIX}+"))).await?;
+    within(IDLE_TIMEOUT, "subscribing", client.subscribe(&format!("{STATUS_PREFIX}+"))).await?;
     let mut statuses = HashMap::new();
     while statuses.len() < devices
-        && let Ok(messages) = timeout(IDLE_TIMEOUT, receive(&mut client)).await
+        && let Ok(messages) = timeout(IDLE_TIMEOUT, client.receive()).await
     {
         for message in messages? {
             let number: usize = message.topic.as_str().trim_start_matches(STATUS_PREFIX).parse()?;
@@ -109,25 +108,8 @@ async fn open(connector: &Connector, connect: &Connect) -> Result<MqttClient> {
 
 async fn collect(mut client: MqttClient, state: &Mutex<BackendState>) -> Result<Infallible> {
     loop {
-        let messages = receive(&mut client).await?;
+        let messages = client.receive().await?;
         let ids = messages.iter().filter_map(|message| message.payload.first_chunk().copied());
         state.lock().received.extend(ids.map(u64::from_be_bytes));
     }
-}
-
-/// Receives at least one message, and acknowledges all in one write.
-async fn receive(client: &mut MqttClient) -> Result<Vec<Publish>> {
-    let (mut messages, mut acks) = (Vec::new(), Vec::new());
-    client.reserve();
-    while messages.is_empty() || client.has_packet() {
-        let message = match client.read().await? {
-            Some(Packet::Publish(message)) => message,
-            other => return Err(unexpected(other)),
-        };
-        acks.extend(message.packet_id.map(|id| Packet::PubAck(Ack::new(id, ReasonCode::Success))));
-        messages.push(message);
-    }
-    // A failed write may have acknowledged some messages, so they count. The next read fails too.
-    let _ = client.send_all(&acks).await;
-    Ok(messages)
 }

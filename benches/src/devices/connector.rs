@@ -5,20 +5,15 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{ConnAck, Connect};
-use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
-use tokio_rustls::TlsConnector;
-use tokio_util::either::Either;
 
-use crate::client::{MqttClient, MqttStream};
-use crate::observers::ClientCertificate;
+use crate::client::tls::{self, ClientCertificate, with_certificate};
+use crate::client::{BufferedStream, MqttClient};
 
 /// Each client of a local cluster has its own address, so the kernel never searches for a free port.
 const FIRST_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 0);
@@ -76,31 +71,13 @@ impl Network {
     }
 
     fn tls(&self) -> Result<ClientConfig> {
-        let kx_groups = vec![aws_lc_rs::kx_group::X25519];
-        let provider = Arc::new(CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() });
-        let schemes = provider.signature_verification_algorithms.supported_schemes();
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&rustls::version::TLS13])?;
-        let builder = match &self.roots {
-            Some(certificates) => {
-                let mut roots = RootCertStore::empty();
-                certificates.iter().try_for_each(|der| roots.add(der.clone().into()))?;
-                builder.with_root_certificates(roots)
-            }
-            None => builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer(schemes))),
-        };
-        let mut config = builder.with_no_client_auth();
-        config.resumption = Resumption::disabled();
+        let mut config = tls::config(self.roots.as_deref().unwrap_or_default())?;
+        if self.roots.is_none() {
+            let schemes = config.crypto_provider().signature_verification_algorithms.supported_schemes();
+            config.dangerous().set_certificate_verifier(Arc::new(AnyServer(schemes)));
+        }
         Ok(config)
     }
-}
-
-fn with_certificate(shared: &ClientConfig, leaf: ClientCertificate) -> Result<Arc<ClientConfig>> {
-    let key = aws_lc_rs::sign::any_ecdsa_type(&PrivatePkcs8KeyDer::from(leaf.key).into())?;
-    let certified = CertifiedKey::new(leaf.chain.into_iter().map(CertificateDer::from).collect(), key);
-    let mut config = shared.clone();
-    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified));
-    Ok(Arc::new(config))
 }
 
 /// The address and credential of one client.
@@ -116,7 +93,7 @@ pub(crate) struct Connector {
 /// refused before TLS needs no cryptography.
 pub(crate) struct UnansweredHello {
     server_name: ServerName<'static>,
-    connection: ClientConnection,
+    connection: Box<ClientConnection>,
     bytes: Vec<u8>,
 }
 
@@ -144,7 +121,7 @@ impl Connector {
         tcp.set_nodelay(true)?;
         let stream = match &self.tls {
             Some(tls) => handshake(tcp, tls, &broker.server_name, hello).await?,
-            None => Either::Left(tcp),
+            None => BufferedStream::open(tcp, None).await?,
         };
         if let Some((username, password)) = &self.login {
             connect.username = Some(username.parse()?);
@@ -159,7 +136,7 @@ async fn handshake(
     tls: &Arc<ClientConfig>,
     name: &str,
     saved: &mut Option<Box<UnansweredHello>>,
-) -> Result<MqttStream> {
+) -> Result<BufferedStream<TcpStream>> {
     let server_name = ServerName::try_from(name.to_owned())?;
     let hello = match saved.take().filter(|hello| hello.server_name == server_name) {
         Some(hello) => hello,
@@ -169,15 +146,13 @@ async fn handshake(
             while connection.wants_write() {
                 connection.write_tls(&mut bytes)?;
             }
-            Box::new(UnansweredHello { server_name: server_name.clone(), connection, bytes })
+            Box::new(UnansweredHello { server_name, connection: Box::new(connection), bytes })
         }
     };
     let is_sent = tcp.write_all(&saved.insert(hello).bytes).await.is_ok();
     ensure!(is_sent && matches!(tcp.peek(&mut [0]).await, Ok(1)), "closed before TLS");
     let hello = saved.take().expect("it was saved above");
-    let connector = TlsConnector::from(tls.clone());
-    let rest = Box::pin(connector.connect_with(server_name, tcp, move |fresh| *fresh = hello.connection));
-    Ok(Either::Right(Box::new(rest.await?)))
+    BufferedStream::open(tcp, Some(hello.connection)).await
 }
 
 /// Accepts any certificate and signature of these schemes.

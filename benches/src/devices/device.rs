@@ -5,17 +5,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use revoq_mqtt::{Connect, Packet, PacketId, Publish, PublishProperties, QoS, Version, Will};
+use revoq_mqtt::{Connect, Publish, PublishProperties, QoS, Will};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::connector::{Connector, UnansweredHello};
 use super::{Behavior, DeviceReport};
-use crate::client::{MqttClient, unexpected};
-use crate::observers::subscribe;
+use crate::client::{MqttClient, message, persistent, unexpected};
 use crate::system::clock::now_ns;
 
 pub(crate) const TELEMETRY_FILTER: &str = "telemetry/+";
@@ -28,7 +27,6 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const STORM_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between the attempts of a client that is not part of a storm.
 pub(super) const QUICK_RETRY: Duration = Duration::from_millis(50);
-const SESSION_EXPIRY_S: u32 = 24 * 3_600;
 const PAYLOAD_BYTES: usize = 100;
 
 /// The attempts that begin between two turns of the process's other devices. Real devices have a CPU each, so
@@ -154,17 +152,11 @@ impl Device {
             self.recorder.lock().report.activity.dropped.add(cause.clone(), 1);
             anyhow!(cause)
         };
-        timeout(limit, subscribe(&mut client, &filter))
-            .await
-            .context("no SUBACK in time")?
-            .map_err(dropped)?;
+        timeout(limit, client.subscribe(&filter)).await.context("no SUBACK in time")?.map_err(dropped)?;
         if let Behavior::Fleet { .. } = self.behavior {
             let status =
-                Publish { retain: true, ..message(&format!("{STATUS_PREFIX}{number}"), ONLINE.into())? };
-            timeout(limit, publish(&mut client, status))
-                .await
-                .context("no PUBACK in time")?
-                .map_err(dropped)?;
+                Publish { retain: true, ..message(format!("{STATUS_PREFIX}{number}").parse()?, ONLINE) };
+            timeout(limit, client.publish(status)).await.context("no PUBACK in time")?.map_err(dropped)?;
         }
         Ok((client, ack.session_present))
     }
@@ -204,7 +196,7 @@ impl Device {
             let id = self.record_publish(due_ns);
             let mut payload = id.to_be_bytes().to_vec();
             payload.resize(PAYLOAD_BYTES, 0);
-            publish(&mut client, message(&format!("telemetry/{number}"), payload.into())?).await?;
+            client.publish(message(format!("telemetry/{number}").parse()?, payload)).await?;
             due += period;
             let mut recorder = self.recorder.lock();
             recorder.in_flight_ns.remove(&number);
@@ -227,33 +219,4 @@ impl Device {
         recorder.report.online -= 1;
         recorder.report.activity.dropped.add(error.to_string(), 1);
     }
-}
-
-/// Returns the CONNECT of a persistent session without a keep-alive.
-pub(crate) fn persistent(client_id: &str) -> Result<Connect> {
-    let mut connect =
-        Connect { clean_start: false, keepalive_s: 0, ..Connect::new(Version::V5, client_id.parse()?) };
-    connect.properties.session_expiry_s = Some(SESSION_EXPIRY_S);
-    Ok(connect)
-}
-
-fn message(topic: &str, payload: Bytes) -> Result<Publish> {
-    Ok(Publish {
-        dup: false,
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        topic: topic.parse()?,
-        packet_id: Some(PacketId::FIRST),
-        properties: PublishProperties::default(),
-        payload,
-    })
-}
-
-async fn publish(client: &mut MqttClient, message: Publish) -> Result<()> {
-    client.send(&Packet::Publish(message)).await?;
-    match client.read().await? {
-        Some(Packet::PubAck(ack)) => ensure!(!ack.reason.is_error(), "PUBACK: {}", ack.reason.name()),
-        other => return Err(unexpected(other)),
-    }
-    Ok(())
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use backend::{Backend, count_online_statuses};
 pub(crate) use connector::{BrokerAddress, Connector, Credential, Network};
-pub(crate) use device::{Device, TELEMETRY_FILTER, WILL_FILTER, persistent};
+pub(crate) use device::{Device, TELEMETRY_FILTER, WILL_FILTER};
 pub(crate) use pool::DevicePool;
 pub(crate) use worker::worker;
 

@@ -1,6 +1,7 @@
 //! The state of publishers and subscribers.
 
 use anyhow::{Context, Result, bail};
+use bytes::BytesMut;
 use revoq_mqtt::{PacketType, QoS};
 
 use super::order::SequenceTracker;
@@ -22,13 +23,13 @@ impl LoadPublisher {
     }
 
     /// Appends the next message.
-    pub(super) fn put(&mut self, publisher: usize, sent_ns: u64, out: &mut Vec<u8>) {
+    pub(super) fn put(&mut self, publisher: usize, sent_ns: u64, out: &mut BytesMut) {
         let publisher = u32::try_from(publisher).expect("fewer than 2^32 publishers");
         self.template.put(PayloadStamp { publisher, sequence: self.sent, sent_ns }, out);
         self.sent += 1;
     }
 
-    pub(super) fn receive(&mut self, frame: &ParsedPacket<'_>, out: &mut Vec<u8>) -> Result<()> {
+    pub(super) fn receive(&mut self, frame: &ParsedPacket<'_>, out: &mut BytesMut) -> Result<()> {
         match *frame {
             ParsedPacket::Ack { kind: PacketType::PubAck | PacketType::PubComp, .. } => {
                 self.acknowledged = (self.acknowledged + 1).min(self.sent);
@@ -92,7 +93,7 @@ impl LoadSubscriber {
     }
 
     /// Appends the acknowledgement that `frame` requires, if any.
-    pub(super) fn acknowledge(frame: &ParsedPacket<'_>, out: &mut Vec<u8>) {
+    pub(super) fn acknowledge(frame: &ParsedPacket<'_>, out: &mut BytesMut) {
         match *frame {
             ParsedPacket::Publish { qos: 1, packet_id, .. } => put_ack(PacketType::PubAck, packet_id, out),
             ParsedPacket::Publish { qos: 2, packet_id, .. } => put_ack(PacketType::PubRec, packet_id, out),

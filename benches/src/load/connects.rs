@@ -1,17 +1,16 @@
 //! Measures the cost of connecting clients to a cluster.
 
 use anyhow::Result;
-use revoq_mqtt::QoS;
 
 use super::ConnectsJob;
-use super::connection::open_spread;
+use super::connection::{blocking, open_spread};
 use crate::system::usage::{IntervalUsage, UsageMeter};
 
 /// Returns the servers' usage from the first TCP connect to the last CONNACK or SUBACK.
 pub(super) fn run(job: &ConnectsJob) -> Result<IntervalUsage> {
     let open = |name: &str, count| {
         open_spread(&job.targets, name, count, |n, link| {
-            if job.subscribes { link.subscribe(&format!("{name}/{n}"), QoS::AtLeastOnce) } else { Ok(()) }
+            if job.subscribes { blocking(link.subscribe(&format!("{name}/{n}"))) } else { Ok(()) }
         })
     };
     // Each node verifies and looks up the certificate only for its first client.

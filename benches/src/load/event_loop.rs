@@ -1,25 +1,28 @@
 //! The event loop: reads input, publishes as the window and rate allow, and flushes output.
 
+use std::net::TcpStream;
 use std::ops::Range;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use bytes::Buf as _;
+use futures_util::FutureExt as _;
 use hdrhistogram::Histogram;
-use revoq_mqtt::QoS;
+use revoq_mqtt::{QoS, SubscribeOptions};
 use rustix::event::epoll;
 use rustix::fd::OwnedFd;
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
 use super::clients::{LoadPublisher, LoadSubscriber, read_stamp};
-use super::connection::{LoadConnection, open_spread};
+use super::connection::{LoadClient, blocking, open_spread};
 use super::order::SequenceTracker;
 use super::wire::frame;
 use super::{DeliveryCounts, DeliveryResults, MessagesJob, TrafficShape};
+use crate::client::{BufferedStream, READ_BYTES};
 use crate::report::statistics::LatencySummary;
 use crate::system::clock::now_ns;
 use crate::system::usage::UsageMeter;
 
-const READ_BUFFER_BYTES: usize = 128 * 1024;
 /// The longest time that one iteration waits for events.
 const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 const TIMER_TOKEN: u64 = u64::MAX;
@@ -35,9 +38,8 @@ struct LoadEventLoop<'a> {
     epoll: OwnedFd,
     timer: Option<OwnedFd>,
     events: Vec<epoll::Event>,
-    scratch: Vec<u8>,
     /// Publishers, then subscribers.
-    links: Vec<LoadConnection>,
+    links: Vec<BufferedStream<TcpStream>>,
     /// For each link, whether the socket's send buffer is full.
     blocked: Vec<bool>,
     publishers: Vec<LoadPublisher>,
@@ -103,7 +105,10 @@ impl<'a> LoadEventLoop<'a> {
         };
         let mut links = open_spread(&job.from, &format!("{}-from", job.name), publishers, |_, _| Ok(()))?;
         let (name, count) = (format!("{}-to", job.name), job.shared.unwrap_or(subscribers));
-        links.extend(open_spread(&job.to, &name, count, |n, link| link.subscribe(&filter(n), qos))?);
+        let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
+        let subscribe = |n, link: &mut LoadClient| blocking(link.subscribe_all(&[filter(n)], options));
+        links.extend(open_spread(&job.to, &name, count, subscribe)?);
+        let links: Vec<_> = links.into_iter().map(|client| client.stream).collect();
         let subscribers = (0..subscribers).map(|n| match job.shape {
             TrafficShape::FanOut => LoadSubscriber::new(0, 1),
             TrafficShape::FanIn => LoadSubscriber::new(0, job.clients),
@@ -114,15 +119,14 @@ impl<'a> LoadEventLoop<'a> {
         let publishers = publishers.collect::<Result<_>>()?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         for (n, link) in links.iter().enumerate() {
-            link.set_nonblocking()?;
-            epoll::add(&epoll, link, epoll::EventData::new_u64(n as u64), epoll::EventFlags::IN)?;
+            link.socket.set_nonblocking(true)?;
+            epoll::add(&epoll, &link.socket, epoll::EventData::new_u64(n as u64), epoll::EventFlags::IN)?;
         }
         let mut event_loop = LoadEventLoop {
             job,
             epoll,
             timer: None,
             events: Vec::with_capacity(links.len() + 1),
-            scratch: vec![0; READ_BUFFER_BYTES],
             blocked: vec![false; links.len()],
             links,
             publishers,
@@ -185,7 +189,8 @@ impl<'a> LoadEventLoop<'a> {
     /// Runs one iteration: writes, waits for events, and reads.
     fn poll_once(&mut self) -> Result<()> {
         for n in 0..self.links.len() {
-            if self.links[n].has_output() && !self.blocked[n] && !self.links[n].flush()? {
+            let link = &mut self.links[n];
+            if link.has_output() && !self.blocked[n] && link.flush().now_or_never().transpose()?.is_none() {
                 self.set_blocked(n, true)?;
             }
         }
@@ -221,20 +226,25 @@ impl<'a> LoadEventLoop<'a> {
         self.blocked[n] = blocked;
         let room = if blocked { epoll::EventFlags::OUT } else { epoll::EventFlags::empty() };
         let data = epoll::EventData::new_u64(n as u64);
-        epoll::modify(&self.epoll, &self.links[n], data, epoll::EventFlags::IN | room)?;
+        epoll::modify(&self.epoll, &self.links[n].socket, data, epoll::EventFlags::IN | room)?;
         Ok(())
     }
 
     fn receive(&mut self, n: usize) -> Result<()> {
         let link = &mut self.links[n];
-        link.read(&mut self.scratch)?;
+        while let Some(count) = link.fill().now_or_never().transpose()? {
+            ensure!(count > 0, "the server closed the connection");
+            if count < READ_BYTES {
+                break;
+            }
+        }
         self.last_input_ns = now_ns();
-        let input = link.take_input();
+        let input = &link.input[..];
         let mut taken = 0;
         while let Some((frame, size)) = frame(&input[taken..])? {
             taken += size;
             match n.checked_sub(self.publishers.len()) {
-                None => self.publishers[n].receive(&frame, link.output())?,
+                None => self.publishers[n].receive(&frame, &mut link.output)?,
                 Some(subscriber) => {
                     if let Some(stamp) = read_stamp(&frame)? {
                         let subscriber = if self.job.shared.is_some() { 0 } else { subscriber };
@@ -242,11 +252,11 @@ impl<'a> LoadEventLoop<'a> {
                         self.deliveries += 1;
                         self.latency.record(self.last_input_ns.saturating_sub(stamp.sent_ns).max(1))?;
                     }
-                    LoadSubscriber::acknowledge(&frame, link.output());
+                    LoadSubscriber::acknowledge(&frame, &mut link.output);
                 }
             }
         }
-        link.put_back(input, taken);
+        link.input.advance(taken);
         Ok(())
     }
 
@@ -279,7 +289,7 @@ impl<'a> LoadEventLoop<'a> {
                 if self.free_window(n) == 0 {
                     break;
                 }
-                self.publishers[n].put(n, now, self.links[n].output());
+                self.publishers[n].put(n, now, &mut self.links[n].output);
                 pace.done += 1;
             }
             self.pace = Some(pace);
@@ -287,7 +297,7 @@ impl<'a> LoadEventLoop<'a> {
         }
         for n in 0..self.publishers.len() {
             for _ in 0..self.free_window(n) {
-                self.publishers[n].put(n, now, self.links[n].output());
+                self.publishers[n].put(n, now, &mut self.links[n].output);
             }
         }
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use rustls::ClientConfig;
+use rustls::{ClientConfig, HandshakeKind};
 
-use super::connection::{LoadConnection, open_in_parallel, tls};
+use super::connection::{LoadClient, connect, disconnect, open_in_parallel};
 use super::{HandshakeResults, HandshakesJob};
 use crate::system::usage::cpu_us;
 
@@ -20,14 +20,15 @@ pub(super) fn run(job: &HandshakesJob) -> Result<HandshakeResults> {
     let credentials = job.target.tls.as_ref().context("measuring handshakes requires a TLS target")?;
     // Each thread keeps its own ticket, as a device does. With a shared store, threads would take each
     // other's tickets and sometimes find none.
-    let configs = (0..job.threads).map(|_| tls(credentials, job.resume)).collect::<Result<Vec<_>>>()?;
+    let configs = (0..job.threads).map(|_| credentials.config(job.resume)).collect::<Result<Vec<_>>>()?;
     close(open(job, &configs, WARM_UP_HANDSHAKES * job.threads, "warm")?);
     let before = settled_cpu_us(job)?;
     let begun = Instant::now();
     let links = open(job, &configs, job.count, "counted")?;
     let seconds = begun.elapsed().as_secs_f64();
     let opened = settled_cpu_us(job)?;
-    let resumed = links.iter().flatten().filter(|link| link.is_resumed()).count();
+    let kinds = links.iter().flatten().filter_map(|link| link.stream.tls.as_ref()?.handshake_kind());
+    let resumed = kinds.filter(|kind| *kind == HandshakeKind::Resumed).count();
     close(links);
     let closed = settled_cpu_us(job)?;
     Ok(HandshakeResults {
@@ -51,17 +52,17 @@ fn open(
     configs: &[Arc<ClientConfig>],
     count: usize,
     phase: &str,
-) -> Result<Vec<Vec<LoadConnection>>> {
+) -> Result<Vec<Vec<LoadClient>>> {
     open_in_parallel(job.threads, count, |thread, n| {
-        LoadConnection::open(&job.target, Some(&configs[thread]), None, &format!("{}-{phase}-{n}", job.name))
+        connect(&job.target, Some(&configs[thread]), None, &format!("{}-{phase}-{n}", job.name))
     })
 }
 
 /// Closes each group of connections on its own thread.
-fn close(links: Vec<Vec<LoadConnection>>) {
+fn close(links: Vec<Vec<LoadClient>>) {
     std::thread::scope(|scope| {
         for links in links {
-            scope.spawn(move || links.into_iter().for_each(LoadConnection::close));
+            scope.spawn(move || links.into_iter().for_each(disconnect));
         }
     });
 }

@@ -21,12 +21,12 @@ use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use crate::observers::ClientCertificate;
+use crate::client::tls::ClientTlsCredentials;
 use crate::report::statistics::LatencySummary;
 use crate::system::process::{ParentRequestReader, WorkerProcess, respond};
 use crate::system::usage::IntervalUsage;
 
-pub(crate) use connection::{CONNECTS_IN_FLIGHT, tls};
+pub(crate) use connection::CONNECTS_IN_FLIGHT;
 pub(crate) use counts::DeliveryCounts;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -43,14 +43,6 @@ pub(crate) struct ServerTarget {
     pub(crate) is_kept: bool,
     /// The server's process ID, for reading its CPU time.
     pub(crate) process: u32,
-}
-
-/// A client's certificate and trust anchor.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ClientTlsCredentials {
-    /// The trusted root certificate, in DER.
-    pub(crate) root: Vec<u8>,
-    pub(crate) leaf: ClientCertificate,
 }
 
 /// The arrangement of publishers and subscribers.
@@ -265,7 +257,7 @@ pub(crate) async fn worker() -> Result<()> {
     std::process::exit(0)
 }
 
-fn execute(job: LoadJob) -> Result<(LoadResponse, Vec<connection::LoadConnection>)> {
+fn execute(job: LoadJob) -> Result<(LoadResponse, Vec<connection::LoadClient>)> {
     Ok(match job {
         LoadJob::Messages(job) => (LoadResponse::Delivered(Box::new(event_loop::run(&job)?)), Vec::new()),
         LoadJob::Connects(job) => (LoadResponse::Connected(connects::run(&job)?), Vec::new()),

@@ -3,10 +3,10 @@
 //! PUBLISH is the hot path: it is encoded once, stamped for each message, and parsed in place.
 
 use anyhow::{Result, bail, ensure};
-use bytes::{Bytes, BytesMut};
-use revoq_mqtt::{
-    Packet, PacketId, PacketType, Peek, Publish, PublishProperties, QoS, Topic, Version, encode, peek,
-};
+use bytes::BytesMut;
+use revoq_mqtt::{Packet, PacketId, PacketType, Peek, Publish, QoS, Topic, Version, encode, peek};
+
+use crate::client::message;
 
 /// The size of the stamp at the start of each payload: publisher, sequence number and time.
 pub(super) const STAMP_BYTES: usize = 4 + 8 + 8;
@@ -59,18 +59,10 @@ fn publish(qos: u8, body: &[u8]) -> Result<ParsedPacket<'_>> {
 }
 
 /// Appends an acknowledgement.
-pub(super) fn put_ack(kind: PacketType, packet_id: u16, out: &mut Vec<u8>) {
+pub(super) fn put_ack(kind: PacketType, packet_id: u16, out: &mut BytesMut) {
     let flags = if kind == PacketType::PubRel { 2 } else { 0 };
     let [high, low] = packet_id.to_be_bytes();
     out.extend_from_slice(&[(kind as u8) << 4 | flags, 2, high, low]);
-}
-
-/// Appends a packet with the full codec. Not for the hot path.
-pub(super) fn put(packet: &Packet, out: &mut Vec<u8>) -> Result<()> {
-    let mut encoded = BytesMut::new();
-    encode(packet, Version::V311, &mut encoded)?;
-    out.extend_from_slice(&encoded);
-    Ok(())
 }
 
 /// Message metadata, carried at the start of the payload.
@@ -111,7 +103,7 @@ impl PayloadStamp {
 /// A publisher's pre-encoded PUBLISH.
 #[derive(Debug)]
 pub(super) struct PublishTemplate {
-    bytes: Vec<u8>,
+    bytes: BytesMut,
     payload_at: usize,
     qos: QoS,
 }
@@ -119,24 +111,16 @@ pub(super) struct PublishTemplate {
 impl PublishTemplate {
     pub(super) fn new(topic: Topic, qos: QoS, payload: usize) -> Result<PublishTemplate> {
         ensure!(payload >= STAMP_BYTES, "--payload must be at least {STAMP_BYTES} bytes");
-        let publish = Publish {
-            dup: false,
-            qos,
-            retain: false,
-            topic,
-            packet_id: (qos != QoS::AtMostOnce).then_some(PacketId::FIRST),
-            properties: PublishProperties::default(),
-            payload: Bytes::from(vec![b'x'; payload]),
-        };
-        let mut bytes = Vec::new();
-        put(&Packet::Publish(publish), &mut bytes)?;
+        let (packet_id, mut bytes) = ((qos != QoS::AtMostOnce).then_some(PacketId::FIRST), BytesMut::new());
+        let publish = Publish { qos, packet_id, ..message(topic, vec![b'x'; payload]) };
+        encode(&Packet::Publish(publish), Version::V311, &mut bytes)?;
         let payload_at = bytes.len() - payload;
         Ok(PublishTemplate { bytes, payload_at, qos })
     }
 
     /// Appends a message. The packet identifier is derived from the sequence number, which is safe because
     /// the window is smaller than 65,535.
-    pub(super) fn put(&self, stamp: PayloadStamp, out: &mut Vec<u8>) {
+    pub(super) fn put(&self, stamp: PayloadStamp, out: &mut BytesMut) {
         let start = out.len();
         out.extend_from_slice(&self.bytes);
         let payload_at = start + self.payload_at;
@@ -162,13 +146,13 @@ mod tests {
     fn stamped_publish_decodes_with_both_parsers() {
         for (qos, packet_id) in [(QoS::AtMostOnce, 0), (QoS::AtLeastOnce, 1), (QoS::ExactlyOnce, 1)] {
             let stamp = PayloadStamp { publisher: 7, sequence: 65_535, sent_ns: 1 << 60 };
-            let mut out = vec![];
+            let mut out = BytesMut::new();
             template(qos).put(stamp, &mut out);
-            let packet = decode(Bytes::from(out.clone()), Version::V311).expect("well-formed");
+            let packet = decode(out.clone().freeze(), Version::V311).expect("well-formed");
             let Packet::Publish(publish) = packet else { panic!("{packet:?}") };
             assert_eq!((publish.qos, publish.packet_id.map_or(0, PacketId::get)), (qos, packet_id));
             assert_eq!(PayloadStamp::read(&publish.payload).expect("a stamped payload"), stamp);
-            out.push(0xD0);
+            out.extend([0xD0]);
             let (frame, size) = frame(&out).expect("well-formed").expect("a complete packet");
             let expected = ParsedPacket::Publish { qos: qos as u8, packet_id, payload: &publish.payload };
             assert_eq!((frame, size), (expected, out.len() - 1));
@@ -178,7 +162,7 @@ mod tests {
     #[test]
     fn acknowledgements_match_the_codec() {
         for kind in [PacketType::PubAck, PacketType::PubRec, PacketType::PubRel, PacketType::PubComp] {
-            let mut out = vec![];
+            let mut out = BytesMut::new();
             put_ack(kind, 258, &mut out);
             let ack = Ack::new(PacketId::new(258).expect("not zero"), ReasonCode::Success);
             let expected = match kind {
@@ -187,7 +171,7 @@ mod tests {
                 PacketType::PubRel => Packet::PubRel(ack),
                 _ => Packet::PubComp(ack),
             };
-            assert_eq!(decode(Bytes::from(out.clone()), Version::V311).expect("well-formed"), expected);
+            assert_eq!(decode(out.clone().freeze(), Version::V311).expect("well-formed"), expected);
             assert_eq!(
                 frame(&out).expect("well-formed"),
                 Some((ParsedPacket::Ack { kind, packet_id: 258 }, 4))
@@ -197,7 +181,7 @@ mod tests {
 
     #[test]
     fn incomplete_packet_is_not_parsed() {
-        let mut out = vec![];
+        let mut out = BytesMut::new();
         template(QoS::AtLeastOnce).put(PayloadStamp { publisher: 0, sequence: 0, sent_ns: 0 }, &mut out);
         for size in 0..out.len() {
             assert_eq!(frame(&out[..size]).expect("well-formed so far"), None, "{size}");

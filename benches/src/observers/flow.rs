@@ -3,14 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use bytes::Bytes;
-use revoq_mqtt::{
-    Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Subscribe, SubscribeOptions, Subscription,
-    Topic,
-};
+use revoq_mqtt::{Packet, PacketId, Publish, ReasonCode, Topic};
 use tokio_util::sync::CancellationToken;
 
-use crate::client::{MqttClient, unexpected};
+use crate::client::{MqttClient, message};
 
 /// The counters of one flow.
 #[derive(Default)]
@@ -23,22 +19,6 @@ pub(crate) struct FlowCounters {
 /// How long a stopped flow waits for messages in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Subscribes at QoS 1 and waits for a successful SUBACK.
-pub(crate) async fn subscribe(client: &mut MqttClient, topic: &str) -> Result<()> {
-    let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
-    let subscribe = Subscribe {
-        packet_id: PacketId::FIRST,
-        subscription_id: None,
-        user_properties: Default::default(),
-        subscriptions: vec![Subscription { filter: topic.parse()?, options }],
-    };
-    client.send(&Packet::Subscribe(subscribe)).await?;
-    match client.read().await? {
-        Some(Packet::SubAck(ack)) if ack.reasons == [ReasonCode::GrantedQos1] => Ok(()),
-        other => Err(unexpected(other).context(format!("subscribing to {topic}"))),
-    }
-}
-
 /// Publishes at the interval `every` until `stop` is cancelled, then waits for messages in flight.
 pub(crate) async fn run(
     mut client: MqttClient,
@@ -47,7 +27,7 @@ pub(crate) async fn run(
     stop: CancellationToken,
 ) -> FlowCounters {
     let mut counters = FlowCounters::default();
-    let mut sent = 0;
+    let (message, mut sent) = (message(topic, [b'x'; 100].as_slice()), 0);
     let mut id = PacketId::FIRST;
     let mut ticks = tokio::time::interval(every);
     loop {
@@ -56,7 +36,7 @@ pub(crate) async fn run(
             _ = ticks.tick() => {
                 id = id.next();
                 sent += 1;
-                client.send(&Packet::Publish(message(&topic, id))).await
+                client.send(&Packet::Publish(Publish { packet_id: Some(id), ..message.clone() })).await
             }
             packet = client.read() => handle_packet(&mut client, packet, &mut counters).await,
         };
@@ -77,18 +57,6 @@ pub(crate) async fn run(
     // Messages that have not arrived by the deadline count as lost.
     let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
     counters
-}
-
-fn message(topic: &Topic, id: PacketId) -> Publish {
-    Publish {
-        dup: false,
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        topic: topic.clone(),
-        packet_id: Some(id),
-        properties: PublishProperties::default(),
-        payload: Bytes::from_static(&[b'x'; 100]),
-    }
 }
 
 async fn handle_packet(

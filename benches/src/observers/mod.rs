@@ -11,16 +11,10 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use flow::subscribe;
+use crate::client::tls::ClientCertificate;
+
 pub(crate) use process::FleetProcess;
 pub(crate) use work::worker;
-
-/// A certificate chain and its key, in DER.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ClientCertificate {
-    pub(crate) chain: Vec<Vec<u8>>,
-    pub(crate) key: Vec<u8>,
-}
 
 /// The parameters of a worker.
 #[derive(Debug, Serialize, Deserialize)]

@@ -4,16 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::flow::{self, FlowCounters};
-use super::{ClientCertificate, ClientFleetJob, ClientFleetReport};
+use super::{ClientFleetJob, ClientFleetReport};
 use crate::client::MqttClient;
+use crate::client::tls::{self, with_certificate};
 use crate::system::clock::now_ns;
 
 /// Handshakes in flight: enough to keep two cores busy.
@@ -73,7 +72,9 @@ async fn open(
     reports: &mpsc::UnboundedSender<ClientFleetReport>,
     stop: &CancellationToken,
 ) -> Result<(JoinSet<FlowCounters>, JoinSet<()>)> {
-    let configurations = job.leaves.iter().map(|leaf| tls(&job.root, leaf)).collect::<Result<Vec<_>>>()?;
+    let shared = tls::config(std::slice::from_ref(&job.root))?;
+    let configurations = job.leaves.iter().map(|leaf| with_certificate(&shared, leaf.clone()));
+    let configurations = configurations.collect::<Result<Vec<_>>>()?;
     let permits = Arc::new(Semaphore::new(HANDSHAKES_IN_FLIGHT));
     let mut opening = JoinSet::new();
     for session in 0..job.sessions {
@@ -102,24 +103,9 @@ async fn open(
         let topic = format!("{}/{}/{n}", job.name, broker.port());
         let config = configurations[n % configurations.len()].clone();
         let mut client = MqttClient::connect(*broker, config, &topic.replace('/', "-")).await?;
-        flow::subscribe(&mut client, &topic).await?;
+        client.subscribe(&topic).await?;
         let every = Duration::from_millis(job.flow_every_ms);
         flows.spawn(flow::run(client, topic.parse()?, every, stop.clone()));
     }
     Ok((flows, sessions))
-}
-
-/// Configures TLS 1.3 without resumption, so that each session does a full handshake.
-fn tls(root: &[u8], leaf: &ClientCertificate) -> Result<Arc<ClientConfig>> {
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from(root.to_vec()))?;
-    let chain = leaf.chain.iter().map(|der| CertificateDer::from(der.clone())).collect();
-    let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(leaf.key.clone()));
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)?;
-    config.resumption = rustls::client::Resumption::disabled();
-    Ok(Arc::new(config))
 }

@@ -7,18 +7,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use revoq_mqtt::{Packet, PacketId, Publish, PublishProperties, QoS};
+use revoq_mqtt::Publish;
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::v1;
 use serde::Serialize;
 use tempfile::TempDir;
-use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::{MissedTickBehavior, interval, sleep};
-use tokio_util::either::Either;
 
-use crate::client::{MqttClient, unexpected};
-use crate::devices::persistent;
+use crate::client::{MqttClient, message, persistent};
 use crate::report::statistics::MedianAndRange;
 use crate::servers::replica::{AUTHORITY, TENANT};
 use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary, print_json};
@@ -169,26 +166,10 @@ async fn longest_wait(
 async fn publish(node: SocketAddr, connected: &mut Option<MqttClient>) -> Result<()> {
     let mut client = match connected.take() {
         Some(client) => client,
-        None => {
-            let tcp = TcpStream::connect(node).await?;
-            tcp.set_nodelay(true)?;
-            MqttClient::over(Either::Left(tcp), persistent("probe")?).await?.0
-        }
+        None => MqttClient::open(node, None, persistent("probe")?).await?,
     };
-    let message = Publish {
-        dup: false,
-        qos: QoS::AtLeastOnce,
-        retain: true,
-        topic: "probe".parse()?,
-        packet_id: Some(PacketId::FIRST),
-        properties: PublishProperties::default(),
-        payload: PAYLOAD.as_slice().into(),
-    };
-    client.send(&Packet::Publish(message)).await?;
-    match client.read().await? {
-        Some(Packet::PubAck(ack)) if !ack.reason.is_error() => *connected = Some(client),
-        other => return Err(unexpected(other)),
-    }
+    client.publish(Publish { retain: true, ..message("probe".parse()?, PAYLOAD.as_slice()) }).await?;
+    *connected = Some(client);
     Ok(())
 }
 

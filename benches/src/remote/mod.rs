@@ -4,7 +4,7 @@
 //! measured interval are in the same worker, so no latency depends on two clocks.
 
 mod arguments;
-mod client;
+mod brokers;
 mod control;
 mod histogram;
 mod html;
@@ -27,8 +27,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub(crate) use arguments::{
     CleanupArguments, ClusterArguments, ControlArguments, OutputArguments, ReportArguments,
 };
-use client::Brokers;
-pub(crate) use client::{Listener, read_roots};
+use brokers::Brokers;
+pub(crate) use brokers::{Listener, read_roots};
 pub(crate) use control::ControlPlane;
 pub(crate) use html::document;
 pub(crate) use plot::{Axis, Series, plot};

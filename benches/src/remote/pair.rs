@@ -5,25 +5,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use revoq_mqtt::{
-    Ack, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Subscribe, SubscribeOptions,
-    Subscription, Topic, UserProperties,
-};
+use revoq_mqtt::{Ack, Packet, PacketId, Publish, ReasonCode, Topic};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::client::{Client, RESPONSE_TIMEOUT};
+use super::brokers::RESPONSE_TIMEOUT;
 use super::ledger::Ledger;
 use super::results::Interval;
 use super::state::RunState;
 use super::tenant::Device;
+use crate::client::{MqttClient, message};
 
 /// Limits a publisher's unacknowledged payloads, and so its memory when the broker stalls.
 const IN_FLIGHT_BYTES_MAX: u32 = 4 * 1024 * 1024;
 
 pub(super) struct Pair {
     state: Arc<RunState>,
-    publisher: Client,
-    subscriber: Client,
+    publisher: MqttClient,
+    subscriber: MqttClient,
     topic: Topic,
     ledger: Ledger,
     /// The numbers of the unacknowledged messages.
@@ -40,7 +38,7 @@ impl Pair {
         let to = from + from / state.brokers.count();
         let publisher = state.connect(from, &devices[0]).await?;
         let mut subscriber = state.connect(to, &devices[1]).await?;
-        subscribe(&mut subscriber, &topic).await.with_context(|| format!("subscribing to {topic}"))?;
+        timeout(RESPONSE_TIMEOUT, subscriber.subscribe(&topic)).await.context("no SUBACK")??;
         let in_flight_max =
             (IN_FLIGHT_BYTES_MAX / state.workload.payload).clamp(1, publisher.receive_max.into());
         Ok(Pair {
@@ -57,7 +55,7 @@ impl Pair {
 
     /// Runs the schedule and records the outcome. Returns the connections, because closing them would disturb
     /// the pairs that have not finished.
-    pub(super) async fn run(mut self) -> Vec<Client> {
+    pub(super) async fn run(mut self) -> Vec<MqttClient> {
         let result = self.exchange().await;
         let mut measurements = self.state.measurements.lock();
         measurements.messages.merge(self.ledger.counts(result.is_ok()));
@@ -108,15 +106,8 @@ impl Pair {
         let mut payload = vec![0; self.state.workload.payload as usize];
         rand::fill(payload.as_mut_slice());
         payload[..size_of::<u64>()].copy_from_slice(&sequence.to_be_bytes());
-        self.publisher.queue(&Packet::Publish(Publish {
-            dup: false,
-            qos: QoS::AtLeastOnce,
-            retain: false,
-            topic: self.topic.clone(),
-            packet_id: Some(self.packet_id),
-            properties: PublishProperties::default(),
-            payload: payload.into(),
-        }))?;
+        let message = Publish { packet_id: Some(self.packet_id), ..message(self.topic.clone(), payload) };
+        self.publisher.queue(&Packet::Publish(message))?;
         self.in_flight.insert(self.packet_id, sequence);
         self.packet_id = self.packet_id.next();
         self.record(Interval::SendLag, sequence, now);
@@ -159,19 +150,5 @@ impl Pair {
         if due >= self.state.workload.warm_up() {
             measurements.record(interval, latency);
         }
-    }
-}
-
-async fn subscribe(client: &mut Client, topic: &str) -> Result<()> {
-    let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
-    client.queue(&Packet::Subscribe(Subscribe {
-        packet_id: PacketId::FIRST,
-        subscription_id: None,
-        user_properties: UserProperties::default(),
-        subscriptions: vec![Subscription { filter: topic.parse()?, options }],
-    }))?;
-    match timeout(RESPONSE_TIMEOUT, client.next()).await.context("no SUBACK")?? {
-        Packet::SubAck(ack) if ack.reasons == [ReasonCode::GrantedQos1] => Ok(()),
-        other => bail!("the broker responded with {other:?}"),
     }
 }

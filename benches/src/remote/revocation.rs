@@ -6,17 +6,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::client::{Client, RESPONSE_TIMEOUT};
+use super::brokers::RESPONSE_TIMEOUT;
 use super::results::Interval;
 use super::state::RunState;
 use super::tenant::{BenchTenant, Device};
+use crate::client::MqttClient;
 
 /// Each probe is a task of its own, so a slow revocation does not postpone the next one.
 pub(super) struct RevocationProbe {
     state: Arc<RunState>,
     number: u32,
     device: Device,
-    client: Client,
+    client: MqttClient,
 }
 
 impl RevocationProbe {

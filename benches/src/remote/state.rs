@@ -6,9 +6,10 @@ use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
 use super::arguments::Workload;
-use super::client::{Brokers, Client};
+use super::brokers::Brokers;
 use super::results::{Interval, Measurements};
 use super::tenant::Device;
+use crate::client::MqttClient;
 
 pub(super) struct RunState {
     pub(super) workload: Workload,
@@ -20,7 +21,7 @@ pub(super) struct RunState {
 
 impl RunState {
     /// Connects a device, and records how long that took.
-    pub(super) async fn connect(&self, broker: usize, device: &Device) -> Result<Client> {
+    pub(super) async fn connect(&self, broker: usize, device: &Device) -> Result<MqttClient> {
         let (client, latency) = self.brokers.connect(broker, device).await?;
         self.measurements.lock().record(Interval::Connect, latency);
         Ok(client)

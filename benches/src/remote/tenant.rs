@@ -9,6 +9,7 @@ use revoq_proto::v1::{self, Transition};
 
 use super::control::ControlPlane;
 use super::progress::{Progress, note};
+use crate::client::tls::ClientCertificate;
 
 /// The start of the names of tenants and devices.
 const PREFIX: &str = "revoq-bench-";
@@ -24,11 +25,9 @@ pub(crate) struct BenchTenant {
     name: String,
 }
 
-/// A device with its certificate and private key, both in DER.
 pub(super) struct Device {
     pub(super) name: String,
-    pub(super) certificate: Vec<u8>,
-    pub(super) key: Vec<u8>,
+    pub(super) leaf: ClientCertificate,
 }
 
 impl BenchTenant {
@@ -88,7 +87,8 @@ impl BenchTenant {
         };
         let issued = self.control.issue(request).await.context("issuing a certificate")?;
         let certificate = issued.chain.first().context("the response has no certificate")?.to_vec();
-        Ok((Device { name, certificate, key: issued.private_key.to_vec() }, issued.revision))
+        let leaf = ClientCertificate { chain: vec![certificate], key: issued.private_key.to_vec() };
+        Ok((Device { name, leaf }, issued.revision))
     }
 
     /// Revokes a device, and returns the revision of the change.

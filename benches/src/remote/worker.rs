@@ -13,13 +13,14 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::arguments::ClusterArguments;
-use super::client::{Brokers, Client};
+use super::brokers::Brokers;
 use super::pair::Pair;
 use super::progress::{self, Progress, note};
 use super::results::{Second, WorkerResult};
 use super::revocation::RevocationProbe;
 use super::state::RunState;
 use super::tenant::{BenchTenant, Device};
+use crate::client::MqttClient;
 use crate::system::machine::MachineInfo;
 use crate::system::usage::ResourceUsage;
 
@@ -28,7 +29,7 @@ use crate::system::usage::ResourceUsage;
 const LIFETIME_MARGIN: Duration = Duration::from_secs(3 * 3_600);
 
 /// The running pairs and probes. Each returns the connections that stay open until all have finished.
-type Tasks = JoinSet<Vec<Client>>;
+type Tasks = JoinSet<Vec<MqttClient>>;
 
 /// Measures the cluster. Dropping the future closes all connections.
 pub(super) async fn run(

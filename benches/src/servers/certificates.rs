@@ -4,12 +4,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    PKCS_ECDSA_P256_SHA256, SanType,
+    BasicConstraints, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
 };
 
-use crate::load::ClientTlsCredentials;
-use crate::observers::ClientCertificate;
+use crate::client::tls::{ClientCertificate, ClientTlsCredentials, named};
 
 /// An authority with a server certificate and a client certificate, in files and in memory.
 pub(crate) struct BenchAuthority {
@@ -50,10 +48,4 @@ impl BenchAuthority {
             credentials: ClientTlsCredentials { root: root.der().to_vec(), leaf },
         })
     }
-}
-
-fn named(name: &str) -> CertificateParams {
-    let mut parameters = CertificateParams::default();
-    parameters.distinguished_name.push(DnType::CommonName, name);
-    parameters
 }

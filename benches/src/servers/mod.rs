@@ -25,7 +25,8 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use crate::load::{ClientTlsCredentials, ServerTarget};
+use crate::client::tls::ClientTlsCredentials;
+use crate::load::ServerTarget;
 use crate::system::machine::MachineInfo;
 use crate::system::usage::ResourceUsage;
 pub(crate) use certificates::BenchAuthority;

@@ -10,8 +10,7 @@ use tokio::process::Command;
 use tonic::transport::Channel;
 
 use super::{ServerKind, ServerProcess, first_line, free_addresses};
-use crate::load::ClientTlsCredentials;
-use crate::observers::ClientCertificate;
+use crate::client::tls::{ClientCertificate, ClientTlsCredentials};
 use crate::servers::replica::{AUTHORITY, ChangeRetention, ReplicaCluster, TENANT};
 use crate::system::http::until_ready;
 

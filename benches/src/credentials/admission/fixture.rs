@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use revoq_credentials::Fingerprint;
-use revoq_mqtt::{Packet, Publish, PublishProperties, QoS};
+use revoq_mqtt::{Packet, Publish, QoS};
 use revoq_proto::{pem, v1};
 use rustls::ClientConfig;
 
-use crate::client::MqttClient;
-use crate::load::{ClientTlsCredentials, tls};
-use crate::observers::ClientCertificate;
+use crate::client::tls::{ClientCertificate, ClientTlsCredentials, named};
+use crate::client::{MqttClient, message};
 use crate::servers::replica::{AUTHORITY, TENANT};
 use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, issue_certificate};
 use crate::system::clock::within;
@@ -60,7 +59,11 @@ impl AdmissionCluster {
 
     /// Trusts a root and its intermediate, enables renewal, and returns the intermediate.
     async fn trust_manufacturer(&self) -> Result<Issuer<'static, KeyPair>> {
-        let ca = |name| named(name, IsCa::Ca(BasicConstraints::Unconstrained));
+        let ca = |name| {
+            let mut params = named(name);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params
+        };
         let (root_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
         let root = ca("root").self_signed(&root_key)?;
         let line = ca("line").signed_by(&key, &Issuer::new(ca("root"), root_key))?;
@@ -86,7 +89,7 @@ impl AdmissionCluster {
     /// Registers a manufacturer's certificate, and exchanges it over MQTT.
     async fn exchange(&self, issuer: &Issuer<'_, KeyPair>, number: usize) -> Result<BenchDevice> {
         let (name, key) = (format!("renewed-{number}"), KeyPair::generate()?);
-        let der = named(&name, IsCa::NoCa).signed_by(&key, issuer)?.der().to_vec();
+        let der = named(&name).signed_by(&key, issuer)?.der().to_vec();
         let (tenant, device, certificate) = (TENANT.into(), name.clone(), der.clone().into());
         let mut certificates = v1::certificates_client::CertificatesClient::new(self.cluster.channel.clone());
         certificates.register(v1::RegisterCertificateRequest { tenant, device, certificate }).await?;
@@ -94,15 +97,8 @@ impl AdmissionCluster {
 
         let (mut client, key) = (self.connect(SETUP_NODE, &old).await?, KeyPair::generate()?);
         let csr = CertificateParams::default().serialize_request(&key)?.der().to_vec();
-        let request = Publish {
-            dup: false,
-            qos: QoS::AtMostOnce,
-            retain: false,
-            topic: "$revoq/certificate/renew".parse()?,
-            packet_id: None,
-            properties: PublishProperties::default(),
-            payload: csr.into(),
-        };
+        let request = message("$revoq/certificate/renew".parse()?, csr);
+        let request = Publish { qos: QoS::AtMostOnce, packet_id: None, ..request };
         client.send(&Packet::Publish(request)).await?;
         let mut chain = match client.read().await? {
             Some(Packet::Publish(response)) if response.topic.as_str().ends_with("/accepted") => {
@@ -128,7 +124,7 @@ impl AdmissionCluster {
 
     fn device(&self, name: String, leaf: ClientCertificate) -> Result<BenchDevice> {
         let fingerprint = Fingerprint::of(&leaf.chain[0]);
-        let tls = tls(&ClientTlsCredentials { root: self.cluster.root.clone(), leaf }, false)?;
+        let tls = ClientTlsCredentials { root: self.cluster.root.clone(), leaf }.config(false)?;
         Ok(BenchDevice { name, fingerprint, tls })
     }
 
@@ -155,11 +151,4 @@ pub(super) async fn concurrently<T>(
     work: impl Iterator<Item = impl Future<Output = Result<T>>>,
 ) -> Result<Vec<T>> {
     stream::iter(work).buffered(IN_FLIGHT).try_collect().await
-}
-
-fn named(name: &str, is_ca: IsCa) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.is_ca = is_ca;
-    params
 }

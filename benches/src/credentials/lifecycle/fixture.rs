@@ -13,7 +13,8 @@ use tonic::transport::Channel;
 
 use super::suspensions::SuspensionLoad;
 use super::{CommonArguments, Figures};
-use crate::observers::{ClientCertificate, ClientFleetJob, ClientFleetReport, FleetProcess};
+use crate::client::tls::ClientCertificate;
+use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
 use crate::servers::{BrokerCluster, ClusterSize, ControlPlaneFixture, TcpOrTls};
 use crate::system::clock::within;
 use crate::system::usage::{UsageMeter, peak_memory};

@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber};
+use rcgen::{BasicConstraints, IsCa, Issuer, KeyPair, SerialNumber};
 use revoq_credentials::{CertificateId, NewCertificate, Operation, Registration, TenantName};
 use revoq_proto::v1;
 use serde::Serialize;
 
 use super::fixture::{RevokeFixture, authority};
 use super::{RevokeArguments, row};
+use crate::client::tls::{ClientCertificate, named};
 use crate::credentials::successors::describe_certificate;
-use crate::observers::{ClientCertificate, ClientFleetJob, ClientFleetReport, FleetProcess};
+use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
 use crate::report::statistics::MedianAndRange;
 
 /// Registrations in flight: enough that several registrations share one commit.
@@ -84,12 +85,6 @@ async fn trust_hierarchy(fixture: &RevokeFixture) -> Result<Issuer<'static, KeyP
         issuer = Some(Issuer::new(params, key));
     }
     issuer.context("no authority was created")
-}
-
-fn named(name: &str) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params
 }
 
 /// Commits the commands that `certificate register` would, one per device. Returns `used` evenly spaced

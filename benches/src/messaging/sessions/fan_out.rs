@@ -5,17 +5,16 @@
 use std::ops::Range;
 
 use anyhow::{Result, ensure};
-use bytes::Bytes;
 use revoq_message::{ClockEpoch, Message, MonotonicMillis};
 use revoq_message_log::{
     AppliedEntry, CommandBatch, Effect, LogCommand, MessageLogEntry, Outcome, Position, Process,
     PublishCommand, TenantLimits, apply,
 };
-use revoq_mqtt::{Publish as Packet, PublishProperties, QoS};
 use revoq_rows::{MemoryStore, Write};
 use serde::Serialize;
 
 use super::{SessionsArguments, commands, print_json};
+use crate::client;
 use crate::servers::replica::TENANT;
 use crate::system::machine::MachineInfo;
 
@@ -124,15 +123,7 @@ fn claimed_by(effect: &Effect) -> Option<(Position, Position)> {
 
 /// Encodes a message as the log stores it.
 fn message(payload: usize) -> Result<Vec<u8>> {
-    let packet = Packet {
-        dup: false,
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        topic: TOPIC.parse()?,
-        packet_id: None,
-        properties: PublishProperties::default(),
-        payload: Bytes::from(vec![b'x'; payload]),
-    };
+    let packet = client::message(TOPIC.parse()?, vec![b'x'; payload]);
     let mut bytes = Vec::new();
     Message::new(packet, MonotonicMillis(0)).encode(ClockEpoch(0), &mut bytes);
     Ok(bytes)

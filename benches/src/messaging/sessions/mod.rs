@@ -17,7 +17,6 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::report::statistics::MedianAndRange;
-use crate::servers::print_json;
 use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench sessions`.

@@ -2,20 +2,16 @@
 
 use std::collections::HashSet;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use axum::routing::post;
 use axum::{Json, Router};
-use bytes::Bytes;
-use revoq_mqtt::{
-    Ack, Connect, Packet, PacketId, Publish, QoS, ReasonCode, Subscribe, SubscribeOptions, Subscription,
-    Version,
-};
+use revoq_mqtt::{Packet, PacketId, Publish, ReasonCode};
 use serde::Deserialize;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-use crate::client::MqttClient;
-use crate::load::{ServerTarget, tls};
+use crate::client::{MqttClient, clean, message};
+use crate::load::ServerTarget;
 
 /// The number of messages that a publisher sends before it waits for their acknowledgements.
 pub(super) const WINDOW: u16 = 20;
@@ -25,10 +21,10 @@ pub(super) async fn connect(
     client_id: &str,
     expiry_s: Option<u32>,
 ) -> Result<MqttClient> {
-    let mut connect = Connect { keepalive_s: 0, ..Connect::new(Version::V5, client_id.parse()?) };
+    let mut connect = clean(client_id)?;
     connect.properties.session_expiry_s = expiry_s;
-    let tls = tls(target.tls.as_ref().context("the listener has no TLS")?, false)?;
-    Ok(MqttClient::open(TcpStream::connect(target.address).await?, tls, connect).await?.0)
+    let tls = target.tls.as_ref().context("the listener has no TLS")?.config(false)?;
+    MqttClient::open(target.address, Some(tls), connect).await
 }
 
 pub(super) async fn publish(
@@ -37,16 +33,7 @@ pub(super) async fn publish(
     bytes: usize,
     mut left: usize,
 ) -> Result<()> {
-    let (topic, payload, qos) = (topic.parse()?, Bytes::from(vec![b'x'; bytes]), QoS::AtLeastOnce);
-    let message = Publish {
-        dup: false,
-        qos,
-        retain: false,
-        topic,
-        packet_id: None,
-        properties: Default::default(),
-        payload,
-    };
+    let message = message(topic.parse()?, vec![b'x'; bytes]);
     let packet = |id| Packet::Publish(Publish { packet_id: PacketId::new(id), ..message.clone() });
     let window: Vec<Packet> = (1..=WINDOW).map(packet).collect();
     while left > 0 {
@@ -65,31 +52,15 @@ pub(super) async fn publish(
 /// Connects with a persistent session, and subscribes at QoS 1.
 pub(super) async fn subscribe(target: &ServerTarget, filter: &str) -> Result<MqttClient> {
     let mut client = connect(target, "subscriber", Some(3600)).await?;
-    let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
-    let subscribe = Subscribe {
-        packet_id: PacketId::FIRST,
-        subscription_id: None,
-        user_properties: Default::default(),
-        subscriptions: vec![Subscription { filter: filter.parse()?, options }],
-    };
-    client.send(&Packet::Subscribe(subscribe)).await?;
-    ensure!(matches!(client.read().await?, Some(Packet::SubAck(_))), "expected SUBACK");
+    client.subscribe(filter).await?;
     Ok(client)
 }
 
 /// Receives messages, and acknowledges all of one read with one write.
 pub(super) async fn consume(client: &mut MqttClient, count: usize) -> Result<()> {
-    let mut acks = Vec::new();
-    for _ in 0..count {
-        let Some(Packet::Publish(Publish { packet_id: Some(id), .. })) = client.read().await? else {
-            bail!("the subscriber expected a QoS 1 message");
-        };
-        acks.push(Packet::PubAck(Ack::new(id, ReasonCode::Success)));
-        if !client.has_packet() {
-            client.send_all(&acks).await?;
-            client.reserve();
-            acks.clear();
-        }
+    let mut received = 0;
+    while received < count {
+        received += client.receive().await?.len();
     }
     Ok(())
 }

@@ -5,13 +5,13 @@ use std::ops::Range;
 use anyhow::{Context, Result};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, IsCa, Issuer, KeyPair};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, Transition};
 
 use super::arguments::{CredentialKind, FleetArguments};
+use crate::client::tls::{ClientCertificate, named};
 use crate::devices::Credential;
-use crate::observers::ClientCertificate;
 use crate::remote::{AUTHORITY, ControlPlane, Progress, device_name};
 
 /// The name of the external CA or JWT issuer.
@@ -191,10 +191,4 @@ pub(super) async fn concurrently<T>(
 ) -> Result<Vec<T>> {
     let mut progress = Progress::new(label, calls.len());
     stream::iter(calls).buffered(in_flight).inspect_ok(|_| progress.advance(1)).try_collect().await
-}
-
-fn named(name: &str) -> CertificateParams {
-    let mut parameters = CertificateParams::default();
-    parameters.distinguished_name.push(DnType::CommonName, name);
-    parameters
 }

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use revoq_mqtt::{
-    Packet, PacketId, QoS, ReasonCode, RetainHandling, Subscribe, SubscribeOptions, Subscription,
-};
+use revoq_mqtt::{QoS, RetainHandling, SubscribeOptions};
 use tokio::time::sleep;
 
 use super::arguments::{FleetArguments, seconds};
 use super::credentials::concurrently;
 use super::results::EventResults;
-use crate::client::unexpected;
-use crate::devices::{Behavior, Connector, Credential, Device, Network, persistent};
+use crate::client::persistent;
+use crate::devices::{Behavior, Connector, Credential, Device, Network};
 use crate::remote::note;
 use crate::report::statistics::MedianAndRange;
 use crate::servers::{ReleaseCluster, TcpOrTls};
@@ -99,18 +97,6 @@ async fn create_session(connector: &Connector, session: usize, filters: Range<us
         retain_handling: RetainHandling::DoNotSend,
         ..Default::default()
     };
-    let subscription = |n| Ok(Subscription { filter: format!("command/offline-{n}/#").parse()?, options });
-    let subscribe = Subscribe {
-        packet_id: PacketId::FIRST,
-        subscription_id: None,
-        user_properties: Default::default(),
-        subscriptions: filters.map(subscription).collect::<Result<_>>()?,
-    };
-    client.send(&Packet::Subscribe(subscribe)).await?;
-    match client.read().await? {
-        Some(Packet::SubAck(ack)) if ack.reasons.iter().all(|reason| *reason == ReasonCode::GrantedQos1) => {
-            Ok(())
-        }
-        other => Err(unexpected(other)),
-    }
+    let filters: Vec<_> = filters.map(|n| format!("command/offline-{n}/#")).collect();
+    client.subscribe_all(&filters, options).await
 }

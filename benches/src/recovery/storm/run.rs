@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::StormArguments;
 use super::suspensions::{SuspensionResults, SuspensionTargets};
+use crate::client::tls::ClientTlsCredentials;
 use crate::devices::{Backend, Behavior, Credential, DevicePool, Network, Pace, WILL_FILTER};
-use crate::load::{ClientTlsCredentials, tls};
 use crate::remote::Progress;
 use crate::report::statistics::LatencySummary;
 use crate::servers::replica::AUTHORITY;
@@ -104,7 +104,7 @@ async fn prepare(
     println!("  setup: {count} certificates after {:.1?}", started.elapsed());
     let targets = issued.split_off(arguments.certificates()).into_iter().map(|issued| {
         let credentials = ClientTlsCredentials { root: cluster.root.clone(), leaf: issued.leaf };
-        Ok((issued.fingerprint, tls(&credentials, false)?))
+        Ok((issued.fingerprint, credentials.config(false)?))
     });
     let targets = SuspensionTargets::connect(targets.collect::<Result<_>>()?, live);
     let targets = within(timeout, "connecting the sessions to be suspended", targets).await?;
