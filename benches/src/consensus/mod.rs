@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use crate::report::statistics::MedianAndRange;
+use crate::report::{print_runs, row};
 use crate::system::machine::MachineInfo;
 use messages::MESSAGE_BYTES;
 use run::{ConsensusRun, MESSAGES_MAX, ProposalLoadMode};
@@ -55,15 +55,6 @@ pub(crate) struct ConsensusArguments {
     folder: Option<PathBuf>,
 }
 
-/// The JSON output.
-#[derive(Serialize)]
-struct ConsensusJsonOutput<'a> {
-    bench: &'static str,
-    machine: &'a MachineInfo,
-    parameters: &'a ConsensusArguments,
-    runs: &'a [ConsensusRun],
-}
-
 /// Measures each entry size or the fixed rate, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &ConsensusArguments) -> Result<()> {
     for (name, value) in [
@@ -101,10 +92,7 @@ pub(crate) async fn run(arguments: &ConsensusArguments) -> Result<()> {
         }
         print(pace, &runs[first..]);
     }
-    let line =
-        ConsensusJsonOutput { bench: "consensus", machine: &machine, parameters: arguments, runs: &runs };
-    println!("{}", serde_json::to_string(&line)?);
-    Ok(())
+    print_runs("consensus", &machine, arguments, (), &runs)
 }
 
 fn print(pace: ProposalLoadMode, runs: &[ConsensusRun]) {
@@ -112,12 +100,10 @@ fn print(pace: ProposalLoadMode, runs: &[ConsensusRun]) {
         ProposalLoadMode::Full(messages) => println!("{messages} message(s) per entry"),
         ProposalLoadMode::Steady(rate) => println!("{rate} messages per second"),
     }
-    let row = |name, figure: fn(&ConsensusRun) -> f64| {
-        println!("  {name:<44} {}", MedianAndRange::of(runs.iter().map(figure)));
-    };
-    row("messages per second", |run| run.messages_per_s);
-    row("entries per second", |run| run.entries_per_s);
-    row("CPU per message, µs", |run| run.cpu_us);
-    row("latency until applied, ms, p50", |run| run.latency.p50_us / 1e3);
-    row("latency until applied, ms, p99", |run| run.latency.p99_us / 1e3);
+
+    row("messages per second", runs, |run| run.messages_per_s);
+    row("entries per second", runs, |run| run.entries_per_s);
+    row("CPU per message, µs", runs, |run| run.cpu_us);
+    row("latency until applied, ms, p50", runs, |run| run.latency.p50_us / 1e3);
+    row("latency until applied, ms, p99", runs, |run| run.latency.p99_us / 1e3);
 }

@@ -8,7 +8,8 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::messaging::traffic::{MessageRoute, TrafficOptions, TrafficReport};
-use crate::servers::{BrokerCluster, ClusterSize, ControlPlaneFixture, ReleaseCluster, TcpOrTls, print_json};
+use crate::report::print_json;
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
 use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench mesh`.
@@ -85,28 +86,17 @@ pub(crate) async fn run(arguments: &MeshArguments) -> Result<()> {
 
 /// Two linked nodes, and optionally a cluster of another release.
 struct MeshFixture {
-    linked: BrokerCluster,
+    linked: ReleaseCluster,
     beside: Option<ReleaseCluster>,
 }
 
 impl MeshFixture {
     async fn start(arguments: &MeshArguments) -> Result<MeshFixture> {
         let threads = arguments.traffic.worker_threads;
-        let linked = BrokerCluster::start(
-            &ControlPlaneFixture::binary()?,
-            ClusterSize { replicas: 1, nodes: 2 },
-            threads,
-        )
-        .await?;
+        let size = |nodes: u8| ClusterSize { replicas: 1, nodes: nodes.into() };
+        let linked = ReleaseCluster::start(&broker_binary(None)?, size(2), threads).await?;
         let beside = match &arguments.beside {
-            Some(program) => Some(
-                ReleaseCluster::start(
-                    program,
-                    ClusterSize { replicas: 1, nodes: arguments.beside_nodes.into() },
-                    threads,
-                )
-                .await?,
-            ),
+            Some(binary) => Some(ReleaseCluster::start(binary, size(arguments.beside_nodes), threads).await?),
             None => None,
         };
         Ok(MeshFixture { linked, beside })

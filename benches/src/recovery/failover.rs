@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::Publish;
 use revoq_proto::client::{Options, Tls, endpoint};
-use revoq_proto::v1;
 use serde::Serialize;
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::client::{MqttClient, message, persistent};
+use crate::report::print_json;
 use crate::report::statistics::MedianAndRange;
-use crate::servers::replica::{AUTHORITY, TENANT};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary, print_json};
+use crate::servers::admin::{AUTHORITY, issue_certificate};
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
 use crate::system::clock::within;
 use crate::system::machine::MachineInfo;
 
@@ -115,7 +115,6 @@ async fn measure(release: &'static str, broker: &Path, disks: Option<&Path>) -> 
     let (follower, tls) =
         (&cluster.bundle.endpoints[(leader + 1) % 3], Tls::Mutual(cluster.bundle.identity()));
     let channel = endpoint(follower, &tls, Options::default())?.connect().await?;
-    let mut certificates = v1::certificates_client::CertificatesClient::new(channel);
     let (node, mut client, mut devices) = (cluster.addresses(TcpOrTls::Tcp)[0], None, 0_u64);
     within(OUTAGE_TIMEOUT, "publishing before the fault", publish(node, &mut client)).await?;
     sleep(SETTLE_TIME).await;
@@ -126,11 +125,7 @@ async fn measure(release: &'static str, broker: &Path, disks: Option<&Path>) -> 
     }
     let commit = async || {
         devices += 1;
-        let (tenant, authority, device) = (TENANT.into(), AUTHORITY.into(), format!("probe-{devices}"));
-        certificates
-            .issue(v1::IssueCertificateRequest { tenant, authority, device, ..Default::default() })
-            .await?;
-        anyhow::Ok(())
+        issue_certificate(channel.clone(), AUTHORITY, format!("probe-{devices}")).await.map(drop)
     };
     let duration = if disks.is_some() { HANG_TIME } else { Duration::ZERO };
     let (commit_s, puback_s) = tokio::try_join!(

@@ -2,9 +2,9 @@
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::plot::{Axis, Series, plot};
 use super::results::{Interval, Second, WorkerResult};
 use super::summary::{LATENCY_COLUMNS, Summary};
+use crate::report::plot::{Axis, Series, plot};
 
 const STYLE: &str = "
 :root { color-scheme: light dark; font: 15px/1.5 system-ui, sans-serif }

@@ -10,8 +10,6 @@ mod histogram;
 mod html;
 mod ledger;
 mod pair;
-mod plot;
-mod progress;
 mod report;
 mod results;
 mod revocation;
@@ -24,6 +22,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use revoq_admin::view::Timestamp;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::report::progress::note;
 pub(crate) use arguments::{
     CleanupArguments, ClusterArguments, ControlArguments, OutputArguments, ReportArguments,
 };
@@ -31,8 +30,6 @@ use brokers::Brokers;
 pub(crate) use brokers::{Listener, read_roots};
 pub(crate) use control::ControlPlane;
 pub(crate) use html::document;
-pub(crate) use plot::{Axis, Series, plot};
-pub(crate) use progress::{Progress, note};
 pub(crate) use tenant::{AUTHORITY, BenchTenant, device_name};
 
 /// Runs one worker, and deletes its tenant however the run ends.

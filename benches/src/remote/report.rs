@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::arguments::OutputArguments;
 use super::html;
-use super::progress::note;
 use super::results::WorkerResult;
 use super::summary::Summary;
+use crate::report::progress::note;
 
 const FORMAT: u32 = 1;
 /// The first key of a document, by which it is found in a log.

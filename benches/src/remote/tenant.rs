@@ -8,8 +8,8 @@ use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, Transition};
 
 use super::control::ControlPlane;
-use super::progress::{Progress, note};
 use crate::client::tls::ClientCertificate;
+use crate::report::progress::{Progress, note};
 
 /// The start of the names of tenants and devices.
 const PREFIX: &str = "revoq-bench-";

@@ -15,12 +15,12 @@ use tokio_util::task::AbortOnDropHandle;
 use super::arguments::ClusterArguments;
 use super::brokers::Brokers;
 use super::pair::Pair;
-use super::progress::{self, Progress, note};
 use super::results::{Second, WorkerResult};
 use super::revocation::RevocationProbe;
 use super::state::RunState;
 use super::tenant::{BenchTenant, Device};
 use crate::client::MqttClient;
+use crate::report::progress::{self, Progress, note};
 use crate::system::machine::MachineInfo;
 use crate::system::usage::ResourceUsage;
 

@@ -2,8 +2,8 @@
 //!
 //! Each is a separate process on loopback, with one listener for TCP and one for mutual TLS.
 
+pub(crate) mod admin;
 mod certificates;
-mod cluster;
 mod mosquitto;
 mod nats;
 pub(crate) mod node;
@@ -27,41 +27,17 @@ use tokio::time::Instant;
 
 use crate::client::tls::ClientTlsCredentials;
 use crate::load::ServerTarget;
+use crate::report::print_json;
 use crate::system::machine::MachineInfo;
 use crate::system::usage::ResourceUsage;
 pub(crate) use certificates::BenchAuthority;
-pub(crate) use cluster::{BrokerCluster, ClusterSize};
 pub(crate) use nats::NatsCluster;
-pub(crate) use release::{ReleaseCluster, broker_binary};
-pub(crate) use revoq::{ControlPlaneFixture, IssuedCertificate, LOGIN, issue_certificate};
+pub(crate) use release::{ClusterSize, ReleaseCluster, broker_binary};
+pub(crate) use revoq::LOGIN;
 pub(crate) use roles::{ByRole, ProcessRoles};
 
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-#[derive(Serialize)]
-struct ComparisonJsonOutput<'a, P, S, R> {
-    bench: &'static str,
-    machine: &'a MachineInfo,
-    parameters: &'a P,
-    servers: &'a [(S, &'a str)],
-    runs: &'a [R],
-}
-
-/// Prints the final JSON line of a benchmark, including each server's version.
-pub(crate) fn print_json(
-    bench: &'static str,
-    machine: &MachineInfo,
-    parameters: &impl Serialize,
-    servers: &[(impl Serialize, &str)],
-    runs: &[impl Serialize],
-) -> Result<()> {
-    println!(
-        "{}",
-        serde_json::to_string(&ComparisonJsonOutput { bench, machine, parameters, servers, runs })?
-    );
-    Ok(())
-}
 
 /// A server to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
@@ -152,7 +128,7 @@ pub(crate) struct ComparedServers {
     pub(crate) running: Vec<ServerProcess>,
     /// Servers that are not installed, with installation instructions.
     pub(crate) missing: Vec<(ServerKind, String)>,
-    control_planes: Vec<ControlPlaneFixture>,
+    control_planes: Vec<ReleaseCluster>,
     _directory: TempDir,
 }
 
@@ -175,13 +151,14 @@ impl ComparedServers {
         for kind in kinds {
             let started = match kind {
                 ServerKind::Revoq | ServerKind::RevoqPolicies => {
-                    let mut control_plane = ControlPlaneFixture::start(1).await?;
+                    let size = ClusterSize { replicas: 1, nodes: 1 };
+                    let mut cluster =
+                        ReleaseCluster::start(&broker_binary(None)?, size, worker_threads).await?;
                     if *kind == ServerKind::RevoqPolicies {
-                        control_plane.apply_policy().await?;
+                        revoq::apply_policy(&cluster.channel).await?;
                     }
-                    let binary = ControlPlaneFixture::binary()?;
-                    let (server, _) = control_plane.node(&binary, "broker", worker_threads).await?;
-                    servers.control_planes.push(control_plane);
+                    let server = cluster.nodes.remove(0);
+                    servers.control_planes.push(cluster);
                     Ok(ServerProcess { kind: *kind, ..server })
                 }
                 ServerKind::Mosquitto | ServerKind::MosquittoPersistent => {

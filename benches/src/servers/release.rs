@@ -15,18 +15,26 @@ use tokio::process::{Child, Command};
 use tonic::transport::Channel;
 
 use super::revoq::{DEVICE, credentials, start_node};
-use super::{ClusterSize, POLL_INTERVAL, ProcessRoles, ServerProcess, TcpOrTls, free_addresses};
+use super::{POLL_INTERVAL, ProcessRoles, ServerProcess, TcpOrTls, free_addresses};
 use crate::load::{LoadProcess, ServerTarget};
 use crate::report::statistics::LatencySummary;
-use crate::servers::replica::{AUTHORITY, TENANT};
+use crate::servers::admin::{AUTHORITY, TENANT, create_authority, join_token};
 use crate::system::clock::{now_ns, within};
 use crate::system::http::{metric, until_metric, until_ready};
 
-/// A broker node joins with its token again after each restart.
-const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
+const BUNDLE: &str = "replica-0/administrator.toml";
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const BASELINE_SAMPLES: usize = 100;
+
+/// How many processes a cluster has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterSize {
+    /// Replicas of the control plane: 1, 3 or 5.
+    pub(crate) replicas: usize,
+    /// Broker nodes.
+    pub(crate) nodes: usize,
+}
 
 /// Replicas and broker nodes with default settings, killed on drop.
 pub(crate) struct ReleaseCluster {
@@ -40,7 +48,7 @@ pub(crate) struct ReleaseCluster {
     replicas: Vec<ReleaseReplica>,
     /// In the order of `nodes`.
     launches: Vec<NodeLaunch>,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 struct NodeLaunch {
@@ -63,36 +71,30 @@ impl ReleaseCluster {
         size: ClusterSize,
         worker_threads: Option<usize>,
     ) -> Result<ReleaseCluster> {
-        ReleaseCluster::launch(broker, size, worker_threads, None).await
+        let threads = worker_threads.map(|threads| format!("--worker-threads={threads}"));
+        ReleaseCluster::launch(broker, size, None, |_, command| _ = command.args(&threads)).await
     }
 
-    async fn launch(
+    /// Like [`ReleaseCluster::start`]. `configure` receives the index and the command of each broker node.
+    pub(crate) async fn launch(
         broker: &Path,
         size: ClusterSize,
-        worker_threads: Option<usize>,
         logs: Option<&Path>,
+        configure: impl Fn(usize, &mut Command),
     ) -> Result<ReleaseCluster> {
         let log = |role: &str, n: usize| logs.map(|logs| logs.join(format!("{role}-{n}.log")));
         let control = |n| logged(&broker.with_file_name("revoq-control"), log("replica", n).as_deref());
         let directory = TempDir::new()?;
         let mut replicas = vec![ReleaseReplica::start(control(0)?, &directory, 0).await?];
-        let mut bundle =
-            Bundle::parse(&std::fs::read_to_string(directory.path().join("replica-0/administrator.toml"))?)?;
-        let options = Options { keep_alive_timeout: RESPONSE_TIMEOUT, ..Options::default() };
-        let channel =
-            endpoint(&replicas[0].grpc, &Tls::Mutual(bundle.identity()), options)?.connect().await?;
+        let mut bundle = Bundle::parse(&std::fs::read_to_string(directory.path().join(BUNDLE))?)?;
+        let channel = replicas[0].connect(&bundle).await?;
         for n in 1..size.replicas {
             let mut command = control(n)?;
             command.args(["--join-endpoints", &replicas[0].grpc]);
             command.env("REVOQ_CONTROL_JOIN_TOKEN", join_token(&channel, v1::NodeKind::Replica).await?);
             replicas.push(ReleaseReplica::start(command, &directory, n).await?);
         }
-        let authority = v1::CreateAuthorityRequest {
-            tenant: TENANT.into(),
-            name: AUTHORITY.into(),
-            ..Default::default()
-        };
-        v1::authorities_client::AuthoritiesClient::new(channel.clone()).create(authority).await?;
+        create_authority(&channel, AUTHORITY).await?;
         let root = pem::decode_all("authority", pem::CERTIFICATE, &bundle.authority)?.pop();
         let root = root.context("the bundle has no authority")?;
         let credentials = credentials(channel.clone(), root.clone()).await?;
@@ -106,8 +108,10 @@ impl ReleaseCluster {
             if log.is_some() {
                 command.env("REVOQ_BROKER_RUNTIME_DIRECTORY", directory.path().join(&name));
             }
-            let (node, http) =
-                start_node(&mut command, &name, join, credentials.clone(), worker_threads).await?;
+            // Not a flag, which a release without a mesh would reject.
+            command.env("REVOQ_BROKER_MESH_LISTEN", "127.0.0.1:0");
+            configure(n - 1, &mut command);
+            let (node, http) = start_node(&mut command, &name, join, credentials.clone()).await?;
             nodes.push(node);
             launches.push(NodeLaunch { command, http, log });
         }
@@ -115,7 +119,7 @@ impl ReleaseCluster {
             until_metric(launch.http, "revoq_broker_mesh_links", (size.nodes - 1) as f64).await?;
         }
         bundle.endpoints = addresses;
-        Ok(ReleaseCluster { nodes, channel, root, bundle, replicas, launches, _directory: directory })
+        Ok(ReleaseCluster { nodes, channel, root, bundle, replicas, launches, directory })
     }
 
     /// Starts a cluster, and waits until every replica has the message log and every node uses it.
@@ -131,7 +135,7 @@ impl ReleaseCluster {
         logs: Option<&Path>,
     ) -> Result<ReleaseCluster> {
         within(START_TIMEOUT, "starting the cluster", async {
-            let cluster = ReleaseCluster::launch(broker, size, None, logs).await?;
+            let cluster = ReleaseCluster::launch(broker, size, logs, |_, _| {}).await?;
             for replica in &cluster.replicas {
                 until_metric(replica.http, "revoq_control_messages_applied", 1.0).await?;
             }
@@ -144,6 +148,15 @@ impl ReleaseCluster {
             Ok(cluster)
         })
         .await
+    }
+
+    /// Opens another connection like [`ReleaseCluster::channel`].
+    pub(crate) async fn connect(&self) -> Result<Channel> {
+        self.replicas[0].connect(&self.bundle).await
+    }
+
+    pub(crate) fn bundle_path(&self) -> PathBuf {
+        self.directory.path().join(BUNDLE)
     }
 
     pub(crate) fn targets(&self, transport: TcpOrTls) -> Vec<ServerTarget> {
@@ -209,29 +222,40 @@ impl ReleaseCluster {
 
     /// Returns the IDs of all processes, replicas first.
     pub(crate) fn processes(&self) -> Vec<u32> {
-        let replicas = self.replicas.iter().filter_map(|replica| replica.process.id());
-        replicas.chain(self.nodes.iter().map(|node| node.id)).collect()
+        [self.replica_processes(), self.node_processes()].concat()
+    }
+
+    pub(crate) fn replica_processes(&self) -> Vec<u32> {
+        self.replicas.iter().filter_map(|replica| replica.process.id()).collect()
+    }
+
+    pub(crate) fn node_processes(&self) -> Vec<u32> {
+        self.nodes.iter().map(|node| node.id).collect()
     }
 
     pub(crate) async fn kill_replica(&mut self, n: usize) -> Result<()> {
         Ok(self.replicas[n].process.kill().await?)
     }
 
+    /// Restarts a killed replica without waiting for it.
+    pub(crate) fn spawn_replica(&mut self, n: usize) -> Result<()> {
+        self.replicas[n].process = self.replicas[n].command.spawn()?;
+        Ok(())
+    }
+
     /// Restarts a killed replica, and waits until it has caught up with the message log.
     pub(crate) async fn restart_replica(&mut self, n: usize) -> Result<()> {
         let other = self.replicas[(n + 1) % self.replicas.len()].http;
         let applied = metric(other, "revoq_control_messages_applied").await?;
-        let replica = &mut self.replicas[n];
-        replica.process = replica.command.spawn()?;
+        self.spawn_replica(n)?;
+        let replica = &self.replicas[n];
         until_ready(replica.http).await?;
         until_metric(replica.http, "revoq_control_messages_applied", applied).await
     }
 
     /// Restarts a killed cluster on the same addresses. Waits for the replicas, but not for the broker nodes.
     pub(crate) async fn restart(&mut self) -> Result<()> {
-        for replica in &mut self.replicas {
-            replica.process = replica.command.spawn()?;
-        }
+        (0..self.replicas.len()).try_for_each(|n| self.spawn_replica(n))?;
         for replica in &self.replicas {
             until_ready(replica.http).await?;
         }
@@ -271,6 +295,11 @@ impl ReleaseCluster {
 }
 
 impl ReleaseReplica {
+    async fn connect(&self, bundle: &Bundle) -> Result<Channel> {
+        let options = Options { keep_alive_timeout: RESPONSE_TIMEOUT, ..Options::default() };
+        Ok(endpoint(&self.grpc, &Tls::Mutual(bundle.identity()), options)?.connect().await?)
+    }
+
     /// Starts replica `n` and waits until it is ready.
     async fn start(mut command: Command, directory: &TempDir, n: usize) -> Result<ReleaseReplica> {
         let ([grpc, http], name) = (free_addresses()?, format!("replica-{n}"));
@@ -312,12 +341,4 @@ fn logged(binary: &Path, log: Option<&Path>) -> Result<Command> {
         command.stderr(File::create(log).with_context(|| format!("creating {}", log.display()))?);
     }
     Ok(command)
-}
-
-async fn join_token(channel: &Channel, kind: v1::NodeKind) -> Result<String> {
-    // 0 is unlimited.
-    let uses = u32::from(kind != v1::NodeKind::Broker);
-    let request = v1::CreateJoinTokenRequest { kind: kind.into(), uses, ttl_ms: TOKEN_TTL_MS };
-    let mut cluster = v1::cluster_client::ClusterClient::new(channel.clone());
-    Ok(cluster.create_join_token(request).await?.into_inner().token)
 }

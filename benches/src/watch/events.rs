@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use revoq_proto::v1;
-use revoq_proto::v1::credentials_client::CredentialsClient;
+use revoq_proto::v1::selector::Selector;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
@@ -12,6 +12,7 @@ use tonic::transport::Channel;
 use super::fixture::WatchFixture;
 use super::pool::WatcherPool;
 use crate::report::statistics::LatencySummary;
+use crate::servers::admin;
 
 /// An event that has not reached a broker within this time counts as missed.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,20 +86,17 @@ pub(crate) async fn burst(fixture: &mut WatchFixture, events: usize) -> Result<T
 }
 
 /// Makes one transition. Returns its revision and, with `fence`, the nanoseconds until the last ack.
-async fn call(channel: Channel, request: v1::TransitionRequest, fence: bool) -> Result<(u64, Option<u64>)> {
-    let mut client = CredentialsClient::new(channel);
-    let revision = client.transition(request).await?.into_inner().revision;
+async fn call(
+    channel: Channel,
+    (transition, selector): (v1::Transition, Selector),
+    fence: bool,
+) -> Result<(u64, Option<u64>)> {
+    let revision = admin::transition(&channel, transition, selector).await?.revision;
     if !fence {
         return Ok((revision, None));
     }
-    let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
-    while let Some(update) = updates.message().await? {
-        if update.complete {
-            let last = update.nodes.iter().map(|node| node.confirmed_micros).max();
-            return Ok((revision, last.map(|micros| micros * 1_000)));
-        }
-    }
-    bail!("the fence of {revision} ended before it was complete")
+    let last = admin::fence(&channel, revision).await?.nodes.iter().map(|node| node.confirmed_micros).max();
+    Ok((revision, last.map(|micros| micros * 1_000)))
 }
 
 async fn gather(mut calls: JoinSet<Result<(u64, Option<u64>)>>) -> Result<TransitionResults> {

@@ -1,9 +1,12 @@
 //! The cluster of a run, and certificates whose state changes.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use revoq_proto::v1;
+use revoq_proto::v1::selector::Selector;
+use tempfile::TempDir;
 
-use crate::servers::replica::{AUTHORITY, ChangeRetention, ReplicaCluster, TENANT};
+use crate::servers::admin::{AUTHORITY, create_authority, issue_certificate};
+use crate::servers::replica::{ChangeRetention, ReplicaCluster};
 
 const REPLICAS: usize = 3;
 
@@ -14,26 +17,22 @@ pub(crate) struct WatchFixture {
     certificates: Vec<Vec<u8>>,
     /// The number of state changes requested so far.
     changes: usize,
+    _directory: TempDir,
 }
 
 impl WatchFixture {
     /// Starts three replicas and issues `certificates` certificates.
     pub(crate) async fn start(retention: ChangeRetention, certificates: usize) -> Result<WatchFixture> {
-        let mut cluster = ReplicaCluster::start(REPLICAS, retention).await?;
-        let mut client = v1::certificates_client::CertificatesClient::new(cluster.leader_channel().await?);
+        let directory = TempDir::new()?;
+        let cluster = ReplicaCluster::start(directory.path(), REPLICAS, retention).await?;
+        let channel = cluster.channel().await?;
+        create_authority(&channel, AUTHORITY).await?;
         let mut fingerprints = Vec::with_capacity(certificates);
         for n in 0..certificates {
-            let request = v1::IssueCertificateRequest {
-                tenant: TENANT.into(),
-                device: format!("device-{n}"),
-                authority: AUTHORITY.into(),
-                ..Default::default()
-            };
-            let issued = client.issue(request).await?.into_inner();
-            let certificate = issued.certificate.context("the response has no certificate")?;
-            fingerprints.push(certificate.fingerprint.to_vec());
+            let issued = issue_certificate(channel.clone(), AUTHORITY, format!("device-{n}")).await?;
+            fingerprints.push(issued.fingerprint);
         }
-        Ok(WatchFixture { cluster, certificates: fingerprints, changes: 0 })
+        Ok(WatchFixture { cluster, certificates: fingerprints, changes: 0, _directory: directory })
     }
 
     /// Returns the number of state changes requested so far.
@@ -42,16 +41,11 @@ impl WatchFixture {
     }
 
     /// Returns the next change: each certificate in turn is suspended, then each reactivated, and so on.
-    pub(crate) fn next_change(&mut self) -> v1::TransitionRequest {
+    pub(crate) fn next_change(&mut self) -> (v1::Transition, Selector) {
         let (round, n) = (self.changes / self.certificates.len(), self.changes % self.certificates.len());
         self.changes += 1;
         let transition =
             if round.is_multiple_of(2) { v1::Transition::Suspend } else { v1::Transition::Reactivate };
-        let selector = v1::selector::Selector::Fingerprint(self.certificates[n].clone().into());
-        v1::TransitionRequest {
-            transition: transition.into(),
-            selector: Some(v1::Selector { selector: Some(selector) }),
-            ..Default::default()
-        }
+        (transition, Selector::Fingerprint(self.certificates[n].clone().into()))
     }
 }

@@ -14,6 +14,7 @@ use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
+use crate::report::print_runs;
 use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench watch`.
@@ -55,15 +56,6 @@ pub(crate) struct WatchArguments {
     runs: usize,
 }
 
-/// The JSON output.
-#[derive(Serialize)]
-struct WatchJsonOutput<'a> {
-    bench: &'static str,
-    machine: &'a MachineInfo,
-    parameters: &'a WatchArguments,
-    runs: &'a [run::WatchRun],
-}
-
 /// Runs the benchmark `--runs` times, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &WatchArguments) -> Result<()> {
     anyhow::ensure!(arguments.runs > 0, "--runs must be at least 1");
@@ -84,14 +76,5 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<()> {
         runs.push(Box::pin(run::run(arguments)).await?);
     }
     report::print(&runs);
-    println!(
-        "{}",
-        serde_json::to_string(&WatchJsonOutput {
-            bench: "watch",
-            machine: &machine,
-            parameters: arguments,
-            runs: &runs
-        })?
-    );
-    Ok(())
+    print_runs("watch", &machine, arguments, (), &runs)
 }

@@ -2,7 +2,7 @@
 
 use super::events::EventDeliveryStats;
 use super::run::{MassConnectResults, WatchRun};
-use crate::report::statistics::MedianAndRange;
+use crate::report::row;
 
 pub(crate) fn print(runs: &[WatchRun]) {
     println!("medians of the runs [lowest – highest]");
@@ -73,8 +73,4 @@ fn print_reconnect(name: &str, runs: &[WatchRun], of: impl Fn(&WatchRun) -> Opti
             gathering.lapsed
         );
     }
-}
-
-fn row<R>(name: &str, runs: &[R], figure: impl Fn(&R) -> f64) {
-    println!("{name:<60} {}", MedianAndRange::of(runs.iter().map(figure)));
 }

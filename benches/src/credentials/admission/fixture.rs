@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use revoq_credentials::Fingerprint;
@@ -14,8 +14,8 @@ use rustls::ClientConfig;
 
 use crate::client::tls::{ClientCertificate, ClientTlsCredentials, named};
 use crate::client::{MqttClient, message};
-use crate::servers::replica::{AUTHORITY, TENANT};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, issue_certificate};
+use crate::servers::admin::{AUTHORITY, TENANT, fence, issue_certificate};
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls};
 use crate::system::clock::within;
 
 /// The broker node on which devices renew and first connect.
@@ -76,7 +76,7 @@ impl AdmissionCluster {
         let (tenant, authority) = (TENANT.into(), AUTHORITY.into());
         let request = v1::EnableRenewalRequest { tenant, authority, ttl_ms: 0, accept_external: true };
         let enabled = v1::renewals_client::RenewalsClient::new(channel.clone()).enable(request).await?;
-        self.fence(enabled.into_inner().revision).await?;
+        fence(channel, enabled.into_inner().revision).await?;
         Ok(Issuer::new(ca("line"), key))
     }
 
@@ -136,13 +136,6 @@ impl AdmissionCluster {
     /// Connects each device with a full handshake, and closes the connection.
     pub(super) async fn reconnect(&self, node: usize, devices: &[BenchDevice]) -> Result<()> {
         concurrently(devices.iter().map(async |device| self.connect(node, device).await.map(drop))).await?;
-        Ok(())
-    }
-
-    pub(super) async fn fence(&self, revision: u64) -> Result<()> {
-        let mut client = v1::credentials_client::CredentialsClient::new(self.cluster.channel.clone());
-        let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
-        while !updates.message().await?.context("the fence ended early")?.complete {}
         Ok(())
     }
 }

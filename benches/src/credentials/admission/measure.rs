@@ -9,7 +9,7 @@ use revoq_proto::v1::selector::Selector;
 use super::AdmissionArguments;
 use super::fixture::{AdmissionCluster, BenchDevice, MEASURED_NODE, REPLICAS, concurrently};
 use crate::report::statistics::MedianAndRange;
-use crate::servers::replica::{AUTHORITY, TENANT};
+use crate::servers::admin::{self, AUTHORITY, TENANT};
 use crate::system::clock::within;
 use crate::system::usage::UsageMeter;
 
@@ -96,8 +96,6 @@ async fn fences(cluster: &AdmissionCluster, devices: &[BenchDevice], count: usiz
 
 /// Makes a transition and waits for its fence.
 async fn change(cluster: &AdmissionCluster, selector: &Selector, transition: v1::Transition) -> Result<()> {
-    let selector = Some(v1::Selector { selector: Some(selector.clone()) });
-    let request = v1::TransitionRequest { transition: transition.into(), selector, ..Default::default() };
-    let mut client = v1::credentials_client::CredentialsClient::new(cluster.cluster.channel.clone());
-    cluster.fence(client.transition(request).await?.into_inner().revision).await
+    let done = admin::transition(&cluster.cluster.channel, transition, selector.clone()).await?;
+    admin::fence(&cluster.cluster.channel, done.revision).await.map(drop)
 }

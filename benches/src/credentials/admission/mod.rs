@@ -12,8 +12,9 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
+use crate::report::print_json;
 use crate::report::statistics::MedianAndRange;
-use crate::servers::{broker_binary, print_json};
+use crate::servers::broker_binary;
 use crate::system::machine::{MachineInfo, raise_file_limit};
 use fixture::AdmissionCluster;
 use measure::{Figure, Scenario};

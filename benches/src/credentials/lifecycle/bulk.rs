@@ -24,7 +24,7 @@ pub(crate) async fn run(arguments: &BulkArguments) -> Result<()> {
 }
 
 async fn measure(arguments: &BulkArguments, fleet: &ExternalFleet) -> Result<Figures> {
-    let mut cluster = LifecycleCluster::start(arguments.common, fleet).await?;
+    let cluster = LifecycleCluster::start(arguments.common, fleet).await?;
     let import = cluster.revoqctl("certificate import {}/fleet.pem --wait");
     let (result, import) = cluster.measure_with_suspensions("import", import).await?;
     ensure!(result["imported"] == arguments.certificates, "the import is incomplete: {result}");

@@ -18,9 +18,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::fixture::{ExternalFleet, LifecycleCluster, serial};
-use super::suspensions::fence;
 use super::{CommonArguments, Figures, report};
-use crate::servers::replica::TENANT;
+use crate::servers::admin::{TENANT, fence, set};
 use crate::system::clock::now_ns;
 
 const SOURCE: &str = "plant";
@@ -73,9 +72,9 @@ async fn measure(
     server: &CrlServer,
     [first, second]: [Bytes; 2],
 ) -> Result<Figures> {
-    let mut cluster = LifecycleCluster::start(arguments.common, fleet).await?;
+    let cluster = LifecycleCluster::start(arguments.common, fleet).await?;
     cluster.revoqctl("certificate import {}/fleet.pem --wait").await?;
-    cluster.cluster.control_plane.set("outbound_allow", "127.0.0.1").await?;
+    set(&cluster.channel, "outbound_allow", "127.0.0.1").await?;
     let (sessions, mut client) = (cluster.connect_last().await?, CrlsClient::new(cluster.channel.clone()));
     let megabytes = first.len() as f64 / 1e6;
     *server.crl.lock() = first;
@@ -85,7 +84,7 @@ async fn measure(
             .configure(v1::ConfigureCrlSourceRequest { tenant, name, url, ..Default::default() })
             .await?
             .into_inner();
-        fence(&cluster.channel, done.revision).await.map(|()| done)
+        fence(&cluster.channel, done.revision).await.map(|_| done)
     };
     let (done, mut figures) = cluster.measure_with_suspensions("first", import).await?;
     ensure!(done.entries == arguments.entries as u64, "the import is incomplete: {done:?}");
@@ -99,7 +98,7 @@ async fn measure(
         let request =
             v1::RefreshCrlSourceRequest { tenant: TENANT.into(), name: SOURCE.into(), dry_run: false };
         let done = client.refresh(request).await?.into_inner();
-        fence(&cluster.channel, done.revision).await.map(|()| done)
+        fence(&cluster.channel, done.revision).await.map(|_| done)
     };
     let (done, more) = cluster.measure("one_more", refresh).await?;
     let cut_ns = cluster.last_cut_ns(sessions).await?.checked_sub(server.sent_ns.load(Ordering::SeqCst));

@@ -15,7 +15,7 @@ use super::suspensions::SuspensionLoad;
 use super::{CommonArguments, Figures};
 use crate::client::tls::ClientCertificate;
 use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
-use crate::servers::{BrokerCluster, ClusterSize, ControlPlaneFixture, TcpOrTls};
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
 use crate::system::clock::within;
 use crate::system::usage::{UsageMeter, peak_memory};
 
@@ -63,7 +63,7 @@ impl ExternalFleet {
 
 /// The cluster of one run.
 pub(super) struct LifecycleCluster<'a> {
-    pub(super) cluster: BrokerCluster,
+    pub(super) cluster: ReleaseCluster,
     pub(super) channel: Channel,
     suspensions: SuspensionLoad,
     fleet: &'a ExternalFleet,
@@ -75,12 +75,10 @@ impl<'a> LifecycleCluster<'a> {
         fleet: &'a ExternalFleet,
     ) -> Result<LifecycleCluster<'a>> {
         let size = ClusterSize { replicas: arguments.replicas, nodes: arguments.brokers.get() };
-        let mut cluster = BrokerCluster::start(&ControlPlaneFixture::binary()?, size, None).await?;
-        let replicas = &mut cluster.control_plane.cluster;
-        std::fs::write(fleet.directory.path().join("administrator.toml"), replicas.replica(0)?.bundle()?)?;
-        let suspensions =
-            SuspensionLoad::new(replicas.leader_channel().await?, arguments.suspension_rate).await?;
-        let channel = replicas.leader_channel().await?;
+        let cluster = ReleaseCluster::start(&broker_binary(None)?, size, None).await?;
+        std::fs::copy(cluster.bundle_path(), fleet.directory.path().join("administrator.toml"))?;
+        let suspensions = SuspensionLoad::new(cluster.connect().await?, arguments.suspension_rate).await?;
+        let channel = cluster.channel.clone();
         let started = LifecycleCluster { cluster, channel, suspensions, fleet };
         started.revoqctl("authority trust plant --certificate {}/ca.pem").await?;
         Ok(started)
@@ -106,7 +104,7 @@ impl<'a> LifecycleCluster<'a> {
         phase: &str,
         work: impl Future<Output = Result<T>>,
     ) -> Result<(T, Figures)> {
-        let replicas = self.cluster.control_plane.cluster.processes();
+        let replicas = self.cluster.replica_processes();
         let meter = UsageMeter::start(&replicas)?;
         let result = work.await?;
         let (usage, mut figures) = (meter.read()?, Figures::default());
@@ -134,11 +132,11 @@ impl<'a> LifecycleCluster<'a> {
     }
 
     /// Connects the fleet's last certificate to every broker node.
-    pub(super) async fn connect_last(&mut self) -> Result<FleetProcess> {
+    pub(super) async fn connect_last(&self) -> Result<FleetProcess> {
         let job = ClientFleetJob {
             name: "last".to_owned(),
-            root: self.cluster.control_plane.cluster.root()?,
-            brokers: self.cluster.nodes.iter().map(|node| node.target(TcpOrTls::Tls).address).collect(),
+            root: self.cluster.root.clone(),
+            brokers: self.cluster.addresses(TcpOrTls::Tls),
             leaves: vec![self.fleet.last.clone(); self.cluster.nodes.len()],
             sessions: self.cluster.nodes.len(),
             flows: 0,

@@ -10,8 +10,8 @@ use std::num::NonZeroUsize;
 use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
-use serde_json::json;
 
+use crate::report::print_runs;
 use crate::report::statistics::MedianAndRange;
 use crate::system::machine::MachineInfo;
 
@@ -65,6 +65,5 @@ async fn report(
     for (position, (name, _)) in runs[0].0.iter().enumerate() {
         println!("{name:<40} {:.2}", MedianAndRange::of(runs.iter().map(|run| run.0[position].1)));
     }
-    println!("{}", json!({"bench": bench, "machine": machine, "parameters": parameters, "runs": runs}));
-    Ok(())
+    print_runs(bench, &machine, parameters, (), &runs)
 }

@@ -3,17 +3,16 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use futures_util::future::try_join_all;
 use revoq_proto::v1;
-use revoq_proto::v1::credentials_client::CredentialsClient;
+use revoq_proto::v1::selector::Selector;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::Channel;
 
 use crate::report::statistics::LatencySummary;
-use crate::servers::issue_certificate;
-use crate::servers::replica::AUTHORITY;
+use crate::servers::admin::{AUTHORITY, fence, issue_certificate, transition};
 
 /// The certificates that take turns. Each is reactivated after its fence.
 const CERTIFICATES: u32 = 32;
@@ -43,10 +42,11 @@ impl SuspensionLoad {
             let (mut due, period) = (started + self.interval * turn, self.interval * CERTIFICATES);
             tasks.push(tokio::spawn(async move {
                 let mut nanoseconds = Vec::new();
+                let change = |to| transition(&channel, to, Selector::Fingerprint(fingerprint.clone().into()));
                 while timeout_at(due, end.wait_for(|end| end.is_some_and(|end| end < due))).await.is_err() {
-                    fence(&channel, change(&channel, &fingerprint, v1::Transition::Suspend).await?).await?;
+                    fence(&channel, change(v1::Transition::Suspend).await?.revision).await?;
                     nanoseconds.push(u64::try_from(due.elapsed().as_nanos())?);
-                    change(&channel, &fingerprint, v1::Transition::Reactivate).await?;
+                    change(v1::Transition::Reactivate).await?;
                     due += period;
                 }
                 anyhow::Ok(nanoseconds)
@@ -57,21 +57,4 @@ impl SuspensionLoad {
         let samples = try_join_all(tasks).await?.into_iter().collect::<Result<Vec<_>>>()?;
         Ok((result, LatencySummary::of(samples.concat())))
     }
-}
-
-async fn change(channel: &Channel, fingerprint: &[u8], transition: v1::Transition) -> Result<u64> {
-    let selector = Some(v1::selector::Selector::Fingerprint(fingerprint.to_vec().into()));
-    let request = v1::TransitionRequest {
-        transition: transition.into(),
-        selector: Some(v1::Selector { selector }),
-        ..Default::default()
-    };
-    Ok(CredentialsClient::new(channel.clone()).transition(request).await?.into_inner().revision)
-}
-
-pub(super) async fn fence(channel: &Channel, revision: u64) -> Result<()> {
-    let mut updates =
-        CredentialsClient::new(channel.clone()).fence(v1::FenceRequest { revision }).await?.into_inner();
-    while !updates.message().await?.context("the fence ended early")?.complete {}
-    Ok(())
 }

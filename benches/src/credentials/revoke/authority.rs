@@ -7,10 +7,11 @@ use serde::Serialize;
 
 use super::baseline::{BaselineSamples, LatencyBaseline};
 use super::fixture::{RevokeFixture, SuspensionTimestamps, authority};
-use super::{RevokeArguments, SessionCutCounts, node_rows, row};
+use super::{RevokeArguments, SessionCutCounts, node_rows};
 use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
+use crate::report::row;
 use crate::report::statistics::LatencySummary;
-use crate::servers::IssuedCertificate;
+use crate::servers::admin::IssuedCertificate;
 
 /// Certificates of the authority that is not suspended.
 const UNAFFECTED_CERTIFICATES: usize = 20;

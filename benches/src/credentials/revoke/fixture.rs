@@ -5,17 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use revoq_local::{Cluster, ConfigFiles, Options, Ports};
-use revoq_proto::client::{Identity, Options as Dial, Tls, endpoint};
+use revoq_proto::client::{Options as Dial, Tls, endpoint};
 use revoq_proto::context::Bundle;
 use revoq_proto::v1;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use super::RevokeArguments;
-use crate::servers::{IssuedCertificate, issue_certificate};
+use crate::servers::admin::{IssuedCertificate, TENANT, create_authority, issue_certificate, transition};
 use crate::system::clock::now_ns;
-
-const TENANT: &str = "default";
 
 /// A cluster in a temporary directory, with brokers and replicas in this process.
 pub(crate) struct RevokeFixture {
@@ -57,11 +55,7 @@ impl RevokeFixture {
         let leader = (0..arguments.replicas)
             .find(|n| cluster.replica(*n).is_ok_and(revoq_control::Replica::is_leader))
             .context("no replica is the leader")?;
-        let tls = Tls::Mutual(Identity {
-            certificates_pem: bundle.certificate.clone(),
-            key_pem: bundle.key.clone(),
-            authority_pem: bundle.authority.clone(),
-        });
+        let tls = Tls::Mutual(bundle.identity());
         let address = cluster.layout().replicas[leader].grpc.to_string();
         let channel = endpoint(&address, &tls, Dial::default())?.connect().await?;
         Ok(RevokeFixture { cluster, root, channel, leader, _directory: directory })
@@ -73,12 +67,7 @@ impl RevokeFixture {
 
     /// Creates an authority and issues `certificates` certificates from it.
     pub(crate) async fn issue(&self, authority: &str, certificates: usize) -> Result<Vec<IssuedCertificate>> {
-        let request = v1::CreateAuthorityRequest {
-            tenant: TENANT.into(),
-            name: authority.into(),
-            ..Default::default()
-        };
-        v1::authorities_client::AuthoritiesClient::new(self.channel.clone()).create(request).await?;
+        create_authority(&self.channel, authority).await?;
         let mut issued = Vec::with_capacity(certificates);
         for n in 0..certificates {
             issued
@@ -91,14 +80,8 @@ impl RevokeFixture {
     pub(crate) async fn suspend(&self, selector: v1::selector::Selector) -> Result<SuspensionTimestamps> {
         let brokers = (0..self.cluster.layout().brokers.len()).map(|n| self.cluster.broker(n));
         let sweeps = brokers.map(|broker| Ok(broker?.sweeps())).collect::<Result<Vec<_>>>()?;
-        let request = v1::TransitionRequest {
-            transition: v1::Transition::Suspend.into(),
-            selector: Some(v1::Selector { selector: Some(selector) }),
-            ..Default::default()
-        };
-        let mut client = v1::credentials_client::CredentialsClient::new(self.channel.clone());
         let called = now_ns();
-        let revision = client.transition(request).await?.into_inner().revision;
+        let revision = transition(&self.channel, v1::Transition::Suspend, selector).await?.revision;
         let leader = self.cluster.replica(self.leader)?;
         let committed = leader.applied_at(revision).context("the leader has not applied the revision")?;
         let committed = nanoseconds(committed);

@@ -11,7 +11,8 @@ use clap::{Args, ValueEnum};
 use revoq_mqtt::ReasonCode;
 use serde::Serialize;
 
-use crate::report::statistics::{LatencySummary, MedianAndRange};
+use crate::report::statistics::LatencySummary;
+use crate::report::{print_runs, row};
 use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench revoke`.
@@ -72,15 +73,6 @@ struct SessionCutCounts {
     told_why: usize,
 }
 
-/// The JSON output.
-#[derive(Serialize)]
-struct RevokeJsonOutput<'a, R> {
-    bench: &'static str,
-    machine: &'a MachineInfo,
-    parameters: &'a RevokeArguments,
-    runs: &'a [R],
-}
-
 /// Runs the scenario `--runs` times, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &RevokeArguments) -> Result<()> {
     anyhow::ensure!(arguments.runs > 0, "--runs must be at least 1");
@@ -98,7 +90,7 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<()> {
                 runs.push(single::run(arguments).await?);
             }
             single::print(&runs);
-            line(&machine, arguments, &runs)
+            print_runs("revoke", &machine, arguments, (), &runs)
         }
         RevokeScenario::Authority => {
             let mut runs = Vec::new();
@@ -106,24 +98,14 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<()> {
                 runs.push(authority::run(arguments).await?);
             }
             authority::print(&runs);
-            line(&machine, arguments, &runs)
+            print_runs("revoke", &machine, arguments, (), &runs)
         }
         RevokeScenario::Root => {
             let runs = root::run(arguments).await?;
             root::print(&runs);
-            line(&machine, arguments, &runs)
+            print_runs("revoke", &machine, arguments, (), &runs)
         }
     }
-}
-
-fn line<R: Serialize>(machine: &MachineInfo, parameters: &RevokeArguments, runs: &[R]) -> Result<()> {
-    println!("{}", serde_json::to_string(&RevokeJsonOutput { bench: "revoke", machine, parameters, runs })?);
-    Ok(())
-}
-
-/// Prints a table row with the median, minimum and maximum over the runs.
-fn row<R>(name: &str, runs: &[R], figure: impl Fn(&R) -> f64) {
-    println!("{name:<52} {}", MedianAndRange::of(runs.iter().map(figure)));
 }
 
 /// Prints the p50, p99 and maximum rows for one node.

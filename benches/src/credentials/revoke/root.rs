@@ -12,12 +12,14 @@ use revoq_credentials::{CertificateId, NewCertificate, Operation, Registration, 
 use revoq_proto::v1;
 use serde::Serialize;
 
+use super::RevokeArguments;
 use super::fixture::{RevokeFixture, authority};
-use super::{RevokeArguments, row};
 use crate::client::tls::{ClientCertificate, named};
 use crate::credentials::successors::describe_certificate;
 use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
+use crate::report::row;
 use crate::report::statistics::MedianAndRange;
+use crate::servers::admin;
 
 /// Registrations in flight: enough that several registrations share one commit.
 const IN_FLIGHT: usize = 256;
@@ -151,12 +153,8 @@ async fn cut(
 
 /// Changes the state of the root and waits for the fence. Returns the number of certificates below it.
 async fn change(fixture: &RevokeFixture, transition: v1::Transition) -> Result<u64> {
-    let selector = Some(v1::Selector { selector: Some(authority("root")) });
-    let request = v1::TransitionRequest { transition: transition.into(), selector, ..Default::default() };
-    let mut client = v1::credentials_client::CredentialsClient::new(fixture.channel.clone());
-    let done = client.transition(request).await?.into_inner();
-    let mut updates = client.fence(v1::FenceRequest { revision: done.revision }).await?.into_inner();
-    while !updates.message().await?.context("the fence ended early")?.complete {}
+    let done = admin::transition(&fixture.channel, transition, authority("root")).await?;
+    admin::fence(&fixture.channel, done.revision).await?;
     Ok(done.credentials)
 }
 

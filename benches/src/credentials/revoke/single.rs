@@ -9,8 +9,9 @@ use serde::Serialize;
 
 use super::baseline::{BaselineSamples, LatencyBaseline};
 use super::fixture::{RevokeFixture, SuspensionTimestamps};
-use super::{RevokeArguments, SessionCutCounts, node_rows, row};
+use super::{RevokeArguments, SessionCutCounts, node_rows};
 use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
+use crate::report::row;
 use crate::report::statistics::LatencySummary;
 
 /// The number of suspensions between two baseline samples.

@@ -8,7 +8,7 @@ use revoq_credentials::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::servers::replica::AUTHORITY;
+use crate::servers::admin::AUTHORITY;
 
 /// About the size of a certificate that the control plane issues.
 const DER_BYTES: usize = 640;

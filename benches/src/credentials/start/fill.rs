@@ -186,7 +186,7 @@ mod tests {
     use revoq_credentials::{Authority, Fingerprint, Status, TenantName};
 
     use super::*;
-    use crate::servers::replica::AUTHORITY;
+    use crate::servers::admin::AUTHORITY;
 
     const START: Millis = Millis(1_767_225_600_000);
 

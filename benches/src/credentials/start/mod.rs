@@ -1,8 +1,8 @@
 //! `revoq-bench start`: start times, memory and the first page of lists, with many certificates.
 
 mod certificates;
-mod cluster;
 mod console;
+mod directory;
 mod fill;
 mod pages;
 mod run;
@@ -13,12 +13,12 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde::Serialize;
+use serde_json::json;
 
-use crate::report::statistics::MedianAndRange;
+use crate::report::{print_runs, row};
+use crate::servers::replica::{ChangeRetention, ReplicaCluster};
 use crate::system::machine::MachineInfo;
 use certificates::FleetSize;
-use cluster::StoredCluster;
-use fill::FillTimings;
 use run::{BrokerStart, StartRun};
 
 /// Options of `revoq-bench start`.
@@ -53,21 +53,6 @@ impl StartArguments {
     }
 }
 
-/// The JSON output.
-#[derive(Serialize)]
-struct StartJsonOutput<'a> {
-    bench: &'static str,
-    machine: &'a MachineInfo,
-    parameters: &'a StartArguments,
-    filled: FillTimings,
-    fill_method: &'static str,
-    /// The size of one replica's credential store.
-    store_bytes: u64,
-    /// A broker of an empty cluster.
-    baseline: BrokerStart,
-    runs: &'a [StartRun],
-}
-
 /// Generates the state once and measures each run against it, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &StartArguments) -> Result<()> {
     let StartArguments { certificates, denied, replicas, runs, .. } = *arguments;
@@ -84,11 +69,11 @@ pub(crate) async fn run(arguments: &StartArguments) -> Result<()> {
     );
     let temporary = tempfile::tempdir()?;
     let directory = arguments.data.as_deref().unwrap_or(temporary.path());
-    let filled = Box::pin(cluster::prepare(directory, arguments.size())).await;
+    let filled = Box::pin(directory::prepare(directory, arguments.size())).await;
     let filled = filled.with_context(|| format!("preparing the directory {}", directory.display()))?;
     println!("filled in {:.1} s: {}", filled.added_s + filled.denied_s, fill::METHOD);
     let baseline = Box::pin(run::baseline()).await?;
-    let mut cluster = StoredCluster::start(directory, replicas).await?;
+    let mut cluster = ReplicaCluster::start(directory, replicas, ChangeRetention::default()).await?;
     let mut results = Vec::new();
     for n in 0..runs {
         results.push(Box::pin(run::run(&mut cluster, arguments, n)).await?);
@@ -97,18 +82,8 @@ pub(crate) async fn run(arguments: &StartArguments) -> Result<()> {
     cluster.stop().await?;
     println!("credential store of one replica: {} MiB", store_bytes >> 20);
     print_table(&results, &baseline);
-    let line = StartJsonOutput {
-        bench: "start",
-        machine: &machine,
-        parameters: arguments,
-        filled,
-        fill_method: fill::METHOD,
-        store_bytes,
-        baseline,
-        runs: &results,
-    };
-    println!("{}", serde_json::to_string(&line)?);
-    Ok(())
+    let details = json!({"filled": filled, "fill_method": fill::METHOD, "store_bytes": store_bytes, "baseline": baseline});
+    print_runs("start", &machine, arguments, details, &results)
 }
 
 fn print_table(runs: &[StartRun], baseline: &BrokerStart) {
@@ -138,8 +113,4 @@ fn print_table(runs: &[StartRun], baseline: &BrokerStart) {
     for (at, page) in runs[0].pages.iter().enumerate() {
         row(&page.name, runs, |run| run.pages[at].ms);
     }
-}
-
-fn row(name: &str, runs: &[StartRun], figure: impl Fn(&StartRun) -> f64) {
-    println!("{name:<60} {}", MedianAndRange::of(runs.iter().map(figure)));
 }

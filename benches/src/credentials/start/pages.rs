@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 
 use super::certificates::{certificate, device, fingerprint};
 use super::console::ConsoleClient;
-use crate::servers::replica::{AUTHORITY, TENANT};
+use crate::servers::admin::{AUTHORITY, TENANT};
 
 /// The largest page, which `revoqctl` requests.
 pub(super) const PAGE_SIZE: u32 = 1_000;

@@ -2,21 +2,21 @@
 
 use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use revoq_proto::v1;
-use revoq_proto::v1::credentials_client::CredentialsClient;
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
 
 use super::StartArguments;
 use super::certificates::fingerprint;
-use super::cluster::StoredCluster;
 use super::pages::{self, PageTiming};
 use crate::report::statistics::LatencySummary;
+use crate::servers::admin;
 use crate::servers::node::{BrokerParameters, BrokerProcess};
+use crate::servers::replica::{ChangeRetention, ReplicaCluster};
 use crate::system::http::{metric, until_ready};
-use crate::system::usage::ResourceUsage;
+use crate::system::usage::{ResourceUsage, peak_memory};
 
 /// The results of one run.
 #[derive(Debug, Serialize)]
@@ -57,16 +57,13 @@ pub(super) struct ProcessMemory {
 impl ProcessMemory {
     fn of(process: u32) -> Result<ProcessMemory> {
         let memory_mib = ResourceUsage::of(process)?.memory as f64 / 1_048_576.0;
-        let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix(" kB"));
-        let peak_kib: f64 = peak.context("the process status has no VmHWM")?.trim().parse()?;
-        Ok(ProcessMemory { memory_mib, peak_mib: peak_kib / 1_024.0 })
+        Ok(ProcessMemory { memory_mib, peak_mib: peak_memory(process)? as f64 / 1_048_576.0 })
     }
 }
 
 /// Restarts a replica, starts broker `n`, measures both, and stops the broker.
 pub(super) async fn run(
-    cluster: &mut StoredCluster,
+    cluster: &mut ReplicaCluster,
     arguments: &StartArguments,
     n: usize,
 ) -> Result<StartRun> {
@@ -76,24 +73,25 @@ pub(super) async fn run(
     let pages = Box::pin(pages::measure(channel.clone(), arguments.certificates / 2)).await?;
     let commit_to_ack = suspend(&channel, arguments, n).await?;
     node.stop().await?;
-    let replica = ProcessMemory::of(cluster.first().process())?;
+    let replica = ProcessMemory::of(cluster.replica(0)?.process())?;
     Ok(StartRun { broker, commit_to_ack, replica_start_ms, replica, pages })
 }
 
 /// Measures a broker of an empty cluster.
 pub(super) async fn baseline() -> Result<BrokerStart> {
     let directory = tempfile::tempdir()?;
-    let mut cluster = StoredCluster::start(directory.path(), 1).await?;
+    let mut cluster = ReplicaCluster::start(directory.path(), 1, ChangeRetention::default()).await?;
     let (node, broker) = start_broker(&mut cluster, 0).await?;
     node.stop().await?;
     cluster.stop().await?;
     Ok(broker)
 }
 
-async fn start_broker(cluster: &mut StoredCluster, n: usize) -> Result<(BrokerProcess, BrokerStart)> {
-    let token = cluster.first().broker_token().await?;
+async fn start_broker(cluster: &mut ReplicaCluster, n: usize) -> Result<(BrokerProcess, BrokerStart)> {
+    let token = cluster.replica(0)?.broker_token().await?;
     let http = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
-    let job = BrokerParameters { name: format!("broker-{n}"), replicas: cluster.addresses(), token, http };
+    let job =
+        BrokerParameters { name: format!("broker-{n}"), replicas: cluster.addresses.clone(), token, http };
     let begun = Instant::now();
     let mut node = BrokerProcess::start(&job).await?;
     let (member, ready) = tokio::try_join!(
@@ -114,7 +112,6 @@ async fn start_broker(cluster: &mut StoredCluster, n: usize) -> Result<(BrokerPr
 
 /// Suspends and reactivates otherwise active certificates, one at a time.
 async fn suspend(channel: &Channel, arguments: &StartArguments, n: usize) -> Result<LatencySummary> {
-    let mut client = CredentialsClient::new(channel.clone());
     let mut times = Vec::new();
     // An interrupted run may have left a certificate suspended, so each run starts elsewhere.
     let (size, first) = (arguments.size(), rand::random_range(0..arguments.certificates));
@@ -122,19 +119,10 @@ async fn suspend(channel: &Channel, arguments: &StartArguments, n: usize) -> Res
     for which in allowed.cycle().take(arguments.suspensions) {
         for transition in [v1::Transition::Suspend, v1::Transition::Reactivate] {
             let selector = v1::selector::Selector::Fingerprint(fingerprint(which).0.to_vec().into());
-            let request = v1::TransitionRequest {
-                transition: transition.into(),
-                selector: Some(v1::Selector { selector: Some(selector) }),
-                ..Default::default()
-            };
-            let revision = client.transition(request).await?.into_inner().revision;
-            let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
-            while let Some(update) = updates.message().await? {
-                let this = update.nodes.iter().find(|node| node.name == format!("broker-{n}"));
-                if update.complete {
-                    times.extend(this.map(|node| node.confirmed_micros * 1_000));
-                }
-            }
+            let revision = admin::transition(channel, transition, selector).await?.revision;
+            let nodes = admin::fence(channel, revision).await?.nodes;
+            let this = nodes.iter().find(|node| node.name == format!("broker-{n}"));
+            times.extend(this.map(|node| node.confirmed_micros * 1_000));
         }
     }
     Ok(LatencySummary::of(times))

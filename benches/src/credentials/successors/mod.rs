@@ -17,7 +17,7 @@ use revoq_credentials::{
 use revoq_rows::Reader;
 use serde::Serialize;
 
-use crate::servers::print_json;
+use crate::report::print_json;
 use crate::system::machine::MachineInfo;
 pub(crate) use fleet::describe_certificate;
 use fleet::{ACTOR, NOW, RenewedFleet};

@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 use serde::Serialize;
 
-use super::fixture::SessionsFixture;
-use super::{SessionsArguments, print_json, row};
+use super::{SessionsArguments, fixture};
+use crate::report::{print_json, row};
 use crate::system::machine::MachineInfo;
 use crate::system::usage::cpu_us;
 
@@ -36,9 +36,9 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
         "{replicas} replicas with fsync; {sessions} clients connect and disconnect, \
          without sockets or handshakes; {runs} run(s)"
     );
-    let mut fixture = SessionsFixture::start(arguments).await?;
-    let (_, mut log_client) = fixture.log_client().await?;
-    let processes = fixture.processes();
+    let cluster = fixture::start(arguments).await?;
+    let (_, mut log_client) = fixture::log_client(&cluster).await?;
+    let processes = cluster.processes();
     let used = || processes.iter().map(|process| cpu_us(*process)).sum::<Result<f64>>();
     let mut all = Vec::new();
     for round in 0..*runs {
@@ -59,7 +59,7 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
     row("CPU per new session, µs", &all, |run| run.new.cpu_us);
     row("resumed sessions per second", &all, |run| run.again.per_s);
     row("CPU per resumed session, µs", &all, |run| run.again.cpu_us);
-    let versions = [("revoq", fixture.cluster.version())];
+    let versions = [("revoq", cluster.version())];
     print_json("sessions", machine, arguments, &versions, &all)?;
-    fixture.cluster.stop().await
+    cluster.stop().await
 }

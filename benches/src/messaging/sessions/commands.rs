@@ -7,7 +7,7 @@ use revoq_message_log::{
 };
 use revoq_mqtt::{QoS, SubscribeOptions};
 
-use crate::servers::replica::TENANT;
+use crate::servers::admin::TENANT;
 
 /// Longer than any run.
 const EXPIRY_S: u32 = 24 * 3_600;

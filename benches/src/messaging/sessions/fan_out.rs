@@ -13,9 +13,10 @@ use revoq_message_log::{
 use revoq_rows::{MemoryStore, Write};
 use serde::Serialize;
 
-use super::{SessionsArguments, commands, print_json};
+use super::{SessionsArguments, commands};
 use crate::client;
-use crate::servers::replica::TENANT;
+use crate::report::print_json;
+use crate::servers::admin::TENANT;
 use crate::system::machine::MachineInfo;
 
 /// The default number of clients.

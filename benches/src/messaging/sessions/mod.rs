@@ -16,7 +16,6 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::report::statistics::MedianAndRange;
 use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench sessions`.
@@ -92,9 +91,4 @@ pub(crate) async fn run(arguments: &SessionsArguments) -> Result<()> {
         SessionsScenario::Claims => Box::pin(claims::run(arguments, &machine)).await,
         SessionsScenario::Offline => Box::pin(offline::run(arguments, &machine)).await,
     }
-}
-
-/// Prints a table row with the median, minimum and maximum over the runs.
-fn row<'a, R: 'a>(name: &str, runs: impl IntoIterator<Item = &'a R>, figure: impl Fn(&R) -> f64) {
-    println!("  {name:<52} {}", MedianAndRange::of(runs.into_iter().map(figure)));
 }

@@ -9,9 +9,10 @@ use revoq_proto::v1;
 use revoq_proto::v1::messages_client::MessagesClient;
 use serde::Serialize;
 
-use super::fixture::SessionsFixture;
-use super::{SessionsArguments, print_json, row};
-use crate::servers::replica::TENANT;
+use super::{SessionsArguments, fixture};
+use crate::report::{print_json, row};
+use crate::servers::ReleaseCluster;
+use crate::servers::admin::TENANT;
 use crate::system::machine::MachineInfo;
 use crate::system::usage::ResourceUsage;
 
@@ -48,18 +49,18 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
     let sessions = arguments.sessions.unwrap_or(SESSIONS);
     ensure!(*replicas > 1, "--replicas must be more than 1, because the scenario restarts a replica");
     println!("{replicas} replicas with fsync, 2 broker nodes; {sessions} sessions, each with its own filter");
-    let mut fixture = SessionsFixture::start(arguments).await?;
+    let mut cluster = fixture::start(arguments).await?;
     tokio::time::sleep(SETTLE_TIME).await;
-    let (before, nodes) = (memory(&fixture.replicas())?, memory(&fixture.nodes())?);
-    let (tls, mut log_client) = fixture.log_client().await?;
+    let (before, nodes) = (memory(&cluster.replica_processes())?, memory(&cluster.node_processes())?);
+    let (tls, mut log_client) = fixture::log_client(&cluster).await?;
     let filled_s = log_client.connect_and_disconnect(0..sessions, true).await?.as_secs_f64();
     tokio::time::sleep(SETTLE_TIME).await;
     let more = |now: Vec<f64>, before: &[f64]| {
         let each = now.iter().zip(before).map(|(now, before)| (now - before) / sessions as f64);
         each.fold(0.0, f64::max)
     };
-    let node_memory = more(memory(&fixture.nodes())?, &nodes);
-    let replica_memory = more(memory(&fixture.replicas())?, &before);
+    let node_memory = more(memory(&cluster.node_processes())?, &nodes);
+    let replica_memory = more(memory(&cluster.replica_processes())?, &before);
     println!("sessions created in {filled_s:.0} s");
     println!("  broker node memory per session, bytes                {node_memory:.0}");
     println!("  replica memory per session, bytes                    {replica_memory:.0}");
@@ -67,16 +68,16 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
     drop(log_client);
     for n in 0..*runs {
         let n = n % replicas;
-        let seconds = restart(&mut fixture, n, &tls, last).await?;
-        let now = memory(&fixture.replicas())?;
+        let seconds = restart(&mut cluster, n, &tls, last).await?;
+        let now = memory(&cluster.replica_processes())?;
         restarts.push(RestartResults { seconds, memory: (now[n] - before[n]) / sessions as f64 });
     }
     println!("a replica is killed and restarted; medians of the runs [lowest – highest]");
     row("time until it serves all sessions, s", &restarts, |run| run.seconds);
     row("memory per session after the restart, bytes", &restarts, |run| run.memory);
     let filled = OfflineSessionsRun { sessions, filled_s, node_memory, replica_memory, restarts };
-    print_json("sessions", machine, arguments, &[("revoq", fixture.cluster.version())], &[filled])?;
-    fixture.cluster.stop().await
+    print_json("sessions", machine, arguments, &[("revoq", cluster.version())], &[filled])?;
+    cluster.stop().await
 }
 
 fn memory(processes: &[u32]) -> Result<Vec<f64>> {
@@ -84,12 +85,11 @@ fn memory(processes: &[u32]) -> Result<Vec<f64>> {
 }
 
 /// Kills and restarts a replica. Returns the seconds until it has caught up to `last`.
-async fn restart(fixture: &mut SessionsFixture, n: usize, tls: &Tls, last: Position) -> Result<f64> {
-    let cluster = &mut fixture.cluster.control_plane.cluster;
-    cluster.kill(n).await?;
+async fn restart(cluster: &mut ReleaseCluster, n: usize, tls: &Tls, last: Position) -> Result<f64> {
+    cluster.kill_replica(n).await?;
     let begun = Instant::now();
-    cluster.restart(n).await?;
-    let replica = endpoint(&cluster.addresses[n], tls, Options::default())?.connect_lazy();
+    cluster.spawn_replica(n)?;
+    let replica = endpoint(&cluster.bundle.endpoints[n], tls, Options::default())?.connect_lazy();
     loop {
         let request = v1::RetainedRequest {
             tenant: TENANT.into(),

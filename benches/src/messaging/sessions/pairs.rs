@@ -8,10 +8,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde::Serialize;
 
+use super::SessionsArguments;
 use super::routes::ComparedRoutes;
-use super::{SessionsArguments, row};
 use crate::load::{DeliveryCounts, DeliveryResults, LoadProcess, MessagesJob, TrafficShape};
 use crate::messaging::traffic::MessageRoute;
+use crate::report::row;
 use crate::system::machine::MachineInfo;
 
 /// Rates are integers and must not be 0.

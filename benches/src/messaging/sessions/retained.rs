@@ -4,9 +4,10 @@ use anyhow::{Result, ensure};
 use serde::Serialize;
 use tokio::task::block_in_place;
 
+use super::SessionsArguments;
 use super::routes::ComparedRoutes;
-use super::{SessionsArguments, row};
 use crate::load::retained;
+use crate::report::row;
 use crate::system::machine::MachineInfo;
 
 /// The result for one server in one round.

@@ -4,24 +4,25 @@ use anyhow::Result;
 use serde::Serialize;
 
 use super::SessionsArguments;
-use super::fixture::{NODES, SessionsFixture};
+use super::fixture::{self, NODES};
 use crate::load::ServerTarget;
 use crate::messaging::traffic::MessageRoute;
-use crate::servers::{ClusterSize, ComparedServers, ReleaseCluster, ServerKind, TcpOrTls, print_json};
+use crate::report::print_json;
+use crate::servers::{ClusterSize, ComparedServers, ReleaseCluster, ServerKind, TcpOrTls};
 use crate::system::machine::MachineInfo;
 
 const BESIDE: &str = "beside";
 
 /// This release, the release of `--beside`, and mosquitto.
 pub(super) struct ComparedRoutes {
-    fixture: SessionsFixture,
+    cluster: ReleaseCluster,
     beside: Option<ReleaseCluster>,
     others: ComparedServers,
 }
 
 impl ComparedRoutes {
     pub(super) async fn start(arguments: &SessionsArguments) -> Result<ComparedRoutes> {
-        let fixture = SessionsFixture::start(arguments).await?;
+        let cluster = fixture::start(arguments).await?;
         let (size, mut beside) = (ClusterSize { replicas: arguments.replicas, nodes: NODES }, None);
         if let Some(binary) = &arguments.beside {
             let cluster = beside.insert(ReleaseCluster::start(binary, size, arguments.worker_threads).await?);
@@ -30,7 +31,7 @@ impl ComparedRoutes {
         let others = if arguments.alone { &[][..] } else { &[ServerKind::MosquittoPersistent] };
         let others = ComparedServers::start(others, None).await?;
         others.print();
-        Ok(ComparedRoutes { fixture, beside, others })
+        Ok(ComparedRoutes { cluster, beside, others })
     }
 
     /// Returns each server's name, and the route from clean publishers to persistent subscribers.
@@ -40,8 +41,8 @@ impl ComparedRoutes {
             to: ServerTarget { is_kept: true, ..to.clone() },
             processes,
         };
-        let [from, to] = [0, 1].map(|node| self.fixture.persistent_target(node));
-        let mut routes = vec![(ServerKind::Revoq.to_string(), route(&from, &to, self.fixture.processes()))];
+        let [from, to] = [0, 1].map(|node| self.cluster.nodes[node].target(TcpOrTls::Tcp));
+        let mut routes = vec![(ServerKind::Revoq.to_string(), route(&from, &to, self.cluster.processes()))];
         if let Some(beside) = &self.beside {
             let [from, to] = [0, 1].map(|node| beside.nodes[node].target(TcpOrTls::Tcp));
             routes.push((BESIDE.to_owned(), route(&from, &to, beside.processes())));
@@ -60,7 +61,7 @@ impl ComparedRoutes {
         arguments: &SessionsArguments,
         runs: &[impl Serialize],
     ) -> Result<()> {
-        let mut versions = vec![(ServerKind::Revoq.to_string(), self.fixture.cluster.version())];
+        let mut versions = vec![(ServerKind::Revoq.to_string(), self.cluster.version())];
         versions.extend(self.beside.iter().map(|cluster| (BESIDE.to_owned(), cluster.version())));
         versions.extend(
             self.others.running.iter().map(|server| (server.kind.to_string(), server.version.as_str())),
@@ -70,6 +71,6 @@ impl ComparedRoutes {
             beside.stop().await?;
         }
         self.others.stop().await?;
-        self.fixture.cluster.stop().await
+        self.cluster.stop().await
     }
 }

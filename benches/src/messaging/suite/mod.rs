@@ -14,7 +14,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use crate::servers::print_json;
+use crate::report::print_json;
 use crate::system::clock::within;
 use crate::system::machine::MachineInfo;
 use report::WorkloadRun;

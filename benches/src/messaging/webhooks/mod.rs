@@ -12,9 +12,10 @@ use revoq_proto::v1;
 use revoq_proto::v1::webhooks_client::WebhooksClient;
 use serde::Serialize;
 
+use crate::report::print_json;
 use crate::report::statistics::MedianAndRange;
-use crate::servers::replica::TENANT;
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary, print_json};
+use crate::servers::admin::{TENANT, set};
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
 use crate::system::clock::within;
 use crate::system::machine::MachineInfo;
 use clients::{Receiver, WINDOW};
@@ -78,10 +79,8 @@ pub(crate) async fn run(arguments: &WebhooksArguments) -> Result<()> {
 }
 
 async fn create_webhook(cluster: &ReleaseCluster, url: String) -> Result<()> {
-    for (key, value) in [("message_access", "allow"), ("outbound_allow", "127.0.0.1")] {
-        let request = v1::SetSettingRequest { key: key.into(), value: value.into(), before: None };
-        v1::settings_client::SettingsClient::new(cluster.channel.clone()).set(request).await?;
-    }
+    set(&cluster.channel, "message_access", "allow").await?;
+    set(&cluster.channel, "outbound_allow", "127.0.0.1").await?;
     let (tenant, name, filter) = (TENANT.into(), "bench".into(), "hook/#".into());
     let request = v1::CreateWebhookRequest { tenant, name, filter, url, ..Default::default() };
     WebhooksClient::new(cluster.channel.clone()).create(request).await?;

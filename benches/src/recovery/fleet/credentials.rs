@@ -12,7 +12,8 @@ use revoq_proto::v1::{self, Transition};
 use super::arguments::{CredentialKind, FleetArguments};
 use crate::client::tls::{ClientCertificate, named};
 use crate::devices::Credential;
-use crate::remote::{AUTHORITY, ControlPlane, Progress, device_name};
+use crate::remote::{AUTHORITY, ControlPlane, device_name};
+use crate::report::progress::Progress;
 
 /// The name of the external CA or JWT issuer.
 const EXTERNAL: &str = "manufacturer";

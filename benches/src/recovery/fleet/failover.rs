@@ -13,7 +13,7 @@ use super::credentials::concurrently;
 use super::results::EventResults;
 use crate::client::persistent;
 use crate::devices::{Behavior, Connector, Credential, Device, Network};
-use crate::remote::note;
+use crate::report::progress::note;
 use crate::report::statistics::MedianAndRange;
 use crate::servers::{ReleaseCluster, TcpOrTls};
 use crate::system::clock::within;

@@ -16,9 +16,11 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
 use crate::devices::{BrokerAddress, Network};
-use crate::remote::{self, BenchTenant, ControlArguments, ControlPlane, Listener, StopSignals, note};
-use crate::servers::replica::TENANT;
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary, print_json};
+use crate::remote::{self, BenchTenant, ControlArguments, ControlPlane, Listener, StopSignals};
+use crate::report::print_json;
+use crate::report::progress::note;
+use crate::servers::admin::TENANT;
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
 use crate::system::machine::MachineInfo;
 use arguments::CredentialKind;
 pub(crate) use arguments::FleetArguments;

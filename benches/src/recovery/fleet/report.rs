@@ -7,7 +7,9 @@ use maud::{Markup, html};
 
 use super::arguments::{CredentialKind, Event, FleetArguments};
 use super::results::{Release, RunResults, decimals};
-use crate::remote::{Axis, Series, document, note, plot};
+use crate::remote::document;
+use crate::report::plot::{Axis, Series, plot};
+use crate::report::progress::note;
 use crate::report::statistics::MedianAndRange;
 use crate::system::machine::MachineInfo;
 

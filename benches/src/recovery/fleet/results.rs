@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::arguments::Event;
 use super::timeline::Timeline;
 use crate::devices::Causes;
-use crate::remote::note;
+use crate::report::progress::note;
 use crate::report::statistics::LatencySummary;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]

@@ -17,7 +17,7 @@ use crate::devices::{
     Backend, Behavior, Connector, DevicePool, DeviceReport, Network, Pace, TELEMETRY_FILTER,
     count_online_statuses,
 };
-use crate::remote::note;
+use crate::report::progress::note;
 use crate::servers::ReleaseCluster;
 use crate::system::clock::now_ns;
 

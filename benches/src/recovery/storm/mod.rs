@@ -13,8 +13,8 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use crate::report::statistics::MedianAndRange;
-use crate::servers::{ClusterSize, ReleaseCluster, broker_binary, print_json};
+use crate::report::{print_json, row};
+use crate::servers::{ClusterSize, ReleaseCluster, broker_binary};
 use crate::system::machine::{MachineInfo, raise_file_limit};
 use run::StormRun;
 
@@ -115,11 +115,8 @@ fn print_summary(runs: &[StormRun]) {
         return;
     }
     println!("medians of the {} run(s) that served all sessions [lowest – highest]", complete.len());
-    let row = |name: &str, figure: fn(&StormRun) -> f64| {
-        println!("  {name:<52} {}", MedianAndRange::of(complete.iter().copied().map(figure)));
-    };
-    row("kill → all sessions served, s", |run| run.kill_to_served.max_us / 1e6);
-    row("suspension → cut on all live nodes, ms, p50", |run| run.suspensions.cut.p50_us / 1e3);
-    row("suspension → cut on all live nodes, ms, p99", |run| run.suspensions.cut.p99_us / 1e3);
-    row("suspension → sockets closed, ms, p99", |run| run.suspensions.closed.p99_us / 1e3);
+    row("kill → all sessions served, s", &complete, |run| run.kill_to_served.max_us / 1e6);
+    row("suspension → cut on all live nodes, ms, p50", &complete, |run| run.suspensions.cut.p50_us / 1e3);
+    row("suspension → cut on all live nodes, ms, p99", &complete, |run| run.suspensions.cut.p99_us / 1e3);
+    row("suspension → sockets closed, ms, p99", &complete, |run| run.suspensions.closed.p99_us / 1e3);
 }

@@ -12,10 +12,10 @@ use super::StormArguments;
 use super::suspensions::{SuspensionResults, SuspensionTargets};
 use crate::client::tls::ClientTlsCredentials;
 use crate::devices::{Backend, Behavior, Credential, DevicePool, Network, Pace, WILL_FILTER};
-use crate::remote::Progress;
+use crate::report::progress::Progress;
 use crate::report::statistics::LatencySummary;
-use crate::servers::replica::AUTHORITY;
-use crate::servers::{ByRole, IssuedCertificate, ReleaseCluster, TcpOrTls, issue_certificate};
+use crate::servers::admin::{AUTHORITY, IssuedCertificate, issue_certificate};
+use crate::servers::{ByRole, ReleaseCluster, TcpOrTls};
 use crate::system::clock::{now_ns, within};
 use crate::system::usage::UsageMeter;
 

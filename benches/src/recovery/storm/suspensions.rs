@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 use crate::client::MqttClient;
 use crate::load::CONNECTS_IN_FLIGHT;
 use crate::report::statistics::LatencySummary;
+use crate::servers::admin::transition;
 use crate::system::clock::{now_ns, within};
 
 const CUT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -110,14 +111,8 @@ async fn suspend(channel: Channel, fingerprint: Vec<u8>, sessions: Vec<MqttClien
 /// fence itself does not complete, because it waits for the node that was killed.
 async fn until_confirmed(channel: Channel, fingerprint: Vec<u8>, nodes: usize) -> Result<u64> {
     let selector = v1::selector::Selector::Fingerprint(fingerprint.into());
-    let request = v1::TransitionRequest {
-        transition: v1::Transition::Suspend.into(),
-        selector: Some(v1::Selector { selector: Some(selector) }),
-        ..Default::default()
-    };
-    let mut client = v1::credentials_client::CredentialsClient::new(channel);
-    let revision = client.transition(request).await?.into_inner().revision;
-    let committed = now_ns();
+    let revision = transition(&channel, v1::Transition::Suspend, selector).await?.revision;
+    let (committed, mut client) = (now_ns(), v1::credentials_client::CredentialsClient::new(channel));
     let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
     while let Some(update) = updates.message().await? {
         let cut = update.nodes.iter().filter(|node| node.state() == v1::FenceState::Confirmed);

@@ -1,19 +1,23 @@
-//! A cluster of replicas for one run.
+//! A cluster of replicas that report when they apply each revision.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::context::Bundle;
 use revoq_proto::v1;
-use tempfile::TempDir;
+use revoq_proto::v1::sessions_client::SessionsClient;
 use tonic::transport::Channel;
 
-use super::{AUTHORITY, ReplicaParameters, ReplicaProcess, TENANT};
+use super::{ReplicaParameters, ReplicaProcess};
 use crate::system::usage::ResourceUsage;
 
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// A replica that joins receives the whole state.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(1_800);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many changes the replicas retain for watchers.
@@ -32,21 +36,21 @@ impl Default for ChangeRetention {
     }
 }
 
-/// A cluster in a temporary directory, with one process per replica and the authority [`AUTHORITY`].
+/// A cluster in a directory, with one process per replica.
 pub(crate) struct ReplicaCluster {
     /// `None` for a replica that was killed.
     replicas: Vec<Option<ReplicaProcess>>,
     pub(crate) addresses: Vec<String>,
     tls: Tls,
     retention: ChangeRetention,
-    directory: TempDir,
+    directory: PathBuf,
 }
 
-/// Returns the parameters of replica `n`, whose data directory is in `folder`.
-fn job(directory: &TempDir, retention: ChangeRetention, n: usize) -> ReplicaParameters {
+/// Returns the parameters of replica `n`. A replica that restarts reuses its ephemeral port.
+fn job(directory: &Path, retention: ChangeRetention, n: usize) -> ReplicaParameters {
     ReplicaParameters {
         name: format!("replica-{}", n + 1),
-        data: directory.path().join(n.to_string()),
+        data: directory.join(format!("replica-{}", n + 1)),
         join: None,
         listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
         changes_kept: retention.changes,
@@ -55,29 +59,58 @@ fn job(directory: &TempDir, retention: ChangeRetention, n: usize) -> ReplicaPara
 }
 
 impl ReplicaCluster {
-    /// Bootstraps the cluster and joins the other replicas to it.
-    pub(crate) async fn start(count: usize, retention: ChangeRetention) -> Result<ReplicaCluster> {
-        let directory = TempDir::new()?;
-        let mut first = ReplicaProcess::start(&job(&directory, retention, 0)).await?;
+    /// Starts the existing replicas, or bootstraps the first, and then adds replicas until there are `count`.
+    pub(crate) async fn start(
+        directory: &Path,
+        count: usize,
+        retention: ChangeRetention,
+    ) -> Result<ReplicaCluster> {
+        let job = |n| job(directory, retention, n);
+        let existing = (0..).take_while(|n| job(*n).data.exists()).count();
+        ensure!(
+            existing <= count,
+            "{} has {existing} replicas: pass --replicas {existing}",
+            directory.display()
+        );
+        let first = ReplicaProcess::start(&job(0)).await?;
         let tls = Tls::Mutual(Bundle::parse(&first.bundle()?)?.identity());
-        let mut replicas = Vec::new();
-        for n in 1..count {
-            let join = Some((first.replica_token().await?, first.address.clone()));
-            replicas.push(Some(
-                ReplicaProcess::start(&ReplicaParameters { join, ..job(&directory, retention, n) }).await?,
-            ));
+        let (addresses, replicas) = (vec![first.address.clone()], vec![Some(first)]);
+        let mut cluster = ReplicaCluster { replicas, addresses, tls, retention, directory: directory.into() };
+        for n in 1..existing {
+            cluster.add(&job(n)).await?;
         }
-        replicas.insert(0, Some(first));
-        let addresses = replicas.iter().flatten().map(|replica| replica.address.clone()).collect();
-        let mut cluster = ReplicaCluster { replicas, addresses, tls, retention, directory };
-        let request = v1::CreateAuthorityRequest {
-            tenant: TENANT.into(),
-            name: AUTHORITY.into(),
-            ..Default::default()
-        };
-        let channel = cluster.leader_channel().await?;
-        v1::authorities_client::AuthoritiesClient::new(channel).create(request).await?;
+        cluster.channel().await?;
+        for n in existing.max(1)..count {
+            let join = Some((cluster.replica(0)?.replica_token().await?, cluster.addresses[0].clone()));
+            cluster.add(&ReplicaParameters { join, ..job(n) }).await?;
+            cluster.until_serving(n, JOIN_TIMEOUT).await?;
+        }
         Ok(cluster)
+    }
+
+    async fn add(&mut self, job: &ReplicaParameters) -> Result<()> {
+        let replica = ReplicaProcess::start(job).await?;
+        self.addresses.push(replica.address.clone());
+        self.replicas.push(Some(replica));
+        Ok(())
+    }
+
+    /// Waits until replica `n` completes a linearizable read of both the credentials and the message log.
+    async fn until_serving(&self, n: usize, timeout: Duration) -> Result<Channel> {
+        let channel = endpoint(&self.addresses[n], &self.tls, Options::default())?.connect_lazy();
+        let (mut client, end) = (SessionsClient::new(channel.clone()), Instant::now() + timeout);
+        while let Err(status) = client.queues(v1::ListQueuesRequest::default()).await {
+            if Instant::now() > end {
+                return Err(status).context(format!("replica {} is not serving after {timeout:?}", n + 1));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(channel)
+    }
+
+    /// Connects to the first replica as the administrator.
+    pub(crate) async fn channel(&self) -> Result<Channel> {
+        self.until_serving(0, START_TIMEOUT).await
     }
 
     /// Returns replica `n`, which must be running.
@@ -93,8 +126,8 @@ impl ReplicaCluster {
 
     /// Waits for a leader and returns its index.
     pub(crate) async fn leader(&mut self) -> Result<usize> {
-        let end = tokio::time::Instant::now() + ELECTION_TIMEOUT;
-        while tokio::time::Instant::now() < end {
+        let end = Instant::now() + ELECTION_TIMEOUT;
+        while Instant::now() < end {
             for (n, replica) in self.replicas.iter_mut().enumerate() {
                 if let Some(replica) = replica
                     && replica.is_leader().await?
@@ -111,19 +144,6 @@ impl ReplicaCluster {
     pub(crate) async fn leader_channel(&mut self) -> Result<Channel> {
         let leader = self.leader().await?;
         Ok(endpoint(&self.addresses[leader], &self.tls, Options::default())?.connect().await?)
-    }
-
-    /// Returns the certificate of the cluster authority, in DER.
-    pub(crate) fn root(&mut self) -> Result<Vec<u8>> {
-        let bundle = Bundle::parse(&self.replica(0)?.bundle()?)?;
-        let mut roots =
-            revoq_proto::pem::decode_all("authority", revoq_proto::pem::CERTIFICATE, &bundle.authority)?;
-        roots.pop().context("the bundle has no authority")
-    }
-
-    /// Returns the process IDs of the running replicas.
-    pub(crate) fn processes(&self) -> Vec<u32> {
-        self.replicas.iter().flatten().map(ReplicaProcess::process).collect()
     }
 
     /// Returns the resource usage of each replica, or zero for one that is not running.
@@ -145,14 +165,25 @@ impl ReplicaCluster {
         replica.kill().await
     }
 
-    /// Restarts a killed replica at its previous address.
-    pub(crate) async fn restart(&mut self, n: usize) -> Result<()> {
-        let job = ReplicaParameters {
-            listen: self.addresses[n].parse()?,
-            ..job(&self.directory, self.retention, n)
-        };
-        self.replicas[n] = Some(ReplicaProcess::start(&job).await?);
-        Ok(())
+    /// Restarts the first replica, and returns the time from the start of its process until it serves.
+    pub(crate) async fn restart(&mut self) -> Result<Duration> {
+        self.replicas[0].take().context("the replica is not running")?.stop().await?;
+        let begun = Instant::now();
+        self.replicas[0] = Some(ReplicaProcess::start(&job(&self.directory, self.retention, 0)).await?);
+        self.channel().await?;
+        Ok(begun.elapsed())
+    }
+
+    /// Returns the size of the first replica's credential store.
+    pub(crate) fn store_bytes(&self) -> Result<u64> {
+        let files = self.data().join("state/rocksdb").read_dir()?;
+        // A compaction may delete a file after it is listed.
+        Ok(files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum())
+    }
+
+    /// Returns the first replica's data directory.
+    pub(crate) fn data(&self) -> PathBuf {
+        job(&self.directory, self.retention, 0).data
     }
 
     pub(crate) async fn stop(mut self) -> Result<()> {

@@ -15,10 +15,6 @@ use crate::system::usage::ResourceUsage;
 pub(crate) use cluster::{ChangeRetention, ReplicaCluster};
 pub(crate) use work::worker;
 
-/// The authority of generated certificates, in the tenant `default`.
-pub(crate) const AUTHORITY: &str = "factory";
-pub(crate) const TENANT: &str = "default";
-
 /// The parameters of a replica.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaParameters {

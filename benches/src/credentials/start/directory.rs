@@ -1,0 +1,39 @@
+//! A cluster with a generated fleet, in a directory that later invocations can reuse.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+
+use super::certificates::FleetSize;
+use super::fill::{FillTimings, fill};
+use crate::servers::admin::{AUTHORITY, create_authority};
+use crate::servers::replica::{ChangeRetention, ReplicaCluster};
+
+/// Describes the fleet. It is written last, so it also marks the directory as complete.
+const MANIFEST: &str = "filled.json";
+
+/// Creates a cluster with a fleet in an empty directory, or checks that the directory already has that fleet.
+pub(super) async fn prepare(directory: &Path, size: FleetSize) -> Result<FillTimings> {
+    let manifest = directory.join(MANIFEST);
+    if manifest.exists() {
+        let (found, timings): (FleetSize, FillTimings) = serde_json::from_slice(&std::fs::read(manifest)?)?;
+        let FleetSize { certificates, denied, revoke } = found;
+        let revoke = if revoke { " --revoke" } else { "" };
+        ensure!(
+            found == size,
+            "it was filled with --certificates {certificates} --denied {denied}{revoke}: pass the same flags, \
+             or use another directory"
+        );
+        println!("reusing {}", directory.display());
+        return Ok(timings);
+    }
+    std::fs::create_dir_all(directory)?;
+    ensure!(directory.read_dir()?.next().is_none(), "it has files but no {MANIFEST}: use an empty directory");
+    let cluster = ReplicaCluster::start(directory, 1, ChangeRetention::default()).await?;
+    create_authority(&cluster.channel().await?, AUTHORITY).await?;
+    let data = cluster.data();
+    cluster.stop().await?;
+    let timings = fill(&data, size).await?;
+    std::fs::write(manifest, serde_json::to_vec(&(size, timings))?)?;
+    Ok(timings)
+}

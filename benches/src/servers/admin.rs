@@ -1,0 +1,84 @@
+//! Administrative calls to one replica of a local cluster. They are not retried, so they can be timed.
+
+use anyhow::{Context, Result};
+use revoq_proto::v1;
+use revoq_proto::v1::credentials_client::CredentialsClient;
+use revoq_proto::v1::selector::Selector;
+use tonic::transport::Channel;
+
+use crate::client::tls::ClientCertificate;
+
+/// The authority of generated certificates, in the tenant `default`.
+pub(crate) const AUTHORITY: &str = "factory";
+pub(crate) const TENANT: &str = "default";
+/// A broker node joins with its token again after each restart.
+const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
+
+pub(crate) async fn set(channel: &Channel, key: &str, value: &str) -> Result<()> {
+    let request = v1::SetSettingRequest { key: key.into(), value: value.into(), before: None };
+    v1::settings_client::SettingsClient::new(channel.clone()).set(request).await?;
+    Ok(())
+}
+
+pub(crate) async fn create_authority(channel: &Channel, name: &str) -> Result<()> {
+    let request =
+        v1::CreateAuthorityRequest { tenant: TENANT.into(), name: name.into(), ..Default::default() };
+    v1::authorities_client::AuthoritiesClient::new(channel.clone()).create(request).await?;
+    Ok(())
+}
+
+pub(crate) async fn transition(
+    channel: &Channel,
+    transition: v1::Transition,
+    selector: Selector,
+) -> Result<v1::TransitionResponse> {
+    let selector = Some(v1::Selector { selector: Some(selector) });
+    let request = v1::TransitionRequest { transition: transition.into(), selector, ..Default::default() };
+    Ok(CredentialsClient::new(channel.clone()).transition(request).await?.into_inner())
+}
+
+/// Waits until the fence is complete, and returns its last update.
+pub(crate) async fn fence(channel: &Channel, revision: u64) -> Result<v1::FenceUpdate> {
+    let mut client = CredentialsClient::new(channel.clone());
+    let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
+    loop {
+        let update = updates.message().await?.context("the fence ended early")?;
+        if update.complete {
+            return Ok(update);
+        }
+    }
+}
+
+/// A certificate and the fingerprint by which it is suspended.
+pub(crate) struct IssuedCertificate {
+    pub(crate) leaf: ClientCertificate,
+    pub(crate) fingerprint: Vec<u8>,
+}
+
+pub(crate) async fn issue_certificate(
+    channel: Channel,
+    authority: &str,
+    device: String,
+) -> Result<IssuedCertificate> {
+    let request = v1::IssueCertificateRequest {
+        tenant: TENANT.into(),
+        device,
+        authority: authority.into(),
+        ..Default::default()
+    };
+    let issued = v1::certificates_client::CertificatesClient::new(channel).issue(request).await?.into_inner();
+    // Only the leaf is needed, because brokers know the authority.
+    let chain = vec![issued.chain.first().context("the response has no chain")?.to_vec()];
+    Ok(IssuedCertificate {
+        leaf: ClientCertificate { chain, key: issued.private_key.to_vec() },
+        fingerprint: issued.certificate.context("the response has no certificate")?.fingerprint.to_vec(),
+    })
+}
+
+pub(crate) async fn join_token(channel: &Channel, kind: v1::NodeKind) -> Result<String> {
+    // 0 is unlimited.
+    let uses = u32::from(kind != v1::NodeKind::Broker);
+    let request = v1::CreateJoinTokenRequest { kind: kind.into(), uses, ttl_ms: TOKEN_TTL_MS };
+    let mut cluster = v1::cluster_client::ClusterClient::new(channel.clone());
+    Ok(cluster.create_join_token(request).await?.into_inner().token)
+}
