@@ -1,5 +1,5 @@
-//! Checks that the load generator's counts are consistent. These runs are small; benchmark figures come from
-//! a release build.
+//! Runs the benchmarks, and checks counts that do not depend on the machine's speed. `benches/run` checks the
+//! thresholds on time.
 
 use anyhow::{Context, Result, ensure};
 use revoq_tests::is_long;
@@ -23,8 +23,24 @@ async fn consecutive_suspensions_cut_exactly_their_own_sessions() -> Result<()> 
         let all = sessions.parse::<u64>()?;
         let expected = serde_json::json!({"cut": all, "told_why": all, "wrongly_cut": 0, "wrongly_left": 0});
         ensure!(run["verdict"] == expected, "{run:#}");
-        ensure!(run["ratio_p50"].as_f64().is_some_and(|ratio| ratio > 0.0), "{run:#}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_message_flood_does_not_block_a_suspension() -> Result<()> {
+    let runs =
+        bench("revoke", &words("--scenario flood --brokers 2 --sessions 20 --certificates 10")).await?;
+    let (verdict, counts) = (&runs[0]["verdict"], &runs[0]["flood"]["counts"]);
+    ensure!(verdict["cut"] == 20 && verdict["wrongly_cut"] == 0, "{runs:?}");
+    ensure!(counts["delivered"].as_u64() > Some(0) && counts["lost"] == 0, "{runs:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_partition_benchmark_receives_every_buffered_message() -> Result<()> {
+    let runs = bench("partition", &words("--messages 20 --outage-ms 100")).await?;
+    ensure!(runs[0]["delivered"] == 20, "{runs:?}");
     Ok(())
 }
 
@@ -108,7 +124,6 @@ async fn a_broker_that_starts_loads_only_the_denied_certificates() -> Result<()>
     let arguments = ["--certificates", certificates, "--denied", denied, "--replicas", replicas];
     for run in bench("start", &[&arguments[..], &["--suspensions", "10"]].concat()).await? {
         ensure!(run["denied"] == denied.parse::<f64>()?, "{run:#}");
-        ensure!(run["ready_ms"].as_f64() > Some(0.0), "{run:#}");
         ensure!(run["commit_to_ack"]["count"] == 20, "{run:#}");
     }
     Ok(())
@@ -187,7 +202,7 @@ fn words(text: &str) -> Vec<&str> {
 async fn every_persistent_workload_is_delivered_and_attributed_to_roles() -> Result<()> {
     let runs = bench("persistent", &words("--servers revoq --window 2 --warm-ms 0 --seconds 0.05")).await?;
     ensure!(runs.len() == 8 && runs[0]["workload"] == "idle", "{runs:?}");
-    ensure!(runs[1]["baseline"]["p50_us"].as_f64() > Some(0.0), "{:#}", runs[1]);
+    ensure!(runs[1]["baseline"]["count"] == 100, "{:#}", runs[1]);
     for role in ["brokers", "leader", "followers"] {
         ensure!(runs[4]["cpu_us_by_role"][role].as_f64() > Some(0.0), "{:#}", runs[4]);
     }

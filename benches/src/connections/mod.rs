@@ -10,6 +10,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::load::{HandshakesJob, IdleConnectionsJob, LoadProcess};
+use crate::report::Thresholds;
 use crate::report::statistics::MedianAndRange;
 use crate::servers::{ComparedServers, LOGIN, ServerKind, ServerProcess, TcpOrTls};
 use crate::system::machine::{MachineInfo, raise_file_limit};
@@ -18,6 +19,7 @@ use crate::system::machine::{MachineInfo, raise_file_limit};
 const SETTLE_TIME: Duration = Duration::from_millis(1_500);
 /// In-memory baseline handshakes. They are repeated for each server because the machine's speed varies.
 const BASELINE_HANDSHAKES: usize = 500;
+const IDLE_KIB_MAX: f64 = 64.0;
 
 /// Options of `revoq-bench connections`.
 #[derive(Args, Clone, Debug, Serialize)]
@@ -41,6 +43,9 @@ pub(crate) struct ConnectionsArguments {
     /// Rounds of handshakes. Idle connections are measured before the first round.
     #[arg(long, default_value_t = 3)]
     runs: usize,
+    #[command(flatten)]
+    #[serde(skip)]
+    thresholds: Thresholds,
 }
 
 /// The results for one server in one round.
@@ -91,7 +96,14 @@ pub(crate) async fn run(arguments: &ConnectionsArguments) -> Result<()> {
     }
     print(&servers, &runs);
     servers.print_json("connections", &machine, arguments, &runs)?;
-    servers.stop().await
+    servers.stop().await?;
+    let mut figures = Vec::new();
+    for run in runs.iter().filter(|run| run.server == ServerKind::Revoq) {
+        let ratio = run.full_us.map(|full| run.resumed_us.unwrap_or(f64::NAN) / full);
+        figures.extend(ratio.map(|ratio| ("CPU of a resumed / a full handshake", ratio, 1.0)));
+        figures.extend(run.idle_kib.map(|kib| ("memory per idle connection, KiB", kib, IDLE_KIB_MAX)));
+    }
+    arguments.thresholds.check(&figures)
 }
 
 async fn measure(

@@ -18,6 +18,11 @@ pub(crate) struct DeliveryCounts {
 }
 
 impl DeliveryCounts {
+    /// Returns the number of messages that were lost, reordered or not acknowledged. QoS 1 allows duplicates.
+    pub(crate) fn faults(self) -> u64 {
+        self.lost + self.reordered + self.unacknowledged
+    }
+
     pub(crate) fn add(&mut self, other: DeliveryCounts) {
         self.expected += other.expected;
         self.delivered += other.delivered;

@@ -61,6 +61,34 @@ struct PublishPacer {
 
 /// Runs the job from the first connection to the last message.
 pub(super) fn run(job: &MessagesJob) -> Result<DeliveryResults> {
+    measure(job, |event_loop| event_loop.run_for(job.measured))
+}
+
+/// Runs the job on a thread of this process, and measures for as long as `work` takes.
+pub(crate) async fn messages_during<T>(
+    job: MessagesJob,
+    work: impl Future<Output = T>,
+) -> Result<(T, DeliveryResults)> {
+    let (warmed_up, mut running) = tokio::sync::mpsc::channel(1);
+    let clients = tokio::task::spawn_blocking(move || {
+        measure(&job, |event_loop| {
+            warmed_up.try_send(())?;
+            while !warmed_up.is_closed() {
+                event_loop.run_for(Duration::ZERO)?;
+            }
+            Ok(())
+        })
+    });
+    running.recv().await;
+    let outcome = work.await;
+    drop(running);
+    Ok((outcome, clients.await??))
+}
+
+fn measure(
+    job: &MessagesJob,
+    interval: impl FnOnce(&mut LoadEventLoop<'_>) -> Result<()>,
+) -> Result<DeliveryResults> {
     let mut event_loop = LoadEventLoop::open(job)?;
     event_loop.run_for(job.warm)?;
     if job.is_drained {
@@ -73,7 +101,7 @@ pub(super) fn run(job: &MessagesJob) -> Result<DeliveryResults> {
         // Resume with one message due, instead of a burst of all that became due meanwhile.
         pace.begun = begun.saturating_sub((pace.done + 1) * pace.every_ns);
     }
-    event_loop.run_for(job.measured)?;
+    interval(&mut event_loop)?;
     if job.is_drained {
         event_loop.drain()?;
     }

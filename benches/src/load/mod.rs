@@ -28,6 +28,7 @@ use crate::system::usage::IntervalUsage;
 
 pub(crate) use connection::CONNECTS_IN_FLIGHT;
 pub(crate) use counts::DeliveryCounts;
+pub(crate) use event_loop::messages_during;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -113,6 +114,18 @@ pub(crate) struct DeliveryResults {
     pub(crate) counts: DeliveryCounts,
     /// The usage of each server process during the measured interval.
     pub(crate) usage: IntervalUsage,
+}
+
+impl DeliveryResults {
+    pub(crate) fn per_s(&self) -> f64 {
+        self.deliveries as f64 / self.seconds
+    }
+
+    /// Returns a [`MessagesJob::rate`] that is half of the measured one.
+    #[expect(clippy::cast_possible_truncation, reason = "a rate is far below 2^32")]
+    pub(crate) fn half_rate(&self) -> u32 {
+        (self.per_s() / 2.0).max(1.0) as u32
+    }
 }
 
 /// A job that measures connecting clients to a cluster.

@@ -8,7 +8,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::messaging::traffic::{MessageRoute, TrafficOptions, TrafficReport};
-use crate::report::print_json;
+use crate::report::{CPU_RATIO_MAX, Thresholds, print_json};
 use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
 use crate::system::machine::MachineInfo;
 
@@ -26,6 +26,9 @@ pub(crate) struct MeshArguments {
     #[command(flatten)]
     #[serde(flatten)]
     traffic: TrafficOptions,
+    #[command(flatten)]
+    #[serde(skip)]
+    thresholds: Thresholds,
 }
 
 /// Where the subscribers are.
@@ -79,9 +82,15 @@ pub(crate) async fn run(arguments: &MeshArguments) -> Result<()> {
         SubscriberLocation::Beside => Some((SubscriberLocation::Here, SubscriberLocation::Beside)),
     };
     let rows: Vec<SubscriberLocation> = places.iter().map(|(place, _)| *place).collect();
-    TrafficReport { runs: &runs, servers: &rows, compare }.print(traffic);
+    let report = TrafficReport { runs: &runs, servers: &rows, compare };
+    report.print(traffic);
     print_json("mesh", &machine, arguments, &places, &runs)?;
-    fixture.stop().await
+    fixture.stop().await?;
+    let ratios = traffic.cases().into_iter().filter_map(|case| {
+        let ratio = report.cpu_ratio(case, SubscriberLocation::Here, SubscriberLocation::Beside)?;
+        Some((format!("{case}: CPU relative to --beside"), ratio, CPU_RATIO_MAX))
+    });
+    arguments.thresholds.check(&ratios.collect::<Vec<_>>())
 }
 
 /// Two linked nodes, and optionally a cluster of another release.

@@ -8,7 +8,10 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::load::TrafficShape;
-use crate::messaging::suite::{Placement, ServerPlan, Suite, SuiteOptions, Traffic, Workload, value_name};
+use crate::messaging::suite::{
+    Placement, ServerPlan, Suite, SuiteOptions, Traffic, Workload, cpu_ratio, value_name,
+};
+use crate::report::{CPU_RATIO_MAX, Thresholds};
 use crate::servers::{ClusterSize, broker_binary};
 
 /// Options of `revoq-bench persistent`.
@@ -29,6 +32,9 @@ pub(crate) struct PersistentArguments {
     #[command(flatten)]
     #[serde(flatten)]
     options: SuiteOptions,
+    #[command(flatten)]
+    #[serde(skip)]
+    thresholds: Thresholds,
 }
 
 /// From light to heavy, so that the background work after a heavy workload cannot dominate a light one.
@@ -85,7 +91,12 @@ pub(crate) async fn run(arguments: &PersistentArguments) -> Result<()> {
     let others = servers.iter().filter(|(name, _)| *name != revoq);
     let ratios = others.map(|(name, _)| (revoq.clone(), name.clone())).collect();
     let workloads = arguments.workloads.iter().map(|name| (value_name(name), name.define(options))).collect();
-    Suite { options, servers, workloads, ratios }.run("persistent", arguments).await
+    let runs = Suite { options, servers, workloads, ratios }.run("persistent", arguments).await?;
+    let ratios = arguments.workloads.iter().map(value_name).filter_map(|workload| {
+        let ratio = cpu_ratio(&runs, &workload, [&revoq, "beside"])?;
+        Some((format!("{workload}: CPU relative to --beside"), ratio, CPU_RATIO_MAX))
+    });
+    arguments.thresholds.check(&ratios.collect::<Vec<_>>())
 }
 
 impl PersistentWorkload {

@@ -74,7 +74,7 @@ pub(crate) async fn run(arguments: &ScaleArguments) -> Result<()> {
     let ratios = others.iter().map(|nodes| (name(last), name(nodes))).collect();
     let workloads =
         arguments.workloads.iter().map(|name| (value_name(name), name.define(arguments))).collect();
-    Suite { options, servers: servers.collect(), workloads, ratios }.run("scale", arguments).await
+    Suite { options, servers: servers.collect(), workloads, ratios }.run("scale", arguments).await.map(drop)
 }
 
 impl ScaleWorkload {

@@ -2,4 +2,5 @@
 
 pub(crate) mod failover;
 pub(crate) mod fleet;
+pub(crate) mod partition;
 pub(crate) mod storm;

@@ -1,14 +1,16 @@
-//! The output of a benchmark: progress, tables, plots and JSON.
+//! The output of a benchmark: progress, tables, plots, JSON and thresholds.
 
 pub(crate) mod plot;
 pub(crate) mod progress;
 pub(crate) mod statistics;
+mod thresholds;
 
 use anyhow::Result;
 use serde::Serialize;
 
 use crate::system::machine::MachineInfo;
 use statistics::MedianAndRange;
+pub(crate) use thresholds::{CPU_RATIO_MAX, Thresholds};
 
 #[derive(Serialize)]
 struct JsonOutput<'a, P, D, R> {

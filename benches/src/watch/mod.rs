@@ -14,7 +14,7 @@ use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
-use crate::report::print_runs;
+use crate::report::{Thresholds, print_runs};
 use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench watch`.
@@ -54,6 +54,9 @@ pub(crate) struct WatchArguments {
     /// Runs, each with a new cluster.
     #[arg(long, default_value_t = 3)]
     runs: usize,
+    #[command(flatten)]
+    #[serde(skip)]
+    thresholds: Thresholds,
 }
 
 /// Runs the benchmark `--runs` times, then prints a table and a line of JSON.
@@ -76,5 +79,12 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<()> {
         runs.push(Box::pin(run::run(arguments)).await?);
     }
     report::print(&runs);
-    print_runs("watch", &machine, arguments, (), &runs)
+    print_runs("watch", &machine, arguments, (), &runs)?;
+    let phases = || runs.iter().flat_map(|run| run.beside_slow.iter().chain([&run.steady]));
+    let lapsed: u64 = phases().map(|phase| phase.lapsed).sum();
+    let faults: u64 = phases().map(|phase| phase.missed + phase.repeated + phase.failed).sum();
+    arguments.thresholds.check(&[
+        ("expired leases of brokers that are not slow", lapsed as f64, 0.0),
+        ("events missed, repeated or failed", faults as f64, 0.0),
+    ])
 }

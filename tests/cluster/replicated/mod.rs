@@ -3,7 +3,6 @@
 
 mod credentials;
 mod failover;
-mod flood;
 mod large;
 mod outage;
 mod partition;

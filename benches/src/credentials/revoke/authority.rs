@@ -127,3 +127,9 @@ pub(crate) fn print(runs: &[AuthorityCutRun]) {
         );
     }
 }
+
+pub(super) fn thresholds(runs: &[AuthorityCutRun]) -> [(&'static str, f64, f64); 2] {
+    let wrong: usize = runs.iter().map(|run| run.verdict.wrongly_cut + run.verdict.wrongly_left).sum();
+    let lost: u64 = runs.iter().map(|run| run.lost).sum();
+    [("sessions wrongly cut or left open", wrong as f64, 0.0), ("messages lost", lost as f64, 0.0)]
+}

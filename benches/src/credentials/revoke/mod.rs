@@ -3,6 +3,7 @@
 mod authority;
 mod baseline;
 mod fixture;
+mod flood;
 mod root;
 mod single;
 
@@ -12,7 +13,7 @@ use revoq_mqtt::ReasonCode;
 use serde::Serialize;
 
 use crate::report::statistics::LatencySummary;
-use crate::report::{print_runs, row};
+use crate::report::{Thresholds, print_runs, row};
 use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench revoke`.
@@ -36,7 +37,7 @@ pub(crate) struct RevokeArguments {
     /// For scenario root: registered certificates in the large fleet. The small fleet has --certificates.
     #[arg(long, default_value_t = 1_000_000)]
     registered: usize,
-    /// For scenario single: certificates to suspend, one at a time [default: all].
+    /// For scenarios single and flood: certificates to suspend, one at a time [default: all].
     #[arg(long)]
     suspensions: Option<usize>,
     /// For scenario authority: sessions per broker, under another authority, that publish to themselves
@@ -46,6 +47,9 @@ pub(crate) struct RevokeArguments {
     /// Runs, each with a new cluster. For scenario root: suspensions in each of the two clusters.
     #[arg(long, default_value_t = 5)]
     runs: usize,
+    #[command(flatten)]
+    #[serde(skip)]
+    thresholds: Thresholds,
 }
 
 /// The target of the suspension.
@@ -54,6 +58,8 @@ pub(crate) struct RevokeArguments {
 enum RevokeScenario {
     /// One certificate at a time.
     Single,
+    /// One certificate at a time, while persistent sessions receive messages at half the saturation rate.
+    Flood,
     /// One authority with all its sessions.
     Authority,
     /// An external root with an intermediate and its registered certificates.
@@ -84,13 +90,14 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<()> {
         arguments.replicas, arguments.brokers, arguments.sessions, arguments.certificates, arguments.runs
     );
     match arguments.scenario {
-        RevokeScenario::Single => {
+        RevokeScenario::Single | RevokeScenario::Flood => {
             let mut runs = Vec::new();
             for _ in 0..arguments.runs {
                 runs.push(single::run(arguments).await?);
             }
             single::print(&runs);
-            print_runs("revoke", &machine, arguments, (), &runs)
+            print_runs("revoke", &machine, arguments, (), &runs)?;
+            arguments.thresholds.check(&single::thresholds(&runs))
         }
         RevokeScenario::Authority => {
             let mut runs = Vec::new();
@@ -98,7 +105,8 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<()> {
                 runs.push(authority::run(arguments).await?);
             }
             authority::print(&runs);
-            print_runs("revoke", &machine, arguments, (), &runs)
+            print_runs("revoke", &machine, arguments, (), &runs)?;
+            arguments.thresholds.check(&authority::thresholds(&runs))
         }
         RevokeScenario::Root => {
             let runs = root::run(arguments).await?;

@@ -15,11 +15,13 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::report::{print_runs, row};
+use crate::report::{Thresholds, print_runs, row};
 use crate::servers::replica::{ChangeRetention, ReplicaCluster};
 use crate::system::machine::MachineInfo;
 use certificates::FleetSize;
 use run::{BrokerStart, StartRun};
+
+const READY_MS_MAX: f64 = 5_000.0;
 
 /// Options of `revoq-bench start`.
 #[derive(Args, Clone, Debug, Serialize)]
@@ -45,6 +47,9 @@ pub(crate) struct StartArguments {
     /// Brokers to start, one at a time, each after restarting a replica.
     #[arg(long, default_value_t = 5)]
     runs: usize,
+    #[command(flatten)]
+    #[serde(skip)]
+    thresholds: Thresholds,
 }
 
 impl StartArguments {
@@ -83,7 +88,9 @@ pub(crate) async fn run(arguments: &StartArguments) -> Result<()> {
     println!("credential store of one replica: {} MiB", store_bytes >> 20);
     print_table(&results, &baseline);
     let details = json!({"filled": filled, "fill_method": fill::METHOD, "store_bytes": store_bytes, "baseline": baseline});
-    print_runs("start", &machine, arguments, details, &results)
+    print_runs("start", &machine, arguments, details, &results)?;
+    let slowest = results.iter().map(|run| run.broker.ready_ms).fold(0.0, f64::max);
+    arguments.thresholds.check(&[("slowest start of a broker node, ms", slowest, READY_MS_MAX)])
 }
 
 fn print_table(runs: &[StartRun], baseline: &BrokerStart) {

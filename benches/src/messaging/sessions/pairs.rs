@@ -15,9 +15,6 @@ use crate::messaging::traffic::MessageRoute;
 use crate::report::row;
 use crate::system::machine::MachineInfo;
 
-/// Rates are integers and must not be 0.
-const RATE_MIN: f64 = 1.0;
-
 /// The results for one server in one round.
 #[derive(Debug, Serialize)]
 struct PubSubPairResults {
@@ -73,13 +70,7 @@ async fn measure(
         is_drained: false,
     };
     let saturated = LoadProcess::messages(job("saturated", None)).await?;
-    let messages_per_s = saturated.deliveries as f64 / saturated.seconds;
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "a rate is positive, and far below 2^32"
-    )]
-    let half = (messages_per_s / 2.0).max(RATE_MIN) as u32;
+    let (messages_per_s, half) = (saturated.per_s(), saturated.half_rate());
     let halved = LoadProcess::messages(job("halved", Some(half))).await?;
     let per_core = saturated.deliveries as f64 / (saturated.server_cpu_us / 1e6);
     Ok(PubSubPairResults { server: server.clone(), round, per_core, messages_per_s, saturated, halved })

@@ -18,6 +18,7 @@ use crate::report::print_json;
 use crate::system::clock::within;
 use crate::system::machine::MachineInfo;
 use report::WorkloadRun;
+pub(crate) use report::cpu_ratio;
 use server::RunningServer;
 pub(crate) use server::ServerPlan;
 pub(crate) use workload::{Placement, Traffic, Workload};
@@ -97,7 +98,11 @@ impl SuiteResults {
 impl Suite<'_> {
     /// Prints each result as soon as it is known, then a summary and a line of JSON. A case that fails does
     /// not stop the others, but makes the result an error.
-    pub(crate) async fn run(&self, bench: &'static str, parameters: &impl Serialize) -> Result<()> {
+    pub(crate) async fn run(
+        &self,
+        bench: &'static str,
+        parameters: &impl Serialize,
+    ) -> Result<Vec<WorkloadRun>> {
         self.options.check()?;
         for (n, (name, _)) in self.workloads.iter().enumerate() {
             ensure!(
@@ -124,7 +129,7 @@ impl Suite<'_> {
         let servers: Vec<_> = results.servers.iter().map(|(name, text)| (name, text.as_str())).collect();
         print_json(bench, &machine, parameters, &servers, &results.runs)?;
         ensure!(results.failures.is_empty(), "these cases failed: {}", results.failures.join("; "));
-        Ok(())
+        Ok(results.runs)
     }
 
     /// Measures every workload on one server. Fails only if the server does not start or stop.

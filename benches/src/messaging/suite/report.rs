@@ -11,7 +11,7 @@ use crate::system::usage::IntervalUsage;
 
 /// The result of one workload on one server in one round.
 #[derive(Debug, Serialize)]
-pub(super) struct WorkloadRun {
+pub(crate) struct WorkloadRun {
     pub(super) server: String,
     pub(super) workload: String,
     pub(super) round: usize,
@@ -127,10 +127,7 @@ pub(super) fn print_summary(suite: &Suite<'_>, runs: &[WorkloadRun]) {
     println!("medians of the runs [lowest – highest], and their ratios");
     for (workload, _) in &suite.workloads {
         println!("{workload}");
-        let costs = |server: &str| -> Vec<&WorkloadCost> {
-            let matching = runs.iter().filter(|run| run.workload == *workload && run.server == server);
-            matching.map(|run| &run.cost).collect()
-        };
+        let costs = |server| costs(runs, workload, server);
         for (server, _) in &suite.servers {
             println!("  {server:<20} {}", row(&costs(server)));
         }
@@ -141,6 +138,16 @@ pub(super) fn print_summary(suite: &Suite<'_>, runs: &[WorkloadRun]) {
             }
         }
     }
+}
+
+fn costs<'a>(runs: &'a [WorkloadRun], workload: &str, server: &str) -> Vec<&'a WorkloadCost> {
+    runs.iter().filter(|run| run.workload == workload && run.server == server).map(|run| &run.cost).collect()
+}
+
+/// Returns the median CPU time of the first server divided by that of the second, if both were measured.
+pub(crate) fn cpu_ratio(runs: &[WorkloadRun], workload: &str, servers: [&str; 2]) -> Option<f64> {
+    let [one, other] = servers.map(|server| median(&costs(runs, workload, server), &FIGURES[0]));
+    Some(one?.median / other?.median)
 }
 
 /// Describes the runs of one workload on one server.

@@ -61,7 +61,7 @@ impl<S: Copy + PartialEq + Display> TrafficReport<'_, S> {
     }
 
     /// Returns the median CPU time of `one` divided by that of `other`.
-    fn cpu_ratio(&self, cell: TrafficCase, one: S, other: S) -> Option<f64> {
+    pub(crate) fn cpu_ratio(&self, cell: TrafficCase, one: S, other: S) -> Option<f64> {
         let median = |server| {
             let figures: Vec<f64> = self.of(cell, server).map(|run| run.cpu_us).collect();
             (!figures.is_empty()).then(|| MedianAndRange::of(figures).median)

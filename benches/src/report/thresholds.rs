@@ -1,0 +1,44 @@
+//! Upper limits on figures, which decide the exit status.
+
+use anyhow::{Result, ensure};
+
+/// The limit on CPU time per delivery, relative to another release. Smaller differences can be noise.
+pub(crate) const CPU_RATIO_MAX: f64 = 1.25;
+
+/// Thresholds are optional, because they hold only for an optimized build on an otherwise idle machine.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(crate) struct Thresholds {
+    /// Fail if a figure misses its threshold.
+    #[arg(long)]
+    check: bool,
+}
+
+impl Thresholds {
+    /// Takes the name, value and upper limit of each figure. The verdicts go to standard error, so that the JSON
+    /// remains the last line of standard output.
+    pub(crate) fn check(self, figures: &[(impl AsRef<str>, f64, f64)]) -> Result<()> {
+        let mut missed = Vec::new();
+        for (name, value, limit) in figures.iter().filter(|_| self.check) {
+            let (name, is_met) = (name.as_ref(), value <= limit);
+            eprintln!("{:<6} {name}: {value:.2}, at most {limit}", if is_met { "met" } else { "MISSED" });
+            missed.extend((!is_met).then_some(name));
+        }
+        ensure!(missed.is_empty(), "these thresholds were missed: {}", missed.join("; "));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checked_figure_fails_if_it_is_too_high_or_undefined() {
+        for (check, value, is_ok) in
+            [(true, 2.0, true), (true, 2.1, false), (true, f64::NAN, false), (false, 9.0, true)]
+        {
+            let result = Thresholds { check }.check(&[("time", value, 2.0), ("lost", 0.0, 0.0)]);
+            assert_eq!(result.is_ok(), is_ok, "{check} {value}");
+        }
+    }
+}
