@@ -4,6 +4,7 @@ use revoq_rows::MemoryStore;
 
 use super::DisabledBugFix;
 use super::pki::START;
+use super::stability::Transcript;
 use crate::epoch::RecoveryStep;
 use crate::plan::MissingLinkScan;
 use crate::records::AuditHead;
@@ -24,9 +25,10 @@ pub(super) struct ModelCluster {
     /// Whether every node supports format 4.
     pub(super) may_use_format_4: bool,
     pub(super) reverted: Option<DisabledBugFix>,
+    pub(super) transcript: Transcript,
 }
 
-fn replica(number: u8) -> Node {
+pub(super) fn replica(number: u8) -> Node {
     Node {
         id: NodeId(1),
         name: "replica".parse().expect("a name"),
@@ -83,6 +85,7 @@ impl ModelCluster {
             events: Vec::new(),
             may_use_format_4: reverted.is_none(),
             reverted,
+            transcript: Transcript::default(),
         };
         let cluster =
             Cluster { name: "model".to_owned(), authority_der: vec![1], sealed_authority_key: vec![2] };
@@ -115,6 +118,7 @@ impl ModelCluster {
         let command = Command { original_time, ..Command::new("model", self.time, operation) };
         let command = Command::decode(&command.encode()).expect("the command decodes");
         let applied = apply(&self.store, self.revision, &command).expect(READ_SUCCEEDS);
+        self.transcript.record(&command, &applied);
         let changes = applied.event.as_ref().map_or(&[][..], |event| &event.changes);
         let tenant = changes.iter().find_map(query::dependents::tenant);
         let before = tenant.map(|tenant| (tenant, ended_certificates(&self.store, tenant)));

@@ -17,6 +17,7 @@ mod pki;
 mod promises;
 mod reference;
 mod reference_lifecycle;
+mod stability;
 mod steps;
 
 use history::Script;

@@ -14,6 +14,7 @@ use super::pki::{DAY, FIRST_OWN_CA, PKI, START};
 use super::reference::{
     ModelCredentialId, ReferenceAuthority, ReferenceModel, ReferenceRevokedSerial, TENANTS, TransitionTarget,
 };
+use super::stability::Transcript;
 use super::{DisabledBugFix, SeededRng};
 use crate::query::{self, AdmissionEvaluator};
 use crate::*;
@@ -92,6 +93,10 @@ impl ModelTestRun {
 
     pub(super) fn trace(&self) -> &[String] {
         &self.trace
+    }
+
+    pub(super) fn transcript(self) -> Transcript {
+        self.cluster.transcript
     }
 
     fn initialize(&mut self) {

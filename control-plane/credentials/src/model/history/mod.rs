@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::SeededRng;
 use super::cluster::{ModelCluster, READ_SUCCEEDS};
 use super::promises::{Ban, Basis, Promises};
+use super::stability::Transcript;
 use super::steps::tenant_name;
 use crate::renewal::{RenewalCommand, RenewalPolicy};
 use crate::{Event, Operation, TenantName, View, query};
@@ -79,6 +80,12 @@ impl Script {
         let result = self.steps.iter().try_for_each(|(kind, seed)| history.step(*kind, *seed));
         let trace = history.trace.join("\n");
         result.map_err(|violation| format!("{trace}\n{violation}")).map(|()| trace)
+    }
+
+    pub(super) fn transcript(&self) -> Transcript {
+        let mut history = History::new(self.seed);
+        self.steps.iter().try_for_each(|(kind, seed)| history.step(*kind, *seed)).expect("the promises hold");
+        history.cluster.transcript
     }
 
     /// Removes steps for as long as the history still fails, and returns its trace.
