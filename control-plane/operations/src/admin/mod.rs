@@ -4,66 +4,20 @@
 //! transports make no decisions. Reads are linearizable unless documented otherwise, and lists include the
 //! revision at which they were read.
 
-mod administrators;
-mod affected_sessions;
 mod audit;
-mod audit_retention;
 mod authorities;
-mod authority_requests;
-mod backup;
-mod bulk;
 mod certificates;
-mod client_request;
-mod clock;
 mod cluster;
-mod conflicts;
-mod control_settings;
-mod crls;
-mod device_queries;
-mod devices;
-mod discarded_sessions;
 mod dispatch;
-mod effective_state;
-mod expiry;
-mod explain;
-mod first_use;
 mod idempotency;
-mod imported_policies;
-mod jwts;
-mod keys;
-mod links;
-mod lost_certificates;
+mod logins;
 mod messages;
-mod nodes;
-mod operator_queries;
-mod overlaps;
-mod overload;
 mod pages;
-mod passwords;
-mod persistent_sessions;
 mod policies;
-mod policy_evaluation;
-mod policy_preview;
-mod precautions;
 mod proposed_state;
-mod published_crls;
-mod queues;
-mod renewals;
-mod repeats;
-mod resize;
-mod restore;
-mod retained;
-mod serials;
+mod revocation;
 mod sessions;
-mod settings;
-mod sign_ins;
-mod successors;
 mod tenants;
-mod tokens;
-mod topic_maps;
-mod transitions;
-mod upgrade;
-mod warnings;
 mod web;
 mod webhooks;
 
@@ -96,11 +50,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::{AccessControl, AuthorizationProof, check_tenant_active};
 use crate::publication::StatusPublisher;
-pub(crate) use client_request::PolicyTestRequest;
-pub(crate) use effective_state::WithInheritedDenial;
+pub(crate) use certificates::serials::RequestedSelector;
+pub(crate) use logins::tokens::fingerprint as token_fingerprint;
 pub(crate) use pages::PageRequest;
-pub(crate) use serials::RequestedSelector;
-pub(crate) use tokens::fingerprint as token_fingerprint;
+pub(crate) use policies::client_request::PolicyTestRequest;
+pub(crate) use revocation::effective_state::WithInheritedDenial;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const YEAR_MS: u64 = 365 * DAY_MS;
@@ -205,7 +159,7 @@ impl AdminOperations {
         }
         match (done, permit.tenant()) {
             (Err(refusal @ Refusal::Exists { .. }), Some(scope)) => {
-                Err(conflicts::redact_refusal(&self.read(permit).await?, scope, refusal)?.into())
+                Err(tenants::conflicts::redact_refusal(&self.read(permit).await?, scope, refusal)?.into())
             }
             (done, _) => Ok((revision, done?)),
         }

@@ -1,0 +1,304 @@
+//! CRL sources, which follow the revocations of external authorities.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::Bytes;
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::crl::{CrlHeader, CrlSource, CrlSourceConfig, CrlStep};
+use revoq_credentials::crl_import::CrlImportReport;
+use revoq_credentials::settings::format_duration;
+use revoq_credentials::{Event, Millis, Operation, Refusal, plan, query, x509};
+use revoq_proto::convert::parse;
+use revoq_proto::{input, pem, v1};
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_replica::crl_sources::{CrlJob, CrlOutcome, default_config, problems};
+use revoq_replica::outbound::parse_url;
+
+use crate::access::AuthorizationProof;
+use crate::admin::revocation::successors;
+use crate::admin::revocation::transitions::denied_session_filters;
+use crate::admin::{AdminOperations, DAY_MS, YEAR_MS, changed, ensure_tenant_exists};
+
+const INTERVAL_MS: RangeInclusive<u64> = 1_000..=7 * DAY_MS;
+const LOCKOUT_AFTER_MS: RangeInclusive<u64> = 1_000..=YEAR_MS;
+
+impl AdminOperations {
+    pub(crate) async fn import_crl(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ImportCrlRequest,
+    ) -> Result<v1::CrlImportResponse, Error> {
+        let v1::ImportCrlRequest { tenant, name, crl, issuer, dry_run } = request;
+        let (permit, mut job) = self.crl_job(caller, AdminAction::ImportCrl, &tenant, &name, dry_run).await?;
+        set_issuer(&mut job.config, &issuer)?;
+        // It shares its buffer with the CRL, which is freed before the import.
+        drop(issuer);
+        self.load_crls(permit, job, Some(crl)).await
+    }
+
+    pub(crate) async fn configure_crl_source(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ConfigureCrlSourceRequest,
+    ) -> Result<v1::CrlImportResponse, Error> {
+        let v1::ConfigureCrlSourceRequest { tenant, name, dry_run, .. } = &request;
+        let (permit, mut job) =
+            self.crl_job(caller, AdminAction::ConfigureCrlSource, tenant, name, *dry_run).await?;
+        update_config(&mut job.config, &request)?;
+        if needs_download(&job) {
+            return self.load_crls(permit, job, None).await;
+        }
+        if job.config.issuer.is_empty() {
+            return Err(not_found(&job));
+        }
+        let reader = self.read(permit).await?;
+        let entries =
+            query::crls::source(&reader, &job.tenant, &job.name)?.map_or(0, |source| source.entries);
+        let step = CrlStep::Configure { config: job.config };
+        let operation = query::crls::if_unchanged(&reader, &job.tenant, &job.name, job.configured, step)?
+            .on(&job.tenant, &job.name);
+        let revision = if job.dry_run {
+            self.dry_run_operation(&reader, permit, operation)?.result.map(|_| 0)?
+        } else {
+            self.change(permit, operation).await?.revision.0
+        };
+        Ok(v1::CrlImportResponse { revision, entries, ..Default::default() })
+    }
+
+    pub(crate) async fn refresh_crl_source(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::RefreshCrlSourceRequest,
+    ) -> Result<v1::CrlImportResponse, Error> {
+        let v1::RefreshCrlSourceRequest { tenant, name, dry_run } = request;
+        let (permit, job) =
+            self.crl_job(caller, AdminAction::RefreshCrlSource, &tenant, &name, dry_run).await?;
+        match &job.stored {
+            None => Err(not_found(&job)),
+            Some(CrlSourceConfig { url: None, delta_url: None, .. }) => Err(Error::Precondition(format!(
+                "CRL source {tenant}/{name} has no URL; import a file instead"
+            ))),
+            Some(_) => self.load_crls(permit, job, None).await,
+        }
+    }
+
+    pub(crate) async fn list_crl_sources(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListCrlSourcesRequest,
+    ) -> Result<v1::ListCrlSourcesResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let (reader, now) = (self.read_in(caller, AdminAction::ListCrlSources, &tenant).await?, self.now());
+        run_blocking(move || {
+            ensure_tenant_exists(&reader, &tenant)?;
+            let sources = query::crls::sources(&reader, Some(&tenant))?;
+            let gaps = plan::coverage_gaps(&reader, &sources, now)?;
+            Ok(v1::ListCrlSourcesResponse {
+                sources: sources
+                    .into_iter()
+                    .map(|source| to_source(gaps.contains_key(&source.name), source, now))
+                    .collect(),
+                uncovered_issuers: plan::uncovered_issuers(&reader, &tenant)?,
+                discovery: query::crl_discovery_tenants(&reader)?.contains(&tenant),
+                revision: reader.applied(),
+            })
+        })
+        .await
+    }
+
+    pub(crate) async fn reset_crl_source(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CrlSourceName,
+    ) -> Result<v1::ChangeResponse, Error> {
+        self.change_crl_source(caller, AdminAction::ResetCrlSource, request, CrlStep::Reset {}).await
+    }
+
+    pub(crate) async fn remove_crl_source(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CrlSourceName,
+    ) -> Result<v1::ChangeResponse, Error> {
+        self.change_crl_source(caller, AdminAction::RemoveCrlSource, request, CrlStep::Remove {}).await
+    }
+
+    pub(crate) async fn set_crl_discovery(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::SetCrlDiscoveryRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let permit = self.access.permit_in(caller, AdminAction::SetCrlDiscovery, &tenant)?;
+        self.change(permit, Operation::SetCrlDiscovery { tenant, enabled: request.enabled })
+            .await
+            .map(changed)
+    }
+
+    async fn change_crl_source(
+        &self,
+        caller: &AuthenticatedCaller,
+        action: AdminAction,
+        source: v1::CrlSourceName,
+        step: CrlStep,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let (tenant, name) = (parse("tenant", &source.tenant)?, parse("name", &source.name)?);
+        let permit = self.access.permit_in(caller, action, &tenant)?;
+        self.change(permit, step.on(&tenant, &name)).await.map(changed)
+    }
+
+    /// Authorizes an action, and returns a job with the source's current configuration.
+    async fn crl_job<'a>(
+        &self,
+        caller: &'a AuthenticatedCaller,
+        action: AdminAction,
+        tenant: &str,
+        name: &str,
+        dry_run: bool,
+    ) -> Result<(AuthorizationProof<'a>, CrlJob), Error> {
+        let (tenant, name) = (parse("tenant", tenant)?, parse("name", name)?);
+        let permit = self.access.permit_in(caller, action, &tenant)?;
+        let reader = self.read(permit).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let source = query::crls::source(&reader, &tenant, &name)?;
+        let (configured, stored) = source.map(|source| (source.configured(), source.config)).unzip();
+        let config = stored.clone().unwrap_or_else(default_config);
+        Ok((permit, CrlJob { actor: caller.to_string(), tenant, name, stored, configured, config, dry_run }))
+    }
+
+    async fn load_crls(
+        &self,
+        permit: AuthorizationProof<'_>,
+        job: CrlJob,
+        file: Option<Bytes>,
+    ) -> Result<v1::CrlImportResponse, Error> {
+        let (tenant, dry_run) = (job.tenant.clone(), job.dry_run);
+        let had_format_4 = query::has_format_4(&self.state.stale_read()?)?;
+        let may_miss = self.precedes_migration()?;
+        let CrlOutcome { reports, changes, warnings, .. } = self.crls.load_for_request(job, file).await?;
+        let mut response = v1::CrlImportResponse { warnings, ..totals(&reports) };
+        if dry_run {
+            let (revision, actor, action) = Default::default();
+            let event = Event { revision, time: self.now(), actor, action, changes };
+            let (mut filters, mut cut) = (denied_session_filters(&event), Vec::new());
+            let count = successors::count(&self.read(permit).await?, Some(&event), &mut cut)?;
+            response.warnings.extend(successors::warning(count).filter(|_| !cut.is_empty()));
+            filters.extend(cut);
+            response.revision = 0;
+            response.sessions = self.count_for_dry_run(permit, filters, &mut response.warnings).await;
+        } else {
+            self.ensure_issuers_match(permit, tenant.clone()).await?;
+            if response.issuers > 0 && !had_format_4 {
+                response.revision = self.ensure_successors_reached(&tenant).await?.0;
+            }
+        }
+        if may_miss && response.entries > 0 {
+            response.warnings.extend(self.check_lost_certificates(dry_run).await?);
+        }
+        Ok(response)
+    }
+}
+
+/// A change of other options needs no download, so that a lockout can be lifted while the server is down. A
+/// request that changes nothing does, because it may repeat one whose import was interrupted.
+fn needs_download(CrlJob { stored, config, .. }: &CrlJob) -> bool {
+    let is_new_or_repeated = stored.as_ref().is_none_or(|stored| {
+        stored == config || stored.url != config.url || stored.delta_url != config.delta_url
+    });
+    is_new_or_repeated && (config.url.is_some() || config.delta_url.is_some())
+}
+
+fn not_found(job: &CrlJob) -> Error {
+    Error::NotFound { what: "CRL source", value: format!("{}/{}", job.tenant, job.name) }
+}
+
+fn update_config(config: &mut CrlSourceConfig, request: &v1::ConfigureCrlSourceRequest) -> Result<(), Error> {
+    if let Some(text) = &request.url {
+        config.url = url("url", text)?;
+    }
+    if let Some(text) = &request.delta_url {
+        config.delta_url = url("delta_url", text)?;
+    }
+    if let Some(ms) = request.interval_ms {
+        config.interval_ms = within("interval", ms, INTERVAL_MS)?;
+    }
+    if let Some(ms) = request.lockout_after_ms {
+        config.lockout_after_ms =
+            (ms > 0).then(|| within("lockout_after", ms, LOCKOUT_AFTER_MS)).transpose()?;
+    }
+    set_issuer(config, &request.issuer)
+}
+
+/// An empty file leaves the issuer unchanged.
+fn set_issuer(config: &mut CrlSourceConfig, file: &[u8]) -> Result<(), Error> {
+    let invalid = |remedy: String| Error::invalid("issuer", "certificate", remedy);
+    if !file.is_empty() {
+        let file = input::take(file).map_err(|error| invalid(error.to_string()))?;
+        let der = pem::der_or_pem("issuer", pem::CERTIFICATE, &file);
+        config.issuer = der.map_err(|error| invalid(error.to_string()))?;
+        x509::parse(&config.issuer).map_err(Refusal::from)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn url(field: &'static str, text: &str) -> Result<Option<String>, Error> {
+    let without_password = text.rsplit('@').next().unwrap_or_default();
+    let parsed = (!text.is_empty()).then(|| parse_url(text).map(String::from)).transpose();
+    parsed.map_err(|error| Error::invalid(field, without_password, error.to_string()))
+}
+
+pub(crate) fn within(field: &'static str, ms: u64, range: RangeInclusive<u64>) -> Result<u64, Error> {
+    if range.contains(&ms) {
+        return Ok(ms);
+    }
+    let [given, least, most] =
+        [ms, *range.start(), *range.end()].map(Duration::from_millis).map(format_duration);
+    Err(Error::invalid(field, given, format!("use {least} to {most}")))
+}
+
+fn totals(reports: &[CrlImportReport]) -> v1::CrlImportResponse {
+    let sum = |of: fn(&CrlImportReport) -> u64| reports.iter().map(of).sum();
+    v1::CrlImportResponse {
+        revision: reports.iter().map(|report| report.revision.0).max().unwrap_or_default(),
+        entries: reports.last().map_or(0, |report| report.entries),
+        added: sum(|report| report.added),
+        removed: sum(|report| report.removed),
+        revoked: sum(|report| report.revoked),
+        held: sum(|report| report.held),
+        released: sum(|report| report.released),
+        issuers: sum(|report| report.issuers),
+        ..Default::default()
+    }
+}
+
+fn to_source(has_gap: bool, source: CrlSource, now: Millis) -> v1::CrlSource {
+    let problems = problems(&source, has_gap, now);
+    let CrlSource { config, full, delta, failure, imported, .. } = source;
+    let number = |header: Option<CrlHeader>| Some(header?.number?.to_string());
+    v1::CrlSource {
+        tenant: source.tenant.to_string(),
+        name: source.name.to_string(),
+        issuer: x509::parse(&config.issuer).map(|issuer| issuer.subject_text).unwrap_or_default(),
+        url: config.url.unwrap_or_default(),
+        delta_url: config.delta_url.unwrap_or_default(),
+        interval_ms: config.interval_ms,
+        lockout_after_ms: config.lockout_after_ms.unwrap_or_default(),
+        discovered: config.is_discovered,
+        number: number(full).unwrap_or_default(),
+        delta_number: number(delta).unwrap_or_default(),
+        this_update_ms: full
+            .iter()
+            .chain(&delta)
+            .map(|header| header.this_update.0)
+            .max()
+            .unwrap_or_default(),
+        next_update_ms: source.next_update.map_or(0, |time| time.0),
+        imported_ms: imported.map_or(0, |(_, time)| time.0),
+        revision: imported.map_or(0, |(revision, _)| revision.0),
+        entries: source.entries,
+        problems,
+        failing_since_ms: failure.as_ref().map_or(0, |failure| failure.since.0),
+        error: failure.map(|failure| failure.problem).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,232 @@
+//! Device authorities, both those whose key Revoq holds and trusted external ones.
+
+pub(super) mod crls;
+pub(super) mod links;
+pub(super) mod overlaps;
+pub(super) mod published_crls;
+mod requests;
+
+use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
+use revoq_credentials::{
+    Authority, AuthorityName, Fingerprint, Millis, Operation, Refusal, Role, Status, TenantName, plan, query,
+    x509,
+};
+use revoq_pki::signer::device::DeviceSigningRequest;
+use revoq_pki::signer::{
+    AuthorityProfile, AuthoritySigner, SUBJECT_CHARACTERS_MAX, device, not_before, seconds,
+};
+use revoq_proto::convert::parse;
+use revoq_proto::{pem, v1};
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+
+use super::cluster::warnings;
+use super::{AdminOperations, TTL_MAX_MS, YEAR_MS, common_name, ensure_tenant_exists, ttl};
+use crate::access::AuthorizationProof;
+
+const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
+/// The name of the authority that is created automatically for a tenant that has none.
+const FIRST_AUTHORITY: &str = "devices";
+const INDEXING_WARNING: &str = "more certificates are being indexed in the background, so the count may be too low; \
+                        suspending or revoking the authority already applies to all of them";
+
+impl AdminOperations {
+    pub(super) async fn create_authority(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CreateAuthorityRequest,
+    ) -> Result<v1::CreateAuthorityResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let name: AuthorityName = parse("name", &request.name)?;
+        let permit = self.access.permit_in(caller, AdminAction::CreateAuthority, &tenant)?;
+        let common_name = match common_name(&request.common_name)? {
+            "" => name.to_string(),
+            given => given.to_owned(),
+        };
+        let now = self.now();
+        let ttl_ms = ttl(request.ttl_ms, AUTHORITY_TTL_MS, TTL_MAX_MS)?;
+        let not_after = seconds(now.plus(ttl_ms));
+        let profile =
+            AuthorityProfile { common_name, not_before: not_before(now), not_after, path_length: 0 };
+        let generated = self.signer.new_authority(&profile, None)?;
+        let authority = row(tenant, name, generated.certificate, Some(generated.sealed_key), now)?;
+        self.add_authority(permit, &authority).await
+    }
+
+    /// Creates a tenant's first authority in order to issue a certificate.
+    ///
+    /// Concurrent calls use the same name, so only one creates it. Returns `None` if the authority already
+    /// exists or the caller may not create authorities.
+    pub(super) async fn create_first_authority(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: &DeviceSigningRequest,
+    ) -> Result<Option<AuthorityName>, Error> {
+        if !has_role(caller, Role::Administrator) {
+            return Ok(None);
+        }
+        let name: AuthorityName = FIRST_AUTHORITY.parse()?;
+        let common_name = format!("{} {FIRST_AUTHORITY}", request.tenant);
+        let new = v1::CreateAuthorityRequest {
+            tenant: request.tenant.to_string(),
+            name: name.to_string(),
+            common_name: Some(common_name)
+                .filter(|name| name.len() <= SUBJECT_CHARACTERS_MAX)
+                .unwrap_or_default(),
+            // The authority must also outlive a certificate that is issued later with the same lifetime.
+            ttl_ms: request.ttl_ms.saturating_mul(2).clamp(AUTHORITY_TTL_MS, TTL_MAX_MS),
+        };
+        match self.without_idempotency_key().create_authority(caller, new).await {
+            Ok(_) => Ok(Some(name)),
+            Err(Error::Refused(Refusal::Exists { .. })) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Trusts an external authority, given its certificate as DER or PEM. See [`Authority`] for `first_use`.
+    pub(super) async fn trust_authority(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::TrustAuthorityRequest,
+    ) -> Result<v1::CreateAuthorityResponse, Error> {
+        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let first_use = request.first_use.map(TryInto::try_into).transpose()?;
+        let permit = self.access.permit_in(caller, AdminAction::TrustAuthority, &tenant)?;
+        let authority = row(tenant, name, one_certificate(&request.certificate)?, None, self.now())?;
+        let authority = Authority { first_use, ..authority };
+        let parsed = device::parse(&authority.der)?;
+        if !parsed.is_ca {
+            let remedy = "its basic constraints must include CA:TRUE; \
+                          to register a device certificate, use `revoqctl certificate register`";
+            return Err(Error::invalid("certificate", parsed.subject_text, remedy));
+        }
+        if parsed.not_after < self.now() {
+            let remedy = format!("it expired at {}; trust a valid authority", parsed.not_after);
+            return Err(Error::invalid("certificate", parsed.subject_text, remedy));
+        }
+        if x509::CertificateSummary::of(&authority.der)
+            .is_some_and(|ca| !ca.may_sign_certificates && !ca.is_self_issued())
+        {
+            let remedy = "its key usage lacks keyCertSign, so it may not sign certificates; have it reissued";
+            return Err(Error::invalid("certificate", parsed.subject_text, remedy));
+        }
+        self.check_overlap(permit, &authority).await?;
+        self.needed_links(permit, &authority, false).await?;
+        let added = self.add_authority(permit, &authority).await?;
+        let linked = self.link(permit, &authority).await?;
+        let mut warnings: Vec<String> = warnings::of_key_usage(&(&authority).into()).into_iter().collect();
+        if let Some(earlier) = plan::revoked_predecessor(&self.read(permit).await?, &authority)? {
+            warnings.push(format!(
+                "authority {earlier} had this name and key, and was revoked and deleted: the certificates \
+                 below it are accepted again. If you did not intend that, suspend this authority"
+            ));
+        }
+        if !linked.is_complete {
+            warnings.push(INDEXING_WARNING.to_owned());
+        }
+        // Count again, because the leader may have linked some certificates in the background.
+        let Authority { tenant, name, .. } = &authority;
+        let count = query::authority_count(&self.read(permit).await?, tenant, name)?;
+        let revision = added.revision.max(linked.revision.0);
+        Ok(v1::CreateAuthorityResponse { linked: count, revision, warnings, ..added })
+    }
+
+    pub(super) async fn check_overlap(
+        &self,
+        permit: AuthorizationProof<'_>,
+        authority: &Authority,
+    ) -> Result<(), Error> {
+        if overlaps::may_cross_tenants(permit) {
+            return Ok(());
+        }
+        let (reader, authority) = (self.read(permit).await?, authority.clone());
+        // A duplicate of a trusted certificate is rejected as a conflict, whoever the caller is.
+        let crosses = run_blocking(move || {
+            let is_new = query::authority_by_fingerprint(&reader, &authority.fingerprint)?.is_none();
+            Ok(is_new && plan::crosses_tenants(&reader, &authority)?)
+        });
+        if crosses.await? { Err(overlaps::forbidden("this authority's hierarchy")) } else { Ok(()) }
+    }
+
+    async fn add_authority(
+        &self,
+        permit: AuthorizationProof<'_>,
+        authority: &Authority,
+    ) -> Result<v1::CreateAuthorityResponse, Error> {
+        let operation = Operation::CreateAuthority { authority: authority.clone() };
+        let revision = self.change_idempotently(permit, operation).await?.revision.0;
+        Ok(v1::CreateAuthorityResponse { authority: Some(authority.into()), revision, ..Default::default() })
+    }
+
+    pub(super) async fn list_authorities(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListAuthoritiesRequest,
+    ) -> Result<v1::ListAuthoritiesResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let reader = self.read_in(caller, AdminAction::ListAuthorities, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let items = query::list_authorities(&reader, &tenant)?;
+        Ok(v1::ListAuthoritiesResponse {
+            authorities: items.iter().map(Into::into).collect(),
+            revision: reader.applied(),
+        })
+    }
+
+    /// Returns the authority's certificate as DER.
+    ///
+    /// The certificate is public, but a scoped call stays within its tenant. Its name and key never change,
+    /// so a local read suffices.
+    pub(super) async fn authority_root(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::AuthorityName,
+    ) -> Result<v1::AuthorityRootResponse, Error> {
+        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let authority = query::authority(&self.state.stale_read()?, &tenant, &name)?;
+        let authority = authority
+            .filter(|_| caller.scope().is_none_or(|scope| *scope == tenant))
+            .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{name}") })?;
+        Ok(v1::AuthorityRootResponse { certificate: authority.der.into() })
+    }
+}
+
+pub(super) fn row(
+    tenant: TenantName,
+    name: AuthorityName,
+    der: Vec<u8>,
+    sealed_key: Option<Vec<u8>>,
+    created: Millis,
+) -> Result<Authority, Error> {
+    let parsed = device::parse(&der)?;
+    Ok(Authority {
+        tenant,
+        name,
+        status: Status::ACTIVE,
+        fingerprint: Fingerprint::of(&der),
+        der,
+        not_before: parsed.not_before,
+        not_after: parsed.not_after,
+        created,
+        sealed_key,
+        first_use: None,
+        changed: None,
+        issuers: None,
+    })
+}
+
+/// Extracts exactly one certificate from DER or PEM input.
+fn one_certificate(bytes: &[u8]) -> Result<Vec<u8>, Error> {
+    let mut given = parse_certificates(bytes)?;
+    if given.len() > 1 {
+        let found = format!("{} certificates", given.len());
+        return Err(Error::invalid("certificate", found, "give only the authority's own certificate"));
+    }
+    Ok(given.remove(0))
+}
+
+/// Returns DER input unchanged, or every certificate in PEM input.
+pub(super) fn parse_certificates(bytes: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+    pem::der_or_all_pem("certificate", pem::CERTIFICATE, bytes)
+        .map_err(|error| Error::invalid("certificate", "PEM", error.to_string()))
+}

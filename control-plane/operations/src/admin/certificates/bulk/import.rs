@@ -1,0 +1,217 @@
+//! Registers many certificates.
+
+use std::collections::BTreeMap;
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::apply::BatchDryRun;
+use revoq_credentials::plan::{CertificatePlacement, CertificatePlacer};
+use revoq_credentials::x509::Fields;
+use revoq_credentials::{
+    AuthorityName, Certificate, DeviceName, Feature, Fingerprint, FirstUse, Labels, NewCertificate,
+    Operation, Refusal, Revision, State, TenantName, query,
+};
+use revoq_pki::signer::device;
+use revoq_proto::convert::{parse, parse_optional};
+use revoq_proto::v1;
+use revoq_proto::v1::import_certificates_request::Entry;
+use revoq_proto::v1::import_certificates_response::Imported;
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_rows::{CachedReader, Reader};
+
+use super::BulkPlan;
+use crate::admin::authorities::{overlaps, parse_certificates};
+use crate::admin::tenants::conflicts;
+use crate::admin::{AdminOperations, ensure_tenant_exists};
+
+/// See [`BATCH_COST_MAX`](super::BATCH_COST_MAX).
+const REGISTRATION_COST: usize = 4;
+/// The maximum number of certificates supplied with a leaf. Path building is quadratic in it.
+const SUPPLIED_MAX: usize = 32;
+
+impl AdminOperations {
+    pub(crate) async fn import_certificates(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ImportCertificatesRequest,
+    ) -> Result<v1::ImportCertificatesResponse, Error> {
+        let v1::ImportCertificatesRequest { tenant, entries, naming, dry_run } = request;
+        let tenant: TenantName = parse("tenant", &tenant)?;
+        let permit = self.access.permit_in(caller, AdminAction::ImportCertificates, &tenant)?;
+        self.check_entry_count(entries.len())?;
+        let reader = self.read(permit).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        self.cluster.require_feature_for_change(Feature::Batches, dry_run).await?;
+        let (may_cross_tenants, time) = (overlaps::may_cross_tenants(permit), self.state.clock.stamp());
+        let read_at = reader.applied();
+        let planner = run_blocking(move || {
+            let reader = CachedReader::new(&reader);
+            let mut planner = ImportPlanner::new(&reader, tenant, naming, may_cross_tenants)?;
+            let mut planned = BatchDryRun::new(&reader, Revision(read_at + 1), time);
+            for (index, entry) in (0..).zip(&entries) {
+                planner
+                    .add(&reader, &mut planned, index, entry)
+                    .or_else(|error| planner.plan.reject(index, error))?;
+            }
+            Ok(planner)
+        });
+        let ImportPlanner { tenant, placer, plan, leaves, response, .. } = planner.await?;
+        if dry_run {
+            return Ok(v1::ImportCertificatesResponse { rejected: plan.rejected, ..response });
+        }
+        let done = self.commit_plan(permit, &tenant, "register", plan).await?;
+        let reader = self.read(permit).await?;
+        let links = run_blocking(move || Ok(placer.missing_links(&reader, &leaves)?)).await?;
+        self.cluster.write_links(&caller.to_string(), links).await?;
+        Ok(v1::ImportCertificatesResponse { revision: done.revision.0.max(read_at), ..response })
+    }
+}
+
+/// Turns entries into operations.
+struct ImportPlanner {
+    tenant: TenantName,
+    may_cross_tenants: bool,
+    placer: CertificatePlacer,
+    /// The first-use rules, unless the request has its own templates.
+    rules: BTreeMap<AuthorityName, FirstUse>,
+    default_rule: FirstUse,
+    plan: BulkPlan,
+    /// Includes those already registered, whose links an interrupted request may have left unwritten.
+    leaves: Vec<Fingerprint>,
+    response: v1::ImportCertificatesResponse,
+}
+
+impl ImportPlanner {
+    fn new(
+        reader: &dyn Reader,
+        tenant: TenantName,
+        naming: Option<v1::FirstUse>,
+        may_cross_tenants: bool,
+    ) -> Result<ImportPlanner, Error> {
+        let authorities = match &naming {
+            Some(naming) if naming.needs_approval => {
+                return Err(Error::invalid(
+                    "naming.needs_approval",
+                    true,
+                    "an import approves its certificates",
+                ));
+            }
+            Some(_) => Vec::new(),
+            None => query::list_authorities(reader, &tenant)?,
+        };
+        Ok(ImportPlanner {
+            placer: CertificatePlacer::new(reader, &tenant)?,
+            tenant,
+            may_cross_tenants,
+            rules: authorities.into_iter().filter_map(|one| Some((one.name, one.first_use?))).collect(),
+            default_rule: naming.unwrap_or_default().try_into()?,
+            plan: BulkPlan::default(),
+            leaves: Vec::new(),
+            response: v1::ImportCertificatesResponse::default(),
+        })
+    }
+
+    fn add(
+        &mut self,
+        reader: &dyn Reader,
+        planned: &mut BatchDryRun<'_>,
+        index: u32,
+        entry: &Entry,
+    ) -> Result<(), Error> {
+        let (der, given) = certificates(entry)?;
+        let (fingerprint, named) = (Fingerprint::of(&der), parse_optional("device", &entry.device)?);
+        self.leaves.push(fingerprint);
+        let known = query::certificate_by_fingerprint(planned, &fingerprint)?;
+        let placed = self.placer.place(reader, &der, &given);
+        if known.as_ref().is_some_and(|known| self.is_imported(known, named.as_ref())) {
+            self.response.unchanged += 1;
+            return Ok(());
+        }
+        let CertificatePlacement { authority, registration, crosses_tenants } = placed?;
+        if known.is_none() {
+            self.check_unregistered(reader, &fingerprint, crosses_tenants)?;
+        }
+        let (name, labels) = self.describe(&der, authority.as_ref(), named)?;
+        let certificates_before =
+            query::device(reader, &self.tenant, &name)?.map_or(0, |device| device.certificates);
+        let imported = Imported { index, device: name.to_string(), certificates_before };
+        let mut operations = Vec::new();
+        if !labels.is_empty() {
+            operations.push(Operation::CreateDevice {
+                tenant: self.tenant.clone(),
+                name: name.clone(),
+                labels,
+            });
+        }
+        let registration =
+            (authority.is_some() || !registration.companions.is_empty()).then_some(registration);
+        let new =
+            NewCertificate { registration, ..device::describe(self.tenant.clone(), name, authority, der)? };
+        operations.push(Operation::AddCertificate { certificate: Box::new(new) });
+        match planned.add(&operations) {
+            Err(revoq_credentials::Error::Refused(refusal)) => {
+                return Err(conflicts::redact_refusal(planned, &self.tenant, refusal)?.into());
+            }
+            added => added?,
+        }
+        operations.into_iter().for_each(|operation| self.plan.push(operation, REGISTRATION_COST));
+        self.response.imported.push(imported);
+        Ok(())
+    }
+
+    /// Whether nothing is left to do. A certificate that was restored without its DER is registered again.
+    fn is_imported(&self, known: &Certificate, named: Option<&DeviceName>) -> bool {
+        known.tenant == self.tenant && !known.der.is_empty() && named.is_none_or(|name| known.device == *name)
+    }
+
+    fn check_unregistered(
+        &self,
+        reader: &dyn Reader,
+        fingerprint: &Fingerprint,
+        crosses_tenants: bool,
+    ) -> Result<(), Error> {
+        if crosses_tenants && !self.may_cross_tenants {
+            return Err(overlaps::forbidden("this certificate's issuer"));
+        }
+        // Repeating an old import must not undo a deletion.
+        if query::denied(reader, fingerprint)?.is_some_and(|denial| denial.state == State::Deleted) {
+            let text =
+                "this certificate was deleted; to accept it again, use `revoqctl certificate register`";
+            return Err(Error::Precondition(text.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// The name of a certificate's device, and its labels if it is new.
+    fn describe(
+        &self,
+        der: &[u8],
+        authority: Option<&AuthorityName>,
+        named: Option<DeviceName>,
+    ) -> Result<(DeviceName, Labels), Error> {
+        let rule = authority.and_then(|name| self.rules.get(name)).unwrap_or(&self.default_rule);
+        let fields = Fields::of(der).map_err(Refusal::from)?;
+        let missing = |field| {
+            Error::Precondition(format!(
+                "the certificate has no ${{{field}}}; name its device, or use another template"
+            ))
+        };
+        let name = match named {
+            Some(name) => name,
+            None => rule.device().fill(&fields).map_err(missing)?.parse()?,
+        };
+        Ok((name, rule.labels_of(&fields)?))
+    }
+}
+
+/// The leaf of an entry and its intermediates, in DER.
+fn certificates(entry: &Entry) -> Result<(Vec<u8>, Vec<Vec<u8>>), Error> {
+    let mut given = parse_certificates(&entry.certificate)?;
+    let der = given.remove(0);
+    device::ensure_key_supported(&der)?;
+    given.extend(entry.intermediates.iter().map(|der| der.to_vec()));
+    if given.len() > SUPPLIED_MAX {
+        return Err(Error::invalid("intermediates", given.len(), format!("give at most {SUPPLIED_MAX}")));
+    }
+    Ok((der, given))
+}

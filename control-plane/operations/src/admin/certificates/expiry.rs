@@ -1,0 +1,78 @@
+//! Expiring certificates: their list, and their summary in the status of the cluster.
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::expiry::ExpirySummary;
+use revoq_credentials::query::expiry::{RenewalCheck, reported_period};
+use revoq_credentials::query::{self, CertificateFilter, Page};
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_replica::expiry::CertificateKind;
+
+use crate::admin::{AdminOperations, certificates, ensure_tenant_exists};
+
+impl AdminOperations {
+    pub(crate) async fn list_expiring(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListExpiringRequest,
+    ) -> Result<v1::ListCertificatesResponse, Error> {
+        let v1::ListExpiringRequest { list, within_ms, needs_renewal } = request;
+        let (tenant, filter, paging) = certificates::parse_list_request(&list.unwrap_or_default())?;
+        let reader = self.read_in(caller, AdminAction::ListExpiring, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let now = self.now();
+        let period = if needs_renewal { reported_period(now) } else { now..=now.plus(within_ms) };
+        let filter = CertificateFilter { expires: Some(period), ..filter };
+        run_blocking(move || {
+            certificates::list_response(&reader, paging.rows, |rows| {
+                let page = query::list_certificates(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
+                let (mut check, mut items) = (RenewalCheck::new(&reader, now)?, Vec::new());
+                for certificate in page.items {
+                    if !needs_renewal || check.needs_renewal(&certificate)? {
+                        items.push(certificate);
+                    }
+                }
+                Ok(Page { items, next: page.next })
+            })
+        })
+        .await
+    }
+}
+
+pub(crate) fn status((kind, summary): (CertificateKind, ExpirySummary)) -> v1::CertificateExpiry {
+    let ExpirySummary { expiring, expired, first } = summary;
+    let (not_after, holder) = first.unwrap_or_default();
+    v1::CertificateExpiry {
+        kind: kind.name().to_owned(),
+        expiring,
+        expired,
+        not_after_ms: not_after.0,
+        holder,
+    }
+}
+
+pub(crate) fn warning((kind, summary): &(CertificateKind, ExpirySummary)) -> Option<String> {
+    let (not_after, holder) = summary.first.as_ref()?;
+    let more = match summary.expiring + summary.expired {
+        0 => return None,
+        1 => String::new(),
+        all => format!(", the first of {all} that need renewal"),
+    };
+    let remedy = match kind {
+        CertificateKind::Device => {
+            let tenant = holder.split('/').next().unwrap_or_default();
+            &format!("see `revoqctl certificate list --needs-renewal --tenant {tenant}`")
+        }
+        CertificateKind::Authority => "move its devices to a new authority",
+        CertificateKind::Server => {
+            "replace the certificate files, or see the node's log if the cluster issues it"
+        }
+        CertificateKind::Node => {
+            "let a broker node join again, or see a replica's log for why it does not renew"
+        }
+        CertificateKind::Administrator => "run `revoqctl administrator reissue NAME`",
+    };
+    let verb = if summary.expired > 0 { "expired" } else { "expires" };
+    Some(format!("the {} certificate of {holder} {verb} at {not_after}{more}: {remedy}", kind.name()))
+}

@@ -1,0 +1,36 @@
+//! The rules by which external authorities register certificates on first use.
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::{Operation, epoch, query};
+use revoq_proto::convert::parse;
+use revoq_proto::v1;
+use revoq_replica::Error;
+
+use crate::admin::{AdminOperations, changed};
+
+impl AdminOperations {
+    /// Sets the first-use rule of an external authority. With `None`, its certificates must be registered
+    /// explicitly.
+    pub(crate) async fn set_first_use(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::SetFirstUseRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let (tenant, authority) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let first_use = request.first_use.map(TryInto::try_into).transpose()?;
+        let permit = self.access.permit_in(caller, AdminAction::SetFirstUse, &tenant)?;
+        let reader = self.read(permit).await?;
+        let before = query::authority(&reader, &tenant, &authority)?;
+        let before = before
+            .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{authority}") })?;
+        let confirms =
+            epoch::unconfirmed_rules(&reader, Some(&tenant))?.iter().any(|of| of.name == authority);
+        // A no-op does not require the feature.
+        if before.first_use == first_use && !confirms {
+            return Ok(v1::ChangeResponse { revision: reader.applied(), warnings: Vec::new() });
+        }
+        drop(reader);
+        let operation = Operation::SetFirstUse { tenant, authority, first_use };
+        self.change_idempotently(permit, operation).await.map(changed)
+    }
+}

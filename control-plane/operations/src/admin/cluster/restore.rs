@@ -1,0 +1,163 @@
+//! Forced recovery of a Raft group that has permanently lost its quorum.
+
+use std::time::Duration;
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_consensus::StateReader;
+use revoq_credentials::epoch::{self, Epoch};
+use revoq_credentials::node_fence::{UNKNOWN_BROKERS, UNKNOWN_BROKERS_ADVICE};
+use revoq_credentials::{NodeFencing, NodeId, Operation, query};
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey, RaftProgressReport, SurveyedReplica};
+use tokio::time::timeout;
+
+use crate::admin::AdminOperations;
+
+/// How long to wait for a quorum before it is considered lost.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl AdminOperations {
+    /// Makes this replica exit, and restart as the only member of both groups. Returns its name and its last
+    /// revision.
+    pub(crate) async fn restore(
+        &self,
+        caller: &AuthenticatedCaller,
+        _: v1::RestoreRequest,
+    ) -> Result<v1::RestoreResponse, Error> {
+        self.access.permit(caller, AdminAction::Restore)?;
+        if matches!(timeout(QUORUM_TIMEOUT, self.state.read()).await, Ok(Ok(_))) {
+            return Err(Error::Precondition(
+                "nothing changed: a majority of the replicas is reachable; remove the lost replicas with \
+                 `revoqctl cluster remove`, then add new ones"
+                    .to_owned(),
+            ));
+        }
+        let status = self.state.group.status();
+        if let Some(better) = more_complete(&self.cluster.survey().await?, status.node) {
+            return Err(Error::Precondition(format!(
+                "nothing changed: {better} has data that this replica lacks; run the command on {better}"
+            )));
+        }
+        let row = query::node(&self.state.stale_read()?, NodeId(status.node))?;
+        let name = row.map(|row| row.name.to_string());
+        let name = name.ok_or_else(|| Error::NotFound { what: "node", value: status.node.to_string() })?;
+        self.state.data.request_forced_recovery()?;
+        self.ended.cancel();
+        Ok(v1::RestoreResponse { replica: name, revision: status.last_log })
+    }
+
+    /// Restarts the message log from its most complete copy.
+    ///
+    /// Every remaining replica takes part in the choice, so none can return later with a longer log or form a
+    /// second quorum.
+    pub(crate) async fn recover_messages(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::RecoverMessagesRequest,
+    ) -> Result<v1::RecoverMessagesResponse, Error> {
+        let v1::RecoverMessagesRequest { dry_run, others_are_lost } = request;
+        let permit = self.access.permit(caller, AdminAction::RecoverMessages)?;
+        let rows = query::nodes(&self.read(permit).await?)?;
+        let log = self.cluster.survey().await?.messages;
+        let log = log.ok_or_else(|| Error::Precondition("this cluster has no message log".to_owned()))?;
+        let (survivor, removed) = plan(&log, others_are_lost)
+            .map_err(|why| Error::Precondition(format!("nothing changed: {why}")))?;
+        let recovery = v1::RecoverMessagesResponse {
+            last_index: survivor.last_log().1,
+            replica: survivor.name.clone(),
+            removed: removed.iter().map(|replica| replica.name.clone()).collect(),
+        };
+        if dry_run {
+            return Ok(recovery);
+        }
+        let detail = match survivor.last_log().1 {
+            0 => format!("no copy survives; restarted empty on replica {}", survivor.name),
+            index => format!("from the copy of replica {}, which ends at index {index}", survivor.name),
+        };
+        self.audit(permit, "messages.recover", "messages".to_owned(), detail).await?;
+        for replica in removed {
+            self.change(permit, Operation::RemoveNode { node: NodeId(replica.node) }).await?;
+        }
+        let terms = log.replicas.iter().filter_map(|replica| Some(replica.report.progress()?.term));
+        let term = terms.max().unwrap_or_default();
+        let address = rows.into_iter().find(|row| row.id.0 == survivor.node).and_then(|row| row.address);
+        self.state.peers.recover_messages(&address.unwrap_or_default(), term).await.map_err(|status| {
+            Error::Precondition(format!(
+                "{} did not confirm the recovery: {}; check `revoqctl cluster status`, and repeat the \
+                 command if the message log has no leader",
+                survivor.name,
+                status.message()
+            ))
+        })?;
+        Ok(recovery)
+    }
+}
+
+/// Returns the steps that remain after a recovery.
+pub(crate) fn status_warning(reader: &StateReader) -> Result<Vec<String>, Error> {
+    let unknown = query::node_fence(reader, UNKNOWN_BROKERS)?.filter(|row| row.state == NodeFencing::Pending);
+    let advice = unknown.map(|_| UNKNOWN_BROKERS_ADVICE.to_owned());
+    Ok(lost_changes_warning(reader)?.into_iter().chain(advice).collect())
+}
+
+/// Warns of a forced recovery, until an administrator has finished its replay.
+fn lost_changes_warning(reader: &StateReader) -> Result<Option<String>, Error> {
+    let Some(Epoch { time, last_entry, repeated, failed, lost_log: Some(lost), .. }) =
+        epoch::current(reader)?
+    else {
+        return Ok(None);
+    };
+    let reported = match repeated + failed {
+        0 => String::new(),
+        _ => format!(" Lost denials that broker nodes reported: {repeated} in force again, {failed} failed."),
+    };
+    Ok(Some(format!(
+        "the forced recovery at {time} may have lost revocations and other changes after revision {}.{reported} \
+         Review `revoqctl audit list --after {last_entry}`, pass any saved audit log to `revoqctl audit replay`, \
+         and then run `revoqctl audit replay --finish`",
+        lost.revision
+    )))
+}
+
+/// Chooses the survivor and the replicas to remove, or returns why the log must not be recovered now.
+fn plan(
+    log: &RaftGroupSurvey,
+    others_are_lost: bool,
+) -> Result<(SurveyedReplica, Vec<SurveyedReplica>), String> {
+    if log.has_quorum() {
+        return Err("the message log has a quorum, so it needs no recovery".to_owned());
+    }
+    for SurveyedReplica { name, report, .. } in &log.replicas {
+        let problem = match report {
+            RaftProgressReport::Unreachable if !others_are_lost => {
+                "is unreachable and may have the most complete copy; start it or, if its data is lost, add --others-are-lost"
+            }
+            RaftProgressReport::OldRelease => {
+                "runs a release that cannot take part in a recovery; upgrade it"
+            }
+            RaftProgressReport::Starting => "is opening the message log; try again",
+            RaftProgressReport::Unreachable | RaftProgressReport::Progress(_) => continue,
+        };
+        return Err(format!("{name} {problem}"));
+    }
+    let survivor = log.most_complete().ok_or("no replica responded; try again")?.clone();
+    let removed = log.replicas.iter().filter(|replica| !replica.is_reachable()).cloned().collect();
+    Ok((survivor, removed))
+}
+
+/// Returns the name of a replica that is ahead of `node` in at least one group, and not behind `node` in
+/// either group.
+fn more_complete(survey: &ClusterSurvey, node: u64) -> Option<String> {
+    let logs = |node| {
+        let last_log =
+            |group: &RaftGroupSurvey| group.replica(node).map(SurveyedReplica::last_log).unwrap_or_default();
+        survey.groups().map(last_log).collect::<Vec<_>>()
+    };
+    let own = logs(node);
+    let is_better = |replica: &&SurveyedReplica| {
+        let other = logs(replica.node);
+        other != own && other.iter().zip(&own).all(|(other, own)| other >= own)
+    };
+    survey.credentials.replicas.iter().find(is_better).map(|replica| replica.name.clone())
+}

@@ -1,0 +1,192 @@
+//! Replicated settings.
+
+use std::time::Duration;
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::settings::events::{self, EventSettingChange};
+use revoq_credentials::settings::{
+    SettingError, control, definitions, is_chosen_by_tenant, is_per_tenant, quota,
+};
+use revoq_credentials::{AppliedCommand, Change, ClientCertificateMode, Operation, Refusal, Settings, query};
+use revoq_credentials::{SessionStorageMode, TenantName};
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_replica::brokers::sessions::SessionFilter;
+
+use super::{control_settings, warnings};
+use crate::access::AccessTarget;
+use crate::admin::AdminOperations;
+
+/// How long a change of `events` waits for the message log to apply it, and how often it checks.
+const EVENTS_TIMEOUT: Duration = Duration::from_secs(3);
+const EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const EVENTS_PENDING: &str =
+    "the message log has not applied this change yet; check `revoqctl cluster status`";
+const EVENTS_PAUSED: &str = "events are enabled, but none are published while `sessions` is node";
+
+/// Returns a filter for the sessions that the `current` settings accept and the `proposed` settings reject.
+fn newly_rejected_sessions(current: &Settings, proposed: &Settings) -> Option<SessionFilter> {
+    let needs_certificate =
+        |settings: &Settings| settings.client_certificate == ClientCertificateMode::Required;
+    match () {
+        () if needs_certificate(proposed) && !needs_certificate(current) => {
+            Some(SessionFilter::WithoutCertificate)
+        }
+        () if current.admits_anonymous() && !proposed.admits_anonymous() => {
+            Some(SessionFilter::WithoutCredential)
+        }
+        () => None,
+    }
+}
+
+/// Rewrites the error for an invalid setting to list all valid keys or values. The refusal from `apply` lists
+/// only those that every release supports.
+fn with_all_valid_values(error: Error, key: &str, value: Option<&str>) -> Error {
+    let quotas = quota::DEFINITIONS.iter().map(|definition| definition.key).chain([events::KEY]);
+    let keys: Vec<_> = quotas.chain(control::DEFINITIONS.iter().map(|definition| definition.key)).collect();
+    match (error, Settings::default().set(key, value)) {
+        (Error::Refused(Refusal::Invalid { .. }), Err(mut invalid)) if !keys.contains(&key) => {
+            if Settings::default().show(key).is_none() {
+                invalid =
+                    SettingError { remedy: format!("{}, {}", invalid.remedy, keys.join(", ")), ..invalid };
+            }
+            Refusal::from(invalid).into()
+        }
+        (error, _) => error,
+    }
+}
+
+/// Returns the required scope of access and the operation for a change. A call that is limited to a tenant
+/// changes that tenant's own value.
+fn change_of<'a>(
+    caller: &'a AuthenticatedCaller,
+    key: &str,
+    value: Option<String>,
+    before: Option<String>,
+) -> (AccessTarget<'a>, Operation) {
+    let Some(tenant) = caller.scope().filter(|_| is_per_tenant(key)) else {
+        return (AccessTarget::Cluster, Operation::set_setting(key.to_owned(), value, before));
+    };
+    if key == events::KEY {
+        let change = EventSettingChange { tenant: Some(tenant.clone()), value, before };
+        return (AccessTarget::Tenant(tenant), Operation::SetEvents(change));
+    }
+    // A tenant chooses its overflow policy, but not its limits.
+    let reach = if is_chosen_by_tenant(key) {
+        AccessTarget::Tenant(tenant)
+    } else {
+        AccessTarget::TenantItself(tenant)
+    };
+    (reach, Operation::SetQuota { tenant: Some(tenant.clone()), key: key.to_owned(), value, before })
+}
+
+impl AdminOperations {
+    /// Returns every setting, sorted by key. A call that is limited to a tenant gets that tenant's quotas.
+    pub(crate) async fn list_settings(
+        &self,
+        caller: &AuthenticatedCaller,
+        _: v1::ListSettingsRequest,
+    ) -> Result<v1::ListSettingsResponse, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListSettings)?;
+        let (reader, mut settings) = (self.read(permit).await?, Vec::new());
+        let mut add = |key: &str, value, default: &str, description: &str| {
+            let [key, default, description] = [key, default, description].map(str::to_owned);
+            settings.push(v1::Setting { key, value, default, description });
+        };
+        for definition in definitions() {
+            let value = query::setting(&reader, definition.key)?.unwrap_or_default();
+            add(definition.key, value, definition.default, definition.description);
+        }
+        let quotas =
+            query::quota_settings(&reader, permit.tenant())?.or(query::quota_settings(&reader, None)?);
+        for definition in &quota::DEFINITIONS {
+            add(definition.key, quotas.show(definition), definition.default, definition.description);
+        }
+        let has_events = query::events_since(&reader, permit.tenant())?.is_some();
+        add(events::KEY, events::show(has_events).to_owned(), events::OFF, events::DESCRIPTION);
+        // These describe the cluster's infrastructure, which a tenant must not see.
+        for definition in control::DEFINITIONS.iter().filter(|_| caller.bound_to().is_none()) {
+            let value = query::control_setting(&reader, definition)?;
+            add(definition.key, value, definition.default, definition.description);
+        }
+        settings.sort_by(|one, other| one.key.cmp(&other.key));
+        Ok(v1::ListSettingsResponse { settings, revision: reader.applied() })
+    }
+
+    /// Returns up to `limit` sessions that a new setting value would cut, and their total count. Changes
+    /// nothing.
+    pub(crate) async fn rehearse_setting(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::RehearseSettingRequest,
+    ) -> Result<v1::ListSessionsResponse, Error> {
+        let v1::RehearseSettingRequest { key, value, limit } = request;
+        let value = Some(value).filter(|value| !value.is_empty());
+        let value = value.map(|value| control_settings::canonical(&key, value)).transpose()?;
+        let (reach, operation) = change_of(caller, &key, value.clone(), None);
+        let permit = self.access.permit_on(caller, AdminAction::RehearseSetting, reach)?;
+        let reader = self.read(permit).await?;
+        let current = query::settings(&reader)?;
+        let event = match self.dry_run_operation(&reader, permit, operation)? {
+            AppliedCommand { result: Err(refusal), .. } => {
+                return Err(with_all_valid_values(refusal.into(), &key, value.as_deref()));
+            }
+            AppliedCommand { event, .. } => event,
+        };
+        drop(reader);
+        let mut proposed = current.clone();
+        for change in event.iter().flat_map(|event| &event.changes) {
+            if let Change::Setting { key, value } = change {
+                proposed.set(key, Some(value)).map_err(|error| Error::corrupt("a setting", error))?;
+            }
+        }
+        match newly_rejected_sessions(&current, &proposed) {
+            Some(filter) => Ok(self.matching_sessions(filter, limit).await),
+            None => Ok(v1::ListSessionsResponse::default()),
+        }
+    }
+
+    /// Changes a setting, or resets it to its default if `value` is empty.
+    ///
+    /// Fails if `before` is given and differs from the current value. Returns the revision, and warnings
+    /// about the resulting settings.
+    pub(crate) async fn set_setting(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::SetSettingRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let v1::SetSettingRequest { key, value, before } = request;
+        let value = Some(value).filter(|value| !value.is_empty());
+        let value = value.map(|value| control_settings::canonical(&key, value)).transpose()?;
+        let (reach, operation) = change_of(caller, &key, value.clone(), before);
+        let permit = self.access.permit_on(caller, AdminAction::SetSetting, reach)?;
+        let changed = self.change(permit, operation).await;
+        let revision =
+            changed.map_err(|error| with_all_valid_values(error, &key, value.as_deref()))?.revision;
+        let reader = self.read(permit).await?;
+        let settings = query::settings(&reader)?;
+        let mut warnings = warnings::of_settings(&settings);
+        if settings.sessions == SessionStorageMode::Node {
+            let is_paused =
+                key == "sessions" && query::event_settings(&reader)?.values().any(Option::is_some);
+            warnings.extend(is_paused.then(|| EVENTS_PAUSED.to_owned()));
+        } else if key == events::KEY {
+            let is_enabled = query::events_since(&reader, caller.scope())?.is_some();
+            let applied =
+                tokio::time::timeout(EVENTS_TIMEOUT, self.until_events_are(caller.scope(), is_enabled));
+            warnings.extend(applied.await.is_err().then(|| EVENTS_PENDING.to_owned()));
+        }
+        Ok(v1::ChangeResponse { revision: revision.0, warnings })
+    }
+
+    /// Waits until the message log applies a value of `events`, so that it holds for the next connection.
+    async fn until_events_are(&self, tenant: Option<&TenantName>, is_enabled: bool) {
+        let applied = || {
+            let log = self.messages.group()?.reader().ok()?;
+            revoq_message_log::query::has_events(&log, tenant.map_or("", TenantName::as_str)).ok()
+        };
+        while applied() != Some(is_enabled) {
+            tokio::time::sleep(EVENTS_POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Warnings for operators, each with its remedy.
+
+use revoq_credentials::limits::{MESH_NODES_MAX, PAGE_SIZE_MAX};
+use revoq_credentials::query::SelectorMatches;
+use revoq_credentials::x509::CertificateSummary;
+use revoq_credentials::{
+    AnonymousClientPolicy, Authority, AuthorityView, ClientCertificateMode, DeviceCredential, Drained,
+    Operation, Policy, RevocationReason, Selector, Settings, State, TenantName, Transition, plan, query,
+};
+use revoq_proto::v1;
+use revoq_rows::{ReadError, Reader};
+
+/// The maximum number of tenants, authorities or drained nodes that the warnings name.
+const NAMES_MAX: usize = 3;
+
+/// Formats the first few items, followed by the number of remaining ones.
+pub(crate) fn format_truncated_list(items: impl ExactSizeIterator<Item = impl ToString>) -> String {
+    const LISTED_MAX: usize = 10;
+    let more = items.len().saturating_sub(LISTED_MAX);
+    let listed = items.take(LISTED_MAX).map(|item| item.to_string()).collect::<Vec<_>>().join(", ");
+    if more == 0 { listed } else { format!("{listed} and {more} more") }
+}
+
+/// Returns the first few warnings, and one that counts the rest.
+pub(crate) fn first_few(warnings: impl Iterator<Item = String>, rest: &str) -> Vec<String> {
+    let mut warnings: Vec<_> = warnings.collect();
+    if warnings.len() > NAMES_MAX {
+        let more = warnings.split_off(NAMES_MAX).len();
+        warnings.push(format!("{more} more {rest}"));
+    }
+    warnings
+}
+
+/// Warns about an authority that is trusted although it may not sign certificates. Rejecting it now would
+/// lock its devices out.
+pub(crate) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
+    let is_lacking =
+        authority.state != State::Deleted && !CertificateSummary::of(&authority.der)?.may_sign_certificates;
+    is_lacking.then(|| {
+        format!(
+            "the key usage of authority {}/{} lacks keyCertSign, so other software rejects its certificates: \
+             have it reissued with keyCertSign, and trust the new certificate",
+            authority.tenant, authority.name
+        )
+    })
+}
+
+/// Warns that a denial of an external authority cannot reach certificates through an unknown intermediate.
+pub(crate) fn of_unknown_issuers(
+    reader: &dyn Reader,
+    authority: &Authority,
+) -> Result<Option<String>, ReadError> {
+    let Authority { tenant, name, der, .. } = authority;
+    let plan::UnknownIssuers { issuers, is_truncated } = plan::gaps(reader, tenant, der)?;
+    let mut names: Vec<String> = issuers.iter().map(|issuer| format!("`{issuer}`")).collect();
+    names.extend(is_truncated.then(|| "possibly other CAs".to_owned()));
+    Ok((!names.is_empty()).then(|| {
+        format!(
+            "tenant {tenant} has certificates whose path ends at an unknown issuer, and they are not \
+             affected: {}. If such an issuer is below authority {name}, trust it with \
+             `revoqctl authority trust` to extend the denial",
+            format_truncated_list(names.iter())
+        )
+    }))
+}
+
+/// Returns the warnings about the authorities and certificates of one tenant, or of all tenants.
+pub(super) fn of_certificates(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+) -> Result<Vec<String>, ReadError> {
+    let mut authorities = query::all_authorities(reader)?;
+    authorities.retain(|authority| !authority.signs && scope.is_none_or(|scope| authority.tenant == *scope));
+    let mut warnings = first_few(authorities.iter().filter_map(of_key_usage), "authorities lack keyCertSign");
+    let incomplete = plan::incomplete_certificates(reader, scope)?;
+    if !incomplete.is_empty() {
+        let devices =
+            format_truncated_list(incomplete.iter().map(|one| format!("{}/{}", one.tenant, one.device)));
+        warnings.push(format!(
+            "the certificates of devices {devices} were restored without their contents, and are suspended \
+             whenever a denial may affect them: to fix this, run `revoqctl certificate register DEVICE FILE` \
+             for each"
+        ));
+    }
+    Ok(warnings)
+}
+
+/// Warns if the settings accept unauthenticated clients.
+pub(super) fn of_settings(settings: &Settings) -> Vec<String> {
+    let client_certificate = settings.client_certificate;
+    let open = match (client_certificate, settings.anonymous) {
+        (ClientCertificateMode::Required, _) | (_, AnonymousClientPolicy::Refuse) => return Vec::new(),
+        (_, AnonymousClientPolicy::Allow) => "clients without credentials are accepted",
+        (_, AnonymousClientPolicy::Unchecked) => {
+            "clients without a certificate are accepted, and CONNECT usernames and passwords are not checked"
+        }
+    };
+    vec![format!(
+        "client_certificate is {client_certificate}, so {open}: to require credentials, run \
+         `revoqctl setting set anonymous refuse`"
+    )]
+}
+
+/// Warns that a revocation with reason `certificateHold` is permanent. X.509 lets a CA lift a hold, so
+/// callers may expect it to be temporary.
+pub(crate) fn of_transition(transition: Transition) -> Option<String> {
+    (transition == Transition::Revoke(RevocationReason::CertificateHold)).then(|| {
+        "a revocation is permanent, even with reason certificateHold; for a temporary hold use `suspend` (state \
+         `suspended`), which `reactivate` undoes"
+            .to_owned()
+    })
+}
+
+/// Warns that the reactivation of a certificate or device does not lift a CRL's hold.
+pub(crate) fn of_hold(reader: &dyn Reader, operation: &Operation) -> Result<Option<String>, ReadError> {
+    let Operation::Transition { selector, transition: Transition::Reactivate, .. } = operation else {
+        return Ok(None);
+    };
+    if matches!(selector, Selector::Label { .. } | Selector::IssuedBefore { .. }) {
+        return Ok(None);
+    }
+    // The transition reports a wrong selector.
+    let Ok(SelectorMatches::Credentials { credentials, .. }) = query::select(reader, selector) else {
+        return Ok(None);
+    };
+    for credential in credentials {
+        let DeviceCredential::Certificate(certificate) = credential else { continue };
+        if let Some((id, status)) = revoq_credentials::renewal::denied_predecessor(reader, &certificate.id)?
+            && status.reason.is_none()
+        {
+            return Ok(Some(format!(
+                "certificate {} stays suspended with its predecessor: run `revoqctl certificate reactivate {id}`",
+                certificate.id
+            )));
+        }
+        if let Some(hold) =
+            query::crls::listings(reader, &certificate.id)?.first().filter(|one| one.is_hold())
+        {
+            return Ok(Some(format!(
+                "revocation list {}/{} keeps certificate {} on hold: have its CA lift the hold",
+                certificate.tenant, hold.source, certificate.id
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Warns if no policy allows `connect`. Once a policy is attached, clients may do only what a policy allows,
+/// and that includes connecting.
+pub(crate) fn of_policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Option<String>, ReadError> {
+    let (locks_out, consequence) = if query::attachment_count(reader, tenant)? == 0 {
+        let policies = query::policies(reader, tenant)?;
+        (
+            !policies.is_empty() && !policies.iter().any(Policy::allows_connect),
+            format!(
+                "no policy of tenant {tenant} allows `connect`, so attaching one will refuse every client"
+            ),
+        )
+    } else {
+        (
+            !query::is_connect_allowed(reader, tenant)?,
+            format!("no policy in force in tenant {tenant} allows `connect`, so every client is refused"),
+        )
+    };
+    Ok(locks_out.then(|| format!("{consequence}; add the line `allow connect`")))
+}
+
+/// Warns about the first few drained broker nodes that are not running. When they return, it would not be
+/// obvious why they serve no clients.
+pub(super) fn of_drained(reader: &dyn Reader) -> Result<Vec<String>, ReadError> {
+    let drained = query::drained(reader)?;
+    let nodes = if drained.is_empty() { Vec::new() } else { query::nodes(reader)? };
+    let gone = drained.into_iter().filter(|drained| !nodes.iter().any(|node| node.name == drained.name));
+    let text = |Drained { name, .. }| {
+        format!(
+            "{name} is drained and not running; it will accept no clients when it starts: to return it to \
+             service, run `revoqctl node undrain {name}`"
+        )
+    };
+    Ok(first_few(gone.map(text), "broker nodes are drained and not running"))
+}
+
+/// Warns about running broker nodes for which the mesh has no room.
+pub(super) fn of_full_mesh(brokers: &[v1::NodeStatus]) -> Option<String> {
+    let (mut outside, members): (Vec<_>, Vec<_>) = brokers.iter().partition(|node| node.address.is_empty());
+    outside.extend(members.get(MESH_NODES_MAX..)?);
+    outside.retain(|node| node.status == "fresh");
+    (!outside.is_empty()).then(|| {
+        format!(
+            "the limit mesh_nodes_max of {MESH_NODES_MAX} broker nodes is reached, so the mesh has no room for \
+             {}: run fewer, larger broker nodes",
+            format_truncated_list(outside.iter().map(|node| &node.name))
+        )
+    })
+}
+
+/// Warns about tenants with no policy in force. If `has_policies` is `false`, that is every tenant, so only
+/// the first few are read.
+pub(super) fn of_tenants(reader: &dyn Reader, has_policies: bool) -> Result<Option<String>, ReadError> {
+    let size = if has_policies { PAGE_SIZE_MAX } else { NAMES_MAX };
+    let (mut names, mut count, mut next) = (Vec::new(), 0, None);
+    loop {
+        let page = query::list_tenants(reader, size, next.as_ref())?;
+        for tenant in page.items {
+            if !has_policies || query::attachment_count(reader, &tenant.name)? == 0 {
+                count += 1;
+                names.push(tenant.name);
+                names.truncate(NAMES_MAX);
+            }
+        }
+        next = page.next;
+        if next.is_none() {
+            return Ok(format_unrestricted_tenants(&names, count));
+        }
+        if !has_policies && names.len() == NAMES_MAX {
+            return Ok(format_unrestricted_tenants(&names, query::counts(reader)?.tenants));
+        }
+    }
+}
+
+/// Formats the warning for `count` tenants without policies, of which `names` are the first.
+fn format_unrestricted_tenants(names: &[TenantName], count: u64) -> Option<String> {
+    let (whose, option) = match names {
+        [] => return None,
+        [only] if *only == TenantName::default() => (format!("tenant {only}"), String::new()),
+        [only] => (format!("tenant {only}"), format!(" --tenant {only}")),
+        _ => {
+            let named = names.iter().map(TenantName::as_str).collect::<Vec<_>>().join(", ");
+            let more = match count - names.len() as u64 {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            (format!("tenants {named}{more}"), " --tenant NAME".to_owned())
+        }
+    };
+    Some(format!(
+        "in {whose}, every client may publish and subscribe to every topic: to restrict them, run \
+         `revoqctl policy apply own-topics{option}`"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warnings_beyond_the_first_few_are_counted() {
+        let of = |count: u32| first_few((0..count).map(|number| number.to_string()), "nodes");
+        assert_eq!(of(3), ["0", "1", "2"]);
+        assert_eq!(of(5), ["0", "1", "2", "2 more nodes"]);
+    }
+
+    #[test]
+    fn nodes_outside_a_full_mesh_are_named() {
+        let warning = |members: usize, all: usize| {
+            let node = |number| v1::NodeStatus {
+                name: format!("b{number}"),
+                address: if number <= members { "host:1".to_owned() } else { String::new() },
+                status: "fresh".to_owned(),
+                ..Default::default()
+            };
+            of_full_mesh(&(1..=all).map(node).collect::<Vec<_>>())
+        };
+        assert_eq!([warning(0, 1_000), warning(254, 255), warning(255, 255)], [None, None, None]);
+        for members in [255, 256] {
+            assert!(warning(members, 256).expect("a warning").contains("no room for b256:"));
+        }
+    }
+
+    #[test]
+    fn settings_that_accept_unauthenticated_clients_cause_a_warning() {
+        let of = |client_certificate, anonymous| {
+            of_settings(&Settings { client_certificate, anonymous, ..Settings::default() })
+                .pop()
+                .unwrap_or_default()
+        };
+        assert_eq!(of(ClientCertificateMode::Required, AnonymousClientPolicy::Unchecked), "");
+        assert_eq!(of(ClientCertificateMode::Off, AnonymousClientPolicy::Refuse), "");
+        assert!(
+            of(ClientCertificateMode::Off, AnonymousClientPolicy::Allow)
+                .contains("client_certificate is off")
+        );
+        assert!(
+            of(ClientCertificateMode::Optional, AnonymousClientPolicy::Unchecked).contains("not checked")
+        );
+    }
+
+    #[test]
+    fn tenants_without_policies_are_named_with_the_command_to_restrict_them() {
+        for (names, count, whose, command) in [
+            (&["default"][..], 1, "in tenant default, ", "own-topics`"),
+            (&["b"], 1, "in tenant b, ", "own-topics --tenant b`"),
+            (&["b", "default"], 2, "in tenants b, default, ", "own-topics --tenant NAME`"),
+            (&["b", "c", "d"], 5, "in tenants b, c, d and 2 more, ", "own-topics --tenant NAME`"),
+        ] {
+            let names: Vec<TenantName> = names.iter().map(|name| name.parse().expect("a name")).collect();
+            let text = format_unrestricted_tenants(&names, count).expect("a warning");
+            assert!(text.starts_with(whose) && text.ends_with(command), "{text}");
+        }
+        assert_eq!(format_unrestricted_tenants(&[], 0), None);
+    }
+}

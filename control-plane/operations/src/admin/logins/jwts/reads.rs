@@ -1,0 +1,104 @@
+//! Lists issuers and revocations, and evaluates a JWT.
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::jwt::{JwtIssuer, JwtKey};
+use revoq_credentials::query;
+use revoq_pki::Seal as _;
+use revoq_proto::convert::parse;
+use revoq_proto::v1;
+use revoq_replica::blocking::run_blocking;
+use revoq_replica::{Error, jwks};
+
+use crate::admin::{AdminOperations, PageRequest, ensure_tenant_exists, pages};
+
+impl AdminOperations {
+    pub(crate) async fn list_jwt_issuers(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListJwtIssuersRequest,
+    ) -> Result<v1::ListJwtIssuersResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let reader = self.read_in(caller, AdminAction::ListJwtIssuers, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let issuers = query::jwt::issuers(&reader, &tenant)?.into_iter().map(to_issuer).collect();
+        Ok(v1::ListJwtIssuersResponse { issuers, revision: reader.applied() })
+    }
+
+    pub(crate) async fn list_revoked_jwts(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListRevokedJwtsRequest,
+    ) -> Result<v1::ListRevokedJwtsResponse, Error> {
+        let paging = PageRequest::parse(request.page_size, &request.page_token)?;
+        let target =
+            self.jwt_target(caller, AdminAction::ListRevokedJwts, &request.tenant, &request.name).await?;
+        let reader = self.read(target.permit).await?;
+        let page =
+            query::jwt::revoked(&reader, target.issuer()?, pages::rows(paging.rows), paging.token.as_ref())?;
+        let revoked = page.items.into_iter().map(|revoked| v1::RevokedJwt {
+            jti: revoked.id,
+            reason: v1::RevocationReason::from(revoked.reason).into(),
+            revoked_ms: revoked.time.0,
+        });
+        let (revoked, next_page_token) = (revoked.collect(), pages::next_page_token(page.next));
+        Ok(v1::ListRevokedJwtsResponse { revoked, next_page_token, revision: reader.applied() })
+    }
+
+    pub(crate) async fn check_jwt(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CheckJwtRequest,
+    ) -> Result<v1::CheckJwtResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let reader = self.read_in(caller, AdminAction::CheckJwt, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let (keyring, now) = (self.key_encryption_key.clone(), self.now());
+        let open = move |sealed: &[u8]| keyring.open(sealed).ok().map(|secret| secret.to_vec());
+        let verdict = run_blocking(move || {
+            Ok(query::jwt::evaluate(&reader, &tenant, request.jwt.as_bytes(), now, &open)?)
+        });
+        Ok(match verdict.await? {
+            Ok(jwt) => v1::CheckJwtResponse {
+                accepted: true,
+                reason: String::new(),
+                issuer: jwt.basis.issuer.to_string(),
+                device: jwt.device.to_string(),
+                jti: jwt.basis.id.clone(),
+                not_after_ms: jwt.not_after.0,
+            },
+            Err(rejection) => v1::CheckJwtResponse { reason: rejection.to_string(), ..Default::default() },
+        })
+    }
+}
+
+fn to_issuer(issuer: JwtIssuer) -> v1::JwtIssuer {
+    let (problems, config) = (jwks::problems(&issuer), issuer.config);
+    let to_key = |key: JwtKey| v1::JwtSigningKey {
+        thumbprint: key.thumbprint().to_string(),
+        algorithms: config
+            .algorithms
+            .iter()
+            .filter(|one| key.supports(**one))
+            .map(ToString::to_string)
+            .collect(),
+        id: key.id.unwrap_or_default(),
+    };
+    v1::JwtIssuer {
+        tenant: issuer.tenant.to_string(),
+        name: issuer.name.to_string(),
+        state: v1::State::from(issuer.status.state).into(),
+        keys: issuer.keys.into_iter().map(to_key).collect(),
+        removed_keys: issuer.removed_keys.iter().map(ToString::to_string).collect(),
+        keys_changed_ms: issuer.keys_changed.0,
+        interval_ms: jwks::interval_ms(&config).unwrap_or_default(),
+        issuer: config.issuer,
+        audiences: config.audiences,
+        algorithms: config.algorithms.iter().map(ToString::to_string).collect(),
+        device_claim: config.device_claim,
+        create_devices: config.create_devices,
+        jwks_url: config.jwks_url.unwrap_or_default(),
+        problems,
+        error: issuer.problem.unwrap_or_default(),
+        revision: issuer.revision.0,
+    }
+}

@@ -1,0 +1,196 @@
+//! Policies and their attachments.
+
+pub(super) mod client_request;
+pub(super) mod evaluation;
+pub(super) mod imported;
+mod preview;
+mod topic_maps;
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use revoq_api::{AdminAction, AuthenticatedCaller, PolicyChange};
+use revoq_credentials::limits::POLICIES_PER_TENANT_INITIAL;
+use revoq_credentials::policy::lint;
+use revoq_credentials::{Attachment, Feature, Operation, Policy, PolicyName, TenantName, query};
+use revoq_proto::convert::policies::{policy, to_policy};
+use revoq_proto::convert::{ConvertError, parse};
+use revoq_proto::v1;
+use revoq_proto::v1::list_policies_response::Listed;
+use revoq_replica::Error;
+use tracing::warn;
+
+use super::cluster::warnings;
+use super::pages::BYTES_MAX;
+use super::{AdminOperations, ensure_tenant_exists};
+use crate::access::AuthorizationProof;
+
+/// The maximum number of attachments listed per policy.
+const ATTACHMENTS_LISTED_MAX: usize = 10;
+
+/// Omits the texts of the last policies, until the list fits in a response.
+fn omit_texts(policies: &mut [Listed]) {
+    let mut bytes: usize = policies.iter().map(Listed::encoded_len).sum();
+    for policy in policies.iter_mut().rev().filter_map(|listed| listed.policy.as_mut()) {
+        if bytes > BYTES_MAX {
+            bytes -= std::mem::take(&mut policy.text).len();
+        }
+    }
+}
+
+impl AdminOperations {
+    /// Creates or replaces a policy, and optionally attaches it.
+    pub(super) async fn apply_policy(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ApplyPolicyRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        self.change_policies(caller, PolicyChange::Apply(request)).await
+    }
+
+    /// Enables the feature that raises the limit on policies, if a new policy with this name needs it.
+    async fn raise_policy_limit(
+        &self,
+        permit: AuthorizationProof<'_>,
+        tenant: &TenantName,
+        name: &PolicyName,
+    ) -> Result<(), Error> {
+        let (feature, reader) = (Feature::FilteredSubscriptions, self.read(permit).await?);
+        if !query::is_in_use(&reader, feature)?
+            && query::policy(&reader, tenant, name)?.is_none()
+            && query::policy_totals(&reader, tenant)?.0 >= POLICIES_PER_TENANT_INITIAL as u64
+        {
+            self.change(permit, Operation::UseFeature { name: feature.name().to_owned() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Lists policies. Those beyond the response size limit are returned without their statements.
+    pub(super) async fn list_policies(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListPoliciesRequest,
+    ) -> Result<v1::ListPoliciesResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let reader = self.read_in(caller, AdminAction::ListPolicies, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let mut clients: BTreeMap<PolicyName, Vec<Attachment>> = BTreeMap::new();
+        for (attachment, policy) in query::attachments(&reader, &tenant, None)? {
+            clients.entry(policy).or_default().push(attachment);
+        }
+        let listed = |policy: Policy| {
+            let clients = clients.remove(&policy.name).unwrap_or_default();
+            Listed {
+                policy: Some(to_policy(&tenant, &policy)),
+                clients: clients.iter().take(ATTACHMENTS_LISTED_MAX).map(Into::into).collect(),
+                clients_count: u32::try_from(clients.len()).unwrap_or(u32::MAX),
+            }
+        };
+        let mut policies: Vec<_> = query::policies(&reader, &tenant)?.into_iter().map(listed).collect();
+        omit_texts(&mut policies);
+        Ok(v1::ListPoliciesResponse { policies, revision: reader.applied() })
+    }
+
+    /// Returns a policy with all its attachments.
+    pub(super) async fn show_policy(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::PolicyName,
+    ) -> Result<v1::ShowPolicyResponse, Error> {
+        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let reader = self.read_in(caller, AdminAction::ShowPolicy, &tenant).await?;
+        let policy = query::policy(&reader, &tenant, &name)?
+            .ok_or_else(|| Error::NotFound { what: "policy", value: format!("{tenant}/{name}") })?;
+        let clients = query::attachments(&reader, &tenant, Some(&name))?;
+        let clients = clients.iter().map(|(attachment, _)| attachment.into()).collect();
+        let policy = Some(to_policy(&tenant, &policy));
+        Ok(v1::ShowPolicyResponse { policy, clients, revision: reader.applied() })
+    }
+
+    /// Attaches a policy to clients, or detaches it.
+    pub(super) async fn attach_policy(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::AttachPolicyRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        self.change_policies(caller, PolicyChange::Attach(request)).await
+    }
+
+    pub(super) async fn delete_policy(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::PolicyName,
+    ) -> Result<v1::ChangeResponse, Error> {
+        self.change_policies(caller, PolicyChange::Delete(request)).await
+    }
+
+    async fn change_policies(
+        &self,
+        caller: &AuthenticatedCaller,
+        change: PolicyChange,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let PolicyOperation { action, tenant, operation, lints } = PolicyOperation::parse(change)?;
+        let permit = self.access.permit_in(caller, action, &tenant)?;
+        if let Operation::ApplyPolicy { policy, .. } = &operation {
+            self.raise_policy_limit(permit, &tenant, &policy.name).await?;
+        }
+        let revision = self.change_idempotently(permit, operation).await?.revision.0;
+        let check = async { Ok::<_, Error>(warnings::of_policies(&self.read(permit).await?, &tenant)?) };
+        // The change is committed, so a failed check must not fail the request.
+        let warning = check.await.unwrap_or_else(|error| {
+            warn!(%error, "failed to check the policies after a change");
+            Some("the change was applied without checking that a policy allows `connect`".to_owned())
+        });
+        Ok(v1::ChangeResponse { revision, warnings: warning.into_iter().chain(lints).collect() })
+    }
+}
+
+/// A parsed [`PolicyChange`].
+pub(super) struct PolicyOperation {
+    pub(super) action: AdminAction,
+    pub(super) tenant: TenantName,
+    pub(super) operation: Operation,
+    /// The warnings about the source text, which alone has line numbers.
+    pub(super) lints: Vec<String>,
+}
+
+impl PolicyOperation {
+    pub(super) fn parse(change: PolicyChange) -> Result<PolicyOperation, Error> {
+        let mut lints = Vec::new();
+        let (action, tenant, operation) = match change {
+            PolicyChange::Apply(request) => {
+                let source = request.policy.ok_or(ConvertError::missing("policy"))?;
+                let (tenant, policy) = policy(&source)?;
+                let attachment = request.clients.map(Attachment::try_from).transpose()?;
+                let beside = request.beside.map(beside).transpose()?;
+                lints.extend(lint(&source.text).iter().map(ToString::to_string));
+                (
+                    AdminAction::ApplyPolicy,
+                    tenant.clone(),
+                    Operation::ApplyPolicy { tenant, policy, attachment, beside },
+                )
+            }
+            PolicyChange::Attach(request) => {
+                let tenant: TenantName = parse("tenant", &request.tenant)?;
+                let (policy, attached) = (parse("policy", &request.policy)?, !request.detach);
+                let attachment = request.clients.ok_or(ConvertError::missing("clients"))?.try_into()?;
+                (
+                    AdminAction::AttachPolicy,
+                    tenant.clone(),
+                    Operation::SetAttachment { tenant, policy, attachment, attached },
+                )
+            }
+            PolicyChange::Delete(request) => {
+                let tenant: TenantName = parse("tenant", &request.tenant)?;
+                let policy = parse("name", &request.name)?;
+                (AdminAction::DeletePolicy, tenant.clone(), Operation::DeletePolicy { tenant, policy })
+            }
+        };
+        Ok(PolicyOperation { action, tenant, operation, lints })
+    }
+}
+
+fn beside(wire: v1::apply_policy_request::Beside) -> Result<(PolicyName, Attachment), ConvertError> {
+    let clients = wire.clients.ok_or(ConvertError::missing("clients"))?;
+    Ok((parse("policy", &wire.policy)?, clients.try_into()?))
+}

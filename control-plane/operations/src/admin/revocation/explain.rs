@@ -1,0 +1,167 @@
+//! Explains why a credential is accepted or rejected, using the same code as broker nodes.
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::query::AdmissionEvaluator;
+use revoq_credentials::x509::SUPPORTED_KEYS;
+use revoq_credentials::{
+    AdmissionVerdict, Certificate, CertificateId, DeviceCredential, DeviceName, Millis, PathDenial,
+    Principal, RejectionCause, Selector, State, Status, TenantName, View, crl, query, renewal,
+};
+use revoq_proto::v1;
+use revoq_proto::v1::explain_response::Check;
+use revoq_replica::Error;
+use revoq_rows::{ReadError, Reader};
+
+use crate::admin::AdminOperations;
+use crate::admin::certificates::serials::parse_selector;
+use crate::admin::certificates::single_certificate;
+
+impl AdminOperations {
+    pub(crate) async fn explain_certificate(
+        &self,
+        caller: &AuthenticatedCaller,
+        selector: v1::Selector,
+    ) -> Result<v1::ExplainResponse, Error> {
+        let requested = parse_selector(selector)?;
+        let permit = self.access.permit(caller, AdminAction::ExplainCertificate)?;
+        let selector = self.resolve_selector(permit, requested).await?.selector;
+        let reader = self.read(permit).await?;
+        let certificate = single_certificate(&reader, &selector)?;
+        let checks = checks(&reader, &certificate, self.now())?;
+        let allowed = checks.iter().all(|check| check.passed);
+        Ok(v1::ExplainResponse { allowed, checks, revision: reader.applied() })
+    }
+
+    /// Returns the verdict on each credential of a device, as if it were the only one presented.
+    pub(crate) async fn device_verdicts(
+        &self,
+        caller: &AuthenticatedCaller,
+        tenant: TenantName,
+        name: DeviceName,
+    ) -> Result<Vec<(DeviceCredential, AdmissionVerdict)>, Error> {
+        let reader = self.read_in(caller, AdminAction::ShowDevice, &tenant).await?;
+        let query::SelectorMatches::Credentials { credentials, .. } =
+            query::select(&reader, &Selector::Device { tenant, name })?
+        else {
+            return Ok(Vec::new());
+        };
+        let (mut admissions, now) = (AdmissionEvaluator::new(&reader)?, self.now());
+        let with_verdict = |credential| {
+            let principal = admissions.principal(&credential)?;
+            Ok((credential, admissions.view().verdict(&principal, now)))
+        };
+        // Nothing suggests that a device has a JWT until it presents one.
+        let is_known =
+            |of: &DeviceCredential| !matches!(of, DeviceCredential::Jwt(jwts) if jwts.first_used.is_none());
+        credentials.into_iter().filter(is_known).map(with_verdict).collect()
+    }
+}
+
+/// Returns the inputs of the verdict in evaluation order, up to the first check that fails.
+fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result<Vec<Check>, ReadError> {
+    let mut admissions = AdmissionEvaluator::new(reader)?;
+    let principal = admissions.principal(&DeviceCredential::Certificate(Box::new(certificate.clone())))?;
+    let (view, standing) = (admissions.view(), query::certificate_statuses(reader, certificate)?);
+    let cause = match view.verdict(&principal, now) {
+        AdmissionVerdict::Allow => None,
+        AdmissionVerdict::Deny(cause) => Some(cause),
+    };
+    let Certificate { id, tenant, device, not_before, not_after, .. } = certificate;
+    let mut all = vec![state(format!("tenant {tenant}"), standing.tenant)];
+    all.extend(path(reader, view, &principal)?);
+    all.push(state(format!("device {tenant}/{device}"), standing.device));
+    for listing in query::crls::listings(reader, id)? {
+        // A hold does not explain the rejection of a revoked certificate.
+        if !listing.is_hold() || standing.certificate.state < State::Revoked {
+            let state = if listing.is_hold() { State::Suspended } else { State::Revoked };
+            let (subject, finding) =
+                (crl::subject(tenant, &listing.source), format!("{state}: {}", listing.reason));
+            all.push(Check { subject, finding, passed: false });
+        }
+    }
+    all.push(state(format!("certificate {id}"), Some(standing.certificate)));
+    all.extend(predecessor(reader, view, &principal, id)?);
+    let end = view.certificate_end(&principal).unwrap_or(*not_after);
+    let check = |subject: &str, finding, passed| Check { subject: subject.to_owned(), finding, passed };
+    let valid = || check("validity", format!("valid until {end}"), true);
+    match cause {
+        None => {
+            all.iter_mut().for_each(|check| check.passed = true);
+            all.push(valid());
+        }
+        Some(RejectionCause::NotYetValid) => {
+            all.push(check("validity", format!("not valid before {not_before}"), false));
+        }
+        Some(RejectionCause::Expired) => all.push(check("validity", format!("expired at {end}"), false)),
+        Some(RejectionCause::UnusableKey(key)) => {
+            all.extend([valid(), check("key", format!("{key}: {SUPPORTED_KEYS}"), false)]);
+        }
+        // Shown only if no state above accounts for it.
+        Some(cause) => all.push(check("verdict", cause.to_string(), false)),
+    }
+    let decided = all.iter().position(|check| !check.passed).map_or(all.len(), |failed| failed + 1);
+    all.truncate(decided);
+    Ok(all)
+}
+
+/// Returns the checks of the authorities above a certificate, nearest first, up to the first denial.
+fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<Check>, ReadError> {
+    let authority = |name| {
+        let status = query::authority(reader, &principal.tenant, &name)?.map(|authority| authority.status);
+        Ok(state(format!("authority {}/{name}", principal.tenant), status))
+    };
+    let allowed = view.authority_path(principal).into_iter().take_while(|(_, state)| !state.is_denied());
+    let mut checks = allowed.map(|(name, _)| authority(name)).collect::<Result<Vec<_>, ReadError>>()?;
+    match view.path_denial(principal) {
+        Some(PathDenial::Authority { name, .. }) => checks.push(authority(name)?),
+        Some(hold @ PathDenial::Hold { lockout, .. }) => {
+            let cause = lockout.map_or_else(
+                || "a CA certificate on the path is on hold".to_owned(),
+                |cause| format!("the list is {cause}"),
+            );
+            let finding = format!("{}: {cause}", State::Suspended);
+            checks.push(Check { subject: hold.to_string(), finding, passed: false });
+        }
+        Some(PathDenial::Serial(revoked) | PathDenial::IssuerSerial(revoked)) => {
+            let finding = format!("{}: {}", State::Revoked, revoked.reason);
+            let (subject, finding) = match query::crls::origin(reader, &revoked)? {
+                Some(source) => (
+                    crl::subject(&revoked.tenant, &source),
+                    format!("{finding} (the CA certificate with serial {})", revoked.serial),
+                ),
+                None => (revoked.to_string(), finding),
+            };
+            checks.push(Check { subject, finding, passed: false });
+        }
+        Some(PathDenial::Undecided) | None => {}
+    }
+    Ok(checks)
+}
+
+/// Returns the check of a renewed certificate's predecessors.
+fn predecessor(
+    reader: &dyn Reader,
+    view: &View,
+    principal: &Principal,
+    id: &CertificateId,
+) -> Result<Option<Check>, ReadError> {
+    if let Some((denied, status)) = renewal::denied_predecessor(reader, id)? {
+        return Ok(Some(state(format!("predecessor {denied}"), Some(status))));
+    }
+    if let Some(denial) = view.predecessor_denial(principal) {
+        let (subject, finding) = (format!("predecessor's {denial}"), denial.state().to_string());
+        return Ok(Some(Check { subject, finding, passed: false }));
+    }
+    Ok(renewal::succession(reader, id)?.map(|link| Check {
+        subject: format!("predecessor {}", link.predecessor),
+        finding: "renewed by the device".to_owned(),
+        passed: true,
+    }))
+}
+
+fn state(subject: String, status: Option<Status>) -> Check {
+    let state = status.map_or(State::Deleted, |status| status.state);
+    let reason = status.and_then(|status| status.reason);
+    let finding = reason.map_or_else(|| state.to_string(), |reason| format!("{state}: {reason}"));
+    Check { subject, finding, passed: !state.is_denied() }
+}

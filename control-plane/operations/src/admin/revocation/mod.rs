@@ -1,0 +1,11 @@
+//! Suspension, revocation and deletion, and their effects on credentials and sessions.
+
+mod affected_sessions;
+mod discarded_sessions;
+pub(super) mod effective_state;
+mod explain;
+pub(super) mod lost_certificates;
+pub(super) mod precautions;
+pub(super) mod repeats;
+pub(super) mod successors;
+pub(super) mod transitions;

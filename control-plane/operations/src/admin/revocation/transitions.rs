@@ -1,0 +1,431 @@
+//! State transitions, the fence, and the event stream.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ResponseStream};
+use revoq_credentials::limits::COMMENT_BYTES_MAX;
+use revoq_credentials::plan::MissingAuthorityLink;
+use revoq_credentials::{
+    Authority, Change, Event, Feature, Operation, Outcome, Refusal, Revision, Selector, Serial, State,
+    Transition, query,
+};
+use revoq_pki::fresh_ticket_keys;
+use revoq_proto::convert::{event_for_administrator, transition};
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_replica::brokers::sessions::SessionFilter;
+use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
+use tracing::warn;
+
+use super::{lost_certificates, successors};
+use crate::access::AuthorizationProof;
+use crate::admin::authorities::overlaps;
+use crate::admin::certificates::serials::parse_selector;
+use crate::admin::cluster::warnings;
+use crate::admin::{AdminOperations, RequestedSelector, audit};
+
+/// The result of a transition.
+#[derive(Default)]
+pub(crate) struct TransitionOutcome {
+    /// 0 for a dry run.
+    pub(crate) revision: Revision,
+    /// The number of credentials whose state changed. For a tenant or an authority, those below it.
+    pub(crate) credentials: u64,
+    /// The number of credentials already in the requested state or beyond it.
+    pub(crate) unchanged: u64,
+    /// For a dry run, the live sessions that would be cut and the persistent sessions that would be
+    /// discarded.
+    pub(crate) sessions: Vec<v1::SessionCount>,
+    /// The interpretation of an ambiguous serial number that matched.
+    pub(crate) serial: Option<Serial>,
+    /// Consequences that the caller may not expect. Every front end shows them, also for a dry run.
+    pub(crate) warnings: Vec<String>,
+    /// Set if the single selected resource was already in the requested state. The fence of `revision` covers
+    /// the earlier change.
+    pub(crate) repeat: Option<Refusal>,
+}
+
+/// An external authority that changes its state.
+struct ExternalAuthorityChange {
+    authority: Authority,
+    /// See [`AdminOperations::needed_links`].
+    links: Vec<MissingAuthorityLink>,
+}
+
+impl AdminOperations {
+    pub(crate) async fn transition(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::TransitionRequest,
+    ) -> Result<v1::TransitionResponse, ApiError> {
+        let selector = parse_selector(request.selector.unwrap_or_default())?;
+        let transition = transition(request.transition, request.reason)?;
+        let (comment, dry_run) = (request.comment, request.dry_run);
+        let may_miss = lost_certificates::may_be_denied_by(&selector.selector, transition)
+            && self.precedes_migration()?;
+        let registered_in = lost_certificates::denies_by_registration(&selector.selector, transition);
+        let mut done = self.apply_transition(caller, selector, transition, comment, dry_run).await?;
+        if may_miss {
+            done.warnings.extend(self.check_lost_certificates(dry_run).await?);
+        }
+        if let Some(tenant) = registered_in {
+            done.warnings.extend(self.check_lost_registrations(&tenant, dry_run).await?);
+        }
+        let response = v1::TransitionResponse {
+            revision: done.revision.0,
+            credentials: done.credentials,
+            unchanged: done.unchanged,
+            sessions: done.sessions,
+            serial: done.serial.map(|serial| serial.as_bytes().to_vec().into()).unwrap_or_default(),
+            warnings: done.warnings,
+        };
+        match done.repeat {
+            None => Ok(response),
+            Some(refusal) => Err(ApiError::from(Error::Refused(refusal)).with_unchanged(&response)),
+        }
+    }
+
+    /// Changes the state of whatever a selector names; `comment` is for the audit log. With `dry_run` nothing
+    /// changes.
+    pub(crate) async fn apply_transition(
+        &self,
+        caller: &AuthenticatedCaller,
+        requested: RequestedSelector,
+        transition: Transition,
+        comment: String,
+        dry_run: bool,
+    ) -> Result<TransitionOutcome, Error> {
+        let permit = self.access.permit_transition(caller, &requested.selector)?;
+        check_comment(&comment)?;
+        let (serial, done) = match self.operation(permit, requested, transition, comment, dry_run).await {
+            Ok((serial, operation)) => {
+                (serial, Box::pin(self.change_with_successors(permit, operation, dry_run)).await)
+            }
+            Err(error) => (None, Err(error)),
+        };
+        let mut done = self.or_nothing_to_delete(permit, transition, dry_run, done).await?;
+        done.warnings.extend(warnings::of_transition(transition));
+        Ok(TransitionOutcome { serial, ..done })
+    }
+
+    /// Builds the operation for a request. Also returns the interpretation of an ambiguous serial number.
+    async fn operation(
+        &self,
+        permit: AuthorizationProof<'_>,
+        requested: RequestedSelector,
+        transition: Transition,
+        comment: String,
+        dry_run: bool,
+    ) -> Result<(Option<Serial>, Operation), Error> {
+        if let Transition::Revoke(reason) = transition
+            && let Some(serial) = self.unregistered_serial_revocation(permit, &requested, reason).await?
+        {
+            self.cluster.require_feature_for_change(Feature::DurableRevocation, dry_run).await?;
+            return Ok((None, Operation::RevokeSerial { serial, comment }));
+        }
+        let resolved = match dry_run {
+            true => self.resolve_selector(permit, requested).await?,
+            false => self.resolve_selector_for_change(permit, &transition.to_string(), requested).await?,
+        };
+        Ok((resolved.serial, Operation::Transition { selector: resolved.selector, transition, comment }))
+    }
+
+    /// Streams updates until each node has confirmed a revision or is fenced. A scoped call can wait for any
+    /// revision, but sees session counts only for changes to its own tenant.
+    pub(crate) async fn fence(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::FenceRequest,
+    ) -> Result<ResponseStream<v1::FenceUpdate>, ApiError> {
+        let permit = self.access.permit(caller, AdminAction::Fence)?;
+        let revision = Revision(request.revision);
+        let updates = self.fencing.fence(revision).await?;
+        let shows_counts = match permit.tenant() {
+            Some(scope) => {
+                audit::is_revision_of(&self.read(permit).await?, revision, scope).map_err(Error::from)?
+            }
+            None => true,
+        };
+        let updates =
+            updates.map(move |update| if shows_counts { update } else { update.map(without_counts) });
+        Ok(ResponseStream::new(updates))
+    }
+
+    /// Streams the events after a revision, by default the current one. The stream ends when the caller's
+    /// certificate expires or is removed.
+    pub(crate) async fn watch_events(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::WatchRequest,
+    ) -> Result<ResponseStream<v1::Event>, Error> {
+        self.access.permit(caller, AdminAction::WatchEvents)?;
+        let after = match request.revision {
+            0 => self.state.stale_read()?.applied(),
+            revision => revision,
+        };
+        let (access, caller) = (Arc::clone(&self.access), caller.clone());
+        let events = self.fencing.events(after).map(move |event| {
+            access.recheck(&caller)?;
+            event.map(|event| event_for_administrator(&event))
+        });
+        let mut events = ResponseStream::new(events);
+        events.after = Some(after);
+        Ok(events)
+    }
+
+    /// Changes a state, and accounts for the successors that inherit it from a predecessor's authority path.
+    async fn change_with_successors(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+        dry_run: bool,
+    ) -> Result<TransitionOutcome, Error> {
+        let is_reachable = self.prepare_successors(&operation, dry_run).await?;
+        let concerns_ca = matches!(
+            operation,
+            Operation::Transition { selector: Selector::Authority { .. }, .. }
+                | Operation::RevokeSerial { .. }
+        );
+        let is_counted = concerns_ca && self.state.is_in_use(Feature::Renewal);
+        let before =
+            if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
+        let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
+        match (is_reachable, dry_run) {
+            (false, false) => return Err(successors::not_reached()),
+            (false, true) => done.warnings.push(successors::NOT_REACHED.to_owned()),
+            (true, false) => {
+                done.revision = self.reach_successors(done.revision, query::has_format_4(&before)?).await?;
+            }
+            (true, true) => {}
+        }
+        // Done afterwards, so that it does not delay the change.
+        if is_counted {
+            let (event, mut cut) = (self.dry_run_operation(&before, permit, operation)?.event, Vec::new());
+            let count = successors::count(&before, event.as_ref(), &mut cut)?;
+            done.credentials += count;
+            done.warnings.extend(successors::warning(count).filter(|_| !cut.is_empty()));
+        }
+        Ok(done)
+    }
+
+    async fn change_state(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+        dry_run: bool,
+    ) -> Result<TransitionOutcome, Error> {
+        let external = self.prepare(permit, &operation, dry_run).await?;
+        let is_denial =
+            !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. });
+        let mut warnings = Vec::new();
+        warnings.extend(warnings::of_hold(&self.state.stale_read()?, &operation)?);
+        if let Operation::RevokeSerial { serial, .. } = &operation {
+            warnings.push(format!(
+                "no registered certificate has {serial}, so check the number: the revocation applies to that \
+                 certificate when it is presented, and to every certificate below it, but not to other \
+                 certificates for its key"
+            ));
+        }
+        if let Some(ExternalAuthorityChange { authority, .. }) = external.as_ref().filter(|_| is_denial) {
+            warnings.extend(overlaps::warnings(&self.read(permit).await?, permit, authority)?);
+        }
+        let precautions =
+            if is_denial { self.precautions_warning(permit, &operation, dry_run).await? } else { None };
+        let denied = external.as_ref().filter(|_| is_denial).map(|external| external.authority.clone());
+        let by_issuer =
+            crate::admin::authorities::links::tenant_of_issuer_denial(&operation).filter(|_| !dry_run);
+        let done = if dry_run {
+            let links = external.map(|external| external.links).unwrap_or_default();
+            self.dry_run_transition(permit, operation, links, &mut warnings).await
+        } else {
+            self.commit_transition(permit, operation, external, is_denial).await
+        };
+        let done = match (self.or_repeat(permit, dry_run, done).await, precautions) {
+            (Err(error @ Error::Refused(_)), Some(precautions)) => {
+                return Err(Error::Precondition(format!("{error}. However, {precautions}")));
+            }
+            (done, precautions) => {
+                warnings.extend(precautions);
+                done?
+            }
+        };
+        // Done afterwards, so that it does not delay the change.
+        if let Some(tenant) = by_issuer {
+            self.ensure_issuers_match(permit, tenant).await?;
+        }
+        if let Some(authority) = denied {
+            let reader = self.state.stale_read()?;
+            warnings
+                .extend(run_blocking(move || Ok(warnings::of_unknown_issuers(&reader, &authority)?)).await?);
+        }
+        Ok(TransitionOutcome { warnings, ..done })
+    }
+
+    /// Makes sure that a selector which names an external authority reaches every certificate below it.
+    /// Returns the authority if its own state changes.
+    async fn prepare(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: &Operation,
+        dry_run: bool,
+    ) -> Result<Option<ExternalAuthorityChange>, Error> {
+        let Operation::Transition { selector, .. } = operation else { return Ok(None) };
+        let (Selector::Authority { tenant, name }
+        | Selector::IssuedBefore { tenant, authority: Some(name), .. }) = selector
+        else {
+            return Ok(None);
+        };
+        let authority = query::authority(&self.read(permit).await?, tenant, name)?;
+        let Some(authority) = authority.filter(|authority| authority.sealed_key.is_none()) else {
+            return Ok(None);
+        };
+        if !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. }) {
+            self.find_incomplete_certificates(permit, &authority, dry_run).await?;
+        }
+        if matches!(selector, Selector::IssuedBefore { .. }) {
+            return self.complete_index(permit, &authority, dry_run).await.map(|()| None);
+        }
+        Ok(Some(ExternalAuthorityChange {
+            links: self.needed_links(permit, &authority, dry_run).await?,
+            authority,
+        }))
+    }
+
+    async fn commit_transition(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+        external: Option<ExternalAuthorityChange>,
+        is_denial: bool,
+    ) -> Result<TransitionOutcome, Error> {
+        let is_authority =
+            matches!(operation, Operation::Transition { selector: Selector::Authority { .. }, .. });
+        let links = external.as_ref().map_or(&[][..], |external| &external.links);
+        let outcome = match self.change_idempotently(permit, operation).await {
+            Err(Error::Refused(refusal)) => accept_repeat_with_pending_links(refusal, links)?,
+            changed => changed?,
+        };
+        if is_authority && is_denial {
+            self.invalidate_tls_tickets(permit).await;
+        }
+        // Done afterwards, so that it does not delay the change.
+        let linked = match &external {
+            Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
+            None => AuthorityLinkingResult::default(),
+        };
+        Ok(TransitionOutcome {
+            revision: outcome.revision.max(linked.revision),
+            credentials: outcome.changed + linked.certificates,
+            unchanged: outcome.unchanged,
+            ..Default::default()
+        })
+    }
+
+    /// Rotates the ticket keys, so that TLS session tickets issued under a now denied authority cannot be
+    /// decrypted. If this fails, the verdict after each resumed handshake still rejects them.
+    async fn invalidate_tls_tickets(&self, permit: AuthorizationProof<'_>) {
+        let rotated = async {
+            let keys = fresh_ticket_keys(self.key_encryption_key.as_ref(), None)?;
+            self.change(permit, Operation::RotateTicketKeys { keys, replaces: None }).await
+        };
+        if let Err(error) = rotated.await {
+            warn!(%error, "failed to rotate the ticket keys after an authority was denied");
+        }
+    }
+
+    async fn dry_run_transition(
+        &self,
+        permit: AuthorizationProof<'_>,
+        operation: Operation,
+        unlinked: Vec<MissingAuthorityLink>,
+        warnings: &mut Vec<String>,
+    ) -> Result<TransitionOutcome, Error> {
+        let reader = self.read(permit).await?;
+        let dry_run_result = self.dry_run_operation(&reader, permit, operation)?;
+        let mut filters = dry_run_result.event.as_ref().map(denied_session_filters).unwrap_or_default();
+        successors::count(&reader, dry_run_result.event.as_ref(), &mut filters)?;
+        drop(reader);
+        let outcome = match dry_run_result.result {
+            Err(refusal) => accept_repeat_with_pending_links(refusal, &unlinked)?,
+            Ok(outcome) => outcome,
+        };
+        if !unlinked.is_empty() {
+            let discards = filters.iter().any(|(_, discards)| *discards);
+            filters.push((
+                SessionFilter::Credentials(unlinked.iter().map(|link| link.fingerprint).collect()),
+                discards,
+            ));
+        }
+        let sessions = self.count_for_dry_run(permit, filters, warnings).await;
+        Ok(TransitionOutcome {
+            credentials: outcome.changed + unlinked.len() as u64,
+            unchanged: outcome.unchanged,
+            sessions,
+            ..Default::default()
+        })
+    }
+}
+
+pub(crate) fn check_comment(comment: &str) -> Result<(), Error> {
+    if comment.len() > COMMENT_BYTES_MAX {
+        return Err(Error::invalid("comment", comment, format!("at most {COMMENT_BYTES_MAX} bytes")));
+    }
+    Ok(())
+}
+
+/// Accepts a repeated transition if there are certificates left to link. The authority may have entered the
+/// state before they could be linked to it, in which case only those certificates change.
+fn accept_repeat_with_pending_links(
+    refusal: Refusal,
+    unlinked: &[MissingAuthorityLink],
+) -> Result<Outcome, Refusal> {
+    match refusal {
+        Refusal::Illegal { from, to, .. } if from == to && !unlinked.is_empty() => Ok(Outcome::default()),
+        refusal => Err(refusal),
+    }
+}
+
+/// Returns filters for the sessions that an event cuts, each with whether offline sessions are discarded too.
+pub(crate) fn denied_session_filters(event: &Event) -> Vec<(SessionFilter, bool)> {
+    let (mut ended, mut cut) = (Vec::new(), Vec::new());
+    let mut filters = Vec::new();
+    for change in &event.changes {
+        match change {
+            Change::Denied(denial) => {
+                let discards = denial.state.ends_sessions(denial.reason);
+                if discards { &mut ended } else { &mut cut }.push(denial.fingerprint);
+            }
+            Change::Tenant { name, state, .. } if state.is_denied() => {
+                filters.push((SessionFilter::Tenant(name.clone()), state.ends_sessions(None)));
+            }
+            Change::Authority(authority) if authority.state.is_denied() => {
+                let filter = SessionFilter::Authority(authority.tenant.clone(), authority.name.clone());
+                filters.push((filter, authority.state.ends_sessions(None)));
+            }
+            Change::SerialRevoked(serial) => {
+                filters.push((
+                    SessionFilter::Serial(serial.clone()),
+                    State::Revoked.ends_sessions(Some(serial.reason)),
+                ));
+            }
+            _ => {}
+        }
+    }
+    for (credentials, discards) in [(ended, true), (cut, false)] {
+        if !credentials.is_empty() {
+            filters.push((SessionFilter::Credentials(credentials), discards));
+        }
+    }
+    filters
+}
+
+/// Removes the number of sessions cut, and also the time taken to cut them, because that time would reveal the
+/// approximate number.
+fn without_counts(mut update: v1::FenceUpdate) -> v1::FenceUpdate {
+    for node in &mut update.nodes {
+        (node.sessions_cut, node.gate_micros) = (0, 0);
+    }
+    update
+}

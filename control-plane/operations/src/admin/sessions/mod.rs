@@ -1,0 +1,213 @@
+//! Live sessions of all broker nodes.
+
+pub(super) mod persistent;
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use revoq_api::{AdminAction, AuthenticatedCaller, InspectedClients, Traffic};
+use revoq_credentials::query::SelectorMatches;
+use revoq_credentials::{Feature, Selector, TenantName, query};
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter};
+use revoq_rows::Reader;
+
+use super::certificates::serials::parse_selector;
+use super::{AdminOperations, RequestedSelector, ensure_tenant_exists, pages};
+use crate::access::AuthorizationProof;
+
+/// The default number of sessions per response.
+const LIMIT_DEFAULT: u32 = 100;
+const LIMIT_MAX: u32 = 10_000;
+
+/// The default number of refused clients listed per broker node.
+const REFUSALS_DEFAULT: u32 = 20;
+const REFUSALS_MAX: u32 = 500;
+
+/// Selects sessions.
+enum SessionSelection {
+    All,
+    Selector(RequestedSelector),
+    ClientId(String),
+}
+
+impl AdminOperations {
+    pub(super) async fn list_sessions(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListSessionsRequest,
+    ) -> Result<v1::ListSessionsResponse, Error> {
+        let selection = parse_selection(request.selector, request.client_id)?;
+        let permit = self.access.permit(caller, AdminAction::ListSessions)?;
+        let filter = self.session_filter(permit, selection).await?;
+        Ok(self.matching_sessions(filter, request.limit).await)
+    }
+
+    /// Returns up to `limit` sessions and the total count. 0 selects the default limit.
+    pub(super) async fn matching_sessions(
+        &self,
+        filter: SessionFilter,
+        limit: u32,
+    ) -> v1::ListSessionsResponse {
+        let limit = if limit == 0 { LIMIT_DEFAULT } else { limit.min(LIMIT_MAX) };
+        let listed = self.brokers.list_sessions(filter, limit).await;
+        v1::ListSessionsResponse { sessions: pages::truncate_to_fit(listed.sessions), ..listed }
+    }
+
+    /// Lists up to `limit` refused clients per broker node, newest first. 0 selects the default limit. A
+    /// scoped call sees only clients that were identified as devices of its tenant.
+    pub(super) async fn list_refusals(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListRefusalsRequest,
+    ) -> Result<v1::ListRefusalsResponse, Error> {
+        let v1::ListRefusalsRequest { limit } = request;
+        let permit = self.access.permit(caller, AdminAction::ListRefusals)?;
+        let limit = if limit == 0 { REFUSALS_DEFAULT } else { limit.min(REFUSALS_MAX) };
+        Ok(newest_refusals(self.brokers.refused_clients(self.existing_scope(permit).await?, limit).await))
+    }
+
+    /// Returns the connected clients that are furthest behind. Works without the message log.
+    pub(super) async fn inspect_clients(
+        &self,
+        caller: &AuthenticatedCaller,
+        client_id: &str,
+    ) -> Result<InspectedClients, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListSessions)?;
+        let filter = self.session_filter(permit, parse_selection(None, client_id.to_owned())?).await?;
+        let v1::ListSessionsResponse { sessions, total, missing } =
+            self.brokers.inspect_sessions(filter, LIMIT_DEFAULT).await;
+        let stored = self.stored_sessions(permit, sessions.clone()).await;
+        let is_log_missing = stored.is_err();
+        let stored = stored.unwrap_or_else(|_| vec![None; sessions.len()]);
+        Ok(InspectedClients {
+            clients: sessions.into_iter().zip(stored).collect(),
+            total,
+            missing,
+            is_log_missing,
+        })
+    }
+
+    pub(super) async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListSessions)?;
+        let traffic = self.brokers.traffic(self.existing_scope(permit).await?).await;
+        Ok(Traffic { samples: traffic.items, missing: traffic.missing })
+    }
+
+    /// Ends sessions without denying their credentials.
+    pub(super) async fn disconnect_sessions(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::DisconnectSessionsRequest,
+    ) -> Result<v1::DisconnectSessionsResponse, Error> {
+        let selection = parse_selection(request.selector, request.client_id)?;
+        let permit = self.access.permit(caller, AdminAction::DisconnectSessions)?;
+        let selected = match &selection {
+            SessionSelection::All => {
+                return Err(Error::invalid("selector", "", "give a selector or a client_id"));
+            }
+            SessionSelection::Selector(requested) => requested.selector.to_string(),
+            SessionSelection::ClientId(client_id) => format!("client {client_id}"),
+        };
+        let names_tenant = matches!(&selection, SessionSelection::Selector(requested) if requested.selector.tenant().is_some());
+        let filter = self.session_filter(permit, selection).await?;
+        // The subject decides in which tenant's audit log the entry appears.
+        let (subject, detail) = match permit.tenant() {
+            Some(scope) if !names_tenant => (format!("tenant {scope}"), selected),
+            _ => (selected, String::new()),
+        };
+        self.audit(permit, "session.disconnect", format!("sessions of {subject}"), detail).await?;
+        let mut ended = self.brokers.disconnect_sessions(filter).await;
+        ended.items.retain(has_sessions);
+        Ok(v1::DisconnectSessionsResponse { sessions: ended.items, missing: ended.missing })
+    }
+
+    /// Converts the caller's selection to a filter that a broker node can evaluate locally.
+    async fn session_filter(
+        &self,
+        permit: AuthorizationProof<'_>,
+        selection: SessionSelection,
+    ) -> Result<SessionFilter, Error> {
+        match (selection, self.existing_scope(permit).await?) {
+            (SessionSelection::All, None) => Ok(SessionFilter::All),
+            (SessionSelection::All, Some(tenant)) => Ok(SessionFilter::Tenant(tenant.clone())),
+            (SessionSelection::ClientId(client_id), None) => Ok(SessionFilter::ClientId(client_id)),
+            (SessionSelection::ClientId(client_id), Some(tenant)) => {
+                self.cluster.require_feature_for_query(Feature::TenantScope).await?;
+                Ok(SessionFilter::TenantClient(tenant.clone(), client_id))
+            }
+            (SessionSelection::Selector(requested), _) => {
+                let selector = self.resolve_selector(permit, requested).await?.selector;
+                filter(&self.read(permit).await?, &selector)
+            }
+        }
+    }
+
+    /// Returns the scope of the call. An unknown tenant is an error: an empty result would hide a typo.
+    async fn existing_scope<'a>(
+        &self,
+        permit: AuthorizationProof<'a>,
+    ) -> Result<Option<&'a TenantName>, Error> {
+        // A caller's own tenant was checked at authentication, so its queries keep working without a quorum.
+        if let (Some(requested), None) = (permit.tenant(), permit.caller().bound_to()) {
+            ensure_tenant_exists(&self.read(permit).await?, requested)?;
+        }
+        Ok(permit.tenant())
+    }
+}
+
+fn filter(reader: &dyn Reader, selector: &Selector) -> Result<SessionFilter, Error> {
+    Ok(match query::select(reader, selector)? {
+        SelectorMatches::Tenant(tenant) => SessionFilter::Tenant(tenant.name),
+        SelectorMatches::Authority(authority) => SessionFilter::Authority(authority.tenant, authority.name),
+        selection @ SelectorMatches::Credentials { .. } => {
+            SessionFilter::Credentials(selection.fingerprints())
+        }
+    })
+}
+
+/// Returns the refusals that fit in a response. A node with refusals that do not fit counts as missing.
+fn newest_refusals(
+    BrokerResponses { mut items, missing }: BrokerResponses<v1::Refusal>,
+) -> v1::ListRefusalsResponse {
+    items.sort_by_key(|client| Reverse(client.time_ms));
+    let nodes: Vec<_> = items.iter().map(|refusal| refusal.node_name.clone()).collect();
+    let refusals = pages::truncate_to_fit(items);
+    let missing: BTreeSet<_> = nodes.into_iter().skip(refusals.len()).chain(missing).collect();
+    v1::ListRefusalsResponse { refusals, missing: missing.into_iter().collect() }
+}
+
+fn parse_selection(selector: Option<v1::Selector>, client_id: String) -> Result<SessionSelection, Error> {
+    match (selector, client_id.as_str()) {
+        (None, "") => Ok(SessionSelection::All),
+        (None, _) => Ok(SessionSelection::ClientId(client_id)),
+        (Some(selector), "") => Ok(SessionSelection::Selector(parse_selector(selector)?)),
+        (Some(_), _) => {
+            Err(Error::invalid("client_id", client_id, "give a selector or a client_id, not both"))
+        }
+    }
+}
+
+pub(super) fn has_sessions(count: &v1::SessionCount) -> bool {
+    count.sessions > 0 || count.away > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_whose_refusals_do_not_fit_are_reported() {
+        let refusal = |time_ms: u64| v1::Refusal {
+            time_ms,
+            node_name: format!("b{}", time_ms / 500),
+            client_id: "c".repeat(1_000),
+            ..Default::default()
+        };
+        for (count, expected) in [(3_000, &["silent"][..]), (4_000, &["b0", "b1", "silent"][..])] {
+            let (items, missing) = ((0..count).map(refusal).collect(), vec!["silent".to_owned()]);
+            assert_eq!(newest_refusals(BrokerResponses { items, missing }).missing, expected);
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Devices.
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::limits::LABELS_PER_DEVICE_MAX;
+use revoq_credentials::{Device, Operation, Status, TenantName, query};
+use revoq_proto::convert::values::label;
+use revoq_proto::convert::{labels, parse};
+use revoq_proto::v1;
+use revoq_replica::Error;
+
+use crate::admin::pages::{self, next_page_token};
+use crate::admin::revocation::effective_state;
+use crate::admin::{AdminOperations, PageRequest, changed, ensure_tenant_exists};
+
+impl AdminOperations {
+    pub(crate) async fn create_device(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CreateDeviceRequest,
+    ) -> Result<v1::CreateDeviceResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let (name, labels) = (request.name.parse()?, labels("labels", &request.labels)?);
+        let permit = self.access.permit_in(caller, AdminAction::CreateDevice, &tenant)?;
+        let created = self.now();
+        let device =
+            Device { tenant, name, labels, status: Status::ACTIVE, created, certificates: 0, made_by: None };
+        let Device { tenant, name, labels, .. } = device.clone();
+        let outcome =
+            self.change_idempotently(permit, Operation::CreateDevice { tenant, name, labels }).await?;
+        Ok(v1::CreateDeviceResponse { device: Some((&device).into()), revision: outcome.revision.0 })
+    }
+
+    pub(crate) async fn set_labels(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::SetLabelsRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let (tenant, name) = (parse("tenant", &request.tenant)?, request.name.parse()?);
+        let remove = request.remove.iter().map(|key| parse("remove", key)).collect::<Result<Vec<_>, _>>()?;
+        let set = labels("set", &request.set)?;
+        let permit = self.access.permit_in(caller, AdminAction::SetLabels, &tenant)?;
+        if set.is_empty() && remove.is_empty() {
+            return Err(Error::invalid("set", "{}", "name a label to set or to remove"));
+        }
+        if remove.len() > LABELS_PER_DEVICE_MAX {
+            let remedy = format!("name at most {LABELS_PER_DEVICE_MAX} keys");
+            return Err(Error::invalid("remove", format!("{} keys", remove.len()), remedy));
+        }
+        let operation = Operation::SetLabels { tenant, name, set, remove };
+        self.change_idempotently(permit, operation).await.map(changed)
+    }
+
+    pub(crate) async fn list_devices(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListDevicesRequest,
+    ) -> Result<v1::ListDevicesResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let label = request.label.as_ref().map(label).transpose()?;
+        let paging = PageRequest::parse(request.page_size, &request.page_token)?;
+        let reader = self.read_in(caller, AdminAction::ListDevices, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let label = label.as_ref().map(|(key, value)| (key, value));
+        let read = |rows| query::list_devices(&reader, &tenant, label, rows, paging.token.as_ref());
+        let page = pages::read_page(paging.rows, read)?;
+        let devices = page.items.iter().map(Into::into).collect();
+        Ok(v1::ListDevicesResponse {
+            devices,
+            next_page_token: next_page_token(page.next),
+            revision: reader.applied(),
+        })
+    }
+
+    /// Returns up to `limit` devices whose names start with `prefix`.
+    pub(crate) async fn find_devices(
+        &self,
+        caller: &AuthenticatedCaller,
+        tenant: &TenantName,
+        prefix: &str,
+        limit: usize,
+    ) -> Result<Vec<Device>, Error> {
+        let reader = self.read_in(caller, AdminAction::ListDevices, tenant).await?;
+        Ok(query::devices_named(&reader, tenant, prefix, limit)?)
+    }
+
+    /// Returns a device with its credentials. Certificates beyond the response size limit are returned
+    /// without their DER.
+    pub(crate) async fn show_device(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::DeviceName,
+    ) -> Result<v1::ShowDeviceResponse, Error> {
+        let (tenant, name) = (parse("tenant", &request.tenant)?, request.name.parse()?);
+        let reader = self.read_in(caller, AdminAction::ShowDevice, &tenant).await?;
+        let device = query::device(&reader, &tenant, &name)?
+            .ok_or_else(|| Error::NotFound { what: "device", value: format!("{tenant}/{name}") })?;
+        let mut certificates = query::certificates_of_device(&reader, &tenant, &name)?;
+        pages::shorten(&mut certificates, |certificate| certificate.der.clear());
+        let mut admissions = query::AdmissionEvaluator::new(&reader)?;
+        let certificates = certificates
+            .into_iter()
+            .map(|certificate| effective_state::certificate(&reader, &mut admissions, certificate));
+        let passwords = query::passwords_of_device(&reader, &tenant, &name)?;
+        let passwords = passwords.into_iter().map(|password| effective_state::password(&reader, password));
+        let tokens = query::tokens_of_device(&reader, &tenant, &name)?;
+        let tokens = tokens.into_iter().map(|token| effective_state::token(&reader, token));
+        Ok(v1::ShowDeviceResponse {
+            device: Some((&device).into()),
+            certificates: certificates.map(|one| one.map(Into::into)).collect::<Result<_, _>>()?,
+            passwords: passwords.map(|one| one.map(Into::into)).collect::<Result<_, _>>()?,
+            tokens: tokens.map(|one| one.map(Into::into)).collect::<Result<_, _>>()?,
+            revision: reader.applied(),
+        })
+    }
+}

@@ -1,0 +1,57 @@
+//! Tenants.
+
+pub(super) mod conflicts;
+mod devices;
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::limits::PAGE_SIZE_MAX;
+use revoq_credentials::{Operation, Tenant, query};
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_rows::{ReadError, Reader};
+
+use super::{AdminOperations, changed};
+use crate::access::AccessTarget;
+
+impl AdminOperations {
+    pub(super) async fn create_tenant(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CreateTenantRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let name = request.name.parse()?;
+        let permit =
+            self.access.permit_on(caller, AdminAction::CreateTenant, AccessTarget::TenantItself(&name))?;
+        self.change_idempotently(permit, Operation::CreateTenant { name }).await.map(changed)
+    }
+
+    pub(super) async fn list_tenants(
+        &self,
+        caller: &AuthenticatedCaller,
+        _: v1::ListTenantsRequest,
+    ) -> Result<v1::ListTenantsResponse, Error> {
+        let permit = self.access.permit(caller, AdminAction::ListTenants)?;
+        let reader = self.read(permit).await?;
+        let items = match permit.tenant() {
+            Some(own) => query::tenant(&reader, own)?.into_iter().collect(),
+            None => all(&reader)?,
+        };
+        Ok(v1::ListTenantsResponse {
+            tenants: items.iter().map(Into::into).collect(),
+            revision: reader.applied(),
+        })
+    }
+}
+
+/// Returns every tenant, sorted by name.
+pub(super) fn all(reader: &dyn Reader) -> Result<Vec<Tenant>, ReadError> {
+    let (mut tenants, mut token) = (Vec::new(), None);
+    loop {
+        let page = query::list_tenants(reader, PAGE_SIZE_MAX, token.as_ref())?;
+        tenants.extend(page.items);
+        token = page.next;
+        if token.is_none() {
+            return Ok(tenants);
+        }
+    }
+}

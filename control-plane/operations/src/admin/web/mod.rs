@@ -1,0 +1,116 @@
+//! The services that only REST and the console use.
+
+mod device_queries;
+mod operator_queries;
+
+use async_trait::async_trait;
+use revoq_api::{AdminAction, ApiError, AuditVerification, AuthenticatedCaller, BrowserSession, WebBackend};
+use revoq_credentials::{
+    AdmissionVerdict, Device, DeviceCredential, DeviceName, Event, Millis, Outcome, Revision, TenantName,
+    Verifier,
+};
+use revoq_proto::v1;
+use revoq_replica::counts::LimitKind;
+use revoq_replica::fence::stored;
+use zeroize::Zeroizing;
+
+use super::AdminOperations;
+use super::logins::passwords::new_verifier;
+
+#[async_trait]
+impl WebBackend for AdminOperations {
+    async fn authenticate_token(&self, token: &str) -> Result<AuthenticatedCaller, ApiError> {
+        Ok(self.access.by_token(token).await?)
+    }
+
+    async fn authenticate_browser(&self, cookie: &str) -> Result<BrowserSession, ApiError> {
+        Ok(self.access.by_browser(cookie, false).await?)
+    }
+
+    async fn redeem_sign_in(&self, link: &str) -> Result<Zeroizing<String>, ApiError> {
+        let offered = self.access.by_browser(link, true).await?;
+        Ok(self.redeem_link(&offered.sign_in, &offered.caller).await?)
+    }
+
+    async fn sign_out(&self, browser: &BrowserSession) -> Result<(), ApiError> {
+        Ok(self.end_sign_in(&browser.sign_in, &browser.caller).await?)
+    }
+
+    fn record_activity(&self, browser: &BrowserSession) {
+        self.access.record_activity(&browser.sign_in);
+    }
+
+    fn count_call(&self, route: &str) {
+        self.access.metrics.call(route);
+    }
+
+    fn count_refused_page(&self) {
+        self.state.counts.limit(LimitKind::Pages, 1);
+    }
+
+    fn now(&self) -> Millis {
+        self.state.clock.now()
+    }
+
+    async fn previous_outcome(&self) -> Result<Option<Outcome>, ApiError> {
+        Ok(self.previous_outcome().await?)
+    }
+
+    async fn new_verifier(
+        &self,
+        password: Option<String>,
+        iterations: u32,
+    ) -> Result<(Verifier, Option<String>), ApiError> {
+        Ok(new_verifier(password, iterations).await?)
+    }
+
+    async fn latest_audit(
+        &self,
+        caller: &AuthenticatedCaller,
+        before: u64,
+        rows: usize,
+        text: &str,
+    ) -> Result<v1::ListAuditResponse, ApiError> {
+        Ok(self.latest_audit(caller, before, rows, text).await?)
+    }
+
+    async fn audit_at(
+        &self,
+        caller: &AuthenticatedCaller,
+        revision: Revision,
+    ) -> Result<Vec<v1::AuditEntry>, ApiError> {
+        Ok(self.audit_at(caller, revision).await?.iter().map(Into::into).collect())
+    }
+
+    async fn verify_audit(
+        &self,
+        caller: &AuthenticatedCaller,
+        limit: u64,
+    ) -> Result<AuditVerification, ApiError> {
+        Ok(self.verify_audit(caller, limit).await?)
+    }
+
+    async fn find_devices(
+        &self,
+        caller: &AuthenticatedCaller,
+        tenant: &TenantName,
+        prefix: &str,
+        limit: usize,
+    ) -> Result<Vec<Device>, ApiError> {
+        Ok(self.find_devices(caller, tenant, prefix, limit).await?)
+    }
+
+    async fn device_verdicts(
+        &self,
+        caller: &AuthenticatedCaller,
+        tenant: TenantName,
+        name: DeviceName,
+    ) -> Result<Vec<(DeviceCredential, AdmissionVerdict)>, ApiError> {
+        Ok(self.device_verdicts(caller, tenant, name).await?)
+    }
+
+    fn running_fences(&self, caller: &AuthenticatedCaller, limit: usize) -> Result<Vec<Event>, ApiError> {
+        self.access.permit(caller, AdminAction::WatchEvents)?;
+        Ok(stored::running(&self.state, limit)?)
+    }
+}

@@ -1,0 +1,49 @@
+//! The console's queries about clients, traffic and policy changes.
+
+use async_trait::async_trait;
+use revoq_api::{
+    ApiError, AuthenticatedCaller, InspectedClients, OperatorQueries, PolicyChange, PolicyPreview, Traffic,
+};
+use revoq_proto::v1;
+
+use crate::admin::AdminOperations;
+
+#[async_trait]
+impl OperatorQueries for AdminOperations {
+    async fn inspect_clients(
+        &self,
+        caller: &AuthenticatedCaller,
+        client_id: &str,
+    ) -> Result<InspectedClients, ApiError> {
+        Ok(self.inspect_clients(caller, client_id).await?)
+    }
+
+    async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, ApiError> {
+        Ok(self.traffic(caller).await?)
+    }
+
+    async fn notable_changes(
+        &self,
+        caller: &AuthenticatedCaller,
+        rows: usize,
+    ) -> Result<Vec<v1::AuditEntry>, ApiError> {
+        Ok(self.notable_changes(caller, rows).await?)
+    }
+
+    async fn preview_policies(
+        &self,
+        caller: &AuthenticatedCaller,
+        change: PolicyChange,
+    ) -> Result<PolicyPreview, ApiError> {
+        Ok(self.preview_policies(caller, change).await?)
+    }
+
+    async fn test_policy_change(
+        &self,
+        caller: &AuthenticatedCaller,
+        change: PolicyChange,
+        test: v1::TestPolicyRequest,
+    ) -> Result<v1::TestPolicyResponse, ApiError> {
+        Ok(self.test_policy_change(caller, change, test).await?)
+    }
+}
