@@ -3,11 +3,15 @@
 use clap::{CommandFactory as _, Parser, Subcommand};
 
 use crate::app::{CommandContext, GlobalOptions};
-use crate::commands::{
-    administrator, api_token, audit, authority, certificate, cluster, completion, console, context, crl,
-    device, jwt, message, migrate, node, password, policy, renewal, retained, session, setting, tenant,
-    token, topic_map, watch, webhook,
-};
+use crate::commands::authorities::{self, crl};
+use crate::commands::certificates::{self, renewal};
+use crate::commands::cluster::{self, node, setting};
+use crate::commands::logins::{administrator, api_token, console, jwt, password, token};
+use crate::commands::messages::{self, retained};
+use crate::commands::policies::{self, topic_map};
+use crate::commands::revocation::watch;
+use crate::commands::tenants::{self, device};
+use crate::commands::{audit, completion, context, migrate, sessions, webhooks};
 use crate::error::{EXIT_CODES, Error};
 
 /// Administer a Revoq cluster: devices, certificates, passwords, tokens, policies, sessions, retained
@@ -40,13 +44,13 @@ pub enum TopLevelCommand {
     /// Print a link that signs you in to the web console
     Console,
     #[command(subcommand)]
-    Tenant(tenant::TenantCommand),
+    Tenant(tenants::TenantCommand),
     #[command(subcommand)]
-    Authority(authority::AuthorityCommand),
+    Authority(authorities::AuthorityCommand),
     #[command(subcommand)]
     Device(device::DeviceCommand),
     #[command(subcommand, visible_alias = "cert")]
-    Certificate(Box<certificate::CertificateCommand>),
+    Certificate(Box<certificates::CertificateCommand>),
     #[command(subcommand)]
     Crl(Box<crl::CrlCommand>),
     #[command(subcommand)]
@@ -58,17 +62,17 @@ pub enum TopLevelCommand {
     #[command(subcommand)]
     Jwt(Box<jwt::JwtCommand>),
     #[command(subcommand)]
-    Policy(Box<policy::PolicyCommand>),
+    Policy(Box<policies::PolicyCommand>),
     #[command(subcommand)]
     TopicMap(topic_map::TopicMapCommand),
     #[command(subcommand)]
-    Session(Box<session::SessionCommand>),
+    Session(Box<sessions::SessionCommand>),
     #[command(subcommand)]
-    Message(message::MessageCommand),
+    Message(messages::MessageCommand),
     #[command(subcommand)]
     Retained(retained::RetainedCommand),
     #[command(subcommand)]
-    Webhook(webhook::WebhookCommand),
+    Webhook(webhooks::WebhookCommand),
     #[command(subcommand)]
     Setting(setting::SettingCommand),
     #[command(subcommand)]
@@ -111,21 +115,21 @@ pub async fn run(app: &mut CommandContext<'_>, command: TopLevelCommand) -> Resu
         TopLevelCommand::Administrator(command) => administrator::run(app, command).await,
         TopLevelCommand::ApiToken(command) => api_token::run(app, command).await,
         TopLevelCommand::Console => console::run(app).await,
-        TopLevelCommand::Tenant(command) => tenant::run(app, command).await,
-        TopLevelCommand::Authority(command) => authority::run(app, command).await,
+        TopLevelCommand::Tenant(command) => tenants::run(app, command).await,
+        TopLevelCommand::Authority(command) => authorities::run(app, command).await,
         TopLevelCommand::Device(command) => device::run(app, command).await,
         TopLevelCommand::Crl(command) => crl::run(app, *command).await,
-        TopLevelCommand::Certificate(command) => certificate::run(app, *command).await,
+        TopLevelCommand::Certificate(command) => certificates::run(app, *command).await,
         TopLevelCommand::Renewal(command) => renewal::run(app, command).await,
         TopLevelCommand::Password(command) => password::run(app, *command).await,
         TopLevelCommand::Token(command) => token::run(app, *command).await,
         TopLevelCommand::Jwt(command) => jwt::run(app, *command).await,
-        TopLevelCommand::Policy(command) => policy::run(app, *command).await,
+        TopLevelCommand::Policy(command) => policies::run(app, *command).await,
         TopLevelCommand::TopicMap(command) => topic_map::run(app, command).await,
-        TopLevelCommand::Message(command) => message::run(app, command).await,
+        TopLevelCommand::Message(command) => messages::run(app, command).await,
         TopLevelCommand::Retained(command) => retained::run(app, command).await,
-        TopLevelCommand::Webhook(command) => webhook::run(app, command).await,
-        TopLevelCommand::Session(command) => session::run(app, *command).await,
+        TopLevelCommand::Webhook(command) => webhooks::run(app, command).await,
+        TopLevelCommand::Session(command) => sessions::run(app, *command).await,
         TopLevelCommand::Setting(command) => setting::run(app, command).await,
         TopLevelCommand::Audit(command) => audit::run(app, command).await,
         TopLevelCommand::Import(command) => migrate::run(app, command).await,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
-use super::transition::{is_interactive, prompt_yes};
+use super::revocation::transition::{is_interactive, prompt_yes};
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::files;

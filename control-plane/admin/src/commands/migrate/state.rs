@@ -11,8 +11,8 @@ use revoq_proto::v1::tenants_client::TenantsClient;
 use revoq_proto::v1::topic_maps_client::TopicMapsClient;
 
 use crate::api::{ControlPlaneClient, rpc};
+use crate::commands::logins::password;
 use crate::commands::pages::{self, FetchedPage};
-use crate::commands::password;
 use crate::error::Error;
 use crate::mosquitto::steps::{ClusterState, Surroundings};
 

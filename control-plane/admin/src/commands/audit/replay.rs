@@ -1,0 +1,207 @@
+//! `revoqctl audit replay`: repeats the changes made after a backup, and opens the restored cluster.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use revoq_proto::v1;
+use revoq_proto::v1::backups_client::BackupsClient;
+use serde::Serialize;
+use tonic::Status;
+
+use crate::api::{ControlPlaneClient, rpc};
+use crate::app::CommandContext;
+use crate::commands::cluster::backup::read_exports;
+use crate::error::Error;
+use crate::output::rows;
+use crate::progress::ProgressIndicator;
+use crate::view::Tabular;
+
+/// The maximum number of entries in one request. The replica commits them one at a time.
+const BATCH_ENTRIES_MAX: usize = 100;
+/// The maximum size of the records in one request, unless a single record is larger. This leaves room in a
+/// gRPC message for the text of the entries.
+const BATCH_RECORD_BYTES_MAX: usize = 1024 * 1024;
+const OPEN: &str = "run `revoqctl audit replay --finish`";
+
+/// The arguments of `audit replay`.
+#[derive(Debug, Args)]
+pub struct ReplayAuditArgs {
+    /// The lost cluster's audit log since the backup: exports in order, or the directory of
+    /// `cluster backup --keep`
+    #[arg(required_unless_present = "finish", value_name = "FILE|DIRECTORY")]
+    files: Vec<PathBuf>,
+    /// Continue if entries are missing, and list them
+    #[arg(long)]
+    skip_missing: bool,
+    /// Open the cluster to devices, or fail if something needs your attention. Without files, open it
+    /// regardless
+    #[arg(long)]
+    finish: bool,
+}
+
+#[derive(Default, Serialize)]
+struct AuditReplayResult {
+    /// The last entry that has been replayed.
+    until: u64,
+    /// Whether the cluster is open.
+    finished: bool,
+    /// The entries that this run could not complete.
+    unfinished: Vec<UnfinishedAuditEntry>,
+    /// The number of entries that this and all earlier runs could not complete.
+    #[serde(skip)]
+    unfinished_total: u64,
+    /// The highest entry that any run has submitted.
+    #[serde(skip)]
+    submitted: u64,
+}
+
+#[derive(Serialize)]
+struct UnfinishedAuditEntry {
+    number: u64,
+    action: String,
+    subject: String,
+    reason: String,
+}
+
+impl Tabular for UnfinishedAuditEntry {
+    const COLUMNS: &'static [&'static str] = &["number", "action", "subject", "reason"];
+
+    fn fields(&self) -> Vec<(&'static str, String)> {
+        vec![
+            ("number", self.number.to_string()),
+            ("action", self.action.clone()),
+            ("subject", self.subject.clone()),
+            ("reason", self.reason.clone()),
+        ]
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Error::Status`], also if `--finish` leaves the cluster closed; [`Error::Audit`].
+pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs) -> Result<(), Error> {
+    let ReplayAuditArgs { files, skip_missing, finish } = arguments;
+    let api = app.api()?.quiet();
+    let mut replayed = AuditReplayResult::default();
+    if let Err(error) = replayed.submit(&api, &wire(read_exports(&files)?)?, skip_missing).await {
+        if !replayed.unfinished.is_empty() {
+            // The next run skips these entries, and would not list them.
+            app.note(&format!("These entries need your attention:\n{}", rows(&replayed.unfinished)));
+        }
+        return Err(error);
+    }
+    let obstacle = replayed.obstacle();
+    if finish && (files.is_empty() || obstacle.is_none()) {
+        replayed.record_response(
+            call(&api, v1::ReplayRequest { is_complete: true, ..Default::default() }).await?,
+        );
+        replayed.finished = true;
+    }
+    if files.is_empty() {
+        app.warn(&replayed.warnings());
+    }
+    app.output.document_or_text(&replayed, || replayed.text())?;
+    match obstacle {
+        Some(obstacle) if finish && !replayed.finished => Err(Status::failed_precondition(format!(
+            "the replay is not finished, because {obstacle}. A restored cluster stays closed. Resolve this, then {OPEN}"
+        ))
+        .into()),
+        _ => Ok(()),
+    }
+}
+
+fn next_batch(entries: &[v1::AuditEntry]) -> &[v1::AuditEntry] {
+    let mut bytes = 0;
+    let fitting = entries.iter().take(BATCH_ENTRIES_MAX).take_while(|entry| {
+        bytes += entry.record.len();
+        bytes <= BATCH_RECORD_BYTES_MAX
+    });
+    &entries[..fitting.count().max(1)]
+}
+
+fn wire(entries: Vec<crate::view::AuditEntry>) -> Result<Vec<v1::AuditEntry>, Error> {
+    let entry = |entry: crate::view::AuditEntry| {
+        let number = entry.number;
+        let entry = revoq_credentials::AuditEntry::try_from(entry);
+        entry.map(|entry| (&entry).into()).map_err(|error| Error::Audit(format!("entry {number}: {error}")))
+    };
+    entries.into_iter().map(entry).collect()
+}
+
+async fn call(api: &ControlPlaneClient, request: v1::ReplayRequest) -> Result<v1::ReplayResponse, Error> {
+    api.change(request, rpc!(BackupsClient::replay)).await
+}
+
+impl AuditReplayResult {
+    async fn submit(
+        &mut self,
+        api: &ControlPlaneClient,
+        entries: &[v1::AuditEntry],
+        skips_missing: bool,
+    ) -> Result<(), Error> {
+        // An empty request returns the results of earlier runs.
+        self.record_response(call(api, v1::ReplayRequest::default()).await?);
+        let progress = ProgressIndicator::bar(entries.len() as u64, "audit entries");
+        let mut done = 0;
+        while done < entries.len() {
+            let batch = next_batch(&entries[done..]);
+            self.record_response(
+                call(api, v1::ReplayRequest { entries: batch.to_vec(), skips_missing, is_complete: false })
+                    .await?,
+            );
+            done += batch.len();
+            progress.set(done as u64);
+        }
+        Ok(())
+    }
+
+    fn record_response(&mut self, response: v1::ReplayResponse) {
+        (self.until, self.submitted, self.unfinished_total) =
+            (response.until, response.submitted, response.unfinished_total);
+        self.unfinished.extend(response.unfinished.into_iter().map(|left| {
+            let v1::replay_response::Unfinished { number, action, subject, reason } = left;
+            UnfinishedAuditEntry { number, action, subject, reason }
+        }));
+    }
+
+    /// Returns the reason, if any, why only an explicit `--finish` without files may open the cluster.
+    fn obstacle(&self) -> Option<String> {
+        match self.unfinished_total {
+            _ if !self.unfinished.is_empty() => Some("the listed entries need your attention".to_owned()),
+            0 => self.failure(),
+            count => Some(format!("an earlier run listed entries that need your attention ({count} in all)")),
+        }
+    }
+
+    fn failure(&self) -> Option<String> {
+        let (first, last) = (self.until + 1, self.submitted);
+        (first <= last).then(|| {
+            format!(
+                "an earlier replay failed, and did not complete entries {first} to {last}, nor any later one"
+            )
+        })
+    }
+
+    /// The warnings of `--finish` without files. A run that failed to read its export files leaves no record
+    /// in the cluster, so the last warning is unconditional.
+    fn warnings(&self) -> Vec<String> {
+        let general = format!(
+            "a credential that the lost cluster denied after audit entry {} may be valid again; if there is \
+             one, deny it now",
+            self.until
+        );
+        self.failure().into_iter().chain([general]).collect()
+    }
+
+    fn text(&self) -> String {
+        let until = format!("the lost cluster's audit log is replayed up to entry {}", self.until);
+        if self.finished {
+            return format!("{until}; devices can connect\n");
+        }
+        if self.unfinished.is_empty() {
+            return format!("{until}; if there are no more entries, {OPEN}\n");
+        }
+        format!("{until}. Resolve these, then {OPEN}\n{}", rows(&self.unfinished))
+    }
+}

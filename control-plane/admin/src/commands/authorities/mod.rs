@@ -1,0 +1,262 @@
+//! `revoqctl authority`: device authorities.
+
+pub mod crl;
+pub mod issuing;
+pub mod registration;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use revoq_credentials::{AuthorityName, Selector, Transition};
+use revoq_proto::v1::authorities_client::AuthoritiesClient;
+use revoq_proto::{pem, v1};
+use serde::Serialize;
+
+use super::arguments::ttl_ms;
+use super::changed;
+use super::revocation::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
+use crate::api::rpc;
+use crate::app::CommandContext;
+use crate::error::Error;
+use crate::fence::WaitArgs;
+use crate::output::details;
+use crate::view::{Authority, AuthorityCreated, CommittedChange, List, plural};
+use crate::{files, parse};
+use issuing::IssuingAuthorityCommand;
+use registration::{DeviceTemplateArgs, RegistrationMode};
+
+/// Manage the authorities that sign device certificates, including external ones
+#[derive(Debug, Subcommand)]
+pub enum AuthorityCommand {
+    /// Create an authority with a new key
+    Create(CreateAuthorityArgs),
+    /// The commands for issuing authorities.
+    #[command(flatten)]
+    Issuing(IssuingAuthorityCommand),
+    /// Trust an external authority
+    ///
+    /// Its devices can connect once their certificates are registered, either with
+    /// `revoqctl certificate register` or, with --registration, on first connection. Suspending, revoking or
+    /// deleting the authority rejects every registered certificate that it signed, and cuts their sessions.
+    Trust(TrustAuthorityArgs),
+    /// Change how an external authority's certificates are registered
+    ///
+    /// If you omit --device-name or --label, its current value is kept. Existing devices keep their names and
+    /// labels.
+    Registration(RegistrationArgs),
+    /// List the authorities of a tenant
+    List,
+    /// Show an authority
+    Show(AuthorityNameArgs),
+    /// Print an authority's certificate as PEM, for devices and servers to trust
+    Root {
+        /// The target of the command.
+        #[command(flatten)]
+        name: AuthorityNameArgs,
+        /// Write the certificate to a new file instead of printing it
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
+    /// Reject an authority's certificates until it is reactivated, and cut their sessions
+    Suspend(NamedTransitionArgs<AuthorityNameArgs, TransitionArgs>),
+    /// Undo a suspension
+    Reactivate(NamedTransitionArgs<AuthorityNameArgs, TransitionArgs>),
+    /// Permanently reject an authority's certificates, and cut their sessions
+    Revoke(NamedTransitionArgs<AuthorityNameArgs, RevocationArgs>),
+    /// Delete an authority; its certificates are no longer accepted
+    Delete(NamedTransitionArgs<AuthorityNameArgs, TransitionArgs>),
+}
+
+/// The argument that names an authority.
+#[derive(Debug, Args)]
+pub struct AuthorityNameArgs {
+    /// The authority's name
+    pub name: AuthorityName,
+}
+
+/// The arguments of `authority create`.
+#[derive(Debug, Args)]
+pub struct CreateAuthorityArgs {
+    /// The target of the command.
+    #[command(flatten)]
+    pub name: AuthorityNameArgs,
+    /// The subject's common name [default: the authority's name]
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub common_name: String,
+    /// How long the authority is valid [default: ten years]
+    #[arg(long, value_parser = parse::lifetime, value_name = "DURATION")]
+    pub ttl: Option<Duration>,
+}
+
+/// The arguments of `authority trust`.
+#[derive(Debug, Args)]
+pub struct TrustAuthorityArgs {
+    /// The target of the command.
+    #[command(flatten)]
+    pub name: AuthorityNameArgs,
+    /// A PEM or DER file that contains only the authority's certificate
+    #[arg(long, value_name = "FILE")]
+    pub certificate: PathBuf,
+    /// How the authority's certificates are registered
+    #[arg(long, value_enum, default_value_t)]
+    pub registration: RegistrationMode,
+    /// Templates for device names and labels.
+    #[command(flatten)]
+    pub naming: DeviceTemplateArgs,
+}
+
+/// The arguments of `authority registration`.
+#[derive(Debug, Args)]
+pub struct RegistrationArgs {
+    /// The target of the command.
+    #[command(flatten)]
+    pub name: AuthorityNameArgs,
+    /// How the authority's certificates are registered
+    #[arg(value_enum)]
+    pub registration: RegistrationMode,
+    /// Templates for device names and labels.
+    #[command(flatten)]
+    pub naming: DeviceTemplateArgs,
+    /// Whether to wait for the fence.
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Error::Status`], [`Error::NotFound`], and those of [`transition::run`].
+pub async fn run(app: &mut CommandContext<'_>, command: AuthorityCommand) -> Result<(), Error> {
+    match command {
+        AuthorityCommand::Create(arguments) => create(app, arguments).await,
+        AuthorityCommand::Issuing(command) => issuing::run(app, command).await,
+        AuthorityCommand::Trust(arguments) => trust(app, arguments).await,
+        AuthorityCommand::Registration(arguments) => registration(app, arguments).await,
+        AuthorityCommand::List => {
+            let response = list(app).await?;
+            app.output.list(&List::<Authority>::new(response.revision, response.authorities))
+        }
+        AuthorityCommand::Show(arguments) => {
+            let found = find(app, &arguments).await?;
+            app.output.one(&Authority::from(found))
+        }
+        AuthorityCommand::Root { name, out } => root(app, &name, out).await,
+        AuthorityCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
+        AuthorityCommand::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
+        AuthorityCommand::Revoke(of) => {
+            change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await
+        }
+        AuthorityCommand::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
+    }
+}
+
+async fn create(app: &mut CommandContext<'_>, arguments: CreateAuthorityArgs) -> Result<(), Error> {
+    let request = v1::CreateAuthorityRequest {
+        tenant: app.tenant().await?.to_string(),
+        name: arguments.name.name.to_string(),
+        common_name: arguments.common_name,
+        ttl_ms: ttl_ms(arguments.ttl),
+    };
+    let response = app.api()?.change(request, rpc!(AuthoritiesClient::create)).await?;
+    let created = AuthorityCreated::new(response).ok_or(Error::IncompleteResponse("the authority"))?;
+    app.output.document_or_text(&created, || details(&created.authority))
+}
+
+async fn trust(app: &mut CommandContext<'_>, arguments: TrustAuthorityArgs) -> Result<(), Error> {
+    let first_use = arguments.registration.rule(arguments.naming, None)?;
+    let mut certificates = files::read_certificates(&arguments.certificate)?;
+    if certificates.len() > 1 {
+        let remedy =
+            format!("the file contains {} certificates; give only the authority's", certificates.len());
+        return Err(Error::value("--certificate", &arguments.certificate.display().to_string(), remedy));
+    }
+    let der = certificates.remove(0);
+    let request = v1::TrustAuthorityRequest {
+        tenant: app.tenant().await?.to_string(),
+        name: arguments.name.name.to_string(),
+        certificate: der.into(),
+        first_use,
+    };
+    let response = app.api()?.change(request, rpc!(AuthoritiesClient::trust)).await?;
+    let created = AuthorityCreated::new(response).ok_or(Error::IncompleteResponse("the authority"))?;
+    app.warn(&created.warnings);
+    app.output.document_or_text(&created, || {
+        let linked = plural(created.linked.unwrap_or_default(), "registered certificate");
+        format!(
+            "{}\nIt signed {linked}. Suspending, revoking or deleting the authority rejects\n\
+             every certificate that it signed and cuts their sessions. {}\n",
+            details(&created.authority),
+            acceptance_note(arguments.registration)
+        )
+    })
+}
+
+/// Describes when an external authority's devices are accepted.
+fn acceptance_note(registration: RegistrationMode) -> &'static str {
+    match registration {
+        RegistrationMode::Required => {
+            "Its devices can connect once their certificates are registered:\n\
+             `revoqctl certificate register DEVICE FILE`."
+        }
+        RegistrationMode::OnFirstUse => "Its devices are registered when they first connect.",
+        RegistrationMode::OnApproval => {
+            "Its devices are registered when they first connect, and accepted\n\
+             once you approve them: `revoqctl session refused` shows how."
+        }
+    }
+}
+
+async fn registration(app: &mut CommandContext<'_>, arguments: RegistrationArgs) -> Result<(), Error> {
+    let RegistrationArgs { name, registration, naming, wait } = arguments;
+    let before = find(app, &name).await?.first_use;
+    let request = v1::SetFirstUseRequest {
+        tenant: app.tenant().await?.to_string(),
+        name: name.name.to_string(),
+        first_use: registration.rule(naming, before)?,
+    };
+    let api = app.api()?;
+    let change = CommittedChange::from(api.change(request, rpc!(AuthoritiesClient::set_first_use)).await?);
+    changed::show(app, &api, change, wait, format!("{}\n", acceptance_note(registration))).await
+}
+
+async fn list(app: &CommandContext<'_>) -> Result<v1::ListAuthoritiesResponse, Error> {
+    let request = v1::ListAuthoritiesRequest { tenant: app.tenant().await?.to_string() };
+    app.api()?.read(request, rpc!(AuthoritiesClient::list)).await
+}
+
+async fn find(app: &CommandContext<'_>, wanted: &AuthorityNameArgs) -> Result<v1::Authority, Error> {
+    let all = list(app).await?.authorities;
+    let remedy = "`revoqctl authority list` shows the tenant's authorities; check --tenant";
+    let missing = || Error::NotFound { what: "authority", value: wanted.name.to_string(), remedy };
+    all.into_iter().find(|authority| authority.name == wanted.name.as_str()).ok_or_else(missing)
+}
+
+async fn root(
+    app: &mut CommandContext<'_>,
+    name: &AuthorityNameArgs,
+    out: Option<PathBuf>,
+) -> Result<(), Error> {
+    #[derive(Serialize)]
+    struct RootCertificate {
+        pem: String,
+    }
+    let request = v1::AuthorityName { tenant: app.tenant().await?.to_string(), name: name.name.to_string() };
+    let response = app.api()?.read(request, rpc!(AuthoritiesClient::root)).await?;
+    let root = RootCertificate { pem: pem::encode(pem::CERTIFICATE, &response.certificate) };
+    if let Some(path) = out {
+        files::write(&path, &root.pem, files::PUBLIC, false)?;
+        app.note(&format!("written to {}", path.display()));
+        return app.output.document(&root);
+    }
+    app.output.document_or_text(&root, || root.pem.clone())
+}
+
+async fn change(
+    app: &mut CommandContext<'_>,
+    name: AuthorityNameArgs,
+    transition: Transition,
+    options: &TransitionArgs,
+) -> Result<(), Error> {
+    let selector = Selector::Authority { tenant: app.tenant().await?, name: name.name };
+    transition::run(app, selector, transition, options).await
+}

@@ -1,0 +1,137 @@
+//! `revoqctl certificate revoke --from`: revokes the entries of a file.
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use clap::builder::Resettable;
+use revoq_credentials::limits::BULK_ENTRIES_MAX;
+use revoq_credentials::x509;
+use revoq_proto::v1;
+use revoq_proto::v1::bulk_client::BulkClient;
+use revoq_proto::v1::bulk_revoke_request::entry::Target;
+use revoq_proto::v1::bulk_revoke_request::{Entry, Issuer, Serial};
+
+use super::{entry_at, require_no_errors, send_all, show, split};
+use crate::api::{ControlPlaneClient, rpc};
+use crate::app::CommandContext;
+use crate::bulk_list::{
+    Findings, Location, RevocationListOptions, RevocationTarget, SerialFormat, parse_revocations,
+};
+use crate::commands::arguments::SelectorArgs;
+use crate::commands::revocation::transition::{RevocationArgs, confirm_irreversible, is_interactive};
+use crate::error::Error;
+use crate::view::BulkRevocationResult;
+use crate::{files, parse};
+
+const ISSUER_HELP: &str = "The issuer's distinguished name, or its certificate file, which distinguishes \
+                           authorities with the same name; requires --serial or --from";
+
+type ListedTarget = (Location, RevocationTarget);
+
+/// The arguments of `certificate revoke`.
+#[derive(Debug, Args)]
+#[command(
+    group = clap::ArgGroup::new("serials").args(["serial", "from"]),
+    mut_arg("issuer", |issuer| issuer.requires(Resettable::Reset).requires("serials").help(ISSUER_HELP))
+)]
+pub struct RevokeCertificatesArgs {
+    /// The target, unless a file lists the targets.
+    #[command(flatten)]
+    pub name: SelectorArgs,
+    /// Revoke the entries of a CSV file with a fingerprint, serial or device column; - for standard input.
+    /// Serial numbers need an issuer column or --issuer
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["certificate", "id", "fingerprint", "BulkSelectorArgs"])]
+    pub from: Option<PathBuf>,
+    /// The base of the file's serial numbers, unless its header declares it
+    #[arg(long, value_enum, value_name = "FORMAT", requires = "from", conflicts_with = "serial")]
+    pub serial_format: Option<SerialFormat>,
+    /// The options of the revocation.
+    #[command(flatten)]
+    pub how: RevocationArgs,
+}
+
+pub(in crate::commands) async fn run(
+    app: &mut CommandContext<'_>,
+    path: &Path,
+    arguments: &RevokeCertificatesArgs,
+) -> Result<(), Error> {
+    let RevocationArgs { reason, how } = &arguments.how;
+    let issuer = arguments.name.one.issuer.as_deref().map(parse::issuer).transpose()?;
+    let options =
+        RevocationListOptions { has_issuer: issuer.is_some(), serial_format: arguments.serial_format };
+    let mut findings = Findings::default();
+    let entries = parse_revocations(&Location::of(path), &files::read_list(path)?, options, &mut findings);
+    app.note(&findings.notes.join("\n"));
+    let parts = split(&entries, BULK_ENTRIES_MAX, |(_, target)| match target {
+        RevocationTarget::Serial(Some(issuer), _) => issuer.len(),
+        _ => 0,
+    });
+    let api = app.api()?.quiet();
+    let template = v1::BulkRevokeRequest {
+        tenant: app.tenant().await?.to_string(),
+        issuers: issuer
+            .into_iter()
+            .map(|issuer| Issuer { name: issuer.text, certificate: issuer.certificate.into() })
+            .collect(),
+        reason: v1::RevocationReason::from(*reason).into(),
+        comment: how.comment.clone(),
+        ..Default::default()
+    };
+    let asks = !how.dry_run && !how.yes && is_interactive();
+    let check =
+        v1::BulkRevokeRequest { dry_run: true, validate_only: !how.dry_run && !asks, ..template.clone() };
+    let mut result = send(&api, &parts, &check, &mut findings).await?;
+    require_no_errors(&findings)?;
+    if asks {
+        app.warn(&result.warnings);
+        confirm_irreversible(app, result.summary().trim_end())?;
+    }
+    if !how.dry_run {
+        result = send(&api, &parts, &template, &mut Findings::default()).await?;
+    }
+    app.warn(&result.warnings);
+    let fence = how.wait.run(&api, result.revision.unwrap_or_default()).await;
+    result.fence = fence.as_ref().ok().cloned().flatten();
+    show(app, &result, &result.summary(), fence)
+}
+
+async fn send(
+    api: &ControlPlaneClient,
+    parts: &[&[ListedTarget]],
+    template: &v1::BulkRevokeRequest,
+    findings: &mut Findings,
+) -> Result<BulkRevocationResult, Error> {
+    // Safe to repeat, so it fails over like a read.
+    let call = |part| api.read(request(template.clone(), part), rpc!(BulkClient::revoke));
+    let mut result = BulkRevocationResult { dry_run: template.dry_run, ..Default::default() };
+    for (part, response) in parts.iter().zip(send_all(parts, template.dry_run, call).await?) {
+        result.add(&response);
+        for v1::RejectedEntry { index, reason } in response.rejected {
+            findings.reject(entry_at(part, index)?.0.clone(), reason);
+        }
+    }
+    Ok(result)
+}
+
+/// Adds entries to a request. An issuer from the command line is already its first issuer.
+fn request(mut request: v1::BulkRevokeRequest, part: &[ListedTarget]) -> v1::BulkRevokeRequest {
+    let mut positions = HashMap::new();
+    for (_, target) in part {
+        let target = match target {
+            RevocationTarget::Fingerprint(fingerprint) => Target::Fingerprint(fingerprint.0.to_vec().into()),
+            RevocationTarget::Device(name) => Target::Device(name.to_string()),
+            RevocationTarget::Serial(issuer, serial) => {
+                let add = |name: &&String| {
+                    request
+                        .issuers
+                        .push(Issuer { name: x509::without_label(name).to_owned(), ..Default::default() });
+                    u32::try_from(request.issuers.len() - 1).expect("a request has few entries")
+                };
+                let issuer = issuer.as_ref().map_or(0, |name| *positions.entry(name).or_insert_with_key(add));
+                Target::Serial(Serial { issuer, number: serial.as_bytes().to_vec().into() })
+            }
+        };
+        request.entries.push(Entry { target: Some(target) });
+    }
+    request
+}

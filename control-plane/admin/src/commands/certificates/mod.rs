@@ -1,0 +1,202 @@
+//! `revoqctl certificate`: device certificates.
+
+mod bulk;
+mod issue;
+pub mod renewal;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use revoq_credentials::{AuthorityName, DeviceName, Selector, State, Transition};
+use revoq_proto::v1;
+use revoq_proto::v1::certificates_client::CertificatesClient;
+use revoq_proto::v1::devices_client::DevicesClient;
+use revoq_proto::v1::expiry_client::ExpiryClient;
+
+use super::arguments::{CertificateSelectorArgs, LimitArg, SelectorArgs, ttl_ms};
+use super::pages::{self, FetchedPage};
+use super::revocation::transition::{self, NamedTransitionArgs, TransitionArgs};
+use crate::api::{ControlPlaneClient, rpc};
+use crate::app::CommandContext;
+use crate::error::Error;
+use crate::output::rows;
+use crate::parse::{self, CommandTarget};
+use crate::view::{Certificate, CredentialExplanation, List};
+use issue::{IssueCertificateArgs, SignCertificateArgs};
+
+/// Manage device certificates
+#[derive(Debug, Subcommand)]
+pub enum CertificateCommand {
+    /// Issue a certificate with a new key, which is shown once and stored nowhere
+    Issue(IssueCertificateArgs),
+    /// Issue a certificate for the device's own key, from a certificate signing request
+    Sign(SignCertificateArgs),
+    /// Register many existing certificates from a PEM bundle, a directory or a CSV file
+    Import(bulk::import::ImportCertificatesArgs),
+    /// Register an existing certificate, even a self-signed, CA:TRUE or X.509 v1 one
+    Register {
+        /// The device; created if it does not exist
+        device: DeviceName,
+        /// The certificate, PEM or DER
+        #[arg(value_name = "FILE")]
+        certificate: PathBuf,
+    },
+    /// List certificates
+    List(ListCertificatesArgs),
+    /// Show a certificate
+    Show(CertificateSelectorArgs),
+    /// Explain whether a broker node would accept a certificate now, and why
+    Explain(SelectorArgs),
+    /// Reject certificates until they are reactivated, and cut their sessions
+    Suspend(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
+    /// Undo a suspension
+    Reactivate(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
+    /// Permanently reject certificates, and cut their sessions
+    Revoke(bulk::revoke::RevokeCertificatesArgs),
+    /// Delete certificates; those that an authority issued are still rejected until they expire
+    Delete(NamedTransitionArgs<SelectorArgs, TransitionArgs>),
+}
+
+/// The arguments of `certificate list`.
+#[derive(Debug, Args)]
+pub struct ListCertificatesArgs {
+    /// List only this device's certificates
+    #[arg(long)]
+    pub device: Option<DeviceName>,
+    /// List only this authority's certificates
+    #[arg(long)]
+    pub authority: Option<AuthorityName>,
+    /// List only certificates in this state, regardless of the state of their device, authority or tenant
+    #[arg(long, value_enum)]
+    pub state: Option<CredentialStateArg>,
+    /// List only certificates that expire between now and this much later, for example 30d
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    pub expires_within: Option<Duration>,
+    /// List only the certificates that `cluster status` counts as expiring or expired
+    #[arg(long, conflicts_with = "expires_within")]
+    pub needs_renewal: bool,
+    /// The maximum number of results.
+    #[command(flatten)]
+    pub limit: LimitArg,
+}
+
+/// A value of `--state`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[expect(missing_docs, reason = "documented on `State`")]
+pub enum CredentialStateArg {
+    Inactive,
+    Active,
+    Suspended,
+    Revoked,
+    Deleted,
+}
+
+impl From<CredentialStateArg> for v1::State {
+    fn from(name: CredentialStateArg) -> v1::State {
+        v1::State::from(match name {
+            CredentialStateArg::Inactive => State::Inactive,
+            CredentialStateArg::Active => State::Active,
+            CredentialStateArg::Suspended => State::Suspended,
+            CredentialStateArg::Revoked => State::Revoked,
+            CredentialStateArg::Deleted => State::Deleted,
+        })
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Error::Status`], [`Error::File`], and those of [`transition::run`].
+pub async fn run(app: &mut CommandContext<'_>, command: CertificateCommand) -> Result<(), Error> {
+    match command {
+        CertificateCommand::Issue(arguments) => issue::issue(app, &arguments).await,
+        CertificateCommand::Sign(arguments) => issue::sign(app, &arguments).await,
+        CertificateCommand::Register { device, certificate } => {
+            issue::register(app, &device, &certificate).await
+        }
+        CertificateCommand::List(arguments) => list(app, &arguments).await,
+        CertificateCommand::Show(arguments) => {
+            let selector = arguments.target()?.wire;
+            let answer = app.api()?.read(selector, rpc!(CertificatesClient::show)).await?;
+            app.output.one(&Certificate::from(answer))
+        }
+        CertificateCommand::Explain(arguments) => explain(app, &arguments.target(app).await?).await,
+        CertificateCommand::Suspend(of) => {
+            transition::run(app, of.name.target(app).await?, Transition::Suspend, &of.how).await
+        }
+        CertificateCommand::Reactivate(of) => {
+            transition::run(app, of.name.target(app).await?, Transition::Reactivate, &of.how).await
+        }
+        CertificateCommand::Import(arguments) => bulk::import::run(app, arguments).await,
+        CertificateCommand::Revoke(of) => {
+            if let Some(path) = &of.from {
+                return bulk::revoke::run(app, path, &of).await;
+            }
+            let transition = Transition::Revoke(of.how.reason);
+            transition::run(app, of.name.target(app).await?, transition, &of.how.how).await
+        }
+        CertificateCommand::Delete(of) => {
+            transition::run(app, of.name.target(app).await?, Transition::Delete, &of.how).await
+        }
+    }
+}
+
+async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) -> Result<(), Error> {
+    let api = app.api()?;
+    let text = |name: Option<&str>| name.unwrap_or_default().to_owned();
+    let state = arguments.state.map_or(v1::State::Unspecified, v1::State::from);
+    let request = v1::ListCertificatesRequest {
+        tenant: app.tenant().await?.to_string(),
+        device: text(arguments.device.as_ref().map(DeviceName::as_str)),
+        authority: text(arguments.authority.as_ref().map(AuthorityName::as_str)),
+        state: state.into(),
+        ..Default::default()
+    };
+    let fetch = async |page_size, page_token| {
+        let request = v1::ListCertificatesRequest { page_size, page_token, ..request.clone() };
+        let ListCertificatesArgs { expires_within, needs_renewal, .. } = *arguments;
+        let answer = if expires_within.is_some() || needs_renewal {
+            let (list, within_ms) = (Some(request), ttl_ms(expires_within));
+            api.read(v1::ListExpiringRequest { list, within_ms, needs_renewal }, rpc!(ExpiryClient::list))
+                .await?
+        } else {
+            api.read(request, rpc!(CertificatesClient::list)).await?
+        };
+        let items = answer.certificates.into_iter().map(|c| Certificate::from(c).without_pem()).collect();
+        Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
+    };
+    let list: List<Certificate> = pages::collect("certificates", arguments.limit.limit, fetch).await?;
+    app.output.list(&list)
+}
+
+async fn explain(app: &mut CommandContext<'_>, target: &CommandTarget) -> Result<(), Error> {
+    let api = app.api()?;
+    let Selector::Device { tenant, name } = &target.selector else {
+        let explanation = explain_one(&api, target.wire.clone()).await?;
+        return app.output.document_or_text(&explanation, || text(&explanation));
+    };
+    // A device can authenticate with any of its certificates, so explain each one.
+    let request = v1::DeviceName { tenant: tenant.to_string(), name: name.to_string() };
+    let answer = api.read(request, rpc!(DevicesClient::show)).await?;
+    let mut list = List { revision: Some(answer.revision), items: Vec::new() };
+    for certificate in answer.certificates {
+        let selector = v1::selector::Selector::CertificateId(certificate.id);
+        list.items.push(explain_one(&api, v1::Selector { selector: Some(selector) }).await?);
+    }
+    if list.items.is_empty() {
+        app.note(&format!("device {name} has no certificates: it cannot authenticate with one"));
+    }
+    app.output.document_or_text(&list, || list.items.iter().map(text).collect::<Vec<_>>().join("\n"))
+}
+
+async fn explain_one(
+    api: &ControlPlaneClient,
+    selector: v1::Selector,
+) -> Result<CredentialExplanation, Error> {
+    api.read(selector, rpc!(CertificatesClient::explain)).await.map(CredentialExplanation::from)
+}
+
+fn text(explanation: &CredentialExplanation) -> String {
+    let verdict = if explanation.allowed { "would be accepted" } else { "would be rejected" };
+    format!("{}{verdict} (at revision {})\n", rows(&explanation.checks), explanation.revision)
+}

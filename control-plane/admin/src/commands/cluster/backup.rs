@@ -1,0 +1,402 @@
+//! `revoqctl cluster backup`: writes a backup to a file, or maintains a directory of backups.
+//!
+//! A directory also receives the new audit entries on each run (`audit-FIRST-LAST.json`), which are replayed
+//! after a restore. Exports that no remaining backup needs are deleted.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use revoq_proto::backup::{LINE_BYTES_MAX, Summary};
+use revoq_proto::client::{ControlChannel, Persistence};
+use revoq_proto::secret::Secret;
+use revoq_proto::v1;
+use revoq_proto::v1::audit_client::AuditClient;
+use revoq_proto::v1::backups_client::BackupsClient;
+use tokio::io::AsyncWriteExt as _;
+use tonic::{Status, Streaming};
+
+use crate::api::channel_with_secret;
+use crate::app::CommandContext;
+use crate::error::Error;
+use crate::files;
+use crate::parse;
+use crate::view::{AuditEntry, List};
+
+const BACKUP_SUFFIX: &str = ".backup";
+pub(crate) const AUDIT_PREFIX: &str = "audit-";
+/// Starts the names of the files of `audit export`, which are never deleted.
+pub(crate) const ARCHIVE_PREFIX: &str = "archive-";
+const PAGE_SIZE: u32 = 1_000;
+const REPLICA_TOO_OLD: &str =
+    "this replica is too old to back up messages: upgrade all replicas, or leave out --messages";
+
+/// The arguments of `cluster backup`.
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    /// A new file, or - for standard output; with --keep, a directory
+    #[arg(value_name = "FILE|DIRECTORY")]
+    target: PathBuf,
+    /// Include persistent sessions, their subscriptions and queued messages, and retained messages
+    #[arg(long)]
+    messages: bool,
+    /// Write a backup and the new audit entries to a directory, and keep this many backups there
+    #[arg(long, value_name = "COUNT", value_parser = parse::number(1_u64, None))]
+    keep: Option<u64>,
+    /// Write only the audit entries until the newest backup in the directory is this old
+    #[arg(long, value_name = "DURATION", requires = "keep", value_parser = parse::duration)]
+    every: Option<Duration>,
+    /// Authenticate with the replicas' secret instead of an administrator's certificate; needs --endpoint
+    #[arg(long, env = "REVOQ_CONTROL_SECRET", hide_env_values = true, value_parser = Secret::parse)]
+    secret: Option<Secret>,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Error::Status`], [`Error::File`].
+pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: BackupArgs) -> Result<(), Error> {
+    let BackupArgs { target, messages, keep, every, secret } = arguments;
+    // Not an error, because the variable is often set in a shell that also has a context.
+    if secret.is_some() && app.global().endpoint.is_empty() {
+        app.note(
+            "the replicas' secret is not used without --endpoint; using the administrator's certificate",
+        );
+    }
+    let source = BackupSource::new(app, secret, messages)?;
+    if let Some(keep) = keep {
+        let directory = BackupDirectory { path: &target, source: &source };
+        return directory.update(app, usize::try_from(keep).unwrap_or(usize::MAX), every).await;
+    }
+    if target == Path::new("-") {
+        // `tokio::io::stdout` would wait for the lock that `main` holds.
+        let out = io::stdout().as_fd().try_clone_to_owned().map_err(Error::Output)?;
+        return source.write(&mut File::from(out).into()).await.map_err(|error| error.at(&target));
+    }
+    source.save(&target).await?;
+    app.note(&format!("written to {}", target.display()));
+    Ok(())
+}
+
+/// The cluster to back up.
+struct BackupSource {
+    channel: ControlChannel,
+    /// Proof of the replicas' secret. Without it, the administrator's certificate is used.
+    proof: Option<Vec<u8>>,
+    includes_messages: bool,
+    /// Limits the search for a replica, but not the transfer.
+    timeout: Duration,
+}
+
+/// Why a transfer failed.
+enum BackupTransferError {
+    Write(io::Error),
+    Status(Status),
+}
+
+impl From<io::Error> for BackupTransferError {
+    fn from(error: io::Error) -> BackupTransferError {
+        BackupTransferError::Write(error)
+    }
+}
+
+impl From<Status> for BackupTransferError {
+    fn from(status: Status) -> BackupTransferError {
+        BackupTransferError::Status(status)
+    }
+}
+
+impl BackupTransferError {
+    fn at(self, path: &Path) -> Error {
+        match self {
+            BackupTransferError::Write(error) => Error::file("write", path)(error),
+            BackupTransferError::Status(status) => status.into(),
+        }
+    }
+}
+
+impl BackupSource {
+    fn new(
+        app: &CommandContext<'_>,
+        secret: Option<Secret>,
+        includes_messages: bool,
+    ) -> Result<BackupSource, Error> {
+        let (endpoints, timeout) = (&app.global().endpoint, app.global().timeout);
+        let (channel, proof) = match secret.filter(|_| !endpoints.is_empty()) {
+            Some(secret) => (channel_with_secret(endpoints, &secret)?, Some(secret.proof())),
+            None => (app.api()?.channel().clone(), None),
+        };
+        Ok(BackupSource { channel, proof, includes_messages, timeout })
+    }
+
+    async fn parts(&self) -> Result<Streaming<v1::BackupPart>, Status> {
+        let request = v1::TakeBackupRequest {
+            proof: self.proof.clone().unwrap_or_default().into(),
+            includes_messages: self.includes_messages,
+        };
+        let call = |channel| {
+            let (request, is_by_secret) = (request.clone(), self.proof.is_some());
+            async move {
+                let mut client = BackupsClient::new(channel);
+                if is_by_secret { client.take_by_secret(request).await } else { client.take(request).await }
+            }
+        };
+        Ok(self.channel.call(Persistence::READ.with_patience(self.timeout), call).await?.into_inner())
+    }
+
+    /// Writes asynchronously: if a slow disk or pipe blocked this thread, the connection would miss its
+    /// keep-alive pings and be closed.
+    async fn write(&self, out: &mut tokio::fs::File) -> Result<(), BackupTransferError> {
+        let mut parts = self.parts().await?;
+        let mut next = parts.message().await?;
+        let lacks_messages = |first: &v1::BackupPart| {
+            Summary::parse(&first.data).is_none_or(|summary| summary.messages.is_none())
+        };
+        // Releases before 0.3.0 ignore the request for messages.
+        if self.includes_messages && next.as_ref().is_some_and(lacks_messages) {
+            return Err(Status::failed_precondition(REPLICA_TOO_OLD).into());
+        }
+        while let Some(part) = next {
+            out.write_all(&part.data).await?;
+            if part.is_last {
+                return Ok(out.flush().await?);
+            }
+            next = parts.message().await?;
+        }
+        Err(Status::unavailable("the replica stopped in the middle of the backup; try again").into())
+    }
+
+    /// Writes to a temporary file and renames it, so that `path` never holds a partial backup.
+    async fn save(&self, path: &Path) -> Result<(), Error> {
+        if path.exists() {
+            return Err(Error::file("write", path)(io::ErrorKind::AlreadyExists.into()));
+        }
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let temporary = path.with_file_name(format!(".{name}.part"));
+        let open = || {
+            let options = &mut File::options();
+            options.write(true).create(true).truncate(true).mode(files::PRIVATE).open(&temporary)
+        };
+        let mut file = tokio::fs::File::from(open().map_err(Error::file("write", &temporary))?);
+        let written: Result<(), BackupTransferError> = async {
+            self.write(&mut file).await?;
+            file.sync_all().await?;
+            Ok(fs::rename(&temporary, path)?)
+        }
+        .await;
+        written.map_err(|failure| {
+            let _ = fs::remove_file(&temporary);
+            failure.at(path)
+        })
+    }
+
+    async fn audit(&self, after: u64) -> Result<v1::ListAuditResponse, Error> {
+        let proof = self.proof.clone();
+        let call = |channel| {
+            let proof = proof.clone();
+            async move {
+                match proof {
+                    Some(proof) => {
+                        let request = v1::AuditBySecretRequest { proof: proof.into(), after };
+                        BackupsClient::new(channel).audit_by_secret(request).await
+                    }
+                    None => {
+                        let request =
+                            v1::ListAuditRequest { after, page_size: PAGE_SIZE, ..Default::default() };
+                        AuditClient::new(channel).list(request).await
+                    }
+                }
+            }
+        };
+        Ok(self.channel.call(Persistence::READ.with_patience(self.timeout), call).await?.into_inner())
+    }
+}
+
+/// A directory of backups.
+struct BackupDirectory<'a> {
+    path: &'a Path,
+    source: &'a BackupSource,
+}
+
+impl BackupDirectory<'_> {
+    async fn update(
+        &self,
+        app: &mut CommandContext<'_>,
+        keep: usize,
+        every: Option<Duration>,
+    ) -> Result<(), Error> {
+        files::create_private_directory(self.path)?;
+        let (backups, exports) = (self.backups()?, exports(self.path, AUDIT_PREFIX)?);
+        let newest = backups.last().map(|(summary, _)| summary);
+        let exported = exports.last().map(|export| export.last);
+        // The first backup contains all earlier entries.
+        if let Some(after) = exported.or(newest.map(|summary| summary.header.audit)) {
+            let next = self.source.audit(after).await?.entries.first().map_or(0, |entry| entry.number);
+            if next > after + 1 {
+                app.warn(&[format!(
+                    "audit entries {} to {} were pruned before they were saved here: to restore an earlier backup, \
+                     replay the archive of `audit prune` too",
+                    after + 1,
+                    next - 1
+                )]);
+                self.add_backup(app).await?;
+                self.export(app, after, None).await?;
+                return self.prune(keep);
+            }
+            self.export(app, after, exports.last()).await?;
+        }
+        let is_due = |newest: &Summary| {
+            (self.source.includes_messages && newest.messages.is_none())
+                || every.is_none_or(|every| parse::clock().0 >= newest.header.time.0 + millis(every))
+        };
+        if newest.is_none_or(is_due) {
+            self.add_backup(app).await?;
+        }
+        self.prune(keep)
+    }
+
+    async fn add_backup(&self, app: &mut CommandContext<'_>) -> Result<(), Error> {
+        let path = self.path.join(format!("{}{BACKUP_SUFFIX}", parse::clock().to_string().replace(':', "-")));
+        self.source.save(&path).await?;
+        app.note(&format!("written to {}", path.display()));
+        Ok(())
+    }
+
+    /// Exports the audit entries after `after`, one file per page.
+    async fn export(
+        &self,
+        app: &mut CommandContext<'_>,
+        mut after: u64,
+        last: Option<&AuditExportFile>,
+    ) -> Result<(), Error> {
+        if let Some(export) = last {
+            self.check_continues(export).await?;
+        }
+        loop {
+            let page = self.source.audit(after).await?;
+            let (Some(first), Some(last)) = (page.entries.first(), page.entries.last()) else {
+                return Ok(());
+            };
+            let path = self.path.join(format!("{AUDIT_PREFIX}{:012}-{:012}.json", first.number, last.number));
+            after = last.number;
+            let list = List::<AuditEntry>::new(page.revision, page.entries);
+            let text = serde_json::to_string(&list).expect("output types always serialize");
+            files::write(&path, &text, files::PRIVATE, true)?;
+            app.note(&format!("written to {}", path.display()));
+            if after >= page.last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Rejects exports of another audit log. A restored cluster's log continues from the backup, not from the
+    /// lost log.
+    async fn check_continues(&self, export: &AuditExportFile) -> Result<(), Error> {
+        let exported = read_export(&export.path)?.pop().map(|entry| entry.hash);
+        let page = self.source.audit(export.last - 1).await?;
+        let here = page.entries.into_iter().next().map(AuditEntry::from);
+        // The log may be pruned up to exactly the last exported entry.
+        let here =
+            here.map(|entry| if entry.number == export.last { entry.hash } else { entry.previous_hash });
+        if exported.is_some() && exported == here {
+            return Ok(());
+        }
+        Err(Error::Audit(format!(
+            "{} is from another cluster, or from before this one was restored: write to another directory",
+            export.path.display()
+        )))
+    }
+
+    /// Returns the backups, oldest first.
+    fn backups(&self) -> Result<Vec<(Summary, PathBuf)>, Error> {
+        let mut backups = Vec::new();
+        for path in list_directory(self.path)? {
+            if path.to_string_lossy().ends_with(BACKUP_SUFFIX) {
+                backups.extend(
+                    summary(&path).map_err(Error::file("read", &path))?.map(|summary| (summary, path)),
+                );
+            }
+        }
+        backups.sort_by_key(|(summary, _)| summary.header.time);
+        Ok(backups)
+    }
+
+    /// Deletes all but the newest `keep` backups, and the exports that the remaining backups do not need.
+    fn prune(&self, keep: usize) -> Result<(), Error> {
+        let mut backups = self.backups()?;
+        let kept = backups.split_off(backups.len().saturating_sub(keep));
+        let needed = kept.first().map_or(0, |(summary, _)| summary.header.audit);
+        let old = exports(self.path, AUDIT_PREFIX)?
+            .into_iter()
+            .filter(|export| export.last <= needed)
+            .map(|export| export.path);
+        let mut old = backups.into_iter().map(|(_, path)| path).chain(old);
+        old.try_for_each(|path| fs::remove_file(&path).map_err(Error::file("delete", &path)))
+    }
+}
+
+/// A file of audit entries in a backup directory or an archive.
+pub(crate) struct AuditExportFile {
+    pub(crate) last: u64,
+    pub(crate) path: PathBuf,
+}
+
+/// Returns the exports in a directory, in order.
+pub(crate) fn exports(directory: &Path, prefix: &str) -> Result<Vec<AuditExportFile>, Error> {
+    let export = |path: PathBuf| {
+        let name = path.file_name()?.to_str()?;
+        let (_, last) = name.strip_prefix(prefix)?.strip_suffix(".json")?.split_once('-')?;
+        Some(AuditExportFile { last: last.parse().ok()?, path })
+    };
+    let mut exports: Vec<_> = list_directory(directory)?.into_iter().filter_map(export).collect();
+    exports.sort_by_key(|export| export.last);
+    Ok(exports)
+}
+
+/// Reads the entries of files, backup directories and archives, which may overlap. Returns them in log order.
+pub(crate) fn read_exports(paths: &[PathBuf]) -> Result<Vec<AuditEntry>, Error> {
+    let mut entries = Vec::new();
+    for path in paths {
+        if path.is_dir() {
+            for export in exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?) {
+                entries.extend(read_export(&export.path)?);
+            }
+        } else {
+            entries.extend(read_export(path)?);
+        }
+    }
+    // Of two copies, keep one with a record. Different entries of one number both stay, and break the chain.
+    entries.sort_by_key(|entry| (entry.number, entry.record.is_none()));
+    entries.dedup_by(|later, earlier| (later.number, &later.hash) == (earlier.number, &earlier.hash));
+    Ok(entries)
+}
+
+/// Reads the entries of a file that `audit list --output json` wrote.
+pub(crate) fn read_export(path: &Path) -> Result<Vec<AuditEntry>, Error> {
+    let content = files::read_export(path)?;
+    let text = revoq_proto::input::text(&content).map_err(Error::file("read", path))?;
+    let list: List<AuditEntry> = serde_json::from_str(&text).map_err(|error| {
+        Error::Audit(format!("{}: not an export of `audit list --output json`: {error}", path.display()))
+    })?;
+    Ok(list.items)
+}
+
+fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, Error> {
+    let read = || fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>();
+    read().map_err(Error::file("read", directory))
+}
+
+/// Returns `None` if the file is not a backup of a known version.
+fn summary(path: &Path) -> io::Result<Option<Summary>> {
+    let mut start = Vec::new();
+    File::open(path)?.take(LINE_BYTES_MAX as u64).read_to_end(&mut start)?;
+    Ok(Summary::parse(&start))
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

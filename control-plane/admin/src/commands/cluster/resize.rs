@@ -1,0 +1,64 @@
+//! `revoqctl cluster resize`: changes the set of replicas.
+
+use std::time::Duration;
+
+use clap::Args;
+use revoq_proto::client::{Persistence, check_address};
+use revoq_proto::secret::Secret;
+use revoq_proto::v1;
+use revoq_proto::v1::cluster_client::ClusterClient;
+use revoq_proto::v1::founding_client::FoundingClient;
+
+use crate::api::{channel_with_secret, rpc};
+use crate::app::CommandContext;
+use crate::error::Error;
+use crate::view::CommittedChange;
+
+/// How long to retry while the removed replicas are still voters.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The arguments of `cluster resize`.
+#[derive(Debug, Args)]
+pub struct ResizeClusterArgs {
+    /// The complete new list of replicas, as for `revoq-control --replicas`
+    #[arg(required = true, value_delimiter = ',', value_parser = parse_replica, value_name = "NAME=HOST:PORT")]
+    replicas: Vec<v1::Seat>,
+    /// Authenticate with the replicas' secret instead of an administrator's certificate
+    #[arg(long, env = "REVOQ_CONTROL_SECRET", hide_env_values = true, value_parser = Secret::parse)]
+    secret: Option<Secret>,
+}
+
+fn parse_replica(text: &str) -> Result<v1::Seat, String> {
+    let (name, address) = text.split_once('=').ok_or("expected NAME=HOST:PORT")?;
+    let (name, address) = (name.trim().to_owned(), address.trim().to_owned());
+    check_address(&address).map_err(|error| error.to_string())?;
+    Ok(v1::Seat { name, address })
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Error::Status`].
+pub(crate) async fn run(app: &mut CommandContext<'_>, resize: ResizeClusterArgs) -> Result<(), Error> {
+    let ResizeClusterArgs { replicas, secret } = resize;
+    let count = replicas.len();
+    let response = match secret {
+        Some(secret) => resize_by_secret(replicas, &secret).await?,
+        None => app.api()?.change(v1::ResizeRequest { replicas }, rpc!(ClusterClient::resize)).await?,
+    };
+    let text = format!("the cluster is resizing to {count} replicas; revision {}\n", response.revision);
+    app.output.document_or_text(&CommittedChange::from(response), || text)
+}
+
+async fn resize_by_secret(replicas: Vec<v1::Seat>, secret: &Secret) -> Result<v1::ChangeResponse, Error> {
+    let addresses: Vec<&str> = replicas.iter().map(|seat| seat.address.as_str()).collect();
+    let channel = channel_with_secret(&addresses, secret)?;
+    let request = v1::ResizeBySecretRequest { proof: secret.proof().into(), replicas: replicas.clone() };
+    let call = |channel| {
+        let request = request.clone();
+        async move { FoundingClient::new(channel).resize(request).await }
+    };
+    let revision =
+        channel.call(Persistence::CHANGE.with_patience(RETRY_TIMEOUT), call).await?.into_inner().revision;
+    Ok(v1::ChangeResponse { revision, ..Default::default() })
+}

@@ -1,0 +1,9 @@
+//! Passwords, tokens and JWTs of devices, and the credentials of administrators.
+
+pub mod administrator;
+pub mod api_token;
+pub mod console;
+pub mod jwt;
+pub mod password;
+mod password_import;
+pub mod token;

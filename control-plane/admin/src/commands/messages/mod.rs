@@ -1,0 +1,166 @@
+//! `revoqctl message`: follows and publishes MQTT messages.
+
+pub mod retained;
+use std::io::{IsTerminal as _, stdin};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use revoq_credentials::DeviceName;
+use revoq_proto::v1;
+use revoq_proto::v1::follow_request::Of;
+use revoq_proto::v1::follow_update::Update;
+use revoq_proto::v1::topics_client::TopicsClient;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Status, Streaming};
+
+use super::revocation::watch::{RETRY_PAUSE, is_transient};
+use crate::api::rpc;
+use crate::app::CommandContext;
+use crate::error::Error;
+use crate::view::{FollowedMessage, PublishedMessage, plural};
+use crate::{files, parse};
+
+/// Follow and publish MQTT messages
+///
+/// The setting `message_access` must allow it.
+#[derive(Debug, Subcommand)]
+pub enum MessageCommand {
+    /// Print the messages that a device publishes, until Ctrl-C
+    ///
+    /// The device need not be connected yet. Output is limited to 100 messages per second and 16 KiB per
+    /// payload.
+    Follow(FollowMessagesArgs),
+    /// Publish a message as a client of the tenant would
+    Publish(PublishArgs),
+}
+
+/// The arguments of `message follow`.
+#[derive(Debug, Args)]
+pub struct FollowMessagesArgs {
+    /// The device
+    #[arg(required_unless_present = "filter", conflicts_with = "filter")]
+    pub device: Option<DeviceName>,
+    /// Follow a topic filter instead of a device, such as 'site/+/state'
+    #[arg(long)]
+    pub filter: Option<String>,
+    /// Exit after this many messages
+    #[arg(long, value_name = "NUMBER", value_parser = parse::number(1_u64, None))]
+    pub count: Option<u64>,
+    /// Exit after this duration
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse::duration)]
+    pub time: Option<Duration>,
+}
+
+/// The arguments of `message publish`.
+#[derive(Debug, Args)]
+pub struct PublishArgs {
+    /// The topic
+    pub topic: String,
+    /// The payload, as text [default: standard input]
+    pub payload: Option<String>,
+    /// Read the payload from this file, unmodified
+    #[arg(long, conflicts_with = "payload")]
+    pub file: Option<PathBuf>,
+    /// The QoS level: 0 or 1
+    #[arg(long, default_value_t = 0, value_parser = parse::number(0_u32, Some(1)))]
+    pub qos: u32,
+    /// Replace the topic's retained message; an empty payload deletes it
+    #[arg(long)]
+    pub retain: bool,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Error::Status`], [`Error::File`].
+pub async fn run(app: &mut CommandContext<'_>, command: MessageCommand) -> Result<(), Error> {
+    match command {
+        MessageCommand::Follow(arguments) => {
+            let time = arguments.time.unwrap_or(Duration::MAX);
+            // Reaching the `--for` limit is not an error.
+            timeout(time, follow(app, arguments)).await.unwrap_or(Ok(()))
+        }
+        MessageCommand::Publish(arguments) => publish(app, arguments).await,
+    }
+}
+
+/// Streams messages, failing over to another replica if needed. Messages published during a failover are
+/// missed.
+async fn follow(app: &mut CommandContext<'_>, arguments: FollowMessagesArgs) -> Result<(), Error> {
+    let api = app.api()?;
+    let FollowMessagesArgs { device, filter, count, .. } = arguments;
+    let of = device.map(|device| Of::Device(device.to_string())).or(filter.map(Of::Filter));
+    let request = v1::FollowRequest { tenant: app.tenant().await?.to_string(), of };
+    let (mut left, mut last_contact) = (count, Instant::now());
+    while left != Some(0) {
+        let (address, channel) = api.channel().current();
+        let status = match TopicsClient::new(channel).follow(request.clone()).await {
+            Ok(updates) => {
+                let ended = show(app, updates.into_inner(), &mut left).await?;
+                last_contact = Instant::now();
+                ended
+            }
+            Err(status) => status,
+        };
+        if left == Some(0) {
+            break;
+        }
+        api.channel().failed(address);
+        if !is_transient(&status) || last_contact.elapsed() > api.timeout() {
+            return Err(status.into());
+        }
+        app.note(&format!("{address}: {}; trying another replica", status.message()));
+        sleep(RETRY_PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Prints messages until `left` reaches zero or the stream ends, and returns the final status.
+async fn show(
+    app: &mut CommandContext<'_>,
+    mut updates: Streaming<v1::FollowUpdate>,
+    left: &mut Option<u64>,
+) -> Result<Status, Error> {
+    while *left != Some(0) {
+        match updates.message().await {
+            Ok(Some(update)) => match update.update {
+                Some(Update::Message(message)) => {
+                    let message = FollowedMessage::from(message);
+                    app.output.streamed(&message, || message.line())?;
+                    *left = left.map(|left| left - 1);
+                }
+                Some(Update::LeftOut(count)) => {
+                    app.note(&format!("{} skipped by the rate limit", plural(count, "message")));
+                }
+                Some(Update::Nodes(nodes)) if nodes.missing.is_empty() => {
+                    app.note("following the clients of all broker nodes");
+                }
+                Some(Update::Nodes(nodes)) => {
+                    app.note(&format!("not following the clients of {}", nodes.missing.join(", ")));
+                }
+                // An unknown kind of update, from a newer control plane.
+                None => {}
+            },
+            Ok(None) => return Ok(Status::unavailable("the stream ended")),
+            Err(status) => return Ok(status),
+        }
+    }
+    Ok(Status::ok(""))
+}
+
+async fn publish(app: &mut CommandContext<'_>, arguments: PublishArgs) -> Result<(), Error> {
+    let PublishArgs { topic, payload, file, qos, retain } = arguments;
+    let api = app.api()?;
+    if payload.is_none() && file.is_none() && stdin().is_terminal() {
+        app.note("type the payload, and end it with Ctrl-D");
+    }
+    let payload = match payload {
+        Some(text) => text.into_bytes(),
+        None => files::read(file.as_deref().unwrap_or(Path::new("-")))?,
+    };
+    let tenant = app.tenant().await?.to_string();
+    let request = v1::PublishRequest { tenant, topic, payload: payload.into(), qos, retain };
+    let published = PublishedMessage::from(api.change(request, rpc!(TopicsClient::publish)).await?);
+    app.output.document_or_text(&published, || published.summary().to_owned() + "\n")
+}

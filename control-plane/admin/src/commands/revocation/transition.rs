@@ -1,0 +1,182 @@
+//! Suspends, reactivates, revokes and deletes credentials, devices, authorities and tenants.
+use std::io::{BufRead as _, IsTerminal as _};
+
+use clap::Args;
+use revoq_credentials::{RevocationReason, Selector, Transition};
+use revoq_proto::convert::values::to_transition;
+use revoq_proto::v1::credentials_client::CredentialsClient;
+use revoq_proto::{repeat, v1};
+
+use crate::api::{ControlPlaneClient, rpc};
+use crate::app::CommandContext;
+use crate::error::Error;
+use crate::fence::{WaitArgs, require_effective};
+use crate::output::rows;
+use crate::parse::{self, CommandTarget};
+use crate::view::TransitionResult;
+
+/// The options that all transitions share.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Change options")]
+pub struct TransitionArgs {
+    /// Count the affected credentials and live sessions, and change nothing
+    #[arg(long, conflicts_with = "wait")]
+    pub dry_run: bool,
+    /// Whether to wait for the fence.
+    #[command(flatten)]
+    pub wait: WaitArgs,
+    /// A comment for the audit log, at most 256 bytes
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub comment: String,
+    /// Do not ask for confirmation before an irreversible change
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+/// The name of a target, and the options of a transition.
+#[derive(Debug, Args)]
+pub struct NamedTransitionArgs<N: Args, A: Args> {
+    /// The target of the command.
+    #[command(flatten)]
+    pub name: N,
+    /// The options of the transition.
+    #[command(flatten)]
+    pub how: A,
+}
+
+/// [`TransitionArgs`] with a revocation reason.
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Change options")]
+pub struct RevocationArgs {
+    /// The RFC 5280 revocation reason: keyCompromise, superseded, cessationOfOperation ...
+    #[arg(long, value_parser = parse::reason, default_value = "unspecified")]
+    pub reason: RevocationReason,
+    /// The options of the transition.
+    #[command(flatten)]
+    pub how: TransitionArgs,
+}
+
+/// Requests the transition, waits for the fence if `--wait` is given, and prints the result.
+///
+/// # Errors
+/// [`Error::Status`], [`Error::Declined`], [`Error::Unconfirmed`], [`Error::FenceUnavailable`].
+pub async fn run(
+    app: &mut CommandContext<'_>,
+    target: impl Into<CommandTarget>,
+    transition: Transition,
+    options: &TransitionArgs,
+) -> Result<(), Error> {
+    let (api, target) = (app.api()?, target.into());
+    if target.selector.tenant().is_none() {
+        api.expect_scope().await?;
+    }
+    // A user who gives the reason `certificateHold` probably expects the revocation to be reversible.
+    let is_hold = transition == Transition::Revoke(RevocationReason::CertificateHold);
+    let asks = is_final(transition)
+        && (is_hold || !is_unique_identifier(&target.selector))
+        && !options.dry_run
+        && !options.yes;
+    let mut warned = Vec::new();
+    if asks && is_interactive() {
+        let (preview, _) = request(&api, &target, transition, options, true).await?;
+        app.warn(&preview.warnings);
+        confirm_irreversible(app, preview.summary().trim_end())?;
+        warned = preview.warnings;
+    }
+    let (mut result, repeat) = request(&api, &target, transition, options, options.dry_run).await?;
+    if result.warnings != warned {
+        app.warn(&result.warnings);
+    }
+    // Repeating a transition is an error. With `--wait`, report that error after the fence, so that the error
+    // also confirms that the earlier transition is effective everywhere.
+    let repeat = match repeat {
+        Some(refusal) if !options.wait.wait => return Err(refusal),
+        repeat => repeat,
+    };
+    if let Some(revision) = result.revision {
+        match options.wait.run(&api, revision).await {
+            Ok(fence) => result.fence = fence,
+            // The change is committed even if waiting fails, so print it before the error.
+            Err(error) => {
+                show(app, &result)?;
+                return Err(error);
+            }
+        }
+    }
+    show(app, &result)?;
+    require_effective(result.fence.as_ref())?;
+    repeat.map_or(Ok(()), Err)
+}
+
+/// Sends the request. Returns the result, and the error if the target was already in the requested state.
+async fn request(
+    api: &ControlPlaneClient,
+    target: &CommandTarget,
+    transition: Transition,
+    options: &TransitionArgs,
+    dry_run: bool,
+) -> Result<(TransitionResult, Option<Error>), Error> {
+    let (wire, reason) = to_transition(transition);
+    let request = v1::TransitionRequest {
+        transition: wire.into(),
+        selector: Some(target.wire.clone()),
+        reason: reason.into(),
+        comment: options.comment.clone(),
+        dry_run,
+    };
+    let call = rpc!(CredentialsClient::transition);
+    let answer = if dry_run { api.read(request, call).await } else { api.change(request, call).await };
+    let (answer, repeat) = match answer {
+        Err(Error::Status(status)) => match repeat::unchanged(&status) {
+            Some(answer) => (answer, Some(Error::Status(status))),
+            None => return Err(Error::Status(status)),
+        },
+        answer => (answer?, None),
+    };
+    let selector = target.text(&answer.serial);
+    Ok((TransitionResult::new(transition.to_string(), selector, target.noun(), dry_run, answer), repeat))
+}
+
+fn show(app: &mut CommandContext<'_>, result: &TransitionResult) -> Result<(), Error> {
+    app.output.document_or_text(result, || {
+        let mut text = result.summary();
+        if !result.sessions.is_empty() {
+            text.push_str(&rows(&result.sessions));
+        }
+        if let Some(fence) = &result.fence {
+            text.push_str(&rows(&fence.nodes));
+        }
+        text
+    })
+}
+
+fn is_final(transition: Transition) -> bool {
+    matches!(transition, Transition::Revoke(_) | Transition::Delete)
+}
+
+/// Whether the selector is a unique identifier. Serial numbers do not count: they are easily mistyped, and
+/// some authorities reuse them.
+fn is_unique_identifier(selector: &Selector) -> bool {
+    matches!(
+        selector,
+        Selector::Id(_) | Selector::Fingerprint(_) | Selector::Password { .. } | Selector::Token(_)
+    )
+}
+
+/// Whether the command runs interactively. Scripts are never prompted.
+pub(crate) fn is_interactive() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+pub(crate) fn confirm_irreversible(app: &mut CommandContext<'_>, preview: &str) -> Result<(), Error> {
+    prompt_yes(app, &format!("{preview}\nThis cannot be undone."))
+}
+
+/// Prints `preview`, and fails with [`Error::Declined`] unless the user types `yes`.
+pub(crate) fn prompt_yes(app: &mut CommandContext<'_>, preview: &str) -> Result<(), Error> {
+    app.note(preview);
+    app.note("Type yes to continue:");
+    let mut answer = String::new();
+    let read = std::io::stdin().lock().read_line(&mut answer);
+    if read.is_ok() && answer.trim() == "yes" { Ok(()) } else { Err(Error::Declined) }
+}

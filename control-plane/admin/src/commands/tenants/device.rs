@@ -1,0 +1,167 @@
+//! `revoqctl device`: devices, which own credentials.
+use clap::{Args, Subcommand};
+use revoq_credentials::{DeviceName, LabelKey, LabelValue, Selector, Transition};
+use revoq_proto::convert::values::to_label;
+use revoq_proto::v1;
+use revoq_proto::v1::devices_client::DevicesClient;
+
+use crate::api::rpc;
+use crate::app::CommandContext;
+use crate::commands::arguments::LimitArg;
+use crate::commands::changed;
+use crate::commands::pages::{self, FetchedPage};
+use crate::commands::revocation::transition::{self, NamedTransitionArgs, RevocationArgs, TransitionArgs};
+use crate::error::Error;
+use crate::fence::WaitArgs;
+use crate::output::{details, rows};
+use crate::parse;
+use crate::view::{CommittedChange, Device, DeviceCreated, DeviceDetails, List, Tabular};
+
+/// Manage devices, which own certificates, passwords and tokens
+#[derive(Debug, Subcommand)]
+pub enum DeviceCommand {
+    /// Create a device; adding a certificate, password or token also creates its device
+    Create {
+        /// The target of the command.
+        #[command(flatten)]
+        name: DeviceNameArgs,
+        /// A label to select the device by; repeatable
+        #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
+        labels: Vec<(LabelKey, LabelValue)>,
+    },
+    /// Set or remove labels; policies apply to connected clients with the new labels
+    Label(SetLabelsArgs),
+    /// List the devices of a tenant
+    List {
+        /// List only devices with this label
+        #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
+        label: Option<(LabelKey, LabelValue)>,
+        /// The maximum number of results.
+        #[command(flatten)]
+        limit: LimitArg,
+    },
+    /// Show a device, with its certificates, passwords and tokens
+    Show(DeviceNameArgs),
+    /// Reject a device's credentials until it is reactivated, and cut its sessions
+    Suspend(NamedTransitionArgs<DeviceNameArgs, TransitionArgs>),
+    /// Undo a suspension
+    Reactivate(NamedTransitionArgs<DeviceNameArgs, TransitionArgs>),
+    /// Permanently reject a device's credentials, and cut its sessions
+    Revoke(NamedTransitionArgs<DeviceNameArgs, RevocationArgs>),
+    /// Delete a device and its credentials; its audit entries are kept
+    Delete(NamedTransitionArgs<DeviceNameArgs, TransitionArgs>),
+}
+
+/// The argument that names a device.
+#[derive(Debug, Args)]
+pub struct DeviceNameArgs {
+    /// The device's name
+    pub name: DeviceName,
+}
+
+/// The arguments of `device label`.
+#[derive(Debug, Args)]
+pub struct SetLabelsArgs {
+    /// The device's name
+    pub name: DeviceName,
+    /// The labels to add or replace; other labels stay
+    #[arg(value_name = "KEY=VALUE", value_parser = parse::label, required_unless_present = "remove")]
+    pub set: Vec<(LabelKey, LabelValue)>,
+    /// Remove the label with this key; repeatable
+    #[arg(long, value_name = "KEY")]
+    pub remove: Vec<LabelKey>,
+    /// Whether to wait for the fence.
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Error::Status`], and those of [`transition::run`].
+pub async fn run(app: &mut CommandContext<'_>, command: DeviceCommand) -> Result<(), Error> {
+    match command {
+        DeviceCommand::Create { name, labels } => create(app, &name, &labels).await,
+        DeviceCommand::Label(arguments) => set_labels(app, &arguments).await,
+        DeviceCommand::List { label, limit } => list(app, label, limit).await,
+        DeviceCommand::Show(name) => show(app, &name).await,
+        DeviceCommand::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
+        DeviceCommand::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
+        DeviceCommand::Revoke(of) => {
+            change(app, of.name, Transition::Revoke(of.how.reason), &of.how.how).await
+        }
+        DeviceCommand::Delete(of) => change(app, of.name, Transition::Delete, &of.how).await,
+    }
+}
+
+async fn create(
+    app: &mut CommandContext<'_>,
+    name: &DeviceNameArgs,
+    labels: &[(LabelKey, LabelValue)],
+) -> Result<(), Error> {
+    let request = v1::CreateDeviceRequest {
+        tenant: app.tenant().await?.to_string(),
+        name: name.name.to_string(),
+        labels: labels.iter().map(|(key, value)| to_label(key, value)).collect(),
+    };
+    let answer = app.api()?.change(request, rpc!(DevicesClient::create)).await?;
+    let created = DeviceCreated::new(answer).ok_or(Error::IncompleteResponse("the device"))?;
+    app.output.document_or_text(&created, || details(&created.device))
+}
+
+async fn set_labels(app: &mut CommandContext<'_>, arguments: &SetLabelsArgs) -> Result<(), Error> {
+    let request = v1::SetLabelsRequest {
+        tenant: app.tenant().await?.to_string(),
+        name: arguments.name.to_string(),
+        set: arguments.set.iter().map(|(key, value)| to_label(key, value)).collect(),
+        remove: arguments.remove.iter().map(ToString::to_string).collect(),
+    };
+    let api = app.api()?;
+    let change = CommittedChange::from(api.change(request, rpc!(DevicesClient::set_labels)).await?);
+    let text = format!("labels of {} are set; revision {}\n", arguments.name, change.revision);
+    changed::show(app, &api, change, arguments.wait, text).await
+}
+
+async fn list(
+    app: &mut CommandContext<'_>,
+    label: Option<(LabelKey, LabelValue)>,
+    limit: LimitArg,
+) -> Result<(), Error> {
+    let (api, tenant) = (app.api()?, app.tenant().await?.to_string());
+    let label = label.map(|(key, value)| to_label(&key, &value));
+    let fetch = async |page_size, page_token| {
+        let request =
+            v1::ListDevicesRequest { tenant: tenant.clone(), label: label.clone(), page_size, page_token };
+        let answer = api.read(request, rpc!(DevicesClient::list)).await?;
+        let items = answer.devices.into_iter().map(Device::from).collect();
+        Ok(FetchedPage { items, next_page_token: answer.next_page_token, revision: answer.revision })
+    };
+    let list: List<Device> = pages::collect("devices", limit.limit, fetch).await?;
+    app.output.list(&list)
+}
+
+async fn show(app: &mut CommandContext<'_>, name: &DeviceNameArgs) -> Result<(), Error> {
+    let request = v1::DeviceName { tenant: app.tenant().await?.to_string(), name: name.name.to_string() };
+    let answer = app.api()?.read(request, rpc!(DevicesClient::show)).await?;
+    let shown = DeviceDetails::new(answer).ok_or(Error::IncompleteResponse("the device"))?;
+    app.output.document_or_text(&shown, || {
+        let certificates = rows(&shown.all_certificates);
+        let (passwords, tokens) = (table(&shown.passwords), table(&shown.tokens));
+        format!("{}\n{certificates}{passwords}{tokens}", details(&shown.device))
+    })
+}
+
+/// Renders a table after a blank line, or nothing if `items` is empty.
+fn table<T: Tabular>(items: &[T]) -> String {
+    if items.is_empty() { String::new() } else { format!("\n{}", rows(items)) }
+}
+
+async fn change(
+    app: &mut CommandContext<'_>,
+    name: DeviceNameArgs,
+    transition: Transition,
+    options: &TransitionArgs,
+) -> Result<(), Error> {
+    let selector = Selector::Device { tenant: app.tenant().await?, name: name.name };
+    transition::run(app, selector, transition, options).await
+}

@@ -1,0 +1,169 @@
+//! `revoqctl webhook`: sends messages and events to HTTP endpoints.
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, value_parser};
+use revoq_credentials::names::WebhookName;
+use revoq_credentials::webhook::WEBHOOK_BATCH_MAX;
+use revoq_proto::v1;
+use revoq_proto::v1::webhook_backlogs_client::WebhookBacklogsClient;
+use revoq_proto::v1::webhooks_client::WebhooksClient;
+
+use super::changed;
+use super::revocation::transition::{is_interactive, prompt_yes};
+use crate::api::rpc;
+use crate::app::CommandContext;
+use crate::error::Error;
+use crate::fence::WaitArgs;
+use crate::files;
+use crate::output::rows;
+use crate::view::{List, SkippedWebhookMessages, Webhook, WebhookBacklog, WebhookChange};
+
+/// Send messages and events to HTTP endpoints
+#[derive(Debug, Subcommand)]
+pub enum WebhookCommand {
+    /// Send the messages that match a filter to a URL, and print the signing secret
+    Create(CreateWebhookArgs),
+    /// Change a webhook and retry at once; the backlog is kept
+    #[command(alias = "set")]
+    Update(UpdateWebhookArgs),
+    /// List webhooks, with their backlogs and last errors
+    #[command(visible_alias = "status")]
+    List,
+    /// Show a webhook and its status
+    Show {
+        /// The name of the webhook
+        name: WebhookName,
+    },
+    /// List the oldest messages that a webhook has not delivered
+    Backlog {
+        /// The name of the webhook
+        name: WebhookName,
+    },
+    /// Discard the oldest messages of a webhook, and retry at once
+    Skip {
+        /// The name of the webhook
+        name: WebhookName,
+        /// The ID of the last message to discard, from `webhook backlog`
+        #[arg(long, value_name = "ID")]
+        through: String,
+    },
+    /// Delete a webhook and discard its backlog
+    Delete {
+        /// The name of the webhook
+        name: WebhookName,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// The arguments of `webhook create`.
+#[derive(Debug, Args)]
+pub struct CreateWebhookArgs {
+    /// The topic filter, such as 'sensors/#' or '$revoq/events/#'
+    #[arg(long)]
+    filter: String,
+    /// The URL of the receiver. The setting `outbound_allow` must allow its address
+    #[arg(long)]
+    url: String,
+    #[command(flatten)]
+    common: WebhookArgs,
+}
+
+/// The arguments of `webhook update`.
+#[derive(Debug, Args)]
+pub struct UpdateWebhookArgs {
+    /// The new URL of the receiver
+    #[arg(long)]
+    url: Option<String>,
+    /// Generate and print a new signing secret; the previous one signs too for 24 hours
+    #[arg(long, conflicts_with = "secret_file")]
+    rotate_secret: bool,
+    #[command(flatten)]
+    common: WebhookArgs,
+}
+
+#[derive(Debug, Args)]
+struct WebhookArgs {
+    /// The name of the webhook
+    name: WebhookName,
+    /// Read the signing secret from this file, or - for standard input
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// The maximum number of messages in one request [default for a new webhook: 500]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(WEBHOOK_BATCH_MAX)))]
+    batch_size: Option<u32>,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Error::Status`], [`Error::File`], [`Error::Declined`].
+pub async fn run(app: &mut CommandContext<'_>, command: WebhookCommand) -> Result<(), Error> {
+    let (tenant, api) = (app.tenant().await?.to_string(), app.api()?);
+    match command {
+        WebhookCommand::Create(CreateWebhookArgs { filter, url, common }) => {
+            let (name, secret, batch_size) = (common.name.to_string(), common.secret()?, common.batch_size);
+            let request = v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size };
+            let change = api.long_change(request, rpc!(WebhooksClient::create)).await?;
+            show_change(app, &change.into(), &format!("created webhook {}", common.name))
+        }
+        WebhookCommand::Update(UpdateWebhookArgs { url, rotate_secret, common }) => {
+            let (name, secret, batch_size) = (common.name.to_string(), common.secret()?, common.batch_size);
+            let request = v1::UpdateWebhookRequest { tenant, name, url, secret, rotate_secret, batch_size };
+            let change = api.change(request, rpc!(WebhooksClient::update)).await?;
+            show_change(app, &change.into(), &format!("updated webhook {}", common.name))
+        }
+        WebhookCommand::List => {
+            let found = api.read(v1::ListWebhooksRequest { tenant }, rpc!(WebhooksClient::list)).await?;
+            app.output.list(&List::<Webhook>::new(found.revision, found.webhooks))
+        }
+        WebhookCommand::Show { name } => {
+            let request = v1::WebhookName { tenant, name: name.to_string() };
+            let found = api.read(request, rpc!(WebhooksClient::show)).await?;
+            app.output.one(&Webhook::from(found))
+        }
+        WebhookCommand::Backlog { name } => {
+            let request = v1::WebhookName { tenant, name: name.to_string() };
+            let backlog = WebhookBacklog::from(api.read(request, rpc!(WebhookBacklogsClient::list)).await?);
+            if backlog.has_more {
+                app.note("only the oldest messages are listed; `webhook show` has the total");
+            }
+            app.output.document_or_text(&backlog, || rows(&backlog.items))
+        }
+        WebhookCommand::Skip { name, through } => {
+            let request = v1::SkipWebhookMessagesRequest { tenant, name: name.to_string(), through };
+            let count = api.change(request, rpc!(WebhookBacklogsClient::skip)).await?.count;
+            app.output.document_or_text(&SkippedWebhookMessages { count }, || {
+                format!("messages discarded: {count}\n")
+            })
+        }
+        WebhookCommand::Delete { name, yes } => {
+            if !yes && is_interactive() {
+                prompt_yes(app, "This discards the messages that the webhook has not delivered.")?;
+            }
+            let request = v1::WebhookName { tenant, name: name.to_string() };
+            let response = api.change(request, rpc!(WebhooksClient::delete)).await?;
+            let text = format!("deleted webhook {name}; revision {}\n", response.revision);
+            changed::show(app, &api, response.into(), WaitArgs::default(), text).await
+        }
+    }
+}
+
+impl WebhookArgs {
+    fn secret(&self) -> Result<Option<String>, Error> {
+        self.secret_file.as_deref().map(files::read_text).transpose()
+    }
+}
+
+/// A generated secret is the only text on standard output, so that it can be redirected to a file.
+fn show_change(app: &mut CommandContext<'_>, change: &WebhookChange, summary: &str) -> Result<(), Error> {
+    app.warn(&change.warnings);
+    if change.secret.is_some() {
+        app.note(&format!("{summary}; its signing secret is not shown again:"));
+    }
+    app.output.document_or_text(change, || match &change.secret {
+        Some(secret) => format!("{secret}\n"),
+        None => format!("{summary}; revision {}\n", change.revision),
+    })
+}
