@@ -15,26 +15,17 @@
 //! the Raft log is replayed from there. The Raft log is therefore never purged beyond the flushed state.
 //! With [`Budget::write_back`], rows are also held back in memory before they are written to RocksDB.
 
-mod append_stream;
 mod blocking;
-mod channels;
 mod config;
 mod digest;
-mod disk_stall;
 mod error;
 mod features;
 mod force_recover;
-mod gaps;
 mod group;
-mod handoff;
 mod log;
-mod log_cache;
-mod log_size;
 mod machine;
 mod network;
-mod overlay;
 mod reader;
-mod reclaim;
 mod seed;
 mod service;
 mod snapshot;
@@ -44,16 +35,16 @@ mod storage_suite;
 mod store;
 mod types;
 
-pub use channels::{Dial, tune_endpoint};
 pub use config::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, MESSAGE_SIZE_MAX};
-pub use disk_stall::DiskStall;
 pub use error::{Error, replacement};
 pub use features::Features;
 pub use force_recover::{force_single_member, restart_as_single_member};
 pub use group::{Group, Leadership, Member, Progress, Proof, Proposed, Status};
 pub use machine::{Applied, Machine};
+pub use network::channels::{Dial, tune_endpoint};
 pub use reader::StateReader;
 pub use seed::Beginning;
 pub use service::{CallerCheck, HostedGroup, RaftService, service};
 pub use snapshot::TransferCounts;
+pub use store::disk_stall::DiskStall;
 pub use store::{Budget, DiskUsage, Store, WriteBackUsage};

@@ -15,11 +15,11 @@ use tokio::time::sleep;
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::channels::ANY_NODE;
 use crate::config::MESSAGE_SIZE_MAX;
 use crate::group::Group;
 use crate::group::forward::MembershipChange;
 use crate::machine::Machine;
+use crate::network::channels::ANY_NODE;
 use crate::snapshot::{Snapshot, SnapshotData, receive};
 use crate::types::{SnapshotMeta, TypeConfig, Vote, decode, encode};
 use crate::{DiskStall, Error, Features};

@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::{Group, GroupInner};
-use crate::log_size::{LogBytesAndEntries, LogSize};
+use crate::log::size::{LogBytesAndEntries, LogSize};
 use crate::machine::Machine;
 use crate::store::WriteBackUsage;
 use crate::types::TypeConfig;

@@ -15,9 +15,9 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::{Group, GroupInner, Member};
 use crate::Error;
-use crate::channels::{ReplicaChannels, TrafficClass};
 use crate::digest::{Digest, short_hex};
 use crate::machine::Machine;
+use crate::network::channels::{ReplicaChannels, TrafficClass};
 use crate::types::{decode, encode};
 
 /// Timeout of a digest request. The next round retries it.

@@ -12,9 +12,9 @@ use tokio::time::{Instant, timeout};
 
 use super::{Group, Proof, Proposed};
 use crate::Error;
-use crate::channels::{ANY_NODE, CallError, TrafficClass};
 use crate::config::{NO_LEADER_TIMEOUT, PROOF_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::machine::Machine;
+use crate::network::channels::{ANY_NODE, CallError, TrafficClass};
 use crate::types::{OpaquePayload, TypeConfig, decode};
 
 /// A membership change, as forwarded to the leader.

@@ -5,7 +5,7 @@ use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
 
 use super::Leadership;
-use crate::disk_stall::StallDetector;
+use crate::store::disk_stall::StallDetector;
 use crate::types::TypeConfig;
 
 /// Derives the leadership watch from openraft's metrics until the replica stops.

@@ -18,8 +18,8 @@ use tokio::time::sleep;
 
 use super::election::ElectionTimer;
 use super::{Group, GroupInner};
-use crate::channels::ANY_NODE;
 use crate::machine::Machine;
+use crate::network::channels::ANY_NODE;
 use crate::types::{Membership, TypeConfig, Vote};
 
 /// The delay before a removed leader steps down. openraft transfers the leadership after 150 ms, but would then

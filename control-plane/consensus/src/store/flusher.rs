@@ -7,7 +7,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Instant;
 
 use super::RocksDbHandle;
-use crate::disk_stall::FlushStart;
+use super::disk_stall::FlushStart;
 
 /// Called once all writes made before the request are on disk, or with the error that prevented it.
 type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;

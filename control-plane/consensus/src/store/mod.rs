@@ -3,6 +3,7 @@
 mod crash_test;
 mod database;
 mod disk;
+pub(crate) mod disk_stall;
 mod flusher;
 mod group;
 mod maintenance;
@@ -26,9 +27,9 @@ use rustix::io::Errno;
 use tokio::sync::watch;
 
 use crate::Error;
-use crate::disk_stall::StallDetector;
 pub(crate) use database::RocksDbHandle;
 pub use disk::DiskUsage;
+use disk_stall::StallDetector;
 use flusher::WalFlusher;
 pub(crate) use group::{
     GroupStore, ROW, StateMachineMetadata, change_key, membership, put_membership, put_state_meta, row_key,

@@ -1,4 +1,8 @@
 //! openraft's log storage, implemented on RocksDB.
+
+mod cache;
+mod gaps;
+pub(crate) mod size;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -12,14 +16,14 @@ use rocksdb::{Range, WriteBatch};
 
 use crate::Error;
 use crate::config::APPEND_BYTES_MAX;
-use crate::gaps::first_gap;
-use crate::log_cache::LogCache;
-use crate::log_size::LogSize;
 use crate::reader::{upper_bound, walk};
 use crate::store::{GroupStore, state_meta};
 use crate::types::{
     LogEntry, LogId, TypeConfig, Vote, decode, encode, encode_with_entries, encoded_bytes_hint, io_error,
 };
+use cache::LogCache;
+use gaps::first_gap;
+use size::LogSize;
 
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";

@@ -13,7 +13,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Streaming};
 
-use crate::channels::{CallError, ReplicaChannels, TrafficClass};
+use super::channels::{CallError, ReplicaChannels, TrafficClass};
 use crate::config::APPEND_BYTES_MAX;
 
 /// How long a replica without `Raft.Append` is sent single calls, before checking whether it was upgraded.

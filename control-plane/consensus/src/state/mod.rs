@@ -1,5 +1,9 @@
 //! openraft's state machine interface, implemented on RocksDB. Entries are applied in batches.
 
+mod handoff;
+mod overlay;
+pub(crate) mod reclaim;
+
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
@@ -18,10 +22,8 @@ use tokio::sync::watch;
 use crate::blocking::blocking_if_heavy;
 use crate::config::BATCH_BYTES_MAX;
 use crate::digest::{self, Digest, RecentDigests};
-use crate::handoff;
 use crate::log::LogStore;
 use crate::machine::{Applied, Machine};
-use crate::overlay::{OverlayReader, StoredRowReader, StoredValueSizes, WriteBackReader};
 use crate::reader::StateReader;
 use crate::snapshot::{Snapshot, SnapshotData, SnapshotTransfers, StateSnapshotBuilder};
 use crate::store::{
@@ -31,6 +33,7 @@ use crate::store::{
 use crate::types::{
     LogEntry, LogId, Membership, OpaquePayload, SnapshotMeta, TypeConfig, command_bytes, io_error,
 };
+use overlay::{OverlayReader, StoredRowReader, StoredValueSizes, WriteBackReader};
 
 /// Up to this many change rows are deleted individually, because range deletions slow down readers.
 const POINT_DELETES_MAX: u64 = 4096;

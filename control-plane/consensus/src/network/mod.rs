@@ -1,4 +1,7 @@
 //! openraft's network interface, implemented on the `Raft` gRPC service.
+
+mod append_stream;
+pub(crate) mod channels;
 use std::future::{Future, ready};
 use std::io;
 use std::sync::Arc;
@@ -23,14 +26,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tracing::{info, warn};
 
-use crate::append_stream::AppendStream;
-use crate::channels::{CallError, ReplicaChannels, TrafficClass};
 use crate::config::APPEND_RATE_MIN;
-use crate::disk_stall::StallDetector;
-use crate::log_size::LogSize;
+use crate::log::size::LogSize;
 use crate::snapshot::{self, Snapshot, SnapshotData, SnapshotTransfers};
 use crate::store::GroupStore;
+use crate::store::disk_stall::StallDetector;
 use crate::types::{TypeConfig, Vote, decode, encode, encode_with_entries};
+use append_stream::AppendStream;
+use channels::{CallError, ReplicaChannels, TrafficClass};
 
 /// The delay before another snapshot is sent to a replica that had no space for the last one.
 const REFUSAL_DELAY: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::state::SharedMachineState;
+use super::SharedMachineState;
 
 /// The minimum time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
 use rocksdb::ReadOptions;
 
-use crate::handoff;
+use super::handoff;
 use crate::reader::{collect_rows, each_stored_row};
 use crate::store::{ColumnFamilyHandle, Db, DirtyRows, GroupStore, ReadCache, RowVisitor, row_key};
 
