@@ -15,14 +15,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use crate::config::{Config, Drain, ListenerKind};
-use crate::drain;
 use crate::error::Error;
-use crate::http;
 use crate::identity::{self, ClusterMembership};
 use crate::listeners::{ListenerSockets, quic};
-use crate::messages::mesh::{self, MeshGateway};
-use crate::messages::sys_stats;
-use crate::node::{NodeComponents, NodeDependencies};
+use crate::mesh::{self, MeshGateway};
+use crate::node::{NodeComponents, NodeDependencies, drain, http, sys_stats};
 use crate::transport::EstOptions;
 use crate::transport::directory::ListenerDirectory;
 use crate::transport::tls::{ServerCertificateSource, provider};
@@ -139,7 +136,7 @@ impl Broker {
     fn start_reports(&self, channel: ControlChannel, identity: Identity) {
         let load = crate::overload::report(channel.clone(), self.node.metrics.clone());
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(load));
-        let reports = crate::expiry::report(channel, identity, self.node.certificate.clone());
+        let reports = crate::node::expiry::report(channel, identity, self.node.certificate.clone());
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(reports));
     }
 
@@ -156,7 +153,7 @@ impl Broker {
         tokio::spawn(async move { stop.run_until_cancelled(drain::run_commands(&access)).await });
         let (log_client, stop) = (self.node.log_client.clone(), self.stop.clone());
         tokio::spawn(async move { stop.run_until_cancelled(log_client.run()).await });
-        let sampler = crate::messages::traffic::run(self.node.router.clone());
+        let sampler = crate::router::traffic::run(self.node.router.clone());
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(sampler));
         if let Some(interval) = config.sys_interval {
             let (router, stop) = (self.node.router.clone(), self.stop.clone());

@@ -5,7 +5,7 @@
 //!             control plane ── events, grants ──▶ watch driver (thread of its own)
 //!                   ▲                                │ 1. view  2. sweep  3. acknowledge  4. wake
 //!     lookups,      │                                ▼
-//!     certificate   │        ┌── access: view, lease, registry; messages: sessions, router ───┐
+//!     certificate   │        ┌── access: view, lease, registry; sessions; router ─────────────┐
 //!                   │        │                                                                │
 //!   device ── TLS ──┴─▶ listener ─▶ connection task: handshake, CONNECT, register, decide, claim, run, close
 //! ```
@@ -22,17 +22,18 @@ mod cache;
 mod clock;
 mod config;
 mod connection;
-mod drain;
 mod error;
-mod expiry;
-mod http;
 mod identity;
 mod listeners;
-mod messages;
+mod log_client;
+mod mesh;
 mod metrics;
 mod node;
 mod overload;
+mod receive_progress;
+mod router;
 mod scram;
+mod sessions;
 mod transport;
 mod watch;
 

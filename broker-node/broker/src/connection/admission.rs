@@ -16,18 +16,17 @@ use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, map_will};
 use rustls::CertificateError;
 use tokio::time::Instant;
 
-use super::login::AuthMethod;
+use super::login::{self, AuthMethod};
 use super::waiting::WaitingClient;
-use super::{MqttServer, jwt, login};
+use super::{MqttServer, jwt};
 use crate::access::{
     AccessControl, CertificateLookupResult, ClientRights, ClientTransportKind, DRAINED, NewConnection,
     RegistrationGuard,
 };
 use crate::clock::{self, ClockReading};
-use crate::messages::ClientSubscriptions;
-use crate::messages::log_client::{ClaimError, ClaimRequest};
-use crate::messages::sessions::{ClaimedSession, IsAbandoned};
+use crate::log_client::{ClaimError, ClaimRequest};
 use crate::overload::{self, Permit};
+use crate::sessions::{ClaimedSession, ClientSubscriptions, IsAbandoned};
 use crate::transport::{HandshakeIdentity, PeerInfo, TopicToken, TopicTokenRestriction, network};
 
 /// How long to wait for a credential change to reach this node. If the change takes longer to arrive, the

@@ -15,7 +15,7 @@ use super::effects::unrouted;
 use super::{AcceptedClient, ConnectionEvent, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock;
-use crate::messages::StorageResponse;
+use crate::log_client::StorageResponse;
 use crate::transport::network;
 
 /// How long the socket stays open after a DISCONNECT, while the message log records its expiry interval.

@@ -12,7 +12,8 @@ use super::run::MadeProgress;
 use super::{AcceptedClient, ConnectionEvent, MqttConnection, renewal};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading};
-use crate::messages::{PendingPublish, PendingSubscribe, StorageResponse};
+use crate::log_client::{PendingPublish, StorageResponse};
+use crate::sessions::PendingSubscribe;
 
 /// A connection's unfinished effects.
 pub(super) type Effects = EffectQueue<ClientRequest, StartedEffect>;

@@ -36,8 +36,8 @@ use tokio_util::task::TaskTracker;
 
 use crate::access::{AccessControl, ClientDetails, ConnectionEntry, DisconnectCause, RegistrationGuard};
 use crate::clock;
-use crate::messages::{ClientSubscriptions, SessionManager};
 use crate::metrics::Metrics;
+use crate::sessions::{ClientSubscriptions, SessionManager};
 use crate::transport::{
     ClientHandshakeContext, ConnectionLimiter, ConnectionPermit, IncomingConnection, OpeningBytes, PeerInfo,
     TopicToken, TransportStream, network,

@@ -13,7 +13,8 @@ use super::MqttConnection;
 use super::run::MadeProgress;
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading};
-use crate::messages::{ExchangeUpdate, PendingAcknowledgement, PublishAcknowledgement};
+use crate::log_client::{PendingAcknowledgement, PublishAcknowledgement};
+use crate::sessions::ExchangeUpdate;
 
 /// Resolves to the result for the session, or to `None` if another connection has the session.
 pub(super) type DeferredResponse = BoxFuture<'static, Option<ResultForSession>>;

@@ -19,7 +19,7 @@ use super::effects::ClientRequest;
 use super::{ConnectionEvent, ConnectionTimer, MqttConnection};
 use crate::access::DisconnectCause;
 use crate::clock::{self, ClockReading};
-use crate::messages::ExchangeUpdate;
+use crate::sessions::ExchangeUpdate;
 use crate::transport::OpeningBytes;
 
 const READ_SIZE: usize = 16 * 1024;

@@ -13,7 +13,7 @@ use v1::broker_message::Cut;
 use super::{Sweep, WatchContext};
 use crate::access::{ConnectionSweepResult, DisconnectCause};
 use crate::clock::since_boot;
-use crate::messages::mesh;
+use crate::mesh;
 
 /// The result of applying a batch of events or a snapshot. The gates are shut, but the connections are not
 /// yet closed.

@@ -18,7 +18,7 @@ use v1::follow_request::Of;
 
 use super::WatchContext;
 use crate::clock;
-use crate::messages::taps::{self, PAYLOAD_PREVIEW_BYTES, TapHandle, TappedMessage};
+use crate::router::taps::{self, PAYLOAD_PREVIEW_BYTES, TapHandle, TappedMessage};
 
 /// A tap is closed if it is not renewed within this time.
 const TAP_TTL: Duration = Duration::from_secs(3);
@@ -160,7 +160,7 @@ mod tests {
     use futures_util::poll;
 
     use super::*;
-    use crate::messages::taps::TapRegistry as NodeTaps;
+    use crate::router::taps::TapRegistry as NodeTaps;
 
     fn message(payload: &str) -> Arc<Message> {
         let publish = revoq_mqtt::Publish {

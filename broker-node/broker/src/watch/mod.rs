@@ -23,11 +23,13 @@ use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::AccessControl;
+use crate::clock::ClusterEpoch;
 use crate::error::Error;
-use crate::messages::log_client::LogClient;
-use crate::messages::mesh::MeshGateway;
-use crate::messages::{ClusterEpoch, NodeMessageRouter, SessionManager};
+use crate::log_client::LogClient;
+use crate::mesh::MeshGateway;
 use crate::metrics::Metrics;
+use crate::router::NodeMessageRouter;
+use crate::sessions::SessionManager;
 use crate::transport::directory::ListenerDirectory;
 use crate::transport::tls::{ClientTrustStore, SessionTicketKeys};
 use stream::WatchEndReason;

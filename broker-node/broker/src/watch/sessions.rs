@@ -13,7 +13,7 @@ use v1::session_filter::{Filter, Fingerprints};
 
 use super::{WatchContext, inspection};
 use crate::access::{ConnectionEntry, DisconnectCause};
-use crate::messages::sessions::{OfflineSession, OfflineSessionTotals};
+use crate::sessions::{OfflineSession, OfflineSessionTotals};
 
 /// The maximum number of sessions per reply. At about 150 bytes each, this is far below the message size
 /// limit.

@@ -18,7 +18,7 @@ use super::apply::{self, AppliedChanges, PartialSnapshot};
 use super::epoch::{EpochId, is_left_behind, report_before_exit, report_denials};
 use super::{WatchDriver, messages, sessions, usage};
 use crate::clock::{self, ClockReading, duration_millis};
-use crate::messages::receive_progress::ReceiveProgress;
+use crate::receive_progress::ReceiveProgress;
 
 /// The capacity of the outbound queue. Messages are small, and few unless sessions are being listed.
 const OUTBOUND_MAX: usize = 256;

@@ -7,7 +7,7 @@ use revoq_credentials::{Change, Fingerprint, State};
 use super::harness::{ConnectOptions, TestBroker, TestClient};
 use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
-use crate::messages::sessions::OfflineSessionTotals;
+use crate::sessions::OfflineSessionTotals;
 use crate::transport::tls::tests::certificates::setting;
 
 const PERSISTENT: ConnectOptions = ConnectOptions { clean_start: false, expiry_s: 3600, will_delay_s: None };

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::harness::{TestBroker, TestClient};
 use crate::config::Limits;
-use crate::messages::sys_stats;
+use crate::node::sys_stats;
 use crate::transport::tls::tests::certificates::setting;
 
 /// At least ten seconds' worth of messages.

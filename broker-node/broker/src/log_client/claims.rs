@@ -1,0 +1,470 @@
+//! Client id claims. Connections on all nodes claim their client ids in the message log, and the last claim
+//! wins.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use revoq_credentials::DeviceName;
+use revoq_message::Message;
+use revoq_message_log::{
+    ClaimCommand, Client, DeliveryCursor, DetachCommand, Fingerprint, LogCommand, Outcome, Position, Session,
+    Will, WillAuthorization,
+};
+use revoq_session::SessionState;
+use tokio::sync::{SemaphorePermit, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::outage::OUTAGE_TOLERANCE_DIVISOR;
+use super::reads::{RestoredSession, RestoredSubscription};
+use super::sparse::LastMessage;
+use super::{
+    CommandWaiter, EncodedCommand, LogClient, LogCommandResult, LogGeneration, LogResponseAction,
+    QueueReader, StorageResponse,
+};
+use crate::access::{ConnectionEntry, DisconnectCause};
+use crate::clock;
+
+/// The maximum total size of unanswered claims, in bytes. The leader holds a claim until this node has confirmed
+/// the client's will, so claims may fill only half of the command queue. A full queue would never drain.
+pub(super) const PENDING_BYTES_MAX: u32 = 4 * 1024 * 1024;
+/// The size charged for a claim apart from its client id and will. It limits the number of claims likewise.
+const CLAIM_BYTES: usize = 2048;
+
+/// A client's request to claim its id.
+#[derive(Clone)]
+pub(crate) struct ClaimRequest {
+    pub(crate) clean_start: bool,
+    /// The session expiry interval, in seconds.
+    pub(crate) expiry_s: u32,
+    /// The credential revision at which the client was accepted.
+    pub(crate) revision: u64,
+    /// The will and its delay in seconds.
+    pub(crate) will: Option<(Arc<Message>, u32)>,
+    /// Whether the client may publish its will at present.
+    pub(crate) is_will_allowed: bool,
+    /// See [`ClaimCommand::yields_after`].
+    pub(crate) yields_after: Option<Position>,
+}
+
+/// The report on a will that is sent to the log when its connection ends. See [`Detach`].
+#[derive(Clone, Copy)]
+pub(crate) struct WillReport {
+    pub(crate) is_void: bool,
+    pub(crate) check: Option<WillAuthorization>,
+}
+
+impl WillReport {
+    /// There is no will, or it must not be published.
+    pub(crate) const VOID: WillReport = WillReport { is_void: true, check: None };
+    /// The connection ended before this node could check its will.
+    const UNCHECKED: WillReport = WillReport { is_void: false, check: None };
+}
+
+/// Why a claim failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClaimError {
+    /// The previous connection on this node has not closed yet.
+    Busy,
+    /// Another connection with this client id may be newer.
+    Contested,
+    /// The log has no leader or does not respond.
+    NoResponse,
+    /// The client's credentials have changed since it was accepted.
+    CredentialsChanged,
+    /// The tenant has too many sessions.
+    Full,
+    /// The log rejected the session.
+    Refused,
+}
+
+/// A connection's claim on a client id. Dropping it releases the claim.
+pub(crate) struct SessionClaim {
+    log_client: Arc<LogClient>,
+    entry: Arc<ConnectionEntry>,
+    /// The generation in which the claim was made. `None` if the client was accepted without a claim.
+    pub(crate) generation: Option<LogGeneration>,
+    /// The session number, which is the log position at which the session started.
+    pub(crate) number: Position,
+    pub(crate) claim: Position,
+    /// A replica that is behind this position may still hold messages that an earlier connection completed.
+    pub(crate) since: Position,
+    /// Whether an existing session was resumed.
+    pub(crate) is_present: bool,
+    /// The session expiry interval that the client requested, in seconds.
+    pub(crate) requested_expiry_s: u32,
+    /// The session expiry interval to report when the connection ends, in seconds.
+    expiry_s: u32,
+    will: WillReport,
+    /// See [`DetachCommand::reason`].
+    pub(crate) reason: Option<&'static str>,
+    streams_opened: u32,
+    last_message: LastMessage,
+    /// Receives the response to the report that the connection has ended.
+    on_release: Option<oneshot::Sender<LogCommandResult>>,
+    /// Set if the log stores the session.
+    queue_reader: Option<Arc<QueueReader>>,
+    /// Set if the client was accepted before its id was claimed. Passes the will report and the reason to the
+    /// task that waits for the claim.
+    provisional: Option<oneshot::Sender<(WillReport, Option<&'static str>)>>,
+}
+
+/// A resumed session: its subscriptions, and its state for the session core.
+pub(crate) type ResumedSession = (Vec<RestoredSubscription>, Box<SessionState>);
+
+impl LogClient {
+    /// Assigns the client id to a registered connection, cluster-wide. Returns within the `lease` setting.
+    ///
+    /// A client without a persistent session waits only briefly if the log has no leader. Its id is then
+    /// claimed later, once the log has a leader.
+    pub(crate) async fn claim(
+        self: &Arc<LogClient>,
+        entry: &Arc<ConnectionEntry>,
+        request: &ClaimRequest,
+    ) -> Result<SessionClaim, ClaimError> {
+        self.ensure_started();
+        let lease = self.view.load().settings().lease;
+        let mut receiver =
+            self.start_claim(entry, request, (request.expiry_s > 0).then(|| Instant::now() + lease));
+        if request.expiry_s > 0 {
+            return timeout(lease, receiver)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or(Err(ClaimError::NoResponse));
+        }
+        let unavailable = async {
+            sleep(lease / OUTAGE_TOLERANCE_DIVISOR).await;
+            self.clone().until_unavailable().await;
+        };
+        tokio::select! {
+            biased;
+            claimed = &mut receiver => claimed.unwrap_or(Err(ClaimError::NoResponse)),
+            () = unavailable => Ok(SessionClaim::provisional(self.clone(), entry.clone(), request.clone(), receiver)),
+        }
+    }
+
+    /// Submits a claim once a stream is open. The caller does not wait for the response beyond `until`.
+    fn start_claim(
+        self: &Arc<LogClient>,
+        entry: &Arc<ConnectionEntry>,
+        request: &ClaimRequest,
+        until: Option<Instant>,
+    ) -> oneshot::Receiver<Result<SessionClaim, ClaimError>> {
+        let (mut sender, receiver) = oneshot::channel();
+        let (log_client, claimant, request) = (self.clone(), entry.clone(), request.clone());
+        // In a separate task, so that the client id is released immediately if the caller has stopped
+        // waiting.
+        tokio::spawn(async move {
+            // Abandoned claims must not accumulate during an outage.
+            let room = tokio::select! {
+                room = log_client.reserve_claim(&claimant, &request) => room,
+                () = sender.closed() => return,
+            };
+            let until_open = log_client.state.lock().until_open();
+            if let Some(until_open) = until_open {
+                // The sender is dropped when the stream opens.
+                let _ = until_open.await;
+            }
+            // A late claim would cut whichever connection holds the client id by then.
+            if sender.is_closed() {
+                return;
+            }
+            let (generation, result) = log_client.submit_claim(&claimant, &request, until);
+            let result = result.await;
+            drop(room);
+            if let Ok(result) = result {
+                let _ = sender.send(SessionClaim::new(
+                    log_client,
+                    claimant,
+                    request.expiry_s,
+                    (generation, result),
+                ));
+            }
+        });
+        receiver
+    }
+
+    /// Waits until a claim fits within [`PENDING_BYTES_MAX`].
+    async fn reserve_claim(
+        &self,
+        entry: &ConnectionEntry,
+        request: &ClaimRequest,
+    ) -> Option<SemaphorePermit<'_>> {
+        let will = request.will.as_ref().map_or(0, |(will, _)| will.size());
+        let bytes = CLAIM_BYTES + entry.client_id.as_bytes().len() + will;
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(PENDING_BYTES_MAX);
+        if self.claim_bytes.available_permits() < bytes as usize {
+            self.metrics.limits.pending_claims.inc();
+        }
+        // The semaphore is never closed.
+        self.claim_bytes.acquire_many(bytes).await.ok()
+    }
+
+    /// Reclaims client ids on a new stream. `valid_claims` lists the claims up to `until` that the log still
+    /// considers valid. Any other claim up to `until` is invalid for one of two reasons: it was taken over,
+    /// or this node was silent for so long that the client counts as offline. Such a client stays connected
+    /// unless another connection has claimed the id meanwhile.
+    pub(super) fn reclaim(self: &Arc<LogClient>, valid_claims: &HashSet<Position>, until: Position) {
+        let lost = self.state.lock().claimed(|claim| claim <= until && !valid_claims.contains(&claim));
+        for (claim, entry) in lost {
+            let returned = self.command(&LogCommand::Reattach { client: client(&entry), claim });
+            let log_client = self.clone();
+            tokio::spawn(async move {
+                match returned.await.map(|result| result.outcome) {
+                    Ok(Outcome::TakenOver) => log_client.cut(claim, DisconnectCause::TakenOver),
+                    // The session was set to end with its connection, and has ended.
+                    Ok(Outcome::Unknown) => log_client.cut(claim, DisconnectCause::Lapsed),
+                    _ => {}
+                }
+            });
+        }
+    }
+
+    fn submit_claim(
+        &self,
+        entry: &Arc<ConnectionEntry>,
+        request: &ClaimRequest,
+        until: Option<Instant>,
+    ) -> (LogGeneration, oneshot::Receiver<LogCommandResult>) {
+        let left = until.map(|until| until.saturating_duration_since(Instant::now()));
+        let will = request.will.as_ref().map(|(will, delay_s)| (self.epoch.encode(will), *delay_s));
+        let will = will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s });
+        let fingerprints =
+            entry.principal.session_fingerprints().map(|fingerprint| Fingerprint(fingerprint.0));
+        let command = LogCommand::Claim(ClaimCommand {
+            client: client(entry),
+            clean_start: request.clean_start,
+            expiry_s: request.expiry_s,
+            fingerprints: fingerprints.collect(),
+            revision: request.revision,
+            will: will.filter(|_| request.is_will_allowed),
+            denied_will: will.filter(|_| !request.is_will_allowed),
+            until: left.and_then(|left| self.state.lock().time_after(left)),
+            yields_after: request.yields_after,
+        });
+        let (sender, receiver) = oneshot::channel();
+        (
+            self.submit(
+                None,
+                EncodedCommand::new(&command),
+                Some(CommandWaiter { sender, action: LogResponseAction::RecordClaim(entry.clone()) }),
+            ),
+            receiver,
+        )
+    }
+}
+
+fn client(entry: &ConnectionEntry) -> Client<'_> {
+    Client {
+        tenant: entry.principal.tenant.as_str(),
+        device: entry.principal.device.as_ref().map_or("", DeviceName::as_str),
+        id: entry.client_id.as_str(),
+    }
+}
+
+impl SessionClaim {
+    fn new(
+        log_client: Arc<LogClient>,
+        entry: Arc<ConnectionEntry>,
+        requested_expiry_s: u32,
+        (generation, result): (LogGeneration, LogCommandResult),
+    ) -> Result<SessionClaim, ClaimError> {
+        let (number, claim, is_present) = match result.outcome {
+            Outcome::Claimed { session, claim, is_present } => (session, claim, is_present),
+            Outcome::JudgeAgain => return Err(ClaimError::CredentialsChanged),
+            Outcome::Full => return Err(ClaimError::Full),
+            Outcome::Contested => return Err(ClaimError::Contested),
+            Outcome::TakenOver if result == LogCommandResult::LOG_REPLACED => {
+                return Err(ClaimError::NoResponse);
+            }
+            Outcome::TakenOver => return Err(ClaimError::Busy),
+            _ => return Err(ClaimError::Refused),
+        };
+        // This expiry interval and will report apply until the client is accepted. A new session that the
+        // client never learned of must not be present when it reconnects.
+        let (expiry_s, will) = (if is_present { requested_expiry_s } else { 0 }, WillReport::VOID);
+        let (streams_opened, queue_reader) = (0, None);
+        Ok(SessionClaim {
+            log_client,
+            entry,
+            generation: Some(generation),
+            number,
+            claim,
+            since: result.position,
+            is_present,
+            requested_expiry_s,
+            expiry_s,
+            will,
+            streams_opened,
+            queue_reader,
+            reason: None,
+            last_message: LastMessage::at(clock::now().boot),
+            on_release: None,
+            provisional: None,
+        })
+    }
+
+    /// Accepts a client without a persistent session immediately. Its id is claimed once the log has a
+    /// leader.
+    fn provisional(
+        log_client: Arc<LogClient>,
+        entry: Arc<ConnectionEntry>,
+        request: ClaimRequest,
+        claimed: oneshot::Receiver<Result<SessionClaim, ClaimError>>,
+    ) -> SessionClaim {
+        let (ended, end) = oneshot::channel();
+        let (log, claimant) = (log_client.clone(), entry.clone());
+        tokio::spawn(async move {
+            let mut claimed = claimed.await;
+            if matches!(claimed, Ok(Err(ClaimError::Contested))) && claimant.gate.is_open() {
+                claimed =
+                    log.start_claim(&claimant, &ClaimRequest { yields_after: None, ..request }, None).await;
+            }
+            match claimed {
+                Ok(Ok(mut session_claim)) => {
+                    let (will, reason) = end.await.unwrap_or((WillReport::VOID, None));
+                    session_claim.reason = reason;
+                    session_claim.release(0, will, 0);
+                }
+                Ok(Err(_)) => _ = claimant.cut(DisconnectCause::Lapsed),
+                Err(_) => {}
+            }
+        });
+        SessionClaim {
+            log_client,
+            entry,
+            generation: None,
+            number: Position::START,
+            claim: Position::START,
+            since: Position::START,
+            is_present: false,
+            requested_expiry_s: 0,
+            expiry_s: 0,
+            will: WillReport::VOID,
+            streams_opened: 0,
+            queue_reader: None,
+            reason: None,
+            last_message: LastMessage::at(clock::now().boot),
+            on_release: None,
+            provisional: Some(ended),
+        }
+    }
+
+    pub(crate) fn log_client(&self) -> &Arc<LogClient> {
+        &self.log_client
+    }
+
+    pub(super) fn tenant(&self) -> &str {
+        self.entry.principal.tenant.as_str()
+    }
+
+    /// Whether the log stores the client's queued messages.
+    pub(crate) fn is_persistent(&self) -> bool {
+        self.is_present || self.requested_expiry_s > 0
+    }
+
+    /// Returns the queue reader if the log stores the client's queued messages and
+    /// [`SessionClaim::start_delivery`] has run.
+    pub(crate) fn queue_reader(&self) -> Option<&Arc<QueueReader>> {
+        self.queue_reader.as_ref()
+    }
+
+    pub(super) fn client(&self) -> Client<'_> {
+        client(&self.entry)
+    }
+
+    pub(crate) fn session(&self) -> Session<'_> {
+        Session { tenant: self.tenant(), number: self.number, claim: self.claim }
+    }
+
+    /// Submits a command, unless the log that granted the claim has been replaced.
+    pub(super) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
+        let mut encoded = EncodedCommand::new(command);
+        encoded.is_deferrable |= matches!(command, LogCommand::Publish(_))
+            && self.last_message.may_defer(&self.log_client.last_sparse_message, clock::now().boot);
+        self.log_client.command_in_generation(self.generation, encoded)
+    }
+
+    /// Like [`SessionClaim::command`], without waiting for the response.
+    pub(super) fn submit_no_wait(&self, command: &LogCommand<'_>) {
+        self.log_client.submit(self.generation, EncodedCommand::new(command), None);
+    }
+
+    /// Starts message delivery once the client is accepted. Returns the resumed session, if there is one.
+    pub(crate) async fn start_delivery(&mut self) -> Result<Option<ResumedSession>, ClaimError> {
+        let resumed = if self.is_present { Some(self.read_session().await?) } else { None };
+        (self.expiry_s, self.will) = (self.requested_expiry_s, WillReport::UNCHECKED);
+        if !self.is_persistent() {
+            return Ok(None);
+        }
+        let budget = &self.log_client.read_ahead;
+        let queue_reader = |cursor, sent| {
+            Arc::new(QueueReader::new(self.entry.clone(), self.number, cursor, sent, budget.clone()))
+        };
+        let Some(RestoredSession { subscriptions, sent, floor, state }) = resumed else {
+            let queue_reader = queue_reader((DeliveryCursor::following(self.claim), self.claim), Vec::new());
+            self.log_client.register_new_session(&queue_reader);
+            self.queue_reader = Some(queue_reader);
+            return Ok(None);
+        };
+        // The first page is read once the leader has said where its pushes start, so that one read suffices.
+        let queue_reader = queue_reader((DeliveryCursor::following(floor), floor), sent);
+        for RestoredSubscription { filter, terms, queue, .. } in &subscriptions {
+            queue_reader.subscribe(filter, *terms);
+            queue_reader.assign_queue(filter, *queue);
+        }
+        self.log_client.register_resumed_session(&queue_reader);
+        self.queue_reader = Some(queue_reader);
+        Ok(Some((subscriptions, state)))
+    }
+
+    /// If DISCONNECT has set another expiry interval, resolves when the log has recorded the release. A claim from
+    /// another node could overtake the release until then, and resume a session that should have ended.
+    pub(crate) fn until_expiry_changed(&mut self, expiry_s: u32) -> Option<StorageResponse> {
+        (expiry_s != self.requested_expiry_s).then(|| {
+            let (sender, receiver) = oneshot::channel();
+            self.on_release = Some(sender);
+            receiver.map(|response| response.is_ok()).boxed()
+        })
+    }
+
+    /// Releases the client id after the connection has ended. The session is stored for `expiry_s` seconds.
+    pub(crate) fn release(mut self, expiry_s: u32, will: WillReport, streams_opened: u32) {
+        (self.expiry_s, self.will, self.streams_opened) = (expiry_s, will, streams_opened);
+    }
+}
+
+impl Drop for SessionClaim {
+    fn drop(&mut self) {
+        if let Some(provisional) = self.provisional.take() {
+            let _ = provisional.send((self.will, self.reason));
+            return;
+        }
+        if let Some(queue_reader) = &self.queue_reader {
+            self.log_client.unregister_session(queue_reader);
+        }
+        let detach = LogCommand::Detach(DetachCommand {
+            client: client(&self.entry),
+            claim: self.claim,
+            expiry_s: self.expiry_s,
+            is_will_void: self.will.is_void,
+            will_check: self.will.check,
+            reason: self.reason,
+            streams_opened: self.streams_opened,
+        });
+        // To the log, a late report of such an end looks like a connection that was lost later.
+        let may_wait = matches!(self.reason, Some("connection_lost" | "keep_alive_timeout" | "denied"))
+            && self.expiry_s == self.requested_expiry_s
+            && self.streams_opened == 0;
+        let mut state = self.log_client.state.lock();
+        let is_uncontested = self.generation.is_some_and(|generation| state.release(generation, self.claim));
+        if may_wait && is_uncontested {
+            return state.submit_departure(self.claim, EncodedCommand::new(&detach));
+        }
+        drop(state);
+        let waiter =
+            self.on_release.take().map(|sender| CommandWaiter { sender, action: LogResponseAction::Nothing });
+        self.log_client.submit(self.generation, EncodedCommand::new(&detach), waiter);
+    }
+}

@@ -1,0 +1,340 @@
+//! A broker node's client for the replicated message log. The log stores sessions, queues, retained messages
+//! and wills if the `sessions` setting selects it.
+//!
+//! ```text
+//!  connections ── commands ──▶ LogClientState ── one stream ──▶ the leader
+//!       ▲                                                            │
+//!       ├── responses, cuts, wills ◀─────────────────────────────────┤
+//!       └── interest table ◀── persistent subscriptions ◀────────────┘
+//! ```
+//!
+//! - [`LogClient::command`] submits a command and returns its result. Commands are sent to the current leader
+//!   in order, and resent until it responds.
+//! - [`LogClient::is_wanted`] tells whether persistent sessions may want a message. While the node has no
+//!   lease on the interest of persistent sessions, those sessions are assumed to want every message.
+//! - [`SessionClaim`] is a local connection's claim on a client id in the log.
+//! - [`QueueReader`] reads the messages of a locally connected session from the log.
+
+mod batches;
+mod bursts;
+mod claims;
+mod departures;
+mod driver;
+mod memory_turn;
+mod offline_groups;
+mod outage;
+mod pending_publish;
+mod publishing;
+mod queue_reader;
+mod queues;
+mod read_ahead;
+mod reads;
+mod session_commands;
+mod sparse;
+mod state;
+mod webhooks;
+mod wills;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use revoq_credentials::{SessionStorageMode, View};
+use revoq_lease::{LeaseFreshness, LeaseState};
+use revoq_message::Message;
+use revoq_message_log::{LogCommand, Outcome, Position};
+use revoq_mqtt::QoS;
+use revoq_proto::client::ControlChannel;
+use revoq_session::QueuedMemoryTracker;
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
+
+use crate::access::DisconnectCause;
+use crate::clock::{self, ClusterEpoch};
+use crate::mesh::Mesh;
+use crate::metrics::Metrics;
+use crate::router::{NodeMessageRouter, TenantRouter};
+use batches::BatchedReads;
+use bursts::BurstBudget;
+pub(crate) use claims::{ClaimError, ClaimRequest, ResumedSession, SessionClaim, WillReport};
+pub(crate) use memory_turn::MemoryTurn;
+use offline_groups::OfflineGroups;
+use outage::LogOutage;
+
+pub(crate) use pending_publish::{
+    PendingAcknowledgement, PendingPublish, PublishAcknowledgement, PublishStage,
+};
+pub(crate) use queue_reader::QueueReader;
+use queues::QueueReaderIndex;
+pub(crate) use read_ahead::ReadAheadBudget;
+pub(crate) use reads::RestoredSubscription;
+use state::{CommandWaiter, EncodedCommand, LogClientState, LogGeneration, LogResponseAction};
+
+/// The longest that a stopping node waits for the log to record its clients as offline. After that, the log
+/// itself detects that the clients are offline.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The maximum number of concurrent reads of sessions and retained messages. Further clients wait here, where
+/// they take none of the HTTP/2 streams that credential lookups need.
+const READS_MAX: usize = 64;
+/// The log has stalled if it responds to no command for this long while clients wait for room.
+const STALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// During a stall, commands may take `queued_bytes_max` divided by this value. Replicated sessions have no other
+/// use for that memory.
+const STALL_BUDGET_DIVISOR: usize = 4;
+
+/// The client for the message log.
+pub(crate) struct LogClient {
+    /// For reads, which any replica can serve.
+    replicas: ControlChannel,
+    /// The same replicas, preferring the presumed leader.
+    leader: ControlChannel,
+    /// Lock order: `queues` before `state`.
+    queues: Mutex<QueueReaderIndex>,
+    state: Mutex<LogClientState>,
+    /// Whether so many commands are outstanding that clients should wait. Mirrors `state`, for lock-free
+    /// reads.
+    is_full: AtomicBool,
+    /// Notified when the log is first needed.
+    needed: Notify,
+    batches: BatchedReads,
+    /// Limits the concurrent reads that are not batched.
+    reads: Semaphore,
+    /// The free part of [`claims::PENDING_BYTES_MAX`].
+    claim_bytes: Semaphore,
+    bursts: BurstBudget,
+    pub(crate) read_ahead: Arc<ReadAheadBudget>,
+    last_sparse_message: sparse::LastMessage,
+    webhooks: webhooks::WebhookFilters,
+    outage: Mutex<Option<LogOutage>>,
+    offline_groups: Mutex<OfflineGroups>,
+    /// Notified when `offline_groups` may have gained a group.
+    groups_changed: Notify,
+    /// Tasks that submit a command once earlier messages have reached the other nodes.
+    pub(crate) deferred: TaskTracker,
+    /// How long the interest table remains valid.
+    freshness: LeaseFreshness,
+    epoch: ClusterEpoch,
+    pub(crate) mesh: Arc<Mesh>,
+    router: Arc<NodeMessageRouter>,
+    view: Arc<ArcSwap<View>>,
+    metrics: Arc<Metrics>,
+}
+
+/// The dependencies of a [`LogClient`].
+pub(crate) struct LogClientDependencies {
+    pub(crate) channel: ControlChannel,
+    /// This node's id.
+    pub(crate) node: u64,
+    pub(crate) epoch: ClusterEpoch,
+    pub(crate) mesh: Arc<Mesh>,
+    pub(crate) router: Arc<NodeMessageRouter>,
+    pub(crate) view: Arc<ArcSwap<View>>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) outbound: QueuedMemoryTracker,
+}
+
+/// Resolves to `true` once storage has recorded a change, or to `false` if another connection has the session.
+pub(crate) type StorageResponse = BoxFuture<'static, bool>;
+
+/// The result of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LogCommandResult {
+    /// The command's position in the log.
+    pub(crate) position: Position,
+    pub(crate) outcome: Outcome,
+}
+
+impl LogCommandResult {
+    /// The result of a command that was meant for a log that has been replaced.
+    pub(crate) const LOG_REPLACED: LogCommandResult =
+        LogCommandResult { position: Position::START, outcome: Outcome::TakenOver };
+}
+
+impl LogClient {
+    pub(crate) fn new(parts: LogClientDependencies) -> LogClient {
+        let LogClientDependencies { channel, node, epoch, mesh, router, view, metrics, outbound } = parts;
+        LogClient {
+            leader: channel.for_message_log().in_order_of(node),
+            batches: BatchedReads::new(&channel),
+            replicas: channel,
+            queues: Mutex::default(),
+            state: Mutex::default(),
+            is_full: AtomicBool::new(false),
+            needed: Notify::new(),
+            reads: Semaphore::new(READS_MAX),
+            bursts: BurstBudget::new(metrics.limits.queue_buffer.clone()),
+            read_ahead: Arc::new(ReadAheadBudget::new(outbound)),
+            claim_bytes: Semaphore::new(claims::PENDING_BYTES_MAX as usize),
+            last_sparse_message: sparse::LastMessage::default(),
+            outage: Mutex::default(),
+            webhooks: webhooks::WebhookFilters::default(),
+            offline_groups: Mutex::default(),
+            groups_changed: Notify::new(),
+            deferred: TaskTracker::new(),
+            freshness: LeaseFreshness::default(),
+            epoch,
+            mesh,
+            router,
+            view,
+            metrics,
+        }
+    }
+
+    /// Whether the settings select the log for new sessions.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.view.load().settings().sessions == SessionStorageMode::Replicated
+    }
+
+    /// Starts connecting to the log, if that has not happened yet.
+    pub(crate) fn ensure_started(&self) {
+        // The permit is stored if the driver is not running yet. The driver waits for it only once.
+        self.needed.notify_one();
+    }
+
+    /// Submits a command. The receiver resolves when the log has stored it, however long there is no leader.
+    pub(crate) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
+        self.command_in_generation(None, EncodedCommand::new(command))
+    }
+
+    /// Like [`LogClient::command`], for a command that is valid only in one generation.
+    fn command_in_generation(
+        &self,
+        generation: Option<LogGeneration>,
+        command: EncodedCommand,
+    ) -> oneshot::Receiver<LogCommandResult> {
+        let (sender, receiver) = oneshot::channel();
+        self.submit(generation, command, Some(CommandWaiter { sender, action: LogResponseAction::Nothing }));
+        receiver
+    }
+
+    /// Submits a command without waiting for the response.
+    pub(crate) fn submit_no_wait(&self, command: &LogCommand<'_>) {
+        self.submit(None, EncodedCommand::new(command), None);
+    }
+
+    /// Submits a command, unless its generation has ended. Returns the current generation.
+    fn submit(
+        &self,
+        generation: Option<LogGeneration>,
+        command: EncodedCommand,
+        waiter: Option<CommandWaiter>,
+    ) -> LogGeneration {
+        let mut state = self.state.lock();
+        let current = state.generation();
+        if generation.is_some_and(|generation| generation != current) {
+            drop(state);
+            self.complete(waiter, LogCommandResult::LOG_REPLACED);
+            return current;
+        }
+        state.submit(command, waiter);
+        self.is_full.store(!state.has_room(), Ordering::Relaxed);
+        current
+    }
+
+    /// Handles the log's response to a command.
+    fn handle_response(&self, number: u64, result: LogCommandResult) {
+        let mut state = self.state.lock();
+        let waiter = state.handle_response(number, &result);
+        self.is_full.store(!state.has_room(), Ordering::Relaxed);
+        drop(state);
+        self.complete(waiter, result);
+    }
+
+    /// Recovers from a log that has lost commands of this process, because it was restored from a backup or
+    /// replaced. It may have lost any part of a session, so all clients must connect again.
+    fn reset(&self) {
+        self.reset_last_seen();
+        let mut state = self.state.lock();
+        let (claimants, waiters) = state.reset();
+        self.is_full.store(false, Ordering::Relaxed);
+        drop(state);
+        let clients = claimants.iter().filter(|entry| entry.cut(DisconnectCause::LogReplaced)).count() as u64;
+        self.metrics.cuts.of(DisconnectCause::LogReplaced).inc_by(clients);
+        tracing::warn!(clients, "the message log was restored or replaced; clients must reconnect");
+        for waiter in waiters {
+            self.complete(Some(waiter), LogCommandResult::LOG_REPLACED);
+        }
+    }
+
+    fn complete(&self, waiter: Option<CommandWaiter>, result: LogCommandResult) {
+        let Some(CommandWaiter { sender: tell, action: then }) = waiter else { return };
+        if let LogResponseAction::AddQueueReader(reader, filter) = then {
+            let queue = match result.outcome {
+                Outcome::Subscribed { filter, since, .. } => (filter, since),
+                _ => (None, result.position),
+            };
+            self.complete_subscribe(&reader, &filter, queue);
+        }
+        // The caller may be gone.
+        let _ = tell.send(result);
+    }
+
+    /// A lower bound on the log's time after `wait`, in milliseconds. `None` until the leader has granted a
+    /// lease.
+    pub(crate) fn time_after(&self, wait: Duration) -> Option<u64> {
+        self.state.lock().time_after(wait)
+    }
+
+    /// The highest position that this node knows to be committed.
+    pub(crate) fn committed(&self) -> Position {
+        self.state.lock().committed
+    }
+
+    /// Whether clients may continue to publish messages that the log must store.
+    #[inline]
+    pub(crate) fn has_room(&self) -> bool {
+        !self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// The memory of the commands that wait behind those in flight, in bytes.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.state.lock().overflow_bytes()
+    }
+
+    /// Resolves when there may be room again.
+    pub(crate) fn until_room(self: &Arc<LogClient>) -> oneshot::Receiver<()> {
+        let mut state = self.state.lock();
+        if let Some(acknowledged) = state.begin_stall_check() {
+            tokio::spawn(self.clone().check_stall(acknowledged));
+        }
+        state.until_room()
+    }
+
+    /// Buffers more commands if the log has stalled, so that the packets behind them take effect in order.
+    async fn check_stall(self: Arc<LogClient>, acknowledged: u64) {
+        tokio::time::sleep(STALL_TIMEOUT).await;
+        let mut state = self.state.lock();
+        state.finish_stall_check(acknowledged, self.router.limits.queued_bytes_max / STALL_BUDGET_DIVISOR);
+        self.is_full.store(!state.has_room(), Ordering::Relaxed);
+    }
+
+    /// Whether the interest table is valid and complete.
+    #[cfg(test)]
+    pub(crate) fn is_current(&self) -> bool {
+        self.freshness.state(clock::now()) == LeaseState::Fresh && self.mesh.is_log_interest_complete()
+    }
+
+    /// Resolves when the log has responded to every command, or after `SHUTDOWN_TIMEOUT`. Used at shutdown.
+    pub(crate) async fn until_idle(&self) {
+        let end = Instant::now() + SHUTDOWN_TIMEOUT;
+        while self.state.lock().expedite_departure(None) {}
+        while !(self.deferred.is_empty() && self.state.lock().is_idle()) && Instant::now() < end {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether persistent sessions may want a message. The table is read before the lease is checked: if a
+    /// subscription is missing from the table, the log does not confirm it until this node's lease has
+    /// expired.
+    pub(crate) fn is_wanted(&self, tenant: &str, space: &TenantRouter, message: &Message) -> bool {
+        message.qos() > QoS::AtMostOnce
+            && (space.is_wanted_by_log(message)
+                || self.webhooks.wants(tenant, message.topic())
+                || self.freshness.state(clock::now()) != LeaseState::Fresh)
+    }
+}

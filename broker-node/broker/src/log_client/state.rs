@@ -1,0 +1,435 @@
+//! Commands for the message log and their waiters: a plain value that connections fill and the open stream
+//! drains.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use revoq_lease::MonotonicTime;
+use revoq_message_log::{
+    CommandQueue, FirstOrDuplicate, LogCommand, NodeToLeader, Outcome, PLACEHOLDER_COMMAND, Position,
+};
+use revoq_mqtt::TopicFilter;
+use revoq_proto::v1::MessagesFrame;
+use tokio::sync::oneshot;
+
+use super::LogCommandResult;
+use super::departures::Departures;
+use super::queue_reader::QueueReader;
+use crate::access::ConnectionEntry;
+use crate::clock;
+
+/// The initial capacity for an encoded command apart from its message, in bytes.
+const COMMAND_CAPACITY: usize = 96;
+/// The memory that is counted for a command's waiter and withheld acknowledgement, in bytes.
+const WAITER_BYTES: usize = 512;
+/// The capacity to which the overflow shrinks after a stall.
+const OVERFLOW_IDLE_CAPACITY: usize = 4096;
+
+/// The client-side state of the protocol with the log.
+#[derive(Default)]
+pub(crate) struct LogClientState {
+    /// Identifies this process to the log. It is chosen for the first stream of each generation.
+    incarnation: Option<[u8; 16]>,
+    generation: LogGeneration,
+    commands: CommandQueue,
+    /// Commands that do not fit in `commands` yet.
+    overflow: VecDeque<(EncodedCommand, Option<CommandWaiter>)>,
+    overflow_bytes: usize,
+    /// Clients may fill `overflow` up to this size. It is zero unless the log has stalled, because in a log that
+    /// is merely busy, a longer queue would delay the commands of subscribers and new connections.
+    overflow_bytes_max: usize,
+    is_checking_stall: bool,
+    departures: Departures<EncodedCommand>,
+    /// Indexed by command number.
+    waiters: HashMap<u64, CommandWaiter>,
+    /// Client ids held by local connections, by the position of the claim.
+    claims: HashMap<Position, Arc<ConnectionEntry>>,
+    /// The number of the latest stream. An older stream ends when it is next polled.
+    stream: u64,
+    is_open: bool,
+    /// The highest position that is known to be committed.
+    pub(crate) committed: Position,
+    /// Every node with a lease knows the filters of the queues up to this number.
+    pub(crate) known_queues: Position,
+    /// The log's time in milliseconds as last reported by the replica, and when that report arrived.
+    time: Option<(u64, Instant)>,
+    /// This process's incarnation, sent in the first frame of a stream.
+    greeting: Bytes,
+    waker: Option<Waker>,
+    /// When the stream polls again without being woken.
+    pub(crate) poll_at: Option<MonotonicTime>,
+    /// Dropped when a stream opens.
+    until_open: Vec<oneshot::Sender<()>>,
+    /// Dropped when there is room for more commands.
+    until_room: Vec<oneshot::Sender<()>>,
+}
+
+/// Counts the times that the log was replaced. Positions from one generation mean nothing in the next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogGeneration(u32);
+
+/// A command that was encoded before the state is locked.
+pub(crate) struct EncodedCommand {
+    bytes: Vec<u8>,
+    pub(crate) is_deferrable: bool,
+}
+
+impl EncodedCommand {
+    pub(crate) fn new(command: &LogCommand<'_>) -> EncodedCommand {
+        let message = if let LogCommand::Publish(publish) = command { publish.message.len() } else { 0 };
+        let mut bytes = Vec::with_capacity(COMMAND_CAPACITY + message);
+        command.encode(&mut bytes);
+        EncodedCommand { bytes, is_deferrable: command.is_deferrable() }
+    }
+
+    /// A message counts twice, because its connection may keep the original until it is stored.
+    fn memory(&self) -> usize {
+        2 * self.bytes.len() + WAITER_BYTES
+    }
+}
+
+/// A caller waiting for a response.
+pub(crate) struct CommandWaiter {
+    pub(crate) sender: oneshot::Sender<LogCommandResult>,
+    pub(crate) action: LogResponseAction,
+}
+
+/// An action to run on a response before any further item is read, because the next item may depend on it.
+pub(crate) enum LogResponseAction {
+    Nothing,
+    /// Records that the connection holds the client id that it claimed.
+    RecordClaim(Arc<ConnectionEntry>),
+    /// Adds the session as a reader of this filter's queue.
+    AddQueueReader(Arc<QueueReader>, TopicFilter),
+}
+
+impl LogClientState {
+    pub(crate) fn submit(&mut self, command: EncodedCommand, waiter: Option<CommandWaiter>) {
+        if let Some(CommandWaiter { action: LogResponseAction::RecordClaim(_), .. }) = waiter {
+            // Connections must not end faster than their ends are reported.
+            self.expedite_departure(None);
+        }
+        self.overflow_bytes += command.memory();
+        self.overflow.push_back((command, waiter));
+        self.drain_overflow();
+    }
+
+    /// Submits the report that the connection with this claim has ended. Later commands may overtake it.
+    pub(super) fn submit_departure(&mut self, claim: Position, report: EncodedCommand) {
+        self.departures.push(claim, report);
+        self.drain_overflow();
+    }
+
+    /// See [`Departures::expedite`]. Returns whether there was such a report.
+    pub(super) fn expedite_departure(&mut self, claim: Option<Position>) -> bool {
+        let Some(report) = self.departures.expedite(claim) else { return false };
+        self.submit(report, None);
+        true
+    }
+
+    pub(super) fn has_spare_room(&self) -> bool {
+        self.commands.has_spare_room()
+    }
+
+    pub(super) fn generation(&self) -> LogGeneration {
+        self.generation
+    }
+
+    /// The highest command number to which the log has responded, or 0.
+    pub(super) fn last_acknowledged(&self) -> u64 {
+        self.commands.last_answered()
+    }
+
+    /// Ends the stream and starts a new generation, in which the log sees a new process. Returns the
+    /// connections that held claims, and the waiters of all unanswered commands.
+    pub(super) fn reset(&mut self) -> (Vec<Arc<ConnectionEntry>>, Vec<CommandWaiter>) {
+        self.end_stream();
+        (self.incarnation, self.commands) = (None, CommandQueue::default());
+        self.departures = Departures::default();
+        (self.overflow_bytes, self.overflow_bytes_max) = (0, 0);
+        self.generation.0 += 1;
+        self.committed = Position::START;
+        self.known_queues = Position::START;
+        self.until_room.clear();
+        let mut waiters: Vec<_> = self.waiters.drain().map(|(_, waiter)| waiter).collect();
+        waiters.extend(self.overflow.drain(..).filter_map(|(_, waiter)| waiter));
+        (self.claims.drain().map(|(_, entry)| entry).collect(), waiters)
+    }
+
+    /// Records a response and returns its waiter. Returns `None` for a duplicate response.
+    pub(super) fn handle_response(
+        &mut self,
+        number: u64,
+        result: &LogCommandResult,
+    ) -> Option<CommandWaiter> {
+        if self.commands.handle_response(number) == FirstOrDuplicate::Duplicate {
+            return None;
+        }
+        self.committed = self.committed.max(result.position);
+        if let Outcome::Subscribed { filter: Some(_), since, .. } = result.outcome {
+            // The leader has held this response until all nodes had the interest as of that entry.
+            self.known_queues = self.known_queues.max(Position::end_of(since.index()));
+        }
+        if std::mem::take(&mut self.overflow_bytes_max) > 0 {
+            // Clients that have to wait again start the next check for a stall.
+            self.until_room.clear();
+        }
+        self.departures.handle_response(|| clock::now().boot, number);
+        self.drain_overflow();
+        let waiter = self.waiters.remove(&number)?;
+        if let (LogResponseAction::RecordClaim(entry), Outcome::Claimed { claim, .. }) =
+            (&waiter.action, result.outcome)
+        {
+            self.claims.insert(claim, entry.clone());
+        }
+        Some(waiter)
+    }
+
+    fn drain_overflow(&mut self) {
+        while self.commands.has_room()
+            && let Some((command, waiter)) = self.overflow.pop_front()
+        {
+            self.overflow_bytes -= command.memory();
+            let number = self.commands.enqueue(command.bytes, command.is_deferrable);
+            self.waiters.extend(waiter.map(|waiter| (number, waiter)));
+        }
+        if self.commands.has_room() {
+            self.overflow.shrink_to(OVERFLOW_IDLE_CAPACITY);
+            // Without overflow, no report overtakes the commands of its own connection.
+            self.departures.send_due(|| clock::now().boot, |report| self.commands.push(report.bytes));
+            self.until_room.clear();
+        }
+        self.wake_if_due_sooner();
+    }
+
+    /// Whether every command has had its response.
+    pub(super) fn is_idle(&self) -> bool {
+        self.commands.is_idle()
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        (self.overflow.is_empty() && self.commands.has_room())
+            || self.overflow_bytes < self.overflow_bytes_max
+    }
+
+    pub(super) fn overflow_bytes(&self) -> usize {
+        self.overflow_bytes
+    }
+
+    /// Starts a check for a stall, if one is needed. The caller waits, and then passes the result to
+    /// [`finish_stall_check`](Self::finish_stall_check).
+    pub(super) fn begin_stall_check(&mut self) -> Option<u64> {
+        let is_needed = !self.has_room() && !self.is_checking_stall && self.overflow_bytes_max == 0;
+        self.is_checking_stall |= is_needed;
+        is_needed.then(|| self.last_acknowledged())
+    }
+
+    /// Makes room for `bytes_max` of further commands, unless the log has responded since the check began.
+    pub(super) fn finish_stall_check(&mut self, acknowledged: u64, bytes_max: usize) {
+        self.is_checking_stall = false;
+        if acknowledged == self.last_acknowledged() {
+            self.overflow_bytes_max = bytes_max;
+        }
+        self.until_room.clear();
+    }
+
+    pub(crate) fn until_room(&mut self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        if !self.has_room() {
+            if self.overflow_bytes_max > 0 && self.until_room.len() == self.until_room.capacity() {
+                // A stall can outlast many connections.
+                self.until_room.retain(|waiting| !waiting.is_closed());
+            }
+            self.until_room.push(sender);
+        }
+        receiver
+    }
+
+    /// Resolves when a stream opens. Returns `None` if one is already open.
+    pub(super) fn until_open(&mut self) -> Option<oneshot::Receiver<()>> {
+        if self.is_open {
+            return None;
+        }
+        let (sender, receiver) = oneshot::channel();
+        self.until_open.push(sender);
+        Some(receiver)
+    }
+
+    /// Starts a stream to a replica that may be the leader. Returns the stream's number.
+    pub(super) fn begin_stream(&mut self) -> u64 {
+        self.end_stream();
+        // A different replica may have a different clock.
+        self.time = None;
+        self.greeting = Bytes::copy_from_slice(self.incarnation.get_or_insert_with(rand::random));
+        self.commands.open(Vec::new());
+        self.stream
+    }
+
+    /// Marks the stream as open: the replica is the leader, and accepts commands up to this size.
+    pub(super) fn open(&mut self, command_bytes_max: usize) {
+        self.is_open = true;
+        self.until_open.clear();
+        self.commands.set_command_bytes_max(command_bytes_max);
+        if self.commands.last_answered() > 0 {
+            // The response shows whether the log still has all earlier commands, even if this node is idle.
+            self.commands.push(PLACEHOLDER_COMMAND.to_vec());
+        }
+        self.wake();
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    /// Records the leader's time, in milliseconds.
+    pub(super) fn set_time(&mut self, time: u64) {
+        self.time = Some((time, Instant::now()));
+    }
+
+    /// A lower bound on the leader's time after `wait`.
+    pub(super) fn time_after(&self, wait: Duration) -> Option<u64> {
+        let (time, received_at) = self.time?;
+        u64::try_from((received_at.elapsed() + wait).as_millis()).ok().map(|passed| time + passed)
+    }
+
+    /// Ends the current stream.
+    pub(super) fn end_stream(&mut self) {
+        self.commands.close();
+        (self.stream, self.is_open) = (self.stream + 1, false);
+        self.wake();
+    }
+
+    /// Resends the commands from this number on, which the leader has not received.
+    pub(super) fn resend(&mut self, from: u64) {
+        self.commands.resend(from);
+        self.wake();
+    }
+
+    pub(super) fn send(&mut self, item: &NodeToLeader<'_>) {
+        self.commands.send_item(item);
+        self.wake_if_due_sooner();
+    }
+
+    /// Wakes the stream if a frame is due before it would poll anyway.
+    fn wake_if_due_sooner(&mut self) {
+        if self.commands.next_timeout().is_some_and(|due| self.poll_at.is_none_or(|at| due < at)) {
+            self.wake();
+        }
+    }
+
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// Polls for the next outgoing frame of a stream. If it is pending, the caller must also poll at `poll_at`.
+    pub(super) fn poll_frame(
+        &mut self,
+        cx: &Context<'_>,
+        stream: u64,
+        now: MonotonicTime,
+    ) -> Poll<Option<MessagesFrame>> {
+        if self.stream != stream {
+            return Poll::Ready(None);
+        }
+        let Some(items) = self.commands.poll_frame(now) else {
+            self.poll_at = self.commands.next_timeout();
+            self.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        Poll::Ready(Some(MessagesFrame {
+            incarnation: std::mem::take(&mut self.greeting),
+            items: items.into(),
+        }))
+    }
+
+    /// Returns the connections whose claims match `is_selected`.
+    pub(super) fn claimed(
+        &self,
+        is_selected: impl Fn(Position) -> bool,
+    ) -> Vec<(Position, Arc<ConnectionEntry>)> {
+        let selected = self.claims.iter().filter(|(claim, _)| is_selected(**claim));
+        selected.map(|(claim, entry)| (*claim, entry.clone())).collect()
+    }
+
+    /// Forgets a claim that its connection has released. Returns `false` if it had been lost or taken over.
+    pub(super) fn release(&mut self, generation: LogGeneration, claim: Position) -> bool {
+        generation == self.generation && self.claims.remove(&claim).is_some()
+    }
+
+    /// Forgets a claim that has lost its client id, and returns its connection. A successor may be waiting for the
+    /// report of its end.
+    pub(super) fn lose(&mut self, claim: Position) -> Option<Arc<ConnectionEntry>> {
+        self.expedite_departure(Some(claim));
+        self.claims.remove(&claim)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mass_disconnect_leaves_room_for_other_commands_and_is_reported_completely() {
+        let (mut state, mut answered) = (LogClientState::default(), 0);
+        for claim in (1..=10_000).map(Position) {
+            state.submit_departure(claim, EncodedCommand::new(&LogCommand::ConfirmWill(claim)));
+        }
+        assert!(state.expedite_departure(Some(Position(9_000))));
+        while !state.is_idle() {
+            assert!(state.has_spare_room());
+            answered += 1;
+            state.handle_response(
+                answered,
+                &LogCommandResult { position: Position::START, outcome: Outcome::Done },
+            );
+        }
+        assert_eq!(answered, 10_000);
+    }
+
+    #[test]
+    fn only_a_stalled_log_gets_a_longer_queue_which_is_bounded_in_bytes() {
+        let command = || EncodedCommand::new(&LogCommand::ConfirmWill(Position::START));
+        let done = LogCommandResult { position: Position::START, outcome: Outcome::Done };
+        let mut state = LogClientState::default();
+        let fill = |state: &mut LogClientState| {
+            while state.has_room() {
+                state.submit(command(), None);
+            }
+            state.overflow.len()
+        };
+        assert_eq!(fill(&mut state), 0);
+        for (responds, expected) in [(true, 0), (false, 100)] {
+            let check = state.begin_stall_check().expect("there is no room");
+            assert_eq!(state.begin_stall_check(), None);
+            if responds {
+                state.handle_response(1, &done);
+            }
+            state.finish_stall_check(check, 100 * command().memory());
+            assert_eq!(fill(&mut state), expected);
+        }
+        for number in 2..=102 {
+            assert!(!state.has_room());
+            state.handle_response(number, &done);
+        }
+        assert!(state.has_room() && state.overflow_bytes == 0);
+    }
+
+    #[test]
+    fn a_response_that_makes_room_for_a_waiting_command_wakes_the_stream() {
+        let (mut state, cx) = (LogClientState::default(), Context::from_waker(Waker::noop()));
+        let stream = state.begin_stream();
+        while state.overflow.is_empty() {
+            state.submit(EncodedCommand::new(&LogCommand::ConfirmWill(Position::START)), None);
+        }
+        while state.poll_frame(&cx, stream, Duration::ZERO).is_ready() {}
+        assert!(state.waker.is_some());
+        state.handle_response(1, &LogCommandResult { position: Position::START, outcome: Outcome::Done });
+        assert!(state.waker.is_none());
+        assert!(state.poll_frame(&cx, stream, Duration::from_secs(1)).is_ready());
+    }
+}

@@ -1,0 +1,51 @@
+//! Publishes the wills that the log has fired to the subscribers that the log does not serve.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use revoq_credentials::TenantName;
+use revoq_credentials::will::WillDenial;
+use revoq_message_log::{LogCommand, Position, SharedPublishCommand};
+
+use super::LogClient;
+use crate::mesh::SharedSubscriptionStore as _;
+use crate::router::{PublisherIdentity, Retention};
+
+impl LogClient {
+    pub(super) fn publish_will(&self, tenant: &str, position: Position, will: Bytes) {
+        let (Ok(tenant), Some(will)) = (tenant.parse::<TenantName>(), self.epoch.decode(will)) else {
+            return tracing::error!(tenant, "the log sent a will that cannot be read");
+        };
+        // Until the log authorizes wills, it forwards whatever a node of an earlier release stored.
+        if will.topic().is_system() && will.topic().bridge_id().is_none() {
+            self.metrics.dropped_wills(WillDenial::ReservedTopic).inc();
+            return;
+        }
+
+        let tenant_router = self.router.for_tenant(&tenant);
+        let groups = self.select_groups(&tenant_router, &will, 0);
+        groups.selected.iter().for_each(|group| self.store_for_group(&tenant, &will, *group));
+        if let Some(routed) = &groups.routed {
+            self.submit_no_wait(&LogCommand::PublishShared(SharedPublishCommand {
+                tenant: tenant.as_str(),
+                message: &self.epoch.encode(&will),
+                groups: Vec::new(),
+                routed_groups: Some([routed.as_slice(), groups.selected.as_slice()].concat()),
+            }));
+        }
+        let will = Arc::new(will);
+        tenant_router.copy_to_taps(&will, None);
+        tenant_router.route((&will, Retention::InLog(position)), &groups, PublisherIdentity::default());
+    }
+
+    /// Confirms wills once every node has them. The log then lets their clients connect again.
+    pub(super) fn confirm_wills(self: &Arc<LogClient>, wills: Vec<Position>) {
+        let (log_client, flushed) = (self.clone(), self.mesh.flush());
+        self.deferred.spawn(async move {
+            if let Some(flushed) = flushed {
+                flushed.await;
+            }
+            wills.into_iter().for_each(|will| log_client.submit_no_wait(&LogCommand::ConfirmWill(will)));
+        });
+    }
+}

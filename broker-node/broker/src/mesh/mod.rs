@@ -1,0 +1,648 @@
+//! The mesh, which carries messages between broker nodes.
+//!
+//! Each node has a link to every other node that the control plane lists. A link carries, in a single order,
+//! the messages that the peer's clients subscribe to and the subscriptions of local clients. So once a SUBACK
+//! is sent, the client receives everything published afterwards on any node with a live link.
+//!
+//! - [`outbox`] and [`link`] queue outgoing items and track acknowledgements.
+//! - [`wire`] defines the encoding.
+//! - [`Mesh`] tells the router which nodes want a message and which must learn of a subscription.
+//! - [`gateway`] connects and accepts, and [`driver`] reads the streams.
+
+mod capacity;
+mod driver;
+mod gateway;
+mod link;
+mod log_interest;
+mod offers;
+mod outbox;
+mod peer;
+mod receipt;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod wire;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, RwLock};
+use revoq_credentials::{Fingerprint, NodeId, Peer as PeerRecord, TenantName};
+use revoq_message::Message;
+use revoq_message_log::Position;
+use revoq_mqtt::{QoS, Topic, TopicFilter};
+use revoq_proto::v1::MeshFrame;
+use revoq_routing::{
+    HashSeeds, InterestNotice, MemberSelectionInput, OwnInterest, PeerInterest, QosClasses, SharedGroup,
+    SharedSubscriptionStrategy, stable_hash,
+};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::clock::{self, ClusterEpoch};
+use crate::metrics::Metrics;
+pub(crate) use capacity::must_wait;
+pub(crate) use gateway::{MeshGateway, MeshGatewayDependencies};
+use link::InterestAnnouncement;
+use log_interest::LOG_SLOT;
+pub(crate) use log_interest::{LogGroups, SharedSubscriptionStore, log_filter_notice, log_group_notice};
+pub(crate) use offers::OfferedMessage;
+use offers::OutstandingOffers;
+pub(crate) use outbox::{ForwardedMessage, SharedSubscriptionOffer};
+use outbox::{MeshItem, OFFERS_MAX, OfferId, OutboxFull};
+pub(crate) use peer::MeshPeer;
+pub(crate) use receipt::OfferReceipt;
+pub(crate) use tls::MeshCredentials;
+use wire::MeshItemDecoder;
+
+/// This node's slot in the interest table.
+const LOCAL_SLOT: u8 = 0;
+/// The maximum number of filters and groups that are tracked individually for one peer.
+const ANNOUNCED_MAX: usize = 10_000_000;
+/// The approximate size of one part of an announcement, in bytes.
+const PART_SIZE: usize = 64 * 1024;
+/// A peer that has not acknowledged a subscription or a flush within this time is treated as having no link.
+const INTEREST_ACK_TIMEOUT: Duration = Duration::from_millis(250);
+/// The longest that a publisher waits for a slow peer.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_millis(250);
+/// The longest that a stopping node waits for its peers to acknowledge its last messages.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Handles messages and refused offers from other nodes.
+pub(crate) trait MeshInboundHandler: Send + Sync {
+    /// Delivers a message to local clients.
+    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>);
+    /// Re-offers a message that a shared subscription on another node did not accept.
+    fn offer_again(&self, offered: OfferedMessage);
+}
+
+/// This node's peers and their interest.
+pub(crate) struct Mesh {
+    node: NodeId,
+    strategy: SharedSubscriptionStrategy,
+    /// The maximum number of bytes queued for one peer.
+    queue_bytes_max: usize,
+    /// Locked while peers are notified of a change, so that a link that is opening misses nothing.
+    own: Mutex<OwnInterest>,
+    others: RwLock<PeerInterest>,
+    /// Whether `others` has only a part of the log's announcement.
+    is_log_announcing: AtomicBool,
+    /// Indexed by slot in the interest table.
+    peers: ArcSwap<Vec<Option<Arc<MeshPeer>>>>,
+    offers: Mutex<OutstandingOffers>,
+    /// The log position of the latest retained message that was delivered to local clients.
+    retained: AtomicU64,
+    epoch: ClusterEpoch,
+    created: tokio::time::Instant,
+    group_store: OnceLock<Weak<dyn SharedSubscriptionStore>>,
+    metrics: Arc<Metrics>,
+}
+
+/// Resolves when other nodes have caught up enough for the client to get its response.
+pub(crate) type PeerAckFuture = BoxFuture<'static, ()>;
+
+/// A tenant's name, and the hash that identifies it in the interest table.
+pub(crate) struct HashedTenantName {
+    pub(crate) name: TenantName,
+    /// [`stable_hash`] of the name.
+    pub(crate) key: u64,
+}
+
+impl HashedTenantName {
+    pub(crate) fn new(name: TenantName) -> HashedTenantName {
+        let key = stable_hash(name.as_str().as_bytes());
+        HashedTenantName { name, key }
+    }
+}
+
+/// When an acknowledgement is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AckUrgency {
+    /// The peer is waiting for it.
+    Now,
+    Soon,
+}
+
+impl Mesh {
+    pub(crate) fn new(
+        node: NodeId,
+        strategy: SharedSubscriptionStrategy,
+        queue_bytes_max: usize,
+        epoch: ClusterEpoch,
+        metrics: Arc<Metrics>,
+    ) -> Mesh {
+        let keys = HashSeeds::from(rand::random::<[u64; 4]>());
+        Mesh {
+            node,
+            strategy,
+            queue_bytes_max,
+            own: Mutex::new(OwnInterest::new(keys)),
+            others: RwLock::new(PeerInterest::new(keys, ANNOUNCED_MAX)),
+            is_log_announcing: AtomicBool::new(false),
+            peers: ArcSwap::default(),
+            offers: Mutex::default(),
+            retained: AtomicU64::new(0),
+            epoch,
+            created: tokio::time::Instant::now(),
+            group_store: OnceLock::new(),
+            metrics,
+        }
+    }
+
+    /// Returns the peer whose certificate has this fingerprint.
+    fn peer_by_fingerprint(&self, fingerprint: &Fingerprint) -> Option<Arc<MeshPeer>> {
+        self.peers.load().iter().flatten().find(|peer| peer.listed.fingerprint == *fingerprint).cloned()
+    }
+
+    /// Resolves when all linked peers have acknowledged everything sent so far.
+    pub(crate) async fn until_all_acked(&self) {
+        let peers = self.peers.load_full();
+        let acks = peers.iter().flatten().filter_map(|peer| peer.sending.lock().until_all_acked()).collect();
+        if let Some(acks) = wait_all(SHUTDOWN_TIMEOUT, acks) {
+            acks.await;
+        }
+    }
+
+    /// Resolves when every linked peer has passed the messages sent so far to its clients. Anything that
+    /// any node publishes afterwards follows them.
+    pub(crate) fn flush(&self) -> Option<PeerAckFuture> {
+        let acks =
+            self.peers.load().iter().flatten().filter_map(|peer| peer.sending.lock().flush()).collect();
+        wait_all(INTEREST_ACK_TIMEOUT, acks)
+    }
+
+    /// Returns the ids of peers that have no link.
+    pub(crate) fn unlinked_peers(&self) -> Vec<u64> {
+        let peers = self.peers.load();
+        let missing = peers.iter().flatten().filter(|peer| !peer.sending.lock().is_open());
+        missing.map(|peer| peer.listed.node.0).collect()
+    }
+
+    /// Updates the gauges.
+    pub(crate) fn update_metrics(&self) {
+        let (mut links, mut queued, mut bytes) = (0, 0, 0);
+        for peer in self.peers.load().iter().flatten() {
+            let sending = peer.sending.lock();
+            let (items, item_bytes) = sending.backlog();
+            links += u64::from(sending.is_open());
+            (queued, bytes) = (queued + items as u64, bytes + item_bytes as u64);
+        }
+        let metrics = &self.metrics.mesh;
+        metrics.links.set(links);
+        metrics.queued.set(queued);
+        metrics.queued_bytes.set(bytes);
+    }
+
+    /// Whether there is no other node.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.peers.load().iter().all(Option::is_none)
+    }
+
+    /// Announces the subscriptions of a connected local client to other nodes. The SUBACK must wait for the
+    /// returned future, if any: until it resolves, messages published on other nodes may be missed.
+    pub(crate) fn subscribe<'a>(
+        &self,
+        tenant: u64,
+        filters: impl Iterator<Item = (&'a TopicFilter, QosClasses)>,
+    ) -> Option<PeerAckFuture> {
+        let mut own = self.own.lock();
+        for (filter, wants) in filters {
+            if let Some(notice) = own.add(tenant, filter, wants) {
+                self.broadcast_notice(notice, own.checksum());
+            }
+        }
+        drop(own);
+        // Wait even if nothing changed: another client's notices may still be in flight.
+        let peers = self.peers.load();
+        let acks: Vec<_> =
+            peers.iter().flatten().filter_map(|peer| peer.sending.lock().until_interest_acked()).collect();
+        wait_all(INTEREST_ACK_TIMEOUT, acks)
+    }
+
+    /// Reverts one [`Mesh::subscribe`].
+    pub(crate) fn unsubscribe<'a>(
+        &self,
+        tenant: u64,
+        filters: impl Iterator<Item = (&'a TopicFilter, QosClasses)>,
+    ) {
+        let mut own = self.own.lock();
+        for (filter, wants) in filters {
+            if let Some(notice) = own.remove(tenant, filter, wants) {
+                self.broadcast_notice(notice, own.checksum());
+            }
+        }
+    }
+
+    fn broadcast_notice(&self, notice: InterestNotice, sum: u64) {
+        if let InterestNotice::Group { .. } = notice {
+            self.others.write().apply(LOCAL_SLOT, &notice);
+        }
+        for peer in self.peers.load().iter().flatten() {
+            peer.sending.lock().notify(&notice, sum);
+        }
+    }
+
+    /// Sends a message to every peer with a matching subscriber, and to one owner of each shared subscription
+    /// except those in `log_groups`, which the log serves. `offer_locally` offers the message to a group's
+    /// local members. For the position, see [`ForwardedMessage`].
+    pub(crate) fn publish(
+        &self,
+        tenant_key: &HashedTenantName,
+        (message, position): (&Arc<Message>, Position),
+        log_groups: &LogGroups,
+        draw: MemberSelectionInput,
+        mut offer_locally: impl FnMut(u64) -> bool,
+    ) -> ForwardOutcome {
+        let mut nodes: Vec<PeerRoute> = Vec::new();
+        let (topic, mut sent) = (message.topic(), ForwardOutcome::default());
+        let others = self.others.read();
+        others.each_node(tenant_key.key, topic, message.qos(), |slot| {
+            if slot == LOG_SLOT {
+                return;
+            }
+            nodes.push(PeerRoute { slot, is_for_non_shared: true, offers: Vec::new() });
+        });
+        let topic_and_qos = (topic, message.qos());
+        others.each_group(tenant_key.key, topic, |group| {
+            if log_groups.contains(group.id()) {
+                sent.groups.push(group.id());
+                return;
+            }
+            let mut owners = self.owners(group, topic_and_qos, draw).filter(|slot| *slot != LOG_SLOT);
+            let owner = owners.find(|slot| *slot != LOCAL_SLOT || offer_locally(group.id()));
+            if owner.is_some() {
+                sent.groups.push(group.id());
+            }
+            match owner {
+                Some(LOCAL_SLOT) => sent.taken += 1,
+                Some(slot) => {
+                    let offer = self.offer(tenant_key, message, group.id(), draw.publisher, vec![slot]);
+                    PeerRoute::to(&mut nodes, slot).offers.push(offer);
+                }
+                None => {}
+            }
+        });
+        drop(others);
+        let (peers, mut room) = (self.peers.load(), Vec::new());
+        for PeerRoute { slot, is_for_non_shared, offers } in nodes {
+            let Some(Some(peer)) = peers.get(usize::from(slot)) else { continue };
+            let publish = ForwardedMessage {
+                tenant: tenant_key.name.clone(),
+                message: message.clone(),
+                is_for_non_shared,
+                offers,
+                position,
+            };
+            if let Ok(until) = self.send(peer, &publish, &mut sent.refused) {
+                sent.nodes += 1;
+                room.extend(until);
+            }
+        }
+        sent.room = wait_all(BACKPRESSURE_TIMEOUT, room);
+        sent
+    }
+
+    fn offer(
+        &self,
+        tenant_key: &HashedTenantName,
+        message: &Arc<Message>,
+        group: u64,
+        publisher: u64,
+        tried: Vec<u8>,
+    ) -> SharedSubscriptionOffer {
+        if message.qos() == QoS::AtMostOnce {
+            return SharedSubscriptionOffer { group, publisher, id: OfferId::default() };
+        }
+        let (tenant, message) = (tenant_key.name.clone(), message.clone());
+        self.offers.lock().add(OfferedMessage { tenant, message, group, publisher, tried })
+    }
+
+    /// Enqueues a message for a peer. If the queue is full, its offers are added to `refused`.
+    fn send(
+        &self,
+        peer: &MeshPeer,
+        publish: &ForwardedMessage,
+        refused: &mut Vec<OfferedMessage>,
+    ) -> Result<Option<oneshot::Receiver<()>>, OutboxFull> {
+        let sent = peer.sending.lock().publish(publish, &self.epoch, || clock::tick(clock::now()));
+        if sent.is_err() {
+            self.metrics.mesh.lost[publish.message.qos() as usize].inc();
+            let mut open = self.offers.lock();
+            refused.extend(publish.offers.iter().filter_map(|offer| open.settle(offer.id, false)));
+        }
+        sent
+    }
+
+    /// Offers a message to the next owner of its group. `offer_locally` offers it to the local members.
+    /// Returns `false` if no owner accepts it.
+    pub(crate) fn offer_again(
+        &self,
+        mut offered: OfferedMessage,
+        mut offer_locally: impl FnMut(u64) -> bool,
+    ) -> bool {
+        loop {
+            let Some(slot) = self.next_owner(&offered) else { return false };
+            offered.tried.push(slot);
+            if slot == LOCAL_SLOT {
+                if offer_locally(offered.group) {
+                    return true;
+                }
+                continue;
+            }
+            if slot == LOG_SLOT {
+                return self.offer_to_log(&offered);
+            }
+            let Some(peer) = self.peer(slot) else { continue };
+            let (tenant, message) = (offered.tenant.clone(), offered.message.clone());
+            let offers = vec![self.offers.lock().add(offered)];
+            let mut refused = Vec::new();
+            let publish = ForwardedMessage {
+                tenant,
+                message,
+                is_for_non_shared: false,
+                offers,
+                position: Position::START,
+            };
+            if self.send(&peer, &publish, &mut refused).is_ok() {
+                return true;
+            }
+            let Some(again) = refused.pop() else { return false };
+            offered = again;
+        }
+    }
+
+    fn next_owner(&self, offered: &OfferedMessage) -> Option<u8> {
+        let (topic, key) = (offered.message.topic(), stable_hash(offered.tenant.as_str().as_bytes()));
+        let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
+        let mut next = None;
+        self.others.read().each_group(key, topic, |group| {
+            if group.id() == offered.group {
+                next = self
+                    .owners(group, (topic, offered.message.qos()), draw)
+                    .find(|slot| !offered.tried.contains(slot));
+            }
+        });
+        next
+    }
+
+    /// Returns the owners of a group in the order in which they are tried. Peers without a link come last,
+    /// because messages for them are only queued, and such peers may never return. The log comes just before
+    /// those peers if all the group's members in the log are offline.
+    fn owners<'a>(
+        &'a self,
+        group: &'a SharedGroup,
+        (topic, qos): (&Topic, QoS),
+        draw: MemberSelectionInput,
+    ) -> impl Iterator<Item = u8> + use<'a> {
+        let order = group.order(self.strategy, LOCAL_SLOT, (topic, qos), draw, |slot| self.node_at(slot));
+        let order = order.filter(move |slot| *slot != LOG_SLOT || qos > QoS::AtMostOnce);
+        let is_reachable = |slot: &u8| matches!(*slot, LOCAL_SLOT | LOG_SLOT) || self.is_linked(*slot);
+        let reachable = order.clone().filter(is_reachable);
+        let offline_log_members = (qos > QoS::AtMostOnce && group.has(LOG_SLOT)).then_some(LOG_SLOT);
+        // The last part lists the linked peers again, because a link may open in the meantime.
+        reachable.chain(offline_log_members).chain(order.filter(|slot| *slot != LOCAL_SLOT))
+    }
+
+    fn is_linked(&self, slot: u8) -> bool {
+        let peers = self.peers.load();
+        peers
+            .get(usize::from(slot))
+            .and_then(Option::as_ref)
+            .is_some_and(|peer| peer.sending.lock().is_open())
+    }
+
+    /// Returns the id of the node in a slot. Slots are local, whereas ids let all nodes make the same choice.
+    fn node_at(&self, slot: u8) -> u64 {
+        let peers = self.peers.load();
+        let peer = peers.get(usize::from(slot)).and_then(Option::as_ref);
+        peer.map_or(self.node.0, |peer| peer.listed.node.0)
+    }
+
+    fn peer(&self, slot: u8) -> Option<Arc<MeshPeer>> {
+        self.peers.load().get(usize::from(slot)).cloned().flatten()
+    }
+
+    /// Handles an incoming frame.
+    fn receive(
+        &self,
+        inbound: &dyn MeshInboundHandler,
+        peer: &Arc<MeshPeer>,
+        stream: u64,
+        frame: MeshFrame,
+    ) -> Result<AckUrgency, Status> {
+        let mut receiving = peer.receiving.lock();
+        if !receiving.is_current(stream) {
+            return Err(Status::aborted("a newer stream has replaced this one"));
+        }
+        // A stream may have started while the peer was being removed.
+        if peer.gone.is_cancelled() {
+            return Err(Status::aborted("the peer is no longer a member of the cluster"));
+        }
+        let mut orphans = Vec::new();
+        if let Some(hello) = &frame.hello {
+            let is_new = receiving.handle_hello(hello).map_err(Status::failed_precondition)?;
+            if is_new {
+                orphans = self.discard_peer_state(peer, false);
+            }
+            let knows_us = hello.heard == peer.own[..];
+            self.open(peer, stream, if knows_us { frame.received } else { 0 });
+        } else {
+            peer.sending.lock().acknowledge(stream, frame.received, clock::tick(clock::now()));
+        }
+        let mut ack = AckUrgency::Soon;
+        if frame.last == 0 || receiving.record_received(frame.last) {
+            ack = self.handle_items(inbound, peer, frame.items)?;
+        }
+        peer.sending.lock().record_received(receiving.received());
+        if frame.is_announced {
+            self.others.write().complete_resync(peer.slot);
+        }
+        if frame.interest != 0 && self.others.read().checksum(peer.slot) != frame.interest {
+            return Err(Status::data_loss(
+                "subscription updates were lost; the next stream will resend all subscriptions",
+            ));
+        }
+        drop(receiving);
+        for offered in orphans {
+            inbound.offer_again(offered);
+        }
+        Ok(ack)
+    }
+
+    fn handle_items(
+        &self,
+        inbound: &dyn MeshInboundHandler,
+        peer: &Arc<MeshPeer>,
+        items: Bytes,
+    ) -> Result<AckUrgency, Status> {
+        let mut ack = AckUrgency::Soon;
+        let mut items = MeshItemDecoder::new(items, clock::now(), &self.epoch).peekable();
+        while let Some(item) = items.next() {
+            match item.map_err(|error| Status::invalid_argument(error.to_string()))? {
+                MeshItem::Publish(publish) => inbound.receive(publish, peer),
+                MeshItem::Settled { offer, is_taken } => {
+                    // Release the lock first: re-offering takes it again.
+                    let refused = self.offers.lock().settle(offer, is_taken);
+                    if let Some(offered) = refused {
+                        inbound.offer_again(offered);
+                    }
+                }
+                MeshItem::Notice(notice) => {
+                    // Apply consecutive notices under one lock.
+                    let mut others = self.others.write();
+                    others.apply(peer.slot, &notice);
+                    while let Some(Ok(MeshItem::Notice(notice))) = items.next_if(is_notice) {
+                        others.apply(peer.slot, &notice);
+                    }
+                    ack = AckUrgency::Now;
+                }
+            }
+        }
+        Ok(ack)
+    }
+
+    /// Opens a stream, starting with an announcement of all local subscriptions.
+    fn open(&self, peer: &MeshPeer, stream: u64, received: u64) {
+        self.others.write().begin_resync(peer.slot);
+        let own = self.own.lock();
+        let mut parts = VecDeque::new();
+        let mut part = BytesMut::new();
+        for notice in own.snapshot() {
+            wire::put_notice(&notice, &mut part);
+            if part.len() >= PART_SIZE {
+                parts.push_back(part.split().freeze());
+            }
+        }
+        parts.push_back(part.freeze());
+        let resent =
+            peer.sending.lock().open(stream, received, InterestAnnouncement { parts, sum: own.checksum() });
+        self.metrics.mesh.resent.inc_by(resent as u64);
+    }
+
+    /// Cleans up after the peer's process, or the whole node, has gone. Returns the unacknowledged messages
+    /// that can be offered to other owners. The other unacknowledged messages are lost. Unsent items stay
+    /// queued for the next process, unless `is_last`.
+    fn discard_peer_state(&self, peer: &MeshPeer, is_last: bool) -> Vec<OfferedMessage> {
+        peer.processes.fetch_add(1, Ordering::Relaxed);
+        let discarded = peer.sending.lock().discard(is_last);
+        let (again, lost) = self.offers.lock().take_orphans(peer.slot, &discarded.unsent, is_last);
+        self.metrics.mesh.lost[QoS::ExactlyOnce as usize].inc_by(lost as u64);
+        for (lost, messages) in self.metrics.mesh.lost.iter().zip(discarded.messages) {
+            lost.inc_by(messages as u64);
+        }
+        again
+    }
+
+    /// Updates the set of peers. Returns the new ones, which the caller must serve.
+    pub(crate) fn update(
+        &self,
+        inbound: &dyn MeshInboundHandler,
+        listed: &mut dyn Iterator<Item = &PeerRecord>,
+    ) -> Vec<Arc<MeshPeer>> {
+        let (mut all, mut new) = (Vec::clone(&self.peers.load()), Vec::new());
+        let mut listed: BTreeMap<NodeId, &PeerRecord> = listed.map(|one| (one.node, one)).collect();
+        let mut gone = Vec::new();
+        for peer in &mut all {
+            let Some(known) = peer else { continue };
+            if listed.get(&known.listed.node) == Some(&&known.listed) {
+                listed.remove(&known.listed.node);
+            } else {
+                gone.extend(peer.take());
+            }
+        }
+        for one in listed.into_values() {
+            let Some(slot) = free_slot(&mut all) else {
+                tracing::error!(name = %one.name, "cannot link to a broker node: the limit is 254 peers");
+                break;
+            };
+            let peer = Arc::new(MeshPeer::new(one.clone(), slot, self.queue_bytes_max));
+            all[usize::from(slot)] = Some(peer.clone());
+            new.push(peer);
+        }
+        if gone.is_empty() && new.is_empty() {
+            return new;
+        }
+        self.peers.store(Arc::new(all));
+        for peer in gone {
+            self.remove_peer(inbound, &peer);
+        }
+        new
+    }
+
+    /// Removes a peer. Anything that it still sends is ignored.
+    fn remove_peer(&self, inbound: &dyn MeshInboundHandler, peer: &MeshPeer) {
+        peer.gone.cancel();
+        peer.end_stream();
+        self.others.write().remove_node(peer.slot);
+        for offered in self.discard_peer_state(peer, true) {
+            inbound.offer_again(offered);
+        }
+    }
+}
+
+/// Waits for all receivers, but no longer than `limit`.
+fn wait_all(limit: Duration, all: Vec<oneshot::Receiver<()>>) -> Option<PeerAckFuture> {
+    if all.is_empty() {
+        return None;
+    }
+    let wait = async move {
+        for one in all {
+            // An error means that the link has ended.
+            let _ = one.await;
+        }
+    };
+    Some(Box::pin(async move { _ = timeout(limit, wait).await }))
+}
+
+/// The result of routing a message through the mesh.
+#[derive(Default)]
+pub(crate) struct ForwardOutcome {
+    /// The number of peers that the message was sent to.
+    pub(crate) nodes: usize,
+    /// The groups for which an owner was found.
+    pub(crate) groups: Vec<u64>,
+    /// The number of those groups whose owner is this node.
+    pub(crate) taken: u64,
+    /// See the router's `PublishOutcome::room`.
+    pub(crate) room: Option<PeerAckFuture>,
+    /// Offers that did not fit in their owner's queue and must be offered again.
+    pub(crate) refused: Vec<OfferedMessage>,
+}
+
+/// A destination node, and the recipients of the message on it.
+struct PeerRoute {
+    slot: u8,
+    is_for_non_shared: bool,
+    offers: Vec<SharedSubscriptionOffer>,
+}
+
+impl PeerRoute {
+    /// Finds or adds a route to a node that has room for one more offer.
+    fn to(nodes: &mut Vec<PeerRoute>, slot: u8) -> &mut PeerRoute {
+        let has_room = |route: &PeerRoute| route.slot == slot && route.offers.len() < OFFERS_MAX;
+        let index = nodes.iter().position(has_room).unwrap_or_else(|| {
+            nodes.push(PeerRoute { slot, is_for_non_shared: false, offers: Vec::new() });
+            nodes.len() - 1
+        });
+        &mut nodes[index]
+    }
+}
+
+fn is_notice(item: &Result<MeshItem, wire::DecodeError>) -> bool {
+    matches!(item, Ok(MeshItem::Notice(_)))
+}
+
+/// Returns the first free slot. The slots of this node and of the message log are reserved.
+fn free_slot(all: &mut Vec<Option<Arc<MeshPeer>>>) -> Option<u8> {
+    let free = (1..LOG_SLOT).find(|slot| all.get(usize::from(*slot)).is_none_or(Option::is_none))?;
+    if all.len() <= usize::from(free) {
+        all.resize(usize::from(free) + 1, None);
+    }
+    Some(free)
+}

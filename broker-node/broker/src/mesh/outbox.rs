@@ -1,0 +1,339 @@
+//! The queue of items for one peer. An item stays queued until the peer acknowledges it.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use revoq_credentials::TenantName;
+use revoq_message::Message;
+use revoq_message_log::Position;
+use revoq_mqtt::QoS;
+use revoq_routing::InterestNotice;
+
+use super::wire::MeshItemEncoder;
+use crate::clock::ClusterEpoch;
+
+/// The maximum number of queued items. QoS 0 messages may use only half. The byte limit is not enough,
+/// because small messages cost the peer more than their size suggests.
+const ITEMS_MAX: usize = 200_000;
+/// The maximum batch size in bytes, unless a single item is larger. Large enough to amortize the cost of a
+/// frame, and small enough that the first item does not wait long for the last item.
+const BATCH_SIZE: usize = 64 * 1024;
+/// The maximum number of offers per message, so that no frame exceeds the peer's size limit.
+pub(super) const OFFERS_MAX: usize = 255;
+
+/// An item sent over a link.
+#[derive(Clone, Debug)]
+pub(super) enum MeshItem {
+    /// A message for the other node's clients.
+    Publish(ForwardedMessage),
+    /// A change in the subscriptions of this node's clients.
+    Notice(InterestNotice),
+    /// The outcome of an offer that the peer made to a group.
+    Settled { offer: OfferId, is_taken: bool },
+}
+
+/// A message and its recipients on the peer.
+#[derive(Clone, Debug)]
+pub(crate) struct ForwardedMessage {
+    pub(crate) tenant: TenantName,
+    pub(crate) message: Arc<Message>,
+    /// Whether the message is for non-shared subscriptions too, and not only for groups.
+    pub(crate) is_for_non_shared: bool,
+    /// The shared subscriptions that should deliver it to a member on the peer. At most [`OFFERS_MAX`].
+    pub(crate) offers: Vec<SharedSubscriptionOffer>,
+    /// The message's position in the message log if it is retained there, and otherwise [`Position::START`].
+    pub(crate) position: Position,
+}
+
+/// Identifies an offer on the node that made it. Zero means that no response is wanted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct OfferId(pub(super) u64);
+
+/// A message that is offered to a shared subscription on another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SharedSubscriptionOffer {
+    /// [`Group::id`](revoq_routing::Group::id).
+    pub(crate) group: u64,
+    /// [`MemberSelectionInput::publisher`](revoq_routing::MemberSelectionInput::publisher).
+    pub(crate) publisher: u64,
+    /// Echoed in the [`MeshItem::Settled`] response.
+    pub(crate) id: OfferId,
+}
+
+/// A summary of the items that were queued for a peer process that has exited.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct DiscardedMeshItems {
+    /// The number of discarded messages for non-shared subscriptions, by QoS.
+    pub(super) messages: [usize; 3],
+    /// Offers that were never sent, so no client of the peer can have received them.
+    pub(super) unsent: HashSet<OfferId>,
+}
+
+/// The queue is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct OutboxFull;
+
+/// An ordered queue of items with increasing numbers. Items stay until the peer acknowledges them, so a new
+/// stream resumes where the previous one ended.
+///
+/// Items are stored encoded, in batches, because a message would keep alive the whole read buffer that it
+/// arrived in.
+#[derive(Debug, Default)]
+pub(super) struct MeshOutbox {
+    /// The maximum number of queued bytes. QoS 0 messages may use only half.
+    bytes_max: usize,
+    batches: VecDeque<FrameBatch>,
+    /// The number of batches at the front that were sent on the current stream.
+    sent: usize,
+    /// The batch that is being filled.
+    open: UnfinishedFrameBatch,
+    /// The number of the last item.
+    last: u64,
+    /// The number of queued items. `bytes` is their size.
+    items: usize,
+    bytes: usize,
+}
+
+/// The items of one frame.
+#[derive(Debug)]
+struct FrameBatch {
+    bytes: Bytes,
+    last: u64,
+    content: FrameBatchSummary,
+    /// Whether it was sent on any stream, so that the peer may have it.
+    was_sent: bool,
+}
+
+#[derive(Debug, Default)]
+struct UnfinishedFrameBatch {
+    writer: MeshItemEncoder,
+    content: FrameBatchSummary,
+}
+
+#[derive(Debug, Default)]
+struct FrameBatchSummary {
+    items: usize,
+    /// The number of messages for non-shared subscriptions, by QoS.
+    messages: [usize; 3],
+    /// The offers that expect a response.
+    offers: Vec<OfferId>,
+    /// Whether the batch holds subscription notices. They never share a batch with other items.
+    is_interest: bool,
+}
+
+impl MeshOutbox {
+    pub(super) fn new(bytes_max: usize) -> MeshOutbox {
+        MeshOutbox { bytes_max, ..MeshOutbox::default() }
+    }
+
+    /// Enqueues a message, if there is room for its QoS.
+    pub(super) fn publish(
+        &mut self,
+        publish: &ForwardedMessage,
+        epoch: &ClusterEpoch,
+    ) -> Result<(), OutboxFull> {
+        let qos = publish.message.qos();
+        let size = publish.message.size() + size_of_val(&publish.offers[..]);
+        let share = if qos == QoS::AtMostOnce { 2 } else { 1 };
+        if self.items > 0 && (self.bytes + size > self.bytes_max / share || self.items >= ITEMS_MAX / share) {
+            return Err(OutboxFull);
+        }
+        self.add(false, size, |writer| writer.put_message(publish, epoch));
+        let content = &mut self.open.content;
+        content.messages[qos as usize] += usize::from(publish.is_for_non_shared);
+        content
+            .offers
+            .extend(publish.offers.iter().map(|offer| offer.id).filter(|id| *id != OfferId::default()));
+        Ok(())
+    }
+
+    /// Enqueues a subscription notice and returns its number, which the peer will acknowledge. Notices must
+    /// not be lost, so no limit applies: the caller must keep their volume small.
+    pub(super) fn notify(&mut self, notice: &InterestNotice) -> u64 {
+        self.add(true, 0, |writer| writer.put_notice(notice));
+        self.last
+    }
+
+    /// The number of the newest item.
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Enqueues the outcome of an offer. Like a notice, it must not be lost.
+    pub(super) fn settle(&mut self, offer: OfferId, is_taken: bool) {
+        self.add(false, 0, |writer| writer.put_settled(offer, is_taken));
+    }
+
+    fn add(&mut self, is_interest: bool, size: usize, write: impl FnOnce(&mut MeshItemEncoder)) {
+        let UnfinishedFrameBatch { writer, content } = &self.open;
+        if content.items > 0 && (content.is_interest != is_interest || writer.len() + size > BATCH_SIZE) {
+            self.close();
+        }
+        let before = self.open.writer.len();
+        write(&mut self.open.writer);
+        self.open.content.is_interest = is_interest;
+        self.open.content.items += 1;
+        self.bytes += self.open.writer.len() - before;
+        self.items += 1;
+        self.last += 1;
+    }
+
+    /// Closes the current batch, so that the next item starts a new one.
+    fn close(&mut self) {
+        let UnfinishedFrameBatch { writer, content } = std::mem::take(&mut self.open);
+        if content.items > 0 {
+            self.batches.push_back(FrameBatch {
+                bytes: writer.finish(),
+                last: self.last,
+                content,
+                was_sent: false,
+            });
+        }
+    }
+
+    /// Returns the next batch to send, and the number of its last item.
+    pub(super) fn take(&mut self) -> Option<(Bytes, u64)> {
+        if self.sent == self.batches.len() {
+            self.close();
+        }
+        let batch = self.batches.get_mut(self.sent)?;
+        batch.was_sent = true;
+        self.sent += 1;
+        Some((batch.bytes.clone(), batch.last))
+    }
+
+    /// Whether any item is unsent.
+    pub(super) fn has_unsent(&self) -> bool {
+        self.sent < self.batches.len() || self.open.content.items > 0
+    }
+
+    /// Removes the sent batches that the peer has acknowledged, up to item `number`.
+    pub(super) fn acknowledge(&mut self, number: u64) {
+        while let Some(batch) = self.batches.pop_front_if(|batch| batch.was_sent && batch.last <= number) {
+            self.items -= batch.content.items;
+            self.bytes -= batch.bytes.len();
+            self.sent = self.sent.saturating_sub(1);
+        }
+    }
+
+    /// Rewinds for a new stream to a peer that has every item up to `number`, and returns how many items will
+    /// be resent. Subscription notices are dropped, because a stream starts with a full announcement.
+    pub(super) fn reopen(&mut self, number: u64) -> usize {
+        self.acknowledge(number);
+        self.close();
+        let sent = self.batches.iter().take(std::mem::take(&mut self.sent));
+        let resent = sent.filter(|batch| !batch.content.is_interest).map(|batch| batch.content.items).sum();
+        self.batches.retain(|batch| !batch.content.is_interest);
+        self.count();
+        resent
+    }
+
+    /// Discards the sent items after the peer's process has gone. If `is_last`, no process will replace it,
+    /// and the unsent items are discarded too.
+    pub(super) fn discard(&mut self, is_last: bool) -> DiscardedMeshItems {
+        self.close();
+        let mut discarded = DiscardedMeshItems::default();
+        self.batches.retain(|FrameBatch { content, was_sent, .. }| {
+            if !was_sent {
+                discarded.unsent.extend(&content.offers);
+            }
+            let stays = !was_sent && !is_last;
+            if !stays {
+                for (sum, messages) in discarded.messages.iter_mut().zip(content.messages) {
+                    *sum += messages;
+                }
+            }
+            stays
+        });
+        self.sent = 0;
+        self.count();
+        discarded
+    }
+
+    fn count(&mut self) {
+        self.items = self.batches.iter().map(|batch| batch.content.items).sum();
+        self.bytes = self.batches.iter().map(|batch| batch.bytes.len()).sum();
+    }
+
+    /// Whether the backlog is long enough to apply backpressure to publishers.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.bytes > self.bytes_max / 4 || self.items > ITEMS_MAX / 4
+    }
+
+    /// Returns the number of queued items and their size in bytes.
+    pub(super) fn backlog(&self) -> (usize, usize) {
+        (self.items, self.bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use revoq_routing::{FilterKey, QosClasses};
+
+    use super::super::tests::message;
+    use super::super::wire::MeshItemDecoder;
+    use super::*;
+    use crate::clock;
+
+    fn publish(payload: Vec<u8>, qos: QoS) -> ForwardedMessage {
+        let (tenant, message) = ("acme".parse().expect("a name"), message("t", qos, payload));
+        ForwardedMessage {
+            tenant,
+            message,
+            is_for_non_shared: true,
+            offers: Vec::new(),
+            position: Position::START,
+        }
+    }
+
+    /// Returns the payloads of the next batch, with `None` for a notice, and the number of its last item.
+    fn take(outbox: &mut MeshOutbox) -> Option<(Vec<Option<Bytes>>, u64)> {
+        let (items, last) = outbox.take()?;
+        let payload = |item| match item {
+            Ok(MeshItem::Publish(publish)) => Some(publish.message.payload().clone()),
+            Ok(MeshItem::Notice(_)) => None,
+            other => panic!("{other:?}"),
+        };
+        Some((
+            MeshItemDecoder::new(items, clock::now(), &ClusterEpoch::default()).map(payload).collect(),
+            last,
+        ))
+    }
+
+    #[test]
+    fn a_new_stream_resends_unacknowledged_messages_but_not_notices() {
+        let key = FilterKey::new(1, &"a/b".parse().expect("a filter"));
+        let notice = InterestNotice::Filter { key, was: QosClasses::NOTHING, wants: QosClasses::EVERYTHING };
+        let (mut outbox, one) = (MeshOutbox::new(1_000), |n: u8| Some(Bytes::from(vec![n])));
+        for n in 1..=2 {
+            outbox
+                .publish(&publish(vec![n], QoS::AtLeastOnce), &ClusterEpoch::default())
+                .expect("there is room");
+        }
+        assert_eq!(take(&mut outbox), Some((vec![one(1), one(2)], 2)));
+        assert_eq!(outbox.notify(&notice), 3);
+        outbox.publish(&publish(vec![4], QoS::AtMostOnce), &ClusterEpoch::default()).expect("there is room");
+        assert_eq!(take(&mut outbox), Some((vec![None], 3)));
+        assert_eq!(take(&mut outbox), Some((vec![one(4)], 4)));
+        assert_eq!((take(&mut outbox), outbox.backlog().0), (None, 4));
+        assert_eq!((outbox.reopen(2), outbox.backlog().0), (1, 1));
+        assert_eq!(take(&mut outbox), Some((vec![one(4)], 4)));
+        outbox.acknowledge(4);
+        assert_eq!((outbox.backlog(), outbox.has_unsent()), ((0, 0), false));
+    }
+
+    #[test]
+    fn qos_0_may_use_half_of_the_queue_and_discarded_messages_are_counted() {
+        let bytes_max = 1024 * 1024;
+        let mut outbox = MeshOutbox::new(bytes_max);
+        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
+            let large = publish(vec![0; bytes_max / 8 - 1_000], qos);
+            assert_eq!(
+                [(); 5].map(|()| outbox.publish(&large, &ClusterEpoch::default())),
+                [Ok(()), Ok(()), Ok(()), Ok(()), Err(OutboxFull)]
+            );
+        }
+        assert_eq!((outbox.discard(true).messages, outbox.backlog()), ([4, 4, 0], (0, 0)));
+    }
+}

@@ -1,0 +1,121 @@
+//! Routes messages from publishers to subscribers, with one [`TenantRouter`] for each tenant.
+
+mod retained;
+mod stats;
+pub(crate) mod taps;
+mod tenant_router;
+pub(crate) mod traffic;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use parking_lot::{Mutex, RwLock};
+use revoq_credentials::TenantName;
+use revoq_routing::SharedSubscriptionStrategy;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use crate::config::Limits;
+use crate::mesh::{ForwardedMessage, HashedTenantName, Mesh, MeshInboundHandler, MeshPeer, OfferedMessage};
+use crate::metrics::Metrics;
+use retained::RetainedStore;
+pub(crate) use stats::{SYS, TenantStats};
+use taps::TapRegistry;
+use tenant_router::DeliveryContext;
+pub(crate) use tenant_router::{PublisherIdentity, Retention, TenantRouter};
+use traffic::TrafficHistory;
+
+/// The routers of all tenants. Every publish and every subscription change on this node goes through one of
+/// them.
+pub(crate) struct NodeMessageRouter {
+    tenants: RwLock<HashMap<TenantName, Arc<TenantRouter>>>,
+    /// The strategy for all shared subscriptions.
+    strategy: SharedSubscriptionStrategy,
+    pub(crate) limits: Limits,
+    pub(crate) traffic: TrafficHistory,
+    context: Arc<DeliveryContext>,
+    /// Receives the name of each tenant once, so the channel is bounded by the number of tenants.
+    new_tenants: Mutex<Option<UnboundedSender<TenantName>>>,
+}
+
+impl NodeMessageRouter {
+    /// Creates a router with no tenants.
+    pub(crate) fn new(
+        limits: &Limits,
+        session_config: Arc<revoq_session::Config>,
+        strategy: SharedSubscriptionStrategy,
+
+        mesh: Arc<Mesh>,
+        metrics: Arc<Metrics>,
+    ) -> NodeMessageRouter {
+        let context = Arc::new(DeliveryContext::new(limits, session_config, mesh, metrics));
+        NodeMessageRouter {
+            tenants: RwLock::default(),
+            strategy,
+            limits: limits.clone(),
+            traffic: TrafficHistory::default(),
+            context,
+            new_tenants: Mutex::default(),
+        }
+    }
+
+    /// Returns a tenant's router, creating it if needed. Every tenant that has had a client has one.
+    pub(crate) fn for_tenant(&self, tenant: &TenantName) -> Arc<TenantRouter> {
+        if let Some(tenant_router) = self.tenants.read().get(tenant) {
+            return tenant_router.clone();
+        }
+        let retained = || RetainedStore::new(&self.limits);
+        let name = || HashedTenantName::new(tenant.clone());
+        let new = || {
+            // The receiver is gone once the node stops.
+            let _ = self.new_tenants.lock().as_ref().map(|sender| sender.send(tenant.clone()));
+            Arc::new(TenantRouter::new(name(), self.strategy, retained(), self.context.clone()))
+        };
+        self.tenants.write().entry(tenant.clone()).or_insert_with(new).clone()
+    }
+
+    /// Returns the names of the tenants that get their first client from now on.
+    pub(crate) fn watch_new_tenants(&self) -> UnboundedReceiver<TenantName> {
+        let (sender, receiver) = unbounded_channel();
+        *self.new_tenants.lock() = Some(sender);
+        receiver
+    }
+
+    /// The taps of all tenants.
+    pub(crate) fn taps(&self) -> &Arc<TapRegistry> {
+        &self.context.taps
+    }
+
+    /// The total bytes of messages queued for offline clients.
+    pub(crate) fn queued(&self) -> usize {
+        self.context.queued.load(Ordering::Relaxed)
+    }
+
+    /// Returns every tenant that has had a client.
+    pub(crate) fn tenants(&self) -> Vec<TenantName> {
+        self.tenants.read().keys().cloned().collect()
+    }
+
+    /// Returns the number of retained messages across all tenants, and their size in bytes.
+    pub(crate) fn retained(&self) -> (usize, usize) {
+        let stores = self.tenants.read();
+        stores
+            .values()
+            .map(|tenant_router| tenant_router.retained.len())
+            .fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
+    }
+}
+
+impl MeshInboundHandler for NodeMessageRouter {
+    fn receive(&self, publish: ForwardedMessage, from: &Arc<MeshPeer>) {
+        // A tenant that has never had a client here has no subscribers.
+        let tenant_router = self.tenants.read().get(&publish.tenant).cloned();
+        if let Some(tenant_router) = tenant_router {
+            tenant_router.receive(&publish, from);
+        }
+    }
+
+    fn offer_again(&self, offered: OfferedMessage) {
+        self.for_tenant(&offered.tenant).offer_again(offered);
+    }
+}

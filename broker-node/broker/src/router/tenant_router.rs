@@ -1,0 +1,643 @@
+//! Routes messages to the mailboxes of their subscribers. Tenants never see each other's topics.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use revoq_message::{Delivery, DeliveryGuard, Message, SubscriptionParameters};
+use revoq_message_log::Position;
+use revoq_mqtt::{QoS, TopicFilter};
+use revoq_ordering::retained_position_guard;
+use revoq_routing::{
+    HashSeeds, MemberSelectionInput, QosClasses, SharedSubscriptionStrategy, SharedSubscriptions,
+    SubscriptionTable,
+};
+use revoq_session::{SessionState, StreamId};
+use slab::Slab;
+
+use super::TenantStats;
+use super::retained::RetainedStore;
+use super::taps::{MessageAuthor, TapRegistry};
+use crate::access::{ConnectionEntry, DisconnectCause, EnqueueResult};
+use crate::clock;
+use crate::config::Limits;
+use crate::mesh::{
+    ForwardedMessage, HashedTenantName, LogGroups, Mesh, MeshPeer, OfferReceipt, OfferedMessage,
+    PeerAckFuture, SharedSubscriptionOffer,
+};
+use crate::metrics::Metrics;
+
+thread_local! {
+    /// A scratch buffer, reused between messages.
+    static MATCHES: RefCell<Vec<(usize, SubscriptionParameters)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Holds one tenant's subscriptions and routes its messages.
+pub(crate) struct TenantRouter {
+    name: HashedTenantName,
+    inner: RwLock<RoutingTables>,
+    pub(crate) retained: RetainedStore,
+    pub(crate) stats: TenantStats,
+    /// Shared by all tenants.
+    context: Arc<DeliveryContext>,
+}
+
+/// The result of publishing a message.
+#[derive(Default)]
+pub(crate) struct PublishOutcome {
+    /// Whether the message was delivered to no one, because of [`Retention::OnNodeOrRefuse`].
+    pub(crate) is_refused: bool,
+    /// Whether the message has a subscriber, on this node or another.
+    pub(crate) is_wanted: bool,
+    /// Whether the message was sent to another node.
+    pub(crate) is_forwarded: bool,
+    /// Resolves when the queues to other nodes have room again. The publisher should wait for it.
+    pub(crate) room: Option<PeerAckFuture>,
+}
+
+/// Where a message is stored if it has the RETAIN flag.
+#[derive(Clone, Copy)]
+pub(crate) enum Retention {
+    OnNode,
+    /// Like `OnNode`, but a message that does not fit changes nothing.
+    OnNodeOrRefuse,
+    /// At this position, or [`Position::START`] if its position is not known.
+    InLog(Position),
+}
+
+/// Identifies the publisher of a message.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PublisherIdentity {
+    /// The publisher's slot, if it has any subscriptions.
+    pub(crate) target: Option<usize>,
+    /// [`MemberSelectionInput::publisher`].
+    pub(crate) key: u64,
+}
+
+struct RoutingTables {
+    table: SubscriptionTable<usize, SubscriptionParameters>,
+    shared: SharedSubscriptions<usize, SubscriptionParameters>,
+    /// The targets in the tables are slots in this slab.
+    targets: Slab<DeliveryTarget>,
+}
+
+/// The occupant of a slot: a connection or an offline session.
+enum DeliveryTarget {
+    Connected(Arc<ConnectionEntry>),
+    /// A connection whose session is in the message log. Its stored messages come from the log.
+    Replicated(Arc<ConnectionEntry>),
+    Offline(Mutex<Box<SessionState>>),
+}
+
+/// The limits and dependencies that all tenant routers need to deliver messages.
+pub(crate) struct DeliveryContext {
+    /// The maximum number of messages in one client's mailbox.
+    mailbox_messages_max: usize,
+    /// The maximum size of one client's mailbox, in bytes.
+    mailbox_bytes_max: usize,
+    /// The total bytes queued for offline clients. Boxed to avoid false sharing: it changes with every queued
+    /// message, and all threads read the other fields.
+    pub(crate) queued: Box<AtomicUsize>,
+    /// The limit on `queued`.
+    queued_bytes_max: usize,
+    /// Governs how offline sessions queue messages.
+    session_config: Arc<revoq_session::Config>,
+    /// Delivers to clients of other nodes.
+    mesh: Arc<Mesh>,
+    /// Delivers to administrators who watch published messages.
+    pub(crate) taps: Arc<TapRegistry>,
+    metrics: Arc<Metrics>,
+}
+
+impl DeliveryContext {
+    pub(crate) fn new(
+        limits: &Limits,
+        session_config: Arc<revoq_session::Config>,
+        mesh: Arc<Mesh>,
+        metrics: Arc<Metrics>,
+    ) -> DeliveryContext {
+        DeliveryContext {
+            mailbox_messages_max: limits.mailbox_messages_max,
+            mailbox_bytes_max: limits.mailbox_bytes_max,
+            queued: Box::default(),
+            queued_bytes_max: limits.queued_bytes_max,
+            session_config,
+            mesh,
+            taps: Arc::default(),
+            metrics,
+        }
+    }
+}
+
+impl TenantRouter {
+    pub(crate) fn new(
+        name: HashedTenantName,
+        strategy: SharedSubscriptionStrategy,
+        retained: RetainedStore,
+        context: Arc<DeliveryContext>,
+    ) -> TenantRouter {
+        let keys = HashSeeds::from(rand::random::<[u64; 4]>());
+        let (table, shared) = (SubscriptionTable::new(keys), SharedSubscriptions::new(strategy, keys));
+        let inner = RwLock::new(RoutingTables { table, shared, targets: Slab::new() });
+        TenantRouter { name, inner, retained, stats: TenantStats::default(), context }
+    }
+
+    /// Allocates a slot for a connection on its first subscription.
+    pub(crate) fn add_connection(&self, entry: &Arc<ConnectionEntry>) -> usize {
+        self.inner.write().targets.insert(DeliveryTarget::Connected(entry.clone()))
+    }
+
+    /// Like [`TenantRouter::add_connection`], for a connection whose session is in the message log.
+    pub(crate) fn add_replicated_connection(&self, entry: &Arc<ConnectionEntry>) -> usize {
+        self.inner.write().targets.insert(DeliveryTarget::Replicated(entry.clone()))
+    }
+
+    /// Marks a client as offline. Its session takes over the mailbox's contents and queues all further
+    /// messages.
+    pub(crate) fn set_offline(&self, target: usize, entry: &ConnectionEntry, mut state: Box<SessionState>) {
+        let now = clock::tick(clock::now());
+        let DeliveryContext { queued, session_config, metrics, .. } = &*self.context;
+        let mut inner = self.inner.write();
+        for delivery in entry.mailbox.close() {
+            if !state.handle_delivery(now, &delivery, session_config) {
+                metrics.dropped.inc();
+            }
+        }
+        queued.fetch_add(state.queued().1, Ordering::Relaxed);
+        if let Some(slot) = inner.targets.get_mut(target) {
+            *slot = DeliveryTarget::Offline(Mutex::new(state));
+        }
+    }
+
+    /// Marks a client as connected again, so further messages go to its mailbox. Returns its session state,
+    /// or `None` if it was not offline.
+    pub(crate) fn resume(&self, target: usize, entry: &Arc<ConnectionEntry>) -> Option<Box<SessionState>> {
+        let mut inner = self.inner.write();
+        let slot = inner.targets.get_mut(target)?;
+        match std::mem::replace(slot, DeliveryTarget::Connected(entry.clone())) {
+            DeliveryTarget::Connected(_) | DeliveryTarget::Replicated(_) => None,
+            DeliveryTarget::Offline(state) => Some(self.take_offline_state(state)),
+        }
+    }
+
+    /// The number of messages queued for an offline client.
+    pub(crate) fn queued_count(&self, target: usize) -> usize {
+        match self.inner.read().targets.get(target) {
+            Some(DeliveryTarget::Offline(state)) => state.lock().queued().0,
+            Some(DeliveryTarget::Connected(_) | DeliveryTarget::Replicated(_)) | None => 0,
+        }
+    }
+
+    fn take_offline_state(&self, state: Mutex<Box<SessionState>>) -> Box<SessionState> {
+        let state = state.into_inner();
+        self.context.queued.fetch_sub(state.queued().1, Ordering::Relaxed);
+        state
+    }
+
+    /// Returns whether the filter is new for this target, and the version of the node's retained messages
+    /// after which the subscription receives them as live messages.
+    pub(crate) fn subscribe(
+        &self,
+        filter: &TopicFilter,
+        target: usize,
+        terms: SubscriptionParameters,
+    ) -> (bool, u64) {
+        let mut inner = self.inner.write();
+        (inner.subscribe(filter, target, terms), self.retained.version())
+    }
+
+    /// Returns `false` if there was no such subscription.
+    pub(crate) fn unsubscribe(&self, filter: &TopicFilter, target: usize) -> bool {
+        self.inner.write().unsubscribe(filter, target)
+    }
+
+    /// Removes a target and all its subscriptions. Returns the session state if the client was offline.
+    pub(crate) fn remove_target<'a>(
+        &self,
+        target: usize,
+        filters: impl Iterator<Item = &'a TopicFilter>,
+    ) -> Option<Box<SessionState>> {
+        let mut inner = self.inner.write();
+        for filter in filters {
+            inner.unsubscribe(filter, target);
+        }
+        match inner.targets.try_remove(target)? {
+            DeliveryTarget::Connected(_) | DeliveryTarget::Replicated(_) => None,
+            DeliveryTarget::Offline(state) => Some(self.take_offline_state(state)),
+        }
+    }
+
+    /// Announces the filters of connected clients to other nodes, with the messages wanted for each. The
+    /// client's response must wait for the returned future, if any.
+    pub(crate) fn announce_filters<'a>(
+        &self,
+        filters: impl Iterator<Item = (&'a TopicFilter, QosClasses)>,
+    ) -> Option<PeerAckFuture> {
+        self.context.mesh.subscribe(self.name.key, filters)
+    }
+
+    /// Withdraws one announcement of each filter.
+    pub(crate) fn withdraw_filters<'a>(&self, filters: impl Iterator<Item = (&'a TopicFilter, QosClasses)>) {
+        self.context.mesh.unsubscribe(self.name.key, filters);
+    }
+
+    /// Routes a message that is not submitted to the message log.
+    pub(crate) fn publish(&self, message: &Arc<Message>, from: PublisherIdentity) -> PublishOutcome {
+        self.route((message, Retention::OnNode), &LogGroups::default(), from)
+    }
+
+    /// Returns the shared subscriptions for which the message log should store a message.
+    pub(crate) fn groups_for_log(
+        &self,
+        message: &Message,
+        publisher: u64,
+        has_lease: impl FnOnce() -> bool,
+    ) -> LogGroups {
+        let draw = MemberSelectionInput { publisher, random: rand::random() };
+        self.context.mesh.groups_for_log(&self.name, message, draw, has_lease)
+    }
+
+    /// Delivers one copy of a message to each subscriber. On return, it is in the local queues and in the
+    /// queues to other nodes. If the message was submitted to the message log, the log delivers it to
+    /// persistent sessions and to the shared subscriptions in `log_groups`.
+    pub(crate) fn route(
+        &self,
+        (message, retention): (&Arc<Message>, Retention),
+        log_groups: &LogGroups,
+        from: PublisherIdentity,
+    ) -> PublishOutcome {
+        let DeliveryContext { metrics, mesh, .. } = &*self.context;
+        metrics.published.inc();
+        TenantStats::add(&self.stats.received, 1);
+        let draw = MemberSelectionInput { publisher: from.key, random: rand::random() };
+        let inner = self.inner.read();
+        let Some(position) = self.retain(&inner, message, retention) else {
+            return PublishOutcome { is_refused: true, ..PublishOutcome::default() };
+        };
+        let mut delivered = self.deliver(&inner, (message, position), from.target);
+        if mesh.is_alone() {
+            delivered += self.deliver_to_groups(&inner, message, draw, |group| !log_groups.contains(group));
+            drop(inner);
+            self.count_delivered(delivered);
+            return PublishOutcome { is_wanted: delivered > 0, ..PublishOutcome::default() };
+        }
+        let mut sent = mesh.publish(&self.name, (message, position), log_groups, draw, |group| {
+            self.deliver_to_group(&inner, group, message, draw, None)
+        });
+        // Also try the groups that have no connected member on any node.
+        delivered +=
+            sent.taken + self.deliver_to_groups(&inner, message, draw, |group| !sent.groups.contains(&group));
+        drop(inner);
+        self.count_delivered(delivered);
+        for refused in std::mem::take(&mut sent.refused) {
+            self.offer_again(refused);
+        }
+        let is_forwarded = sent.nodes > 0;
+        PublishOutcome {
+            is_refused: false,
+            is_wanted: delivered > 0 || is_forwarded,
+            is_forwarded,
+            room: sent.room,
+        }
+    }
+
+    /// Copies a locally published message to the administrators who watch it.
+    #[inline]
+    pub(crate) fn copy_to_taps(&self, message: &Arc<Message>, author: MessageAuthor<'_>) {
+        self.context.taps.copy(&self.name.name, message, author);
+    }
+
+    /// Publishes a message from the node itself to local clients. It is not counted in any statistics.
+    pub(crate) fn publish_local(&self, message: &Arc<Message>) {
+        let inner = self.inner.read();
+        self.retain(&inner, message, Retention::OnNode);
+        self.deliver(&inner, (message, Position::START), None);
+        self.deliver_to_groups(
+            &inner,
+            message,
+            MemberSelectionInput { publisher: 0, random: rand::random() },
+            |_| true,
+        );
+    }
+
+    /// Delivers a message that was published on another node.
+    pub(crate) fn receive(&self, publish: &ForwardedMessage, from: &Arc<MeshPeer>) {
+        let (message, position) = (&publish.message, publish.position);
+        self.context.mesh.record_retained(position);
+        let inner = self.inner.read();
+        let mut delivered =
+            if publish.is_for_non_shared { self.deliver(&inner, (message, position), None) } else { 0 };
+        for SharedSubscriptionOffer { group, publisher, id } in &publish.offers {
+            let draw = MemberSelectionInput { publisher: *publisher, random: rand::random() };
+            let receipt = OfferReceipt::new(from, *id);
+            if self.deliver_to_group(
+                &inner,
+                *group,
+                message,
+                draw,
+                receipt.clone().map(OfferReceipt::into_guard),
+            ) {
+                delivered += 1;
+            } else if let Some(receipt) = receipt {
+                receipt.refuse();
+            }
+        }
+        drop(inner);
+        self.count_delivered(delivered);
+    }
+
+    /// Whether, as far as this node knows, a persistent session in the log wants this QoS 1 or 2 message.
+    pub(crate) fn is_wanted_by_log(&self, message: &Message) -> bool {
+        self.context.mesh.is_wanted_by_log(&self.name, message)
+    }
+
+    /// The metrics of the node.
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.context.metrics
+    }
+
+    /// The limits of the sessions.
+    pub(crate) fn session_config(&self) -> &revoq_session::Config {
+        &self.context.session_config
+    }
+
+    pub(crate) fn count_delivered(&self, delivered: u64) {
+        self.context.metrics.delivered.inc_by(delivered);
+        TenantStats::add(&self.stats.sent, delivered);
+    }
+
+    /// Records a message that is about to be delivered, and returns its log position. The tables must stay
+    /// locked until then, so that a new subscription gets it either as a retained or as a live message.
+    /// Returns `None` if the message is refused.
+    fn retain(&self, _locked: &RoutingTables, message: &Message, retention: Retention) -> Option<Position> {
+        if let Retention::InLog(position) = retention {
+            let position = if message.retain() { position } else { Position::START };
+            self.context.mesh.record_retained(position);
+            return Some(position);
+        }
+        if message.retain() && !self.retained.insert(message) {
+            self.context.metrics.limits.retained.inc();
+            if matches!(retention, Retention::OnNodeOrRefuse) {
+                return None;
+            }
+            // A retained message is never older than the last one delivered.
+            self.retained.remove(message.topic());
+        }
+        Some(Position::START)
+    }
+
+    /// Delivers one copy to each local client with a non-shared subscription. Returns the number delivered.
+    fn deliver(
+        &self,
+        inner: &RoutingTables,
+        (message, position): (&Arc<Message>, Position),
+        publisher: Option<usize>,
+    ) -> u64 {
+        let position_guard = (position != Position::START).then(|| retained_position_guard(position));
+        MATCHES.with_borrow_mut(|matches| {
+            matches.clear();
+            inner.table.matches(message.topic(), |target, terms| matches.push((target, *terms)));
+            // A client's overlapping filters yield one delivery per stream and per name under which it sees
+            // the topic.
+            matches.sort_unstable_by_key(delivery_key);
+            let mut delivered = 0;
+            for same_copy in matches.chunk_by(|a, b| delivery_key(a) == delivery_key(b)) {
+                let own = publisher == Some(same_copy[0].0);
+                let Some(target) = inner.targets.get(same_copy[0].0) else { continue };
+                let delivery = match target {
+                    DeliveryTarget::Replicated(_) if message.qos() > QoS::AtMostOnce => {
+                        let is_stored = |terms: &SubscriptionParameters| terms.options.qos > QoS::AtMostOnce;
+                        merge(message, same_copy.iter().filter(|(_, terms)| !is_stored(terms)), own)
+                    }
+                    _ => merge(message, same_copy, own),
+                };
+                if let Some(mut delivery) = delivery {
+                    if let Some(position_guard) = &position_guard {
+                        delivery = delivery.with_guard(position_guard.clone());
+                    }
+                    delivered += u64::from(self.post(target, delivery));
+                }
+            }
+            delivered
+        })
+    }
+
+    /// The number of subscriptions, counted as pairs of client and filter.
+    pub(crate) fn subscriptions(&self) -> usize {
+        let inner = self.inner.read();
+        inner.table.len() + inner.shared.members()
+    }
+
+    /// Counts the sessions of offline clients that this node stores and that have subscriptions.
+    pub(crate) fn offline_sessions(&self) -> u64 {
+        let inner = self.inner.read();
+        inner.targets.iter().filter(|(_, target)| matches!(target, DeliveryTarget::Offline(_))).count() as u64
+    }
+
+    /// Delivers one copy to each group that matches `is_selected`: to the member that the strategy selects,
+    /// or to the next member with room. An offline member is used only if no other member accepts the
+    /// message. Returns the number of groups that accepted.
+    fn deliver_to_groups(
+        &self,
+        inner: &RoutingTables,
+        message: &Arc<Message>,
+        draw: MemberSelectionInput,
+        is_selected: impl Fn(u64) -> bool,
+    ) -> u64 {
+        if inner.shared.is_empty() {
+            return 0;
+        }
+        inner.shared.offer(message.topic(), draw, is_selected, self.member_callback(inner, message, None))
+            as u64
+    }
+
+    /// Like `deliver_to_groups`, for one group. Returns `false` if no local member accepts the message.
+    fn deliver_to_group(
+        &self,
+        inner: &RoutingTables,
+        group: u64,
+        message: &Arc<Message>,
+        draw: MemberSelectionInput,
+        guard: Option<DeliveryGuard>,
+    ) -> bool {
+        inner.shared.offer(
+            message.topic(),
+            draw,
+            |id| id == group,
+            self.member_callback(inner, message, guard),
+        ) > 0
+    }
+
+    /// Offers a message to the local members of a group. `guard` is dropped once the member has the message.
+    pub(crate) fn offer_to_members(
+        &self,
+        group: u64,
+        message: &Arc<Message>,
+        guard: Option<DeliveryGuard>,
+    ) -> bool {
+        let draw = MemberSelectionInput { publisher: 0, random: rand::random() };
+        self.deliver_to_group(&self.inner.read(), group, message, draw, guard)
+    }
+
+    /// Passes an undelivered message to another member of its group, on this node or another.
+    pub(crate) fn transfer(&self, delivery: &Delivery) {
+        let (Some(group), message) = (delivery.group(), delivery.message()) else { return };
+
+        if self.offer_to_members(group, message, delivery.guard().cloned()) {
+            return;
+        }
+        match OfferReceipt::of(delivery) {
+            // The node where the message was published looks for another owner.
+            Some(receipt) => receipt.refuse(),
+            None => self.offer_again(OfferedMessage::refused_locally(
+                self.name.name.clone(),
+                message.clone(),
+                group,
+            )),
+        }
+    }
+
+    /// Offers a message to the group's members on another node, falling back to a local offline member.
+    pub(crate) fn offer_again(&self, offered: OfferedMessage) {
+        let (message, group) = (offered.message.clone(), offered.group);
+        let draw = MemberSelectionInput { publisher: offered.publisher, random: rand::random() };
+        let offer_locally = |group| self.deliver_to_group(&self.inner.read(), group, &message, draw, None);
+        if !self.context.mesh.offer_again(offered, offer_locally) && !offer_locally(group) {
+            self.context.metrics.dropped.inc();
+        }
+    }
+
+    /// Returns a callback that offers the message to a group member. An offline member accepts only on the
+    /// second pass. A member whose session is in the log gets the message from the log if the message must be
+    /// stored.
+    fn member_callback<'a>(
+        &'a self,
+        inner: &'a RoutingTables,
+        message: &'a Arc<Message>,
+        guard: Option<DeliveryGuard>,
+    ) -> impl FnMut(u64, usize, &SubscriptionParameters, bool) -> bool + 'a {
+        move |group, target, terms, again| {
+            let is_stored = message.qos().min(terms.options.qos) > QoS::AtMostOnce;
+            let target = inner.targets.get(target).filter(|target| {
+                target.is_offline() == again
+                    && !(is_stored && matches!(target, DeliveryTarget::Replicated(_)))
+            });
+            let delivery = Delivery::shared(message, terms, group).map(|delivery| match guard.clone() {
+                Some(guard) => delivery.with_guard(guard),
+                None => delivery,
+            });
+            target.zip(delivery).is_some_and(|(target, delivery)| self.post(target, delivery))
+        }
+    }
+
+    /// Returns `true` if the delivery was put in the mailbox or queued for an offline client.
+    fn post(&self, target: &DeliveryTarget, delivery: Delivery) -> bool {
+        match target {
+            DeliveryTarget::Connected(entry) | DeliveryTarget::Replicated(entry) => {
+                self.post_connected(entry, delivery)
+            }
+            DeliveryTarget::Offline(state) => self.post_offline(&mut state.lock(), &delivery),
+        }
+    }
+
+    /// Returns `true` if the delivery was put in the mailbox.
+    fn post_connected(&self, entry: &ConnectionEntry, delivery: Delivery) -> bool {
+        let DeliveryContext { mailbox_messages_max, mailbox_bytes_max, metrics, .. } = &*self.context;
+        // Messages that arrive between the cut and the end of the connection are queued for the session's
+        // next connection.
+        if !entry.gate.is_open() && !entry.is_persistent {
+            return false;
+        }
+        let (posted, dropped) = entry.mailbox.post(delivery, *mailbox_messages_max, *mailbox_bytes_max);
+        if dropped > 0 {
+            metrics.dropped.inc_by(dropped);
+            self.stats.count_dropped(entry, dropped);
+        }
+        match posted {
+            EnqueueResult::Queued => true,
+            EnqueueResult::First => {
+                entry.gate.wake();
+                true
+            }
+            EnqueueResult::Dropped | EnqueueResult::Shut => false,
+            EnqueueResult::Overflow => {
+                metrics.limits.mailbox.inc();
+                if entry.cut(DisconnectCause::TooSlow) {
+                    metrics.cuts.of(DisconnectCause::TooSlow).inc();
+                }
+                false
+            }
+        }
+    }
+
+    fn post_offline(&self, state: &mut SessionState, delivery: &Delivery) -> bool {
+        if delivery.qos() == QoS::AtMostOnce {
+            return false;
+        }
+        let DeliveryContext { queued, queued_bytes_max, session_config, metrics, .. } = &*self.context;
+        let before = state.queued().1;
+        let has_room = queued.load(Ordering::Relaxed) < *queued_bytes_max;
+        let now = clock::tick(clock::now());
+        let is_queued = has_room && state.handle_delivery(now, delivery, session_config);
+        // The queue may have shrunk, if expired messages were removed.
+        let after = state.queued().1;
+        queued.fetch_add(after.saturating_sub(before), Ordering::Relaxed);
+        queued.fetch_sub(before.saturating_sub(after), Ordering::Relaxed);
+        if !is_queued {
+            metrics.limits.queued.inc();
+        }
+        is_queued
+    }
+
+    /// Returns the number of non-shared subscriptions and of targets.
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> (usize, usize) {
+        let inner = self.inner.read();
+        (inner.table.len(), inner.targets.len())
+    }
+}
+
+impl RoutingTables {
+    fn subscribe(&mut self, filter: &TopicFilter, target: usize, terms: SubscriptionParameters) -> bool {
+        if filter.is_shared() {
+            self.shared.subscribe(filter, target, terms).is_none()
+        } else {
+            self.table.subscribe(filter, target, terms).is_none()
+        }
+    }
+
+    fn unsubscribe(&mut self, filter: &TopicFilter, target: usize) -> bool {
+        if filter.is_shared() {
+            self.shared.unsubscribe(filter, target)
+        } else {
+            self.table.unsubscribe(filter, target)
+        }
+    }
+}
+
+impl DeliveryTarget {
+    fn is_offline(&self) -> bool {
+        matches!(self, DeliveryTarget::Offline(_))
+    }
+}
+
+/// The key that groups subscriptions that share one copy of a message.
+fn delivery_key((target, terms): &(usize, SubscriptionParameters)) -> (usize, StreamId, bool) {
+    (*target, terms.stream, terms.is_mapped)
+}
+
+fn merge<'a>(
+    message: &Arc<Message>,
+    terms: impl IntoIterator<Item = &'a (usize, SubscriptionParameters)>,
+    own: bool,
+) -> Option<Delivery> {
+    let mut merged: Option<Delivery> = None;
+    for (_, terms) in terms {
+        match &mut merged {
+            Some(delivery) => delivery.merge(terms, own),
+            None => merged = Delivery::new(message, terms, own),
+        }
+    }
+    merged
+}
