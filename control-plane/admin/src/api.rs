@@ -178,3 +178,12 @@ impl ControlPlaneClient {
         request
     }
 }
+
+/// Whether a read-only stream that failed should be retried on another replica.
+pub(crate) fn is_transient(status: &Status) -> bool {
+    let code = status.code();
+    matches!(
+        code,
+        Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded | Code::Internal
+    )
+}

@@ -5,9 +5,9 @@ use clap::Args;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::v1::{FenceRequest, FenceUpdate};
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::{Code, Status};
+use tonic::Status;
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, is_transient};
 use crate::blocked_fence;
 use crate::error::Error;
 use crate::output::rows_with;
@@ -139,15 +139,6 @@ fn show(progress: &ProgressIndicator, update: &FenceUpdate) {
     let settled = fence.nodes.len() - fence.unsettled();
     progress.set_length(fence.nodes.len() as u64);
     progress.set(settled as u64);
-}
-
-/// Whether to retry on another replica. A fence query is read-only, so retrying is safe.
-fn is_transient(status: &Status) -> bool {
-    let code = status.code();
-    matches!(
-        code,
-        Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded | Code::Internal
-    )
 }
 
 /// Renders the fence of a change that took several revisions. It omits the sessions that were cut, because a

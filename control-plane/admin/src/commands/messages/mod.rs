@@ -14,8 +14,8 @@ use revoq_proto::v1::topics_client::TopicsClient;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Status, Streaming};
 
-use super::revocation::watch::{RETRY_PAUSE, is_transient};
-use crate::api::rpc;
+use super::revocation::watch::RETRY_PAUSE;
+use crate::api::{is_transient, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::view::{FollowedMessage, PublishedMessage, plural};

@@ -6,10 +6,10 @@ use revoq_proto::WATCH_REVISION;
 use revoq_proto::v1::WatchRequest;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use tokio::time::{Instant, sleep};
+use tonic::Status;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Status};
 
-use crate::api::ControlPlaneClient;
+use crate::api::{ControlPlaneClient, is_transient};
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::view::CredentialEvent;
@@ -100,12 +100,4 @@ async fn follow(
         app.output.streamed(&event, || event.text())?;
     }
     Ok(Ok(()))
-}
-
-pub(crate) fn is_transient(status: &Status) -> bool {
-    let code = status.code();
-    matches!(
-        code,
-        Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded | Code::Internal
-    )
 }
