@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use revoq_mqtt::{
-    ClientId, PACKET_SIZE_MAX, PacketId, PacketType, Peek, ReasonCode, TopicFilter, Version, decode, peek,
+    PACKET_SIZE_MAX, PacketId, PacketType, Peek, ReasonCode, TopicFilter, Version, decode, peek,
 };
 
 use crate::PacketCount;
@@ -474,15 +474,6 @@ impl Session {
             ConnectionState::Connected(connected) => Some(connected.version),
             ConnectionState::Authenticating(_) => Some(Version::V5),
             ConnectionState::AwaitingConnect { .. } | ConnectionState::Closed => None,
-        }
-    }
-
-    /// The requested or assigned client identifier, once the client is accepted.
-    #[must_use]
-    pub fn client_id(&self) -> Option<&ClientId> {
-        match &self.state {
-            ConnectionState::Connected(connected) => Some(&connected.client_id),
-            _ => None,
         }
     }
 
