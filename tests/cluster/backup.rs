@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, Version};
-use revoq_tests::process::ProcessOutput;
 use revoq_tests::{
     ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, fleet, is_long, mqtt,
     until,
 };
 use tempfile::TempDir;
+
+use crate::revoqctl::{run, succeed};
 
 /// How long the replicas may take to start and form a cluster.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,18 +27,6 @@ pub(crate) const NO_UNKNOWN_BROKERS: &str = "node declare-dead 0 --yes";
 pub(crate) fn single_replica_plan() -> FleetConfig {
     let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];
     FleetConfig { replicas: 1, brokers: 1, replica_environment, ..FleetConfig::default() }
-}
-
-/// Runs `revoqctl` with the words of `line`.
-pub(crate) async fn run(cluster: &ClusterAccess, line: &str) -> Result<ProcessOutput> {
-    cluster.revoqctl(&line.split(' ').collect::<Vec<_>>()).await
-}
-
-/// Like [`run`], but the command must succeed.
-pub(crate) async fn succeed(cluster: &ClusterAccess, line: &str) -> Result<ProcessOutput> {
-    let done = run(cluster, line).await?;
-    ensure!(done.code == 0, "revoqctl {line}: {done:?}");
-    Ok(done)
 }
 
 fn persistent_connect(device: &DeviceWithCertificate) -> Result<Connect> {

@@ -8,8 +8,7 @@ use serde_json::Value;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn common_operator_commands_work() -> Result<()> {
     let lab = InProcessTestCluster::start(3, 2).await?;
-    let status: Value =
-        serde_json::from_str(&lab.revoqctl_ok(&["cluster", "status", "--output", "json"]).await?)?;
+    let status = lab.revoqctl_json(&["cluster", "status"]).await?;
     let nodes = status["nodes"].as_array().context("nodes are a list")?;
     ensure!(nodes.len() == 5, "{status:#}");
 
@@ -20,8 +19,7 @@ async fn common_operator_commands_work() -> Result<()> {
         std::os::unix::fs::PermissionsExt::mode(&key.permissions()) & 0o777 == 0o600,
         "key.pem does not have mode 0600"
     );
-    let listed: Value =
-        serde_json::from_str(&lab.revoqctl_ok(&["certificate", "list", "--output", "json"]).await?)?;
+    let listed = lab.revoqctl_json(&["certificate", "list"]).await?;
     ensure!(listed.to_string().contains("pump"), "{listed:#}");
 
     let dry = lab.revoqctl_ok(&["certificate", "suspend", "--label", "site=north", "--dry-run"]).await?;

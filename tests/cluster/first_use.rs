@@ -8,7 +8,6 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, date_time_ymd};
 use revoq_mqtt::{ReasonCode, Version};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::{ConnectRejection, InProcessTestCluster, LeafCertificate, MqttTestClient, until};
-use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -44,11 +43,6 @@ async fn trust(
         .map(drop)
 }
 
-async fn json(lab: &InProcessTestCluster, arguments: &[&str]) -> Result<Value> {
-    let shown = lab.revoqctl_ok(&[&["--output", "json"], arguments].concat()).await?;
-    serde_json::from_str(&shown).context(shown)
-}
-
 /// Checks that the client is rejected, and returns the cause that `session refused` reports.
 async fn cause(lab: &InProcessTestCluster, leaf: &LeafCertificate, client_id: &str) -> Result<String> {
     match connect(lab, 0, leaf, client_id).await? {
@@ -56,7 +50,7 @@ async fn cause(lab: &InProcessTestCluster, leaf: &LeafCertificate, client_id: &s
         Err(other) => anyhow::bail!("{client_id}: {other:?}"),
         Ok(_) => anyhow::bail!("{client_id} was accepted"),
     }
-    let refused = json(lab, &["session", "refused"]).await?;
+    let refused = lab.revoqctl_json(&["session", "refused"]).await?;
     let items = refused["items"].as_array().context("a list")?;
     let mine = items.iter().find(|item| item["client_id"] == client_id).context("no such refusal")?;
     Ok(mine["cause"].as_str().context("the cause is a string")?.to_owned())
@@ -88,7 +82,7 @@ async fn devices_are_registered_on_first_use() -> Result<()> {
     there.ping().await?;
     connect_until_accepted(&lab, 0, &second, "second").await?.ping().await?;
     connect_until_accepted(&lab, 1, &whole, "whole").await?.ping().await?;
-    let device = json(&lab, &["device", "show", "Pumpe 7"]).await?;
+    let device = lab.revoqctl_json(&["device", "show", "Pumpe 7"]).await?;
     ensure!(device["made_by"] == "pumps" && device["certificates"] == 2, "{device:#}");
     ensure!(device["labels"]["site"] == "north", "{device:#}");
 
@@ -96,7 +90,7 @@ async fn devices_are_registered_on_first_use() -> Result<()> {
     lab.cluster.stop_broker(0).await;
     lab.cluster.start_broker(0).await?;
     connect_until_accepted(&lab, 0, &first, "again").await?.ping().await?;
-    let device = json(&lab, &["device", "show", "Pumpe 7"]).await?;
+    let device = lab.revoqctl_json(&["device", "show", "Pumpe 7"]).await?;
     ensure!(device["certificates"] == 2, "{device:#}");
 
     lab.revoqctl_ok(&["authority", "suspend", "pumps", "--yes", "--wait"]).await?;
@@ -161,7 +155,7 @@ async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
     let command =
         until("the broker node applies the new rule", TIMEOUT, async || waits("once").await).await?;
     ensure!(waits("twice").await? == Some(command.clone()), "the second attempt has a different cause");
-    let listed = json(&lab, &["certificate", "list", "--state", "suspended"]).await?;
+    let listed = lab.revoqctl_json(&["certificate", "list", "--state", "suspended"]).await?;
     ensure!(listed["items"][0]["device"] == "Pumpe 7", "{listed:#}");
     lab.revoqctl_ok(&command.split(' ').collect::<Vec<_>>()).await?;
     connect_until_accepted(&lab, 0, &leaf, "approved").await?.ping().await?;

@@ -1,15 +1,9 @@
 //! Issuing a tenant's first certificates, and how `revoqctl` reports them.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::run_with;
-use serde_json::Value;
 use tokio::process::Command;
-
-async fn json(lab: &InProcessTestCluster, arguments: &[&str]) -> Result<Value> {
-    let out = lab.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?;
-    serde_json::from_str(&out).with_context(|| out)
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_certificate_creates_the_authority() -> Result<()> {
@@ -28,7 +22,7 @@ async fn the_first_certificate_creates_the_authority() -> Result<()> {
     for issued in [a?, b?, c?, d?] {
         ensure!(issued.code == 0, "{issued:?}");
     }
-    let authorities = json(&lab, &["authority", "list", "--tenant", "race"]).await?;
+    let authorities = lab.revoqctl_json(&["authority", "list", "--tenant", "race"]).await?;
     ensure!(authorities["items"].as_array().map(Vec::len) == Some(1), "{authorities:#}");
 
     // A suspended authority is not replaced by a new one.
@@ -67,7 +61,7 @@ async fn lists_show_the_effective_state() -> Result<()> {
     for kind in ["certificate", "password"] {
         let listed = lab.revoqctl_ok(&[kind, "list"]).await?;
         ensure!(listed.contains("suspended") && listed.contains("device default/pump"), "{listed}");
-        let item = json(&lab, &[kind, "list"]).await?["items"][0].clone();
+        let item = lab.revoqctl_json(&[kind, "list"]).await?["items"][0].clone();
         // For compatibility with scripts, `state` remains the credential's own state.
         ensure!(item["state"] == "inactive" && item["effective_state"] == "suspended", "{item:#}");
     }
@@ -102,7 +96,7 @@ async fn overridden_names_in_a_csr_are_ignored() -> Result<()> {
     let refused = lab.revoqctl(&sign).await?;
     ensure!(refused.code == 2 && refused.err.contains("--san"), "{refused:?}");
     lab.revoqctl_ok(&[&sign[..], &["--san", "DNS:pump.example", "--out", "one"]].concat()).await?;
-    let subject = json(&lab, &["certificate", "show", "one/cert.pem"]).await?["subject"].clone();
+    let subject = lab.revoqctl_json(&["certificate", "show", "one/cert.pem"]).await?["subject"].clone();
     ensure!(subject == "CN=Pump & Co", "{subject}");
     let both = ["--san", "DNS:pump.example", "--common-name", "pump", "--out", "two"];
     lab.revoqctl_ok(&[&sign[..], &both].concat()).await?;

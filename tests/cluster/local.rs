@@ -14,7 +14,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::backup::{expect_message, resume, retain, subscribe_offline, succeed};
+use crate::backup::{expect_message, resume, retain, subscribe_offline};
+use crate::revoqctl::succeed;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The default data directory, relative to the working directory.

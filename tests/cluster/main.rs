@@ -47,6 +47,7 @@ mod released;
 mod replicated;
 mod restart;
 mod revocation;
+mod revoqctl;
 mod robustness;
 mod rotation;
 mod secrets;

@@ -255,7 +255,7 @@ async fn withhold_hides_retained_payloads_and_refuse_does_not() -> Result<()> {
     lab.revoqctl_ok(&["setting", "set", "message_access", "withhold", "--wait"]).await?;
     let table = lab.revoqctl_ok(&["retained", "list"]).await?;
     ensure!(table.contains("(withheld)") && !table.contains("secret"), "{table}");
-    let list: Value = serde_json::from_str(&lab.revoqctl_ok(&["retained", "list", "-o", "json"]).await?)?;
+    let list = lab.revoqctl_json(&["retained", "list"]).await?;
     let item = &list["items"][0];
     ensure!(item["payload"] == "" && item["payload_withheld"] == true && item["size"] == 6, "{item}");
     for command in [&["message", "follow", "pump"][..], &["message", "publish", "state", "x"]] {

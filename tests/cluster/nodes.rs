@@ -37,11 +37,6 @@ impl DrainFixture {
         Ok(connected)
     }
 
-    async fn json(&self, arguments: &[&str]) -> Result<Value> {
-        let arguments = [arguments, &["--output", "json"]].concat();
-        Ok(serde_json::from_str(&self.fleet.revoqctl_ok(&arguments).await?)?)
-    }
-
     /// Waits until broker node `n` reports that it is drained, and checks that it rejects a new client.
     async fn expect_drained(&self, n: usize) -> Result<()> {
         until("the node reports that it is drained", TIMEOUT, || async {
@@ -112,7 +107,7 @@ async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
         of_each.iter().zip(1..).map(|(surplus, n)| (format!("broker-{n}"), *surplus as u64)).collect()
     };
     let moving = 50 * scale;
-    let dry = fixture.json(&["node", "rebalance", "--dry-run"]).await?;
+    let dry = fixture.fleet.revoqctl_json(&["node", "rebalance", "--dry-run"]).await?;
     ensure!(surplus(&dry)? == expected([moving, 0, 0]), "{dry}");
     for client in full.iter_mut().chain(&mut half) {
         client.ping().await?;
@@ -120,7 +115,7 @@ async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
 
     let staying = full.split_off(moving);
     let start = Instant::now();
-    let wet = fixture.json(&["node", "rebalance", "--duration", "4s"]).await?;
+    let wet = fixture.fleet.revoqctl_json(&["node", "rebalance", "--duration", "4s"]).await?;
     ensure!(surplus(&wet)? == expected([moving, 0, 0]), "{wet}");
     expect_redirected(full, start).await?;
     // Reconnect as a round-robin load balancer would, so that some clients return to the same node.
@@ -129,7 +124,7 @@ async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
         moved.push(fixture.fleet.connect(client % 3, &fixture.device, &format!("moved-{client}")).await?);
     }
     let came_back = moving.div_ceil(3);
-    let again = fixture.json(&["node", "rebalance", "--dry-run"]).await?;
+    let again = fixture.fleet.revoqctl_json(&["node", "rebalance", "--dry-run"]).await?;
     ensure!(
         surplus(&again)? == expected([came_back, came_back - 10 * scale, 0]),
         "unexpected surplus after reconnecting: {again}"

@@ -27,7 +27,7 @@ crate::cases!(
 );
 
 /// Returns a subscriber with this Receive Maximum, which MQTT 3.1.1 does not support.
-async fn limited_subscriber(
+pub(crate) async fn limited_subscriber(
     context: &TestCaseContext,
     version: Version,
     filter: &str,

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Topic, TopicAlias, Version};
-use revoq_tests::raw::RawMqttClient;
 
 use crate::context::{TestCaseContext, message, message_at};
+use crate::deliver::limited_subscriber;
 use crate::malformed::expect_disconnect;
 use crate::timers::before_expiry;
 use crate::wire::{frame, properties, text};
@@ -30,22 +30,10 @@ crate::cases!(
 
 const V5: Version = Version::V5;
 
-async fn limited_subscriber(
-    context: &TestCaseContext,
-    filter: &str,
-    receive_max: u16,
-) -> Result<RawMqttClient> {
-    let mut connect = context.connect(V5);
-    connect.properties.receive_max = NonZeroU16::new(receive_max);
-    let mut raw = context.join(&connect).await?.0;
-    raw.subscribe_at(filter, QoS::ExactlyOnce).await?;
-    Ok(raw)
-}
-
 async fn the_clients_receive_maximum(context: TestCaseContext) -> Result<()> {
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         let topic = context.topic("t");
-        let mut subscriber = limited_subscriber(&context, &topic, 3).await?;
+        let mut subscriber = limited_subscriber(&context, V5, &topic, 3).await?;
         let mut publisher = context.on_last_node().client(V5).await?;
         for payload in ["1", "2", "3", "4", "5"] {
             publisher.publish(message_at(&topic, payload, qos)).await?;
@@ -237,7 +225,7 @@ async fn the_expiry_interval_is_forwarded(context: TestCaseContext) -> Result<()
 
 async fn the_expiry_interval_is_reduced_by_the_time_queued(context: TestCaseContext) -> Result<()> {
     let topic = context.topic("t");
-    let mut subscriber = limited_subscriber(&context, &topic, 1).await?;
+    let mut subscriber = limited_subscriber(&context, V5, &topic, 1).await?;
     let mut publisher = context.on_last_node().client(V5).await?;
     publisher.publish(message_at(&topic, "first", QoS::AtLeastOnce)).await?;
     publisher.publish(expiring(&topic, "second", QoS::AtLeastOnce, 100)).await?;
@@ -253,7 +241,7 @@ async fn the_expiry_interval_is_reduced_by_the_time_queued(context: TestCaseCont
 async fn a_message_that_expires_before_it_is_sent(context: TestCaseContext) -> Result<()> {
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         let topic = context.topic("t");
-        let mut subscriber = limited_subscriber(&context, &topic, 1).await?;
+        let mut subscriber = limited_subscriber(&context, V5, &topic, 1).await?;
         let mut publisher = context.on_last_node().client(V5).await?;
         publisher.publish(message_at(&topic, "first", qos)).await?;
         publisher.publish(expiring(&topic, "late", qos, 1)).await?;

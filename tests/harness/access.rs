@@ -428,6 +428,12 @@ impl ClusterAccess {
         Ok(done.out)
     }
 
+    /// Like [`Self::revoqctl_ok`], but requests and parses JSON.
+    pub async fn revoqctl_json(&self, arguments: &[&str]) -> Result<serde_json::Value> {
+        let out = self.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?;
+        serde_json::from_str(&out).context(out)
+    }
+
     /// Waits until every broker has a link to every other. All brokers must be running.
     pub async fn wait_linked(&self) -> Result<()> {
         self.wait_links(0..self.brokers(), self.brokers() - 1).await

@@ -12,6 +12,8 @@ use revoq_mqtt::{Connect, Disconnect, Packet, PublishProperties, QoS, ReasonCode
 use revoq_tests::{ClusterAccess, DeviceWithCertificate, InProcessTestCluster, MqttTestClient, until};
 use serde_json::{Value, json};
 
+use crate::revoqctl::stdout as run;
+
 const TIMEOUT: Duration = Duration::from_secs(90);
 const OPEN: &str = "allow connect\nallow publish,subscribe #\nallow publish,subscribe $revoq/#\n";
 /// The presence of the device `pump`.
@@ -22,11 +24,6 @@ async fn lab(brokers: usize) -> Result<InProcessTestCluster> {
     lab.set("sessions", "replicated").await?;
     lab.wait_linked().await?;
     Ok(lab)
-}
-
-/// Runs `revoqctl` with the words of `line`.
-async fn run(cluster: &ClusterAccess, line: &str) -> Result<String> {
-    cluster.revoqctl_ok(&line.split(' ').collect::<Vec<_>>()).await
 }
 
 /// Changes `events`, and waits until the message log applies it.

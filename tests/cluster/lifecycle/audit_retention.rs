@@ -9,8 +9,8 @@ use revoq_tests::faketime::FakeClock;
 use revoq_tests::{FleetConfig, ProcessFleet, until};
 use tonic::Code;
 
-use super::expiry::json;
-use crate::backup::{destroy_all_replicas, restore, run, single_replica_plan, succeed};
+use crate::backup::{destroy_all_replicas, restore, single_replica_plan};
+use crate::revoqctl::{json, run, succeed};
 
 const PRUNE: &str = "audit prune archive --older-than 4m";
 

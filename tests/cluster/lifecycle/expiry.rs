@@ -6,18 +6,13 @@ use anyhow::{Context, Result, ensure};
 use rcgen::{Certificate, CertificateParams, KeyPair};
 use revoq_tests::faketime::FakeClock;
 use revoq_tests::process::run_with;
-use revoq_tests::{ClusterAccess, FleetConfig, ProcessFleet, until};
-use serde_json::Value;
+use revoq_tests::{FleetConfig, ProcessFleet, until};
 
-use crate::backup::{run, succeed};
+use crate::revoqctl::{json, run, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const DAY: Duration = Duration::from_secs(86_400);
 const YEAR_S: i64 = 365 * 86_400;
-
-pub(super) async fn json(cluster: &ClusterAccess, line: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&succeed(cluster, &format!("{line} --output json")).await?.out)?)
-}
 
 /// A self-signed certificate that is a year old.
 fn expiring_in(days: u32) -> Result<(Certificate, KeyPair)> {

@@ -14,7 +14,7 @@ use revoq_tests::mqtt::{ConnectRejection, login};
 use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, fleet, until};
 use serde_json::{Value, json};
 
-use crate::backup::{run, succeed};
+use crate::revoqctl::{run, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

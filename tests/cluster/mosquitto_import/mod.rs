@@ -106,8 +106,7 @@ async fn a_container_layout_with_many_user_blocks_is_imported_once() -> Result<(
     ensure!(plan["not_imported"][0]["line"] == 1 && !lab.directory().join("broker.toml").exists());
     ensure!(import(&lab, &[]).await?["changes"] == plan["changes"]);
     ensure!(import(&lab, &[]).await?["changes"] == json!([]));
-    let listed: Value =
-        serde_json::from_str(&lab.revoqctl_ok(&["policy", "list", "--output", "json"]).await?)?;
+    let listed = lab.revoqctl_json(&["policy", "list"]).await?;
     let edited = listed["items"][1_500]["name"].as_str().context("a policy")?;
     let policy = v1::Policy { tenant: "default".into(), name: edited.into(), text: "allow publish #".into() };
     let request = v1::ApplyPolicyRequest { policy: Some(policy), clients: None, beside: None };

@@ -15,7 +15,8 @@ use tokio::time::sleep;
 
 use super::commands::words;
 use super::{TIMEOUT, current, start_released};
-use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore, single_replica_plan, succeed};
+use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore, single_replica_plan};
+use crate::revoqctl::{fails, succeed};
 
 const HOLD: (&str, &str) = ("REVOQ_CONTROL_UPGRADE_HOLD", "true");
 const FINALIZE: &str = "cluster finalize-upgrade --yes";
@@ -23,12 +24,6 @@ const NEW_FEATURES: [&str; 3] = ["derived-denials", "incremental-maintenance", "
 /// Lets the leaders try to enable features, which they do once a second.
 const ENABLING_TIME: Duration = Duration::from_millis(2_500);
 const SUBSCRIBERS: [(&str, &str); 2] = [("archive", "readings"), ("worker", "$share/workers/readings")];
-
-async fn fails(fleet: &ProcessFleet, line: &str, reason: &str) -> Result<()> {
-    let output = fleet.revoqctl(&words(line)).await?;
-    ensure!(output.code != 0 && output.err.contains(reason), "{line}: {output:?}");
-    Ok(())
-}
 
 async fn expect_postponed(fleet: &ProcessFleet, reason: &str) -> Result<()> {
     sleep(ENABLING_TIME).await;

@@ -13,8 +13,8 @@ use revoq_tests::released::{THIRD, UnpackedRelease};
 use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet, until};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
-use super::commands::words;
 use super::{TIMEOUT, current, start_released};
+use crate::revoqctl::stdout as run;
 
 const FEATURE: &str = "derived-denials";
 
@@ -23,10 +23,6 @@ struct RenewedDevice {
     name: String,
     predecessor: Fingerprint,
     successor: LeafCertificate,
-}
-
-async fn run(fleet: &ProcessFleet, line: &str) -> Result<String> {
-    fleet.revoqctl_ok(&words(line)).await
 }
 
 async fn connect(fleet: &ProcessFleet, leaf: &LeafCertificate) -> Result<Option<MqttTestClient>> {

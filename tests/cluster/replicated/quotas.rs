@@ -14,7 +14,6 @@ use revoq_tests::{
     ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, mqtt,
     until,
 };
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::{connect_persistent, expect_no_message, is_long, next};
@@ -40,13 +39,9 @@ async fn start(replicas: usize, small_disk: Option<usize>) -> Result<(ProcessFle
     Ok((fleet, device))
 }
 
-async fn json(cluster: &ClusterAccess, arguments: &[&str]) -> Result<Value> {
-    Ok(serde_json::from_str(&cluster.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?)?)
-}
-
 async fn wait_for_quota(cluster: &ClusterAccess, is_expected: impl Fn(u64) -> bool) -> Result<()> {
     until("the quota is in force", TIMEOUT, || async {
-        let listed = json(cluster, &["session", "queues"]).await?;
+        let listed = cluster.revoqctl_json(&["session", "queues"]).await?;
         Ok(listed["tenants"][0]["quota_queue_bytes"].as_u64().filter(|quota| is_expected(*quota)).map(drop))
     })
     .await
@@ -67,7 +62,7 @@ async fn go_offline(
     let connect = || async { Ok(connect_persistent(cluster, 0, device, client_id).await.ok()) };
     until("the message log accepts sessions", TIMEOUT, connect).await?.0.subscribe(filter).await?;
     until("the client is offline", TIMEOUT, || async {
-        let shown = json(cluster, &["session", "show", client_id]).await?;
+        let shown = cluster.revoqctl_json(&["session", "show", client_id]).await?;
         Ok(shown["kept"][0]["away_since"].is_string().then_some(()))
     })
     .await
@@ -139,14 +134,16 @@ async fn a_full_quota_evicts_from_the_offline_session() -> Result<()> {
         expect_reading(&mut publisher, &mut meter, number).await?;
     }
     let queue = until("the leader has evicted messages", TIMEOUT, || async {
-        let listed = json(&fleet, &["session", "queues"]).await?;
+        let listed = fleet.revoqctl_json(&["session", "queues"]).await?;
         let is_within = listed["tenants"][0]["queued_bytes"].as_u64().is_some_and(|bytes| bytes <= quota);
         Ok(is_within.then(|| listed["items"][0].clone()))
     })
     .await?;
     ensure!(queue["client_id"] == "archive" && queue["state"] == "offline", "{queue}");
     let evicted = queue["evicted"].as_u64().context("evictions are not listed")?;
-    ensure!(json(&fleet, &["session", "show", "archive"]).await?["kept"][0]["messages_evicted"] == evicted);
+    ensure!(
+        fleet.revoqctl_json(&["session", "show", "archive"]).await?["kept"][0]["messages_evicted"] == evicted
+    );
     ensure!(fleet.replica_metric(0, "revoq_control_messages_evicted_total").await? == evicted as f64);
     until("the drops are logged", TIMEOUT, || async {
         Ok(fleet.replica_process(0).log().contains("messages were dropped").then_some(()))
@@ -167,9 +164,9 @@ async fn a_tenant_can_reject_instead_of_evicting() -> Result<()> {
     set_for_tenant(&fleet, "quota_overflow", "reject").await?;
     set_for_tenant(&fleet, "quota_queue_bytes", "1MiB").await?;
     wait_for_quota(&fleet, |bytes| bytes == MIB).await?;
-    ensure!(json(&fleet, &["setting", "get", "quota_overflow"]).await?["value"] == "drop-oldest");
+    ensure!(fleet.revoqctl_json(&["setting", "get", "quota_overflow"]).await?["value"] == "drop-oldest");
     ensure!(
-        json(&fleet, &["setting", "get", "quota_overflow", "--tenant", "default"]).await?["value"]
+        fleet.revoqctl_json(&["setting", "get", "quota_overflow", "--tenant", "default"]).await?["value"]
             == "reject"
     );
     go_offline(&fleet, &device, "archive", "camera/#").await?;

@@ -9,13 +9,15 @@ mod upgrade;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use revoq_mqtt::Version;
 use revoq_proto::{pem, v1};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::ProcessOutput;
 use revoq_tests::{ClusterAccess, LeafCertificate, MqttTestClient, is_long};
+
+use crate::revoqctl::{run, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -33,18 +35,6 @@ async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Mqtt
 
 async fn is_rejected(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<bool> {
     Ok(connect(cluster, leaf).await?.is_none())
-}
-
-/// Runs `revoqctl` with space-separated arguments.
-async fn run(cluster: &ClusterAccess, line: &str) -> Result<ProcessOutput> {
-    cluster.revoqctl(&line.split(' ').collect::<Vec<_>>()).await
-}
-
-/// Like [`run`], but the command must succeed.
-async fn succeed(cluster: &ClusterAccess, line: &str) -> Result<ProcessOutput> {
-    let done = run(cluster, line).await?;
-    ensure!(done.code == 0, "revoqctl {line}: {done:?}");
-    Ok(done)
 }
 
 /// Writes certificates to `NAME.pem`.

@@ -4,18 +4,12 @@ use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::administrators_client::AdministratorsClient;
 use revoq_proto::v1::webhooks_client::WebhooksClient;
 use revoq_proto::{pem, v1};
-use revoq_tests::ClusterAccess;
 use revoq_tests::process::run_with;
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::{run, start, succeed, wait_for_error, wait_for_status, write};
-
-async fn fails(cluster: &ClusterAccess, line: &str, cause: &str) -> Result<()> {
-    let done = run(cluster, line).await?;
-    ensure!(done.code != 0 && done.err.contains(cause), "{line} should fail with {cause:?}: {done:?}");
-    Ok(())
-}
+use super::{start, succeed, wait_for_error, wait_for_status, write};
+use crate::revoqctl::fails;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_and_a_suspension_hold_the_backlog() -> Result<()> {

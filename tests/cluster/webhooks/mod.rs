@@ -13,7 +13,7 @@ use revoq_tests::{ClusterAccess, InProcessTestCluster, MqttTestClient, until};
 use serde_json::Value;
 use tokio::process::Command;
 
-use crate::backup::{run, succeed};
+use crate::revoqctl::{run, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -15,12 +15,9 @@ use super::{
     NEVER, TIMEOUT, expect, set_policy, start, wait_connected, wait_dropped, with_timers, with_will,
     without_will,
 };
+use crate::revoqctl::stdout as revoqctl;
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
-
-async fn revoqctl(fleet: &ProcessFleet, line: &str) -> Result<String> {
-    fleet.revoqctl_ok(&line.split(' ').collect::<Vec<_>>()).await
-}
 
 async fn start_with_issuer(sessions: &'static str) -> Result<ProcessFleet> {
     let fleet = start(sessions, &[("will_on_cut", "false"), ("client_certificate", "optional")]).await?;

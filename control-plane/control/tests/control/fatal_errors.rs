@@ -1,17 +1,16 @@
 //! Fatal errors of a replica: messages, exit codes, and the effect on its clients.
 
 use std::io::Write as _;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::access_control::get;
 use crate::support::process::{ReplicaProcess, address, administrator, change};
 use crate::support::{TestCluster, expect_error, until};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::join_all;
 use futures_util::stream::unfold;
-use rcgen::{CertificateParams, KeyPair};
 use revoq_control::{NodeKind, Replica};
 use revoq_proto::client::Tls;
 use revoq_proto::token::JoinToken;
@@ -19,22 +18,12 @@ use revoq_proto::v1;
 use revoq_proto::v1::broker_message::{Hello, Message, Renew};
 use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::settings_client::SettingsClient;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_stream::StreamExt as _;
 use tonic::Code;
 
 const TOKEN_TTL: Duration = Duration::from_secs(60);
 const STOPPED: &str = "this replica has stopped; try another replica";
-
-async fn get(address: SocketAddr, path: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer)
-}
 
 /// A small tmpfs, unmounted on drop.
 struct SmallTmpfs(PathBuf);
@@ -76,18 +65,6 @@ impl Drop for SmallTmpfs {
     }
 }
 
-async fn join_broker(replicas: &TestCluster) -> Result<Tls> {
-    let token = replicas.get(0).create_join_token(NodeKind::Broker, Some(1), TOKEN_TTL).await?;
-    let key = KeyPair::generate()?;
-    let csr = CertificateParams::default().serialize_request(&key)?.der().to_vec();
-    let (kind, name) = (v1::NodeKind::Broker.into(), "broker-1".to_owned());
-    let features = revoq_credentials::features::known();
-    let request = v1::JoinRequest { token, kind, name, csr: csr.into(), features, ..Default::default() };
-    let mut anonymous = NodeClient::new(replicas.channel_as(0, &replicas.anonymous()?)?);
-    let joined = anonymous.join(request).await?.into_inner();
-    replicas.identity(&joined.certificates, key.serialized_der())
-}
-
 /// Opens a broker's watch stream to replica `n` and waits for the first message.
 async fn watch(
     replicas: &TestCluster,
@@ -118,7 +95,7 @@ async fn replica_with_a_full_disk_rejects_all_clients_with_mounts() -> Result<()
     let disk = SmallTmpfs::mount(&replicas.data(2))?;
     replicas.add().await?;
     replicas.follower().await?;
-    let broker = join_broker(&replicas).await?;
+    let broker = replicas.join_broker("broker-1").await?;
     let mut stream =
         until("the broker is known", async || Ok(watch(&replicas, 2, &broker).await.ok())).await?;
     let http = replicas.get(2).http_address().context("an HTTP address")?;

@@ -10,27 +10,15 @@ mod urls;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use revoq_credentials::Fingerprint;
 use revoq_mqtt::Version;
 use revoq_tests::{ClusterAccess, InProcessTestCluster, LeafCertificate, MqttTestClient, http, until};
 use serde_json::Value;
 
+use crate::revoqctl::{fails, json as ctl};
+
 const TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Runs `revoqctl` with space-separated arguments, and returns its JSON output.
-pub(super) async fn ctl(cluster: &ClusterAccess, line: &str) -> Result<Value> {
-    let arguments: Vec<_> = line.split(' ').chain(["--output", "json"]).collect();
-    let out = cluster.revoqctl_ok(&arguments).await?;
-    serde_json::from_str(&out).context(out)
-}
-
-/// Checks that `revoqctl` fails with this cause.
-pub(super) async fn fails(cluster: &ClusterAccess, line: &str, cause: &str) -> Result<()> {
-    let done = cluster.revoqctl(&line.split(' ').collect::<Vec<_>>()).await?;
-    ensure!(done.code != 0 && done.err.contains(cause), "{line} should fail with {cause:?}: {done:?}");
-    Ok(())
-}
 
 pub(super) fn write(cluster: &ClusterAccess, name: &str, content: impl AsRef<[u8]>) -> Result<()> {
     Ok(std::fs::write(cluster.directory().join(name), content)?)

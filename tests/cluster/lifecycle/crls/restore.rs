@@ -8,7 +8,7 @@ use revoq_tests::fleet::BROKER_SECRET;
 use revoq_tests::{FleetConfig, LeafCertificate, ProcessFleet, until};
 
 use super::{TIMEOUT, connect, ctl, session, trust, write};
-use crate::backup::{run, succeed};
+use crate::revoqctl::{run, succeed};
 
 pub(crate) async fn lose_and_restore(fleet: &ProcessFleet) -> Result<()> {
     lose_and_replay(fleet, &["audit.json --finish"]).await

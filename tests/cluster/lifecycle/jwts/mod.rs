@@ -14,7 +14,8 @@ use revoq_tests::mqtt::login;
 use revoq_tests::{ClusterAccess, ConnectRejection, InProcessTestCluster, MqttTestClient, until};
 use serde_json::Value;
 
-use super::crls::{ctl, fails, write};
+use super::crls::write;
+use crate::revoqctl::{fails, json as ctl};
 use provider::Provider;
 
 const TIMEOUT: Duration = Duration::from_secs(90);

@@ -15,6 +15,8 @@ use revoq_tests::{ClusterAccess, LeafCertificate, MqttTestClient, until};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
 
+use crate::revoqctl::stdout as ctl;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 const GUIDE: &str = include_str!("../../../../docs/guides/renewal.md");
 
@@ -22,11 +24,6 @@ const GUIDE: &str = include_str!("../../../../docs/guides/renewal.md");
 fn example(text: &str) -> Result<&'static str> {
     let block = GUIDE.split("```").skip(1).step_by(2).find(|block| block.contains(text));
     Ok(block.and_then(|block| block.split_once('\n')).context("the guide lacks the example")?.1)
-}
-
-/// Runs `revoqctl` with space-separated arguments, and returns its output.
-async fn ctl(cluster: &ClusterAccess, line: &str) -> Result<String> {
-    cluster.revoqctl_ok(&line.split(' ').collect::<Vec<_>>()).await
 }
 
 /// Returns a new key and its CSR in PEM. The CSR asks for names that no device has.

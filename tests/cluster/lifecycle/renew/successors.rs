@@ -7,7 +7,8 @@ use revoq_tests::released::{THIRD, UnpackedRelease};
 use revoq_tests::{FleetConfig, InProcessTestCluster, ProcessFleet, TestClusterHost};
 
 use super::*;
-use crate::lifecycle::crls::{ctl as json, fails, write};
+use crate::lifecycle::crls::write;
+use crate::revoqctl::{fails, json};
 
 async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<MqttTestClient> {
     until("the certificate is accepted", TIMEOUT, || connect(cluster, leaf)).await

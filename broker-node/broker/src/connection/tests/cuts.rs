@@ -5,17 +5,13 @@ use revoq_lease::{LeaseFreshness, LeaseState};
 use rustls::version::{TLS12, TLS13};
 use tokio::net::TcpStream;
 
-use super::harness::{TestBroker, TestClient};
+use super::harness::{TestBroker, TestClient, optional};
 use crate::access::DisconnectCause;
 use crate::clock::simulated::{FrozenClock, advance_timers};
 use crate::clock::{self, ClockReading};
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{TestAuthority, TestCertificate, denied, setting};
 use crate::transport::tls::tests::client;
-
-fn optional() -> Change {
-    setting("client_certificate", "optional")
-}
 
 fn tenant(state: State) -> Change {
     Change::Tenant { name: TenantName::default(), state, created: Millis(0) }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use revoq_credentials::{Change, Event, LeaseGracePeriod, Millis, Revision, View};
+use revoq_credentials::{Change, Event, LeaseGracePeriod, Millis, Revision, State, View};
 use revoq_proto::client::ControlChannel;
 use revoq_routing::SharedSubscriptionStrategy;
 use rustls::pki_types::ServerName;
@@ -20,7 +20,9 @@ use crate::listeners::{bind, bind_udp, quic, tcp};
 use crate::node::NodeComponents;
 use crate::node::tests::{isolated_node, served_by};
 use crate::transport::TransportLayers;
-use crate::transport::tls::tests::certificates::{self_signed_ca, view};
+use crate::transport::tls::tests::certificates::{
+    TestAuthority, TestCertificate, self_signed_ca, setting, view,
+};
 use crate::transport::tls::{AlpnProtocol, ServerCertificate, provider};
 use crate::transport::websocket::WebSocketOptions;
 
@@ -365,4 +367,15 @@ pub(super) fn packet(first: u8, body: &[u8]) -> Vec<u8> {
     }
     packet.extend(body);
     packet
+}
+
+pub(super) fn optional() -> Change {
+    setting("client_certificate", "optional")
+}
+
+pub(super) fn with_authority() -> (TestBroker, TestCertificate) {
+    let authority = TestAuthority::new("devices");
+    let known = authority.change("devices", State::Active, true);
+    let leaf = authority.issue("urn:revoq:default:meter-1");
+    (TestBroker::new(Limits::default(), [known, optional()]), leaf)
 }

@@ -15,26 +15,15 @@ use rustls::{AlertDescription, ClientConfig};
 use tokio::io::{AsyncWriteExt, Join};
 use tokio::net::TcpStream;
 
-use super::harness::{TEST_TIMEOUT, TestBroker, TestClient};
+use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, optional, with_authority};
 use crate::config::Limits;
-use crate::transport::tls::tests::certificates::{TestAuthority, TestCertificate, denied, revoked, setting};
+use crate::transport::tls::tests::certificates::{TestAuthority, denied, revoked, setting};
 use crate::transport::tls::tests::{client, counting_client, resolver};
 
 pub(super) type QuicTestClient = TestClient<Join<RecvStream, SendStream>>;
 
-fn optional() -> Change {
-    setting("client_certificate", "optional")
-}
-
 fn broker() -> TestBroker {
     TestBroker::new(Limits::default(), [optional()])
-}
-
-pub(super) fn with_authority() -> (TestBroker, TestCertificate) {
-    let authority = TestAuthority::new("devices");
-    let known = authority.change("devices", State::Active, true);
-    let leaf = authority.issue("urn:revoq:default:meter-1");
-    (TestBroker::new(Limits::default(), [known, optional()]), leaf)
 }
 
 /// Connects from a new endpoint with this ALPN protocol, sharing the session tickets of `config`.

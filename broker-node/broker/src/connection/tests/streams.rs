@@ -5,19 +5,14 @@ use std::task::Poll;
 use std::time::Duration;
 
 use quinn::Connection;
-use revoq_credentials::Change;
 use rustls::version::TLS13;
 
-use super::harness::{ConnectOptions, TestBroker};
-use super::quic::{QuicTestClient, closed, open, with_authority};
+use super::harness::{ConnectOptions, TestBroker, optional, with_authority};
+use super::quic::{QuicTestClient, closed, open};
 use crate::access::DisconnectCause;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{denied, setting};
 use crate::transport::tls::tests::client;
-
-fn optional() -> Change {
-    setting("client_certificate", "optional")
-}
 
 fn broker() -> TestBroker {
     TestBroker::new(Limits::default(), [optional()])

@@ -15,19 +15,15 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
 
-use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, connect, connect_tls};
+use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, connect, connect_tls, optional, with_authority};
 use crate::clock::simulated::{FrozenClock, advance_timers};
 use crate::config::Limits;
-use crate::transport::tls::tests::certificates::{TestAuthority, TestCertificate, denied, setting};
+use crate::transport::tls::tests::certificates::{denied, setting};
 use crate::transport::tls::tests::client;
 use revoq_credentials::{Change, State, TenantName};
 
 /// Large enough for every packet of these tests.
 const PIPE_CAPACITY: usize = 64 * 1024;
-
-fn optional() -> Change {
-    setting("client_certificate", "optional")
-}
 
 fn broker() -> TestBroker {
     TestBroker::new(Limits::default(), [optional()])
@@ -234,13 +230,6 @@ async fn pings_are_answered_on_an_idle_connection_without_queueing() {
     assert!(pongs >= 1);
     socket.send(Message::Ping(b"idle"[..].into())).await.expect("send failed");
     assert_eq!(next(&mut socket).await, Message::Pong(b"idle"[..].into()));
-}
-
-fn with_authority() -> (TestBroker, TestCertificate) {
-    let authority = TestAuthority::new("devices");
-    let known = authority.change("devices", State::Active, true);
-    let leaf = authority.issue("urn:revoq:default:meter-1");
-    (TestBroker::new(Limits::default(), [known, optional()]), leaf)
 }
 
 #[tokio::test]
