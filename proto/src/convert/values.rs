@@ -174,6 +174,13 @@ enumeration!(revocation_reason, RevocationReason, "revocation reason");
 enumeration!(node_kind, NodeKind, "node kind");
 enumeration!(role, Role, "role");
 
+/// The name that JSON and text output use, such as `confirmed`.
+impl std::fmt::Display for v1::FenceState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(&self.as_str_name().trim_start_matches("FENCE_STATE_").to_lowercase())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

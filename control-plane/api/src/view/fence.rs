@@ -1,10 +1,10 @@
 //! The fence: which broker nodes have confirmed a revision.
 use revoq_proto::v1;
 use revoq_proto::v1::FenceState;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use utoipa::ToSchema;
 
-use super::{FenceNodeState, Tabular, Timestamp, fields, from_wire, non_empty};
+use super::{Tabular, Timestamp, fields, from_wire, non_empty};
 
 /// The progress of a revision on each broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -29,7 +29,8 @@ pub struct FenceNodeProgress {
     pub revision: u64,
     /// `waiting`, `confirmed`, `fenced` or `unconfirmed`.
     #[schema(value_type = String)]
-    pub state: FenceNodeState,
+    #[serde(serialize_with = "by_name")]
+    pub state: FenceState,
     /// Sessions whose gates it shut for this revision.
     pub sessions_cut: u64,
     /// Microseconds from the node's receipt of the event until it shut the last gate.
@@ -58,10 +59,8 @@ impl From<v1::FenceUpdate> for Fence {
 impl FenceNodeProgress {
     fn new(revision: u64, wire: v1::FenceNode) -> FenceNodeProgress {
         let state = match wire.state() {
-            FenceState::Confirmed => FenceNodeState::Confirmed,
-            FenceState::Fenced => FenceNodeState::Fenced,
-            FenceState::Unconfirmed => FenceNodeState::Unconfirmed,
-            FenceState::Waiting | FenceState::Unspecified => FenceNodeState::Waiting,
+            FenceState::Unspecified => FenceState::Waiting,
+            known => known,
         };
         from_wire!(wire => FenceNodeProgress {
             node, name, sessions_cut, gate_micros, confirmed_micros;
@@ -86,7 +85,7 @@ impl FenceNodeProgress {
     /// Whether the node is certain not to serve credentials that the revision denies.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.state == FenceNodeState::Confirmed || self.state == FenceNodeState::Fenced
+        self.state == FenceState::Confirmed || self.state == FenceState::Fenced
     }
 }
 
@@ -103,7 +102,7 @@ impl Tabular for FenceNodeProgress {
         &["node", "name", "state", "revision", "sessions_cut", "gate_micros", "confirmed_micros", "until"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        let confirmed = self.state == FenceNodeState::Confirmed;
+        let confirmed = self.state == FenceState::Confirmed;
         let figure = |number: u64| if confirmed { number.to_string() } else { "-".to_owned() };
         let until = if self.until.0.is_none() { "-".to_owned() } else { self.until.to_string() };
 
@@ -117,4 +116,8 @@ impl Tabular for FenceNodeProgress {
             "until" => until,
         }
     }
+}
+
+fn by_name<S: Serializer>(value: &impl std::fmt::Display, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(value)
 }

@@ -60,8 +60,7 @@ pub use renewals::{EnrolmentToken, EnrolmentTokenCreated, RenewalSettings};
 pub use retained::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
 pub use sessions::{NodeSessionCount, Refusal, Session, SessionList, uncounted_nodes_warning};
 pub use states::{
-    AdministratorCredential, AuthorityKind, ChangeKind, FenceNodeState, NodeState, QueueState,
-    RegistrationMode, Reported,
+    AdministratorCredential, AuthorityKind, ChangeKind, NodeState, QueueState, RegistrationMode, Reported,
 };
 pub use tabular::Tabular;
 pub use target::{CommandTarget, IssuerName};

@@ -70,8 +70,6 @@ macro_rules! named_enums {
 named_enums! {
     /// The Raft role of a replica, or the lease state of a broker node.
     enum NodeState { Leader, Follower, Learner, Unreachable, Fresh, Stale, Fenced, Gone }
-    /// The progress of a fence on one broker node.
-    enum FenceNodeState { Waiting, Confirmed, Fenced, Unconfirmed }
     /// The state of a queue's slowest subscriber.
     enum QueueState { Consuming, Stalled, Offline }
     /// The credential with which an administrator authenticates.

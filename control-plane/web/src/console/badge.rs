@@ -3,8 +3,9 @@
 use std::fmt::Display;
 
 use maud::{Markup, html};
-use revoq_api::view::{FenceNodeState, NodeState, Reported};
+use revoq_api::view::{NodeState, Reported};
 use revoq_credentials::State;
+use revoq_proto::v1::FenceState;
 
 /// The colour of a badge.
 #[derive(Clone, Copy)]
@@ -55,13 +56,13 @@ impl Badge for NodeState {
     }
 }
 
-impl Badge for FenceNodeState {
+impl Badge for FenceState {
     fn tone(&self) -> Tone {
         match self {
-            FenceNodeState::Confirmed => Tone::Good,
-            FenceNodeState::Waiting => Tone::Open,
-            FenceNodeState::Unconfirmed => Tone::Bad,
-            FenceNodeState::Fenced => Tone::Plain,
+            FenceState::Confirmed => Tone::Good,
+            FenceState::Waiting | FenceState::Unspecified => Tone::Open,
+            FenceState::Unconfirmed => Tone::Bad,
+            FenceState::Fenced => Tone::Plain,
         }
     }
 }

@@ -4,9 +4,9 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use maud::{Markup, html};
-use revoq_api::view::{AuditEntry, Fence, FenceNodeProgress, FenceNodeState, plural};
+use revoq_api::view::{AuditEntry, Fence, FenceNodeProgress, plural};
 use revoq_credentials::Revision;
-use revoq_proto::v1;
+use revoq_proto::v1::{self, FenceState};
 
 use super::layout::MenuItem;
 use super::response::{ConsolePathExtractor, HtmlResult};
@@ -93,7 +93,7 @@ fn sentence(fence: &Fence, is_in_progress: bool) -> String {
 }
 
 fn row(node: &FenceNodeProgress) -> [Markup; 5] {
-    let confirmed = (node.state == FenceNodeState::Confirmed).then_some(node);
+    let confirmed = (node.state == FenceState::Confirmed).then_some(node);
     [
         parts::cell(&node.name),
         html! { (badge::state(&node.state)) (node.reason()) },
@@ -113,8 +113,6 @@ fn milliseconds(micros: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use revoq_proto::v1::FenceState;
-
     use super::*;
 
     #[test]
