@@ -27,8 +27,6 @@ mod entry;
 pub mod events;
 mod keys;
 pub mod leader;
-mod members;
-mod overlay;
 mod position;
 mod process;
 pub mod query;

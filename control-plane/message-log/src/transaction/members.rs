@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use revoq_rows::{ReadError, Reader as _};
 
-use crate::overlay::RowOverlay;
+use super::overlay::RowOverlay;
 use crate::{Position, keys};
 
 /// The number of members that one scan reads.

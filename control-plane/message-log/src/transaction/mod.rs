@@ -1,5 +1,8 @@
 //! The state of the entry being applied: its rows, positions, budgets and effects.
 
+mod members;
+mod overlay;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -9,11 +12,11 @@ use revoq_rows::{ReadError, Reader, Rows, Write, decode_row, encode_into};
 
 use crate::entry::{MessageLogEntry, TenantLimits};
 use crate::keys;
-use crate::members::ConnectedMemberCache;
-use crate::overlay::RowOverlay;
 use crate::quota::TenantUsage;
 use crate::records::{ConsumerActivity, FilterShapesRow, QueueRow};
 use crate::{ClusterQuotas, Effect, POSITIONS_PER_ENTRY, Position, TenantQuota, UpgradeRule};
+use members::ConnectedMemberCache;
+use overlay::RowOverlay;
 
 /// The message bytes that an entry may copy before further copying is left to later entries.
 const COPIED_BYTES_MAX: usize = 8 * 1024 * 1024;
