@@ -2,8 +2,8 @@
 
 use revoq_rows::ReadError;
 
-use super::{CommandOrigin, events, groups, handovers, progress, sessions, wills};
-use crate::command::{ClaimCommand, Client, DetachCommand, Session, UpgradeRule, WillAuthorization};
+use super::{CommandOrigin, compat, events, groups, handovers, progress, sessions, wills};
+use crate::command::{ClaimCommand, Client, DetachCommand, Session, WillAuthorization};
 use crate::records::{PurgedCredentialRow, SessionRow, WillRow};
 use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Outcome, Position, Process, TAKEOVERS_MAX, Takeover};
@@ -33,7 +33,7 @@ pub(super) fn claim(
     let stored = transaction.row::<SessionRow>(&key)?;
     let connected = stored.as_ref().filter(|stored| stored.holder.is_some()).map(|stored| stored.claim);
     if claim.yields_after.is_some_and(|known| connected > Some(known))
-        && transaction.is_enabled(UpgradeRule::Ordering)?
+        && !compat::lacks_handovers(transaction)?
     {
         return Ok(Outcome::Contested);
     }
@@ -78,13 +78,13 @@ pub(super) fn claim(
 }
 
 /// Returns the will to store. A will that is denied now may be allowed by the time it fires, so such a will
-/// is also stored if [`UpgradeRule::AuthorizeWills`] is enabled.
+/// is also stored.
 fn stored_will(
     transaction: &LogEntryTransaction<'_>,
     claim: &ClaimCommand<'_>,
 ) -> Result<Option<WillRow>, ReadError> {
     let will = match claim.denied_will {
-        Some(will) if transaction.is_enabled(UpgradeRule::AuthorizeWills)? => Some(will),
+        Some(will) if !compat::skips_will_authorization(transaction)? => Some(will),
         _ => claim.will,
     };
     Ok(will.map(|will| WillRow {
@@ -156,19 +156,17 @@ fn begin_takeover(
     will: Option<WillRow>,
     has_ended: bool,
 ) -> Result<(), ReadError> {
-    let (tenant, is_ordered) = (keys::tenant(session_key)?, transaction.is_enabled(UpgradeRule::Ordering)?);
-    if will.is_none() && !is_ordered {
-        return Ok(());
-    }
-    let author = wills::author(session_key, &session.fingerprints)?;
-    let author = transaction.is_enabled(UpgradeRule::AuthorizeWills)?.then_some(author);
-    let key = keys::takeover_will(tenant, session.claim);
+    let (tenant, has_will) = (keys::tenant(session_key)?, will.is_some());
+    let author = Some(wills::author(session_key, &session.fingerprints)?);
     let due = transaction.time.saturating_add(DISCONNECT_GRACE_MS);
     let (message, delay_s) = will.map(|will| (will.message, will.delay_s)).unwrap_or_default();
-    transaction.mark(keys::timer(due, &key));
     let received = || query::in_flight(transaction, tenant, session.number).map(|state| state.received);
-    let received = (is_ordered && has_ended).then(received).transpose()?;
-    transaction.put(key, &WillRow { message, delay_s, due: Some(due), author, received });
+    let received = has_ended.then(received).transpose()?;
+    let row = WillRow { message, delay_s, due: Some(due), author, received };
+    let Some(row) = compat::wills::takeover_row(transaction, row, has_will)? else { return Ok(()) };
+    let key = keys::takeover_will(tenant, session.claim);
+    transaction.mark(keys::timer(due, &key));
+    transaction.put(key, &row);
     handovers::begin_step(transaction, session_key, session.claim)
 }
 
@@ -204,7 +202,7 @@ pub(super) fn end_takeovers(
     if takeovers.len() > TAKEOVERS_MAX {
         return Ok(Outcome::Unknown);
     }
-    let is_ordered = transaction.is_enabled(UpgradeRule::Ordering)?;
+    let is_ordered = !compat::lacks_handovers(transaction)?;
     let disposition = if is_ordered { WillDisposition::Undecided } else { WillDisposition::Held };
     for Takeover { client, claim } in takeovers {
         if keys::client(&client.0).is_ok() {
@@ -319,7 +317,7 @@ fn will_disposition(
     detach: &DetachCommand<'_>,
 ) -> Result<WillDisposition, ReadError> {
     Ok(match detach.will_check {
-        Some(check) if transaction.is_enabled(UpgradeRule::AuthorizeWills)? => match check {
+        Some(check) if !compat::skips_will_authorization(transaction)? => match check {
             WillAuthorization::AuthorizedUntil(until) if transaction.time < until => {
                 WillDisposition::Authorized
             }

@@ -9,16 +9,13 @@ use super::{progress, subscriptions};
 use crate::quota::cost;
 use crate::records::DeliveryProgressRow;
 use crate::transaction::LogEntryTransaction;
-use crate::{CopyInFlightCommand, InFlightCopy, Outcome, Position, UpgradeRule, keys};
+use crate::{CopyInFlightCommand, InFlightCopy, Outcome, Position, keys};
 
 /// Stores all copies and advances the cursors, or does neither if the copies exceed a quota.
 pub(super) fn store(
     transaction: &mut LogEntryTransaction<'_>,
     CopyInFlightCommand { session, copies, cursors }: &CopyInFlightCommand<'_>,
 ) -> Result<Outcome, ReadError> {
-    if !transaction.is_enabled(UpgradeRule::Ordering)? {
-        return Ok(Outcome::Unknown);
-    }
     let Some(mut row) = progress::reported_by(transaction, session)? else { return Ok(Outcome::TakenOver) };
     let (tenant, mut uncopied) = (session.tenant, in_flight(&row));
     row.copies.iter().flatten().for_each(|(position, _)| _ = uncopied.remove(position));

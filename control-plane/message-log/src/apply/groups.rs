@@ -9,12 +9,12 @@ use bytes::Bytes;
 use revoq_mqtt::{Topic, TopicFilter, matches};
 use revoq_rows::{ReadError, Reader as _, decode_row, prefix};
 
-use super::{POSITIONS_PER_STEP, QueueRejectionHandling, STEP_ROWS, publishing, queues};
+use super::{POSITIONS_PER_STEP, QueueRejectionHandling, STEP_ROWS, compat, publishing, queues};
 use crate::keys;
 use crate::query::in_flight_qos2;
 use crate::records::{DeliveryProgressRow, MessageRow, QueueRow, SharedSubscriptionRow};
 use crate::transaction::LogEntryTransaction;
-use crate::{Effect, Outcome, Position, RemoveSharedCommand, UpgradeRule};
+use crate::{Effect, Outcome, Position, RemoveSharedCommand};
 
 /// The maximum number of messages redistributed in one step. Each needs a position.
 const REDISTRIBUTED_MAX: usize = 256;
@@ -184,8 +184,7 @@ pub(super) fn remove_message(
     let Some(member) = transaction.queue(&keys::member(tenant, group, queue))? else {
         return Ok(Outcome::Unknown);
     };
-    if !transaction.is_enabled(UpgradeRule::Ordering)?
-        || !transaction.exists(&keys::queued(tenant, queue, message))?
+    if !transaction.exists(&keys::queued(tenant, queue, message))?
         || transaction.exists(&keys::connected_member(tenant, group, queue))?
         || in_flight_qos2(transaction, tenant, member.member())?.contains(&message)
     {
@@ -285,7 +284,7 @@ fn first_member(
             }
             from = number.0 + 1;
         }
-        if numbers.len() < most || from == to || !transaction.is_enabled(UpgradeRule::SearchAllMembers)? {
+        if numbers.len() < most || from == to || compat::limits_member_search(transaction)? {
             return Ok(None);
         }
     }

@@ -8,10 +8,10 @@
 
 use revoq_rows::ReadError;
 
-use super::wills;
+use super::{compat, wills};
 use crate::records::WillRow;
 use crate::transaction::LogEntryTransaction;
-use crate::{Client, ClientKey, Effect, Position, UpgradeRule, keys};
+use crate::{Client, ClientKey, Effect, Position, keys};
 
 /// Records a step for the client with this session key.
 pub(super) fn begin_step(
@@ -19,7 +19,7 @@ pub(super) fn begin_step(
     client: &[u8],
     step: Position,
 ) -> Result<(), ReadError> {
-    if transaction.is_enabled(UpgradeRule::Ordering)? {
+    if !compat::lacks_handovers(transaction)? {
         let key = keys::handover(client)?;
         let mut steps: Vec<Position> = transaction.row(&key)?.unwrap_or_default();
         steps.push(step);
@@ -51,8 +51,8 @@ pub(super) fn end_step(
     Ok(())
 }
 
-/// Tells the leader if the response to a claim must wait. Steps are not recorded before
-/// [`UpgradeRule::Ordering`], so a takeover or a pending will counts too.
+/// Tells the leader if the response to a claim must wait. Earlier releases record no steps,
+/// so a takeover or a pending will counts too.
 pub(super) fn report(
     transaction: &mut LogEntryTransaction<'_>,
     client: &Client<'_>,
@@ -62,8 +62,7 @@ pub(super) fn report(
     if is_takeover
         || transaction.exists(&keys::handover(&session)?)?
         || (transaction.has_events(client.tenant)? && transaction.exists(&keys::presence(&session)?)?)
-        || (transaction.may_have_unordered_wills()?
-            && transaction.exists(&keys::latest_pending_will(client))?)
+        || compat::wills::is_pending(transaction, client)?
     {
         transaction.effects.push(Effect::HandoverPending(ClientKey(session)));
     }

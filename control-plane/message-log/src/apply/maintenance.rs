@@ -4,13 +4,13 @@
 use revoq_rows::{ReadError, Reader as _};
 
 use super::{
-    STEP_ROWS, claims, discards, events, groups, offline_counts, publishing, queues, quotas, sessions, wills,
+    STEP_ROWS, claims, compat, discards, events, groups, publishing, queues, quotas, sessions, wills,
 };
 use crate::command::{LogCommand, PurgeCredentialCommand};
 use crate::process::Process;
 use crate::records::{NodeRow, PurgedCredentialRow, SessionRow};
 use crate::transaction::LogEntryTransaction;
-use crate::{MAINTENANCE_BATCH_MAX, Outcome, UpgradeRule, keys};
+use crate::{MAINTENANCE_BATCH_MAX, Outcome, keys};
 
 /// How long a claim may remain in flight, in milliseconds, if it was evaluated before its credential became
 /// invalid.
@@ -21,34 +21,33 @@ pub(super) fn perform(
     command: &LogCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     match command {
+        _ if compat::is_unknown(transaction, command)? => Ok(Outcome::Unknown),
         LogCommand::RegisterProcess(process) => register_process(transaction, *process),
         LogCommand::Tick => tick(transaction),
         LogCommand::ProcessLost(process) => handle_process_lost(transaction, process),
         LogCommand::Purge(target) => step(transaction, std::slice::from_ref(target), purge),
         LogCommand::Sweep(sweep) => step(transaction, std::slice::from_ref(sweep), queues::sweep),
-        LogCommand::PurgeCredentials(_)
-        | LogCommand::SweepQueues(_)
-        | LogCommand::SetPurgeCursor(_)
-        | LogCommand::CountSessions
-            if !transaction.is_enabled(UpgradeRule::IncrementalMaintenance)? =>
-        {
-            Ok(Outcome::Unknown)
-        }
         LogCommand::PurgeCredentials(targets) => step(transaction, targets, purge),
         LogCommand::SweepQueues(sweeps) => step(transaction, sweeps, queues::sweep),
         LogCommand::SetPurgeCursor(cursor) => {
             transaction.put(keys::purge_cursor(), cursor);
             Ok(Outcome::Done)
         }
-        LogCommand::CountSessions => offline_counts::count_existing(transaction),
+        LogCommand::CountSessions => compat::session_counts::count_existing(transaction),
         LogCommand::Discard(discard) => discards::perform(transaction, discard),
         LogCommand::Enable(rule) => {
             transaction.enable(*rule);
             Ok(Outcome::Done)
         }
         LogCommand::DecideWills(decisions) => wills::decide(transaction, decisions),
-        LogCommand::SetQuotas(limits) => quotas::set(transaction, limits),
-        LogCommand::SetTenantQuota { tenant, settings } => quotas::set_tenant(transaction, tenant, settings),
+        LogCommand::SetQuotas(limits) => {
+            transaction.set_quotas(*limits);
+            Ok(Outcome::Done)
+        }
+        LogCommand::SetTenantQuota { tenant, settings } if keys::is_tenant(tenant) => {
+            transaction.set_quota_settings(tenant, *settings);
+            Ok(Outcome::Done)
+        }
         LogCommand::Webhook(command) => super::webhooks::perform(transaction, command),
         LogCommand::Evict(evict) => quotas::evict(transaction, evict),
         LogCommand::EndTakeovers(takeovers) => claims::end_takeovers(transaction, takeovers),

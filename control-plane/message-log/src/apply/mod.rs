@@ -5,6 +5,7 @@
 //! an existing command.
 
 mod claims;
+mod compat;
 mod copies;
 mod discards;
 mod events;
@@ -140,9 +141,7 @@ fn must_defer(transaction: &LogEntryTransaction<'_>, command: &LogCommand<'_>) -
         LogCommand::FetchRetained(_) | LogCommand::PublishShared(_) => return Ok(!transaction.may_copy()),
         _ => return Ok(false),
     };
-    if (groups.len() > GROUPS_MAX || routed.is_some())
-        && transaction.is_enabled(crate::UpgradeRule::CompleteDelivery)?
-    {
+    if (groups.len() > GROUPS_MAX || routed.is_some()) && !compat::truncates_groups(transaction)? {
         return Ok(!transaction.may_copy() || transaction.positions_left() <= POSITIONS_PER_STEP);
     }
     Ok(!groups.is_empty() && !transaction.may_copy())
@@ -195,6 +194,7 @@ fn perform<'b>(
     }
     let position = origin.position;
     match command {
+        _ if compat::is_unknown(transaction, command)? => Ok(Outcome::Unknown),
         LogCommand::Claim(claim) => claims::claim(transaction, origin, claim),
         LogCommand::Detach(detach) => claims::detach(transaction, detach),
         LogCommand::Reattach { client, claim } => {

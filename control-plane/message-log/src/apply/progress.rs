@@ -4,12 +4,12 @@ use std::borrow::Cow;
 
 use revoq_rows::ReadError;
 
-use super::{copies, handovers, offline_counts, queues};
+use super::{compat, copies, handovers, offline_counts, queues};
 use crate::command::{InFlightMessage, Session};
 use crate::keys;
 use crate::records::{ConsumerActivity, DeliveryProgressRow, QueueMembership, SessionTally};
 use crate::transaction::LogEntryTransaction;
-use crate::{Outcome, Position, UpgradeRule};
+use crate::{Outcome, Position};
 
 /// Whether the session is persistent and this claim is still current.
 pub(super) fn is_current(
@@ -36,7 +36,7 @@ pub(super) fn claim(
     taken_over: Option<Position>,
 ) -> Result<Vec<(u64, Position)>, ReadError> {
     let key = keys::progress(session.tenant, session.number);
-    let tally = transaction.is_enabled(UpgradeRule::IncrementalMaintenance)?.then(SessionTally::default);
+    let tally = (!compat::lacks_session_counts(transaction)?).then(SessionTally::default);
     let new = DeliveryProgressRow { floor: session.claim, tally, ..DeliveryProgressRow::default() };
     let mut row = if session.number == session.claim { new } else { transaction.row(&key)?.unwrap_or(new) };
     (row.claim, row.previous_claim, row.activity) = (session.claim, taken_over, transaction.activity());

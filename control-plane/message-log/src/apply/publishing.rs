@@ -8,13 +8,13 @@ use revoq_message::{ClockEpoch, ExpiryState, Message, MonotonicMillis};
 use revoq_mqtt::{QoS, Topic};
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{QueueRejectionHandling, groups, handovers, progress, queues, quotas};
+use super::{QueueRejectionHandling, compat, groups, handovers, progress, quotas};
 use crate::command::{GROUPS_MAX, PublishCommand, Session, SharedPublishCommand};
 use crate::quota::cost;
 use crate::records::{MessageRow, QueueMembership, QueueRow, RetainedRow, SessionRow, WillRow};
 use crate::topics::TopicLevels;
 use crate::transaction::{LogEntryTransaction, STEP_ROWS};
-use crate::{Client, Effect, Outcome, Position, UpgradeRule};
+use crate::{Client, Effect, Outcome, Position};
 use crate::{keys, webhook};
 
 /// The maximum number of shared subscriptions for one message. Each gets a copy with its own position, and all
@@ -85,7 +85,7 @@ fn is_superseded(
     claim: Position,
 ) -> Result<bool, ReadError> {
     Ok(transaction.row::<SessionRow>(&keys::session(client))?.is_none_or(|session| session.claim > claim)
-        && transaction.is_enabled(UpgradeRule::Ordering)?
+        && !compat::lacks_handovers(transaction)?
         && !handovers::is_in_progress(transaction, client.tenant, claim)?)
 }
 
@@ -97,9 +97,7 @@ fn select_groups<'a>(
     message: &Bytes,
     (listed, routed): (&'a [u64], Option<&[u64]>),
 ) -> Result<Option<Cow<'a, [u64]>>, ReadError> {
-    if (listed.len() <= GROUPS_MAX && routed.is_none())
-        || !transaction.is_enabled(UpgradeRule::CompleteDelivery)?
-    {
+    if (listed.len() <= GROUPS_MAX && routed.is_none()) || compat::truncates_groups(transaction)? {
         return Ok(Some(Cow::Borrowed(&listed[..listed.len().min(GROUPS_MAX)])));
     }
     let selected: Cow<'a, [u64]> = match routed.zip(parse(message)) {
@@ -271,10 +269,8 @@ pub(super) fn enqueue_message(
 ) -> Result<Outcome, ReadError> {
     let filters = if transaction.has_quotas() {
         quotas::enqueue(transaction, (tenant, position), queues, cost(message.len()), admission)?
-    } else if fits_limit(transaction, tenant, message.len())? {
-        enqueue(transaction, tenant, position, queues)?
     } else {
-        Vec::new()
+        compat::limits::enqueue(transaction, tenant, position, queues, message.len())?
     };
     if filters.is_empty() {
         return Ok(Outcome::Full);
@@ -285,20 +281,6 @@ pub(super) fn enqueue_message(
     let message = message.clone();
     transaction.effects.push(Effect::Stored { position, publisher, filters: numbers, message });
     Ok(Outcome::Published(true))
-}
-
-/// Before quotas are in force, checks a message against the entry's limit, and counts the message as dropped
-/// if it does not fit.
-fn fits_limit(
-    transaction: &mut LogEntryTransaction<'_>,
-    tenant: &str,
-    len: usize,
-) -> Result<bool, ReadError> {
-    let limit = transaction.limits.queue_bytes;
-    let usage = transaction.usage(tenant)?;
-    let fits = usage.queued_bytes + len as u64 <= limit;
-    usage.dropped += u64::from(!fits);
-    Ok(fits)
 }
 
 /// Stores a queued message, and charges it to its tenant.
@@ -332,7 +314,7 @@ pub(super) fn fetch(
     let key = keys::retained(tenant, topic.as_bytes());
     let Some(bytes) = transaction.get(&key)? else { return Ok(()) };
     let RetainedRow { position, message, expires } = decode_row(&key, &bytes)?;
-    if position != read || !(has_quotas || fits_limit(transaction, tenant, message.len())?) {
+    if position != read || !(has_quotas || compat::limits::may_queue(transaction, tenant, message.len())?) {
         return Ok(());
     }
     let position = transaction.advance();
@@ -358,26 +340,6 @@ pub(super) fn fetch(
     let row =
         MessageRow { publisher: Position::START, filters, message, expires, retained_for: Some(number) };
     put(transaction, tenant, position, &row)
-}
-
-/// Before quotas are in force, puts a message into the queues of filters.
-fn enqueue(
-    transaction: &mut LogEntryTransaction<'_>,
-    tenant: &str,
-    position: Position,
-    filters: Vec<(Vec<u8>, QueueRow)>,
-) -> Result<Vec<QueueMembership>, ReadError> {
-    let mut queued = Vec::with_capacity(filters.len());
-    for (key, mut row) in filters {
-        transaction.put(keys::queued(tenant, row.number, position), &row.count);
-        row.count += 1;
-        queued.push(QueueMembership { filter: row.number, only: row.only });
-        if row.count - row.before > transaction.limits.queue_messages {
-            queues::make_room(transaction, tenant, &mut row)?;
-        }
-        transaction.put_queue(key, row);
-    }
-    Ok(queued)
 }
 
 /// Returns the filters of persistent sessions and webhooks that match a topic. Only webhooks queue QoS 0.
@@ -449,7 +411,7 @@ fn exceeds_retained_quota(
         usage.retained - freed_messages < quota.retained_messages
             && usage.retained_usage() - freed_bytes + cost(len) <= quota.retained_bytes
     };
-    if fits(0, 0) || !transaction.is_enabled(UpgradeRule::CompleteDelivery)? {
+    if fits(0, 0) || compat::loses_replaced_retained(transaction)? {
         return Ok(false);
     }
     let key = keys::retained(tenant, parsed.topic().as_bytes());
@@ -496,14 +458,10 @@ fn may_retain(
     len: usize,
     replaced: usize,
 ) -> Result<bool, ReadError> {
-    let (limits, quota) = (transaction.limits, transaction.quota(tenant)?);
-    let usage = transaction.usage(tenant)?;
-    let Some(quota) = quota else {
-        let fits = usage.retained < limits.retained_messages
-            && usage.retained_bytes + len as u64 <= limits.retained_bytes;
-        usage.dropped += u64::from(!fits);
-        return Ok(fits);
+    let Some(quota) = transaction.quota(tenant)? else {
+        return compat::limits::may_retain(transaction, tenant, len);
     };
+    let usage = transaction.usage(tenant)?;
     let fits = len <= replaced
         || (usage.retained < quota.retained_messages
             && usage.retained_usage() + cost(len) <= quota.retained_bytes);

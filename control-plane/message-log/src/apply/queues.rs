@@ -2,15 +2,11 @@
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::STEP_ROWS;
+use super::compat;
 use crate::command::SweepQueueCommand;
-use crate::records::{MessageRow, QueueMembership, QueueRow};
+use crate::records::{MessageRow, QueueMembership};
 use crate::transaction::LogEntryTransaction;
-use crate::{Position, UpgradeRule, keys, quota};
-
-/// A full queue drops `limit / EVICTION_DIVISOR` extra messages at a time, because finding the oldest message
-/// costs more than handling a message.
-const EVICTION_DIVISOR: u64 = 8;
+use crate::{Position, keys, quota};
 
 /// Removes a message from the queues that `is_selected` selects. Returns `true` if no other queue holds the
 /// message, in which case the message is deleted.
@@ -101,33 +97,6 @@ pub(super) fn cancel_expiry(
     Ok(())
 }
 
-/// Finds the current head of a filter's queue, and drops the oldest messages if the queue is still too long.
-/// Messages finished out of order still count toward the length, because finding them would cost more than it
-/// saves. Used only before quotas are in force.
-pub(super) fn make_room(
-    transaction: &mut LogEntryTransaction<'_>,
-    tenant: &str,
-    row: &mut QueueRow,
-) -> Result<(), ReadError> {
-    let limit = transaction.limits.queue_messages.max(1);
-    let mut enough = limit;
-    let to = keys::queued(tenant, row.number, Position(u64::MAX));
-    // The first row usually shows that nothing needs to be dropped.
-    for rows in [1, STEP_ROWS] {
-        let from = keys::queued(tenant, row.number, row.first);
-        for (key, bytes) in transaction.scan(&from, &to, rows)? {
-            (row.first, row.before) = (keys::last_number(&key)?, decode_row(&key, &bytes)?);
-            if row.count - row.before <= enough {
-                return Ok(());
-            }
-            enough = limit - limit / EVICTION_DIVISOR;
-            release(transaction, tenant, row.first, |queued| queued.filter == row.number)?;
-            transaction.usage(tenant)?.dropped += 1;
-        }
-    }
-    Ok(())
-}
-
 /// Marks a queue as a sweep candidate until it is empty, because it holds messages that no session will remove.
 pub(super) fn schedule_sweep(
     transaction: &mut LogEntryTransaction<'_>,
@@ -135,7 +104,7 @@ pub(super) fn schedule_sweep(
     filter: Position,
 ) -> Result<(), ReadError> {
     let key = keys::sweep_candidate(tenant, filter);
-    if !transaction.exists(&key)? && transaction.is_enabled(UpgradeRule::IncrementalMaintenance)? {
+    if !transaction.exists(&key)? && !compat::lacks_sweep_index(transaction)? {
         transaction.mark(key);
     }
     Ok(())

@@ -1,6 +1,6 @@
-//! Admission and eviction under [`UpgradeRule::Quotas`]. [`crate::quota`] gives the overview.
+//! Admission and eviction under quotas. [`crate::quota`] gives the overview.
 
-use revoq_credentials::settings::quota::{QueueOverflowPolicy, QuotaSettings};
+use revoq_credentials::settings::quota::QueueOverflowPolicy;
 use revoq_rows::{ReadError, Reader as _};
 
 use super::queues;
@@ -8,7 +8,7 @@ use crate::backlog::{self, ConsumerState};
 use crate::command::{EVICTED_QUEUES_MAX, EvictCommand};
 use crate::records::{QueueMembership, QueueRow};
 use crate::transaction::{EvictionBudget, LogEntryTransaction};
-use crate::{ClusterQuotas, Outcome, Position, TenantQuota, UpgradeRule, keys};
+use crate::{Outcome, Position, TenantQuota, keys};
 
 /// The maximum number of subscribers examined to decide whether a queue is being consumed.
 const SUBSCRIBERS_CHECKED: usize = 8;
@@ -45,29 +45,6 @@ enum QueueQuotaVerdict {
         messages: u64,
     },
     Reject,
-}
-
-pub(super) fn set(
-    transaction: &mut LogEntryTransaction<'_>,
-    quotas: &ClusterQuotas,
-) -> Result<Outcome, ReadError> {
-    if !transaction.is_enabled(UpgradeRule::Quotas)? {
-        return Ok(Outcome::Unknown);
-    }
-    transaction.set_quotas(*quotas);
-    Ok(Outcome::Done)
-}
-
-pub(super) fn set_tenant(
-    transaction: &mut LogEntryTransaction<'_>,
-    tenant: &str,
-    settings: &QuotaSettings,
-) -> Result<Outcome, ReadError> {
-    if !transaction.is_enabled(UpgradeRule::Quotas)? || !keys::is_tenant(tenant) {
-        return Ok(Outcome::Unknown);
-    }
-    transaction.set_quota_settings(tenant, *settings);
-    Ok(Outcome::Done)
 }
 
 /// Returns whether any of `queues` rejects a message, and if so counts the rejection.

@@ -2,10 +2,10 @@
 
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{groups, progress, subscriptions, wills};
+use super::{compat, groups, progress, subscriptions, wills};
 use crate::records::SessionRow;
 use crate::transaction::LogEntryTransaction;
-use crate::{Fingerprint, UpgradeRule, keys};
+use crate::{Fingerprint, keys};
 
 /// Handles the end of a session's connection. The will fires or is delayed, and the session goes offline or
 /// ends.
@@ -93,14 +93,14 @@ pub(super) fn end(
     Ok(())
 }
 
-/// Updates the index of sessions by credential. Earlier releases rewrite it even if nothing changes.
+/// Updates the index of sessions by credential.
 pub(super) fn index_credentials(
     transaction: &mut LogEntryTransaction<'_>,
     key: &[u8],
     before: &[Fingerprint],
     after: &[Fingerprint],
 ) -> Result<(), ReadError> {
-    if before != after || !transaction.is_enabled(UpgradeRule::IncrementalMaintenance)? {
+    if before != after || compat::rewrites_unchanged_rows(transaction)? {
         let entry = |fingerprint| [&keys::credential_sessions(fingerprint), key].concat();
         before.iter().for_each(|fingerprint| transaction.delete(entry(fingerprint)));
         after.iter().for_each(|fingerprint| transaction.mark(entry(fingerprint)));

@@ -5,14 +5,14 @@ use revoq_message::SubscriptionParameters;
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{groups, offline_counts, progress, publishing, queues};
+use super::{compat, groups, offline_counts, progress, publishing, queues};
 use crate::command::{FETCHED_MAX, FetchRetainedCommand, RetainedRef, Session, SubscribeCommand};
 use crate::keys;
 use crate::query::{DropCounts, retained};
 use crate::records::{QueueRow, SubscriptionRow};
 use crate::topics::shape;
 use crate::transaction::LogEntryTransaction;
-use crate::{Effect, Outcome, Position, RetainedCursor, UpgradeRule};
+use crate::{Effect, Outcome, Position, RetainedCursor};
 
 /// The maximum number of filter shapes per tenant. Each message is looked up once per shape.
 const SHAPES_MAX: usize = 256;
@@ -35,7 +35,7 @@ pub(super) fn subscribe(
         && is_queued
         && !has_retained
         && stored == terms
-        && transaction.is_enabled(UpgradeRule::IncrementalMaintenance)?
+        && !compat::rewrites_unchanged_rows(transaction)?
     {
         return Ok(Outcome::Subscribed { filter: *filter, is_new, since: *since });
     }
@@ -278,7 +278,7 @@ pub(super) fn fetch(
     fetch: &FetchRetainedCommand<'_>,
 ) -> Result<Outcome, ReadError> {
     let FetchRetainedCommand { session, filter, messages, next } = fetch;
-    if messages.is_empty() && transaction.is_enabled(UpgradeRule::Ordering)? {
+    if messages.is_empty() && !compat::lacks_cursor_updates(transaction)? {
         if progress::reported_by(transaction, session)?.is_none() {
             return Ok(Outcome::TakenOver);
         }

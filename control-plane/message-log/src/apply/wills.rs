@@ -7,12 +7,10 @@ use bytes::{Bytes, BytesMut};
 use revoq_message::{ClockEpoch, Message, MonotonicMillis};
 use revoq_rows::{ReadError, decode_row};
 
-use super::{QueueRejectionHandling, handovers, publishing};
+use super::{QueueRejectionHandling, compat, handovers, publishing};
 use crate::records::{PendingWillRow, UnconfirmedWillRow, WillAuthor};
 use crate::transaction::LogEntryTransaction;
-use crate::{
-    Client, ClientKey, Effect, Fingerprint, Outcome, Position, UpgradeRule, WILLS_MAX, WillDecision, keys,
-};
+use crate::{Client, ClientKey, Effect, Fingerprint, Outcome, Position, WILLS_MAX, WillDecision, keys};
 
 /// The usual maximum by which an encoded message exceeds [`Message::size`].
 const ENCODING_OVERHEAD_BYTES: usize = 32;
@@ -50,7 +48,7 @@ pub(super) fn fire_as(
     will: &[u8],
 ) -> Result<(), ReadError> {
     let client = author.as_ref().map(|author| session_key(tenant, author));
-    if !transaction.is_enabled(UpgradeRule::AuthorizeWills)? {
+    if compat::skips_will_authorization(transaction)? {
         return publish(transaction, tenant, client.as_deref(), will);
     }
     if decode(will).is_none() {
@@ -61,11 +59,7 @@ pub(super) fn fire_as(
     if let Some(client) = &client {
         handovers::begin_step(transaction, client, position)?;
     }
-    if !transaction.is_enabled(UpgradeRule::Ordering)?
-        && let Some(latest) = latest_key(&row)
-    {
-        transaction.put(latest, &position);
-    }
+    compat::wills::index(transaction, &row, position)?;
     transaction.put(keys::pending_will(position), &row);
     transaction.effects.push(Effect::WillPending(position));
     Ok(())
@@ -85,12 +79,7 @@ pub(super) fn decide(
         let key = keys::pending_will(*will);
         let Some(row) = transaction.row::<PendingWillRow>(&key)? else { continue };
         transaction.delete(key);
-        if transaction.may_have_unordered_wills()?
-            && let Some(latest) = latest_key(&row)
-            && transaction.row(&latest)? == Some(*will)
-        {
-            transaction.delete(latest);
-        }
+        compat::wills::unindex(transaction, &row, *will)?;
         let client = row.author.as_ref().map(|author| session_key(&row.tenant, author));
         if *is_authorized {
             publish(transaction, &row.tenant, client.as_deref(), &row.message)?;
@@ -129,7 +118,7 @@ pub(super) fn publish_at(
     }
     client.into_iter().try_for_each(|client| handovers::begin_step(transaction, client, position))?;
     let (author, is_ordered) =
-        (client.map(|client| ClientKey(client.to_vec())), transaction.is_enabled(UpgradeRule::Ordering)?);
+        (client.map(|client| ClientKey(client.to_vec())), !compat::lacks_handovers(transaction)?);
     let (since, stored_author) = (transaction.time, author.clone().filter(|_| is_ordered));
     let row = UnconfirmedWillRow { tenant, message: &message, since, author: stored_author };
     transaction.put(keys::unconfirmed_will(position), &row);
@@ -154,9 +143,4 @@ pub(super) fn confirm(
 
 fn decode(will: &[u8]) -> Option<Message> {
     Message::decode(&mut Bytes::copy_from_slice(will), ClockEpoch(0)).ok()
-}
-
-fn latest_key(row: &PendingWillRow) -> Option<Vec<u8>> {
-    let WillAuthor { device, client_id, .. } = row.author.as_ref()?;
-    Some(keys::latest_pending_will(&Client { tenant: &row.tenant, device, id: client_id }))
 }
