@@ -112,6 +112,7 @@ impl AckQueue {
 
     /// Returns the next acknowledgement that is ready to send.
     pub(crate) fn next(&mut self) -> Option<Packet> {
+        debug_assert!(self.pubacks <= self.waiting.len(), "only waiting PUBACKs use the receive quota");
         let PendingAck { kind, packet_id, result } = *self.waiting.front()?;
         let ack = Ack::new(packet_id, result?);
         self.waiting.pop_front();

@@ -30,6 +30,7 @@ impl OutboundAliases {
 
     /// Records that the alias from [`OutboundAliases::find`] was sent to the client.
     pub(crate) fn record(&mut self, topic: &Topic) {
+        debug_assert!(!self.topics.contains_key(topic), "a topic keeps its alias");
         if let Some(alias) = self.next() {
             self.topics.insert(topic.detached(), alias);
         }

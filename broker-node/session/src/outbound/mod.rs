@@ -465,6 +465,7 @@ impl OutboundState {
         };
         let awaited = PacketIdWaitState::after(delivery.qos()).filter(|_| reserved.is_none());
         let packet_id = awaited.and_then(|awaited| self.window.send(awaited)).or(reserved);
+        debug_assert!(awaited.is_none() || packet_id.is_some(), "QoS 1 and 2 need an open window");
         if !self.write(now, &packet, packet_id, expiry_s, mapped) {
             self.counters.dropped_too_large += 1;
             if let (Some(packet_id), Some(awaited)) = (packet_id, awaited) {

@@ -198,6 +198,7 @@ impl OutboundQueue {
             dropped += 1;
         }
         self.push(delivery, None);
+        debug_assert!(!self.exceeds(config), "an accepted message fits the limits");
         EnqueueResult::Queued { dropped }
     }
 
@@ -259,6 +260,8 @@ impl OutboundQueue {
     }
 
     fn push(&mut self, delivery: Delivery, packet_id: Option<PacketId>) {
+        debug_assert!(packet_id.is_none() || delivery.position().is_some(), "only stored messages reserve");
+        debug_assert!(self.len() > 0 || self.usage.bytes == 0, "an empty queue is charged nothing");
         self.usage.add(&delivery);
         self.may_expire |= delivery.message().properties().expiry_s.is_some();
         self.next += 1;
@@ -368,6 +371,7 @@ impl Extend<Delivery> for OutboundQueue {
 
 impl Qos2Queue {
     fn pop(&mut self) -> Option<Qos2Entry> {
+        debug_assert!(self.reserved <= self.waiting.len(), "the reserved messages are a prefix");
         let entry = self.waiting.pop_front()?;
         self.reserved = self.reserved.saturating_sub(1);
         if self.waiting.is_empty() {

@@ -257,6 +257,7 @@ impl SendWindow {
             return Some(fresh);
         }
         let freed = self.free.pop_front()?;
+        debug_assert!(self.slots[slot(freed)].is_none(), "a free identifier has no exchange");
         self.slots[slot(freed)] = Some(awaited);
         Some(freed)
     }
@@ -284,6 +285,10 @@ impl SendWindow {
 
     /// Cancels the reservation of an identifier. Returns true if it was freed immediately.
     pub(crate) fn cancel(&mut self, packet_id: PacketId) -> bool {
+        debug_assert!(
+            self.slots[slot(packet_id)].is_some_and(|state| !state.is_sent()),
+            "only an unsent reservation can be cancelled"
+        );
         let is_confirmed = self.is_confirmed(packet_id);
         if is_confirmed {
             self.free(packet_id);
@@ -295,17 +300,20 @@ impl SendWindow {
 
     /// Marks a QoS 2 PUBLISH as sent with its reserved identifier.
     pub(crate) fn send_reserved(&mut self, packet_id: PacketId) {
+        debug_assert!(self.is_confirmed(packet_id), "the log records an identifier before it is sent");
         self.slots[slot(packet_id)] = Some(PacketIdWaitState::PubRec);
         self.mark_sent(packet_id);
     }
 
     fn free(&mut self, packet_id: PacketId) {
+        debug_assert!(self.slots[slot(packet_id)].is_some(), "an identifier is freed once");
         self.slots[slot(packet_id)] = None;
         self.free.push_back(packet_id);
     }
 
     #[inline]
     fn mark_sent(&mut self, packet_id: PacketId) {
+        debug_assert!(self.has_quota(), "a new message stays within the client's Receive Maximum");
         if self.in_flight.stream != StreamId::CONTROL || !self.streams.is_empty() {
             self.streams.resize(self.slots.len(), StreamId::CONTROL);
             self.streams[slot(packet_id)] = self.in_flight.stream;
@@ -321,6 +329,7 @@ impl SendWindow {
         if let Some(delivery) = &delivery {
             self.memory.charge(delivery.message());
         }
+        debug_assert!(self.retransmit[slot(packet_id)].is_none(), "a kept packet is never overwritten");
         self.retransmit[slot(packet_id)] = Some(RetransmitEntry { sequence: self.next, delivery });
         self.next += 1;
     }
@@ -373,6 +382,7 @@ impl SendWindow {
 
     /// Records PUBREC for a stored message.
     pub(crate) fn await_pubrec_logged(&mut self, packet_id: PacketId) {
+        debug_assert!(self.position(packet_id).is_some(), "only a stored message waits for the log");
         self.slots[slot(packet_id)] = Some(PacketIdWaitState::PubRecLogged);
         self.in_flight.packets += usize::from(self.cancel_retransmission(packet_id));
     }
