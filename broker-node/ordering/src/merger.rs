@@ -83,6 +83,10 @@ impl HeldMessages {
 
     fn release(&mut self, delivery: &Delivery) {
         (self.messages, self.bytes) = (self.messages - 1, self.bytes - delivery.message().size());
+        debug_assert!(
+            self.messages > 0 || self.bytes == 0,
+            "a message is released with the size it was held at"
+        );
         self.tracker.iter().for_each(|tracker| tracker.release(delivery.message()));
     }
 }
@@ -124,6 +128,7 @@ impl SnapshotMerger {
             self.snapshots.insert(index, Snapshot::new(request, source, cursor.terms.stream));
         }
         let snapshot = &mut self.snapshots[index];
+        debug_assert_eq!(snapshot.request, request, "snapshots are in request order");
         snapshot.source = source;
         snapshot.cursors.push_back(cursor);
         snapshot
@@ -321,6 +326,7 @@ impl SnapshotMerger {
             }
         }
         snapshots[last].later.extend(rest);
+        debug_assert!(snapshots[0].earlier.is_empty(), "a snapshot starts once");
         snapshots[0].earlier = earlier;
     }
 
@@ -399,12 +405,14 @@ impl SnapshotMerger {
             self.held.release(delivery);
             self.record_overtaking(delivery);
         }
+        debug_assert_eq!(self.held.messages, 0, "every held message overtakes");
         released
     }
 
     /// Handles the end of the connection. Returns the held messages, which belong to the session.
     pub fn suspend(&mut self) -> Vec<Delivery> {
         let held = self.withdraw_held(|_| false);
+        debug_assert_eq!(self.held.messages, 0, "the session gets every held message");
         self.held.set_page_memory(0);
         for snapshot in &mut self.snapshots {
             snapshot.unload();
@@ -473,6 +481,7 @@ impl SnapshotMerger {
             index += 1;
         }
         if self.snapshots.is_empty() {
+            debug_assert_eq!(self.held.messages, 0, "no held message outlasts the snapshots");
             (self.snapshots, self.overtaken) = Default::default();
         }
         is_progress

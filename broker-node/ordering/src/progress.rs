@@ -88,6 +88,7 @@ impl SnapshotProgress {
 
     fn mark(&mut self, filter: &TopicFilter, next: Option<Topic>) -> u64 {
         self.last_position = (self.last_position + 1) | SYNTHETIC;
+        debug_assert!(self.marks.range(self.last_position..).next().is_none(), "marks are in delivery order");
         let checkpoint = Some(Checkpoint { filter: filter.clone(), next });
         self.marks.insert(self.last_position, Mark { checkpoint, state: MarkState::Finished });
         self.last_position
@@ -134,6 +135,7 @@ impl SnapshotProgress {
 
     /// Handles the session's progress, and removes from it what the log must not record.
     pub fn handle_progress(&mut self, progress: &mut DeliveryProgress) {
+        debug_assert!(self.unfinished <= self.marks.len(), "every unfinished message keeps its mark");
         if self.marks.is_empty() {
             return;
         }
