@@ -172,6 +172,10 @@ impl<T> AdmissionControl<T> {
                 return Some((client, Decision::Shed(self.bottleneck(queue))));
             }
         }
+        debug_assert!(
+            self.queues.iter().all(|queue| queue.len() <= crate::queue::WAITING_MAX),
+            "shedding precedes turns"
+        );
         if self.queues[CLAIM].len() > 0 && self.try_claim() {
             return Some((self.queues[CLAIM].pop(now)?, Decision::Claim));
         }

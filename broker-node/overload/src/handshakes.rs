@@ -45,6 +45,7 @@ impl Handshakes {
     }
 
     pub(crate) fn end(&mut self, now: u64, handshake: Handshake, has_responded: bool) {
+        debug_assert!(handshake.number.max(self.answered) <= self.started, "only a started handshake ends");
         let is_slow = handshake.since + PATIENCE_MIN_MS <= now;
         let is_unanswered = self.answered < handshake.number;
         if has_responded {

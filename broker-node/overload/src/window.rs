@@ -54,11 +54,13 @@ impl Window {
 
     /// Ends a request. `latency_ms` is `None` if the server did not complete it.
     pub fn end(&mut self, now: u64, latency_ms: Option<u64>) {
+        debug_assert!((1..=self.peak).contains(&self.in_flight), "a request ends once, after it began");
         self.in_flight -= 1;
         let ratio = latency_ms.map_or(0.0, |latency_ms| {
             self.record_latency(now, latency_ms);
             (self.base_ms + QUEUEING_MS) as f64 / latency_ms.max(1) as f64
         });
+        debug_assert!((LIMIT_MIN..=LIMIT_MAX).contains(&self.limit), "the window never closes or runs away");
         let step = GAIN * (ratio - 1.0 + LIMIT_MIN / self.limit).min(1.0);
         if step < 0.0 || self.limit < self.justified_limit() {
             self.limit = (self.limit + step).clamp(LIMIT_MIN, LIMIT_MAX);
