@@ -89,6 +89,7 @@ impl<V> RetainedTrie<V> {
         let levels: Vec<&[u8]> = topic.levels().take(RETAINED_LEVELS_MAX + 1).collect();
         let removed = self.root.remove(&levels)?;
         self.len -= 1;
+        debug_assert!(self.len > 0 || self.root.children.is_empty(), "no node is leaked");
         Some(removed)
     }
 

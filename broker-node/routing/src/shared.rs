@@ -84,6 +84,7 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
                 let group = LocalSharedGroup::new(stable_hash(filter.as_bytes()));
                 let index = match self.free.pop() {
                     Some(index) => {
+                        debug_assert!(self.groups[index].members.is_empty(), "a free slot has no members");
                         self.groups[index] = group;
                         index
                     }
@@ -116,6 +117,8 @@ impl<T: Copy + Eq + Hash, O: Clone> SharedSubscriptions<T, O> {
                 self.table.unsubscribe(&inner, index);
             }
         }
+        debug_assert_eq!(self.table.len(), self.len(), "every group is routed to exactly once");
+        debug_assert_eq!(self.len() + self.free.len(), self.groups.len(), "every slot is used or free");
         removed
     }
 

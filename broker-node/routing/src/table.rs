@@ -47,6 +47,7 @@ impl<T: Copy + Eq + Hash, O: Clone> SubscriptionTable<T, O> {
             self.exact.remove(filter.as_bytes(), target)
         };
         self.subscriptions -= usize::from(removed.is_some());
+        debug_assert!(self.filters() <= self.subscriptions, "every filter has a subscriber");
         removed.is_some()
     }
 

@@ -102,9 +102,11 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
         while self.node(at).is_empty() {
             let Some((parent, step)) = path.pop() else { break };
             self.nodes[parent as usize].unlink(step);
+            debug_assert_ne!(at, ROOT, "the root is never freed");
             self.free.push(at);
             at = parent;
         }
+        debug_assert!(self.filters > 0 || self.free.len() + 1 == self.nodes.len(), "no node is leaked");
         self.compact();
         Some(options)
     }
@@ -152,6 +154,7 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
             self.nodes.push(TrieNode::default());
             u32::try_from(self.nodes.len() - 1).expect("memory runs out before 2^32 nodes")
         });
+        debug_assert!(self.node(child).is_empty(), "a reused node has no subscribers or children");
         self.nodes[parent as usize].link(step, child, self.keys);
         child
     }
@@ -173,6 +176,7 @@ impl<T: Copy + Eq + Hash, O> FilterTrie<T, O> {
         }
         let nodes = std::mem::take(&mut self.nodes).into_iter().zip(free);
         self.nodes = nodes.filter(|(_, free)| !free).map(|(node, _)| node.reindex(&new_indexes)).collect();
+        debug_assert_eq!(self.nodes.len(), used, "no slot was freed twice");
         self.nodes.shrink_to(used * 2);
         self.free = Vec::new();
     }

@@ -130,6 +130,7 @@ impl<V> FilterIndex<V> {
     /// Calls `each` with the value of every filter that matches.
     pub(crate) fn matches<'a>(&'a self, tenant: u64, topic: &Topic, mut each: impl FnMut(&'a V)) {
         let Some(shapes) = self.tenants.get(&tenant) else { return };
+        debug_assert!((1..=SHAPES_MAX + 1).contains(&shapes.len()), "the lookups per message are bounded");
         let topic = HashedTopic::new(topic);
         for ShapeBucket { shape, filters } in shapes {
             if let Some(value) = topic.hash(*shape).and_then(|hash| filters.get(hash)) {
