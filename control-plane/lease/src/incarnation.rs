@@ -151,6 +151,8 @@ impl BrokerIncarnation {
 
     /// Adds a lease, keeping `leases` sorted by commit index with one entry per index.
     pub(crate) fn add_lease(&mut self, lease: TrackedLease) {
+        debug_assert!(self.leases.len() <= LEASES_MAX, "only the presumed lease may exceed the limit");
+        debug_assert!(!self.ended, "a process that has shut down gets no lease");
         let at = self.leases.partition_point(|other| other.commit < lease.commit);
         match self.leases.get_mut(at).filter(|other| other.commit == lease.commit) {
             Some(same) => same.lease_end = same.lease_end.max(lease.lease_end),
@@ -186,6 +188,10 @@ impl BrokerIncarnation {
         if let Some(lease) = merged {
             self.leases.push_front(lease);
         }
+        debug_assert!(
+            self.leases.iter().is_sorted_by(|a, b| a.commit < b.commit),
+            "leases are in commit order"
+        );
     }
 
     /// Records that the process has shut down, which ends all its leases.

@@ -262,6 +262,10 @@ impl LeaseTracker {
         if self.removed.is_empty() {
             return;
         }
+        debug_assert!(
+            self.removed.iter().all(|id| self.nodes.get(id).is_some_and(|node| node.removed.is_some())),
+            "only nodes without a row are forgotten"
+        );
         let longest = match self.terms.grace(now, 0) {
             LeaseGracePeriod::Bounded(grace) => with_margin(self.terms.lease_max(now) + grace),
             LeaseGracePeriod::Never => with_margin(self.terms.lease_max(now)),
@@ -336,6 +340,7 @@ impl LeaseTracker {
                 known.len() - 1
             }
         };
+        debug_assert!(known.len() <= INCARNATIONS_MAX, "a node's processes are bounded");
         Ok(&mut known[at])
     }
 
@@ -421,6 +426,7 @@ impl LeaseTracker {
                 return None;
             }
             let lease = self.process(renewal)?.grant(renewal.sequence, proof.commit)?;
+            debug_assert!(self.covers(proof.commit), "a leader grants only at revisions that it has proven");
             Some(LeaseGrant { renewal: *renewal, commit: proof.commit, lease })
         };
         batch.renewals.iter().filter_map(grant).collect()
