@@ -162,6 +162,7 @@ impl CommandQueue {
             self.bytes -= command.bytes.len();
             self.awaited -= u64::from(!command.is_deferrable);
         }
+        debug_assert!(!self.is_idle() || (self.bytes, self.awaited) == (0, 0), "responses free all room");
         FirstOrDuplicate::First
     }
 
@@ -281,6 +282,7 @@ impl CommandQueue {
             self.unsent = UnsentOutput::default();
         }
         if count > 0 {
+            debug_assert_eq!(first + count - 1, self.sent, "a frame's commands are consecutive");
             let deferrable = (deferrable > 0).then_some(deferrable);
             wire::put(&NodeToLeader::Commands { first, count, commands: &commands, deferrable }, &mut frame);
         }

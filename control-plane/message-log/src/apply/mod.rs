@@ -113,6 +113,7 @@ fn apply_node_batch(
             transaction.effects.push(Effect::Gap { to, expected: number });
             break;
         }
+        debug_assert!(rejected_before.is_some() || number == node.last + 1, "a new batch repeats no command");
         let origin = CommandOrigin { process: to, number, position: transaction.advance() };
         let (position, outcome) = match &command {
             None => (origin.position, Outcome::Unknown),

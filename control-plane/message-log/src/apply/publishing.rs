@@ -290,6 +290,7 @@ fn put(
     position: Position,
     row: &MessageRow<'_>,
 ) -> Result<(), ReadError> {
+    debug_assert!(!row.filters.is_empty(), "a stored message has a queue that will delete it");
     let key = keys::message(tenant, position);
     if let Some(expires) = row.expires {
         transaction.mark(keys::timer(expires, &key));

@@ -40,6 +40,7 @@ pub(super) fn go_offline(
 
 /// Stores an offline session, with a timer for its delayed will or its expiry, whichever is first.
 fn store_offline(transaction: &mut LogEntryTransaction<'_>, key: &[u8], mut session: SessionRow) {
+    debug_assert!(session.holder.is_none(), "a connected session has no timer");
     session.due = session.will.as_ref().and_then(|will| will.due).into_iter().chain(session.expires_at).min();
     if let Some(due) = session.due {
         transaction.mark(keys::timer(due, key));

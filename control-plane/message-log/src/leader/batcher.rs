@@ -214,9 +214,15 @@ impl EntryBatcher {
         (self.commands, self.bytes) = (self.commands - commands, self.bytes - bytes);
         let awaited: u64 = packed.iter().map(|batch: &QueuedBatch| batch.awaited).sum();
         self.awaited -= awaited;
+        debug_assert!(
+            !self.waiting.is_empty() || (self.commands, self.awaited, self.bytes) == (0, 0, 0),
+            "the totals match the queue"
+        );
+        debug_assert!(!packed.is_empty(), "an entry is due only if commands wait");
         self.entries += 1;
         self.next_at = now + self.interval(awaited);
         self.in_flight.push_back(bytes);
+        debug_assert!(self.in_flight.len() <= IN_FLIGHT_MAX, "the entries in flight are bounded");
         let batches = packed.iter().map(|QueuedBatch { from, first, commands, .. }| CommandBatch {
             from: *from,
             first: *first,
