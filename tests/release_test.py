@@ -17,7 +17,7 @@ class ReleaseTests(unittest.TestCase):
     def setUp(self):
         self.root = Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, self.root)
-        copied = [".gitignore", "tests/release", "tests/fuzz/main.rs", "tests/differential/generated.rs"]
+        copied = [".gitignore", "tests/release", "tests/adapter.sh", "tests/fuzz/main.rs", "tests/differential/generated.rs"]
         files = {name: (ROOT / name).read_text() for name in copied}
         files |= dict.fromkeys(["tests/run", "tests/kubernetes/suite", "benches/run"], SUITE)
         for name, text in files.items():
