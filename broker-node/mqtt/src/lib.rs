@@ -14,6 +14,21 @@
 //!
 //! Section numbers and statement numbers (`[MQTT-x.x.x-n]`) refer to MQTT 5.0 unless another version is
 //! named.
+//!
+//! # Example
+//!
+//! ```
+//! use bytes::BytesMut;
+//! use revoq_mqtt::{Connect, Packet, Peek, Version, decode, encode, peek};
+//!
+//! let packet = Packet::Connect(Box::new(Connect::new(Version::V5, "sensor-1".parse()?)));
+//! let mut buffer = BytesMut::new();
+//! encode(&packet, Version::V5, &mut buffer)?;
+//!
+//! assert_eq!(peek(&buffer, 1024)?, Peek::Frame(buffer.len()));
+//! assert_eq!(decode(buffer.freeze(), Version::V5)?, packet);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod encoded;
 mod error;
