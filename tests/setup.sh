@@ -4,6 +4,10 @@
 # Debian leaves sbin out of a non-root user's PATH.
 export PATH=$PWD/target/nextest/bin:$PATH:/usr/sbin:/sbin:$PWD/target/vault/bin
 
+# The commit of each release, oldest first.
+# shellcheck disable=SC2034
+released_commits=(0965c52 17c233c f75ae69)
+
 # skip TEXT…: reports what does not run, and why. tests/run repeats it in its summary.
 skip() {
   say "skipped: $*"
@@ -29,6 +33,18 @@ conda_package() {
   say "installing $2 into target/$1"
   rm -rf "target/$1"
   micromamba create --quiet --yes --prefix "$PWD/target/$1" --override-channels --channel conda-forge "$2" >/dev/null
+}
+
+# conda_tool NAME VERSION: puts conda-forge's build of a tool in PATH. Without micromamba, the tool must be there already.
+conda_tool() {
+  local directory=$PWD/target/$1-$2
+  if [ ! -f "$directory/installed" ] && command -v micromamba >/dev/null; then
+    conda_package "$1-$2" "$1=$2" || { sleep 5 && conda_package "$1-$2" "$1=$2"; } || die "cannot install $1 $2: see above"
+    # Last, so that an interrupted installation is repeated.
+    touch "$directory/installed"
+  fi
+  PATH=$directory/bin:$PATH
+  command -v "$1" >/dev/null || die "$1 is missing: install version $2, or micromamba so that this script can"
 }
 
 # Installs the earlier releases, and returns whether they are available. A failed build is an error.
