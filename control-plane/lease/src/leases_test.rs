@@ -1,9 +1,7 @@
 //! Unit tests for [`LeaseTracker`].
 use std::time::Duration;
 
-use revoq_credentials::{
-    LeaseGracePeriod, NodeFence, NodeFenceStep, NodeFencing, NodeId, Operation, Revision,
-};
+use revoq_credentials::{LeaseGracePeriod, NodeFence, NodeFenceStep, NodeFencing, NodeId, Revision};
 
 use super::*;
 
@@ -436,10 +434,7 @@ fn fenced_row(state: NodeFencing, revision: u64, is_removed: bool) -> BrokerNode
 }
 
 fn due_step(leases: &LeaseTracker, now: MonotonicTime) -> Option<NodeFenceStep> {
-    match leases.due_fence_steps(now, u64::MAX).pop()? {
-        Operation::FenceNode { step, .. } => Some(step),
-        other => panic!("unexpected {other:?}"),
-    }
+    leases.due_fence_steps(now, u64::MAX).pop().map(|(_, step)| step)
 }
 
 #[test]

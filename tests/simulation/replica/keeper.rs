@@ -174,7 +174,8 @@ impl SimulatedReplica {
     /// Returns the commands that fence nodes or reverse that.
     pub(crate) fn due_fence_steps(&mut self, now: SimulatedTime) -> Vec<Operation> {
         let (published, monotonic) = (self.machine.feed.revision(), self.monotonic(now));
-        self.leases(now).due_fence_steps(monotonic, published)
+        let due = self.leases(now).due_fence_steps(monotonic, published);
+        due.into_iter().map(|(node, step)| Operation::FenceNode { node, step }).collect()
     }
 
     /// Returns the lease duration.

@@ -1,7 +1,7 @@
 //! Decides when to commit that a node is fenced, and when to reverse it. See [`revoq_credentials::node_fence`].
 use std::time::Duration;
 
-use revoq_credentials::{NodeFence, NodeFenceStep, NodeFencing, NodeId, Operation};
+use revoq_credentials::{NodeFence, NodeFenceStep, NodeFencing, NodeId};
 
 use super::{LeaseTracker, TrackedNode};
 use crate::{FenceStatus, MonotonicTime, with_margin};
@@ -16,8 +16,8 @@ impl LeaseTracker {
         fences.filter(|fence| fence.state == NodeFencing::Pending).map(|fence| fence.revision.0).max()
     }
 
-    /// Returns the commands that are due. The tracker must know the terms as of `terms_revision`.
-    pub fn due_fence_steps(&self, now: MonotonicTime, terms_revision: u64) -> Vec<Operation> {
+    /// Returns the steps that are due. The tracker must know the terms as of `terms_revision`.
+    pub fn due_fence_steps(&self, now: MonotonicTime, terms_revision: u64) -> Vec<(NodeId, NodeFenceStep)> {
         let due = |(id, node): (&u64, &TrackedNode)| {
             let step = match &node.fence {
                 None => self.is_silent(now, node).then_some(NodeFenceStep::Begin)?,
@@ -27,7 +27,7 @@ impl LeaseTracker {
                     is_due.then_some(NodeFenceStep::Complete(fence.revision))?
                 }
             };
-            Some(Operation::FenceNode { node: NodeId(*id), step })
+            Some((NodeId(*id), step))
         };
         self.nodes.iter().filter(|_| self.settled()).filter_map(due).collect()
     }
@@ -69,14 +69,10 @@ impl LeaseTracker {
             })
     }
 
-    /// Returns the command that forgets a node after a long absence.
-    pub fn removal(&self, id: u64) -> Operation {
-        match self.nodes.get(&id).and_then(|node| node.fence.as_ref()).filter(|fence| fence.is_removed) {
-            Some(fence) => {
-                Operation::FenceNode { node: NodeId(id), step: NodeFenceStep::Complete(fence.revision) }
-            }
-            None => Operation::RemoveNode { node: NodeId(id) },
-        }
+    /// Returns the step that forgets a removed node after a long absence; `None` if the node is not removed yet.
+    pub fn final_step(&self, id: u64) -> Option<NodeFenceStep> {
+        let fence = self.nodes.get(&id)?.fence.as_ref()?;
+        fence.is_removed.then_some(NodeFenceStep::Complete(fence.revision))
     }
 }
 

@@ -1,12 +1,10 @@
 //! Events: the messages that the cluster itself publishes under `$revoq/events/`.
 //!
 //! `apply` derives presence events from claims. The leader derives credential and fence events from the audit
-//! log ([`next_batch`]). Both kinds are then published like wills.
+//! log. Both kinds are then published like wills.
 //!
 //! `apply` writes the topics and payloads to rows, so a change to either needs an
 //! [`UpgradeRule`](crate::UpgradeRule).
-
-mod audit;
 
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
@@ -16,7 +14,6 @@ use revoq_mqtt::{Publish, PublishProperties, QoS};
 use serde::Serialize;
 
 use crate::Position;
-pub use audit::next_batch;
 
 /// The maximum number of events in one [`EventBatch`].
 pub const EVENTS_MAX: usize = 256;
@@ -24,18 +21,22 @@ pub const EVENTS_MAX: usize = 256;
 /// An event of one tenant.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TenantEvent {
+    /// The tenant name.
     #[n(0)]
-    pub(crate) tenant: String,
+    pub tenant: String,
     /// Unix time in milliseconds.
     #[n(1)]
-    pub(crate) time: u64,
+    pub time: u64,
+    /// The type and its fields.
     #[n(2)]
-    pub(crate) body: EventBody,
+    pub body: EventBody,
 }
 
+/// The type of an event, and the fields of its payload.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
 #[serde(tag = "type")]
-pub(crate) enum EventBody {
+#[expect(missing_docs, reason = "the manual describes the payloads")]
+pub enum EventBody {
     #[n(0)]
     #[serde(rename = "presence.connected")]
     Connected(#[n(0)] Presence),
@@ -50,8 +51,9 @@ pub(crate) enum EventBody {
     Fence(#[n(0)] CompletedFence),
 }
 
+/// A connection that began or ended.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
-pub(crate) struct Presence {
+pub struct Presence {
     /// `None` for an anonymous client.
     #[n(0)]
     pub(crate) device: Option<String>,
@@ -66,33 +68,36 @@ pub(crate) struct Presence {
 
 /// The fields of an audit entry, and the device in its subject.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
-pub(crate) struct CredentialChange {
+#[expect(missing_docs, reason = "the manual describes the payloads")]
+pub struct CredentialChange {
     #[n(0)]
-    revision: u64,
+    pub revision: u64,
     #[n(1)]
-    action: String,
+    pub action: String,
     #[n(2)]
-    subject: String,
+    pub subject: String,
     #[n(3)]
-    device: Option<String>,
+    pub device: Option<String>,
     #[n(4)]
-    before: String,
+    pub before: String,
     #[n(5)]
-    after: String,
+    pub after: String,
     #[n(6)]
-    detail: String,
+    pub detail: String,
     #[n(7)]
-    actor: String,
+    pub actor: String,
 }
 
+/// A change that is in effect on every broker node.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
-pub(crate) struct CompletedFence {
+#[expect(missing_docs, reason = "the manual describes the payloads")]
+pub struct CompletedFence {
     #[n(0)]
-    revision: u64,
+    pub revision: u64,
     #[n(1)]
-    action: String,
+    pub action: String,
     #[n(2)]
-    sessions_cut: u64,
+    pub sessions_cut: u64,
 }
 
 #[derive(Serialize)]
@@ -107,11 +112,12 @@ struct EventPayload<'a> {
 /// The numbers of the last audit entries whose events are published.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct AuditCursor {
+    /// The entry of the last credential event.
     #[n(0)]
-    pub(crate) credentials: u64,
+    pub credentials: u64,
     /// Trails `credentials` while a fence is incomplete.
     #[n(1)]
-    pub(crate) fences: u64,
+    pub fences: u64,
 }
 
 /// See [`LogCommand::PublishEvents`](crate::LogCommand::PublishEvents).

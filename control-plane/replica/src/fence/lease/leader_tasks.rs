@@ -2,7 +2,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::Operation;
+use revoq_credentials::{NodeId, Operation};
 use revoq_lease::LeaseTracker;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -63,14 +63,19 @@ impl LeaseKeeper {
         }
         // Read first: the lease table catches up with every setting that was published before.
         let published = self.feed.revision();
-        self.leases(|leases| leases.due_fence_steps(moment(), published))
+        let due = self.leases(|leases| leases.due_fence_steps(moment(), published))?;
+        Ok(due.into_iter().map(|(node, step)| Operation::FenceNode { node, step }).collect())
     }
 
     /// Returns `None` if nothing is due or this replica is not the leader.
     fn due(&self, marks: &ChangeTracker) -> Option<DueLeaderTasks> {
         let settled = |leases: &mut LeaseTracker| {
             let gone = leases.forgettable_nodes(moment(), REMOVE_AFTER).into_iter().take(REMOVALS_MAX);
-            leases.settled().then(|| gone.map(|node| leases.removal(node)).collect::<Vec<_>>())
+            let removal = |id| match leases.final_step(id) {
+                Some(step) => Operation::FenceNode { node: NodeId(id), step },
+                None => Operation::RemoveNode { node: NodeId(id) },
+            };
+            leases.settled().then(|| gone.map(removal).collect::<Vec<_>>())
         };
         let removals = self.leases(settled).ok().flatten()?;
         let rotation = millis(self.ticket_rotation());

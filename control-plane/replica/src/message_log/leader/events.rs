@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use revoq_credentials::settings::events::EventSettings;
 use revoq_credentials::{Feature, SessionStorageMode, epoch, query as credentials};
-use revoq_message_log::{UpgradeRule, events, query};
+use revoq_message_log::{UpgradeRule, query};
 use revoq_rows::Reader;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::{LeaderCommand, LeaderContext};
+use super::{LeaderCommand, LeaderContext, audit_events};
 use crate::blocking::run_blocking;
 use crate::error::Error;
 
@@ -55,7 +55,7 @@ fn check(context: &LeaderContext) -> Result<Option<Vec<LeaderCommand>>, Error> {
         return Ok(Some(Vec::new()));
     }
     if let Some(epoch) = epoch::current(&state)?.filter(|epoch| epoch.first.0 <= log.applied())
-        && let Some(batch) = query::rewind_audit_cursor(&log, &epoch)?
+        && let Some(batch) = query::rewind_audit_cursor(&log, epoch.first.0, epoch.last_entry)?
     {
         return Ok(Some(vec![LeaderCommand::PublishEvents(batch)]));
     }
@@ -63,7 +63,7 @@ fn check(context: &LeaderContext) -> Result<Option<Vec<LeaderCommand>>, Error> {
     let mut commands = setting_changes(&log, &settings)?;
     if credentials::settings(&state)?.sessions == SessionStorageMode::Replicated {
         let Some(cursor) = query::audit_cursor(&log)? else { return Ok(Some(commands)) };
-        let batch = events::next_batch(&state, &settings, cursor, context.cluster.state.clock.now())?;
+        let batch = audit_events::next_batch(&state, &settings, cursor, context.cluster.state.clock.now())?;
         commands.extend(batch.map(LeaderCommand::PublishEvents));
     }
     Ok(Some(commands).filter(|commands| !commands.is_empty()))

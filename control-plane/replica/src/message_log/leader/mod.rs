@@ -10,6 +10,7 @@
 //! value is created once all entries of earlier leaders are applied. Losing the leadership drops it and
 //! closes all streams, and broker nodes resend their unacknowledged commands to the next leader.
 
+mod audit_events;
 mod disks;
 mod driver;
 mod drops;

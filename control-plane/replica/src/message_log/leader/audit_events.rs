@@ -4,19 +4,17 @@
 
 use revoq_credentials::settings::events::EventSettings;
 use revoq_credentials::{AuditEntry, Millis, audit, query};
+use revoq_message_log::events::{
+    AuditCursor, CompletedFence, CredentialChange, EVENTS_MAX, EventBatch, EventBody, TenantEvent,
+};
 use revoq_rows::{ReadError, Reader};
-
-use super::{AuditCursor, CompletedFence, CredentialChange, EVENTS_MAX, EventBatch, EventBody, TenantEvent};
 
 /// The audit entries that one batch examines for each kind of event.
 const ENTRIES_MAX: usize = EVENTS_MAX / 2;
 
 /// Returns the events after a cursor, from the credential state and its `settings`. Returns `None` if the
 /// cursor cannot advance, or if no tenant has events enabled.
-///
-/// # Errors
-/// Fails if a row cannot be read.
-pub fn next_batch(
+pub(super) fn next_batch(
     state: &dyn Reader,
     settings: &EventSettings,
     from: AuditCursor,
