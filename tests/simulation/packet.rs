@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
-use revoq_credentials::{Change, Event, Fingerprint, Operation, Principal, State};
+use revoq_credentials::{Change, Event, Fingerprint, Principal, State};
 use revoq_lease::{IncarnationId, LeaseRenewal, NodeFenceStatus, RevisionAck};
+use revoq_state::Operation;
 
 use crate::raft::RaftMessage;
 use crate::replica::CommandResult;

@@ -18,12 +18,13 @@ const EDGES: &[(&str, &[&str])] = &[
     ("revoq-overload", &[]),
     ("revoq-rows", &[]),
     ("revoq-credentials", &["revoq-mqtt", "revoq-rows"]),
+    ("revoq-state", &["revoq-credentials", "revoq-rows"]),
     ("revoq-message-log", &["revoq-credentials", "revoq-lease", "revoq-message", "revoq-mqtt", "revoq-rows"]),
     ("revoq-lease", &["revoq-credentials"]),
     ("revoq-process", &["revoq-proto"]),
     ("revoq-proto", &["revoq-credentials"]),
     ("revoq-consensus", &["revoq-proto", "revoq-rows"]),
-    ("revoq-pki", &["revoq-credentials", "revoq-proto", "revoq-rows"]),
+    ("revoq-pki", &["revoq-credentials", "revoq-proto", "revoq-rows", "revoq-state"]),
     ("revoq-api", &["revoq-credentials", "revoq-proto", "revoq-rows"]),
     (
         "revoq-replica",
@@ -37,6 +38,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "revoq-pki",
             "revoq-proto",
             "revoq-rows",
+            "revoq-state",
         ],
     ),
     (
@@ -52,6 +54,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "revoq-proto",
             "revoq-replica",
             "revoq-rows",
+            "revoq-state",
         ],
     ),
     ("revoq-web", &["revoq-api", "revoq-credentials", "revoq-proto"]),
@@ -67,6 +70,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "revoq-proto",
             "revoq-replica",
             "revoq-rows",
+            "revoq-state",
             "revoq-web",
         ],
     ),
@@ -130,6 +134,7 @@ const SANS_IO: &[&str] = &[
     "revoq-routing",
     "revoq-rows",
     "revoq-session",
+    "revoq-state",
     "revoq-message-log",
 ];
 /// Libraries that sans-IO crates must not use.
@@ -203,7 +208,8 @@ fn sans_io_crates_use_no_io_libraries() {
         }
     }
     let clippy_config = |name: &str| {
-        let control_plane = ["revoq-credentials", "revoq-lease", "revoq-rows", "revoq-message-log"];
+        let control_plane =
+            ["revoq-credentials", "revoq-lease", "revoq-rows", "revoq-message-log", "revoq-state"];
         let directory = if control_plane.contains(&name) { "control-plane" } else { "broker-node" };
         let file = super::root().join(directory).join(&name["revoq-".len()..]).join("clippy.toml");
         std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
@@ -242,6 +248,16 @@ fn web_depends_on_neither_tonic_nor_the_replica() {
     assert!(packages.contains("revoq-api"), "the graph was not read: {packages:?}");
     for banned in ["tonic", "revoq-replica"] {
         assert!(!packages.contains(banned), "see cargo tree -p revoq-web -e normal -i {banned}");
+    }
+}
+
+/// Otherwise every edit to the state machine would rebuild them.
+#[test]
+fn neither_the_broker_nor_the_cli_depends_on_the_state_machine() {
+    for package in ["revoq-admin", "revoq-broker", "revoq-web"] {
+        let packages = packages_in_graph(&["--package", package, "--edges", "normal,build"]);
+        assert!(packages.contains("revoq-credentials"), "the graph was not read: {packages:?}");
+        assert!(!packages.contains("revoq-state"), "see cargo tree -p {package} -e normal -i revoq-state");
     }
 }
 

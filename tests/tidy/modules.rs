@@ -80,6 +80,12 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The subjects of the state machine use each other, because one command changes several of them: deleting a
+/// tenant deletes its policies, which need a tenant. Its dependencies point one way between [`LAYERS`] instead.
+const STATE: &str = "control-plane/state/src";
+/// The modules of each subject. None may use a later one, of any subject.
+const LAYERS: &[&str] = &["rows", "command", "keys", "query", "plan", "apply"];
+
 /// The crate roots of the library and the binary. Their declarations and re-exports are not dependencies.
 const ROOTS: &[&str] = &["lib", "main"];
 
@@ -224,7 +230,7 @@ fn top_level_modules_form_no_cycle() {
     let libraries = files.iter().filter(|path| path.ends_with("src/lib.rs"));
     let sources: Vec<&Path> = libraries.filter_map(|path| path.parent()).collect();
     assert!(sources.len() > 15, "the sources were not found");
-    for source in sources {
+    for source in sources.into_iter().filter(|source| !source.ends_with(STATE)) {
         let cyclic = cyclic_modules(source, &files);
         assert!(cyclic.is_empty(), "{}: there is a cycle among {cyclic:?}", source.display());
     }
@@ -238,4 +244,37 @@ fn modules_are_listed_after_their_dependencies() {
             assert!(is_above, "{module} may use {other}, which is not listed before it in EDGES");
         }
     }
+}
+
+#[test]
+fn layers_of_the_state_machine_use_only_earlier_layers() {
+    let (source, mut checked) = (root().join(STATE), 0);
+    for file in tracked(&[".rs"]) {
+        let Ok(module) = file.strip_prefix(&source).map(|path| path.with_extension("")) else { continue };
+        let layer = module.iter().find_map(|name| LAYERS.iter().position(|layer| name == *layer));
+        let Some(layer) = layer else { continue };
+        for line in read(&file).lines().filter(|line| !line.trim_start().starts_with("//")) {
+            let mut paths = line.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
+            let is_later = |name: &str| LAYERS[layer + 1..].contains(&name);
+            let later = paths.find(|path| path.rsplit("::").skip(1).any(is_later));
+            assert_eq!(later, None, "{}", file.display());
+        }
+        checked += 1;
+    }
+    assert!(checked > 50, "the sources were not found");
+}
+
+/// The subjects share one key space.
+#[test]
+fn each_table_of_the_state_machine_has_its_own_documented_prefix() {
+    let (source, mut prefixes) = (root().join(STATE), BTreeSet::new());
+    for file in tracked(&["/keys.rs"]).iter().filter(|path| path.starts_with(&source)) {
+        let text = read(file);
+        let literals = text.split('"').skip(1).step_by(2);
+        for prefix in literals.filter(|literal| literal.len() == 2) {
+            assert!(prefixes.insert(prefix.to_owned()), "{}: {prefix} is taken", file.display());
+            assert!(text.contains(&format!("//! | `{prefix}` |")), "{}: document {prefix}", file.display());
+        }
+    }
+    assert!(prefixes.len() > 50, "the keys were not found");
 }

@@ -8,7 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
-use revoq_credentials::will::WillDenial;
+use revoq_credentials::admission::will::WillDenial;
 use revoq_mqtt::ReasonCode;
 use revoq_overload::Bottleneck;
 

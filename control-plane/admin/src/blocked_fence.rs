@@ -2,7 +2,7 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use revoq_credentials::node_fence::{UNKNOWN_BROKERS, UNKNOWN_BROKERS_ADVICE};
+use revoq_credentials::records::node_fence::{UNKNOWN_BROKERS, UNKNOWN_BROKERS_ADVICE};
 use revoq_proto::v1::{FenceNode, FenceState, FenceUpdate};
 
 /// The maximum number of nodes that are named.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use revoq_credentials::query::search::IdentifierQuery;
+use revoq_credentials::ids::IdentifierQuery;
 use revoq_credentials::{DeviceCredential, DeviceName, TenantName};
 use revoq_proto::v1;
 

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_consensus::{Group, Machine};
-use revoq_credentials::{SessionStorageMode, query};
+use revoq_credentials::SessionStorageMode;
 use revoq_replica::Error;
 use revoq_replica::plane::ControlPlane;
+use revoq_state::query;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 

@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::query;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::cluster::bootstrap::InitialMajority;
 use revoq_replica::plane::ControlPlane;
+use revoq_state::query;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;

@@ -2,8 +2,8 @@
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use revoq_credentials::query;
 use revoq_replica::cluster::Cluster;
+use revoq_state::query;
 
 #[derive(Default)]
 pub(crate) struct KeyMetrics {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use revoq_api::{Api, AuthenticatedCaller};
 use revoq_consensus::{Features, Group, Status, Store};
-use revoq_credentials::{NodeKind, Operation, Outcome, features, query};
+use revoq_credentials::{NodeKind, Outcome, features};
 use revoq_operations::{AccessControl, AdminOperations, NodeOperations};
 use revoq_pki::{Keyring, SecretServerKey};
 use revoq_proto::listen::again;
@@ -26,6 +26,7 @@ use revoq_replica::state::GROUP;
 use revoq_replica::state::cluster_clock::ClusterClock;
 use revoq_replica::state::data::{DataDirectory, ReplicaMetadata};
 use revoq_replica::state::feed::{EventFeed, RING_BYTES_MAX};
+use revoq_state::{Operation, query};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};

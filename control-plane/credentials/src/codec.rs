@@ -4,6 +4,7 @@
 /// `Option`, where the derived implementation would decode it as `None`.
 ///
 /// With texts, also implements `Display`. They are frozen because `apply` writes them to the audit log.
+#[macro_export]
 macro_rules! numbered {
     ($Type:ident, $what:literal { $($Variant:ident = $code:literal: $text:literal),* $(,)? }) => {
         numbered!($Type, $what { $($Variant = $code),* });

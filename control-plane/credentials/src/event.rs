@@ -9,7 +9,6 @@ use crate::authority_path::{IssuerHold, KnownIntermediate, RevokedSerial};
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
 use crate::lineage::LineageChange;
 use crate::names::{DeviceName, NodeName, PolicyName, TenantName};
-use crate::packed_set::PackedEntry;
 use crate::policy::{Attachment, Policy, TopicMap};
 use crate::records::{AuthorityView, Drained, Node, NodeKind, SealedTicketKeys};
 use crate::state::{RevocationReason, State, Status};
@@ -26,7 +25,7 @@ pub struct Event {
     /// The caller.
     #[n(2)]
     pub actor: String,
-    /// The [action](crate::Operation::action).
+    /// The action.
     #[n(3)]
     pub action: String,
     /// The changes, in the order in which they must be applied.
@@ -212,21 +211,6 @@ pub struct Denial {
     pub not_after: Millis,
 }
 
-/// The state, reason and expiry time of a [`Denial`], without padding.
-pub(crate) type PackedDenial = (State, Option<RevocationReason>, [u8; 8]);
-
-impl From<Denial> for PackedEntry<PackedDenial> {
-    fn from(Denial { fingerprint, state, reason, not_after }: Denial) -> Self {
-        PackedEntry { fingerprint, value: (state, reason, not_after.0.to_ne_bytes()) }
-    }
-}
-
-impl From<PackedEntry<PackedDenial>> for Denial {
-    fn from(PackedEntry { fingerprint, value: (state, reason, end) }: PackedEntry<PackedDenial>) -> Denial {
-        Denial { fingerprint, state, reason, not_after: Millis(u64::from_ne_bytes(end)) }
-    }
-}
-
 /// The state of a device, which applies to all its credentials, whether they have a row or not.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct DeviceDenial {
@@ -247,7 +231,7 @@ pub struct DeviceDenial {
 
 impl DeviceDenial {
     /// Whether it denies nothing, and so is not stored.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         !self.status.state.is_denied() && !self.was_deleted
     }
 }
@@ -271,7 +255,7 @@ pub struct Peer {
 
 impl Peer {
     /// `None` for a replica, and for a broker node without a mesh address.
-    pub(crate) fn of(node: &Node) -> Option<Peer> {
+    pub fn of(node: &Node) -> Option<Peer> {
         let address = node.address.clone().filter(|_| node.kind == NodeKind::Broker)?;
         Some(Peer { node: node.id, name: node.name.clone(), address, fingerprint: node.fingerprint })
     }

@@ -1,31 +1,23 @@
 //! Limits on sizes and counts. A refusal names a limit by its constant in lower case.
 
-/// A limit on a count. The crate's model test runs with the small value, so that every run crosses the limit.
-macro_rules! count {
-    ($value:expr, model: $small:expr) => {
-        if cfg!(test) { $small } else { $value }
-    };
-}
-pub(crate) use count;
-
 /// The maximum number of tenants, excluding deleted ones.
-pub const TENANTS_MAX: u64 = count!(10_000, model: 3);
+pub const TENANTS_MAX: u64 = 10_000;
 /// The maximum number of authorities per tenant, excluding deleted ones.
-pub const AUTHORITIES_PER_TENANT_MAX: u64 = count!(100, model: 3);
+pub const AUTHORITIES_PER_TENANT_MAX: u64 = 100;
 /// The maximum number of authorities per tenant that await their certificate.
-pub const AUTHORITY_REQUESTS_PER_TENANT_MAX: u64 = count!(100, model: 2);
+pub const AUTHORITY_REQUESTS_PER_TENANT_MAX: u64 = 100;
 /// The maximum number of certificates above a subordinate authority, including the root.
-pub const AUTHORITY_ISSUERS_MAX: u64 = count!(5, model: 2);
+pub const AUTHORITY_ISSUERS_MAX: u64 = 5;
 /// The maximum number of certificates per device, excluding deleted ones. The number of devices is unlimited.
-pub const CERTIFICATES_PER_DEVICE_MAX: u32 = count!(1_000, model: 3);
+pub const CERTIFICATES_PER_DEVICE_MAX: u32 = 1_000;
 /// The maximum number of valid successors of a certificate. The first that connects supersedes the others.
-pub const UNUSED_SUCCESSORS_MAX: u64 = count!(10, model: 2);
+pub const UNUSED_SUCCESSORS_MAX: u64 = 10;
 /// The maximum size of a certificate signing request, including any text encoding.
 pub const CSR_BYTES_MAX: usize = 16_384;
 /// The maximum number of passwords per device, excluding deleted ones.
-pub const PASSWORDS_PER_DEVICE_MAX: usize = count!(100, model: 2);
+pub const PASSWORDS_PER_DEVICE_MAX: usize = 100;
 /// The maximum number of tokens per device, excluding deleted ones.
-pub const TOKENS_PER_DEVICE_MAX: usize = count!(100, model: 2);
+pub const TOKENS_PER_DEVICE_MAX: usize = 100;
 /// The maximum size of a JWT.
 pub const JWT_BYTES_MAX: usize = 16_384;
 /// The maximum length of an `iss`, `jti`, `kid`, audience, claim name or JWKS URL.
@@ -41,7 +33,7 @@ pub const JWT_REMOVED_KEYS_MAX: u64 = 256;
 /// The number of recent keys per JWT issuer that can be removed by their `kid`.
 pub const JWT_KNOWN_KEYS_MAX: usize = 1_024;
 /// The size of a tenant's listed JWT revocations. Further IDs are stored in a filter of fixed size.
-pub const JWT_REVOKED_BYTES_MAX: u64 = count!(16_777_216, model: 200);
+pub const JWT_REVOKED_BYTES_MAX: u64 = 16_777_216;
 /// How far `nbf` and `iat` may be in the future. `exp` has no tolerance.
 pub const JWT_CLOCK_SKEW_MS: u64 = 10_000;
 /// How long one verification of a JWT is valid. This bounds how long broker nodes must hold its denials.
@@ -67,48 +59,48 @@ pub const BCRYPT_COST_MAX: u32 = 14;
 /// The maximum length of the client identifier that a password is bound to.
 pub const CLIENT_ID_BYTES_MAX: usize = 1_024;
 /// The maximum number of labels per device.
-pub const LABELS_PER_DEVICE_MAX: usize = count!(64, model: 2);
+pub const LABELS_PER_DEVICE_MAX: usize = 64;
 /// The maximum number of policies per tenant.
-pub const POLICIES_PER_TENANT_MAX: usize = count!(10_000, model: 2);
+pub const POLICIES_PER_TENANT_MAX: usize = 10_000;
 /// The same limit until [`Feature::FilteredSubscriptions`](crate::Feature) is in use.
-pub const POLICIES_PER_TENANT_INITIAL: usize = count!(100, model: 2);
+pub const POLICIES_PER_TENANT_INITIAL: usize = 100;
 /// The maximum total [size](crate::Policy::size) of a tenant's policies, in bytes.
 pub const POLICY_BYTES_PER_TENANT_MAX: u64 = 16_777_216;
 /// The maximum number of policies that are attached to one device, to one label or to all clients.
-pub const POLICIES_PER_ATTACHMENT_MAX: usize = count!(100, model: 2);
+pub const POLICIES_PER_ATTACHMENT_MAX: usize = 100;
 /// The maximum number of policy attachments per tenant.
-pub const ATTACHMENTS_PER_TENANT_MAX: u64 = count!(10_000, model: 2);
+pub const ATTACHMENTS_PER_TENANT_MAX: u64 = 10_000;
 /// The maximum number of topic maps per tenant.
-pub const TOPIC_MAPS_PER_TENANT_MAX: usize = count!(10, model: 2);
+pub const TOPIC_MAPS_PER_TENANT_MAX: usize = 10;
 /// The maximum number of statements per policy.
-pub const STATEMENTS_PER_POLICY_MAX: usize = count!(100, model: 2);
+pub const STATEMENTS_PER_POLICY_MAX: usize = 100;
 /// The maximum length of a topic filter in a policy, before variables are substituted.
 pub const PATTERN_BYTES_MAX: usize = 1_024;
 /// The maximum length of a template for device names or labels.
 pub const TEMPLATE_BYTES_MAX: usize = 256;
 /// The maximum number of broker nodes and replicas combined.
-pub const NODES_MAX: u64 = count!(10_000, model: 3);
+pub const NODES_MAX: u64 = 10_000;
 /// The maximum number of broker nodes in the mesh. The leader and the broker nodes enforce it. `apply` must
 /// not, because earlier releases do not.
 pub const MESH_NODES_MAX: usize = 255;
 /// The maximum number of replicas in a resize request. Far above any practical cluster size.
-pub const REPLICAS_MAX: usize = count!(31, model: 3);
+pub const REPLICAS_MAX: usize = 31;
 /// The maximum number of broker node names with a drain request.
-pub const DRAINED_MAX: usize = count!(1_000, model: 2);
+pub const DRAINED_MAX: usize = 1_000;
 /// The longest drain period, in milliseconds.
 pub const DRAIN_DURATION_MS_MAX: u64 = 24 * 3_600_000;
 /// The maximum number of unexpired join tokens.
-pub const JOIN_TOKENS_MAX: u64 = count!(1_000, model: 2);
+pub const JOIN_TOKENS_MAX: u64 = 1_000;
 /// The maximum number of administrators.
-pub const ADMINISTRATORS_MAX: u64 = count!(1_000, model: 2);
+pub const ADMINISTRATORS_MAX: u64 = 1_000;
 /// The maximum number of request outcomes that are stored for retries.
-pub const REQUESTS_KEPT_MAX: u64 = count!(1_000_000, model: 2);
+pub const REQUESTS_KEPT_MAX: u64 = 1_000_000;
 /// How long a request outcome is stored, in milliseconds.
 pub const REQUEST_KEPT_MS: u64 = 24 * 3_600_000;
 /// The maximum number of console sessions and sign-in links combined.
-pub const SIGN_INS_MAX: u64 = count!(1_000, model: 2);
+pub const SIGN_INS_MAX: u64 = 1_000;
 /// The maximum number of node records in all stored fences. The oldest fences are pruned first.
-pub const KEPT_FENCE_NODES_MAX: u64 = count!(1_000_000, model: 2);
+pub const KEPT_FENCE_NODES_MAX: u64 = 1_000_000;
 /// The maximum length of an actor's name.
 pub const ACTOR_BYTES_MAX: usize = 256;
 /// The maximum length of a comment.
@@ -124,54 +116,66 @@ pub const DISTINGUISHED_NAME_BYTES_MAX: usize = 4_096;
 /// The maximum size of sealed keys.
 pub const SEALED_BYTES_MAX: usize = 65_536;
 /// The maximum number of intermediate certificates that can be registered with a leaf.
-pub const COMPANIONS_MAX: usize = count!(8, model: 2);
+pub const COMPANIONS_MAX: usize = 8;
 /// The maximum number of intermediates from earlier registrations that a new registration examines.
-pub const KNOWN_INTERMEDIATES_MAX: usize = count!(256, model: 3);
+pub const KNOWN_INTERMEDIATES_MAX: usize = 256;
 /// The maximum number of certificates that one command links to an authority.
-pub const LINK_MAX: usize = count!(10_000, model: 2);
+pub const LINK_MAX: usize = 10_000;
 /// The maximum number of linked certificates that an authority can deny while
 /// [`Feature::DurableRevocation`](crate::Feature) is not in use. They are then denied individually, and the
 /// event must fit into one message.
-pub const LINKED_PER_AUTHORITY_MAX: usize = count!(50_000, model: 2);
+pub const LINKED_PER_AUTHORITY_MAX: usize = 50_000;
 /// The maximum number of authorities per tenant including deleted ones, which stay in every view.
-pub const AUTHORITIES_WITH_DELETED_MAX: usize = count!(1_000, model: 3);
+pub const AUTHORITIES_WITH_DELETED_MAX: usize = 1_000;
 /// The maximum number of revoked serial numbers per tenant that matched no registered certificate.
-pub const REVOKED_SERIALS_PER_TENANT_MAX: u64 = count!(10_000, model: 2);
+pub const REVOKED_SERIALS_PER_TENANT_MAX: u64 = 10_000;
 /// The maximum number of serial numbers per tenant that were revoked in bulk and matched no certificate.
-pub const UNSEEN_SERIALS_PER_TENANT_MAX: u64 = count!(5_000_000, model: 2);
+pub const UNSEEN_SERIALS_PER_TENANT_MAX: u64 = 5_000_000;
 /// The maximum number of [known intermediates](crate::KnownIntermediate) per tenant.
 pub const ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX: u64 = 2_000;
 /// The maximum number of revocation list sources per tenant.
-pub const CRL_SOURCES_PER_TENANT_MAX: u64 = count!(1_000, model: 4);
+pub const CRL_SOURCES_PER_TENANT_MAX: u64 = 1_000;
 /// The maximum number of entries in all revocation lists of a tenant.
-pub const CRL_ENTRIES_PER_TENANT_MAX: u64 = count!(5_000_000, model: 16);
+pub const CRL_ENTRIES_PER_TENANT_MAX: u64 = 5_000_000;
 /// The maximum number of revocation list entries in one command.
-pub const CRL_BATCH_MAX: usize = count!(500, model: 2);
+pub const CRL_BATCH_MAX: usize = 500;
 /// The maximum number of known CA certificates that one revocation list puts on hold.
-pub const HELD_ISSUERS_PER_CRL_MAX: usize = count!(10_000, model: 2);
+pub const HELD_ISSUERS_PER_CRL_MAX: usize = 10_000;
 /// The maximum length of the URL of a revocation list.
 pub const URL_BYTES_MAX: usize = 2_048;
 /// The maximum number of rows that one repair command examines.
-pub const REPAIR_MAX: usize = count!(1_000, model: 2);
+pub const REPAIR_MAX: usize = 1_000;
 /// The maximum number of audit entries that one command prunes.
-pub const AUDIT_PRUNE_MAX: u64 = count!(1_000, model: 2);
+pub const AUDIT_PRUNE_MAX: u64 = 1_000;
 /// The maximum number of entries in one bulk request, and of operations in one batch.
 pub const BULK_ENTRIES_MAX: usize = 1_000;
 /// The maximum number of fingerprints in one usage report.
-pub const USAGE_REPORT_MAX: usize = count!(1_000, model: 2);
+pub const USAGE_REPORT_MAX: usize = 1_000;
 /// The maximum length of a setting's value.
 pub const SETTING_BYTES_MAX: usize = 256;
 /// The maximum number of rows in one page of a list.
-pub const PAGE_SIZE_MAX: usize = count!(1_000, model: 2);
+pub const PAGE_SIZE_MAX: usize = 1_000;
 
 /// The minimum interval between updates of a credential's `last_used`.
 pub const LAST_USED_RESOLUTION_MS: u64 = 60_000;
 /// How long after its notAfter a certificate stays in the denied set.
 pub const DENIED_AFTER_EXPIRY_MS: u64 = 30 * 24 * 3_600_000;
 /// The maximum number of denials, or stored request outcomes, that one command prunes.
-pub const PRUNE_MAX: usize = count!(100, model: 2);
+pub const PRUNE_MAX: usize = 100;
 
 /// The interval of the traffic samples of broker nodes, in seconds. It is part of the protocol.
 pub const TRAFFIC_INTERVAL_S: u64 = 5;
 /// The number of traffic samples that a broker node keeps per tenant.
 pub const TRAFFIC_SAMPLES: usize = 181;
+
+/// A wall clock within this many milliseconds of cluster time is considered correct and is used unadjusted.
+pub const SKEW_TOLERANCE_MS: u64 = 2_000;
+
+/// The maximum number of webhooks in a cluster.
+pub const WEBHOOKS_MAX: u64 = 512;
+/// The maximum number of webhooks in a tenant.
+pub const WEBHOOKS_PER_TENANT_MAX: u64 = 16;
+/// The maximum length of a webhook's topic filter.
+pub const WEBHOOK_FILTER_BYTES_MAX: usize = 1024;
+/// The maximum number of messages in one request.
+pub const WEBHOOK_BATCH_MAX: u32 = 1000;

@@ -5,7 +5,6 @@ use minicbor::{Decode, Encode};
 use crate::ids::{CertificateId, Millis, NodeId, Revision, TokenId};
 use crate::names::{NameError, shorten};
 use crate::state::State;
-use revoq_rows::ReadError;
 
 /// The outcome of a successful command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -146,20 +145,19 @@ impl Refusal {
             Refusal::Precondition { .. } => "failed_precondition",
         }
     }
+}
 
-    pub(crate) fn not_found(what: &str, value: &(impl ToString + ?Sized)) -> Refusal {
+#[expect(missing_docs, reason = "each constructs the variant of its name")]
+impl Refusal {
+    pub fn not_found(what: &str, value: &(impl ToString + ?Sized)) -> Refusal {
         Refusal::NotFound { what: what.to_owned(), value: value.to_string() }
     }
 
-    pub(crate) fn exists(what: &str, value: &(impl ToString + ?Sized), remedy: impl Into<String>) -> Refusal {
+    pub fn exists(what: &str, value: &(impl ToString + ?Sized), remedy: impl Into<String>) -> Refusal {
         Refusal::Exists { what: what.to_owned(), value: value.to_string(), remedy: remedy.into() }
     }
 
-    pub(crate) fn invalid(
-        field: &str,
-        value: &(impl ToString + ?Sized),
-        remedy: impl Into<String>,
-    ) -> Refusal {
+    pub fn invalid(field: &str, value: &(impl ToString + ?Sized), remedy: impl Into<String>) -> Refusal {
         Refusal::Invalid {
             field: field.to_owned(),
             value: shorten(&value.to_string()),
@@ -167,15 +165,15 @@ impl Refusal {
         }
     }
 
-    pub(crate) fn limit(name: &str, limit: u64, remedy: impl Into<String>) -> Refusal {
+    pub fn limit(name: &str, limit: u64, remedy: impl Into<String>) -> Refusal {
         Refusal::Limit { name: name.to_owned(), limit, remedy: remedy.into() }
     }
 
-    pub(crate) fn token(problem: impl Into<String>) -> Refusal {
+    pub fn token(problem: impl Into<String>) -> Refusal {
         Refusal::TokenInvalid { problem: problem.into() }
     }
 
-    pub(crate) fn precondition(
+    pub fn precondition(
         subject: impl Into<String>,
         problem: impl Into<String>,
         remedy: impl Into<String>,
@@ -188,15 +186,4 @@ impl From<NameError> for Refusal {
     fn from(error: NameError) -> Refusal {
         Refusal::invalid(error.field, &error.value, error.rule)
     }
-}
-
-/// Why a query failed.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// Reading the store failed.
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    /// The request was rejected.
-    #[error(transparent)]
-    Refused(#[from] Refusal),
 }

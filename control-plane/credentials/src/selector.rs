@@ -5,13 +5,7 @@ use std::fmt;
 use minicbor::{Decode, Encode};
 
 use crate::ids::{CertificateId, Fingerprint, Millis, Serial, TokenId};
-use crate::limits::count;
 use crate::names::{AuthorityName, DeviceName, LabelKey, LabelValue, TenantName, Username};
-
-/// The maximum number of credentials that one command can select. Each credential adds about 60 bytes to the
-/// command's event, which must fit into one 4 MiB message on the watch stream. Tenants and authorities are
-/// not expanded into credentials, so the limit does not apply to them.
-pub const SELECTOR_MATCH_MAX: usize = count!(50_000, model: 3);
 
 /// An issuer name in a selector.
 #[derive(Clone, PartialEq, Eq, Hash, Encode, Decode)]

@@ -85,7 +85,7 @@ numbered!(RevocationReason, "revocation reason" {
 
 impl RevocationReason {
     /// Whether the reason says that some private key is compromised.
-    pub(crate) fn is_compromise(self) -> bool {
+    pub fn is_compromise(self) -> bool {
         matches!(self, Self::KeyCompromise | Self::CaCompromise | Self::AaCompromise)
     }
 }

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use revoq_credentials::key_rotation::SealingKeyId;
 use revoq_rows::ReadError;
+use revoq_state::cluster::key_rotation::SealingKeyId;
 
 /// A key or certificate cannot be created or read.
 #[derive(Debug, thiserror::Error)]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use revoq_credentials::key_rotation::{SealingKeyId, SealingKeys};
+use revoq_state::cluster::key_rotation::{SealingKeyId, SealingKeys};
 use zeroize::Zeroizing;
 
 use crate::error::Error;

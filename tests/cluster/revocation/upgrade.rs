@@ -121,7 +121,7 @@ async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned_with_releases() 
 }
 
 /// The number of certificates exceeds the fixed limit only with `--long`. The model test of
-/// `revoq-credentials` covers the case with a limit of two.
+/// `revoq-state` covers the case with a limit of two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_root_above_too_many_certificates_waits_for_the_upgrade_with_releases() -> Result<()> {
     let released = UnpackedRelease::find(SECOND)?;

@@ -4,8 +4,8 @@
 
 use std::rc::Rc;
 
-use revoq_credentials::{NewCertificate, Operation};
 use revoq_lease::FenceStatus;
+use revoq_state::{NewCertificate, Operation};
 
 use super::devices::SimulatedDevice;
 use super::inventory::{AdminInventory, handshake_identity};

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use revoq_credentials::{
-    Administrator, Cluster, Command, Fingerprint, JoinToken, Millis, NewNode, Node, NodeId, NodeKind,
-    Operation, Outcome, Revision, Role, SealedTicketKeys, apply,
+    Administrator, Fingerprint, Millis, Node, NodeId, NodeKind, Outcome, Revision, Role, SealedTicketKeys,
 };
 use revoq_rows::MemoryStore;
+use revoq_state::{Cluster, Command, JoinToken, NewNode, Operation, apply};
 
 use super::devices::SimulatedDevice;
 use super::inventory::{AdminInventory, DAY_MS, authority, handshake_identity, name};

@@ -1,9 +1,10 @@
 //! The administrators' inventory of names, certificates and nodes. It may be out of date.
 
 use revoq_credentials::{
-    Authority, CertificateId, Fingerprint, Millis, NameError, NewCertificate, Principal, Serial, Status,
-    TenantName, TransportCredential,
+    Authority, CertificateId, Fingerprint, Millis, NameError, Principal, Serial, Status, TenantName,
+    TransportCredential,
 };
+use revoq_state::NewCertificate;
 
 use crate::broker::HandshakeIdentity;
 

@@ -1,8 +1,7 @@
 //! Random operations for the administrators.
 
-use revoq_credentials::{
-    Issuer, NewCertificate, NodeId, Operation, RevocationReason, SealedTicketKeys, Selector, Transition,
-};
+use revoq_credentials::{Issuer, NodeId, RevocationReason, SealedTicketKeys, Selector, Transition};
+use revoq_state::{NewCertificate, Operation};
 
 use super::initial_cluster::START_TIME;
 use super::inventory::{AdminInventory, DAY_MS, authority, name};

@@ -1,7 +1,7 @@
 //! A separate tenant for the end of a run. Its device is permitted regardless of what happened to the other
 //! tenants.
 
-use revoq_credentials::{NewCertificate, Operation};
+use revoq_state::{NewCertificate, Operation};
 
 use super::devices::SimulatedDevice;
 use super::initial_cluster::START_TIME;

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use revoq_credentials::AuditEntry;
 use revoq_credentials::audit::verify;
-use revoq_credentials::{AuditEntry, query};
 use revoq_rows::MemoryStore;
+use revoq_state::query;
 
 use super::Invariant;
 use crate::oracle::{InvariantContext, ObservedClusterEvent, ObservedOutcome};

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use revoq_credentials::{Operation, Outcome};
+use revoq_credentials::Outcome;
+use revoq_state::Operation;
 
 use super::ObservedClusterEvent;
 

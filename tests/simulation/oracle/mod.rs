@@ -7,8 +7,9 @@ mod reference;
 
 use std::rc::Rc;
 
-use revoq_credentials::{Operation, Principal, View};
+use revoq_credentials::{Principal, View};
 use revoq_lease::NodeFenceStatus;
+use revoq_state::Operation;
 
 pub(crate) use digest::StoreDigest;
 pub(crate) use history::{ObservedOutcome, OperationHistory, actor};

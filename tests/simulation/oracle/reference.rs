@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use revoq_credentials::{
-    AdmissionVerdict, Command, DeviceName, Event, Fingerprint, LeaseGracePeriod, Millis, NodeKind, Operation,
-    Principal, Revision, TenantName, TransportCredential, View, query,
+    AdmissionVerdict, DeviceName, Event, Fingerprint, LeaseGracePeriod, Millis, NodeKind, Principal,
+    Revision, TenantName, TransportCredential, View,
 };
+use revoq_state::{Command, Operation, query};
 
 use super::StoreDigest;
 use super::history::operation_id;

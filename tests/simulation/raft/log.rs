@@ -8,7 +8,7 @@ use std::rc::Rc;
 pub(crate) enum EntryPayload {
     /// The first entry of a term.
     Blank,
-    /// An encoded [`Command`](revoq_credentials::Command).
+    /// An encoded [`Command`](revoq_state::Command).
     Command(Rc<[u8]>),
     /// The membership from this entry onward.
     RaftMembership(Rc<RaftMembership>),

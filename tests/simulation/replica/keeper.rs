@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use revoq_credentials::{Operation, Settings, query};
+use revoq_credentials::Settings;
 use revoq_lease::{
     BrokerNodeRow, LeadershipProof, LeaseRenewal, LeaseTerms, LeaseTracker, MonotonicTime, RenewalBatch,
     RenewalError, RevisionAck,
 };
+use revoq_state::{Operation, query};
 
 use super::fences::PendingFence;
 use super::{LeadershipProofPurpose, SimulatedReplica, StateMachine};

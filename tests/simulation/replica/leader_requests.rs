@@ -3,7 +3,8 @@
 
 use std::rc::Rc;
 
-use revoq_credentials::{Fingerprint, Millis, Outcome, Principal, Revision, TransportCredential, query};
+use revoq_credentials::{Fingerprint, Millis, Outcome, Principal, Revision, TransportCredential};
+use revoq_state::query;
 
 use super::machine::CommandResult;
 use super::{LeadershipProofPurpose, SimulatedReplica};

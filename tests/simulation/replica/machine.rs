@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use revoq_credentials::{Change, Command, Event, Operation, Outcome, Refusal, Revision, apply};
+use revoq_credentials::{Change, Event, Outcome, Refusal, Revision};
 use revoq_rows::{MemoryStore, Write};
+use revoq_state::{Command, Operation, apply};
 
 use super::feed::{EventFeed, FeedEvent};
 use crate::clock::SimulatedTime;

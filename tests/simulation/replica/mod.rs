@@ -1,6 +1,6 @@
 //! A simulated control-plane replica: its log, state machine, leases, and streams to brokers and peers.
 //!
-//! It uses the real `revoq_credentials::apply` and `revoq_lease::LeaseTracker`, and drives them in the same
+//! It uses the real `revoq_state::apply` and `revoq_lease::LeaseTracker`, and drives them in the same
 //! order as control-plane/replica. Each file names the code that it models.
 
 mod feed;

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use revoq_credentials::query::{self, SnapshotCursor};
 use revoq_credentials::{Change, Event};
+use revoq_state::query::{self, SnapshotCursor};
 
 use super::watchers::BrokerWatcher;
 use super::{FeedReadResult, SimulatedReplica, StateMachine};

@@ -3,8 +3,8 @@
 
 use std::rc::Rc;
 
-use revoq_credentials::{Command, Operation};
 use revoq_lease::LeadershipProof;
+use revoq_state::{Command, Operation};
 
 use super::{LeadershipProofPurpose, SimulatedReplica};
 use crate::clock::{SECOND, SimulatedTime};

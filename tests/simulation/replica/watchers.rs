@@ -4,8 +4,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use revoq_credentials::{NodeId, query};
+use revoq_credentials::NodeId;
 use revoq_lease::{IncarnationId, LeaseRenewal, RevisionAck, SessionCutReport};
+use revoq_state::query;
 
 use super::SimulatedReplica;
 use super::keeper::LeaseKeeper;

@@ -1,7 +1,8 @@
 //! The final phase of a run: the disruptions stop and the cluster must recover.
 
-use revoq_credentials::{LeaseGracePeriod, Operation};
+use revoq_credentials::LeaseGracePeriod;
 use revoq_lease::LeaseState;
+use revoq_state::Operation;
 
 use super::SimulatedCluster;
 use crate::broker::SimulatedBroker;

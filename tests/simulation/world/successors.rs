@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use revoq_credentials::{NodeId, Operation};
+use revoq_credentials::NodeId;
+use revoq_state::Operation;
 
 use super::SimulatedCluster;
 use crate::clients::broker_name;

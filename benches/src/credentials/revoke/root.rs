@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use rcgen::{BasicConstraints, IsCa, Issuer, KeyPair, SerialNumber};
-use revoq_credentials::{CertificateId, NewCertificate, Operation, Registration, TenantName};
+use revoq_credentials::{CertificateId, TenantName};
 use revoq_proto::v1;
+use revoq_state::{NewCertificate, Operation, Registration};
 use serde::Serialize;
 
 use super::RevokeArguments;

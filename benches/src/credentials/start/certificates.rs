@@ -3,9 +3,10 @@
 use std::sync::LazyLock;
 
 use revoq_credentials::{
-    AuthorityName, CertificateId, Fingerprint, Millis, NewCertificate, Operation, RevocationReason, Selector,
-    Serial, TenantName, Transition,
+    AuthorityName, CertificateId, Fingerprint, Millis, RevocationReason, Selector, Serial, TenantName,
+    Transition,
 };
+use revoq_state::{NewCertificate, Operation};
 use serde::{Deserialize, Serialize};
 
 use crate::servers::admin::AUTHORITY;

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use revoq_consensus::{Beginning, Budget, Store};
-use revoq_credentials::{Command, Millis, Operation, Revision, apply, query};
+use revoq_credentials::{Millis, Revision};
 use revoq_rows::{MemoryStore, ReadError, Reader, Rows, Write, WriteBuffer};
+use revoq_state::{Command, Operation, apply, query};
 use serde::{Deserialize, Serialize};
 
 use super::certificates::{FleetSize, certificate, der};

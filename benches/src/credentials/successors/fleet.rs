@@ -2,12 +2,13 @@
 
 use anyhow::{Context, Result};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber};
-use revoq_credentials::renewal::{self, RenewalCommand, RenewalPolicy, RenewalProof};
 use revoq_credentials::{
-    Authority, CertificateId, Command, Fingerprint, Millis, NewCertificate, Operation, Registration,
-    Revision, Serial, Status, TenantName, apply, x509,
+    Authority, CertificateId, Fingerprint, Millis, Revision, Serial, Status, TenantName, x509,
 };
 use revoq_rows::{MemoryStore, Reader as _, Rows, Write};
+use revoq_state::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
+use revoq_state::query::renewals;
+use revoq_state::{Command, NewCertificate, Operation, Registration, apply};
 
 use super::store::{Overlay, SortedRows};
 
@@ -100,7 +101,7 @@ impl RenewedFleet {
         let command = RenewalCommand::Issue { certificate: Box::new(new), proof };
         commit(&mut state, revision, Operation::Renewal { command })?;
         if number.is_multiple_of(SUPERSEDED_INTERVAL) {
-            for operation in renewal::supersessions(&state, &used)? {
+            for operation in renewals::supersessions(&state, &used)? {
                 commit(&mut state, revision, operation)?;
             }
         }

@@ -9,12 +9,12 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use revoq_credentials::query::{self, AdmissionEvaluator};
 use revoq_credentials::{
-    AdmissionVerdict, Command, DeviceCredential, Operation, Revision, RevocationReason, Selector, TenantName,
-    Transition, apply,
+    AdmissionVerdict, DeviceCredential, Revision, RevocationReason, Selector, TenantName, Transition,
 };
 use revoq_rows::Reader;
+use revoq_state::query::{self, AdmissionEvaluator};
+use revoq_state::{Command, Operation, apply};
 use serde::Serialize;
 
 use crate::report::print_json;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
+use revoq_credentials::limits::SKEW_TOLERANCE_MS;
 use revoq_message::{ClockEpoch, Message};
 
 use super::ClockReading;

@@ -126,7 +126,7 @@ pub(super) fn expiry(text: &str) -> Result<u32, String> {
 }
 
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let time = revoq_credentials::duration::parse(text)?;
+    let time = revoq_credentials::settings::duration::parse(text)?;
     if time < Duration::from_millis(1) {
         Err("expected a duration of at least 1ms".to_owned())
     } else {
@@ -136,6 +136,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 
 /// Parses a delay from zero to one hour.
 pub(super) fn pause(text: &str) -> Result<Duration, String> {
-    let time = if text.trim() == "0" { Duration::ZERO } else { revoq_credentials::duration::parse(text)? };
+    let time =
+        if text.trim() == "0" { Duration::ZERO } else { revoq_credentials::settings::duration::parse(text)? };
     if time > PAUSE_MAX { Err("expected at most 1h".to_owned()) } else { Ok(time) }
 }

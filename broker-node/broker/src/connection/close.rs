@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 use revoq_credentials::SessionStorageMode;
-use revoq_credentials::will::WillDenial;
+use revoq_credentials::admission::will::WillDenial;
 use revoq_mqtt::ReasonCode;
 use revoq_session::{CloseCause, CloseReason, Error, SessionOutput};
 

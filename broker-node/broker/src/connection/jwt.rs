@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use revoq_credentials::jwt::{InvalidJwt, UnverifiedJwt};
 use revoq_credentials::limits::JWT_BYTES_MAX;
+use revoq_credentials::login::jwt::{InvalidJwt, UnverifiedJwt};
 use revoq_credentials::{AnonymousClientPolicy, DeviceName, Principal, TenantName};
 use revoq_mqtt::{ReasonCode, Text};
 use revoq_proto::v1::jwt_login_response::Missing;

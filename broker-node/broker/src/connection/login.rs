@@ -1,6 +1,6 @@
 //! Authentication by the username and password fields of CONNECT, which hold a password or a token.
 
-use revoq_credentials::jwt::VerifiedJwt;
+use revoq_credentials::login::jwt::VerifiedJwt;
 use revoq_credentials::{
     AnonymousClientPolicy, DeviceName, Principal, RejectionCause, SecretCredential, SecretKind, TenantName,
 };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use revoq_credentials::TenantName;
-use revoq_credentials::will::WillDenial;
+use revoq_credentials::admission::will::WillDenial;
 use revoq_message_log::{LogCommand, Position, SharedPublishCommand};
 
 use super::LogClient;

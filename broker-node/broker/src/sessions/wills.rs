@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
-use revoq_credentials::will::{self, WillDenial};
+use revoq_credentials::admission::will::{self, WillDenial};
 use revoq_credentials::{AdmissionVerdict, Principal, State, TenantName, View};
 use revoq_message_log::WillAuthorization;
 use revoq_mqtt::ClientId;

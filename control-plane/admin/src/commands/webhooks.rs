@@ -2,8 +2,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, value_parser};
+use revoq_credentials::limits::WEBHOOK_BATCH_MAX;
 use revoq_credentials::names::WebhookName;
-use revoq_credentials::webhook::WEBHOOK_BATCH_MAX;
 use revoq_proto::v1;
 use revoq_proto::v1::webhook_backlogs_client::WebhookBacklogsClient;
 use revoq_proto::v1::webhooks_client::WebhooksClient;

@@ -2,7 +2,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use revoq_api::view::parse_time;
-use revoq_credentials::{Millis, duration};
+use revoq_credentials::Millis;
+use revoq_credentials::settings::duration;
 
 const EXPECTED: &str = "expected RFC 3339 (2026-03-01T12:00:00Z), a UTC date or time (2026-03-01, \
                         2026-03-01 12:00), now, or a relative time (90m ago)";

@@ -3,13 +3,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use revoq_control::{Config, Join, NodeKind, Replica};
-use revoq_credentials::{NodeId, Operation};
+use revoq_credentials::NodeId;
 use revoq_message::{ClockEpoch, Message, MonotonicMillis, StreamId, SubscriptionParameters};
 use revoq_message_log::{
     ClaimCommand, Client, CommandBatch, DetachCommand, LogCommand, MessageLogEntry, Process, PublishCommand,
     Session, SubscribeCommand, TenantLimits, query,
 };
 use revoq_mqtt::{Publish as Packet, PublishProperties, QoS, SubscribeOptions};
+use revoq_state::Operation;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};

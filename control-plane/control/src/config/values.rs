@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use axum::http::uri::Authority;
-use revoq_credentials::{NodeName, duration};
+use revoq_credentials::NodeName;
+use revoq_credentials::settings::duration;
 use revoq_proto::client::check_address;
 use revoq_proto::listen::present;
 

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_consensus::CallerCheck;
-use revoq_credentials::{NodeKind, TenantName, epoch, query};
+use revoq_credentials::{NodeKind, TenantName};
 use revoq_operations::{AccessControl, OperationMetrics, check_tenant_active};
 use revoq_pki::PeerCertificate;
 use revoq_pki::signer::ClusterRole;
@@ -18,6 +18,8 @@ use revoq_replica::cluster::bootstrap::InitialMajority;
 use revoq_replica::peers::UNKNOWN_CALLER;
 use revoq_replica::state::CredentialState;
 use revoq_rows::Reader;
+use revoq_state::cluster::epoch;
+use revoq_state::query;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
 use tonic::metadata::MetadataValue;

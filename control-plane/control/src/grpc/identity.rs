@@ -1,11 +1,13 @@
 //! Finds the administrator or node that a client certificate belongs to.
 
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::expiry::RENEW_REPLICA_ACTION;
-use revoq_credentials::node_fence::UNKNOWN_BROKERS;
-use revoq_credentials::{AuditEntry, Millis, NodeKind, epoch, query};
+use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
+use revoq_credentials::{AuditEntry, Millis, NodeKind};
 use revoq_pki::PeerCertificate;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::certificates::RENEW_REPLICA_ACTION;
+use revoq_state::cluster::epoch;
+use revoq_state::query;
 
 /// An unknown replica is presumed to have just joined, unless the newest applied audit entry was written more
 /// than this many milliseconds after the replica's certificate was issued.

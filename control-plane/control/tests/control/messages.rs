@@ -6,10 +6,11 @@ use crate::support::{TENANT, TestCluster, until};
 use anyhow::{Context, Result, ensure};
 use revoq_consensus::{Group, Status};
 use revoq_control::{Config, Join, MessageLog, NodeKind, Replica};
-use revoq_credentials::{NodeId, Operation};
+use revoq_credentials::NodeId;
 use revoq_message_log::{
     ClaimCommand, Client, CommandBatch, LogCommand, MessageLogEntry, Process, TenantLimits, query,
 };
+use revoq_state::Operation;
 use tokio::runtime::{Builder, Runtime};
 
 async fn bootstrap_log(replicas: &TestCluster, bootstrap_node: u64) -> Result<()> {

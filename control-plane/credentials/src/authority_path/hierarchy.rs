@@ -54,7 +54,7 @@ impl PathDenial {
     }
 
     /// Whether persistent sessions end too.
-    pub(crate) fn ends_sessions(&self) -> bool {
+    pub fn ends_sessions(&self) -> bool {
         match self {
             PathDenial::Serial(revoked) => State::Revoked.ends_sessions(Some(revoked.reason)),
             other => other.state().ends_sessions(None),
@@ -76,7 +76,7 @@ impl fmt::Display for PathDenial {
 /// A tenant's authorities and revoked serial numbers. Deleted authorities stay, because certificates that
 /// were registered below them stay denied.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct AuthorityHierarchy {
+pub struct AuthorityHierarchy {
     /// Sorted by name.
     nodes: Vec<Arc<AuthorityNode>>,
     /// Keyed by the issuer's name id and the serial number.
@@ -86,14 +86,15 @@ pub(crate) struct AuthorityHierarchy {
     /// The [known intermediates](super::KnownIntermediate), keyed by subject and then by fingerprint.
     intermediates: OrdMap<Fingerprint, OrdMap<Fingerprint, Arc<PathCertificate>>>,
     /// Whether issuers must match exactly. Replicas set this while those of earlier releases apply the same log.
-    pub(crate) is_format_3: bool,
+    pub is_format_3: bool,
 }
 
 /// Keyed by the issuer's key and DER name.
 type SerialsByIssuer = OrdMap<(Vec<u8>, Vec<u8>), RevokedSerial>;
 
 impl AuthorityHierarchy {
-    pub(crate) fn set_authority(&mut self, authority: AuthorityView) {
+    /// Adds or replaces an authority.
+    pub fn set_authority(&mut self, authority: AuthorityView) {
         let position = self.position(&authority.name);
         let node = Arc::new(AuthorityNode::new(authority));
         match position {
@@ -102,7 +103,8 @@ impl AuthorityHierarchy {
         }
     }
 
-    pub(crate) fn revoke_serial(&mut self, revoked: RevokedSerial) {
+    /// Adds a revoked serial number.
+    pub fn revoke_serial(&mut self, revoked: RevokedSerial) {
         let key = (name_id(&revoked.issuer), revoked.serial.clone());
         self.serials
             .entry(key)
@@ -110,14 +112,16 @@ impl AuthorityHierarchy {
             .insert((revoked.issuer_key.clone(), revoked.issuer.clone()), revoked);
     }
 
-    pub(crate) fn add_intermediate(&mut self, der: &[u8]) {
+    /// Adds an intermediate (DER), unless it is malformed.
+    pub fn add_intermediate(&mut self, der: &[u8]) {
         if let Some(certificate) = PathCertificate::new(der) {
             let named = self.intermediates.entry(certificate.outline.subject).or_default();
             named.insert(Fingerprint::of(der), Arc::new(certificate));
         }
     }
 
-    pub(crate) fn set_hold(&mut self, hold: &IssuerHold) {
+    /// Adds or replaces a hold, or removes it if it is empty.
+    pub fn set_hold(&mut self, hold: &IssuerHold) {
         let key = (hold.source.clone(), hold.issuer_key.clone());
         match hold.is_empty() {
             true => self.holds.remove(&key),
@@ -138,23 +142,23 @@ impl AuthorityHierarchy {
     }
 
     /// The DER of the known intermediates.
-    pub(crate) fn intermediates(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn intermediates(&self) -> impl Iterator<Item = &[u8]> {
         self.intermediates.values().flat_map(OrdMap::values).map(|certificate| certificate.der())
     }
 
     /// The authorities that are not deleted, by name.
-    pub(crate) fn authorities(&self) -> impl Iterator<Item = &AuthorityView> {
+    pub fn authorities(&self) -> impl Iterator<Item = &AuthorityView> {
         self.nodes.iter().map(|node| &node.authority).filter(|authority| authority.state != State::Deleted)
     }
 
     /// Looks up an authority, even if it is deleted.
-    pub(crate) fn authority(&self, name: &AuthorityName) -> Option<&AuthorityView> {
+    pub fn authority(&self, name: &AuthorityName) -> Option<&AuthorityView> {
         self.node(name).map(|node| &node.authority)
     }
 
     /// The most severe denial on a certificate's path. `issuer` is the nearest authority. A certificate
     /// issued here has no chain, and its path ends there unless that authority is subordinate.
-    pub(crate) fn denial(
+    pub fn denial(
         &self,
         tenant: &TenantName,
         issuer: Option<&AuthorityName>,
@@ -217,7 +221,7 @@ impl AuthorityHierarchy {
     }
 
     /// The authorities on the path of a certificate that are not deleted, starting with `issuer`.
-    pub(crate) fn path<'a>(
+    pub fn path<'a>(
         &'a self,
         issuer: Option<&AuthorityName>,
         chain: &'a CertificateChain,

@@ -11,7 +11,7 @@ use crate::state::State;
 
 /// Finds the authorities above a certificate whose tenant is not yet known.
 #[derive(Debug, Default)]
-pub(crate) struct AuthorityIndex {
+pub struct AuthorityIndex {
     nodes: Vec<AuthorityNode>,
     /// Positions in `nodes`, latest expiry first, so that a renewed authority precedes the one that it
     /// replaces.
@@ -19,7 +19,8 @@ pub(crate) struct AuthorityIndex {
 }
 
 impl AuthorityIndex {
-    pub(crate) fn new(authorities: impl Iterator<Item = AuthorityView>) -> AuthorityIndex {
+    /// Indexes the authorities.
+    pub fn new(authorities: impl Iterator<Item = AuthorityView>) -> AuthorityIndex {
         let nodes: Vec<_> = authorities.map(AuthorityNode::new).collect();
         let mut by_subject: HashMap<_, Vec<usize>> = HashMap::new();
         for (position, node) in nodes.iter().enumerate() {
@@ -33,7 +34,8 @@ impl AuthorityIndex {
         AuthorityIndex { nodes, by_subject }
     }
 
-    pub(crate) fn nodes(&self) -> &[AuthorityNode] {
+    /// All authorities.
+    pub fn nodes(&self) -> &[AuthorityNode] {
         &self.nodes
     }
 
@@ -43,7 +45,7 @@ impl AuthorityIndex {
     }
 
     /// The issuer names of the authorities with a subject.
-    pub(crate) fn issuers_of(&self, subject: &Fingerprint) -> Vec<Fingerprint> {
+    pub fn issuers_of(&self, subject: &Fingerprint) -> Vec<Fingerprint> {
         let nodes = self.by_subject.get(subject).into_iter().flatten().map(|position| &self.nodes[*position]);
         nodes
             .flat_map(|node| &node.certificate)
@@ -56,7 +58,7 @@ impl AuthorityIndex {
     ///
     /// Within a tenant, issuers whose signatures cannot be verified follow the others. Across tenants they are
     /// omitted, because anyone can create a certificate that names another tenant's CA.
-    pub(crate) fn above<'a, 'node: 'a>(
+    pub fn above<'a, 'node: 'a>(
         &'node self,
         leaf: &'a PathCertificate,
         offered: &'a [PathCertificate],

@@ -19,11 +19,10 @@ use crate::ids::{Fingerprint, Revision, Serial};
 use crate::names::{AuthorityName, TenantName};
 use crate::state::RevocationReason;
 use crate::x509::{self, CertificateSummary, PublicKeyType, SignatureCheck};
-pub(crate) use hierarchy::AuthorityHierarchy;
-pub use hierarchy::PathDenial;
+pub use hierarchy::{AuthorityHierarchy, PathDenial};
 pub use hold::{IssuerHold, LockoutCause};
-pub(crate) use index::AuthorityIndex;
-pub(crate) use walk::IssuerMatching;
+pub use index::AuthorityIndex;
+pub use walk::{AuthorityNode, CertificatePathSearch, IssuerMatching};
 
 /// A certificate on an authority path. It caches verification results, so each signature is verified once per
 /// key.
@@ -47,7 +46,7 @@ impl PathCertificate {
 
     /// Reads a certificate that stands for all those of its issuer, so it has no serial number. Unless they are
     /// known to share a signer, it has no signature either, and any CA with the issuer's name may be above it.
-    pub(crate) fn sample(der: &[u8], has_known_signer: bool) -> Option<PathCertificate> {
+    pub fn sample(der: &[u8], has_known_signer: bool) -> Option<PathCertificate> {
         Some(PathCertificate {
             der: if has_known_signer { der.into() } else { Box::default() },
             outline: CertificateSummary { serial: None, ..CertificateSummary::of(der)? },
@@ -55,20 +54,23 @@ impl PathCertificate {
         })
     }
 
-    pub(crate) fn der(&self) -> &[u8] {
+    /// The certificate, in DER.
+    pub fn der(&self) -> &[u8] {
         &self.der
     }
 
-    pub(crate) fn outline(&self) -> &CertificateSummary {
+    /// The parts that place the certificate in a hierarchy.
+    pub fn outline(&self) -> &CertificateSummary {
         &self.outline
     }
 
     /// Whether both certify the same name and key, as a renewed or cross-signed CA certificate does.
-    pub(crate) fn has_subject_of(&self, other: &PathCertificate) -> bool {
+    pub fn has_subject_of(&self, other: &PathCertificate) -> bool {
         self.outline.subject == other.outline.subject && self.outline.public_key == other.outline.public_key
     }
 
-    pub(crate) fn check_signature(&self, public_key: &[u8]) -> SignatureCheck {
+    /// Checks the signature against a key, and caches the result.
+    pub fn check_signature(&self, public_key: &[u8]) -> SignatureCheck {
         let key = Fingerprint::of(public_key);
         let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, check)) = verified.iter().find(|(known, _)| *known == key) {

@@ -7,10 +7,11 @@ use crate::x509::SignatureCheck;
 
 /// An authority with its certificate.
 #[derive(Debug, PartialEq)]
-pub(crate) struct AuthorityNode {
-    pub(crate) authority: AuthorityView,
+pub struct AuthorityNode {
+    /// The authority.
+    pub authority: AuthorityView,
     /// `None` if the certificate is malformed. Such an authority is found by its name only.
-    pub(crate) certificate: Option<PathCertificate>,
+    pub certificate: Option<PathCertificate>,
     /// The certificates above a subordinate authority.
     pub(super) issuers: Vec<PathCertificate>,
 }
@@ -25,14 +26,15 @@ impl AuthorityNode {
         self.certificate.as_ref().map(|certificate| &certificate.outline.subject)
     }
 
-    pub(crate) fn has_subject_of(&self, certificate: &PathCertificate) -> bool {
+    /// See [`PathCertificate::has_subject_of`].
+    pub fn has_subject_of(&self, certificate: &PathCertificate) -> bool {
         self.certificate.as_ref().is_some_and(|own| own.has_subject_of(certificate))
     }
 }
 
 /// How a certificate is matched to its issuer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IssuerMatching {
+pub enum IssuerMatching {
     /// By name only. This is fast, but gives false positives if two authorities share a name.
     Name,
     /// By name, unless the signature rules the issuer out. Denials use this.
@@ -49,7 +51,8 @@ impl IssuerMatching {
         self != IssuerMatching::Exact || certificate.outline.exact_issuer == *exact_name
     }
 
-    pub(crate) fn accepts(self, certificate: &PathCertificate, issuer_key: &[u8]) -> bool {
+    /// Whether the key counts as the signer of the certificate.
+    pub fn accepts(self, certificate: &PathCertificate, issuer_key: &[u8]) -> bool {
         match self {
             IssuerMatching::Name => true,
             IssuerMatching::Possible => certificate.check_signature(issuer_key).is_possible(),
@@ -69,11 +72,11 @@ impl IssuerMatching {
 /// The certificates on all paths above a leaf, nearest first. There can be several paths, because a CA can
 /// have several certificates.
 #[derive(Default)]
-pub(crate) struct CertificatePathSearch<'a, 'node> {
+pub struct CertificatePathSearch<'a, 'node> {
     /// The authorities found.
-    pub(crate) authorities: Vec<&'node AuthorityNode>,
+    pub authorities: Vec<&'node AuthorityNode>,
     /// The intermediate certificates found, other than those of the authorities.
-    pub(crate) intermediates: Vec<&'a PathCertificate>,
+    pub intermediates: Vec<&'a PathCertificate>,
     /// The leaf, the intermediates and the certificates of the authorities.
     pub(super) certificates: Vec<&'a PathCertificate>,
 }
@@ -84,7 +87,7 @@ impl<'a, 'node: 'a> CertificatePathSearch<'a, 'node> {
     }
 
     /// Whether nothing was found above the leaf, not even a deleted authority.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.certificates.len() <= 1
     }
 

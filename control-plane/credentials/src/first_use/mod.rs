@@ -81,12 +81,13 @@ impl FirstUse {
         self.options.unwrap_or_default()
     }
 
-    pub(crate) fn has_options(&self) -> bool {
+    /// Whether the rule has [`FirstUseOptions`].
+    pub fn has_options(&self) -> bool {
         self.options.is_some()
     }
 
     /// Whether a certificate that yields the labels `derived` may join a device that the rule did not create.
-    pub(crate) fn accepts_existing(&self, derived: &Labels, of_device: &Labels) -> bool {
+    pub fn accepts_existing(&self, derived: &Labels, of_device: &Labels) -> bool {
         let matches = |key| derived.get(key).is_some_and(|value| of_device.get(key) == Some(value));
         self.options().existing_devices && self.labels.keys().all(matches)
     }
@@ -102,7 +103,7 @@ impl FirstUse {
 
     /// The registration mode with the templates. This text is frozen because `apply` writes it to the audit
     /// log.
-    pub(crate) fn text(rule: Option<&FirstUse>) -> String {
+    pub fn text(rule: Option<&FirstUse>) -> String {
         let mut text = format!("registration {}", FirstUse::kind(rule));
         if let Some(FirstUse { device, labels, .. }) = rule {
             text.push_str(&format!(", device {device}"));
@@ -115,7 +116,7 @@ impl FirstUse {
     }
 
     /// Whether the text of a label template needs [`Feature::DeviceLabels`](crate::Feature).
-    pub(crate) fn has_new_label_value(&self) -> bool {
+    pub fn has_new_label_value(&self) -> bool {
         self.labels.values().any(|template| LabelValue::needs_feature(&template.sample()))
     }
 

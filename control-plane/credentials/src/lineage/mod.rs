@@ -17,8 +17,7 @@ use minicbor::{Decode, Encode};
 use crate::ids::{Fingerprint, Millis, Revision};
 use crate::names::{AuthorityName, TenantName};
 use crate::state::State;
-pub(crate) use serial_tag::has_tag;
-pub use serial_tag::tagged_serial;
+pub use serial_tag::{has_tag, tagged_serial};
 pub(crate) use tenant::TenantLineages;
 
 /// How far issued certificates are backdated, to allow for devices whose clock is behind.
@@ -94,12 +93,12 @@ pub struct HistoryGap {
 
 impl HistoryGap {
     /// The earliest notBefore of a lost certificate.
-    pub(crate) fn start(&self) -> Millis {
+    pub fn start(&self) -> Millis {
         self.from.min(self.until).minus(BACKDATED_MS + SIGNING_MARGIN_MS)
     }
 
     /// Whether a certificate with this notBefore may have been issued in the gap.
-    pub(crate) fn covers(&self, not_before: Millis) -> bool {
+    pub fn covers(&self, not_before: Millis) -> bool {
         (self.start()..=self.until.max(self.from)).contains(&not_before)
     }
 }

@@ -16,6 +16,6 @@ pub fn tagged_serial(mut serial: [u8; 16], predecessor: Option<&Fingerprint>) ->
 }
 
 /// Whether a serial number has that tag. Those of release 0.3.0 and earlier have none.
-pub(crate) fn has_tag(serial: &Serial, predecessor: Option<&Fingerprint>) -> bool {
+pub fn has_tag(serial: &Serial, predecessor: Option<&Fingerprint>) -> bool {
     <[u8; 16]>::try_from(serial.as_bytes()).is_ok_and(|serial| tagged_serial(serial, predecessor) == serial)
 }

@@ -30,7 +30,7 @@ impl DeviceName {
     pub const LENGTH_MAX: usize = 128;
 
     /// The feature that this name requires, or `None` if every release accepts it.
-    pub(crate) fn feature(&self) -> Option<Feature> {
+    pub fn feature(&self) -> Option<Feature> {
         let is_known = |character: char| character.is_ascii_alphanumeric() || "._:@-".contains(character);
         let is_valid_in_every_release =
             self.0.starts_with(|first: char| first.is_ascii_alphanumeric()) && self.0.chars().all(is_known);

@@ -23,7 +23,7 @@ impl LabelValue {
     pub const LENGTH_MAX: usize = 63;
 
     /// Whether releases without [`Feature::DeviceLabels`](crate::Feature) reject this text as a value.
-    pub(crate) fn needs_feature(text: &str) -> bool {
+    pub fn needs_feature(text: &str) -> bool {
         !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
     }
 }

@@ -35,7 +35,7 @@ impl NameError {
 }
 
 /// Truncates a value to 64 characters, adding an ellipsis if it was longer.
-pub(crate) fn shorten(value: &str) -> String {
+pub fn shorten(value: &str) -> String {
     match value.char_indices().nth(64) {
         None => value.to_owned(),
         Some((end, _)) => format!("{}…", &value[..end]),

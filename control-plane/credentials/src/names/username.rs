@@ -43,7 +43,7 @@ impl Username {
     }
 
     /// The feature that this username requires, or `None` if every release accepts it.
-    pub(crate) fn feature(&self) -> Option<Feature> {
+    pub fn feature(&self) -> Option<Feature> {
         (!self.is_plain()).then_some(Feature::ImportedPasswords)
     }
 }

@@ -96,7 +96,7 @@ impl Policy {
     }
 
     /// The feature that the statements require, in addition to [`Feature::Policies`].
-    pub(crate) fn feature(&self) -> Option<Feature> {
+    pub fn feature(&self) -> Option<Feature> {
         let needs_it = |statement: &Statement| {
             statement.actions.contains(&Action::FilteredSubscriptions)
                 || statement.filter.as_ref().is_some_and(Pattern::has_escaped_client_id)

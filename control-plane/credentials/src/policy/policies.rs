@@ -87,10 +87,7 @@ impl TenantPolicies {
     }
 
     /// The attachments that select a client, in evaluation order.
-    pub(crate) fn attachments_of(
-        device: Option<&DeviceName>,
-        labels: &Labels,
-    ) -> impl Iterator<Item = Attachment> {
+    pub fn attachments_of(device: Option<&DeviceName>, labels: &Labels) -> impl Iterator<Item = Attachment> {
         let labels = labels.iter().flat_map(|(key, value)| {
             [Attachment::Label(key.clone(), Some(value.clone())), Attachment::Label(key.clone(), None)]
         });

@@ -2,8 +2,6 @@
 //!
 //! The proposer validates their values, and `apply` stores them as text. Broker nodes are not notified.
 
-use minicbor::{Decode, Encode};
-
 use crate::features::Feature;
 
 /// The maximum length of a value.
@@ -46,29 +44,4 @@ pub const DEFINITIONS: &[ControlSetting] = &[OUTBOUND_ALLOW, REVOCATION_URL];
 /// Looks up a setting.
 pub fn definition(key: &str) -> Option<&'static ControlSetting> {
     DEFINITIONS.iter().find(|definition| definition.key == key)
-}
-
-/// A change of a setting.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct ControlSettingChange {
-    /// The key.
-    #[n(0)]
-    pub key: String,
-    /// `None` restores the default.
-    #[n(1)]
-    pub value: Option<String>,
-    /// If set, the change applies only if the setting has this value.
-    #[n(2)]
-    pub before: Option<String>,
-}
-
-impl ControlSettingChange {
-    pub(crate) fn feature(&self) -> Option<Feature> {
-        definition(&self.key).map(|definition| definition.feature)
-    }
-
-    /// This text is frozen because `apply` writes it to the audit log.
-    pub(crate) fn subject(&self) -> String {
-        format!("setting {}", self.key)
-    }
 }

@@ -1,6 +1,7 @@
 //! Replicated settings: a typed registry. Each has a key, a default, a parser and a range.
 
 pub mod control;
+pub mod duration;
 pub mod events;
 mod kind;
 pub mod quota;
@@ -9,7 +10,6 @@ mod values;
 use std::fmt;
 use std::time::Duration;
 
-use crate::duration;
 use crate::features::Feature;
 use crate::outcome::Refusal;
 pub use kind::ValueKind;
@@ -85,7 +85,7 @@ pub enum SessionStorageMode {
 keywords!(SessionStorageMode { Node: "node", Replicated: "replicated" });
 
 /// The key of [`Settings::message_access`].
-pub(crate) const MESSAGE_ACCESS: &str = "message_access";
+pub const MESSAGE_ACCESS: &str = "message_access";
 
 /// Administrators' access to client messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -323,7 +323,7 @@ pub fn is_chosen_by_tenant(key: &str) -> bool {
 }
 
 /// The feature that a setting needs; `None` if every release supports it or the key is unknown.
-pub(crate) fn feature(key: &str) -> Option<Feature> {
+pub fn feature(key: &str) -> Option<Feature> {
     DEFINITIONS.iter().find(|definition| definition.key == key)?.feature
 }
 

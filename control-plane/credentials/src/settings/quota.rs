@@ -147,7 +147,7 @@ pub fn definition(key: &str) -> Option<&'static QuotaDefinition> {
 }
 
 /// The subject of audit entries about a quota setting.
-pub(crate) fn subject(tenant: Option<&TenantName>, key: &str) -> String {
+pub fn subject(tenant: Option<&TenantName>, key: &str) -> String {
     tenant.map_or_else(|| format!("setting {key}"), |tenant| format!("tenant {tenant} setting {key}"))
 }
 

@@ -106,12 +106,12 @@ pub(super) fn escape(text: &str) -> String {
 
 /// The normal form of a name: unescaped, unquoted, lowercase, and without spaces around `,` and `=`. For
 /// comparison and hashing, not for display.
-pub(crate) fn normal_form(text: &str) -> String {
+pub fn normal_form(text: &str) -> String {
     rdns(text).join("\n")
 }
 
 /// The normal form with the RDNs reversed, which is the order that OpenSSL prints.
-pub(crate) fn reversed(text: &str) -> String {
+pub fn reversed(text: &str) -> String {
     let mut rdns = rdns(text);
     rdns.reverse();
     rdns.join("\n")

@@ -54,24 +54,24 @@ impl CrlScope {
     }
 
     /// Whether the list covers every reason, whichever distribution points a certificate has.
-    pub(crate) fn is_unpartitioned(&self) -> bool {
+    pub fn is_unpartitioned(&self) -> bool {
         self.names.is_empty() && self.reasons == ALL_REASONS
     }
 }
 
 /// The fields of a certificate that decide which lists cover it.
-pub(crate) struct CrlPartition {
+pub struct CrlPartition {
     /// Equal for the certificates of an issuer that the same lists cover. It is part of row keys.
-    pub(crate) id: Fingerprint,
+    pub id: Fingerprint,
     /// The first URL among the distribution points.
-    pub(crate) url: Option<String>,
+    pub url: Option<String>,
     names: Vec<Fingerprint>,
     is_ca: bool,
 }
 
 impl CrlPartition {
     /// Reads a DER certificate; `None` if it is malformed or self-issued.
-    pub(crate) fn of(der: &[u8]) -> Option<CrlPartition> {
+    pub fn of(der: &[u8]) -> Option<CrlPartition> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let (issuer, is_ca) = (id_of(certificate.issuer()), certificate.is_ca());
         let [points, key] = [CRL_DISTRIBUTION_POINTS, AUTHORITY_KEY_IDENTIFIER].map(|oid| {
@@ -90,7 +90,7 @@ impl CrlPartition {
     }
 
     /// Whether these lists together would report a revocation for any reason.
-    pub(crate) fn is_covered_by<'a>(&self, scopes: impl Iterator<Item = &'a CrlScope>) -> bool {
+    pub fn is_covered_by<'a>(&self, scopes: impl Iterator<Item = &'a CrlScope>) -> bool {
         let applicable = scopes.filter(|scope| {
             scope.is_for_cas.is_none_or(|is_for_cas| is_for_cas == self.is_ca)
                 && (scope.names.is_empty() || scope.names.iter().any(|name| self.names.contains(name)))

@@ -40,10 +40,12 @@ static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
 
 /// Whether a key made a signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SignatureCheck {
+pub enum SignatureCheck {
+    /// The key made the signature.
     Valid,
     /// The algorithm, its parameters or the key are not supported. This counts for denial, never for admission.
     Unverifiable,
+    /// The key did not make the signature.
     Invalid,
 }
 
@@ -74,7 +76,7 @@ fn check_issuer(certificate: &[u8], signer: &[u8]) -> SignatureCheck {
 
 /// Checks the signature of a DER certificate with a public key, as in [`CertificateSummary`]. `apply` depends on
 /// the result, so supporting another algorithm needs a feature.
-pub(crate) fn check_signature(certificate: &[u8], key: &[u8]) -> SignatureCheck {
+pub fn check_signature(certificate: &[u8], key: &[u8]) -> SignatureCheck {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return SignatureCheck::Unverifiable;
     };

@@ -17,9 +17,9 @@ pub struct CertificateSummary {
     /// The subject's name id.
     pub subject: Fingerprint,
     /// SHA-256 of the issuer name's DER, by which format 3 compares names.
-    pub(crate) exact_issuer: Fingerprint,
+    pub exact_issuer: Fingerprint,
     /// SHA-256 of the subject name's DER.
-    pub(crate) exact_subject: Fingerprint,
+    pub exact_subject: Fingerprint,
     /// The serial number; `None` if it is longer than RFC 5280 allows.
     pub serial: Option<Serial>,
     /// The contents of the `subjectPublicKey` bit string.
@@ -46,7 +46,7 @@ impl CertificateSummary {
     }
 
     /// The hashes that stand for the issuer's name in format 4 and in format 3.
-    pub(crate) fn issuer_hashes(&self) -> [Fingerprint; 2] {
+    pub fn issuer_hashes(&self) -> [Fingerprint; 2] {
         [self.issuer, self.exact_issuer]
     }
 
@@ -57,7 +57,7 @@ impl CertificateSummary {
 }
 
 /// Hashes the authority key identifier and the signature algorithm, which tell apart CAs that share a name.
-pub(crate) fn signer_hint(der: &[u8]) -> Option<Fingerprint> {
+pub fn signer_hint(der: &[u8]) -> Option<Fingerprint> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let key = certificate.iter_extensions().find(|one| one.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER);
     let algorithm = certificate.signature_algorithm.algorithm.as_bytes();

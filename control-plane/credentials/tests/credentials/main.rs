@@ -1,44 +1,8 @@
-//! Tests the public API by applying commands and checking the resulting rows, outcomes, events and verdicts.
+//! Tests the parsers, the policies and the states of credentials.
 
-mod apply_admin;
-mod apply_certificates;
-mod apply_transitions;
-mod audit;
-mod cluster_time;
-mod console;
-mod dependents;
-mod drain;
-mod encoding;
-mod epochs;
-mod expiry;
-mod external;
-mod first_use;
-mod idempotency;
 mod imported_hashes;
-mod issuers;
-mod jwt;
-mod key_rotation;
-mod limits;
-mod lineage;
-mod links;
-mod messages;
-mod model;
 mod names;
-mod passwords;
-mod peers;
-mod policies;
 mod policy;
-mod publication;
-mod queries;
-mod renewal;
-mod replay;
-mod resize;
-mod search;
-mod selectors;
-mod settings;
 mod states;
 mod support;
-mod tokens;
-mod view;
-mod webhooks;
 mod x509;

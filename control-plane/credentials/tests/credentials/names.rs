@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use revoq_credentials::*;
 use unicode_normalization::UnicodeNormalization;
 
-use crate::support::{TestControlPlane, create_device, device, device_name};
+use crate::support::device_name;
 
 fn error<T: std::str::FromStr<Err = NameError> + std::fmt::Debug>(text: &str) -> NameError {
     text.parse::<T>().expect_err("not a valid name")
@@ -63,18 +63,6 @@ fn device_names_are_normalized() {
         assert_eq!(given.parse::<DeviceName>().expect("valid").as_str(), name);
     }
     assert_ne!("Pump".parse::<DeviceName>(), "pump".parse());
-}
-
-#[test]
-fn a_device_is_found_by_every_spelling_of_its_name() {
-    let mut plane = TestControlPlane::new();
-    plane.run(create_device("default", "pump-7", &[])).expect("creates");
-    assert!(query::features(&plane.store).expect("reads").is_empty(), "an ASCII name needs no feature");
-    plane.run(create_device("default", "Pumpe S\u{fc}d", &[("site", "north")])).expect("creates");
-    assert_eq!(query::features(&plane.store).expect("reads"), ["device-names"]);
-    let again = plane.run(create_device("default", "Pumpe Su\u{308}d ", &[]));
-    assert!(matches!(again, Err(Refusal::Exists { .. })), "{again:?}");
-    plane.transition(device("Pumpe Su\u{308}d"), Transition::Suspend).expect("suspends");
 }
 
 #[test]

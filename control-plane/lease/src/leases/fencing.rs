@@ -1,4 +1,4 @@
-//! Decides when to commit that a node is fenced, and when to reverse it. See [`revoq_credentials::node_fence`].
+//! Decides when to commit that a node is fenced, and when to reverse it. See [`revoq_credentials::records::node_fence`].
 use std::time::Duration;
 
 use revoq_credentials::{NodeFence, NodeFenceStep, NodeFencing, NodeId};

@@ -8,12 +8,12 @@ mod secrets;
 use std::sync::Arc;
 
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::query;
 use revoq_pki::{AcceptedSecrets, Keyring};
 use revoq_replica::Error;
 use revoq_replica::cluster::Cluster;
 use revoq_replica::plane::ControlPlane;
 use revoq_replica::state::CredentialState;
+use revoq_state::query;
 
 use crate::metrics::OperationMetrics;
 pub(crate) use permission::AuthorizationProof;

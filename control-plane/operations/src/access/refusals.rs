@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use revoq_credentials::Operation;
 use revoq_replica::cluster::Cluster;
+use revoq_state::Operation;
 use tracing::debug;
 
 /// The number of entries allowed in a burst, after which [`PER_SECOND`] applies.

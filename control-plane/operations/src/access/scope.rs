@@ -6,9 +6,10 @@
 //! the scope.
 
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::{State, TenantName, query};
+use revoq_credentials::{State, TenantName};
 use revoq_replica::Error;
 use revoq_rows::Reader;
+use revoq_state::query;
 
 /// The part of the cluster that an operation reads or changes.
 #[derive(Clone, Copy, Debug)]

@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use revoq_api::{AuthenticatedCaller, BrowserSession};
-use revoq_credentials::sign_in::USE_RESOLUTION_MS;
-use revoq_credentials::{Administrator, ConsoleSignIn, Fingerprint, Operation, Shown, SignInStep, query};
+use revoq_credentials::records::USE_RESOLUTION_MS;
+use revoq_credentials::{Administrator, ConsoleSignIn, Fingerprint, Shown};
 use revoq_pki::Keyring;
 use revoq_replica::Error;
 use revoq_replica::cluster::ACTOR;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_rows::Reader;
+use revoq_state::{Operation, SignInStep, query};
 
 use super::{AccessControl, check_tenant_active};
 

@@ -1,8 +1,9 @@
 //! Idempotency: a request that is retried after a lost response takes effect only once.
 
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::{IdempotentRequest, Operation, Outcome, query};
+use revoq_credentials::Outcome;
 use revoq_replica::Error;
+use revoq_state::{IdempotentRequest, Operation, query};
 
 use super::AdminOperations;
 use crate::access::AuthorizationProof;

@@ -28,9 +28,7 @@ use std::time::Duration;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::settings::format_duration;
-use revoq_credentials::{
-    AppliedCommand, Command, IdempotentRequest, Millis, Operation, Outcome, Refusal, Revision, TenantName,
-};
+use revoq_credentials::{Millis, Outcome, Refusal, Revision, TenantName};
 use revoq_pki::Keyring;
 use revoq_pki::signer::{ClusterAuthority, SealedKeySigner};
 use revoq_proto::secret::Secret;
@@ -46,6 +44,7 @@ use revoq_replica::message_log::MessageLogHost;
 use revoq_replica::plane::ControlPlane;
 use revoq_replica::state::CredentialState;
 use revoq_rows::Reader;
+use revoq_state::{AppliedCommand, Command, IdempotentRequest, Operation};
 use tokio_util::sync::CancellationToken;
 
 use crate::access::{AccessControl, AuthorizationProof, check_tenant_active};
@@ -186,7 +185,7 @@ impl AdminOperations {
         operation: Operation,
     ) -> Result<AppliedCommand, Error> {
         let command = Command::new(permit.caller().to_string(), self.state.clock.stamp(), operation);
-        Ok(revoq_credentials::apply(reader, Revision(reader.applied() + 1), &command)?)
+        Ok(revoq_state::apply(reader, Revision(reader.applied() + 1), &command)?)
     }
 
     /// Performs a linearizable read for an authorized caller.
@@ -208,7 +207,7 @@ impl AdminOperations {
 
     /// Loads the cluster authority from its replicated row.
     pub(crate) fn cluster_authority(&self, reader: &StateReader) -> Result<ClusterAuthority, Error> {
-        let cluster = revoq_credentials::query::cluster(reader)?.ok_or_else(|| {
+        let cluster = revoq_state::query::cluster(reader)?.ok_or_else(|| {
             Error::Unavailable("this replica has not caught up with the cluster yet".to_owned())
         })?;
         Ok(ClusterAuthority::open(self.signer.clone(), &cluster)?)
@@ -242,7 +241,7 @@ fn common_name(text: &str) -> Result<&str, Error> {
 
 /// Fails if the tenant does not exist, because an empty list would be misleading.
 fn ensure_tenant_exists(reader: &dyn Reader, tenant: &TenantName) -> Result<(), Error> {
-    match revoq_credentials::query::tenant(reader, tenant)? {
+    match revoq_state::query::tenant(reader, tenant)? {
         Some(_) => Ok(()),
         None => Err(Error::NotFound { what: "tenant", value: tenant.to_string() }),
     }

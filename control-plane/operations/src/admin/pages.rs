@@ -1,11 +1,12 @@
 //! Pagination, with limits on rows and bytes.
 
 use prost::Message;
-use revoq_credentials::query::{Page, PageToken};
+use revoq_credentials::ids::PageToken;
 use revoq_credentials::{AuditEntry, Certificate, Device, Password, State, Token};
 use revoq_proto::convert::values;
 use revoq_replica::Error;
 use revoq_rows::ReadError;
+use revoq_state::query::Page;
 
 use super::WithInheritedDenial;
 

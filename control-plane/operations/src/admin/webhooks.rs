@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::names::WebhookName;
-use revoq_credentials::webhook::{Webhook, WebhookOperation, WebhookOptions, WebhookStep};
-use revoq_credentials::{Operation, Role, SessionStorageMode, TenantName, query};
+use revoq_credentials::{Role, SessionStorageMode, TenantName};
 use revoq_message_log::query::webhooks as log;
 use revoq_message_log::webhook::{WebhookCommand, WebhookSubscription};
 use revoq_message_log::{LogCommand, Position};
@@ -17,6 +16,8 @@ use revoq_replica::blocking::run_blocking;
 use revoq_replica::outbound::{HttpClient, HttpError, parse_url};
 use revoq_replica::webhooks::{WebhookSecret, WebhookStatus, http_client, message_id, pause_reason};
 use revoq_rows::Reader;
+use revoq_state::webhooks::{Webhook, WebhookOperation, WebhookOptions, WebhookStep};
+use revoq_state::{Operation, query};
 use tokio::time::{Instant, sleep};
 
 use super::{AdminOperations, changed, ensure_tenant_exists};

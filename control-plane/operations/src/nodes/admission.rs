@@ -1,10 +1,11 @@
 //! Admits nodes that authenticate with a shared secret, including a replica that has lost its data.
 
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::{NodeKind, NodeName, Operation, Seat, query};
+use revoq_credentials::{NodeKind, NodeName};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::{Operation, Seat, query};
 
 use super::NodeOperations;
 use crate::access::AuthorizationProof;

@@ -1,11 +1,12 @@
 //! Server certificates for broker nodes, and their departure from the cluster.
 
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::{Fingerprint, NodeKind, Operation, Refusal, query};
+use revoq_credentials::{Fingerprint, NodeKind, Refusal};
 use revoq_pki::signer::{NAMES_MAX, SubjectAltName, VerifiedCsr};
 use revoq_proto::{SERVER_NAME, v1};
 use revoq_replica::Error;
 use revoq_replica::state::machine::SUCCESSOR_SUFFIX;
+use revoq_state::{Operation, query};
 
 use super::NodeOperations;
 use crate::access::AuthorizationProof;

@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::StateReader;
-use revoq_credentials::renewal::{self, RenewalCommand, RenewalProof};
-use revoq_credentials::{Authority, CertificateId, Fingerprint, Operation, Outcome, Refusal, query};
+use revoq_credentials::{Authority, CertificateId, Fingerprint, Outcome, Refusal};
 use revoq_pki::signer::device;
 use revoq_pki::signer::renewal::signing_request;
 use revoq_proto::convert::{parse, values};
@@ -13,6 +12,9 @@ use revoq_proto::v1::enrol_request::Proof;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
+use revoq_state::Operation;
+use revoq_state::certificates::renewal::{RenewalCommand, RenewalProof};
+use revoq_state::query::{self, renewals};
 
 use super::NodeOperations;
 use crate::access::AuthorizationProof;
@@ -59,7 +61,7 @@ impl NodeOperations {
         request: &v1::EnrolRequest,
     ) -> Result<(Operation, Outcome), Error> {
         let (operations, now) = (&self.operations, self.operations.now());
-        let applicant = renewal::applicant(reader, &proof, now)?;
+        let applicant = renewals::applicant(reader, &proof, now)?;
         if !request.tenant.is_empty() && request.tenant != applicant.tenant.as_str() {
             return Err(Error::Precondition(
                 "the device does not belong to the tenant in the URL".to_owned(),
@@ -83,7 +85,7 @@ impl NodeOperations {
     ) -> Result<v1::EnrolmentCertificates, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let reader = self.operations.state.read().await?;
-        let policy = renewal::policy(&reader, &tenant)?;
+        let policy = renewals::policy(&reader, &tenant)?;
         let may_issue = |authority: &&Authority| {
             authority.sealed_key.is_some()
                 && !authority.status.state.is_denied()

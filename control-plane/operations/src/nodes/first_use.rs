@@ -2,16 +2,14 @@
 //! or this cluster issued them.
 
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::apply::BatchDryRun;
-use revoq_credentials::plan::{FirstUseMatch, FirstUsePlanner};
-use revoq_credentials::{
-    Command, DeviceName, Fingerprint, Millis, NewCertificate, Operation, Revision, TenantName,
-    UnregisteredCertificate, query,
-};
+use revoq_credentials::{DeviceName, Fingerprint, Millis, Revision, TenantName, UnregisteredCertificate};
 use revoq_pki::signer::device;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::ACTOR;
+use revoq_state::apply::BatchDryRun;
+use revoq_state::plan::{FirstUseMatch, FirstUsePlanner};
+use revoq_state::{Command, NewCertificate, Operation, query};
 use tracing::info;
 
 use super::NodeOperations;
@@ -139,7 +137,7 @@ impl FirstUseBatch {
         let tenant = issued.tenant.clone();
         let command =
             Command::new(ACTOR, self.stamp, Operation::RecordCertificate { certificate: Box::new(issued) });
-        let dry_run = revoq_credentials::apply(snapshot.reader, Revision(snapshot.revision + 1), &command)?;
+        let dry_run = revoq_state::apply(snapshot.reader, Revision(snapshot.revision + 1), &command)?;
         if dry_run.result?.changed > 0 {
             self.planned.push(PlannedRegistration { index, tenant, operation: command.operation });
         }

@@ -9,7 +9,7 @@ use prost::Message as _;
 use prost::bytes::Bytes;
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::StateReader;
-use revoq_credentials::{Fingerprint, NewNode, NodeId, NodeKind, NodeName, Operation, query};
+use revoq_credentials::{Fingerprint, NodeId, NodeKind, NodeName};
 use revoq_pki::signer::{ClusterCertificateRequest, PublicKey, VerifiedCsr};
 use revoq_pki::{KeyEncryptionKey, Seal as _};
 use revoq_proto::client::check_address;
@@ -17,6 +17,7 @@ use revoq_proto::convert::{parse, values};
 use revoq_proto::token::JoinToken;
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::{NewNode, Operation, query};
 
 use super::NodeOperations;
 use crate::access::AuthorizationProof;

@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::jwt::{InvalidJwt, JwtStep, VerifiedJwt};
-use revoq_credentials::query::jwt::{JwtRejection, evaluate};
+use revoq_credentials::login::jwt::{InvalidJwt, VerifiedJwt};
 use revoq_credentials::{Fingerprint, TenantName};
 use revoq_pki::Seal as _;
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_proto::v1::jwt_login_response::{Accepted, Missing};
 use revoq_replica::Error;
+use revoq_state::logins::JwtStep;
+use revoq_state::query::jwt::{JwtRejection, evaluate};
 use tracing::debug;
 
 use super::NodeOperations;

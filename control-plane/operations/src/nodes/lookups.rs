@@ -3,7 +3,7 @@
 
 use revoq_consensus::StateReader;
 use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
-use revoq_credentials::{Fingerprint, Password, TenantName, TokenText, Username, Verifier, query};
+use revoq_credentials::{Fingerprint, Password, TenantName, TokenText, Username, Verifier};
 use revoq_pki::Keyring;
 use revoq_proto::convert::{parse, values};
 use revoq_proto::v1;
@@ -11,6 +11,7 @@ use revoq_proto::v1::credential_query::Query;
 use revoq_proto::v1::lookup_result::Found;
 use revoq_replica::Error;
 use revoq_replica::state::client_attributes::ClientAttributes;
+use revoq_state::query;
 
 use super::NodeOperations;
 use super::workers::{LookupSnapshot, check_count};

@@ -1,9 +1,11 @@
 //! Receives the denials that broker nodes know from a lost history.
 
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::{Change, Revision, epoch, query};
+use revoq_credentials::{Change, Revision};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::cluster::epoch;
+use revoq_state::query;
 
 use super::NodeOperations;
 

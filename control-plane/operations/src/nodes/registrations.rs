@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use revoq_api::AuthenticatedCaller;
+use revoq_credentials::TenantName;
 use revoq_credentials::limits::USAGE_REPORT_MAX;
-use revoq_credentials::{Operation, TenantName};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::Operation;
 
 use super::NodeOperations;
 use super::workers::wait_for;

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use revoq_credentials::publication::{CrlEdition, NewCrlEdition, StatusReader, last_change, latest_edition};
-use revoq_credentials::{Operation, Revision};
+use revoq_credentials::Revision;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::ACTOR;
+use revoq_state::Operation;
+use revoq_state::revocation::publication::{StatusReader, last_change, latest_edition};
+use revoq_state::revocation::{CrlEdition, NewCrlEdition};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 

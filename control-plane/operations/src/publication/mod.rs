@@ -13,12 +13,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use revoq_consensus::StateReader;
-use revoq_credentials::{Authority, AuthorityName, Feature, Operation, TenantName, publication, query};
+use revoq_credentials::{Authority, AuthorityName, Feature, TenantName};
 use revoq_pki::signer::SealedKeySigner;
 use revoq_replica::Error;
 use revoq_replica::cluster::{ACTOR, Cluster};
 use revoq_replica::plane::ControlPlane;
 use revoq_replica::tasks::Tasks;
+use revoq_state::revocation::publication;
+use revoq_state::{Operation, query};
 use tokio::time::timeout;
 
 use cache::SizedCache;

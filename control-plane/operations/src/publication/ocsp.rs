@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use revoq_credentials::publication::{PublishedStatus, StatusReader};
 use revoq_credentials::{Authority, Fingerprint};
 use revoq_pki::signer::ocsp::OcspQuery;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
+use revoq_state::revocation::publication::{PublishedStatus, StatusReader};
 
 use super::{AuthorityId, StatusPublisher};
 

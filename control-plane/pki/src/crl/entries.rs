@@ -1,8 +1,8 @@
 //! The entries of a CRL (RFC 5280 sections 5.1.2.6 and 5.3).
 
 use revoq_credentials::RevocationReason;
-use revoq_credentials::crl::{CrlEntry, ListedSerial};
 use revoq_proto::convert::values::revocation_reason;
+use revoq_state::revocation::crl::{CrlEntry, ListedSerial};
 
 use super::der::{Cursor, ENUMERATED, INTEGER, SEQUENCE};
 use super::{CrlError, UnverifiedCrl};

@@ -1,8 +1,8 @@
 //! The extensions of a CRL (RFC 5280 section 5.2).
 
 use revoq_credentials::Fingerprint;
-use revoq_credentials::crl::CrlNumber;
 use revoq_credentials::x509::CrlScope;
+use revoq_state::revocation::crl::CrlNumber;
 
 use super::CrlError;
 use super::der::{Cursor, EXPLICIT_0, INTEGER, SEQUENCE};

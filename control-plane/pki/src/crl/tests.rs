@@ -3,7 +3,7 @@
 use rcgen::{CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose, SigningKey as _};
 use revoq_credentials::Fingerprint;
 use revoq_credentials::RevocationReason::{CertificateHold, KeyCompromise, Unspecified};
-use revoq_credentials::crl::ListedSerial;
+use revoq_state::revocation::crl::ListedSerial;
 
 use super::der::{BOOLEAN, ENUMERATED, OCTET_STRING, OID, UTC_TIME};
 use super::*;

@@ -1,7 +1,7 @@
 //! Checks the issuer, signature and date of a CRL (RFC 5280 section 6.3.3).
 
-use revoq_credentials::crl::{CrlHeader, RevocationList};
 use revoq_credentials::{Fingerprint, Millis, x509};
+use revoq_state::revocation::crl::{CrlHeader, RevocationList};
 use webpki::ALL_VERIFICATION_ALGS;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;

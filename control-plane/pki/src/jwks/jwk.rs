@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use revoq_credentials::jwt::{JwtKey, JwtKeyMaterial};
+use revoq_credentials::login::jwt::{JwtKey, JwtKeyMaterial};
 use serde_json::Value;
 use zeroize::Zeroizing;
 

@@ -8,8 +8,8 @@ mod tests;
 use std::ops::RangeInclusive;
 
 use revoq_credentials::Fingerprint;
-use revoq_credentials::jwt::{JwtKey, JwtKeyMaterial};
 use revoq_credentials::limits::{JWT_KEYS_MAX, JWT_TEXT_BYTES_MAX};
+use revoq_credentials::login::jwt::{JwtKey, JwtKeyMaterial};
 use revoq_proto::input;
 use serde_json::Value;
 

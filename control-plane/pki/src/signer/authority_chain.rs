@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use rcgen::PublicKeyData;
 use revoq_credentials::limits::AUTHORITY_ISSUERS_MAX;
-use revoq_credentials::subordinate::{IssuerChain, SignedChain};
+use revoq_credentials::subordinate::IssuerChain;
 use revoq_credentials::x509::{self, DeviceUri, ParsedCertificate};
 use revoq_credentials::{Millis, TenantName};
+use revoq_state::authorities::SignedChain;
 use x509_parser::certificate::X509Certificate;
 
 use super::asn1::{ca_certificate, subject_key_identifier};

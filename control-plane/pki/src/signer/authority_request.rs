@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use rcgen::PublicKeyData;
-use revoq_credentials::subordinate::AuthorityRequest;
 use revoq_credentials::{Authority, AuthorityName, Millis, TenantName, x509};
+use revoq_state::authorities::AuthorityRequest;
 use x509_cert::der::asn1::{Ia5StringRef, OctetString, PrintableStringRef};
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::{self, Decode, Encode, Tag, Tagged};

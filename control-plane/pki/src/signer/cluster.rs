@@ -4,8 +4,9 @@
 //! bootstrapped, and can then be moved offline. The issuing authority below it signs the certificates of
 //! nodes and administrators. Its key is sealed and replicated.
 
-use revoq_credentials::{Cluster, Millis, NodeKind, Role};
+use revoq_credentials::{Millis, NodeKind, Role};
 use revoq_proto::SERVER_NAME;
+use revoq_state::Cluster;
 use zeroize::Zeroizing;
 
 use super::profile::{not_before, seconds};

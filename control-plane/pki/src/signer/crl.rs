@@ -1,8 +1,8 @@
 //! Signs the revocation list of an issuing authority (RFC 5280 section 5).
 
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
-use revoq_credentials::publication::{CrlEdition, Revocation};
 use revoq_credentials::{Authority, RevocationReason, Serial};
+use revoq_state::revocation::{CrlEdition, Revocation};
 
 use super::asn1::{ca_certificate, subject_key_identifier};
 use super::profile::date;

@@ -3,10 +3,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use revoq_credentials::Millis;
-use revoq_credentials::renewal::RenewalApplicant;
 use revoq_credentials::x509::value_text;
 use revoq_proto::input;
 use revoq_rows::Reader;
+use revoq_state::query::renewals::RenewalApplicant;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::device::{self, DeviceSigningRequest};

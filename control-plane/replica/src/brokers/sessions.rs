@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use prost::Message as _;
-use revoq_credentials::{AuthorityName, Fingerprint, NodeKind, TenantName, TopicMap, query};
+use revoq_credentials::{AuthorityName, Fingerprint, NodeKind, TenantName, TopicMap};
 use revoq_proto::convert::policies::to_topic_map;
 use revoq_proto::v1;
 use revoq_proto::v1::PeerSessionsReply;
 use revoq_proto::v1::control_message::{Action, SessionsQuery};
 use revoq_proto::v1::session_filter::{Filter, Fingerprints, TenantClient};
+use revoq_state::query;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::Status;

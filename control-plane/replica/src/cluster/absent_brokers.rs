@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use revoq_credentials::{AuditEntry, Millis, NodeKind, query};
+use revoq_credentials::{AuditEntry, Millis, NodeKind};
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query;
 
 /// How long an absent broker node postpones the features of a new release.
 pub(super) const ABSENCE_MINUTES: u64 = 5;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_consensus::{Error as ConsensusError, StateReader};
-use revoq_credentials::crl_import::{CrlImport, CrlImportReport, due_rematches};
-use revoq_credentials::query::crls;
 use revoq_credentials::{Feature, Millis, Revision};
+use revoq_state::query::crls;
+use revoq_state::revocation::crl_import::{CrlImport, CrlImportReport, due_rematches};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;

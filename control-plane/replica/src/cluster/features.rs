@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use revoq_consensus::Member;
-use revoq_credentials::{Feature, NodeId, NodeKind, features, query};
+use revoq_credentials::{Feature, NodeId, NodeKind, features};
 use revoq_proto::v1;
+use revoq_state::query;
 use tokio::time::timeout;
 use tonic::Code;
 

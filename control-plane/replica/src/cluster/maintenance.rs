@@ -8,9 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::expiry::ExpiryCommand;
-use revoq_credentials::plan::{MissingAuthorityLink, MissingLinkScan};
-use revoq_credentials::{Authority, Feature, Operation, Revision, plan, query};
+use revoq_credentials::{Authority, Feature, Revision};
+use revoq_state::certificates::ExpiryCommand;
+use revoq_state::plan::{self, MissingAuthorityLink, MissingLinkScan};
+use revoq_state::{Operation, query};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};

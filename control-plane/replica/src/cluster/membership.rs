@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_consensus::{Group, Machine, Member};
-use revoq_credentials::{Node, NodeId, NodeKind, Operation, query};
+use revoq_credentials::{Node, NodeId, NodeKind};
+use revoq_state::{Operation, query};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

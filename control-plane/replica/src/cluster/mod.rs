@@ -22,9 +22,10 @@ mod upkeep;
 use std::sync::Arc;
 
 use revoq_consensus::Status;
-use revoq_credentials::{Command, IdempotentRequest, Millis, Operation, Outcome, Refusal, Revision, query};
+use revoq_credentials::{Millis, Outcome, Refusal, Revision};
 use revoq_pki::Keyring;
 use revoq_proto::v1;
+use revoq_state::{Command, IdempotentRequest, Operation, query};
 
 use crate::error::Error;
 use crate::fence::Fencing;

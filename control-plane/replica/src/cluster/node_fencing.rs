@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::iter;
-use revoq_credentials::{Feature, NodeFenceStep, Operation};
+use revoq_credentials::{Feature, NodeFenceStep};
+use revoq_state::Operation;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use revoq_api::{AuthenticatedCaller, is_broker_node};
 use revoq_consensus::{Config, StateReader, Store, force_single_member, restart_as_single_member};
-use revoq_credentials::epoch::{self, ChangesSinceRecovery, RecoveryStep, STEPS_PER_DENIAL_MAX};
-use revoq_credentials::{Change, Command, Feature, Millis, Operation, Revision};
+use revoq_credentials::{Change, Feature, Millis, Revision};
+use revoq_state::cluster::epoch::{self, ChangesSinceRecovery, RecoveryStep, STEPS_PER_DENIAL_MAX};
+use revoq_state::{Command, Operation};
 use tracing::{error, warn};
 
 use super::{ACTOR, Cluster};

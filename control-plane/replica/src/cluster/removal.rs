@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use revoq_credentials::{NodeId, query};
+use revoq_credentials::NodeId;
 use revoq_proto::v1;
+use revoq_state::query;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::error;

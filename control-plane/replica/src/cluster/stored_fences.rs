@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use revoq_credentials::{Feature, FenceEnd, KeptFence, KeptFenceNode, NodeId, Operation, Revision, query};
+use revoq_credentials::{Feature, NodeId, Revision};
 use revoq_proto::convert::values::optional_time;
 use revoq_proto::v1::{FenceNode, FenceState, FenceUpdate};
+use revoq_state::{FenceEnd, KeptFence, KeptFenceNode, Operation, query};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;

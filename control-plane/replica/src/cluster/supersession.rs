@@ -1,7 +1,8 @@
 //! Revokes renewed certificates once their successors have connected.
 
 use futures_util::future::join_all;
-use revoq_credentials::{Feature, Fingerprint, renewal};
+use revoq_credentials::{Feature, Fingerprint};
+use revoq_state::query::renewals;
 
 use super::{ACTOR, Cluster};
 use crate::blocking::run_blocking;
@@ -19,7 +20,7 @@ impl Cluster {
         }
         let reader = self.state.read().await?;
         let due = run_blocking(move || {
-            let each = used.iter().map(|fingerprint| renewal::supersessions(&reader, fingerprint));
+            let each = used.iter().map(|fingerprint| renewals::supersessions(&reader, fingerprint));
             Ok(each.collect::<Result<Vec<_>, _>>()?.concat())
         });
         let mut refusal = None;

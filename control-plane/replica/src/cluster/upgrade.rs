@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use revoq_credentials::Feature;
 use revoq_credentials::features::Release;
-use revoq_credentials::{Command, Feature, Operation};
+use revoq_state::{Command, Operation};
 
 use super::absent_brokers::{ABSENCE_MINUTES, AbsentBrokers};
 use super::features::NodeFeatures;

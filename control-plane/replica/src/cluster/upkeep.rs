@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::key_rotation::SealingKeyId;
-use revoq_credentials::{Fingerprint, Millis, Operation, plan, query};
+use revoq_credentials::{Fingerprint, Millis};
 use revoq_pki::fresh_ticket_keys;
+use revoq_state::cluster::key_rotation::SealingKeyId;
+use revoq_state::{Operation, plan, query};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};

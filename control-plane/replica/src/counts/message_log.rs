@@ -8,7 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use revoq_consensus::DiskUsage;
-use revoq_credentials::will::WillDenial;
+use revoq_credentials::admission::will::WillDenial;
 use revoq_message_log::query::TenantUsage;
 
 /// The metrics of the message log's leader. Clones are cheap and share the values.

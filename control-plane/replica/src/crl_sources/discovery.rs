@@ -7,12 +7,14 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use revoq_credentials::crl::{CrlSourceConfig, CrlStep};
-use revoq_credentials::query::{CertificateFilter, PageToken};
+use revoq_credentials::ids::PageToken;
 use revoq_credentials::x509::{CertificateSummary, is_signed_by, key_id, may_be_signed_by};
-use revoq_credentials::{Command, Fingerprint, Millis, Refusal, Revision, TenantName, plan, query};
+use revoq_credentials::{Fingerprint, Millis, Refusal, Revision, TenantName};
 use revoq_pki::crl::{DistributionPoints, is_http};
 use revoq_rows::Reader;
+use revoq_state::query::{self, CertificateFilter};
+use revoq_state::revocation::crl::{CrlSourceConfig, CrlStep};
+use revoq_state::{Command, plan};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
@@ -158,8 +160,7 @@ async fn add_source(cluster: &Cluster, tenant: &TenantName, config: CrlSourceCon
     let step = query::crls::if_unchanged(&reader, tenant, &name, None, CrlStep::Configure { config })?;
     let command = Command::new(ACTOR, cluster.state.clock.stamp(), step.on(tenant, &name));
     // A dry run keeps refusals from filling the audit log.
-    if let Err(refusal) = revoq_credentials::apply(&reader, Revision(reader.applied() + 1), &command)?.result
-    {
+    if let Err(refusal) = revoq_state::apply(&reader, Revision(reader.applied() + 1), &command)?.result {
         if let Refusal::Limit { name, .. } = &refusal {
             cluster.state.counts.state_limit(name);
         }

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use revoq_credentials::crl::{CrlHeader, CrlSourceConfig, CrlStep, RevocationList};
-use revoq_credentials::crl_import::{CrlImport, CrlImportReport};
 use revoq_credentials::limits::AUDIT_TEXT_BYTES_MAX;
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
 use revoq_credentials::x509::CrlScope;
-use revoq_credentials::{Change, CrlSourceName, Feature, Millis, Refusal, Revision, TenantName, plan, query};
+use revoq_credentials::{Change, CrlSourceName, Feature, Millis, Refusal, Revision, TenantName};
 use revoq_pki::crl::{self, CrlError, UnverifiedCrl, VerifiedCrl};
 use revoq_proto::CRL_BYTES_MAX;
+use revoq_state::revocation::crl::{CrlHeader, CrlSourceConfig, CrlStep, RevocationList};
+use revoq_state::revocation::crl_import::{CrlImport, CrlImportReport};
+use revoq_state::{plan, query};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tracing::{debug, info, warn};
 

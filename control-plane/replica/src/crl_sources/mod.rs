@@ -9,7 +9,7 @@ pub(crate) mod poller;
 mod problems;
 mod schedule;
 
-use revoq_credentials::crl::CrlSourceConfig;
+use revoq_state::revocation::crl::CrlSourceConfig;
 
 pub use load::{CrlJob, CrlLoader, CrlOutcome};
 pub use problems::problems;

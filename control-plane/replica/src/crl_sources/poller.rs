@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use revoq_credentials::crl::{CrlSource, CrlSourceConfig};
-use revoq_credentials::{Feature, Millis, Revision, State, plan, query};
+use revoq_credentials::{Feature, Millis, Revision, State};
+use revoq_state::revocation::crl::{CrlSource, CrlSourceConfig};
+use revoq_state::{plan, query};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::debug;
 

@@ -1,7 +1,7 @@
 //! The conditions of a source that need attention, as the API and the metrics name them.
 
 use revoq_credentials::Millis;
-use revoq_credentials::crl::CrlSource;
+use revoq_state::revocation::crl::CrlSource;
 
 type Condition = fn(&CrlSource, Millis) -> bool;
 
@@ -16,7 +16,7 @@ pub(super) const PROBLEMS: [(&str, Condition); 5] = [
     }),
 ];
 
-/// The problem of a source with a [coverage gap](revoq_credentials::plan::coverage_gaps).
+/// The problem of a source with a [coverage gap](revoq_state::plan::coverage_gaps).
 pub(super) const PARTIAL: &str = "partial";
 
 /// Returns the problems of a source, the most severe first.

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use revoq_credentials::crl::CrlSourceConfig;
 use revoq_credentials::{Revision, TenantName};
+use revoq_state::revocation::crl::CrlSourceConfig;
 
 /// The limits on concurrent polls. The second keeps one tenant's slow servers from delaying other tenants.
 const POLLS_MAX: usize = 64;

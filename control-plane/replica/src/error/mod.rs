@@ -235,11 +235,11 @@ impl From<ConvertError> for Error {
     }
 }
 
-impl From<revoq_credentials::Error> for Error {
-    fn from(error: revoq_credentials::Error) -> Error {
+impl From<revoq_state::Error> for Error {
+    fn from(error: revoq_state::Error) -> Error {
         match error {
-            revoq_credentials::Error::Read(error) => Error::Read(error),
-            revoq_credentials::Error::Refused(refusal) => Error::Refused(refusal),
+            revoq_state::Error::Read(error) => Error::Read(error),
+            revoq_state::Error::Refused(refusal) => Error::Refused(refusal),
         }
     }
 }

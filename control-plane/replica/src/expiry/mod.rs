@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_credentials::expiry::{ExpirySummary, Validity};
-use revoq_credentials::query::{self, expiry::DeviceExpiryScan};
+use revoq_credentials::expiry::Validity;
+use revoq_state::query;
+use revoq_state::query::expiry::{DeviceExpiryScan, ExpirySummary};
 use tokio::time::sleep;
 use tracing::debug;
 

@@ -6,10 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::expiry::{ExpiryCommand, Validity};
-use revoq_credentials::{Fingerprint, Millis, NodeId, Operation, query};
+use revoq_credentials::expiry::Validity;
+use revoq_credentials::{Fingerprint, Millis, NodeId};
 use revoq_pki::signer::{ClusterAuthority, SealedKeySigner};
 use revoq_proto::pem;
+use revoq_state::certificates::ExpiryCommand;
+use revoq_state::{Operation, query};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 

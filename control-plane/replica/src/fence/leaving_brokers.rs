@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use revoq_credentials::{NodeFencing, NodeId, query};
+use revoq_credentials::{NodeFencing, NodeId};
+use revoq_state::query;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use revoq_credentials::{Node, NodeKind, NodeName, query};
+use revoq_credentials::{Node, NodeKind, NodeName};
 use revoq_proto::v1;
+use revoq_state::query;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tracing::{debug, warn};

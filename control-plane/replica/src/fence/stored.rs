@@ -1,7 +1,8 @@
 //! Reads the fences that the leader has stored.
 
-use revoq_credentials::{Event, FenceEnd, KeptFence, KeptFenceNode, Millis, Revision, query};
+use revoq_credentials::{Event, Millis, Revision};
 use revoq_proto::v1::{FenceNode, FenceState, FenceUpdate};
+use revoq_state::{FenceEnd, KeptFence, KeptFenceNode, query};
 
 use crate::error::Error;
 use crate::state::CredentialState;

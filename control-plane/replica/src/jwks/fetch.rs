@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use revoq_credentials::jwt::{JwtIssuer, JwtIssuerConfig, JwtStep};
+use revoq_credentials::login::jwt::{JwtIssuer, JwtIssuerConfig};
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
-use revoq_credentials::{JwtIssuerName, Refusal, TenantName, query};
+use revoq_credentials::{JwtIssuerName, Refusal, TenantName};
 use revoq_pki::jwks::{KeySet, parse_published};
 use revoq_proto::{pem, v1};
+use revoq_state::logins::JwtStep;
+use revoq_state::query;
 use tokio::sync::SemaphorePermit;
 use tracing::{info, warn};
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use revoq_credentials::State;
-use revoq_credentials::jwt::{JwtIssuer, JwtIssuerConfig, JwtKey};
+use revoq_credentials::login::jwt::{JwtIssuer, JwtIssuerConfig, JwtKey};
 use tokio::sync::Semaphore;
 
 use crate::cluster::Cluster;

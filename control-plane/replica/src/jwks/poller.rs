@@ -3,8 +3,9 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use revoq_credentials::jwt::JwtIssuer;
-use revoq_credentials::{Feature, State, query};
+use revoq_credentials::login::jwt::JwtIssuer;
+use revoq_credentials::{Feature, State};
+use revoq_state::query;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 

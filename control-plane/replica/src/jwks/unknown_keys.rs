@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use revoq_credentials::jwt::JwtIssuer;
-use revoq_credentials::{JwtIssuerName, State, TenantName, query};
+use revoq_credentials::login::jwt::JwtIssuer;
+use revoq_credentials::{JwtIssuerName, State, TenantName};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_proto::v1::peer_jwks_client::PeerJwksClient;
 use revoq_proto::v1::peer_jwks_server::PeerJwks;
+use revoq_state::query;
 use tokio::time::{timeout, timeout_at};
 use tonic::{Request, Response, Status};
 use tracing::debug;

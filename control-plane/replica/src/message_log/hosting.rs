@@ -6,8 +6,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use revoq_consensus::{Error as Fault, Group, Store, restart_as_single_member, service};
-use revoq_credentials::epoch::INDEXES_PER_MS;
-use revoq_credentials::{NodeId, Operation, SessionStorageMode, query};
+use revoq_credentials::{NodeId, SessionStorageMode};
+use revoq_state::cluster::epoch::INDEXES_PER_MS;
+use revoq_state::{Operation, query};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

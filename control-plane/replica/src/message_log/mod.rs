@@ -24,10 +24,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use revoq_consensus::{Config, Dial, Error as Fault, Group, RaftService, Status, Store};
-use revoq_credentials::{NodeKind, query};
+use revoq_credentials::NodeKind;
 use revoq_proto::v1;
 use revoq_proto::v1::raft_server::RaftServer;
 use revoq_rows::Reader as _;
+use revoq_state::query;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -1,9 +1,8 @@
 //! Client attributes that policies can refer to, other than the device and tenant names.
 
-use revoq_credentials::{
-    Certificate, DeviceName, Fingerprint, Labels, Password, TenantName, Username, query, x509,
-};
+use revoq_credentials::{Certificate, DeviceName, Fingerprint, Labels, Password, TenantName, Username, x509};
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query;
 
 /// The attributes of a client. Missing attributes are empty.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -8,15 +8,14 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use revoq_api::is_broker_node;
 use revoq_consensus::{Applied, Features, Machine};
-use revoq_credentials::key_rotation::{KeyRotationStep, SealingKeyId};
-use revoq_credentials::node_fence::NODE_FENCE_ACTION;
-use revoq_credentials::{
-    Change, Command, Event, Feature, Operation, Outcome, Refusal, Revision, SealedTicketKeys, apply, query,
-};
+use revoq_credentials::records::node_fence::NODE_FENCE_ACTION;
+use revoq_credentials::{Change, Event, Feature, Outcome, Refusal, Revision, SealedTicketKeys};
 use revoq_lease::MonotonicTime;
 use revoq_pki::{Keyring, open_ticket_keys};
 use revoq_proto::convert::event_for_broker;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
+use revoq_state::{Command, Operation, apply, query};
 use tokio::sync::watch;
 use tracing::{info, warn};
 

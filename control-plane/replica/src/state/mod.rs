@@ -10,7 +10,9 @@ pub mod machine;
 use std::sync::Arc;
 
 use revoq_consensus::{Features, Group, StateReader};
-use revoq_credentials::{Feature, Revision, epoch, query};
+use revoq_credentials::{Feature, Revision};
+use revoq_state::cluster::epoch;
+use revoq_state::query;
 
 use crate::counts::ReplicaCounters;
 use crate::error::Error;

@@ -10,8 +10,9 @@ mod tests;
 use std::time::Duration;
 
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
-use revoq_credentials::{State, TenantName, query};
+use revoq_credentials::{State, TenantName};
 use revoq_rows::Reader;
+use revoq_state::query;
 
 use crate::error::Error;
 use crate::outbound::HttpClient;

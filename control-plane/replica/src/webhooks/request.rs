@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use revoq_credentials::Millis;
-use revoq_credentials::webhook::Webhook;
 use revoq_message_log::query::webhooks::WebhookMessage;
 use revoq_mqtt::ForwardedProperty;
+use revoq_state::webhooks::Webhook;
 use serde::Serialize;
 
 use super::WebhookSecret;

@@ -1,10 +1,11 @@
 //! The status of a webhook, which any replica derives from the two replicated states.
 
-use revoq_credentials::webhook::Webhook;
-use revoq_credentials::{MessageAccess, SessionStorageMode, State, TenantName, query};
+use revoq_credentials::{MessageAccess, SessionStorageMode, State, TenantName};
 use revoq_message_log::query::webhooks::{self as log, WebhookBacklog};
 use revoq_message_log::webhook::{WebhookId, WebhookSubscription};
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query;
+use revoq_state::webhooks::Webhook;
 
 const NO_ACCESS: &str = "administrators have no access to messages in this cluster; to grant it, run \
                          `revoqctl setting set message_access allow`";

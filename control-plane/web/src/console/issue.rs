@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
 use revoq_api::AdminAction;
 use revoq_api::view::IssuedCertificateView;
-use revoq_credentials::duration;
+use revoq_credentials::settings::duration;
 use revoq_proto::v1;
 use serde::Deserialize;
 

@@ -4,7 +4,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use revoq_api::view::{AuditEntry, Device, SessionList};
 use revoq_credentials::DeviceCredential;
-use revoq_credentials::query::search::IdentifierQuery;
+use revoq_credentials::ids::IdentifierQuery;
 use revoq_proto::v1;
 use serde::Deserialize;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use revoq_credentials::jwt::{JwtBasis, VerifiedJwt};
+use revoq_credentials::login::jwt::{JwtBasis, VerifiedJwt};
 use revoq_credentials::{DeviceName, Fingerprint, Millis, TenantName, View};
 use revoq_proto::v1;
 use revoq_proto::v1::jwt_login_response::Missing;

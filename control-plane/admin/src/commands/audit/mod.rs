@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use revoq_credentials::TenantName;
 use revoq_credentials::audit::{AuditChainVerifier, PRUNE_ACTION, prune_detail};
-use revoq_credentials::query::AuditHead;
+use revoq_credentials::records::AuditHead;
 use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use serde::Serialize;

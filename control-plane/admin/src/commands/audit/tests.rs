@@ -2,7 +2,7 @@
 use std::path::PathBuf;
 
 use revoq_credentials::audit::{GENESIS, PRUNE_ACTION, hash, prune_detail};
-use revoq_credentials::query::AuditHead;
+use revoq_credentials::records::AuditHead;
 use revoq_credentials::{AuditEntry, Millis, Revision};
 use revoq_proto::v1;
 use tempfile::TempDir;

@@ -2,7 +2,7 @@
 
 use futures_util::{StreamExt as _, stream};
 use revoq_credentials::Verifier;
-use revoq_credentials::command::IMPORT_REMOVAL_COMMENT;
+use revoq_credentials::login::IMPORT_REMOVAL_COMMENT;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
 use revoq_proto::v1::credentials_client::CredentialsClient;

@@ -6,11 +6,12 @@ use anyhow::{Result, ensure};
 use prost::Message as _;
 use rcgen::{CertificateParams, KeyPair};
 use revoq_control::{KeyEncryptionKey, NodeKind, Seal as _};
-use revoq_credentials::key_rotation::KeyRotationStep;
-use revoq_credentials::{Authority, Fingerprint, Millis, Operation, Selector, Status, Transition};
+use revoq_credentials::{Authority, Fingerprint, Millis, Selector, Status, Transition};
 use revoq_proto::v1::keys_client::KeysClient;
 use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::{pem, v1};
+use revoq_state::Operation;
+use revoq_state::cluster::key_rotation::KeyRotationStep;
 use serde_json::json;
 
 use super::{RestClient, on_loopback};

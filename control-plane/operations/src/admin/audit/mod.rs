@@ -3,14 +3,14 @@
 mod retention;
 
 use revoq_api::{AdminAction, AuditVerification, AuthenticatedCaller};
-use revoq_credentials::audit::{AuditChainVerifier, GENESIS};
-use revoq_credentials::query::Page;
-use revoq_credentials::{AuditEntry, Revision, TenantName, audit, query};
+use revoq_credentials::audit::{self, AuditChainVerifier, GENESIS};
+use revoq_credentials::{AuditEntry, Revision, TenantName};
 use revoq_proto::convert::parse_optional;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query::{self, Page};
 
 use super::AdminOperations;
 use super::pages::{self, PageItem};
@@ -288,8 +288,9 @@ fn page(
 mod tests {
     use std::cell::Cell;
 
-    use revoq_credentials::{Command, Millis, Operation, apply};
+    use revoq_credentials::Millis;
     use revoq_rows::MemoryStore;
+    use revoq_state::{Command, Operation, apply};
 
     use super::*;
 

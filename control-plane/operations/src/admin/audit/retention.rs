@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::settings::format_duration;
-use revoq_credentials::{Operation, query};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::{Operation, query};
 
 use crate::admin::{AdminOperations, audit};
 

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::crl::{CrlHeader, CrlSource, CrlSourceConfig, CrlStep};
-use revoq_credentials::crl_import::CrlImportReport;
 use revoq_credentials::settings::format_duration;
-use revoq_credentials::{Event, Millis, Operation, Refusal, plan, query, x509};
+use revoq_credentials::{Event, Millis, Refusal, x509};
 use revoq_proto::convert::parse;
 use revoq_proto::{input, pem, v1};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::crl_sources::{CrlJob, CrlOutcome, default_config, problems};
 use revoq_replica::outbound::parse_url;
+use revoq_state::revocation::crl::{CrlHeader, CrlSource, CrlSourceConfig, CrlStep};
+use revoq_state::revocation::crl_import::CrlImportReport;
+use revoq_state::{Operation, plan, query};
 
 use crate::access::AuthorizationProof;
 use crate::admin::revocation::successors;

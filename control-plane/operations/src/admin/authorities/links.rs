@@ -5,13 +5,12 @@
 //! certificate through explicit links, whose number is limited.
 
 use revoq_credentials::limits::LINKED_PER_AUTHORITY_MAX;
-use revoq_credentials::plan::MissingAuthorityLink;
-use revoq_credentials::{
-    Authority, CertificateId, Feature, Operation, Selector, TenantName, Transition, plan, query,
-};
+use revoq_credentials::{Authority, CertificateId, Feature, Selector, TenantName, Transition};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
+use revoq_state::plan::{self, MissingAuthorityLink};
+use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;

@@ -8,8 +8,7 @@ mod requests;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::{
-    Authority, AuthorityName, Fingerprint, Millis, Operation, Refusal, Role, Status, TenantName, plan, query,
-    x509,
+    Authority, AuthorityName, Fingerprint, Millis, Refusal, Role, Status, TenantName, x509,
 };
 use revoq_pki::signer::device::DeviceSigningRequest;
 use revoq_pki::signer::{
@@ -19,6 +18,7 @@ use revoq_proto::convert::parse;
 use revoq_proto::{pem, v1};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
+use revoq_state::{Operation, plan, query};
 
 use super::cluster::warnings;
 use super::{AdminOperations, TTL_MAX_MS, YEAR_MS, common_name, ensure_tenant_exists, ttl};

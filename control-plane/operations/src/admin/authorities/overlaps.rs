@@ -1,10 +1,11 @@
 //! Permissions and warnings for overlaps: certificates of one tenant below an authority of another.
 
 use revoq_api::has_role;
-use revoq_credentials::plan::CrossTenantOverlap;
-use revoq_credentials::{Authority, Role, plan, query};
+use revoq_credentials::{Authority, Role};
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::plan::{self, CrossTenantOverlap};
+use revoq_state::query;
 
 use crate::access::AuthorizationProof;
 use crate::admin::cluster::warnings::format_truncated_list;

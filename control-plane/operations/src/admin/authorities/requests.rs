@@ -1,15 +1,16 @@
 //! Issuing authorities below an external CA: signing requests, and the chains that complete them.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::subordinate::{AuthorityRequest, SubordinateOperation};
 use revoq_credentials::x509::CertificateSummary;
-use revoq_credentials::{Authority, AuthorityName, Millis, Operation, State, TenantName, query};
+use revoq_credentials::{Authority, AuthorityName, Millis, State, TenantName};
 use revoq_pki::signer::{AuthoritySubject, sealed_key};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::authorities::{AuthorityRequest, SubordinateOperation};
+use revoq_state::{Operation, query};
 
 use super::{parse_certificates, row};
 use crate::admin::{AdminOperations, changed, ensure_tenant_exists};

@@ -1,13 +1,12 @@
 //! Expiring certificates: their list, and their summary in the status of the cluster.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::expiry::ExpirySummary;
-use revoq_credentials::query::expiry::{RenewalCheck, reported_period};
-use revoq_credentials::query::{self, CertificateFilter, Page};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::expiry::CertificateKind;
+use revoq_state::query::expiry::{ExpirySummary, RenewalCheck, reported_period};
+use revoq_state::query::{self, CertificateFilter, Page};
 
 use crate::admin::{AdminOperations, certificates, ensure_tenant_exists};
 

@@ -1,10 +1,11 @@
 //! The rules by which external authorities register certificates on first use.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{Operation, epoch, query};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::cluster::epoch;
+use revoq_state::{Operation, query};
 
 use crate::admin::{AdminOperations, changed};
 

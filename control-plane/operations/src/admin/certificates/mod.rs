@@ -9,11 +9,8 @@ pub(super) mod serials;
 use bytes::Bytes;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
-use revoq_credentials::plan::CertificatePlacement;
-use revoq_credentials::query::{AdmissionEvaluator, CertificateFilter, Page, SelectorMatches};
 use revoq_credentials::{
-    Certificate, DeviceCredential, Feature, Fingerprint, NewCertificate, Operation, Outcome, Revision,
-    Selector, Status, TenantName, plan, query,
+    Certificate, DeviceCredential, Feature, Fingerprint, Outcome, Revision, Selector, Status, TenantName,
 };
 use revoq_pki::signer::device::DeviceSigningRequest;
 use revoq_pki::signer::{GeneratedKey, NAMES_MAX, SubjectAltName, VerifiedCsr, device};
@@ -22,6 +19,9 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::plan::{self, CertificatePlacement};
+use revoq_state::query::{self, AdmissionEvaluator, CertificateFilter, Page, SelectorMatches};
+use revoq_state::{NewCertificate, Operation};
 
 use super::authorities::{overlaps, parse_certificates};
 use super::pages::{self, next_page_token, optional_state};

@@ -1,12 +1,14 @@
 //! A tenant's renewal settings and enrolment tokens.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::renewal::{self, RenewalCommand, RenewalPolicy};
-use revoq_credentials::{DeviceName, Fingerprint, Labels, Operation, Refusal, query};
+use revoq_credentials::{DeviceName, Fingerprint, Labels, Refusal};
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::Operation;
+use revoq_state::certificates::renewal::{RenewalCommand, RenewalPolicy};
+use revoq_state::query::{self, renewals};
 
 use crate::admin::logins::tokens::random_text;
 use crate::admin::{
@@ -53,7 +55,7 @@ impl AdminOperations {
         let tenant = parse("tenant", &request.tenant)?;
         let reader = self.read_in(caller, AdminAction::ShowRenewal, &tenant).await?;
         ensure_tenant_exists(&reader, &tenant)?;
-        Ok(match renewal::policy(&reader, &tenant)? {
+        Ok(match renewals::policy(&reader, &tenant)? {
             Some(RenewalPolicy { authority, ttl_ms, accepts_external }) => v1::ShowRenewalResponse {
                 tenant: request.tenant,
                 enabled: true,
@@ -76,7 +78,7 @@ impl AdminOperations {
         let not_after = self.now().plus(ttl(request.ttl_ms, TOKEN_TTL_DEFAULT_MS, TTL_MAX_MS)?);
         let permit = self.access.permit_in(caller, AdminAction::CreateEnrolmentToken, &tenant)?;
         let reader = self.read(permit).await?;
-        let needs_device = renewal::policy(&reader, &tenant)?.is_some()
+        let needs_device = renewals::policy(&reader, &tenant)?.is_some()
             && query::device(&reader, &tenant, &device)?.is_none();
         drop(reader);
         // The device has its own command, because a restored cluster replays devices but not tokens.
@@ -103,7 +105,7 @@ impl AdminOperations {
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
         let reader = self.read_in(caller, AdminAction::ListEnrolmentTokens, &tenant).await?;
         ensure_tenant_exists(&reader, &tenant)?;
-        let page = renewal::list_tokens(&reader, &tenant, pages::rows(paging.rows), paging.token.as_ref())?;
+        let page = renewals::list_tokens(&reader, &tenant, pages::rows(paging.rows), paging.token.as_ref())?;
         let tokens = page.items.into_iter().map(|token| v1::EnrolmentToken {
             tenant: token.tenant.to_string(),
             device: token.device.to_string(),

@@ -8,11 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use revoq_credentials::plan::SerialIssuer;
-use revoq_credentials::query::SelectorMatches;
 use revoq_credentials::{
-    Certificate, Issuer, Operation, Refusal, RevocationReason, RevokedSerial, Selector, Serial, State,
-    TenantName, plan, query, x509,
+    Certificate, Issuer, Refusal, RevocationReason, RevokedSerial, Selector, Serial, State, TenantName, x509,
 };
 use revoq_pki::signer::device;
 use revoq_proto::convert::values;
@@ -21,6 +18,9 @@ use revoq_proto::v1::selector::Selector as Wire;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::Operation;
+use revoq_state::plan::{self, SerialIssuer};
+use revoq_state::query::{self, SelectorMatches};
 use tracing::warn;
 
 use crate::access::AuthorizationProof;
@@ -141,7 +141,7 @@ fn ensure_within_tenant(reader: &dyn Reader, selector: &Selector, own: &TenantNa
             Ok(SelectorMatches::Credentials { credentials, .. }) => {
                 credentials.iter().all(|credential| credential.tenant() == own)
             }
-            Ok(_) | Err(revoq_credentials::Error::Refused(Refusal::NotFound { .. })) => false,
+            Ok(_) | Err(revoq_state::Error::Refused(Refusal::NotFound { .. })) => false,
             Err(error) => return Err(error.into()),
         },
     };

@@ -4,17 +4,15 @@ use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, ResponseStream};
 use revoq_credentials::audit::AuditChainVerifier;
-use revoq_credentials::epoch::{self, RecoveryStep};
-use revoq_credentials::query::AuditHead;
-use revoq_credentials::replay::{ReplayAction, action_for, missing_device, original_time};
-use revoq_credentials::{
-    AuditEntry, Certificate, Feature, NodeKind, Operation, Refusal, ReplayProgress, RestoreState, Revision,
-    query,
-};
+use revoq_credentials::records::AuditHead;
+use revoq_credentials::{AuditEntry, Certificate, Feature, NodeKind, Refusal, Revision};
 use revoq_proto::v1;
 use revoq_proto::v1::replay_response::Unfinished;
 use revoq_replica::Error;
 use revoq_replica::cluster::backup::{BackupContents, take};
+use revoq_state::cluster::epoch::{self, RecoveryStep};
+use revoq_state::compat::replay::{self, ReplayAction, action_for, missing_device, original_time};
+use revoq_state::{Operation, ReplayProgress, RestoreState, query};
 
 use super::upgrade;
 use crate::access::AuthorizationProof;
@@ -82,7 +80,7 @@ impl AdminOperations {
             note(until, false, progress).await?;
         }
         if let Some(first) = entries.first().filter(|_| forced.is_some()) {
-            until = epoch::kept_predecessor(&self.read(permit).await?, first)?.unwrap_or(until);
+            until = replay::kept_predecessor(&self.read(permit).await?, first)?.unwrap_or(until);
         }
         let mut verifier = AuditChainVerifier::after(until.number, until.hash);
         let mut unfinished = Vec::new();
@@ -164,8 +162,8 @@ impl AdminOperations {
         if query::restored(&state)?.is_some() {
             return Ok((action, LACKS_DATA));
         }
-        let action = epoch::only_denial(&state, entry, action)?;
-        let precaution = epoch::precaution_for_labels(&state, &action, has_skipped)?;
+        let action = replay::only_denial(&state, entry, action)?;
+        let precaution = replay::precaution_for_labels(&state, &action, has_skipped)?;
         Ok(precaution.map_or((action, NO_DENIAL), |precaution| (precaution, OTHER_LABELS)))
     }
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{NodeKind, query};
+use revoq_credentials::NodeKind;
 use revoq_proto::v1;
 use revoq_proto::v1::show_keys_response::Replica;
 use revoq_replica::Error;
+use revoq_state::query;
 
 use crate::admin::AdminOperations;
 

@@ -14,15 +14,14 @@ pub(super) mod warnings;
 
 use aws_lc_rs::rand;
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{
-    Feature, Fingerprint, JoinToken, Millis, Node, NodeFenceStep, NodeId, NodeKind, Operation, query,
-};
+use revoq_credentials::{Feature, Fingerprint, Millis, Node, NodeFenceStep, NodeId, NodeKind};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::clock::millis;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::cluster::survey::{RaftGroupSurvey, SurveyedReplica};
+use revoq_state::{JoinToken, Operation, query};
 
 use super::certificates::expiry;
 use super::{AdminOperations, DAY_MS, changed, ttl};

@@ -1,11 +1,12 @@
 //! Draining broker nodes, rebalancing sessions, and declaring nodes dead.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{NodeFenceStep, NodeId, Operation, query};
+use revoq_credentials::{NodeFenceStep, NodeId};
 use revoq_lease::NodeLeaseState;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
+use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;

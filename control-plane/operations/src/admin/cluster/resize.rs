@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{Node, NodeKind, Operation, Seat, query};
+use revoq_credentials::{Node, NodeKind};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::{Operation, Seat, query};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::{AdminOperations, changed};

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
-use revoq_credentials::epoch::{self, Epoch};
-use revoq_credentials::node_fence::{UNKNOWN_BROKERS, UNKNOWN_BROKERS_ADVICE};
-use revoq_credentials::{NodeFencing, NodeId, Operation, query};
+use revoq_credentials::records::node_fence::{UNKNOWN_BROKERS, UNKNOWN_BROKERS_ADVICE};
+use revoq_credentials::{NodeFencing, NodeId};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey, RaftProgressReport, SurveyedReplica};
+use revoq_state::cluster::epoch::{self, Epoch};
+use revoq_state::{Operation, query};
 use tokio::time::timeout;
 
 use crate::admin::AdminOperations;

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::settings::events::{self, EventSettingChange};
 use revoq_credentials::settings::{
-    SettingError, control, definitions, is_chosen_by_tenant, is_per_tenant, quota,
+    SettingError, control, definitions, events, is_chosen_by_tenant, is_per_tenant, quota,
 };
-use revoq_credentials::{AppliedCommand, Change, ClientCertificateMode, Operation, Refusal, Settings, query};
-use revoq_credentials::{SessionStorageMode, TenantName};
+use revoq_credentials::{Change, ClientCertificateMode, Refusal, SessionStorageMode, Settings, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
+use revoq_state::cluster::EventSettingChange;
+use revoq_state::{AppliedCommand, Operation, query};
 
 use super::{control_settings, warnings};
 use crate::access::AccessTarget;

@@ -1,11 +1,12 @@
 //! Finalizing an upgrade, and the status of one that is not final.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::Feature;
 use revoq_credentials::features::Release;
-use revoq_credentials::{Feature, query};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::features::NodeFeatures;
+use revoq_state::query;
 
 use crate::admin::AdminOperations;
 

@@ -1,14 +1,15 @@
 //! Warnings for operators, each with its remedy.
 
 use revoq_credentials::limits::{MESH_NODES_MAX, PAGE_SIZE_MAX};
-use revoq_credentials::query::SelectorMatches;
 use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
     AnonymousClientPolicy, Authority, AuthorityView, ClientCertificateMode, DeviceCredential, Drained,
-    Operation, Policy, RevocationReason, Selector, Settings, State, TenantName, Transition, plan, query,
+    Policy, RevocationReason, Selector, Settings, State, TenantName, Transition,
 };
 use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query::{self, SelectorMatches};
+use revoq_state::{Operation, plan};
 
 /// The maximum number of tenants, authorities or drained nodes that the warnings name.
 const NAMES_MAX: usize = 3;
@@ -125,7 +126,7 @@ pub(crate) fn of_hold(reader: &dyn Reader, operation: &Operation) -> Result<Opti
     };
     for credential in credentials {
         let DeviceCredential::Certificate(certificate) = credential else { continue };
-        if let Some((id, status)) = revoq_credentials::renewal::denied_predecessor(reader, &certificate.id)?
+        if let Some((id, status)) = query::renewals::denied_predecessor(reader, &certificate.id)?
             && status.reason.is_none()
         {
             return Ok(Some(format!(

@@ -4,15 +4,15 @@ use aws_lc_rs::rand;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::expiry::ExpiryCommand;
 use revoq_credentials::{
-    Administrator, AdministratorName, Feature, Fingerprint, Operation, Outcome, Role, Shown, TenantName,
-    query, x509,
+    Administrator, AdministratorName, Feature, Fingerprint, Outcome, Role, Shown, TenantName, x509,
 };
 use revoq_pki::signer::{ClusterCertificateRequest, ClusterRole, GeneratedKey, VerifiedCsr};
 use revoq_proto::convert::{parse, parse_optional, values};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::certificates::ExpiryCommand;
+use revoq_state::{Operation, query};
 use zeroize::Zeroizing;
 
 use crate::access::{AccessTarget, AuthorizationProof, api_token_fingerprint};

@@ -2,13 +2,14 @@
 
 use aws_lc_rs::rand;
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::Verifier;
 use revoq_credentials::limits::SALT_BYTES_DEFAULT;
-use revoq_credentials::query::PasswordFilter;
-use revoq_credentials::{NewPassword, Operation, Verifier, query};
 use revoq_proto::convert::{ConvertError, parse, parse_optional};
 use revoq_proto::{scram, v1};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
+use revoq_state::query::{self, PasswordFilter};
+use revoq_state::{NewPassword, Operation};
 use zeroize::Zeroizing;
 
 use super::tokens::random_text;

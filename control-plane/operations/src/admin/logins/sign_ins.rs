@@ -3,9 +3,10 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{ConsoleSignIn, Fingerprint, Operation, Shown, SignInStep, query};
+use revoq_credentials::{ConsoleSignIn, Fingerprint, Shown};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::{Operation, SignInStep, query};
 use zeroize::Zeroizing;
 
 use crate::access::browser_fingerprint;

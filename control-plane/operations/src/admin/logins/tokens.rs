@@ -7,15 +7,14 @@ use aws_lc_rs::rand;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::query::TokenFilter;
-use revoq_credentials::{
-    Fingerprint, NewToken, Operation, Selector, Token, TokenId, TokenText, Transition, Username, query,
-};
+use revoq_credentials::{Fingerprint, Selector, Token, TokenId, TokenText, Transition, Username};
 use revoq_pki::Keyring;
 use revoq_proto::convert::values::optional_time;
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::query::{self, TokenFilter};
+use revoq_state::{NewToken, Operation};
 
 use crate::access::AuthorizationProof;
 use crate::admin::pages::{self, next_page_token, optional_state};

@@ -6,7 +6,7 @@ mod retained;
 use std::sync::Arc;
 
 use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ResponseStream};
-use revoq_credentials::{MessageAccess, Selector, query};
+use revoq_credentials::{MessageAccess, Selector};
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
@@ -16,6 +16,7 @@ use revoq_replica::brokers::topics::{FollowSelector, FollowTarget};
 use revoq_replica::counts::LimitKind;
 use revoq_replica::fence::watch::FOLLOWERS_MAX;
 use revoq_rows::Reader;
+use revoq_state::query;
 
 use super::{AdminOperations, ensure_tenant_exists};
 

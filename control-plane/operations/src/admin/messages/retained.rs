@@ -1,7 +1,7 @@
 //! Retained messages in the message log.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{MessageAccess, TenantName, query};
+use revoq_credentials::{MessageAccess, TenantName};
 use revoq_message_log::DiscardTarget;
 use revoq_message_log::query::{self as log, MessageContent, StoredRetainedMessage};
 use revoq_proto::convert::parse;
@@ -9,6 +9,7 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
+use revoq_state::query;
 
 use crate::admin::{AdminOperations, ensure_tenant_exists, pages};
 

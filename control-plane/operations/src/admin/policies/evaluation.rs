@@ -3,13 +3,14 @@
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::CLIENT_ID_BYTES_MAX;
 use revoq_credentials::policy::{Value, names_events};
-use revoq_credentials::{CompiledPolicyRules, DeviceName, Millis, Subject, TenantName, Username, query};
+use revoq_credentials::{CompiledPolicyRules, DeviceName, Millis, Subject, TenantName, Username};
 use revoq_mqtt::TopicMaps;
 use revoq_proto::convert::{ConvertError, parse, parse_optional};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::state::client_attributes::ClientAttributes;
 use revoq_rows::{Reader, Write};
+use revoq_state::query;
 
 use super::client_request::unknown_action;
 use crate::admin::proposed_state::ProposedState;

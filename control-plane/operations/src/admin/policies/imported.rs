@@ -1,8 +1,9 @@
 //! Finds policies of `revoqctl import mosquitto` that grant more than their source.
 
 use revoq_credentials::limits::PAGE_SIZE_MAX;
-use revoq_credentials::{Attachment, TenantName, query};
+use revoq_credentials::{Attachment, TenantName};
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query;
 
 use crate::admin::cluster::warnings::format_truncated_list;
 

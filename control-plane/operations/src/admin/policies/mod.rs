@@ -12,12 +12,13 @@ use prost::Message as _;
 use revoq_api::{AdminAction, AuthenticatedCaller, PolicyChange};
 use revoq_credentials::limits::POLICIES_PER_TENANT_INITIAL;
 use revoq_credentials::policy::lint;
-use revoq_credentials::{Attachment, Feature, Operation, Policy, PolicyName, TenantName, query};
+use revoq_credentials::{Attachment, Feature, Policy, PolicyName, TenantName};
 use revoq_proto::convert::policies::{policy, to_policy};
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
 use revoq_proto::v1::list_policies_response::Listed;
 use revoq_replica::Error;
+use revoq_state::{Operation, query};
 use tracing::warn;
 
 use super::cluster::warnings;

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use revoq_api::{AuthenticatedCaller, PolicyChange, PolicyEffect, PolicyPreview};
 use revoq_credentials::policy::{TenantPolicies, Value};
 use revoq_credentials::{
-    CompiledPolicyRules, DeviceName, Labels, Policy, PolicyName, State, Subject, TenantName, query,
+    CompiledPolicyRules, DeviceName, Labels, Policy, PolicyName, State, Subject, TenantName,
 };
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query;
 
 use super::PolicyOperation;
 use crate::admin::AdminOperations;

@@ -1,12 +1,13 @@
 //! Topic maps, which map a common topic to a per-device topic.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{Operation, TenantName, TopicMap, query};
+use revoq_credentials::{TenantName, TopicMap};
 use revoq_proto::convert::policies::{to_topic_map, topic_map};
 use revoq_proto::convert::{ConvertError, parse};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
+use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
 use crate::admin::{AdminOperations, ensure_tenant_exists};

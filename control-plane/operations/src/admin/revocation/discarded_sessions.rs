@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use revoq_credentials::query::AdmissionEvaluator;
-use revoq_credentials::{DeviceName, Fingerprint, Millis, RevokedSerial, TenantName, TopicMap, query};
+use revoq_credentials::{DeviceName, Fingerprint, Millis, RevokedSerial, TenantName, TopicMap};
 use revoq_message_log::{Position, query as log};
 use revoq_mqtt::{TopicFilter, TopicMaps};
 use revoq_proto::v1;
@@ -13,6 +12,7 @@ use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::ReadError;
+use revoq_state::query::{self, AdmissionEvaluator};
 use tokio::time::timeout;
 
 use crate::access::AuthorizationProof;

@@ -1,12 +1,11 @@
 //! The effective state of credentials: the most restrictive state among those of the credential, its tenant,
 //! its device, its authorities and its predecessors.
 
-use revoq_credentials::query::AdmissionEvaluator;
-use revoq_credentials::{
-    Certificate, DeviceCredential, DeviceName, Password, State, TenantName, Token, crl, query, renewal,
-};
+use revoq_credentials::{Certificate, DeviceCredential, DeviceName, Password, State, TenantName, Token};
 use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query::{self, AdmissionEvaluator, renewals};
+use revoq_state::revocation::crl;
 
 /// A credential with any denial that it inherits.
 pub(crate) struct WithInheritedDenial<T> {
@@ -28,7 +27,7 @@ pub(crate) fn certificate(
     let holds =
         query::crls::listings(reader, &certificate.id)?.into_iter().filter(crl::CertificateListing::is_hold);
     above.extend(holds.map(|hold| (crl::subject(&certificate.tenant, &hold.source), State::Suspended)));
-    let predecessor = renewal::denied_predecessor(reader, &certificate.id)?;
+    let predecessor = renewals::denied_predecessor(reader, &certificate.id)?;
     above.extend(predecessor.map(|(id, status)| (format!("predecessor {id}"), status.state)));
     let of_lineage = admissions.view().predecessor_denial(&principal);
     above.extend(of_lineage.map(|denial| (format!("predecessor's {denial}"), denial.state())));

@@ -1,16 +1,17 @@
 //! Explains why a credential is accepted or rejected, using the same code as broker nodes.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::query::AdmissionEvaluator;
 use revoq_credentials::x509::SUPPORTED_KEYS;
 use revoq_credentials::{
     AdmissionVerdict, Certificate, CertificateId, DeviceCredential, DeviceName, Millis, PathDenial,
-    Principal, RejectionCause, Selector, State, Status, TenantName, View, crl, query, renewal,
+    Principal, RejectionCause, Selector, State, Status, TenantName, View,
 };
 use revoq_proto::v1;
 use revoq_proto::v1::explain_response::Check;
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query::{self, AdmissionEvaluator, renewals};
+use revoq_state::revocation::crl;
 
 use crate::admin::AdminOperations;
 use crate::admin::certificates::serials::parse_selector;
@@ -145,14 +146,14 @@ fn predecessor(
     principal: &Principal,
     id: &CertificateId,
 ) -> Result<Option<Check>, ReadError> {
-    if let Some((denied, status)) = renewal::denied_predecessor(reader, id)? {
+    if let Some((denied, status)) = renewals::denied_predecessor(reader, id)? {
         return Ok(Some(state(format!("predecessor {denied}"), Some(status))));
     }
     if let Some(denial) = view.predecessor_denial(principal) {
         let (subject, finding) = (format!("predecessor's {denial}"), denial.state().to_string());
         return Ok(Some(Check { subject, finding, passed: false }));
     }
-    Ok(renewal::succession(reader, id)?.map(|link| Check {
+    Ok(renewals::succession(reader, id)?.map(|link| Check {
         subject: format!("predecessor {}", link.predecessor),
         finding: "renewed by the device".to_owned(),
         passed: true,

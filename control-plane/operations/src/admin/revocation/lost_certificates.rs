@@ -5,10 +5,12 @@
 
 use std::sync::atomic::Ordering;
 
-use revoq_credentials::{RevocationReason, Selector, TenantName, Transition, epoch, query};
+use revoq_credentials::{RevocationReason, Selector, TenantName, Transition};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
+use revoq_state::cluster::epoch;
+use revoq_state::{compat, query};
 
 use crate::admin::AdminOperations;
 use crate::admin::cluster::warnings::format_truncated_list;
@@ -80,7 +82,7 @@ impl AdminOperations {
     pub(crate) async fn check_lost_certificates(&self, dry_run: bool) -> Result<Option<String>, Error> {
         let (reader, mut searched) = (self.state.read().await?, self.audit_searched.load(Ordering::Relaxed));
         let (was_recovered, searched) =
-            run_blocking(move || Ok((epoch::may_be_recovered(&reader, &mut searched)?, searched))).await?;
+            run_blocking(move || Ok((compat::may_be_recovered(&reader, &mut searched)?, searched))).await?;
         self.audit_searched.fetch_max(searched, Ordering::Relaxed);
         withhold_success(was_recovered.then(|| NOT_REACHED.to_owned()), dry_run)
     }

@@ -2,8 +2,9 @@
 //! their issuer is unknown; see [`plan::precautions`].
 
 use futures_util::future::try_join_all;
-use revoq_credentials::{Certificate, Operation, Refusal, Selector, Transition, plan};
+use revoq_credentials::{Certificate, Refusal, Selector, Transition};
 use revoq_replica::Error;
+use revoq_state::{Operation, plan};
 
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;

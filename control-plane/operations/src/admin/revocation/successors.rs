@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use revoq_credentials::query::lineages;
-use revoq_credentials::{
-    Event, Feature, Operation, Revision, RevocationReason, Selector, TenantName, Transition, query, renewal,
-};
+use revoq_credentials::{Event, Feature, Revision, RevocationReason, Selector, TenantName, Transition};
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_replica::cluster::ACTOR;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::Operation;
+use revoq_state::query::{self, lineages, renewals};
 
 use crate::admin::AdminOperations;
 use crate::admin::cluster::warnings::format_truncated_list;
@@ -57,7 +56,7 @@ impl AdminOperations {
     /// After CA certificates were denied, fails unless that reaches their successors. Returns the revision to fence.
     pub(crate) async fn ensure_successors_reached(&self, tenant: &TenantName) -> Result<Revision, Error> {
         let reader = self.state.read().await?;
-        if !query::derives_denials(&reader)? && renewal::has_exchanged_certificates(&reader, tenant)? {
+        if !query::derives_denials(&reader)? && renewals::has_exchanged_certificates(&reader, tenant)? {
             return Err(not_reached());
         }
         if !query::derives_denials(&reader)? {
@@ -81,15 +80,15 @@ fn needs_format_4(reader: &dyn Reader, operation: &Operation) -> Result<bool, Re
             let reason = query::authority(reader, tenant, name)?.and_then(|of| of.status.reason);
             let retires = reason == Some(RevocationReason::Superseded)
                 && matches!(operation, Operation::Transition { transition: Transition::Delete, .. });
-            Ok(!retires && renewal::has_successors_elsewhere(reader, tenant, name)?)
+            Ok(!retires && renewals::has_successors_elsewhere(reader, tenant, name)?)
         }
         Operation::Transition {
             selector: Selector::IssuedBefore { tenant, .. },
             transition: Transition::Suspend,
             ..
-        } => Ok(renewal::policy(reader, tenant)?.is_some()),
+        } => Ok(renewals::policy(reader, tenant)?.is_some()),
         Operation::RevokeSerial { serial, .. } => Ok(serial.reason != RevocationReason::Superseded
-            && renewal::has_exchanged_certificates(reader, &serial.tenant)?),
+            && renewals::has_exchanged_certificates(reader, &serial.tenant)?),
         _ => Ok(false),
     }
 }

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ResponseStream};
 use revoq_credentials::limits::COMMENT_BYTES_MAX;
-use revoq_credentials::plan::MissingAuthorityLink;
 use revoq_credentials::{
-    Authority, Change, Event, Feature, Operation, Outcome, Refusal, Revision, Selector, Serial, State,
-    Transition, query,
+    Authority, Change, Event, Feature, Outcome, Refusal, Revision, Selector, Serial, State, Transition,
 };
 use revoq_pki::fresh_ticket_keys;
 use revoq_proto::convert::{event_for_administrator, transition};
@@ -17,6 +15,8 @@ use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
+use revoq_state::plan::MissingAuthorityLink;
+use revoq_state::{Operation, query};
 use tracing::warn;
 
 use super::{lost_certificates, successors};

@@ -6,12 +6,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, InspectedClients, Traffic};
-use revoq_credentials::query::SelectorMatches;
-use revoq_credentials::{Feature, Selector, TenantName, query};
+use revoq_credentials::{Feature, Selector, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter};
 use revoq_rows::Reader;
+use revoq_state::query::{self, SelectorMatches};
 
 use super::certificates::serials::parse_selector;
 use super::{AdminOperations, RequestedSelector, ensure_tenant_exists, pages};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
-use revoq_credentials::{DeviceName, Fingerprint, Millis, NodeId, State, TenantName, query};
+use revoq_credentials::{DeviceName, Fingerprint, Millis, NodeId, State, TenantName};
 use revoq_message_log::query::{self as log, PersistentSession, SubscriptionInfo};
 use revoq_message_log::{
     Client, CommandBatch, DiscardTarget, LogCommand, MessageLogEntry, Position, TenantLimits,
@@ -16,6 +16,7 @@ use revoq_proto::v1::kept_session::Subscription;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query;
 
 use crate::access::{AccessTarget, AuthorizationProof};
 use crate::admin::revocation::effective_state;

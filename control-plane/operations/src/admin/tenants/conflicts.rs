@@ -3,9 +3,10 @@
 //! The text of a refusal is part of the hashed audit log, so `apply` must keep producing it. It is redacted
 //! on output: in the error, and in the audit entries that a scoped call lists.
 
-use revoq_credentials::{AuditEntry, Fingerprint, Refusal, TenantName, query};
+use revoq_credentials::{AuditEntry, Fingerprint, Refusal, TenantName};
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query;
 
 use crate::access::AuthorizationProof;
 

@@ -2,11 +2,12 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::LABELS_PER_DEVICE_MAX;
-use revoq_credentials::{Device, Operation, Status, TenantName, query};
+use revoq_credentials::{Device, Status, TenantName};
 use revoq_proto::convert::values::label;
 use revoq_proto::convert::{labels, parse};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::{Operation, query};
 
 use crate::admin::pages::{self, next_page_token};
 use crate::admin::revocation::effective_state;

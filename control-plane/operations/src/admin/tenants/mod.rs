@@ -4,11 +4,12 @@ pub(super) mod conflicts;
 mod devices;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::Tenant;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
-use revoq_credentials::{Operation, Tenant, query};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::{Operation, query};
 
 use super::{AdminOperations, changed};
 use crate::access::AccessTarget;

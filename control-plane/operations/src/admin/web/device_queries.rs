@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, DeviceQueries, OnlineDevices};
-use revoq_credentials::query::search::{self, IdentifierQuery};
-use revoq_credentials::{DeviceCredential, DeviceName, Fingerprint, Selector, TenantName, query};
+use revoq_credentials::ids::IdentifierQuery;
+use revoq_credentials::{DeviceCredential, DeviceName, Fingerprint, Selector, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_rows::Reader;
+use revoq_state::query::{self, search};
 
 use crate::admin::AdminOperations;
 

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::{Beginning, StateReader, Store};
-use revoq_credentials::{
-    Command, Millis, NodeId, Operation, Outcome, Revision, apply, epoch, features, query,
-};
+use revoq_credentials::{Millis, NodeId, Outcome, Revision, features};
 use revoq_pki::signer::{ClusterAuthority, ClusterRole, SealedKeySigner};
 use revoq_pki::{Keyring, fresh_ticket_keys};
 use revoq_proto::backup::Summary;
 use revoq_proto::secret::Secret;
 use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
+use revoq_state::cluster::epoch;
+use revoq_state::{Command, Operation, apply, query};
 use tracing::info;
 use zeroize::Zeroizing;
 

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use revoq_consensus::StateReader;
-use revoq_credentials::{Millis, query};
+use revoq_credentials::Millis;
 use revoq_pki::Keyring;
 use revoq_proto::backup::{Header, Summary};
 use revoq_proto::secret::Secret;
 use revoq_proto::v1::BackupPart;
+use revoq_state::query;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use revoq_credentials::NodeName;
 use revoq_credentials::limits::REPLICAS_MAX;
-use revoq_credentials::{NodeName, Seat};
 use revoq_proto::client::check_address;
+use revoq_state::Seat;
 
 /// The replicas of a cluster by name, with their addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]

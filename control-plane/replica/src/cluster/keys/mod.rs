@@ -1,6 +1,6 @@
 //! Rotates the key-encryption key, and keeps each replica's keyring in step with the state.
 //!
-//! [`revoq_credentials::key_rotation`] describes the steps. Keys travel only between replicas, never through the
+//! [`revoq_state::cluster::key_rotation`] describes the steps. Keys travel only between replicas, never through the
 //! log. A replica that lacks a key still votes, authenticates tokens and revokes credentials.
 
 mod peers;

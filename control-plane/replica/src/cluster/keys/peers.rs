@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use revoq_consensus::Member;
-use revoq_credentials::key_rotation::SealingKeyId;
-use revoq_credentials::query;
 use revoq_pki::{KeyEncryptionKey, SealingKey};
 use revoq_proto::v1;
 use revoq_proto::v1::peer_keys_client::PeerKeysClient;
 use revoq_proto::v1::peer_keys_server::PeerKeys;
+use revoq_state::cluster::key_rotation::SealingKeyId;
+use revoq_state::query;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};

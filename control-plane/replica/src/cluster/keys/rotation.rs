@@ -1,10 +1,11 @@
 //! Proposes the steps of a rotation.
 
-use revoq_credentials::key_rotation::{KeyRotationStep, SealedTable, SealedValue, SealingKeyId};
-use revoq_credentials::{NodeKind, Operation, Revision, query};
+use revoq_credentials::{NodeKind, Revision};
 use revoq_pki::signer::ClusterAuthority;
 use revoq_pki::{KeyEncryptionKey, Seal as _, SealingKey, fresh_ticket_keys};
 use revoq_proto::v1;
+use revoq_state::cluster::key_rotation::{KeyRotationStep, SealedTable, SealedValue, SealingKeyId};
+use revoq_state::{Operation, query};
 
 use crate::blocking::run_blocking;
 use crate::cluster::{ACTOR, Cluster};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::key_rotation::{SealingKeyId, SealingKeys};
-use revoq_credentials::query;
 use revoq_pki::{KeysById, SealingKey};
+use revoq_state::cluster::key_rotation::{SealingKeyId, SealingKeys};
+use revoq_state::query;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use revoq_consensus::{Group, Machine, Progress};
-use revoq_credentials::{Node, NodeKind, query};
+use revoq_credentials::{Node, NodeKind};
 use revoq_proto::v1;
 use revoq_proto::v1::group_progress::Voters;
+use revoq_state::query;
 use tokio::time::timeout;
 use tonic::Code;
 

@@ -2,9 +2,10 @@
 use std::time::Duration;
 
 use revoq_consensus::Group;
-use revoq_credentials::epoch::{self, Epoch, PastSetting};
-use revoq_credentials::{Event, Settings, query};
+use revoq_credentials::{Event, Settings};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
+use revoq_state::cluster::epoch::{self, Epoch, PastSetting};
+use revoq_state::query;
 
 use crate::error::Error;
 use crate::state::machine::CredentialStateMachine;

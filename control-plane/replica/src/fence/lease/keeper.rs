@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_credentials::Settings;
-use revoq_credentials::epoch::PastSetting;
 use revoq_lease::{
     IncarnationId, LeaseRenewal, LeaseTerms, LeaseTracker, RenewalBatch, RenewalError, RevisionAck,
     SessionCutReport,
@@ -14,6 +13,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::leader_message::Grant;
 use revoq_proto::v1::peer_message;
 use revoq_proto::v1::peer_message::Message;
+use revoq_state::cluster::epoch::PastSetting;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;

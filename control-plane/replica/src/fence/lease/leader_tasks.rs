@@ -2,8 +2,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::{NodeId, Operation};
+use revoq_credentials::NodeId;
 use revoq_lease::LeaseTracker;
+use revoq_state::Operation;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 

@@ -2,12 +2,12 @@
 use std::collections::VecDeque;
 
 use prost::Message as _;
-use revoq_credentials::query::SnapshotCursor;
-use revoq_credentials::{SealedTicketKeys, query};
+use revoq_credentials::SealedTicketKeys;
 use revoq_proto::convert::change_for_broker;
 use revoq_proto::v1;
 use revoq_proto::v1::control_message::SnapshotChunk;
 use revoq_rows::Reader;
+use revoq_state::query::{self, SnapshotCursor};
 
 /// The maximum number of changes in one chunk.
 const CHUNK_CHANGES_MAX: usize = 2_000;
@@ -92,12 +92,10 @@ impl ViewSnapshotReader {
 #[cfg(test)]
 pub(super) mod tests {
     use revoq_credentials::settings::definitions;
-    use revoq_credentials::{
-        Administrator, Cluster, Command, Fingerprint, Millis, Node, NodeId, NodeKind, Operation, Revision,
-        Role, apply,
-    };
+    use revoq_credentials::{Administrator, Fingerprint, Millis, Node, NodeId, NodeKind, Revision, Role};
     use revoq_proto::v1::change::Change;
     use revoq_rows::MemoryStore;
+    use revoq_state::{Cluster, Command, Operation, apply};
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
+use revoq_credentials::limits::SKEW_TOLERANCE_MS;
 use revoq_credentials::{Fingerprint, Millis};
 use revoq_proto::v1::broker_message::Usage as Report;
 use tokio::sync::Notify;

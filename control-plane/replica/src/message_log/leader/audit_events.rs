@@ -3,11 +3,12 @@
 //! Both are durable already, so a credential change does no extra work, and never waits for its event.
 
 use revoq_credentials::settings::events::EventSettings;
-use revoq_credentials::{AuditEntry, Millis, audit, query};
+use revoq_credentials::{AuditEntry, Millis, audit};
 use revoq_message_log::events::{
     AuditCursor, CompletedFence, CredentialChange, EVENTS_MAX, EventBatch, EventBody, TenantEvent,
 };
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query;
 
 /// The audit entries that one batch examines for each kind of event.
 const ENTRIES_MAX: usize = EVENTS_MAX / 2;

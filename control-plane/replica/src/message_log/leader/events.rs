@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::settings::events::EventSettings;
-use revoq_credentials::{Feature, SessionStorageMode, epoch, query as credentials};
+use revoq_credentials::{Feature, SessionStorageMode};
 use revoq_message_log::{UpgradeRule, query};
 use revoq_rows::Reader;
+use revoq_state::cluster::epoch;
+use revoq_state::query as credentials;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::query as credentials;
 use revoq_credentials::settings::quota::QuotaSettings;
 use revoq_message_log::query::{SweepableQueue, TenantUsage};
 use revoq_message_log::quota::DiskSpace;
 use revoq_message_log::{ClusterQuotas, UpgradeRule, query};
 use revoq_rows::Reader;
+use revoq_state::query as credentials;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};

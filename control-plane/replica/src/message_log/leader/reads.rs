@@ -1,7 +1,7 @@
 //! The driver's reads of the state. They can be slow, so they run on the blocking thread pool.
 
 use revoq_consensus::Group;
-use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
+use revoq_credentials::limits::SKEW_TOLERANCE_MS;
 use revoq_message_log::query::{SharedSubscription, SweepFinder, TenantUsage, UnconfirmedWill};
 use revoq_message_log::{Position, Process, query};
 use tokio::sync::{Notify, mpsc};

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::{Feature, Operation};
+use revoq_credentials::Feature;
 use revoq_message_log::{UpgradeRule, query};
 use revoq_rows::Reader as _;
+use revoq_state::Operation;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::{debug, info};

@@ -1,7 +1,7 @@
 //! Persists cluster time across restarts.
 
 use revoq_credentials::Millis;
-use revoq_credentials::cluster_time::ClusterTimeCheckpoint;
+use revoq_state::cluster::time::ClusterTimeCheckpoint;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use revoq_consensus::Member;
-use revoq_credentials::cluster_time::{PeerClockReading, SKEW_TOLERANCE_MS, VoterMembership};
-use revoq_credentials::{Millis, query};
+use revoq_credentials::Millis;
+use revoq_credentials::limits::SKEW_TOLERANCE_MS;
 use revoq_proto::convert::values::optional_time;
 use revoq_proto::v1;
+use revoq_state::cluster::time::{PeerClockReading, VoterMembership};
+use revoq_state::query;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc2822;
 use tokio::time::{sleep, timeout};

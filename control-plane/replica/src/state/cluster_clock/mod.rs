@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use revoq_credentials::Millis;
-use revoq_credentials::cluster_time::{ClusterTime, ClusterTimeCheckpoint, LocalClocks, PeerClockReading};
+use revoq_state::cluster::time::{ClusterTime, ClusterTimeCheckpoint, LocalClocks, PeerClockReading};
 
 use crate::blocking::run_blocking;
 use crate::clock::Clock;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
+use revoq_credentials::limits::SKEW_TOLERANCE_MS;
 use revoq_credentials::settings::format_duration;
 use tracing::{info, warn};
 

@@ -7,7 +7,7 @@ mod denials;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use revoq_credentials::jwt::UnverifiedJwt;
+use revoq_credentials::login::jwt::UnverifiedJwt;
 use revoq_credentials::{JwtIssuerName, Transition};
 use revoq_proto::v1;
 use revoq_proto::v1::jwts_client::JwtsClient;

@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::apply::BatchDryRun;
-use revoq_credentials::plan::{CertificatePlacement, CertificatePlacer};
 use revoq_credentials::x509::Fields;
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceName, Feature, Fingerprint, FirstUse, Labels, NewCertificate,
-    Operation, Refusal, Revision, State, TenantName, query,
+    AuthorityName, Certificate, DeviceName, Feature, Fingerprint, FirstUse, Labels, Refusal, Revision, State,
+    TenantName,
 };
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, parse_optional};
@@ -18,6 +16,9 @@ use revoq_proto::v1::import_certificates_response::Imported;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{CachedReader, Reader};
+use revoq_state::apply::BatchDryRun;
+use revoq_state::plan::{CertificatePlacement, CertificatePlacer};
+use revoq_state::{NewCertificate, Operation, query};
 
 use super::BulkPlan;
 use crate::admin::authorities::{overlaps, parse_certificates};
@@ -149,7 +150,7 @@ impl ImportPlanner {
             NewCertificate { registration, ..device::describe(self.tenant.clone(), name, authority, der)? };
         operations.push(Operation::AddCertificate { certificate: Box::new(new) });
         match planned.add(&operations) {
-            Err(revoq_credentials::Error::Refused(refusal)) => {
+            Err(revoq_state::Error::Refused(refusal)) => {
                 return Err(conflicts::redact_refusal(planned, &self.tenant, refusal)?.into());
             }
             added => added?,

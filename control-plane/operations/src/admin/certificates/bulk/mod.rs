@@ -5,9 +5,10 @@ mod import;
 mod revoke;
 
 use revoq_credentials::limits::BULK_ENTRIES_MAX;
-use revoq_credentials::{Operation, Outcome, Refusal, TenantName};
+use revoq_credentials::{Outcome, Refusal, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::Operation;
 
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;

@@ -5,12 +5,10 @@ use std::collections::{HashMap, HashSet};
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::DISTINGUISHED_NAME_BYTES_MAX;
-use revoq_credentials::plan::SerialIssuer;
-use revoq_credentials::query::SelectorMatches;
 use revoq_credentials::x509::{CertificateSummary, name_id};
 use revoq_credentials::{
-    Command, DeviceCredential, Feature, Fingerprint, Issuer, Operation, Refusal, Revision, RevocationReason,
-    RevokedSerial, Selector, Serial, TenantName, Transition, plan, query,
+    DeviceCredential, Feature, Fingerprint, Issuer, Refusal, Revision, RevocationReason, RevokedSerial,
+    Selector, Serial, TenantName, Transition,
 };
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, values};
@@ -19,6 +17,9 @@ use revoq_proto::v1::bulk_revoke_request::entry::Target;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
+use revoq_state::plan::{self, SerialIssuer};
+use revoq_state::query::{self, SelectorMatches};
+use revoq_state::{Command, Operation};
 
 use super::BulkPlan;
 use crate::access::AuthorizationProof;
@@ -127,9 +128,8 @@ impl AdminOperations {
             (self.read(permit).await?, permit.caller().to_string(), self.state.clock.stamp());
         let applied = run_blocking(move || {
             let revision = Revision(reader.applied() + 1);
-            let apply = |operation| {
-                revoq_credentials::apply(&reader, revision, &Command::new(&actor, time, operation))
-            };
+            let apply =
+                |operation| revoq_state::apply(&reader, revision, &Command::new(&actor, time, operation));
             let mut filters = Vec::new();
             for operation in planner.ca_revocations(&reader)? {
                 response.warnings.push(ca_warning(&operation));
@@ -199,7 +199,7 @@ impl RevocationPlanner {
     fn add_fingerprint(&mut self, reader: &dyn Reader, fingerprint: Fingerprint) -> Result<(), Error> {
         let found = match query::select(reader, &Selector::Fingerprint(fingerprint)) {
             Ok(SelectorMatches::Credentials { mut credentials, .. }) => credentials.pop(),
-            Err(revoq_credentials::Error::Read(error)) => return Err(error.into()),
+            Err(revoq_state::Error::Read(error)) => return Err(error.into()),
             _ => None,
         };
         match found {

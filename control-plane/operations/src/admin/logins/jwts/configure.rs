@@ -3,12 +3,13 @@
 use std::ops::RangeInclusive;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::jwt::{JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtStep};
+use revoq_credentials::login::jwt::{JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey};
 use revoq_credentials::{Refusal, x509};
 use revoq_pki::jwks::{self, KeyError, KeySet};
 use revoq_pki::{Keyring, Seal as _};
 use revoq_proto::{pem, v1};
 use revoq_replica::Error;
+use revoq_state::logins::JwtStep;
 
 use crate::admin::authorities::crls::{url, within};
 use crate::admin::cluster::warnings::first_few;

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, shortened};
-use revoq_credentials::jwt::{JwtIssuer, JwtKey, JwtKeyHistory, JwtStep, UnverifiedJwt};
-use revoq_credentials::{Fingerprint, Transition, query};
+use revoq_credentials::login::jwt::{JwtIssuer, JwtKey, UnverifiedJwt};
+use revoq_credentials::{Fingerprint, Transition};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::logins::{JwtKeyHistory, JwtStep};
+use revoq_state::query;
 
 use crate::admin::AdminOperations;
 use crate::admin::cluster::warnings;

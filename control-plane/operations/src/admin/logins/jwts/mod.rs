@@ -5,11 +5,13 @@ mod denials;
 mod reads;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::jwt::{JwtIssuer, JwtStep};
-use revoq_credentials::{Feature, JwtIssuerName, Operation, TenantName, query};
+use revoq_credentials::login::jwt::JwtIssuer;
+use revoq_credentials::{Feature, JwtIssuerName, TenantName};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::logins::JwtStep;
+use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
 use crate::admin::revocation::repeats::is_repeat;

@@ -1,13 +1,13 @@
 //! Lists issuers and revocations, and evaluates a JWT.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::jwt::{JwtIssuer, JwtKey};
-use revoq_credentials::query;
+use revoq_credentials::login::jwt::{JwtIssuer, JwtKey};
 use revoq_pki::Seal as _;
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::{Error, jwks};
+use revoq_state::query;
 
 use crate::admin::{AdminOperations, PageRequest, ensure_tenant_exists, pages};
 

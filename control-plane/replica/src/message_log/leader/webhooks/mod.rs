@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::query;
-use revoq_credentials::webhook::Webhook;
 use revoq_message_log::query::webhooks as log;
 use revoq_message_log::webhook::{WebhookCommand, WebhookId};
+use revoq_state::query;
+use revoq_state::webhooks::Webhook;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::query;
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
-use revoq_credentials::webhook::Webhook;
 use revoq_message_log::Position;
 use revoq_message_log::query::webhooks as log;
 use revoq_message_log::webhook::WebhookSubscription;
+use revoq_state::query;
+use revoq_state::webhooks::Webhook;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 

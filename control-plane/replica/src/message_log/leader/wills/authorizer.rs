@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use revoq_credentials::jwt::{JwtIdentity, marked_expiry};
+use revoq_credentials::admission::will::{self, WillDenial};
+use revoq_credentials::login::jwt::{JwtIdentity, marked_expiry};
 use revoq_credentials::policy::Value;
-use revoq_credentials::query::AdmissionEvaluator;
-use revoq_credentials::will::WillDenial;
 use revoq_credentials::{
     AdmissionVerdict, Certificate, CompiledPolicyRules, DeviceCredential, DeviceName, Fingerprint, Labels,
     Millis, Password, Principal, SecretCredential, Subject, TenantName, TenantPolicies, Token,
-    TransportCredential, Username, query, will,
+    TransportCredential, Username,
 };
 use revoq_message_log::query::{PendingWill, WillAuthor};
 use revoq_rows::{ReadError, Reader};
+use revoq_state::query::{self, AdmissionEvaluator};
 
 use crate::state::client_attributes::ClientAttributes;
 

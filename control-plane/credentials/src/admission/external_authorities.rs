@@ -1,0 +1,154 @@
+//! Selects the external authority that registers a certificate on first use.
+
+use crate::authority_path::{AuthorityIndex, PathCertificate};
+use crate::first_use::NotTaken;
+use crate::ids::Millis;
+use crate::limits::COMPANIONS_MAX;
+use crate::records::AuthorityView;
+use crate::x509::{self, ParsedCertificate, SUPPORTED_KEYS};
+
+/// An unregistered certificate and the chain that its client presented.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnregisteredCertificate {
+    /// The leaf certificate, in DER.
+    pub leaf: Vec<u8>,
+    /// The intermediates that the client sent. With more than [`COMPANIONS_MAX`], the chain is rejected.
+    pub intermediates: Vec<Vec<u8>>,
+}
+
+impl UnregisteredCertificate {
+    /// Splits a presented chain, leaf first. Returns `None` if it is empty. Only as much of an overlong chain
+    /// is kept as it takes to reject it.
+    pub fn from_chain(chain: impl IntoIterator<Item = Vec<u8>>) -> Option<UnregisteredCertificate> {
+        let mut chain = chain.into_iter();
+        Some(UnregisteredCertificate {
+            leaf: chain.next()?,
+            intermediates: chain.take(COMPANIONS_MAX + 1).collect(),
+        })
+    }
+
+    /// The intermediates that are well-formed.
+    pub fn read_intermediates(&self) -> Vec<PathCertificate> {
+        self.intermediates.iter().filter_map(|der| PathCertificate::new(der)).collect()
+    }
+}
+
+/// The external authorities of all tenants, by their subjects.
+#[derive(Debug, Default)]
+pub struct ExternalAuthorities(AuthorityIndex);
+
+impl ExternalAuthorities {
+    /// Indexes the external authorities among `authorities`.
+    pub fn from_authorities(authorities: impl Iterator<Item = AuthorityView>) -> ExternalAuthorities {
+        ExternalAuthorities(AuthorityIndex::new(authorities.filter(|authority| !authority.signs)))
+    }
+
+    /// Whether this index holds exactly the external authorities among `authorities`.
+    pub fn is_current_for<'a>(&self, authorities: impl Iterator<Item = &'a AuthorityView>) -> bool {
+        authorities.filter(|authority| !authority.signs).eq(self.all())
+    }
+
+    /// Whether any authority registers certificates on first use.
+    pub fn has_first_use_rule(&self) -> bool {
+        self.all().any(|authority| authority.first_use.is_some())
+    }
+
+    fn all(&self) -> impl Iterator<Item = &AuthorityView> {
+        self.0.nodes().iter().map(|node| &node.authority)
+    }
+
+    /// The authority that registers a certificate: the nearest one above it, if it has a first-use rule.
+    ///
+    /// # Errors
+    /// The reason why no authority registers the certificate.
+    pub fn registering_authority(
+        &self,
+        unregistered: &UnregisteredCertificate,
+        now: Millis,
+    ) -> Result<&AuthorityView, NotTaken> {
+        self.verify(unregistered, &unregistered.read_intermediates(), now).map(|(authority, _)| authority)
+    }
+
+    /// Returns the registering authority and the leaf. The leaf and the `offered` intermediates remember their
+    /// verified signatures.
+    pub fn verify(
+        &self,
+        unregistered: &UnregisteredCertificate,
+        offered: &[PathCertificate],
+        now: Millis,
+    ) -> Result<(&AuthorityView, PathCertificate), NotTaken> {
+        if unregistered.intermediates.len() > COMPANIONS_MAX {
+            // Any of them could link the leaf to a denied authority.
+            return Err(NotTaken::ChainTooLong(COMPANIONS_MAX));
+        }
+        let parsed = x509::parse(&unregistered.leaf)?;
+        let leaf = PathCertificate::new(&unregistered.leaf).ok_or(NotTaken::NotRegistered)?;
+        let direct = self.validate_direct_path(&leaf, now);
+        let above = self.0.above(&leaf, offered, None).authorities;
+        let above: Vec<_> = above.into_iter().map(|node| &node.authority).collect();
+        let nearest = above.first().filter(|nearest| nearest.first_use.is_some());
+        let nearest = *nearest.ok_or(NotTaken::NotRegistered)?;
+        if let Some(other) = above.iter().find(|other| other.tenant != nearest.tenant) {
+            return Err(NotTaken::SeveralTenants(path(nearest), path(other)));
+        }
+        if let Some(denied) = above.iter().find(|authority| authority.state.is_denied()) {
+            return Err(NotTaken::Denied(path(denied), denied.state));
+        }
+        if nearest.not_after < now {
+            return Err(NotTaken::AuthorityExpired(path(nearest), nearest.not_after));
+        }
+        check(&parsed, now)?;
+        if direct == Some(nearest.der.as_slice()) {
+            return Ok((nearest, leaf));
+        }
+        let is_direct_only = nearest.first_use.iter().any(|rule| rule.options().direct_only);
+        if is_direct_only && !x509::is_signed_by(&unregistered.leaf, &nearest.der) {
+            let problem = "the authority registers only certificates that it signed itself";
+            return Err(NotTaken::Path(path(nearest), problem.to_owned()));
+        }
+        x509::verify_path(&unregistered.leaf, &unregistered.intermediates, &nearest.der, now)
+            .map_err(|problem| NotTaken::Path(path(nearest), problem))?;
+        Ok((nearest, leaf))
+    }
+
+    /// Returns the DER of an authority that forms a valid path with the leaf alone. Trying this common case first
+    /// saves verifying the signature twice: to find the issuer, and to validate the path.
+    fn validate_direct_path(&self, leaf: &PathCertificate, now: Millis) -> Option<&[u8]> {
+        let issuer = self.0.latest_named(&leaf.outline().issuer)?.certificate.as_ref()?;
+        x509::verify_path(leaf.der(), &[], issuer.der(), now).ok()?;
+        leaf.record_signer(issuer);
+        Some(issuer.der())
+    }
+
+    /// The intermediates that may be registered with the leaf. An unverifiable signature counts for denial, and
+    /// later registrations reuse intermediates, so a client could otherwise tie other devices to its own fate.
+    pub fn verifiable_intermediates(
+        &self,
+        leaf: &PathCertificate,
+        offered: &[PathCertificate],
+    ) -> Vec<Vec<u8>> {
+        let common: Vec<_> =
+            offered.iter().filter(|one| x509::has_common_signature(one.der())).cloned().collect();
+        self.0.above(leaf, &common, None).intermediates.iter().map(|one| one.der().to_vec()).collect()
+    }
+}
+
+/// The checks that do not depend on the issuer.
+fn check(leaf: &ParsedCertificate, now: Millis) -> Result<(), NotTaken> {
+    let problem = if now < leaf.not_before {
+        format!("it is not valid before {}", leaf.not_before)
+    } else if now > leaf.not_after {
+        format!("it expired at {}", leaf.not_after)
+    } else if leaf.is_ca {
+        "it is a CA certificate".to_owned()
+    } else if !leaf.key.can_authenticate() {
+        format!("its key is {}: {SUPPORTED_KEYS}", leaf.key)
+    } else {
+        return Ok(());
+    };
+    Err(NotTaken::Leaf(problem))
+}
+
+fn path(authority: &AuthorityView) -> String {
+    format!("authority {}/{}", authority.tenant, authority.name)
+}

@@ -1,0 +1,61 @@
+//! Authorization of wills.
+//!
+//! A will is a PUBLISH on behalf of a disconnected client, and is authorized when it is published. Both
+//! broker nodes and the leader of the message log call [`check`] first, and then evaluate the client's
+//! policies.
+
+use revoq_mqtt::Topic;
+
+use super::view::View;
+use crate::names::TenantName;
+
+/// Why a will is dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum WillDenial {
+    /// The topic is reserved for the server.
+    ReservedTopic,
+    /// The client's credential is denied and `will_on_cut` is off, or its tenant is deleted.
+    Credential,
+    /// The client's policies do not allow the PUBLISH.
+    Policy,
+    /// The decision depends on client attributes that are no longer known.
+    Undecidable,
+}
+
+impl WillDenial {
+    /// Every cause.
+    pub const ALL: [WillDenial; 4] =
+        [WillDenial::ReservedTopic, WillDenial::Credential, WillDenial::Policy, WillDenial::Undecidable];
+
+    /// The name used in metrics and logs.
+    pub fn name(self) -> &'static str {
+        match self {
+            WillDenial::ReservedTopic => "reserved_topic",
+            WillDenial::Credential => "credential",
+            WillDenial::Policy => "policy",
+            WillDenial::Undecidable => "undecidable",
+        }
+    }
+}
+
+/// Checks everything except the policies. `client` holds the client identifier and whether the client's
+/// credentials would be accepted now. It is `None` if the client is unknown.
+pub fn check(
+    view: &View,
+    tenant: &TenantName,
+    topic: &Topic,
+    client: Option<(&str, bool)>,
+) -> Result<(), WillDenial> {
+    let (client_id, is_admitted) = client.unzip();
+    let is_reserved = topic.is_system() || topic.is_renewal() || topic.is_event();
+    if client_id.map_or(is_reserved, |id| topic.is_reserved_for(id.as_bytes())) {
+        return Err(WillDenial::ReservedTopic);
+    }
+    // A deleted tenant has no policies, which would otherwise allow everything.
+    view.tenant(tenant).ok_or(WillDenial::Credential)?;
+    match (view.settings().will_on_cut, is_admitted) {
+        (true, _) | (false, Some(true)) => Ok(()),
+        (false, Some(false)) => Err(WillDenial::Credential),
+        (false, None) => Err(WillDenial::Undecidable),
+    }
+}

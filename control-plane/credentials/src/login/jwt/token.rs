@@ -1,0 +1,207 @@
+//! Checks a JWT against an issuer (RFC 7519 section 7.2).
+//!
+//! `jsonwebtoken` verifies only the signature, because its validation of claims reads the system clock.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde_json::Value;
+
+use super::{JwtAlgorithm, JwtBasis, JwtIssuer, JwtKey};
+use crate::ids::{Fingerprint, Millis};
+use crate::limits::{JWT_BYTES_MAX, JWT_CLOCK_SKEW_MS, JWT_TEXT_BYTES_MAX};
+use crate::names::{DeviceName, shorten};
+
+/// Why a JWT does not satisfy its issuer's settings.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum InvalidJwt {
+    #[error("not a signed JWT: expected a header, claims and a signature in base64url, separated by dots")]
+    Malformed,
+    #[error("the JWT exceeds the limit jwt_bytes_max of {JWT_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("the JWT has a critical header parameter, and none is supported")]
+    Critical,
+    #[error("the JWT's header parameter `{0}` is invalid or not supported")]
+    Header(&'static str),
+    #[error("the JWT's algorithm {0} needs a secret of at least {least} bytes", least = .0.secret_bytes_min())]
+    ShortSecret(JwtAlgorithm),
+    #[error("the JWT's algorithm {0:?} is not accepted")]
+    Algorithm(String),
+    #[error("the JWT's signing key is unknown")]
+    UnknownKey,
+    #[error("the JWT's signature is invalid")]
+    Signature,
+    #[error("the JWT's claim `{0}` is missing or invalid")]
+    Claim(String),
+    #[error("the JWT's claim `{0}` must be in Unicode NFC, without white space around it")]
+    NotNormalized(String),
+    #[error("the JWT's audience is not accepted")]
+    Audience,
+    #[error("the JWT is not valid yet: its `nbf` or `iat` is in the future")]
+    NotYetValid,
+}
+
+/// A JWT in the compact serialization. It is a secret, so there is no `Debug`.
+pub struct UnverifiedJwt<'a> {
+    signed: &'a str,
+    signature: &'a str,
+    header: Value,
+    claims: Value,
+}
+
+/// The claims of a JWT that its issuer has signed. The JWT may have expired.
+pub struct JwtClaims {
+    /// The device that the JWT names.
+    pub device: DeviceName,
+    /// The time of issue, if the JWT states it.
+    pub issued: Option<Millis>,
+    /// The last millisecond before `exp`.
+    pub not_after: Millis,
+    /// The conditions of the acceptance.
+    pub basis: JwtBasis,
+}
+
+impl<'a> UnverifiedJwt<'a> {
+    /// Whether a password is worth parsing: it has three parts, and the first can encode a JSON object.
+    pub fn is_plausible(password: &[u8]) -> bool {
+        matches!(password.trim_ascii(), [b'e', b'y' | b'w', ..])
+            && password.split(|&byte| byte == b'.').count() == 3
+    }
+
+    /// Parses a JWT, ignoring whitespace around it. Of duplicate members, the last counts (RFC 7519 section 4).
+    pub fn parse(text: &'a [u8]) -> Result<UnverifiedJwt<'a>, InvalidJwt> {
+        if text.len() > JWT_BYTES_MAX {
+            return Err(InvalidJwt::TooLarge);
+        }
+        UnverifiedJwt::split(text.trim_ascii()).ok_or(InvalidJwt::Malformed)
+    }
+
+    fn split(text: &'a [u8]) -> Option<UnverifiedJwt<'a>> {
+        let (signed, signature) = std::str::from_utf8(text).ok()?.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        let object = |part: &str| {
+            serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok().filter(Value::is_object)
+        };
+        Some(UnverifiedJwt { signed, signature, header: object(header)?, claims: object(claims)? })
+    }
+
+    /// The claim `iss`.
+    pub fn issuer(&self) -> Option<&str> {
+        self.claims["iss"].as_str()
+    }
+
+    /// The ID by which the JWT is revoked: its `jti`, or else `sha256:` and a hash of its header and claims.
+    /// The hash omits the signature, because ECDSA signatures are malleable.
+    pub fn id(&self) -> String {
+        match self.claims["jti"].as_str().filter(|id| !id.is_empty()) {
+            Some(id) => id.to_owned(),
+            None => format!("sha256:{}", hex::encode(Fingerprint::of(self.signed.as_bytes()).0)),
+        }
+    }
+
+    /// Verifies the signature, and then the claims. The caller has matched `iss`. `open` decrypts a secret.
+    pub fn verify(
+        &self,
+        issuer: &JwtIssuer,
+        now: Millis,
+        open: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
+    ) -> Result<JwtClaims, InvalidJwt> {
+        let (algorithm, key) = self.signer(issuer, open)?;
+        let config = &issuer.config;
+        let named = &self.claims["aud"];
+        let named = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
+        if !named.iter().all(Value::is_string) {
+            return Err(InvalidJwt::Audience);
+        }
+        let audience =
+            config.audiences.iter().find(|own| named.iter().any(|one| one.as_str() == Some(own.as_str())));
+        let audience = audience.ok_or(InvalidJwt::Audience)?;
+        let issued = self.time("iat")?;
+        if issued.max(self.time("nbf")?) > Some(now.plus(JWT_CLOCK_SKEW_MS)) {
+            return Err(InvalidJwt::NotYetValid);
+        }
+        let not_after = self.time("exp")?.ok_or_else(|| invalid_claim("exp"))?.minus(1);
+        let device = self.device(&config.device_claim)?;
+        // A `jti` that no revocation could name must not be accepted.
+        let id = self.id();
+        if id.len() > JWT_TEXT_BYTES_MAX || self.claims.get("jti").is_some_and(|id| !id.is_string()) {
+            return Err(invalid_claim("jti"));
+        }
+        let basis = JwtBasis {
+            issuer: issuer.name.clone(),
+            issuer_fingerprint: issuer.fingerprint(),
+            id_fingerprint: issuer.id_fingerprint(&id),
+            key_fingerprint: issuer.key_fingerprint(key),
+            rule_fingerprint: issuer.rule_fingerprint(audience, algorithm),
+            id,
+        };
+        Ok(JwtClaims { device, issued, not_after, basis })
+    }
+
+    /// Finds the committed key that made the signature. Keys and URLs in the header are never used.
+    fn signer<'k>(
+        &self,
+        issuer: &'k JwtIssuer,
+        open: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
+    ) -> Result<(JwtAlgorithm, &'k JwtKey), InvalidJwt> {
+        self.check_header()?;
+        let name = self.header["alg"].as_str().unwrap_or_default();
+        let algorithm = name.parse().ok().filter(|algorithm| issuer.config.algorithms.contains(algorithm));
+        let algorithm = algorithm.ok_or_else(|| InvalidJwt::Algorithm(shorten(name)))?;
+        let id = self.header["kid"].as_str();
+        let has_id = |key: &JwtKey| id.zip(key.id.as_deref()).is_none_or(|(named, own)| named == own);
+        let mut keys = issuer.keys.iter().filter(|key| has_id(key) && key.supports(algorithm)).peekable();
+        keys.peek().ok_or(InvalidJwt::UnknownKey)?;
+        let key = keys.find(|key| key.verifies(algorithm, self.signed, self.signature, open) == Some(true));
+        let key = key.ok_or(InvalidJwt::Signature)?;
+        if key.is_too_short(algorithm, open) {
+            return Err(InvalidJwt::ShortSecret(algorithm));
+        }
+        Ok((algorithm, key))
+    }
+
+    /// Rejects a malformed `kid`, and a payload that is declared as nested, encrypted, compressed or unencoded.
+    fn check_header(&self) -> Result<(), InvalidJwt> {
+        let header = &self.header;
+        if header.get("crit").is_some() {
+            return Err(InvalidJwt::Critical);
+        }
+        let content = header["cty"].as_str().unwrap_or_default().to_ascii_lowercase();
+        let faults = [
+            ("kid", !matches!(header["kid"], Value::Null | Value::String(_))),
+            ("cty", matches!(content.as_str(), "jwt" | "application/jwt")),
+            ("enc", !header["enc"].is_null()),
+            ("zip", !header["zip"].is_null()),
+            ("b64", !matches!(header["b64"], Value::Null | Value::Bool(true))),
+        ];
+        faults
+            .into_iter()
+            .find(|(_, applies)| *applies)
+            .map_or(Ok(()), |(name, _)| Err(InvalidJwt::Header(name)))
+    }
+
+    /// Claims are compared code point by code point (RFC 7519 section 7.3), so normalizing one would merge
+    /// subjects that the issuer keeps apart.
+    fn device(&self, claim: &str) -> Result<DeviceName, InvalidJwt> {
+        let text = self.claims.get(claim).or_else(|| self.claims.pointer(claim)).and_then(Value::as_str);
+        match text.and_then(|text| text.parse::<DeviceName>().ok()) {
+            Some(device) if Some(device.as_str()) == text => Ok(device),
+            Some(_) => Err(InvalidJwt::NotNormalized(claim.to_owned())),
+            None => Err(invalid_claim(claim)),
+        }
+    }
+
+    /// Reads an optional `NumericDate`, which is in seconds and may have a fraction.
+    fn time(&self, claim: &str) -> Result<Option<Millis>, InvalidJwt> {
+        let Some(value) = self.claims.get(claim) else { return Ok(None) };
+        let time = value.as_f64().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        let time = time.ok_or_else(|| invalid_claim(claim))?;
+        Ok(Some(Millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))))
+    }
+}
+
+fn invalid_claim(name: &str) -> InvalidJwt {
+    InvalidJwt::Claim(name.to_owned())
+}

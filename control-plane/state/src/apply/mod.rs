@@ -1,0 +1,329 @@
+//! Applying a command: the one place where the state changes.
+//!
+//! [`apply`] is a pure function of the rows, the revision and the command, so all replicas produce the same
+//! rows. It reads no clock: the command carries the proposer's time. One call yields the rows, the audit
+//! entries and the event. A refusal writes only an audit entry. A retry of a completed request writes
+//! nothing.
+//!
+//! The wording of refusals and audit entries in these modules is frozen. It enters the hash-chained audit
+//! log, which must be identical on replicas of different releases.
+//!
+//! Each command that concerns credentials also prunes a few denials of credentials that expired at least
+//! [`DENIED_AFTER_EXPIRY_MS`] earlier, together with the rows of the deleted certificates among them.
+//!
+//! [`DENIED_AFTER_EXPIRY_MS`]: revoq_credentials::limits::DENIED_AFTER_EXPIRY_MS
+
+mod batch;
+pub(crate) mod transaction;
+
+use revoq_credentials::{CertificateId, Event, NodeId, Outcome, Refusal, Revision, TokenId};
+use revoq_rows::{ReadError, Reader, Write};
+
+use crate::audit::apply::entries::record_refusal;
+use crate::authorities::apply::{first_use, links, subordinates};
+use crate::certificates::apply::{expiry, lost_certificates, renewals, usage};
+use crate::cluster::apply::{
+    administrators, drain, idempotency, kept_fences, key_rotation, node_fences, nodes, recovery, restore,
+    settings, sign_ins,
+};
+use crate::command::{COMMAND_VERSION, Command, Operation};
+use crate::compat::apply::{format_4, repair};
+use crate::error::Error;
+use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
+use crate::logins::apply::{jwt, passwords, tokens};
+use crate::revocation::apply::{crl_discovery, crls, denials, publication, serials, transitions};
+use crate::tenants::apply::labels;
+use crate::{audit, authorities, certificates, keys, policies, query, tenants, webhooks};
+pub use batch::BatchDryRun;
+use transaction::{AuditEntryDraft, CommandTransaction};
+
+/// The effects of a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AppliedCommand {
+    /// The rows to write, in one batch, in key order.
+    pub writes: Vec<Write>,
+    /// The response to the caller.
+    pub result: Result<Outcome, Refusal>,
+    /// The event for broker nodes and other watchers.
+    pub event: Option<Event>,
+}
+
+/// The result of an operation that was not refused.
+#[derive(Debug, Default)]
+pub(crate) struct OperationResult {
+    pub(crate) changed: u64,
+    pub(crate) unchanged: u64,
+    pub(crate) node: Option<NodeId>,
+    pub(crate) certificate: Option<CertificateId>,
+    pub(crate) token: Option<TokenId>,
+    /// Whether to emit an event, even one without changes for broker nodes.
+    pub(crate) announce: bool,
+}
+
+impl OperationResult {
+    /// The result for one changed row, with an event.
+    pub(crate) fn one() -> OperationResult {
+        OperationResult { changed: 1, announce: true, ..OperationResult::default() }
+    }
+
+    /// The result for one row that either changed or was already in the requested state.
+    pub(crate) fn one_if(changed: bool) -> OperationResult {
+        if changed {
+            OperationResult::one()
+        } else {
+            OperationResult { unchanged: 1, ..OperationResult::default() }
+        }
+    }
+}
+
+/// Applies a command. The caller must commit the writes before it applies a higher revision. An error means
+/// that reading the store failed, and nothing was applied.
+pub fn apply(
+    reader: &dyn Reader,
+    revision: Revision,
+    command: &Command,
+) -> Result<AppliedCommand, ReadError> {
+    match attempt(reader, revision, command) {
+        Ok(applied) => Ok(applied),
+        Err(Error::Read(error)) => Err(error),
+        Err(Error::Refused(refusal)) => refuse(reader, revision, command, refusal),
+    }
+}
+
+fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result<AppliedCommand, Error> {
+    if let Some(once) = &command.idempotency
+        && let Some(outcome) = query::stored_outcome(reader, once, command.time)?
+    {
+        return Ok(AppliedCommand { writes: Vec::new(), result: Ok(outcome), event: None });
+    }
+    let mut transaction = CommandTransaction::new(reader, revision, command.time);
+    transaction.effective_time = command.original_time.unwrap_or(command.time);
+    let done = perform(&mut transaction, command)?;
+    Ok(finish(transaction, command, &done)?)
+}
+
+fn perform(transaction: &mut CommandTransaction<'_>, command: &Command) -> Result<OperationResult, Error> {
+    check(transaction, command)?;
+    mark_features_in_use(transaction, command)?;
+    if command.idempotency.is_some() {
+        idempotency::make_room(transaction)?;
+    }
+    let mut done = match &command.operation {
+        Operation::Batch { operations, .. } => batch::apply(transaction, command, operations)?,
+        operation => dispatch(transaction, operation)?,
+    };
+    if is_about_credentials(&command.operation) {
+        denials::prune(transaction, PRUNE_MAX)?;
+        done.announce |= !transaction.changes.is_empty();
+    }
+    Ok(done)
+}
+
+fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
+    use Operation::*;
+    match operation {
+        Initialize { cluster, node, administrator, ticket_keys } => {
+            nodes::initialize(txn, cluster, node, administrator, ticket_keys)
+        }
+        CreateTenant { name } => tenants::apply::create_tenant(txn, name),
+        CreateAuthority { authority } => authorities::apply::create_authority(txn, authority),
+        CreateDevice { tenant, name, labels } => tenants::apply::create_device(txn, tenant, name, labels),
+        SetLabels { tenant, name, set, remove } => labels::set(txn, tenant, name, set, remove),
+        AddCertificate { certificate } => certificates::apply::add(txn, certificate),
+        Transition { selector, transition: to, comment } => transitions::change(txn, selector, *to, comment),
+        SetSetting { key, value, before } => settings::set(txn, key, value.as_deref(), before.as_deref()),
+        SetQuota { tenant, key, value, before } => {
+            settings::set_quota(txn, tenant.as_ref(), key, value.as_deref(), before.as_deref())
+        }
+        WithholdPayloads { before } => settings::withhold_payloads(txn, before.as_deref()),
+        SetControlSetting(change) => settings::set_control(txn, change),
+        SetEvents(change) => settings::set_events(txn, change),
+        SetCrlDiscovery { tenant, enabled } => crl_discovery::set(txn, tenant, *enabled),
+        RecordUsage { used, time } => usage::record(txn, used, *time),
+        CreateJoinToken { token } => nodes::create_token(txn, token),
+        JoinNode { token, node } => nodes::join(txn, token, node),
+        RemoveNode { node } => nodes::remove(txn, *node),
+        FenceNode { node, step } => node_fences::step(txn, *node, step),
+        AddAdministrator { administrator } => administrators::add(txn, administrator),
+        RemoveAdministrator { name } => administrators::remove(txn, name),
+        AddAdministratorWithin { administrator } => administrators::add_within(txn, administrator),
+        RemoveAdministratorWithin { tenant, name } => administrators::remove_in(txn, tenant.as_ref(), name),
+        RotateTicketKeys { keys, replaces } => settings::replace_ticket_keys(txn, keys, *replaces),
+        RotateKey { step } => key_rotation::step(txn, step),
+        RecordRefusal { subject, code, detail, .. } => Ok(record_refusal(txn, subject, code, detail)),
+        SetPassword { password } => passwords::set(txn, password),
+        LinkCertificates { tenant, authority, certificates: ids } => links::link(txn, tenant, authority, ids),
+        SetNodeAddress { node, address } => nodes::set_address(txn, *node, address.as_deref()),
+        AddToken { token } => tokens::add(txn, token),
+        ApplyPolicy { .. } | SetAttachment { .. } | SetTopicMap { .. } | DeletePolicy { .. } => {
+            dispatch_policy(txn, operation)
+        }
+        SetFirstUse { tenant, authority: ca, first_use: to } => first_use::set(txn, tenant, ca, to.as_ref()),
+        FoundMessages { replica } => nodes::bootstrap_message_log(txn, *replica),
+        Resize { replicas } => nodes::resize(txn, replicas),
+        SetDrain { node, duration_ms } => drain::set(txn, node, *duration_ms),
+        Rebalance { share, duration_ms } => drain::rebalance(txn, *share, *duration_ms),
+        Restore { .. } | Recall { .. } | RestoreCertificate { .. } | NoteReplay { .. } => {
+            dispatch_restore(txn, operation)
+        }
+        RecordCertificate { certificate } => lost_certificates::record(txn, certificate),
+        Recovery(step) => recovery::step(txn, step),
+        SignIn { step } => sign_ins::step(txn, step),
+        KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
+        Repair {} => repair::step(txn),
+        MigrateToFormat4 {} => format_4::step(txn),
+        Crl { tenant, source, step } => crls::step(txn, tenant, source, step),
+        Jwt { tenant, issuer, step } => jwt::step(txn, tenant, issuer, step),
+        Subordinate(step) => subordinates::apply(txn, step),
+        Webhook(operation) => webhooks::apply::apply(txn, operation),
+        PublishCrl(new) => publication::add_edition(txn, new),
+        Renewal { command } => renewals::apply(txn, command),
+        Expiry(command) => expiry::apply(txn, command),
+        PruneAudit { until } => audit::apply::retention::prune(txn, *until),
+        Batch { .. } => Err(batch::nested()),
+        RevokeUnseenSerial { serial, comment } => serials::revoke_unseen(txn, serial, comment),
+        FinishLinking { tenant, authority, scanned } => links::finish(txn, tenant, authority, *scanned),
+        RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
+        UseFeature { .. } => Ok(OperationResult::default()),
+    }
+}
+
+fn dispatch_policy(
+    txn: &mut CommandTransaction<'_>,
+    operation: &Operation,
+) -> Result<OperationResult, Error> {
+    use Operation::*;
+    match operation {
+        ApplyPolicy { tenant, policy, attachment, beside } => {
+            policies::apply::apply(txn, tenant, policy, attachment.as_ref(), beside.as_ref())
+        }
+        SetAttachment { tenant, policy, attachment, attached } => {
+            policies::apply::set_attachment(txn, tenant, policy, attachment, *attached)
+        }
+        SetTopicMap { tenant, map, set } => policies::apply::set_topic_map(txn, tenant, map, *set),
+        DeletePolicy { tenant, policy } => policies::apply::delete(txn, tenant, policy),
+        _ => unreachable!("`dispatch` passes only the operations above"),
+    }
+}
+
+fn dispatch_restore(
+    txn: &mut CommandTransaction<'_>,
+    operation: &Operation,
+) -> Result<OperationResult, Error> {
+    use Operation::*;
+    match operation {
+        Restore { node, replicas, ticket_keys, revision, time } => {
+            restore::restore(txn, node, replicas, ticket_keys, (*revision, *time))
+        }
+        Recall { certificate } => restore::recall(txn, certificate),
+        RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),
+        NoteReplay { until, is_complete, progress } => restore::advance(txn, *until, *is_complete, *progress),
+        _ => unreachable!("`dispatch` passes only the operations above"),
+    }
+}
+
+/// Whether an operation concerns credentials, and so prunes the denied set.
+fn is_about_credentials(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::AddCertificate { .. }
+            | Operation::SetPassword { .. }
+            | Operation::AddToken { .. }
+            | Operation::Jwt { .. }
+            | Operation::Transition { .. }
+    )
+}
+
+/// The checks common to all commands.
+fn check(transaction: &CommandTransaction<'_>, command: &Command) -> Result<(), Error> {
+    if command.version == 0 || command.version > COMMAND_VERSION {
+        let remedy = format!("this replica knows versions 1 to {COMMAND_VERSION}; upgrade it");
+        return Err(Refusal::invalid("command version", &command.version, remedy).into());
+    }
+    if command.actor.len() > ACTOR_BYTES_MAX {
+        let remedy = format!("give at most {ACTOR_BYTES_MAX} bytes");
+        return Err(Refusal::invalid("actor", &command.actor, remedy).into());
+    }
+    let initializes = matches!(command.operation, Operation::Initialize { .. });
+    if !initializes && !transaction.exists(&keys::cluster())? {
+        return Err(
+            Refusal::precondition("the cluster", "is not initialized", "start its first replica").into()
+        );
+    }
+    Ok(())
+}
+
+fn finish(
+    mut transaction: CommandTransaction<'_>,
+    command: &Command,
+    done: &OperationResult,
+) -> Result<AppliedCommand, ReadError> {
+    audit::apply::entries::append(&mut transaction, command)?;
+    publication::record_changes(&mut transaction)?;
+    let event = done.announce.then(|| Event {
+        revision: transaction.revision,
+        time: command.time,
+        actor: command.actor.clone(),
+        action: command.operation.action().to_owned(),
+        changes: std::mem::take(&mut transaction.changes),
+    });
+    let OperationResult { changed, unchanged, node, certificate, token, .. } = *done;
+    let (revision, time) = (transaction.revision, transaction.time);
+    let outcome = Outcome { revision, changed, unchanged, node, certificate, time, token };
+    if let Some(once) = &command.idempotency {
+        idempotency::store_outcome(&mut transaction, once, outcome)?;
+    }
+    Ok(AppliedCommand { writes: transaction.into_writes(), result: Ok(outcome), event })
+}
+
+/// Writes only the audit entry of a refusal, in a new transaction.
+fn refuse(
+    reader: &dyn Reader,
+    revision: Revision,
+    command: &Command,
+    refusal: Refusal,
+) -> Result<AppliedCommand, ReadError> {
+    let mut transaction = CommandTransaction::new(reader, revision, command.time);
+    transaction.entries.push(AuditEntryDraft {
+        subject: command.operation.subject(),
+        detail: refusal.to_string(),
+        outcome: refusal.code().to_owned(),
+        ..AuditEntryDraft::default()
+    });
+    mark_features_in_use(&mut transaction, command)?;
+    audit::apply::entries::append(&mut transaction, command)?;
+    Ok(AppliedCommand { writes: transaction.into_writes(), result: Err(refusal), event: None })
+}
+
+/// Records the features that a command needs, even if it is refused: a replica without them would omit its
+/// audit entry.
+fn mark_features_in_use(
+    transaction: &mut CommandTransaction<'_>,
+    command: &Command,
+) -> Result<(), ReadError> {
+    for feature in command.features() {
+        let key = keys::feature(feature.name());
+        if !transaction.exists(&key)? {
+            let revision = transaction.revision;
+            transaction.put(key, &revision);
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a text or byte string that is too long.
+pub(crate) fn check_length(field: &str, length: usize, most: usize) -> Result<(), Refusal> {
+    if length > most {
+        return Err(Refusal::invalid(
+            field,
+            &format!("{length} bytes"),
+            format!("give at most {most} bytes"),
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses an addition that would exceed a limit.
+pub(crate) fn check_limit(name: &str, existing: u64, limit: u64, remedy: &str) -> Result<(), Refusal> {
+    if existing >= limit { Err(Refusal::limit(name, limit, remedy)) } else { Ok(()) }
+}

@@ -1,0 +1,166 @@
+//! A command's pending writes, layered over the stored rows. Reads see earlier writes.
+
+use minicbor::Encode;
+use revoq_credentials::{AuthorityName, Change, Feature, Millis, Revision, TenantName};
+use revoq_rows::{CachedReader, ReadError, Reader, Rows, Write, WriteBuffer};
+
+use crate::cluster::ClusterRowCounts;
+use crate::tenants::TenantRowCounts;
+use crate::{keys, query};
+
+/// A command in progress. Dropping it discards its writes.
+pub(crate) struct CommandTransaction<'a> {
+    reader: CachedReader<'a>,
+    pending: WriteBuffer,
+    pub(crate) revision: Revision,
+    pub(crate) time: Millis,
+    /// When the change first took effect. It differs from `time` only in a replayed transition.
+    pub(crate) effective_time: Millis,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) entries: Vec<AuditEntryDraft>,
+}
+
+/// The operation's part of an audit entry. The command supplies the rest. The wording of every field is
+/// frozen, because replicas of different releases must compute the same hash.
+#[derive(Debug, Default)]
+pub(crate) struct AuditEntryDraft {
+    pub(crate) subject: String,
+    pub(crate) before: String,
+    pub(crate) after: String,
+    pub(crate) detail: String,
+    /// The code of a refusal; empty means `ok`.
+    pub(crate) outcome: String,
+}
+
+impl AuditEntryDraft {
+    pub(crate) fn before(&mut self, text: String) -> &mut Self {
+        self.before = text;
+        self
+    }
+
+    pub(crate) fn after(&mut self, text: String) -> &mut Self {
+        self.after = text;
+        self
+    }
+
+    pub(crate) fn detail(&mut self, text: String) -> &mut Self {
+        self.detail = text;
+        self
+    }
+}
+
+impl<'a> CommandTransaction<'a> {
+    pub(crate) fn new(reader: &'a dyn Reader, revision: Revision, time: Millis) -> CommandTransaction<'a> {
+        CommandTransaction {
+            reader: CachedReader::new(reader),
+            pending: WriteBuffer::default(),
+            revision,
+            time,
+            effective_time: time,
+            changes: Vec::new(),
+            entries: Vec::new(),
+        }
+    }
+
+    /// Adds an audit entry about `subject`, and returns it so that the caller can set its other fields.
+    pub(crate) fn audit(&mut self, subject: String) -> &mut AuditEntryDraft {
+        self.entries.push(AuditEntryDraft { subject, ..AuditEntryDraft::default() });
+        self.entries.last_mut().expect("an entry was just added")
+    }
+
+    pub(crate) fn put<T: Encode<()>>(&mut self, key: Vec<u8>, value: &T) {
+        self.pending.put(key, revoq_rows::encode(value));
+    }
+
+    /// Writes a row without encoding it.
+    pub(crate) fn put_bytes(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.pending.put(key, value);
+    }
+
+    /// Writes an index entry, which has a key and no value.
+    pub(crate) fn put_index_entry(&mut self, key: Vec<u8>) {
+        self.pending.put(key, Vec::new());
+    }
+
+    pub(crate) fn delete(&mut self, key: Vec<u8>) {
+        self.pending.delete(key);
+    }
+
+    pub(crate) fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
+        Ok(self.get(key)?.is_some())
+    }
+
+    /// Whether a feature is in use. Rows that depend on a feature are written only then, so that replicas of
+    /// different releases stay identical.
+    pub(crate) fn uses(&self, feature: Feature) -> Result<bool, ReadError> {
+        query::is_in_use(self, feature)
+    }
+
+    /// Selects the key to write among those of format 4 and format 3.
+    pub(crate) fn current_key(&self, [new, old]: [Vec<u8>; 2]) -> Result<Vec<u8>, ReadError> {
+        Ok(if self.uses(Feature::DerivedDenials)? { new } else { old })
+    }
+
+    /// Writes a row under the [current key](Self::current_key), and deletes it under the key of format 3.
+    pub(crate) fn put_migrated(&mut self, keys: [Vec<u8>; 2], value: Vec<u8>) -> Result<(), ReadError> {
+        if self.exists(&keys[1])? {
+            self.delete(keys[1].clone());
+        }
+        self.put_bytes(self.current_key(keys)?, value);
+        Ok(())
+    }
+
+    /// Deletes a row under its keys of format 4 and format 3. The state digest also covers the deletion of an
+    /// absent row, so a key of format 4 is not touched while older replicas may run.
+    pub(crate) fn delete_migrated(&mut self, keys: [Vec<u8>; 2]) -> Result<(), ReadError> {
+        self.delete(keys[1].clone());
+        self.delete(self.current_key(keys)?);
+        Ok(())
+    }
+
+    /// Changes the counts of the cluster.
+    pub(crate) fn count(&mut self, change: impl FnOnce(&mut ClusterRowCounts)) -> Result<(), ReadError> {
+        let mut counts = query::counts(self)?;
+        change(&mut counts);
+        self.put(keys::counts(), &counts);
+        Ok(())
+    }
+
+    /// Changes the counts of a tenant.
+    pub(crate) fn count_tenant(
+        &mut self,
+        tenant: &TenantName,
+        change: impl FnOnce(&mut TenantRowCounts),
+    ) -> Result<(), ReadError> {
+        let mut counts = query::tenant_counts(self, tenant)?;
+        change(&mut counts);
+        self.put(keys::tenant_counts(tenant), &counts);
+        Ok(())
+    }
+
+    /// Changes the number of an authority's certificates.
+    pub(crate) fn count_authority(
+        &mut self,
+        tenant: &TenantName,
+        name: &AuthorityName,
+        change: impl FnOnce(u64) -> u64,
+    ) -> Result<(), ReadError> {
+        let count = query::authority_count(self, tenant, name)?;
+        self.put(keys::authority_count(tenant, name), &change(count));
+        Ok(())
+    }
+
+    pub(crate) fn into_writes(self) -> Vec<Write> {
+        self.pending.into_writes().collect()
+    }
+}
+
+impl Reader for CommandTransaction<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        self.pending.get(key, &self.reader)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
+        self.pending.scan(from, to, limit, &self.reader)
+    }
+}

@@ -1,0 +1,4 @@
+//! Applies the commands about the audit log.
+
+pub(crate) mod entries;
+pub(crate) mod retention;

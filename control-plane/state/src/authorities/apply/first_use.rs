@@ -1,0 +1,140 @@
+//! First-use rules of external authorities, and the certificates that these rules register.
+
+use revoq_credentials::{
+    Authority, AuthorityName, AuthorityView, Change, Device, Fingerprint, FirstUse, Refusal, State, Status,
+    Taken, TenantName,
+};
+use revoq_rows::ReadError;
+
+use crate::apply::OperationResult;
+use crate::apply::transaction::CommandTransaction;
+use crate::certificates::NewCertificate;
+use crate::certificates::apply::lost_certificates::pending;
+use crate::error::Error;
+use crate::query::{self, expect_found};
+use crate::{keys, tenants};
+
+/// Sets or removes an authority's first-use rule.
+pub(crate) fn set(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    name: &AuthorityName,
+    first_use: Option<&FirstUse>,
+) -> Result<OperationResult, Error> {
+    let path = format!("{tenant}/{name}");
+    let before = expect_found(query::authority(transaction, tenant, name)?, "authority", &path)?;
+    let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
+    check_rule(&authority)?;
+    transaction.put(keys::authority(tenant, name), &authority);
+    confirm_rule(transaction, &authority)?;
+    transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
+    transaction
+        .audit(format!("authority {path}"))
+        .before(FirstUse::text(before.first_use.as_ref()))
+        .after(FirstUse::text(first_use));
+    Ok(OperationResult::one())
+}
+
+/// Records that an operator has set a rule since the latest recovery, which [ends the
+/// doubt](crate::epoch::unconfirmed_rules). A replayed rule predates that recovery.
+pub(super) fn confirm_rule(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+) -> Result<(), ReadError> {
+    if authority.first_use.is_some()
+        && query::derives_denials(transaction)?
+        && query::restored(transaction)?.is_none()
+    {
+        let revision = transaction.revision;
+        transaction.put(keys::confirmed_rule(&authority.tenant, &authority.name), &revision);
+    }
+    Ok(())
+}
+
+/// Refuses a first-use rule for an issuing authority, whose certificates are registered when they are issued.
+pub(super) fn check_rule(authority: &Authority) -> Result<(), Refusal> {
+    if authority.first_use.is_some() && authority.sealed_key.is_some() {
+        let subject = format!("authority {}/{}", authority.tenant, authority.name);
+        let problem = "issues its certificates here, and they are registered with that";
+        return Err(Refusal::precondition(subject, problem, "give the rule to an external authority"));
+    }
+    Ok(())
+}
+
+/// Validates a first-use registration. `device` is the certificate's device, if it exists.
+pub(crate) fn check(
+    transaction: &CommandTransaction<'_>,
+    new: &NewCertificate,
+    taken: &Taken,
+    device: Option<&Device>,
+) -> Result<(), Error> {
+    let Taken { needs_approval, labels, twin } = taken;
+    let by = new.authority.as_ref().ok_or_else(|| {
+        Refusal::invalid("authority", "", "name the one whose rule registers the certificate")
+    })?;
+    let path = format!("{}/{by}", new.tenant);
+    let authority = expect_found(query::authority(transaction, &new.tenant, by)?, "authority", &path)?;
+    if authority.first_use.as_ref().map(FirstUse::needs_approval) != Some(*needs_approval) {
+        let problem = "has another rule for certificates that are not registered";
+        return Err(Refusal::precondition(format!("authority {path}"), problem, "try again").into());
+    }
+    tenants::apply::check_labels(labels)?;
+    check_not_seen_before(transaction, new, twin.as_ref())?;
+    if pending::may_have_missed_denial(transaction, new)? {
+        let subject = format!("certificate {}", new.fingerprint);
+        let problem = "predates a recovery, and the credentials of its device were denied since";
+        let remedy = format!("to accept it: {}", register_command(new));
+        return Err(Refusal::precondition(subject, problem, remedy).into());
+    }
+    let is_accepted = |device: &Device| {
+        authority.first_use.iter().any(|rule| rule.accepts_existing(labels, &device.labels))
+    };
+    match device {
+        Some(device) if device.made_by.as_ref() != Some(by) && !is_accepted(device) => {
+            let subject = format!("device {}/{}", device.tenant, device.name);
+            let problem = format!("exists, and the rule of authority {path} did not make it");
+            let remedy = format!("if the certificate is that device's: {}", register_command(new));
+            Err(Refusal::precondition(subject, problem, remedy).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Prevents automatic registration of a deleted certificate, or of the twin of a known or deleted one.
+fn check_not_seen_before(
+    transaction: &CommandTransaction<'_>,
+    new: &NewCertificate,
+    twin: Option<&Fingerprint>,
+) -> Result<(), Error> {
+    if let Some(twin) = twin
+        && let Some(known) = query::row_by_fingerprint(transaction, twin)?
+    {
+        let problem = format!("is certificate {} with another signature", known.id);
+        let subject = format!("certificate {}", new.fingerprint);
+        return Err(Refusal::precondition(subject, problem, "the device is to show that one").into());
+    }
+    for fingerprint in [Some(&new.fingerprint), twin].into_iter().flatten() {
+        if query::denied(transaction, fingerprint)?.is_some_and(|denial| denial.state == State::Deleted) {
+            let remedy = format!("to let it in again: {}", register_command(new));
+            let subject = format!("certificate {fingerprint}");
+            return Err(Refusal::precondition(subject, "was deleted", remedy).into());
+        }
+    }
+    Ok(())
+}
+
+fn register_command(new: &NewCertificate) -> String {
+    let tenant = match &new.tenant {
+        tenant if *tenant == TenantName::default() => String::new(),
+        tenant => format!(" --tenant {tenant}"),
+    };
+    format!("`revoqctl certificate register '{}' FILE{tenant}`", new.device)
+}
+
+/// The initial status of a certificate.
+pub(crate) fn status(new: &NewCertificate) -> Status {
+    match &new.taken {
+        Some(Taken { needs_approval: true, .. }) => Status::SUSPENDED_UNUSED,
+        _ => Status::INACTIVE,
+    }
+}

@@ -1,0 +1,370 @@
+//! Links from registered certificates to the authorities above them; see [`plan`](crate::plan).
+//!
+//! Until [`Feature::DurableRevocation`] is in use, broker nodes may know only the authority in a
+//! certificate's row. An authority then denies its linked certificates one by one, by fingerprint.
+
+use revoq_credentials::x509::CrlPartition;
+use revoq_credentials::{
+    Authority, AuthorityName, Certificate, CertificateId, Feature, Refusal, Revision, State, Status,
+    TenantName,
+};
+use revoq_rows::{ReadError, Reader};
+
+use crate::apply::transaction::CommandTransaction;
+use crate::apply::{OperationResult, check_length};
+use crate::certificates::apply::lineages;
+use crate::certificates::{self, Registration};
+use crate::error::Error;
+use crate::keys;
+use crate::limits::{
+    AUTHORITIES_PER_TENANT_MAX, CERTIFICATE_BYTES_MAX, COMPANIONS_MAX, DISTINGUISHED_NAME_BYTES_MAX,
+    LINK_MAX, LINKED_PER_AUTHORITY_MAX,
+};
+use crate::query::{self, expect_found, row, rows_of_index};
+
+/// Refuses a registration that exceeds the limits.
+pub(crate) fn check(registration: &Registration) -> Result<(), Refusal> {
+    let remedy = "give the leaf with the certificates between it and its authority, and no others";
+    check_at_most("companions_max", registration.companions.len(), COMPANIONS_MAX, remedy)?;
+    // Each authority appears once, so the tenant's authority limit bounds the list.
+    let authorities_max = usize::try_from(AUTHORITIES_PER_TENANT_MAX).unwrap_or(usize::MAX);
+    let remedy = "name each authority of the tenant once";
+    check_at_most("authorities_per_tenant_max", registration.authorities.len(), authorities_max, remedy)?;
+    for companion in &registration.companions {
+        check_length("certificate beside the leaf", companion.der.len(), CERTIFICATE_BYTES_MAX)?;
+        check_length("issuer", companion.issuer.len(), DISTINGUISHED_NAME_BYTES_MAX)?;
+    }
+    Ok(())
+}
+
+fn check_at_most(name: &str, existing: usize, most: usize, remedy: &str) -> Result<(), Refusal> {
+    if existing > most { Err(Refusal::limit(name, most as u64, remedy)) } else { Ok(()) }
+}
+
+/// Writes the registration of a new certificate.
+pub(crate) fn add(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+    registration: &Registration,
+) -> Result<(), ReadError> {
+    transaction.put(keys::registration(&certificate.id), registration);
+    for key in index_keys(certificate, registration) {
+        transaction.put_index_entry(key);
+    }
+    index_by_time(transaction, certificate)?;
+    index_by_issuer(transaction, certificate, registration)?;
+    count(transaction, certificate, registration, |count| count + 1)
+}
+
+/// Removes a deleted certificate from the indexes and counts of its authorities.
+pub(crate) fn unlink(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    let Some(registration) = query::registration(transaction, &certificate.id)? else { return Ok(()) };
+    for name in &registration.authorities {
+        transaction.delete(keys::with_id(keys::linked(&certificate.tenant, name), &certificate.id));
+        unindex_by_time(transaction, certificate, name)?;
+    }
+    count(transaction, certificate, &registration, |count| count - 1)
+}
+
+/// Removes the registration of an unlinked certificate, with its intermediates.
+pub(crate) fn remove(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    if transaction.uses(Feature::DerivedDenials)?
+        && let Some(key) = partition_key(transaction, certificate)?
+    {
+        transaction.delete(key);
+    }
+    let Some(registration) = query::registration(transaction, &certificate.id)? else { return Ok(()) };
+    transaction.delete(keys::registration(&certificate.id));
+    let intermediates = intermediate_keys(transaction, certificate, &registration)?;
+    for keys in companion_keys(certificate, &registration).into_iter().chain(intermediates) {
+        transaction.delete_migrated(keys)?;
+    }
+    for key in index_keys(certificate, &registration) {
+        transaction.delete(key);
+    }
+    Ok(())
+}
+
+/// Indexes a certificate by time of issue under every authority that it is linked to.
+pub(crate) fn index_by_time(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    if transaction.uses(Feature::DurableRevocation)? {
+        for name in query::registration(transaction, &certificate.id)?.unwrap_or_default().authorities {
+            transaction.put_index_entry(certificates::apply::authority_key(certificate, Some(&name)));
+        }
+    }
+    Ok(())
+}
+
+/// Indexes a certificate's intermediates by subject.
+pub(crate) fn index_intermediates(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    let registration = query::registration(transaction, &certificate.id)?.unwrap_or_default();
+    for keys in intermediate_keys(transaction, certificate, &registration)? {
+        transaction.put_migrated(keys, Vec::new())?;
+    }
+    Ok(())
+}
+
+/// Writes the index entries that contain the name of a CA.
+pub(crate) fn index_by_issuer(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+    registration: &Registration,
+) -> Result<(), ReadError> {
+    for keys in companion_keys(certificate, registration) {
+        transaction.put_migrated(keys, Vec::new())?;
+    }
+    if transaction.uses(Feature::DerivedDenials)? {
+        let serial = keys::registered_serial(&certificate.issuer, &certificate.serial, &certificate.id);
+        for key in partition_key(transaction, certificate)?.into_iter().chain([serial]) {
+            transaction.put_index_entry(key);
+        }
+    }
+    index_intermediates(transaction, certificate)
+}
+
+fn partition_key(reader: &dyn Reader, certificate: &Certificate) -> Result<Option<Vec<u8>>, ReadError> {
+    let Certificate { id, tenant, issuer, not_after, .. } = certificate;
+    let partition = CrlPartition::of(&query::certificate_der(reader, id)?);
+    Ok(partition.map(|partition| keys::with_id(keys::partition(tenant, issuer, &partition, *not_after), id)))
+}
+
+fn companion_keys(certificate: &Certificate, registration: &Registration) -> Vec<[Vec<u8>; 2]> {
+    let key = |name| keys::with_id(keys::companion_issuer(&name), &certificate.id);
+    registration.companions.iter().map(|companion| keys::name_hashes(&companion.issuer).map(key)).collect()
+}
+
+fn intermediate_keys(
+    transaction: &CommandTransaction<'_>,
+    certificate: &Certificate,
+    registration: &Registration,
+) -> Result<Vec<[Vec<u8>; 2]>, ReadError> {
+    if !transaction.uses(Feature::DurableRevocation)? {
+        return Ok(Vec::new());
+    }
+    let prefixes =
+        registration.companions.iter().filter_map(|one| keys::intermediate(&certificate.tenant, &one.der));
+    Ok(prefixes.map(|both| both.map(|prefix| keys::with_id(prefix, &certificate.id))).collect())
+}
+
+/// Skips the certificate's own authority, whose index entry is removed together with the certificate's row.
+fn unindex_by_time(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+    name: &AuthorityName,
+) -> Result<(), ReadError> {
+    if certificate.authority.as_ref() != Some(name) && transaction.uses(Feature::DurableRevocation)? {
+        transaction.delete(certificates::apply::authority_key(certificate, Some(name)));
+    }
+    Ok(())
+}
+
+/// Queues an external authority for linking.
+pub(crate) fn queue(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+) -> Result<(), ReadError> {
+    let Authority { tenant, name, sealed_key, status, .. } = authority;
+    if sealed_key.is_none()
+        && status.state != State::Deleted
+        && transaction.uses(Feature::DurableRevocation)?
+    {
+        transaction.put(keys::linking(tenant, name), &(tenant, name));
+    }
+    Ok(())
+}
+
+/// Queues an authority because more paths lead to it now. Scans that are already running may miss those.
+pub(crate) fn queue_again(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+) -> Result<(), ReadError> {
+    let revision = transaction.revision;
+    transaction.put(keys::linking_restarted(&authority.tenant), &revision);
+    queue(transaction, authority)
+}
+
+pub(crate) fn finish(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    name: &AuthorityName,
+    scanned: Option<Revision>,
+) -> Result<OperationResult, Error> {
+    let restarted: Option<Revision> = row(transaction, &keys::linking_restarted(tenant))?;
+    if scanned.is_some() && scanned < restarted {
+        return Ok(OperationResult::one_if(false));
+    }
+    transaction.delete(keys::linking(tenant, name));
+    Ok(OperationResult { changed: 1, ..OperationResult::default() })
+}
+
+/// Updates the counts of the linked authorities, except the one in the certificate's row, which is counted
+/// separately.
+fn count(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+    registration: &Registration,
+    change: impl Fn(u64) -> u64,
+) -> Result<(), ReadError> {
+    let others = registration.authorities.iter().filter(|name| certificate.authority.as_ref() != Some(name));
+    others.into_iter().try_for_each(|name| transaction.count_authority(&certificate.tenant, name, &change))
+}
+
+fn index_keys(certificate: &Certificate, registration: &Registration) -> Vec<Vec<u8>> {
+    let authorities = registration.authorities.iter().map(|name| keys::linked(&certificate.tenant, name));
+    authorities.map(|prefix| keys::with_id(prefix, &certificate.id)).collect()
+}
+
+/// The most severe status that a certificate inherits: from its device, or from a linked authority that
+/// denies it by fingerprint.
+pub(crate) fn inherited_status(
+    reader: &dyn Reader,
+    certificate: &Certificate,
+    device: Status,
+) -> Result<Status, ReadError> {
+    let mut worst = device;
+    if query::is_in_use(reader, Feature::DurableRevocation)? {
+        return Ok(worst);
+    }
+    for name in query::registration(reader, &certificate.id)?.unwrap_or_default().authorities {
+        let authority: Option<Authority> = row(reader, &keys::authority(&certificate.tenant, &name))?;
+        if let Some(authority) = authority
+            && authority.status.state.is_denied()
+            && authority.status.state > worst.state
+        {
+            worst = authority.status;
+        }
+    }
+    Ok(worst)
+}
+
+/// Links certificates to an authority. Missing and already linked certificates are skipped, because the
+/// proposer's read may be stale.
+pub(crate) fn link(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    name: &AuthorityName,
+    ids: &[CertificateId],
+) -> Result<OperationResult, Error> {
+    check_at_most("link_max", ids.len(), LINK_MAX, "send several commands")?;
+    let path = format!("{tenant}/{name}");
+    // Includes a deleted authority, whose certificates stay denied.
+    let authority: Option<Authority> = row(transaction, &keys::authority(tenant, name))?;
+    let authority = expect_found(authority, "authority", &path)?;
+    if !transaction.uses(Feature::DurableRevocation)? {
+        let existing =
+            transaction.scan_prefix(keys::linked(tenant, name), LINKED_PER_AUTHORITY_MAX)?.len() + ids.len();
+        let remedy = "revoke those that were registered before the authority was trusted by label or by time";
+        check_at_most("linked_per_authority_max", existing, LINKED_PER_AUTHORITY_MAX, remedy)?;
+    }
+    let mut done = OperationResult::default();
+    for id in ids {
+        if link_one(transaction, &authority, id)? { done.changed += 1 } else { done.unchanged += 1 }
+    }
+    done.announce = done.changed > 0;
+    transaction
+        .audit(format!("authority {path}"))
+        .detail(format!("{} registered certificates fall with it from now on", done.changed));
+    Ok(done)
+}
+
+fn link_one(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+    id: &CertificateId,
+) -> Result<bool, ReadError> {
+    let Some(mut certificate) = row::<Certificate>(transaction, &keys::certificate(id))? else {
+        return Ok(false);
+    };
+    let mut registration = query::registration(transaction, id)?.unwrap_or_default();
+    let name = &authority.name;
+    if certificate.tenant != authority.tenant && transaction.uses(Feature::DurableRevocation)? {
+        transaction.put_index_entry(keys::with_id(keys::overlaps(&authority.tenant, name), id));
+    }
+    if certificate.tenant != authority.tenant
+        || certificate.status.state == State::Deleted
+        || certificate.authority.as_ref() == Some(name)
+        || registration.authorities.contains(name)
+    {
+        return Ok(false);
+    }
+    let has_owner = match &certificate.authority {
+        Some(owner) => query::authority(transaction, &certificate.tenant, owner)?.is_some(),
+        None => false,
+    };
+    if transaction.uses(Feature::DurableRevocation)? {
+        // A deleted authority keeps denying its certificates, even after another authority replaces it in
+        // their rows.
+        let deleted = certificate.authority.clone().filter(|_| !has_owner);
+        let unlisted = deleted.filter(|deleted| !registration.authorities.contains(deleted));
+        registration.authorities.extend(unlisted);
+    } else {
+        unlink_deleted_authorities(transaction, &certificate, &mut registration)?;
+    }
+    registration.authorities.push(name.clone());
+    transaction.put(keys::registration(id), &registration);
+    transaction.put_index_entry(keys::with_id(keys::linked(&certificate.tenant, name), id));
+    transaction.count_authority(&certificate.tenant, name, |count| count + 1)?;
+    if !has_owner {
+        certificates::apply::adopt(transaction, &mut certificate, name);
+    }
+    index_by_time(transaction, &certificate)?;
+    // A self-signed certificate had no path to pass on until now.
+    if certificate.subject_text == certificate.issuer_text && query::derives_denials(transaction)? {
+        lineages::pass_on(transaction, &certificate)?;
+    }
+    update_denial(transaction, &certificate)?;
+    Ok(true)
+}
+
+fn update_denial(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
+    certificates::apply::deny(transaction, certificate, device).map(drop)
+}
+
+/// Unlinks a certificate from deleted authorities, so that older broker nodes accept the certificate once
+/// such an authority is trusted again.
+fn unlink_deleted_authorities(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+    registration: &mut Registration,
+) -> Result<(), ReadError> {
+    for name in std::mem::take(&mut registration.authorities) {
+        if query::authority(transaction, &certificate.tenant, &name)?.is_some() {
+            registration.authorities.push(name);
+        } else {
+            transaction.delete(keys::with_id(keys::linked(&certificate.tenant, &name), &certificate.id));
+        }
+    }
+    Ok(())
+}
+
+/// Updates the denials of an authority's linked certificates, while broker nodes may need them. The proposer
+/// has made sure that there are at most [`LINKED_PER_AUTHORITY_MAX`].
+pub(crate) fn update_linked_denials(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+) -> Result<(), ReadError> {
+    if transaction.uses(Feature::DurableRevocation)? {
+        return Ok(());
+    }
+    let (from, to) = revoq_rows::prefix(keys::linked(&authority.tenant, &authority.name));
+    for certificate in rows_of_index(transaction, (from, to), LINKED_PER_AUTHORITY_MAX)? {
+        update_denial(transaction, &certificate)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! Queries about authorities.
+
+use revoq_credentials::{
+    Authority, AuthorityName, AuthorityView, ExternalAuthorities, Fingerprint, PathDenial, State, TenantName,
+};
+use revoq_rows::{ReadError, Reader};
+
+use super::rows::AuthorityRequest;
+use crate::keys;
+use crate::query::{AdmissionEvaluator, is_migrated, row, rows};
+
+/// The number of an authority's certificates, excluding deleted ones.
+pub fn authority_count(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &AuthorityName,
+) -> Result<u64, ReadError> {
+    Ok(row(reader, &keys::authority_count(tenant, name))?.unwrap_or_default())
+}
+
+/// An authority that is not deleted.
+pub fn authority(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &AuthorityName,
+) -> Result<Option<Authority>, ReadError> {
+    let authority: Option<Authority> = row(reader, &keys::authority(tenant, name))?;
+    Ok(authority.filter(|authority| authority.status.state != State::Deleted))
+}
+
+/// The authority with this certificate fingerprint, in any tenant.
+pub fn authority_by_fingerprint(
+    reader: &dyn Reader,
+    fingerprint: &Fingerprint,
+) -> Result<Option<Authority>, ReadError> {
+    let name: Option<(TenantName, AuthorityName)> = row(reader, &keys::authority_fingerprint(fingerprint))?;
+    name.map_or(Ok(None), |(tenant, name)| authority(reader, &tenant, &name))
+}
+
+/// All authorities of a tenant that are not deleted, ordered by name. The number of authorities per tenant is
+/// limited.
+pub fn list_authorities(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Authority>, ReadError> {
+    let mut authorities: Vec<Authority> = rows(reader, keys::authorities(tenant), usize::MAX)?;
+    authorities.retain(|authority| authority.status.state != State::Deleted);
+    Ok(authorities)
+}
+
+/// The external authorities of all tenants.
+pub fn external_authorities(reader: &dyn Reader) -> Result<ExternalAuthorities, ReadError> {
+    let present = all_authorities(reader)?.into_iter().filter(|authority| authority.state != State::Deleted);
+    Ok(ExternalAuthorities::from_authorities(present))
+}
+
+/// The authorities of all tenants, including the deleted ones.
+pub fn all_authorities(reader: &dyn Reader) -> Result<Vec<AuthorityView>, ReadError> {
+    let authorities: Vec<Authority> = rows(reader, keys::table(keys::AUTHORITIES), usize::MAX)?;
+    Ok(authorities.iter().map(AuthorityView::from).collect())
+}
+
+/// The first authority that is queued for linking, in one tenant or in all. It may have been deleted since.
+pub fn next_to_link(
+    reader: &dyn Reader,
+    tenant: Option<&TenantName>,
+) -> Result<Option<Authority>, ReadError> {
+    let prefix = tenant.map_or_else(|| keys::table(keys::LINKING), keys::linking_in);
+    let Some((tenant, name)) = rows::<(TenantName, AuthorityName)>(reader, prefix, 1)?.pop() else {
+        return Ok(None);
+    };
+    row(reader, &keys::authority(&tenant, &name))
+}
+
+/// Whether linking is complete for a tenant: every registered certificate is linked to the tenant's
+/// authorities above it.
+pub fn is_linked(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(is_migrated(reader)? && next_to_link(reader, Some(tenant))?.is_none())
+}
+
+/// Looks up a pending request.
+pub fn authority_request(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &AuthorityName,
+) -> Result<Option<AuthorityRequest>, ReadError> {
+    row(reader, &keys::authority_request(tenant, name))
+}
+
+/// A tenant's pending requests, by name. A limit bounds their number.
+pub fn authority_requests(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+) -> Result<Vec<AuthorityRequest>, ReadError> {
+    rows(reader, keys::authority_requests(tenant), usize::MAX)
+}
+
+/// The denial that every certificate of a stored issuing authority inherits from its authority path.
+pub fn authority_denial(reader: &dyn Reader, authority: &Authority) -> Result<Option<PathDenial>, ReadError> {
+    let Authority { tenant, name, issuers, status, .. } = authority;
+    if issuers.is_none() && !status.state.is_denied() {
+        return Ok(None);
+    }
+    let mut admissions = AdmissionEvaluator::new(reader)?;
+    admissions.load_tenant(tenant)?;
+    Ok(admissions.view().hierarchy(tenant).and_then(|hierarchy| hierarchy.denial(tenant, Some(name), None)))
+}

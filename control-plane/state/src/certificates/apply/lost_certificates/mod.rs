@@ -1,0 +1,166 @@
+//! Certificates that were issued in a [gap](HistoryGap) of the cluster's history.
+//!
+//! Broker nodes reject such a certificate until it is marked as recorded. When a device presents one that has
+//! no row, it gets one, with the denials that it would have received if the row had never been lost.
+
+pub(crate) mod pending;
+mod predecessors;
+
+use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, LineageChange, LineageId};
+use revoq_credentials::{
+    AuditEntry, Certificate, Denial, Fingerprint, Millis, Refusal, RevocationReason, State, Status,
+    Transition, x509,
+};
+use revoq_rows::{ReadError, Reader};
+
+use super::{ancestry, lineages};
+use crate::apply::OperationResult;
+use crate::apply::transaction::CommandTransaction;
+use crate::certificates::command::NewCertificate;
+use crate::error::Error;
+use crate::keys;
+use crate::query::lineages::gaps;
+use crate::query::{self, expect_found};
+use crate::revocation::apply::{compromised, denials, device_denials, transitions};
+use predecessors::Origin;
+pub(super) use predecessors::link_uncertain_successors;
+
+/// Records that a recovery may have lost everything since the last audit entry.
+pub(crate) fn begin_gap(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
+    let last = query::audit_head(transaction)?.map_or(0, |head| head.number);
+    let from = entry_time(transaction, last)?;
+    let gap = HistoryGap { revision: transaction.revision, from, until: transaction.time };
+    add_gap(transaction, gap)?;
+    if !query::derives_denials(transaction)? {
+        return Ok(());
+    }
+    for (key, _) in transaction.scan_prefix(keys::table(keys::TENANTS), usize::MAX)? {
+        let (prefix, end) = revoq_rows::prefix(keys::of_tenant(&keys::tenant_of(&key)?));
+        for (key, _) in transaction.scan(&keys::issued(prefix, gap.start()), &end, usize::MAX)? {
+            mark_if_needed(transaction, &query::row_by_id(transaction, &query::id_from_index_key(&key)?)?)?;
+        }
+    }
+    announce_gaps(transaction)
+}
+
+/// The time of an audit entry; zero if it was pruned.
+pub(crate) fn entry_time(reader: &dyn Reader, number: u64) -> Result<Millis, ReadError> {
+    let entry: Option<AuditEntry> = query::row(reader, &keys::audit(number))?;
+    Ok(entry.map_or(Millis(0), |entry| entry.time))
+}
+
+pub(crate) fn add_gap(transaction: &mut CommandTransaction<'_>, gap: HistoryGap) -> Result<(), ReadError> {
+    let mut all = gaps(transaction)?;
+    if let Err(position) = all.binary_search_by_key(&gap.revision, |known| known.revision) {
+        all.insert(position, gap);
+        transaction.put(keys::history_gaps(), &all);
+    }
+    Ok(())
+}
+
+/// Puts the gaps into effect, once the migration has marked the certificates that have a row.
+pub(crate) fn announce_gaps(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
+    if query::has_format_4(transaction)? {
+        lineages::publish(transaction, LineageChange::Gaps(gaps(transaction)?))?;
+    }
+    Ok(())
+}
+
+/// Marks a certificate as recorded, if broker nodes would otherwise take it for a lost one.
+pub(crate) fn mark_if_needed(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    let Certificate { id, tenant, device, authority, not_before, status, .. } = certificate;
+    let gaps = gaps(transaction)?;
+    if !gaps.is_empty()
+        && (gaps.iter().any(|gap| gap.covers(*not_before))
+            || device_denials::was_deleted(transaction, tenant, device)?)
+        && authority.is_some()
+        && status.state != State::Deleted
+        && !transaction.exists(&keys::registration(id))?
+    {
+        mark(transaction, certificate)?;
+    }
+    Ok(())
+}
+
+fn mark(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -> Result<bool, ReadError> {
+    let lineage = query::renewals::ancestry(transaction, &certificate.id)?.lineage;
+    lineages::set(transaction, certificate, lineage.or(Some(LineageId::EMPTY)))
+}
+
+/// Records a certificate whose signature by one of the tenant's issuing authorities the proposer has verified.
+pub(crate) fn record(
+    transaction: &mut CommandTransaction<'_>,
+    new: &NewCertificate,
+) -> Result<OperationResult, Error> {
+    super::check_fields(new)?;
+    for fingerprint in
+        [new.fingerprint].into_iter().chain(x509::twin(&new.der).map(|twin| Fingerprint::of(&twin)))
+    {
+        if let Some(known) = query::row_by_fingerprint(transaction, &fingerprint)? {
+            return Ok(OperationResult::one_if(
+                known.status.state != State::Deleted && mark(transaction, &known)?,
+            ));
+        }
+        if query::denied(transaction, &fingerprint)?.is_some_and(|denial| denial.state >= State::Revoked) {
+            return Ok(OperationResult::one_if(false));
+        }
+    }
+    if new.not_after < query::horizon(transaction)? {
+        return Err(
+            Refusal::invalid("notAfter", &new.not_after, "it has passed; enrol the device again").into()
+        );
+    }
+    let issued = time_of_issue(transaction, new)?;
+    let gap = gaps(transaction)?.into_iter().find(|gap| gap.covers(new.not_before));
+    let origin = Origin::of(transaction, new, gap)?;
+    let mut status = origin.initial_status(transaction, new)?;
+    let mut is_held = status.state == State::Suspended;
+    for transition in pending::transitions(transaction, new, (issued, gap), origin.is_uncertain())? {
+        is_held = transition == Transition::Suspend || (is_held && transition != Transition::Reactivate);
+        status = transitions::next(transaction, status, transition)?.unwrap_or(status);
+    }
+    match compromised::check(transaction, &new.tenant, &new.der) {
+        Err(Error::Refused(_)) => {
+            status = status.apply(Transition::Revoke(RevocationReason::KeyCompromise)).unwrap_or(status);
+        }
+        other => other?,
+    }
+    if status.state == State::Deleted {
+        return Ok(record_deletion(transaction, new, status)?);
+    }
+    if is_held {
+        ancestry::keep_hold(transaction, &new.id, status.reason)?;
+    }
+    let done = super::restore(transaction, new, status, issued)?;
+    let certificate = query::row_by_id(transaction, &new.id)?;
+    origin.link(transaction, &certificate, gap)?;
+    mark(transaction, &certificate)?;
+    Ok(done)
+}
+
+/// The earliest time at which a certificate may have been issued.
+fn time_of_issue(reader: &dyn Reader, new: &NewCertificate) -> Result<Millis, Error> {
+    let authority = new.authority.as_ref().map(|name| query::authority(reader, &new.tenant, name));
+    let issuing = authority.transpose()?.flatten().filter(|authority| authority.sealed_key.is_some());
+    let issuing = expect_found(issuing, "issuing authority", &new.issuer_text)?;
+    // A certificate is not backdated beyond the start of its authority.
+    Ok(if new.not_before > issuing.not_before { new.not_before.plus(BACKDATED_MS) } else { new.not_before })
+}
+
+/// Denies a certificate without a row, which would bring back its deleted device.
+fn record_deletion(
+    transaction: &mut CommandTransaction<'_>,
+    new: &NewCertificate,
+    Status { state, reason, .. }: Status,
+) -> Result<OperationResult, ReadError> {
+    let NewCertificate { fingerprint, not_after, .. } = *new;
+    denials::set(transaction, fingerprint, Some(Denial { fingerprint, state, reason, not_after }))?;
+    transaction
+        .audit(new.subject())
+        .after(state.to_string())
+        .detail(format!("fingerprint {fingerprint}, until {not_after}"));
+    Ok(OperationResult::one())
+}

@@ -1,0 +1,148 @@
+//! Transitions that would have selected a lost certificate, kept until a device presents it.
+
+use minicbor::{Decode, Encode};
+use revoq_credentials::lineage::HistoryGap;
+use revoq_credentials::{
+    AuthorityName, Certificate, DeviceName, Fingerprint, Millis, Revision, Selector, TenantName, Transition,
+};
+use revoq_rows::{ReadError, Reader, decode_row};
+
+use crate::apply::transaction::CommandTransaction;
+use crate::certificates::command::NewCertificate;
+use crate::query::lineages::gaps;
+use crate::{keys, query};
+
+/// Which certificates of a device, or of a whole tenant, a transition selects.
+#[derive(Encode, Decode)]
+enum Selection {
+    #[n(0)]
+    All,
+    /// Those whose predecessor is uncertain.
+    #[n(1)]
+    Uncertain,
+    #[n(2)]
+    IssuedBefore(#[n(0)] Option<AuthorityName>, #[n(1)] Millis),
+}
+
+#[derive(Encode, Decode)]
+struct PendingTransition {
+    #[n(0)]
+    selection: Selection,
+    #[n(1)]
+    transition: Transition,
+    /// When it took effect.
+    #[n(2)]
+    at: (Revision, Millis),
+}
+
+impl PendingTransition {
+    /// Replaces an earlier transition of the same kind.
+    fn store(
+        &self,
+        transaction: &mut CommandTransaction<'_>,
+        tenant: &TenantName,
+        device: Option<&DeviceName>,
+    ) {
+        let kind = Fingerprint::of(&revoq_rows::encode(&(&self.selection, self.transition)));
+        transaction.put([&keys::pending_transitions(tenant, device)[..], &kind.0].concat(), self);
+    }
+}
+
+/// Keeps a transition if it may select a lost certificate, and returns whether it did.
+pub(crate) fn note(
+    transaction: &mut CommandTransaction<'_>,
+    selector: &Selector,
+    transition: Transition,
+    at: (Revision, Millis),
+) -> Result<bool, ReadError> {
+    let Some(start) = gaps(transaction)?.iter().map(HistoryGap::start).min() else { return Ok(false) };
+    if !query::derives_denials(transaction)? {
+        return Ok(false);
+    }
+    let pending = |selection| PendingTransition { selection, transition, at };
+    match selector {
+        Selector::Device { tenant, name } if transition == Transition::Delete => {
+            pending(Selection::All).store(transaction, tenant, Some(name));
+            Ok(true)
+        }
+        Selector::Label { tenant, key, value } => {
+            let devices = transaction.scan_prefix(keys::labelled(tenant, key, value), usize::MAX)?;
+            for (key, device) in &devices {
+                pending(Selection::All).store(transaction, tenant, Some(&decode_row(key, device)?));
+            }
+            Ok(!devices.is_empty())
+        }
+        Selector::IssuedBefore { tenant, authority, time } if start < *time => {
+            let scope =
+                authority.as_ref().map_or_else(|| keys::tenant(tenant), |name| keys::authority(tenant, name));
+            pending(Selection::IssuedBefore(authority.clone(), *time)).store(transaction, tenant, None);
+            transaction.exists(&scope)
+        }
+        _ => Ok(false),
+    }
+}
+
+/// A lost successor cannot be linked to a deleted certificate. It is revoked, or if the certificate was
+/// superseded, suspended until an operator decides.
+pub(crate) fn note_deletion(
+    transaction: &mut CommandTransaction<'_>,
+    deleted: &Certificate,
+) -> Result<(), ReadError> {
+    if gaps(transaction)?.iter().any(|gap| deleted.not_before <= gap.until) {
+        let reason = query::renewals::imposed_by(transaction, deleted)?.and_then(|imposed| imposed.reason);
+        let transition = reason.map_or(Transition::Suspend, Transition::Revoke);
+        let at = (transaction.revision, transaction.effective_time);
+        let pending = PendingTransition { selection: Selection::Uncertain, transition, at };
+        pending.store(transaction, &deleted.tenant, Some(&deleted.device));
+    }
+    Ok(())
+}
+
+/// Whether a recovery may have lost the registration of an external certificate, and all credentials of its
+/// device were denied since.
+pub(crate) fn may_have_missed_denial(
+    reader: &dyn Reader,
+    external: &NewCertificate,
+) -> Result<bool, ReadError> {
+    let gap = gaps(reader)?.into_iter().find(|gap| external.not_before <= gap.until.max(gap.from));
+    let Some(gap) = gap else { return Ok(false) };
+    let (mut suspended, mut reactivated) = (None, None);
+    let prefix = keys::pending_transitions(&external.tenant, Some(&external.device));
+    for pending in query::rows::<PendingTransition>(reader, prefix, usize::MAX)? {
+        let PendingTransition { selection, transition, at: (revision, _) } = pending;
+        match transition {
+            _ if revision < gap.revision || !matches!(selection, Selection::All) => {}
+            Transition::Suspend => suspended = Some(revision),
+            Transition::Reactivate => reactivated = Some(revision),
+            Transition::Revoke(_) | Transition::Delete => return Ok(true),
+        }
+    }
+    Ok(suspended > reactivated)
+}
+
+/// The transitions that a lost certificate has missed, in order.
+pub(super) fn transitions(
+    reader: &dyn Reader,
+    lost: &NewCertificate,
+    (issued, gap): (Millis, Option<HistoryGap>),
+    is_uncertain: bool,
+) -> Result<Vec<Transition>, ReadError> {
+    let mut missed = Vec::new();
+    for device in [None, Some(&lost.device)] {
+        for (key, bytes) in reader.scan_prefix(keys::pending_transitions(&lost.tenant, device), usize::MAX)? {
+            let PendingTransition { selection, transition, at: (revision, time) } = decode_row(&key, &bytes)?;
+            let is_selected = match selection {
+                Selection::All => true,
+                Selection::Uncertain => is_uncertain,
+                Selection::IssuedBefore(authority, before) => {
+                    let may_descend = is_uncertain && transition != Transition::Reactivate;
+                    issued < before && (authority.is_none() || authority == lost.authority || may_descend)
+                }
+            };
+            let came_first = gap.is_some_and(|gap| time < issued.min(gap.until));
+            missed.extend((is_selected && !came_first).then_some((revision, transition)));
+        }
+    }
+    missed.sort_by_key(|(revision, _)| *revision);
+    Ok(missed.into_iter().map(|(_, transition)| transition).collect())
+}

@@ -1,0 +1,127 @@
+//! Finds the predecessors of a lost certificate. In doubt, it descends from everything that it could.
+
+use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, has_tag};
+use revoq_credentials::{Certificate, Millis, State, Status};
+use revoq_rows::{ReadError, Reader};
+
+use crate::apply::transaction::CommandTransaction;
+use crate::certificates::apply::{ancestry, lineages};
+use crate::certificates::command::NewCertificate;
+use crate::keys;
+use crate::query::{self, renewals};
+
+/// How a lost certificate was obtained, as far as its serial number tells.
+pub(crate) enum Origin {
+    /// From an operator, or for an enrolment token.
+    Direct,
+    RenewalOf(Box<Certificate>),
+    /// From any of these certificates, or from one that is lost too.
+    Uncertain(Vec<Certificate>),
+}
+
+impl Origin {
+    pub(crate) fn of(
+        reader: &dyn Reader,
+        lost: &NewCertificate,
+        gap: Option<HistoryGap>,
+    ) -> Result<Origin, ReadError> {
+        if has_tag(&lost.serial, None) {
+            return Ok(Origin::Direct);
+        }
+        let mut candidates = Vec::new();
+        for known in query::certificates_of_device(reader, &lost.tenant, &lost.device)? {
+            if has_tag(&lost.serial, Some(&known.fingerprint)) {
+                return Ok(Origin::RenewalOf(Box::new(known)));
+            }
+            let was_revoked =
+                known.status.state >= State::Revoked && gap.is_some_and(|gap| known.revision < gap.revision);
+            if !was_revoked && may_precede(reader, &known, lost.not_before)? {
+                candidates.push(known);
+            }
+        }
+        Ok(Origin::Uncertain(candidates))
+    }
+
+    pub(crate) fn is_uncertain(&self) -> bool {
+        matches!(self, Origin::Uncertain(_))
+    }
+
+    /// A CRL cannot reach the successor of a lost external certificate, so an operator must approve it.
+    pub(crate) fn initial_status(
+        &self,
+        reader: &dyn Reader,
+        lost: &NewCertificate,
+    ) -> Result<Status, ReadError> {
+        let needs_approval = self.is_uncertain()
+            && renewals::policy(reader, &lost.tenant)?.is_some_and(|policy| policy.accepts_external);
+        Ok(if needs_approval { Status::SUSPENDED_UNUSED } else { Status::INACTIVE })
+    }
+
+    pub(crate) fn link(
+        self,
+        transaction: &mut CommandTransaction<'_>,
+        recorded: &Certificate,
+        gap: Option<HistoryGap>,
+    ) -> Result<(), ReadError> {
+        match self {
+            Origin::Direct => {}
+            // The successor that superseded the predecessor must not be superseded in turn.
+            Origin::RenewalOf(old) if old.status.state >= State::Revoked => {
+                ancestry::link(transaction, &old, recorded.id)?;
+            }
+            Origin::RenewalOf(old) => ancestry::link_renewal(transaction, &old, recorded.id)?,
+            Origin::Uncertain(candidates) => {
+                ancestry::update(transaction, &recorded.id, |own| own.is_uncertain = true)?;
+                for candidate in candidates {
+                    ancestry::link(transaction, &candidate, recorded.id)?;
+                }
+                let mut possible = lineages::all_authorities(transaction, &recorded.tenant)?;
+                possible
+                    .retain(|one| !one.status.state.is_denied() || one.changed > gap.map(|gap| gap.revision));
+                lineages::extend(
+                    transaction,
+                    recorded,
+                    possible.into_iter().map(|one| one.name).collect(),
+                    Vec::new(),
+                )?;
+                lineages::pass_on(transaction, recorded)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Links a certificate that just got its row to the lost certificates that may descend from it.
+pub(crate) fn link_uncertain_successors(
+    transaction: &mut CommandTransaction<'_>,
+    new: &Certificate,
+) -> Result<(), ReadError> {
+    if !query::lineages::gaps(transaction)?.iter().any(|gap| new.not_before <= gap.until) {
+        return Ok(());
+    }
+    for other in query::certificates_of_device(transaction, &new.tenant, &new.device)? {
+        if renewals::ancestry(transaction, &other.id)?.is_uncertain
+            && !has_tag(&new.serial, Some(&other.fingerprint))
+            && (has_tag(&other.serial, Some(&new.fingerprint))
+                || may_precede(transaction, new, other.not_before)?)
+        {
+            ancestry::link(transaction, new, other.id)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a certificate may have existed when one with this notBefore was issued.
+fn may_precede(
+    reader: &dyn Reader,
+    certificate: &Certificate,
+    not_before: Millis,
+) -> Result<bool, ReadError> {
+    let Certificate { id, authority, issued, .. } = certificate;
+    if authority.is_none() || reader.get(&keys::registration(id))?.is_some() {
+        // X.509 times have a resolution of one second.
+        return Ok(certificate.not_before <= not_before.plus(BACKDATED_MS + 1_000));
+    }
+    let recovered = query::lineages::gaps(reader)?.last().map(|gap| gap.until);
+    Ok(certificate.not_before <= not_before && Some(*issued) <= recovered)
+}

@@ -1,0 +1,13 @@
+//! Device certificates: issuance, registration, use, renewal and expiry.
+
+pub(crate) mod apply;
+mod command;
+pub(crate) mod keys;
+pub(crate) mod plan;
+pub(crate) mod query;
+pub mod renewal;
+mod rows;
+
+pub(crate) use command::certificate_subject;
+pub use command::{ExpiryCommand, NewCertificate, RENEW_REPLICA_ACTION};
+pub use rows::{Companion, Registration};

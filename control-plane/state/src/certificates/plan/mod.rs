@@ -1,0 +1,10 @@
+//! The reads that prepare commands about device certificates.
+
+mod first_use;
+mod registration;
+mod usage;
+
+pub use first_use::{FirstUseMatch, FirstUsePlanner};
+pub use registration::{CertificatePlacement, CertificatePlacer, place_certificate, revoked_predecessor};
+pub(crate) use usage::changes_on_use;
+pub use usage::unrecorded_uses;

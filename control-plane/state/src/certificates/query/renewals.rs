@@ -1,0 +1,300 @@
+//! Queries about renewal. The refusals here are frozen because `apply` writes them to the audit log.
+
+use std::collections::BTreeSet;
+
+use revoq_credentials::ids::PageToken;
+use revoq_credentials::{
+    AdmissionVerdict, AuthorityName, Certificate, CertificateId, DeviceCredential, DeviceName, Fingerprint,
+    Millis, Refusal, RevocationReason, State, Status, TenantName,
+};
+use revoq_rows::{ReadError, Reader, decode_row};
+
+use super::row_by_id;
+use crate::certificates::renewal::{
+    Ancestry, EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession,
+};
+use crate::command::Operation;
+use crate::error::Error;
+use crate::keys;
+use crate::limits::PAGE_SIZE_MAX;
+use crate::query::{self, AdmissionEvaluator, Page, expect_found, page, row};
+
+/// A device that may obtain a certificate.
+#[derive(Debug, Clone)]
+pub struct RenewalApplicant {
+    /// The tenant.
+    pub tenant: TenantName,
+    /// The device.
+    pub device: DeviceName,
+    /// The tenant's policy. Its authority defaults to the one that issued the predecessor.
+    pub policy: RenewalPolicy,
+    /// The certificate to renew; `None` for an enrolment token.
+    pub predecessor: Option<Certificate>,
+    /// The valid certificates that the same credential has already obtained.
+    pub(crate) obtained: Vec<CertificateId>,
+}
+
+/// A tenant's renewal policy; `None` if renewal is disabled.
+pub fn policy(reader: &dyn Reader, tenant: &TenantName) -> Result<Option<RenewalPolicy>, ReadError> {
+    row(reader, &keys::renewal_policy(tenant))
+}
+
+/// A device's enrolment token, which may be used or expired.
+pub fn token(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: &DeviceName,
+) -> Result<Option<EnrolmentToken>, ReadError> {
+    row(reader, &keys::enrolment_token(tenant, device))
+}
+
+/// A page of a tenant's enrolment tokens, ordered by device.
+pub fn list_tokens(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    size: usize,
+    after: Option<&PageToken>,
+) -> Result<Page<EnrolmentToken>, ReadError> {
+    page::list(reader, keys::enrolment_tokens(tenant), size, after, |key, row| decode_row(key, row).map(Some))
+}
+
+/// The link to a certificate's predecessor, if it has one.
+pub fn succession(reader: &dyn Reader, id: &CertificateId) -> Result<Option<Succession>, ReadError> {
+    row(reader, &keys::succession(id))
+}
+
+/// A certificate's direct successors that have a row.
+pub fn successors(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<CertificateId>, ReadError> {
+    Ok(row(reader, &keys::successors(id))?.unwrap_or_default())
+}
+
+/// Before format 4, whether a certificate below this authority was ever renewed by another authority.
+pub fn has_successors_elsewhere(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    authority: &AuthorityName,
+) -> Result<bool, ReadError> {
+    Ok(reader.get(&keys::renewed_elsewhere(tenant, authority))?.is_some())
+}
+
+/// Before format 4, whether any certificate of a tenant has a successor from another issuer.
+pub fn has_exchanged_certificates(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(!reader.scan_prefix(keys::exchanged_in(tenant), 1)?.is_empty())
+}
+
+pub(crate) fn ancestry(reader: &dyn Reader, id: &CertificateId) -> Result<Ancestry, ReadError> {
+    if let Some(stored) = row(reader, &keys::ancestry(id))? {
+        return Ok(stored);
+    }
+    let is_held = succession(reader, id)?.is_some_and(|succession| succession.is_held);
+    Ok(Ancestry { inherited: is_held.then_some(Status::SUSPENDED_UNUSED), ..Ancestry::default() })
+}
+
+/// A certificate's direct predecessors. There are several if the real one is uncertain.
+pub(crate) fn predecessors(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<CertificateId>, ReadError> {
+    let renewed = succession(reader, id)?.map(|succession| succession.predecessor);
+    Ok(renewed.into_iter().chain(ancestry(reader, id)?.other_predecessors).collect())
+}
+
+/// The successors that a certificate is known to have requested itself.
+fn requested_by(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<CertificateId>, ReadError> {
+    let mut requested = Vec::new();
+    for successor in successors(reader, id)? {
+        let is_own = succession(reader, &successor)?.is_some_and(|link| link.predecessor == *id);
+        requested.extend(is_own.then_some(successor));
+    }
+    Ok(requested)
+}
+
+/// The denial that a certificate's own state imposes on its successors. Only `superseded` spares them.
+pub(crate) fn imposed_by(
+    reader: &dyn Reader,
+    certificate: &Certificate,
+) -> Result<Option<Status>, ReadError> {
+    let Status { state, reason, .. } = certificate.status;
+    if state >= State::Revoked && reason != Some(RevocationReason::Superseded) {
+        return Ok(Status::from_parts(State::Revoked, None, Some(reason.unwrap_or_default())));
+    }
+    let is_held = state == State::Suspended
+        || ancestry(reader, &certificate.id)?.holds_successors
+        || query::crls::hold(reader, &certificate.id)?.is_some();
+    Ok(is_held.then_some(Status::SUSPENDED_UNUSED))
+}
+
+/// The predecessor from which a certificate inherits a denial, and that denial.
+pub fn denied_predecessor(
+    reader: &dyn Reader,
+    id: &CertificateId,
+) -> Result<Option<(CertificateId, Status)>, ReadError> {
+    let Some(inherited) = ancestry(reader, id)?.inherited else { return Ok(None) };
+    let (mut unvisited, mut visited) = (predecessors(reader, id)?, BTreeSet::new());
+    while let Some(id) = unvisited.pop() {
+        if visited.insert(id) {
+            if imposed_by(reader, &row_by_id(reader, &id)?)? == Some(inherited) {
+                return Ok(Some((id, inherited)));
+            }
+            unvisited.extend(predecessors(reader, &id)?);
+        }
+    }
+    Ok(None)
+}
+
+/// The entry in the index of deleted certificates that are kept for their successors.
+pub(crate) fn deleted_predecessor_key(certificate: &Certificate) -> Vec<u8> {
+    let prefix = keys::issued(keys::deleted_predecessors(&certificate.tenant), certificate.issued);
+    keys::with_id(prefix, &certificate.id)
+}
+
+/// Whether a denial of a certificate can have an effect: it is not deleted, or it is kept for its successors.
+pub(crate) fn is_deniable(reader: &dyn Reader, certificate: &Certificate) -> Result<bool, ReadError> {
+    Ok(certificate.status.state != State::Deleted
+        || reader.get(&deleted_predecessor_key(certificate))?.is_some())
+}
+
+/// The deleted predecessors that were issued before `time`. Stops once there are more than `limit`.
+pub(crate) fn deleted_predecessors(
+    reader: &dyn Reader,
+    (tenant, authority): (&TenantName, Option<&AuthorityName>),
+    time: Millis,
+    limit: usize,
+) -> Result<Vec<Certificate>, ReadError> {
+    let mut from = keys::deleted_predecessors(tenant);
+    let to = keys::issued(from.clone(), time);
+    let (mut admissions, mut found) = (AdmissionEvaluator::new(reader)?, Vec::new());
+    while found.len() <= limit
+        && let page @ [.., last] = &query::rows_of_index(reader, (from, to.clone()), PAGE_SIZE_MAX)?[..]
+    {
+        from = query::successor(&deleted_predecessor_key(last));
+        for one in page {
+            if let Some(name) = authority.filter(|name| one.authority.as_ref() != Some(name)) {
+                let principal =
+                    admissions.principal(&DeviceCredential::Certificate(Box::new(one.clone())))?;
+                if !admissions.view().is_below(&principal, name.as_str()) {
+                    continue;
+                }
+            }
+            found.push(one.clone());
+        }
+    }
+    Ok(found)
+}
+
+/// The commands that are due because a certificate has authenticated. They supersede its predecessor, and
+/// the other successors of that predecessor.
+pub fn supersessions(reader: &dyn Reader, used: &Fingerprint) -> Result<Vec<Operation>, ReadError> {
+    let mut due = Vec::new();
+    if let Some(successor) = row(reader, &keys::certificate_fingerprint(used))?
+        && let Some(Succession { predecessor, .. }) = succession(reader, &successor)?
+        && query::denied(reader, used)?.is_none()
+        && query::restored(reader)?.is_none()
+    {
+        for certificate in requested_by(reader, &predecessor)?.into_iter().chain([predecessor]) {
+            let replaced = row_by_id(reader, &certificate)?;
+            if certificate != successor && !is_denied(reader, &replaced)? {
+                let Certificate { tenant, device, .. } = replaced;
+                due.push(RenewalCommand::Supersede { tenant, device, certificate, successor }.into());
+            }
+        }
+    }
+    Ok(due)
+}
+
+/// Whether a certificate is in the denied set, or was pruned from it.
+pub(crate) fn is_denied(reader: &dyn Reader, certificate: &Certificate) -> Result<bool, ReadError> {
+    Ok(certificate.status.state.is_denied() || query::denied(reader, &certificate.fingerprint)?.is_some())
+}
+
+/// Decides whether a credential may obtain a certificate at the time `now`, and for which device.
+pub fn applicant(reader: &dyn Reader, proof: &RenewalProof, now: Millis) -> Result<RenewalApplicant, Error> {
+    if query::restored(reader)?.is_some() {
+        return Err(Refusal::precondition("the cluster", "is being restored", "try again later").into());
+    }
+    let mut admissions = AdmissionEvaluator::new(reader)?;
+    let mut verdict = |certificate: Certificate| {
+        let principal = admissions.principal(&DeviceCredential::Certificate(Box::new(certificate)))?;
+        Ok::<_, ReadError>(admissions.view().verdict(&principal, now))
+    };
+    let mut applicant = match proof {
+        RenewalProof::Certificate(fingerprint) => certificate_holder(reader, fingerprint)?,
+        RenewalProof::Token(fingerprint) => token_holder(reader, fingerprint, now)?,
+    };
+    if let Some(predecessor) = &applicant.predecessor
+        && let AdmissionVerdict::Deny(cause) = verdict(predecessor.clone())?
+    {
+        let (subject, problem) = (format!("certificate {}", predecessor.id), format!("is denied: {cause}"));
+        return Err(Refusal::precondition(subject, problem, "only a valid certificate can be renewed").into());
+    }
+    for id in std::mem::take(&mut applicant.obtained) {
+        if let Some(certificate) = row(reader, &keys::certificate(&id))?
+            && verdict(certificate)? == AdmissionVerdict::Allow
+        {
+            applicant.obtained.push(id);
+        }
+    }
+    Ok(applicant)
+}
+
+fn certificate_holder(reader: &dyn Reader, fingerprint: &Fingerprint) -> Result<RenewalApplicant, Error> {
+    let found = query::certificate_by_fingerprint(reader, fingerprint)?;
+    let predecessor = expect_found(found, "certificate with fingerprint", &fingerprint.to_string())?;
+    let Certificate { id, tenant, device, authority, .. } = predecessor.clone();
+    let mut policy = expect_policy(reader, &tenant)?;
+    let issuer = authority.map(|name| query::authority(reader, &tenant, &name)).transpose()?.flatten();
+    let issuer = issuer.filter(|issuer| issuer.sealed_key.is_some());
+    if issuer.is_none() && !policy.accepts_external {
+        let remedy = "an administrator can allow it with `revoqctl renewal enable --accept-external`";
+        return Err(
+            Refusal::precondition(format!("certificate {id}"), "has an external issuer", remedy).into()
+        );
+    }
+    policy.authority = policy.authority.or(issuer.map(|issuer| issuer.name));
+    let obtained = requested_by(reader, &id)?;
+    Ok(RenewalApplicant { tenant, device, policy, predecessor: Some(predecessor), obtained })
+}
+
+fn token_holder(
+    reader: &dyn Reader,
+    fingerprint: &Fingerprint,
+    now: Millis,
+) -> Result<RenewalApplicant, Error> {
+    let owner: Option<(TenantName, DeviceName)> = row(reader, &keys::enrolment_fingerprint(fingerprint))?;
+    let found = owner.map(|(tenant, device)| token(reader, &tenant, &device)).transpose()?.flatten();
+    let EnrolmentToken { tenant, device, not_after, certificate, .. } =
+        found.ok_or_else(|| invalid_token("is unknown"))?;
+    if not_after < now {
+        return Err(invalid_token(&format!("expired at {not_after}")).into());
+    }
+    let policy = expect_enrollable(reader, &tenant, &device)?;
+    let obtained = certificate.into_iter().collect();
+    Ok(RenewalApplicant { tenant, device, policy, predecessor: None, obtained })
+}
+
+pub(crate) fn invalid_token(problem: &str) -> Refusal {
+    let remedy = "an operator can create one with `revoqctl renewal token create`";
+    Refusal::precondition("the enrolment token", problem, remedy)
+}
+
+/// Returns the policy for a device. Refuses a device that is denied, or whose tenant is.
+pub(crate) fn expect_enrollable(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: &DeviceName,
+) -> Result<RenewalPolicy, Error> {
+    let of_tenant = expect_found(query::tenant(reader, tenant)?, "tenant", tenant.as_str())?.status;
+    let (policy, path) = (expect_policy(reader, tenant)?, format!("{tenant}/{device}"));
+    let of_device = expect_found(query::device(reader, tenant, device)?, "device", &path)?.status;
+    for (subject, status) in [(format!("tenant {tenant}"), of_tenant), (format!("device {path}"), of_device)]
+    {
+        if status.state.is_denied() {
+            let problem = format!("is {}", status.state);
+            return Err(Refusal::precondition(subject, problem, "enrolment requires it to be active").into());
+        }
+    }
+    Ok(policy)
+}
+
+fn expect_policy(reader: &dyn Reader, tenant: &TenantName) -> Result<RenewalPolicy, Error> {
+    let remedy = "an administrator can enable it with `revoqctl renewal enable`";
+    let disabled = || Refusal::precondition(format!("tenant {tenant}"), "has renewal disabled", remedy);
+    Ok(policy(reader, tenant)?.ok_or_else(disabled)?)
+}

@@ -1,0 +1,254 @@
+//! Certificate renewal and enrolment by devices.
+//!
+//! A device authenticates with its certificate, the *predecessor*, or with a one-time enrolment token. The
+//! renewed certificate is a *successor*. Once a successor has connected, its predecessor is revoked as
+//! superseded. Every other denial of a certificate also denies its successors, so that renewing a stolen
+//! certificate does not escape its revocation.
+
+use std::fmt;
+use std::time::Duration;
+
+use minicbor::{Decode, Encode};
+use revoq_credentials::lineage::LineageId;
+use revoq_credentials::settings::format_duration;
+use revoq_credentials::{
+    AuditEntry, AuthorityName, CertificateId, DeviceName, Fingerprint, Millis, RevocationReason, Selector,
+    Status, TenantName, Transition,
+};
+
+use super::command::NewCertificate;
+use crate::command::Operation;
+
+/// A tenant's renewal settings. The devices of a tenant without them can neither renew nor enrol.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RenewalPolicy {
+    /// The issuing authority. `None` selects the predecessor's, or else the tenant's only one.
+    #[n(0)]
+    pub authority: Option<AuthorityName>,
+    /// The maximum lifetime of new certificates, in milliseconds.
+    #[n(1)]
+    pub ttl_ms: u64,
+    /// Whether a registered certificate, such as a manufacturer's, can be exchanged for an issued one.
+    #[n(2)]
+    pub accepts_external: bool,
+}
+
+/// This text is frozen because `apply` writes it to the audit log.
+impl fmt::Display for RenewalPolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ttl {}", format_duration(Duration::from_millis(self.ttl_ms)))?;
+        if let Some(authority) = &self.authority {
+            write!(f, ", authority {authority}")?;
+        }
+        f.write_str(if self.accepts_external { ", external certificates accepted" } else { "" })
+    }
+}
+
+/// A token with which a device obtains one certificate. A device has at most one.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct EnrolmentToken {
+    /// The tenant.
+    #[n(0)]
+    pub tenant: TenantName,
+    /// The device.
+    #[n(1)]
+    pub device: DeviceName,
+    /// SHA-256 of the token. Tokens are always random, so the hash needs no key.
+    #[n(2)]
+    pub fingerprint: Fingerprint,
+    /// The expiry time, inclusive.
+    #[n(3)]
+    pub not_after: Millis,
+    /// The certificate that was issued for the token, once it is used.
+    #[n(4)]
+    pub certificate: Option<CertificateId>,
+}
+
+/// The link from a successor to its predecessor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Succession {
+    /// The nearest predecessor that has a row.
+    #[n(0)]
+    pub predecessor: CertificateId,
+    /// Before format 4, whether this or an earlier predecessor is suspended. See [`Ancestry::inherited`].
+    #[n(1)]
+    pub is_held: bool,
+}
+
+/// The denials that a certificate inherits from its predecessors, and passes on to its successors.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Ancestry {
+    /// The most severe denial of any predecessor, apart from those of authority paths.
+    #[n(0)]
+    pub inherited: Option<Status>,
+    /// The authority paths of the predecessors.
+    #[n(1)]
+    pub lineage: Option<LineageId>,
+    /// Whether the certificate is suspended as well as superseded, which suspends its successors.
+    #[n(2)]
+    pub holds_successors: bool,
+    /// Predecessors besides that of the [`Succession`]. They pass on denials, but are not superseded.
+    #[n(3)]
+    pub other_predecessors: Vec<CertificateId>,
+    /// Whether a recovery lost the certificate's predecessor, so that any older certificate may be one.
+    #[n(4)]
+    pub is_uncertain: bool,
+}
+
+/// The credential with which a device requests a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum RenewalProof {
+    /// The certificate that the device presented in the TLS handshake.
+    #[n(0)]
+    Certificate(#[n(0)] Fingerprint),
+    /// An enrolment token.
+    #[n(1)]
+    Token(#[n(0)] Fingerprint),
+}
+
+/// This text is frozen because `apply` writes it to the audit log.
+impl fmt::Display for RenewalProof {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RenewalProof::Certificate(fingerprint) => write!(f, "successor of {fingerprint}"),
+            RenewalProof::Token(_) => f.write_str("for an enrolment token"),
+        }
+    }
+}
+
+/// The commands of [`Feature::Renewal`](revoq_credentials::Feature::Renewal).
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
+pub enum RenewalCommand {
+    /// Enables renewal for a tenant, or disables it with `None`.
+    #[n(0)]
+    SetPolicy {
+        #[n(0)]
+        tenant: TenantName,
+        #[n(1)]
+        policy: Option<RenewalPolicy>,
+    },
+    /// Creates or replaces the enrolment token of an existing device.
+    #[n(1)]
+    CreateToken {
+        #[n(0)]
+        tenant: TenantName,
+        #[n(1)]
+        device: DeviceName,
+        #[n(2)]
+        fingerprint: Fingerprint,
+        #[n(3)]
+        not_after: Millis,
+    },
+    /// Deletes the enrolment token of a device.
+    #[n(2)]
+    DeleteToken {
+        #[n(0)]
+        tenant: TenantName,
+        #[n(1)]
+        device: DeviceName,
+    },
+    /// Adds a certificate if `proof` is still valid. If `proof` has already obtained a valid certificate for
+    /// the same key, nothing changes and the outcome names that certificate.
+    #[n(3)]
+    Issue {
+        #[n(0)]
+        certificate: Box<NewCertificate>,
+        #[n(1)]
+        proof: RenewalProof,
+    },
+    /// Repeats an [`Issue`](RenewalCommand::Issue) in a restored cluster. `proof` need not be valid any longer:
+    /// the device already has the certificate, which cannot be revoked without a row.
+    #[n(4)]
+    Restore {
+        #[n(0)]
+        certificate: Box<NewCertificate>,
+        #[n(1)]
+        proof: RenewalProof,
+        #[n(2)]
+        issued: Millis,
+    },
+    /// Revokes a certificate as superseded because `successor` has connected, unless either is denied.
+    #[n(5)]
+    Supersede {
+        #[n(0)]
+        tenant: TenantName,
+        #[n(1)]
+        device: DeviceName,
+        #[n(2)]
+        certificate: CertificateId,
+        #[n(3)]
+        successor: CertificateId,
+    },
+}
+
+impl From<RenewalCommand> for Operation {
+    fn from(command: RenewalCommand) -> Operation {
+        Operation::Renewal { command }
+    }
+}
+
+impl RenewalCommand {
+    /// See [`Operation::action`].
+    pub(crate) fn action(&self) -> &'static str {
+        match self {
+            RenewalCommand::SetPolicy { policy: Some(_), .. } => "renewal.enable",
+            RenewalCommand::SetPolicy { policy: None, .. } => "renewal.disable",
+            RenewalCommand::CreateToken { .. } => "enrolment-token.create",
+            RenewalCommand::DeleteToken { .. } => "enrolment-token.delete",
+            RenewalCommand::Issue { proof: RenewalProof::Certificate(_), .. } => "renew",
+            RenewalCommand::Issue { proof: RenewalProof::Token(_), .. } => "enrol",
+            RenewalCommand::Restore { .. } => "recall",
+            RenewalCommand::Supersede { .. } => "revoke",
+        }
+    }
+
+    /// See [`Operation::subject`].
+    pub(crate) fn subject(&self) -> String {
+        match self {
+            RenewalCommand::SetPolicy { tenant, .. } => format!("tenant {tenant}"),
+            RenewalCommand::CreateToken { tenant, device, .. }
+            | RenewalCommand::DeleteToken { tenant, device } => format!("device {tenant}/{device}"),
+            RenewalCommand::Issue { certificate, .. } | RenewalCommand::Restore { certificate, .. } => {
+                certificate.subject()
+            }
+            RenewalCommand::Supersede { tenant, device, certificate, .. } => {
+                format!("certificate {certificate} of device {tenant}/{device}")
+            }
+        }
+    }
+
+    /// The operation that the audit entry stores for a [replay](crate::compat::replay).
+    pub(crate) fn record(&self) -> Option<Operation> {
+        match self {
+            RenewalCommand::CreateToken { .. } | RenewalCommand::DeleteToken { .. } => None,
+            // Unconditional, so that the certificate stays revoked even if its successor cannot be restored.
+            RenewalCommand::Supersede { certificate, .. } => Some(Operation::Transition {
+                selector: Selector::Id(*certificate),
+                transition: Transition::Revoke(RevocationReason::Superseded),
+                comment: String::new(),
+            }),
+            other => Some(other.clone().into()),
+        }
+    }
+
+    /// The operation that repeats this recorded command. `None` if it contradicts the entry's hashed text.
+    pub(crate) fn replayed(self, entry: &AuditEntry) -> Option<Operation> {
+        let (certificate, proof, issued) = match self {
+            RenewalCommand::Issue { certificate, proof } => (certificate, proof, entry.time),
+            RenewalCommand::Restore { certificate, proof, issued } => (certificate, proof, issued),
+            RenewalCommand::SetPolicy { ref policy, .. } if entry.after == policy_text(policy.as_ref()) => {
+                return Some(self.into());
+            }
+            _ => return None,
+        };
+        let agrees = entry.detail.starts_with(&format!("fingerprint {}", Fingerprint::of(&certificate.der)))
+            && entry.detail.contains(&proof.to_string());
+        agrees.then(|| RenewalCommand::Restore { certificate, proof, issued }.into())
+    }
+}
+
+/// A policy as the audit log shows it. The text is frozen.
+pub(super) fn policy_text(policy: Option<&RenewalPolicy>) -> String {
+    policy.map_or_else(|| "disabled".to_owned(), ToString::to_string)
+}

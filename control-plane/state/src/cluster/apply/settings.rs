@@ -1,0 +1,200 @@
+//! Settings and ticket keys.
+
+use revoq_credentials::settings::quota::{self, QuotaSettings};
+use revoq_credentials::settings::{MESSAGE_ACCESS, SettingError, control, definitions, events};
+use revoq_credentials::{
+    Change, Feature, Fingerprint, MessageAccess, Refusal, SealedTicketKeys, SessionStorageMode, TenantName,
+};
+
+use super::{key_rotation, node_fences};
+use crate::apply::transaction::CommandTransaction;
+use crate::apply::{OperationResult, check_length};
+use crate::cluster::command::{ControlSettingChange, EventSettingChange};
+use crate::cluster::epoch::ReplacedSetting;
+use crate::cluster::rows::EventSettingRow;
+use crate::error::Error;
+use crate::limits::{SEALED_BYTES_MAX, SETTING_BYTES_MAX};
+use crate::{keys, query};
+
+pub(crate) fn set(
+    transaction: &mut CommandTransaction<'_>,
+    key: &str,
+    value: Option<&str>,
+    expected: Option<&str>,
+) -> Result<OperationResult, Error> {
+    check_length("setting", key.len().max(value.map_or(0, str::len)), SETTING_BYTES_MAX)?;
+    // The refusal is written to the audit log, so its values and wording must match those of older replicas.
+    if let Some(value) = value.filter(|value| key == MESSAGE_ACCESS && !["refuse", "allow"].contains(value)) {
+        let remedy = "give one of refuse, allow".to_owned();
+        return Err(
+            Refusal::from(SettingError { key: key.to_owned(), value: value.to_owned(), remedy }).into()
+        );
+    }
+    write(transaction, key, value, expected)
+}
+
+pub(crate) fn withhold_payloads(
+    transaction: &mut CommandTransaction<'_>,
+    expected: Option<&str>,
+) -> Result<OperationResult, Error> {
+    write(transaction, MESSAGE_ACCESS, Some(&MessageAccess::Withhold.to_string()), expected)
+}
+
+fn write(
+    transaction: &mut CommandTransaction<'_>,
+    key: &str,
+    value: Option<&str>,
+    expected: Option<&str>,
+) -> Result<OperationResult, Error> {
+    let mut settings = query::settings(transaction)?;
+    let before = settings.show(key).unwrap_or_default();
+    settings.set(key, value).map_err(Refusal::from)?;
+    if expected.is_some_and(|expected| expected != before) {
+        let remedy = "read it again";
+        return Err(Refusal::precondition(format!("setting {key}"), "has changed meanwhile", remedy).into());
+    }
+    let after = settings.show(key).unwrap_or_default();
+    // For some settings, a missing row means a value other than the default, so the default must be stored.
+    if value.is_some() || !is_default_unset(key) {
+        transaction.put(keys::setting(key), &after);
+    } else {
+        transaction.delete(keys::setting(key));
+    }
+    let changed = before != after;
+    if changed && key == "stale_grace" {
+        node_fences::restart_pending(transaction)?;
+    }
+    if changed {
+        transaction.changes.push(Change::Setting { key: key.to_owned(), value: after.clone() });
+        if let Some(replaced) = ReplacedSetting::new(transaction.revision, key, &before)
+            && transaction.uses(Feature::DerivedDenials)?
+        {
+            transaction.put(replaced.row_key(), &replaced);
+        }
+    }
+    let subject = format!("setting {key}");
+    transaction.audit(subject).before(before).after(after);
+    Ok(OperationResult::one_if(changed))
+}
+
+/// Changes a quota setting of a tenant or of the cluster. Broker nodes are not notified.
+pub(crate) fn set_quota(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: Option<&TenantName>,
+    key: &str,
+    value: Option<&str>,
+    expected: Option<&str>,
+) -> Result<OperationResult, Error> {
+    check_length("setting", key.len().max(value.map_or(0, str::len)), SETTING_BYTES_MAX)?;
+    let Some(definition) = quota::definition(key).filter(|known| tenant.is_none() || known.is_per_tenant())
+    else {
+        return Err(Refusal::invalid(
+            "setting",
+            key,
+            "it cannot be set for one tenant; leave the tenant out",
+        )
+        .into());
+    };
+    let mut inherited = QuotaSettings::default();
+    if let Some(tenant) = tenant {
+        query::expect_found(query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
+        inherited = query::quota_settings(transaction, None)?;
+    }
+    let old = query::quota_settings(transaction, tenant)?;
+    let mut new = old;
+    new.set(definition, value).map_err(Refusal::from)?;
+    let (before, after) = (old.or(inherited).show(definition), new.or(inherited).show(definition));
+    let subject = quota::subject(tenant, key);
+    if expected.is_some_and(|expected| expected != before) {
+        return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
+    }
+    if new == QuotaSettings::default() {
+        transaction.delete(keys::quota(tenant));
+    } else {
+        transaction.put(keys::quota(tenant), &new);
+    }
+    transaction.audit(subject).before(before).after(after);
+    Ok(OperationResult::one_if(new != old))
+}
+
+/// Changes a setting that only replicas read.
+pub(crate) fn set_control(
+    transaction: &mut CommandTransaction<'_>,
+    change: &ControlSettingChange,
+) -> Result<OperationResult, Error> {
+    let definition = query::expect_found(control::definition(&change.key), "setting", change.key.as_str())?;
+    let before = query::control_setting(transaction, definition)?;
+    let after = change.value.as_deref().unwrap_or(definition.default).to_owned();
+    check_length("setting", after.len(), control::VALUE_BYTES_MAX)?;
+    if change.before.as_ref().is_some_and(|expected| *expected != before) {
+        return Err(Refusal::precondition(change.subject(), "has changed meanwhile", "read it again").into());
+    }
+    transaction.put(keys::control_setting(definition.key), &after);
+    let changed = before != after;
+    transaction.audit(change.subject()).before(before).after(after);
+    Ok(OperationResult::one_if(changed))
+}
+
+/// Enables or disables events for a tenant or for the cluster. Broker nodes are not notified.
+pub(crate) fn set_events(
+    transaction: &mut CommandTransaction<'_>,
+    change: &EventSettingChange,
+) -> Result<OperationResult, Error> {
+    let (tenant, subject) = (change.tenant.as_ref(), change.subject());
+    check_length("setting", change.value.as_ref().map_or(0, String::len), SETTING_BYTES_MAX)?;
+    if let Some(tenant) = tenant {
+        query::expect_found(query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
+    }
+    let enabled = query::events_since(transaction, tenant)?;
+    let before = events::show(enabled.is_some());
+    if change.before.as_ref().is_some_and(|expected| expected != before) {
+        return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
+    }
+    let (key, row) =
+        (keys::event_setting(tenant), |since| EventSettingRow { tenant: tenant.cloned(), since });
+    match change.value.as_deref() {
+        None => transaction.delete(key),
+        Some(events::OFF) => transaction.put(key, &row(None)),
+        Some(events::ON) if query::settings(transaction)?.sessions == SessionStorageMode::Node => {
+            let remedy = "run `revoqctl setting set sessions replicated` first";
+            return Err(Refusal::precondition(subject, "needs the message log", remedy).into());
+        }
+        Some(events::ON) => {
+            let this_entry = query::audit_head(transaction)?.map_or(0, |head| head.number) + 1;
+            transaction.put(key, &row(enabled.or(Some(this_entry))));
+        }
+        Some(other) => return Err(Refusal::invalid("setting events", other, "give on or off").into()),
+    }
+    let after = events::show(query::events_since(transaction, tenant)?.is_some());
+    transaction.audit(subject).before(before.to_owned()).after(after.to_owned());
+    Ok(OperationResult::one_if(before != after))
+}
+
+fn is_default_unset(key: &str) -> bool {
+    definitions().iter().any(|definition| definition.key == key && definition.default == definition.unset)
+}
+
+pub(super) fn rotate_ticket_keys(
+    transaction: &mut CommandTransaction<'_>,
+    keys: &SealedTicketKeys,
+) -> Result<OperationResult, Error> {
+    check_length("ticket keys", keys.0.len(), SEALED_BYTES_MAX)?;
+    key_rotation::check_sealed(transaction, &keys.0)?;
+    transaction.put(keys::ticket_keys(), keys);
+    transaction.changes.push(Change::TicketKeys(keys.clone()));
+    transaction.audit("ticket keys".to_owned());
+    Ok(OperationResult::one())
+}
+
+/// Ignores a periodic rotation that would bring back keys which were discarded after it read them.
+pub(crate) fn replace_ticket_keys(
+    transaction: &mut CommandTransaction<'_>,
+    keys: &SealedTicketKeys,
+    replaces: Option<Fingerprint>,
+) -> Result<OperationResult, Error> {
+    let current = query::ticket_keys(transaction)?.map(|current| Fingerprint::of(&current.0));
+    if replaces.is_some() && replaces != current && transaction.uses(Feature::DerivedDenials)? {
+        return Ok(OperationResult::one_if(false));
+    }
+    rotate_ticket_keys(transaction, keys)
+}

@@ -1,0 +1,102 @@
+//! Browser sign-ins of administrators.
+
+use revoq_credentials::records::USE_RESOLUTION_MS;
+use revoq_credentials::{ConsoleSignIn, Fingerprint, Millis, Refusal};
+use revoq_rows::ReadError;
+
+use crate::apply::transaction::CommandTransaction;
+use crate::apply::{OperationResult, check_limit};
+use crate::cluster::sign_in::SignInStep;
+use crate::error::Error;
+use crate::keys;
+use crate::limits::SIGN_INS_MAX;
+use crate::query::{self, expect_found};
+
+pub(crate) fn step(
+    transaction: &mut CommandTransaction<'_>,
+    step: &SignInStep,
+) -> Result<OperationResult, Error> {
+    match step {
+        SignInStep::Offer { link, certificate, not_after } => {
+            offer(transaction, *link, *certificate, *not_after)
+        }
+        SignInStep::Redeem { link, cookie, not_after } => redeem(transaction, link, *cookie, *not_after),
+        SignInStep::Use { cookie } => record_use(transaction, cookie),
+        SignInStep::End { cookie } => end(transaction, cookie),
+    }
+}
+
+fn offer(
+    transaction: &mut CommandTransaction<'_>,
+    link: Fingerprint,
+    certificate: Fingerprint,
+    not_after: Millis,
+) -> Result<OperationResult, Error> {
+    let subject = administrator(transaction, &certificate)?;
+    let all = query::sign_ins(transaction)?.into_iter();
+    let (ended, lasting): (Vec<ConsoleSignIn>, Vec<ConsoleSignIn>) =
+        all.partition(|one| one.has_ended(transaction.time));
+    ended.iter().for_each(|one| transaction.delete(keys::sign_in(&one.fingerprint)));
+    let existing = lasting.len() as u64;
+    check_limit("sign_ins_max", existing, SIGN_INS_MAX, "sign out where nobody needs the console")?;
+    let sign_in = ConsoleSignIn { fingerprint: link, certificate, not_after, used: None };
+    transaction.put(keys::sign_in(&link), &sign_in);
+    let detail = format!("a link that opens the console once, until {not_after}");
+    transaction.audit(subject).detail(detail);
+    Ok(OperationResult { changed: 1, ..OperationResult::default() })
+}
+
+fn redeem(
+    transaction: &mut CommandTransaction<'_>,
+    link: &Fingerprint,
+    cookie: Fingerprint,
+    not_after: Millis,
+) -> Result<OperationResult, Error> {
+    let found = query::sign_in(transaction, link)?.filter(|one| one.used.is_none());
+    let offered = found.filter(|one| !one.has_ended(transaction.time)).ok_or_else(|| {
+        Refusal::precondition(
+            "the link",
+            "was opened before, or has expired",
+            "`revoqctl console` gives another",
+        )
+    })?;
+    let subject = administrator(transaction, &offered.certificate)?;
+    transaction.delete(keys::sign_in(link));
+    let sign_in = ConsoleSignIn { fingerprint: cookie, not_after, used: Some(transaction.time), ..offered };
+    transaction.put(keys::sign_in(&cookie), &sign_in);
+    let detail = format!("in a browser, until {not_after}");
+    transaction.audit(subject).detail(detail);
+    Ok(OperationResult { changed: 1, ..OperationResult::default() })
+}
+
+/// Records a use of a sign-in, without reviving one that has ended.
+fn record_use(
+    transaction: &mut CommandTransaction<'_>,
+    cookie: &Fingerprint,
+) -> Result<OperationResult, Error> {
+    let now = transaction.time;
+    let found = query::sign_in(transaction, cookie)?.filter(|one| !one.has_ended(now));
+    let stale = found.filter(|one| one.used.is_some_and(|used| now >= used.plus(USE_RESOLUTION_MS)));
+    let Some(sign_in) = stale else {
+        return Ok(OperationResult { unchanged: 1, ..OperationResult::default() });
+    };
+    transaction.put(keys::sign_in(cookie), &ConsoleSignIn { used: Some(now), ..sign_in });
+    Ok(OperationResult { changed: 1, ..OperationResult::default() })
+}
+
+fn end(transaction: &mut CommandTransaction<'_>, cookie: &Fingerprint) -> Result<OperationResult, Error> {
+    let found = query::sign_in(transaction, cookie)?;
+    let sign_in = expect_found(found, "sign-in", "of this browser")?;
+    // The administrator may be gone already.
+    let subject = query::administrator_by_fingerprint(transaction, &sign_in.certificate)?
+        .map_or_else(|| "administrator".to_owned(), |one| format!("administrator {}", one.full_name()));
+    transaction.delete(keys::sign_in(cookie));
+    transaction.audit(subject);
+    Ok(OperationResult { changed: 1, ..OperationResult::default() })
+}
+
+fn administrator(transaction: &CommandTransaction<'_>, certificate: &Fingerprint) -> Result<String, Error> {
+    let found: Result<_, ReadError> = query::administrator_by_fingerprint(transaction, certificate);
+    let administrator = expect_found(found?, "administrator with fingerprint", &certificate.to_string())?;
+    Ok(format!("administrator {}", administrator.full_name()))
+}

@@ -1,0 +1,66 @@
+//! The contents of commands about the cluster.
+
+use minicbor::{Decode, Encode};
+use revoq_credentials::settings::control::definition;
+use revoq_credentials::settings::events::KEY;
+use revoq_credentials::settings::quota;
+use revoq_credentials::{Feature, Fingerprint, NodeKind, NodeName, TenantName};
+
+/// A node to add. `apply` assigns its id.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[expect(missing_docs, reason = "as in `Node`")]
+pub struct NewNode {
+    #[n(0)]
+    pub name: NodeName,
+    #[n(1)]
+    pub kind: NodeKind,
+    #[n(2)]
+    pub address: Option<String>,
+    #[n(3)]
+    pub fingerprint: Fingerprint,
+}
+
+/// A change of a setting.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ControlSettingChange {
+    /// The key.
+    #[n(0)]
+    pub key: String,
+    /// `None` restores the default.
+    #[n(1)]
+    pub value: Option<String>,
+    /// If set, the change applies only if the setting has this value.
+    #[n(2)]
+    pub before: Option<String>,
+}
+
+impl ControlSettingChange {
+    pub(crate) fn feature(&self) -> Option<Feature> {
+        definition(&self.key).map(|definition| definition.feature)
+    }
+
+    /// This text is frozen because `apply` writes it to the audit log.
+    pub(crate) fn subject(&self) -> String {
+        format!("setting {}", self.key)
+    }
+}
+
+/// A change of the setting.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct EventSettingChange {
+    /// `None` changes the cluster's value, which applies to tenants without their own.
+    #[n(0)]
+    pub tenant: Option<TenantName>,
+    /// `None` removes the value.
+    #[n(1)]
+    pub value: Option<String>,
+    /// If set, the change applies only if the setting has this value.
+    #[n(2)]
+    pub before: Option<String>,
+}
+
+impl EventSettingChange {
+    pub(crate) fn subject(&self) -> String {
+        quota::subject(self.tenant.as_ref(), KEY)
+    }
+}

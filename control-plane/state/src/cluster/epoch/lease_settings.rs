@@ -1,0 +1,88 @@
+//! Finds the lease settings that unreachable broker nodes may still use.
+
+use minicbor::{Decode, Encode};
+use revoq_credentials::{AuditEntry, Revision};
+use revoq_rows::{ReadError, Reader};
+
+use crate::{keys, query};
+
+const KEYS: [&str; 2] = ["lease", "stale_grace"];
+const ENTRIES_PER_READ: usize = 1_000;
+
+/// A value that a setting has had.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct PastSetting {
+    /// The revision that set the value; zero for the earliest known value.
+    #[n(0)]
+    pub revision: Revision,
+    /// The name of the setting.
+    #[n(1)]
+    pub key: String,
+    /// The value.
+    #[n(2)]
+    pub value: String,
+}
+
+/// A change of a lease setting. It has a row of its own, because a broker node can use the old value for longer
+/// than events and audit entries are kept.
+#[derive(Debug, Encode, Decode)]
+pub(crate) struct ReplacedSetting {
+    #[n(0)]
+    revision: Revision,
+    #[n(1)]
+    key: String,
+    #[n(2)]
+    before: String,
+}
+
+impl ReplacedSetting {
+    /// Returns `None` for other settings.
+    pub(crate) fn new(revision: Revision, key: &str, before: &str) -> Option<ReplacedSetting> {
+        KEYS.contains(&key).then(|| ReplacedSetting {
+            revision,
+            key: key.to_owned(),
+            before: before.to_owned(),
+        })
+    }
+
+    pub(crate) fn from_audit(entry: &AuditEntry) -> Option<ReplacedSetting> {
+        ReplacedSetting::new(entry.revision, entry.subject.strip_prefix("setting ")?, &entry.before)
+            .filter(|_| entry.outcome == "ok" && entry.before != entry.after)
+    }
+
+    pub(crate) fn row_key(&self) -> Vec<u8> {
+        keys::replaced_setting(self.revision, &self.key)
+    }
+}
+
+/// The past and current values of `lease` and `stale_grace`, oldest first. Before format 4, this reads the whole
+/// audit log.
+pub fn lease_settings(reader: &dyn Reader) -> Result<Vec<PastSetting>, ReadError> {
+    let settings = query::settings(reader)?;
+    let mut earliest = KEYS.map(|key| PastSetting {
+        revision: Revision(0),
+        key: key.to_owned(),
+        value: settings.show(key).unwrap_or_default(),
+    });
+    let mut found = Vec::new();
+    for ReplacedSetting { revision, key, before } in changes(reader)?.into_iter().rev() {
+        if let Some(setting) = earliest.iter_mut().find(|setting| setting.key == key) {
+            found.push(PastSetting { revision, key, value: std::mem::replace(&mut setting.value, before) });
+        }
+    }
+    Ok(earliest.into_iter().chain(found.into_iter().rev()).collect())
+}
+
+/// Oldest first.
+fn changes(reader: &dyn Reader) -> Result<Vec<ReplacedSetting>, ReadError> {
+    if query::has_format_4(reader)? {
+        return query::rows(reader, keys::table(keys::REPLACED_SETTINGS), usize::MAX);
+    }
+    let (mut after, mut changes) = (0, Vec::new());
+    loop {
+        let entries = query::audit(reader, after, ENTRIES_PER_READ)?;
+        let Some(last) = entries.last() else { return Ok(changes) };
+        after = last.number;
+        changes.extend(entries.iter().filter_map(ReplacedSetting::from_audit));
+    }
+}

@@ -1,0 +1,107 @@
+//! Epochs: the unbroken stretches of a cluster's history.
+//!
+//! A restore or a forced recovery continues from an older state, so it begins an epoch. Its revisions start
+//! above any that the lost history can have reached, and a revision therefore names one state forever.
+//!
+//! ```text
+//!   1 ─────────── kept ┄┄┄ lost ┄┄┄▶        first ───────────▶
+//!                   └────────── recovery ─────┘
+//! ```
+//!
+//! A restored cluster is closed until its audit log is replayed. After a forced recovery the cluster is open,
+//! and takes the lost denials back from the views of broker nodes ([`repeat_denial`]) and from the saved audit
+//! log ([`only_denial`](crate::compat::replay::only_denial)).
+
+pub(super) mod lease_settings;
+mod registrations;
+mod reported;
+mod step;
+
+use minicbor::{Decode, Encode};
+use revoq_credentials::{AuditEntry, Millis, Revision};
+use revoq_rows::{ReadError, Reader};
+
+use super::restored::RestoreState;
+use crate::{keys, query};
+pub(crate) use lease_settings::ReplacedSetting;
+pub use lease_settings::{PastSetting, lease_settings};
+pub use registrations::unconfirmed_rules;
+pub use reported::{ChangesSinceRecovery, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
+pub use step::RecoveryStep;
+
+/// A recovered log continues at the time multiplied by this. No log grows that fast, so indexes never go
+/// backwards, even if every copy of the previous log is lost.
+pub const INDEXES_PER_MS: u64 = 64;
+
+/// An epoch that a recovery began. A cluster's original epoch has no row.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Epoch {
+    /// The first revision, which identifies the epoch.
+    #[n(0)]
+    pub first: Revision,
+    /// The last earlier revision that is known to have survived.
+    #[n(1)]
+    pub kept: Revision,
+    /// The time of the recovery.
+    #[n(2)]
+    pub time: Millis,
+    /// The number of the last audit entry before the recovery.
+    #[n(3)]
+    pub last_entry: u64,
+    /// False after a restore from a backup.
+    #[n(4)]
+    pub is_forced: bool,
+    /// After a forced recovery, the replay of the lost audit entries, until an administrator finishes it.
+    #[n(5)]
+    pub lost_log: Option<RestoreState>,
+    /// The number of lost denials that broker nodes reported, and that are in force again.
+    #[n(6)]
+    pub repeated: u64,
+    /// The number of reported denials that could not be repeated.
+    #[n(7)]
+    pub failed: u64,
+    /// The values of `lease` and `stale_grace` up to the recovery, oldest first. Broker nodes may still use any
+    /// of them, and the events that announced them do not survive a recovery. Needed only before format 4.
+    #[n(8)]
+    pub lease_settings: Vec<PastSetting>,
+}
+
+/// The index at which a log continues that had reached `last` at the time `then`.
+///
+/// The second term matters only after a clock error. It still outruns the lost log, and differs between two
+/// recoveries from the same state.
+pub fn first_index((last, then): (u64, Millis), now: Millis) -> u64 {
+    let skipped = (now.0.abs_diff(then.0) + 1).saturating_mul(INDEXES_PER_MS);
+    now.0.saturating_mul(INDEXES_PER_MS).max(last.saturating_add(skipped))
+}
+
+/// The first revision of an epoch that begins now, from the state at the revision `last`.
+pub fn first_revision(reader: &dyn Reader, last: Revision, now: Millis) -> Result<Revision, ReadError> {
+    let number = query::audit_head(reader)?.map_or(0, |head| head.number);
+    let then = query::row::<AuditEntry>(reader, &keys::audit(number))?.map_or(now, |entry| entry.time);
+    Ok(Revision(first_index((last.0, then), now)))
+}
+
+fn all(reader: &dyn Reader) -> Result<Vec<Epoch>, ReadError> {
+    query::rows(reader, keys::table(keys::EPOCHS), usize::MAX)
+}
+
+/// The epoch of the latest recovery, if there was one.
+pub fn current(reader: &dyn Reader) -> Result<Option<Epoch>, ReadError> {
+    Ok(all(reader)?.pop())
+}
+
+/// Whether a view at this revision predates the current epoch, so that only a snapshot can update it.
+pub fn is_earlier(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {
+    Ok(current(reader)?.is_some_and(|epoch| revision < epoch.first))
+}
+
+/// The epoch whose recovery lost this revision, if any.
+pub fn lost_by(reader: &dyn Reader, revision: Revision) -> Result<Option<Epoch>, ReadError> {
+    Ok(all(reader)?.into_iter().find(|epoch| epoch.kept < revision && revision < epoch.first))
+}
+
+/// Whether a view at this revision may have denials that a forced recovery lost.
+pub fn awaits_report(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {
+    Ok(lost_by(reader, revision)?.is_some_and(|epoch| epoch.is_forced))
+}

@@ -1,0 +1,31 @@
+//! Finds the first-use rules that can accept a certificate whose registration a recovery has lost.
+
+use revoq_credentials::{Authority, Revision, State, TenantName};
+use revoq_rows::{ReadError, Reader};
+
+use crate::{keys, query};
+
+/// The authorities that register certificates without approval, by a rule that predates the latest recovery.
+///
+/// Only its lost registration tied such a certificate to a device, to labels and to a time, so a denial that
+/// selects by those can miss it. An operator ends the doubt by setting the rule again.
+pub fn unconfirmed_rules(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+) -> Result<Vec<Authority>, ReadError> {
+    let (mut found, recovered) = (Vec::new(), query::lineages::gaps(reader)?.last().map(|gap| gap.revision));
+    if recovered.is_none() || !query::derives_denials(reader)? {
+        return Ok(found);
+    }
+    let prefix = scope.map_or_else(|| keys::table(keys::AUTHORITIES), keys::authorities);
+    for authority in query::rows::<Authority>(reader, prefix, usize::MAX)? {
+        if authority.status.state < State::Revoked
+            && authority.first_use.as_ref().is_some_and(|rule| !rule.needs_approval())
+            && query::row::<Revision>(reader, &keys::confirmed_rule(&authority.tenant, &authority.name))?
+                < recovered
+        {
+            found.push(authority);
+        }
+    }
+    Ok(found)
+}

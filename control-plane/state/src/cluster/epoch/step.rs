@@ -1,0 +1,80 @@
+//! The commands of a forced recovery.
+
+use minicbor::{Decode, Encode};
+use revoq_credentials::{
+    CertificateId, CrlSourceName, Denial, Feature, Fingerprint, KnownIntermediate, Revision, TenantName,
+};
+
+use crate::cluster::restored::RestoreState;
+use crate::command::Operation;
+use crate::revocation::crl;
+
+/// A step of a forced recovery.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum RecoveryStep {
+    /// Begins an epoch. The survivor applies this before its log restarts. Other replicas receive the result in
+    /// a snapshot, so the step needs no feature.
+    #[n(0)]
+    Force {
+        /// See [`Epoch::kept`](crate::cluster::epoch::Epoch::kept).
+        #[n(0)]
+        kept: Revision,
+    },
+    /// Denies a fingerprint that no selector can name.
+    #[n(1)]
+    Deny(#[n(0)] Denial),
+    /// Suspends the certificates below a source until its CRL is loaded again.
+    #[n(2)]
+    AwaitCrl(#[n(0)] TenantName, #[n(1)] CrlSourceName),
+    /// Records the result of a broker node's report.
+    #[n(3)]
+    NoteReport {
+        /// The number of denials that were repeated.
+        #[n(0)]
+        repeated: u64,
+        /// The number of denials that could not be repeated.
+        #[n(1)]
+        failed: u64,
+    },
+    /// Records the ID that a certificate had in the lost history, by which later audit entries deny it.
+    #[n(4)]
+    NoteCertificate(#[n(0)] CertificateId, #[n(1)] Fingerprint),
+    /// Records the progress of the replay. `None` finishes it.
+    #[n(5)]
+    NoteReplay(#[n(0)] Option<RestoreState>),
+    /// Restores an intermediate through which denials pass.
+    #[n(310)]
+    Announce(#[n(0)] KnownIntermediate),
+}
+
+impl From<RecoveryStep> for Operation {
+    fn from(step: RecoveryStep) -> Operation {
+        Operation::Recovery(step)
+    }
+}
+
+impl RecoveryStep {
+    pub(crate) fn action(&self) -> &'static str {
+        match self {
+            RecoveryStep::Force { .. } => "recovery.force",
+            RecoveryStep::Deny(_) | RecoveryStep::AwaitCrl(..) | RecoveryStep::Announce(_) => "recovery.deny",
+            RecoveryStep::NoteReport { .. } => "recovery.report",
+            RecoveryStep::NoteCertificate(..) | RecoveryStep::NoteReplay(_) => "replay",
+        }
+    }
+
+    pub(crate) fn subject(&self) -> String {
+        match self {
+            RecoveryStep::Deny(denial) => format!("credential with fingerprint {}", denial.fingerprint),
+            RecoveryStep::AwaitCrl(tenant, source) => crl::subject(tenant, source),
+            RecoveryStep::Announce(ca) => {
+                format!("intermediate {} of tenant {}", Fingerprint::of(&ca.der), ca.tenant)
+            }
+            _ => "cluster".to_owned(),
+        }
+    }
+
+    pub(crate) fn feature(&self) -> Option<Feature> {
+        (!matches!(self, RecoveryStep::Force { .. })).then_some(Feature::DerivedDenials)
+    }
+}

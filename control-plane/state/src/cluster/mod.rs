@@ -1,0 +1,22 @@
+//! The cluster itself: nodes, administrators, settings, keys, fences, time and recovery.
+
+pub(crate) mod apply;
+mod command;
+pub mod epoch;
+mod idempotency;
+mod kept_fence;
+pub mod key_rotation;
+pub(crate) mod keys;
+pub(crate) mod query;
+mod restored;
+mod rows;
+mod sign_in;
+pub mod time;
+
+pub use command::{ControlSettingChange, EventSettingChange, NewNode};
+pub use idempotency::IdempotentRequest;
+pub use kept_fence::{FenceEnd, KeptFence, KeptFenceNode, StoredFenceRange};
+pub use restored::{RecalledCertificate, ReplayProgress, RestoreState};
+pub(crate) use rows::audit_credential_label;
+pub use rows::{Cluster, ClusterRowCounts, JoinToken, Seat};
+pub use sign_in::SignInStep;

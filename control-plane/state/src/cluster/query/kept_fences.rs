@@ -1,0 +1,26 @@
+//! Reads the results of completed fences.
+
+use revoq_credentials::{Feature, Revision};
+use revoq_rows::{ReadError, Reader};
+
+use crate::cluster::kept_fence::{KeptFence, StoredFenceRange};
+use crate::keys;
+use crate::query::{row, rows};
+
+/// The range of stored fence results. It starts at the revision at which the cluster began to support them.
+pub fn kept_fences(reader: &dyn Reader) -> Result<StoredFenceRange, ReadError> {
+    if let Some(kept) = row(reader, &keys::kept_fences())? {
+        return Ok(kept);
+    }
+    let since: Option<Revision> = row(reader, &keys::feature(Feature::Access.name()))?;
+    Ok(StoredFenceRange { until: since.unwrap_or_default(), nodes: 0 })
+}
+
+/// The stored result of a fence.
+pub fn kept_fence(reader: &dyn Reader, revision: Revision) -> Result<Option<KeptFence>, ReadError> {
+    row(reader, &keys::kept_fence(revision))
+}
+
+pub(crate) fn oldest_kept_fences(reader: &dyn Reader, limit: usize) -> Result<Vec<KeptFence>, ReadError> {
+    rows(reader, keys::table(keys::KEPT_FENCES), limit)
+}

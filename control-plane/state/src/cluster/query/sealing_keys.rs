@@ -1,0 +1,82 @@
+//! The key-encryption keys in use, and the rows that they seal.
+
+use minicbor::Decode;
+use revoq_credentials::Authority;
+use revoq_credentials::login::jwt::JwtKeyMaterial;
+use revoq_rows::{ReadError, Reader, decode_row};
+
+use crate::authorities::AuthorityRequest;
+use crate::cluster::key_rotation::{SealedTable, SealedValue, SealingKeyId, SealingKeys};
+use crate::keys;
+use crate::limits::PAGE_SIZE_MAX;
+use crate::query::{jwt, page, row};
+use crate::webhooks::Webhook;
+
+/// The key-encryption keys in use.
+pub fn sealing_keys(reader: &dyn Reader) -> Result<SealingKeys, ReadError> {
+    Ok(row(reader, &keys::sealing_keys())?.unwrap_or_default())
+}
+
+/// All values that are not sealed with the current key. This reads every authority.
+pub fn values_to_reseal(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadError> {
+    let mut values = outdated_values(reader, keys::AUTHORITY_REQUESTS, |request: AuthorityRequest| {
+        let AuthorityRequest { tenant, name, sealed_key: sealed, .. } = request;
+        Some(SealedValue { table: SealedTable::AuthorityRequests, tenant, name, sealed })
+    })?;
+    values.extend(outdated_values(
+        reader,
+        keys::AUTHORITIES,
+        |Authority { tenant, name, sealed_key, .. }| {
+            Some(SealedValue { table: SealedTable::Authorities, tenant, name, sealed: sealed_key? })
+        },
+    )?);
+    values.extend(outdated_values(
+        reader,
+        keys::WEBHOOKS,
+        |Webhook { tenant, name, sealed_secret, .. }| {
+            let name = name.as_str().parse().ok()?;
+            Some(SealedValue { table: SealedTable::Webhooks, tenant, name, sealed: sealed_secret })
+        },
+    )?);
+    values.extend(outdated_jwt_secrets(reader)?);
+    Ok(values)
+}
+
+fn outdated_jwt_secrets(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadError> {
+    let (current, mut values) = (sealing_keys(reader)?.current, Vec::new());
+    for issuer in jwt::all_issuers(reader)? {
+        for key in issuer.keys {
+            if let JwtKeyMaterial::Secret { sealed, .. } = key.material
+                && SealingKeyId::of(&sealed) != current
+            {
+                let name = issuer.name.as_str().parse().expect("issuers are named like authorities");
+                values.push(SealedValue {
+                    table: SealedTable::JwtIssuers,
+                    tenant: issuer.tenant.clone(),
+                    name,
+                    sealed,
+                });
+            }
+        }
+    }
+    Ok(values)
+}
+
+fn outdated_values<T: for<'b> Decode<'b, ()>>(
+    reader: &dyn Reader,
+    table: [u8; 2],
+    value_of: impl Fn(T) -> Option<SealedValue>,
+) -> Result<Vec<SealedValue>, ReadError> {
+    let current = sealing_keys(reader)?.current;
+    let (mut values, mut token) = (Vec::new(), None);
+    loop {
+        let page = page::list(reader, keys::table(table), PAGE_SIZE_MAX, token.as_ref(), |key, bytes| {
+            Ok(value_of(decode_row(key, bytes)?).filter(|value| SealingKeyId::of(&value.sealed) != current))
+        })?;
+        values.extend(page.items);
+        token = page.next;
+        if token.is_none() {
+            return Ok(values);
+        }
+    }
+}

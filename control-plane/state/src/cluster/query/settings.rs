@@ -1,0 +1,76 @@
+//! The effective values of settings.
+
+use std::collections::BTreeMap;
+
+use revoq_credentials::settings::control::ControlSetting;
+use revoq_credentials::settings::events::EventSettings;
+use revoq_credentials::settings::quota::QuotaSettings;
+use revoq_credentials::{Settings, TenantName, settings};
+use revoq_rows::{ReadError, Reader, decode_row, prefix};
+
+use crate::cluster::rows::EventSettingRow;
+use crate::keys;
+use crate::query::{row, rows, tenant};
+
+/// The effective value of a setting; `None` if the key is unknown.
+pub fn setting(reader: &dyn Reader, key: &str) -> Result<Option<String>, ReadError> {
+    let Some(definition) = settings::definitions().iter().find(|definition| definition.key == key) else {
+        return Ok(None);
+    };
+    Ok(Some(row(reader, &keys::setting(key))?.unwrap_or_else(|| definition.unset.to_owned())))
+}
+
+/// The effective settings.
+pub fn settings(reader: &dyn Reader) -> Result<Settings, ReadError> {
+    let mut settings = Settings::default();
+    for definition in settings::definitions() {
+        if let Some(value) = setting(reader, definition.key)? {
+            settings
+                .set(definition.key, Some(&value))
+                .map_err(|error| ReadError(format!("stored setting: {error}")))?;
+        }
+    }
+    Ok(settings)
+}
+
+/// The value of a setting that only replicas read.
+pub fn control_setting(reader: &dyn Reader, setting: &ControlSetting) -> Result<String, ReadError> {
+    Ok(row(reader, &keys::control_setting(setting.key))?.unwrap_or_else(|| setting.default.to_owned()))
+}
+
+/// Returns the number of the audit entry that enabled events for a tenant, or for the cluster. `None` if they
+/// are disabled.
+pub fn events_since(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<Option<u64>, ReadError> {
+    match row::<EventSettingRow>(reader, &keys::event_setting(tenant))? {
+        None if tenant.is_some() => events_since(reader, None),
+        own => Ok(own.and_then(|own| own.since)),
+    }
+}
+
+/// Returns all values that are set.
+pub fn event_settings(reader: &dyn Reader) -> Result<EventSettings, ReadError> {
+    let all: Vec<EventSettingRow> = rows(reader, keys::table(keys::EVENT_SETTINGS), usize::MAX)?;
+    let name = |tenant: Option<TenantName>| tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
+    Ok(all.into_iter().map(|row| (name(row.tenant), row.since)).collect())
+}
+
+/// Returns the values that are set for a tenant, or for the cluster.
+pub fn quota_settings(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<QuotaSettings, ReadError> {
+    Ok(row(reader, &keys::quota(tenant))?.unwrap_or_default())
+}
+
+/// Returns the quota settings of each existing tenant that overrides the cluster's settings.
+pub fn tenant_quota_settings(reader: &dyn Reader) -> Result<BTreeMap<String, QuotaSettings>, ReadError> {
+    let (from, to) = prefix(keys::table(keys::QUOTAS));
+    let mut all = BTreeMap::new();
+    for (key, bytes) in reader.scan(&from, &to, usize::MAX)? {
+        // The cluster's row has an empty name, which does not parse.
+        let name = String::from_utf8_lossy(&key[from.len()..key.len() - 1]).parse::<TenantName>();
+        if let Ok(name) = name
+            && tenant(reader, &name)?.is_some()
+        {
+            all.insert(name.to_string(), decode_row(&key, &bytes)?);
+        }
+    }
+    Ok(all)
+}

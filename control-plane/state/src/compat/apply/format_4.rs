@@ -1,0 +1,62 @@
+//! The migration to format 4, which puts [`Feature::DerivedDenials`](revoq_credentials::Feature) in use.
+//!
+//! Each pass visits one table, [`REPAIR_MAX`] rows per command, so that a revocation never waits for long.
+//! Commands that run in between already write the new rows, so every visit must be idempotent.
+
+use revoq_rows::{ReadError, Reader};
+
+use super::{format_4_crls, format_4_history, format_4_jwts};
+use crate::apply::OperationResult;
+use crate::apply::transaction::CommandTransaction;
+use crate::certificates::apply::lost_certificates;
+use crate::error::Error;
+use crate::keys;
+use crate::limits::REPAIR_MAX;
+use crate::logins::apply::jwt;
+use crate::query::{self, successor};
+use crate::revocation::apply::exemptions;
+
+/// Migrates a row, given its key and value.
+type Visit = fn(&mut CommandTransaction<'_>, &[u8], &[u8]) -> Result<(), ReadError>;
+
+/// The stored progress counts these passes, so their order is part of the format.
+const PASSES: &[([u8; 2], Visit)] = &[
+    (keys::AUDIT, format_4_history::audit_entry),
+    (keys::AUDITED_CERTIFICATES, format_4_history::discard),
+    (keys::EXCHANGED, format_4_history::discard),
+    (keys::CERTIFICATES, format_4_history::certificate),
+    (keys::DEVICES, format_4_history::device),
+    (keys::UNSEEN_SERIALS, format_4_crls::unseen_serial),
+    (keys::CERTIFICATES, format_4_crls::certificate),
+    (keys::CRL_SOURCES, format_4_crls::source),
+    (keys::AUTHORITIES, format_4_crls::authority),
+    (keys::AUDIT, format_4_jwts::audit_entry),
+    (keys::JWT_PAST_ISSUERS, format_4_jwts::past_issuer),
+    (keys::JWT_ISSUERS, format_4_jwts::issuer),
+    (keys::TENANTS, jwt::removal::migrate_tenant),
+];
+
+pub(crate) fn step(transaction: &mut CommandTransaction<'_>) -> Result<OperationResult, Error> {
+    let mut progress = query::format_4_progress(transaction)?;
+    if !query::derives_denials(transaction)? {
+        transaction.put(keys::format_4(), &progress);
+        exemptions::exempt_earlier_denials(transaction)?;
+    }
+    let mut left = REPAIR_MAX;
+    while left > 0
+        && let Some((table, visit)) = PASSES.get(progress.passes)
+    {
+        let (start, end) = revoq_rows::prefix(keys::table(*table));
+        for (key, bytes) in transaction.scan(&start.max(progress.next.clone()), &end, left)? {
+            visit(transaction, &key, &bytes)?;
+            (progress.next, left) = (successor(&key), left - 1);
+        }
+        if left > 0 {
+            (progress.passes, progress.next) = (progress.passes + 1, Vec::new());
+        }
+    }
+    progress.is_complete = progress.passes == PASSES.len();
+    transaction.put(keys::format_4(), &progress);
+    lost_certificates::announce_gaps(transaction)?;
+    Ok(OperationResult { announce: !transaction.changes.is_empty(), ..OperationResult::one() })
+}

@@ -1,0 +1,149 @@
+//! The passes of the [migration to format 4](super::format_4) that derive denials for existing certificates.
+//!
+//! Earlier releases kept no rows about recoveries, deleted predecessors or past lease settings, so those come
+//! from the audit log.
+
+use revoq_credentials::lineage::HistoryGap;
+use revoq_credentials::{
+    AuditEntry, Certificate, Device, Feature, Fingerprint, Selector, State, Status, Transition,
+};
+use revoq_rows::{ReadError, decode_row};
+
+use crate::apply::transaction::CommandTransaction;
+use crate::certificates::apply::lost_certificates::{self, pending};
+use crate::certificates::apply::{ancestry, lineages};
+use crate::certificates::renewal::{RenewalCommand, RenewalProof};
+use crate::certificates::{self, NewCertificate};
+use crate::cluster::epoch::ReplacedSetting;
+use crate::command::Operation;
+use crate::compat::{follows_gap, replay};
+use crate::keys;
+use crate::query::renewals::succession;
+use crate::query::{self, row};
+use crate::revocation::apply::device_denials;
+
+pub(super) fn audit_entry(
+    transaction: &mut CommandTransaction<'_>,
+    key: &[u8],
+    bytes: &[u8],
+) -> Result<(), ReadError> {
+    let entry: AuditEntry = decode_row(key, bytes)?;
+    if let Some(replaced) = ReplacedSetting::from_audit(&entry) {
+        transaction.put(replaced.row_key(), &replaced);
+    }
+    if follows_gap(transaction, &entry)? {
+        let from = lost_certificates::entry_time(transaction, entry.number - 1)?;
+        lost_certificates::add_gap(
+            transaction,
+            HistoryGap { revision: entry.revision, from, until: entry.time },
+        )?;
+    }
+    match operation(&entry) {
+        Some(Operation::Transition { selector, transition, .. }) => {
+            past_transition(transaction, &entry, &selector, transition)
+        }
+        Some(other) if transaction.uses(Feature::Renewal)? => {
+            let Some((new, predecessor)) = added_certificate(other) else { return Ok(()) };
+            match query::row_by_fingerprint(transaction, &new.fingerprint)? {
+                Some(known) if known.status.state != State::Deleted => {
+                    restore_predecessors(transaction, known, predecessor)?;
+                }
+                _ => transaction.put(keys::audited_certificate(&new.fingerprint), &entry.number),
+            }
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn operation(entry: &AuditEntry) -> Option<Operation> {
+    replay::action_for(entry).ok()?.operation
+}
+
+fn past_transition(
+    transaction: &mut CommandTransaction<'_>,
+    entry: &AuditEntry,
+    selector: &Selector,
+    transition: Transition,
+) -> Result<(), ReadError> {
+    if query::lineages::gaps(transaction)?.first().is_some_and(|gap| gap.revision < entry.revision)
+        && pending::note(transaction, selector, transition, (entry.revision, replay::original_time(entry)))?
+        && let Selector::Device { tenant, name } = selector
+        && query::device(transaction, tenant, name)?.is_none()
+        && let Ok(deleted) = Status::ACTIVE.apply(transition)
+    {
+        device_denials::set(transaction, tenant, name, deleted)?;
+    }
+    Ok(())
+}
+
+/// The certificate that a replayed operation adds, and its predecessor.
+fn added_certificate(operation: Operation) -> Option<(Box<NewCertificate>, Option<Fingerprint>)> {
+    match operation {
+        Operation::Renewal {
+            command: RenewalCommand::Restore { certificate, proof: RenewalProof::Certificate(old), .. },
+        } => Some((certificate, Some(old))),
+        Operation::Renewal { command: RenewalCommand::Restore { certificate, .. } }
+        | Operation::RestoreCertificate { certificate, .. } => Some((certificate, None)),
+        _ => None,
+    }
+}
+
+/// Links a certificate to the predecessors that an earlier release forgot when they were deleted.
+fn restore_predecessors(
+    transaction: &mut CommandTransaction<'_>,
+    mut successor: Certificate,
+    mut next: Option<Fingerprint>,
+) -> Result<(), ReadError> {
+    while let Some(fingerprint) = next.take() {
+        let number: Option<u64> = row(transaction, &keys::audited_certificate(&fingerprint))?;
+        let entry: Option<AuditEntry> =
+            number.map(|of| row(transaction, &keys::audit(of))).transpose()?.flatten();
+        let audited = entry.and_then(|entry| Some((added_certificate(operation(&entry)?)?, entry.time)));
+        let predecessor = match audited {
+            Some(((old, earlier), issued)) if old.tenant == successor.tenant => {
+                next = earlier;
+                Some(certificates::apply::restore_deleted(transaction, &old, issued)?)
+            }
+            // It may have been deleted and registered again.
+            _ if succession(transaction, &successor.id)?.is_none() => {
+                query::row_by_fingerprint(transaction, &fingerprint)?
+                    .filter(|old| old.tenant == successor.tenant && old.status.state != State::Deleted)
+            }
+            _ => None,
+        };
+        let Some(predecessor) = predecessor else { break };
+        ancestry::link(transaction, &predecessor, successor.id)?;
+        successor = predecessor;
+    }
+    Ok(())
+}
+
+pub(super) fn certificate(
+    transaction: &mut CommandTransaction<'_>,
+    key: &[u8],
+    bytes: &[u8],
+) -> Result<(), ReadError> {
+    let certificate: Certificate = decode_row(key, bytes)?;
+    lineages::pass_on(transaction, &certificate)?;
+    ancestry::refresh_successors(transaction, &certificate.id)?;
+    lost_certificates::mark_if_needed(transaction, &certificate)
+}
+
+pub(super) fn device(
+    transaction: &mut CommandTransaction<'_>,
+    key: &[u8],
+    bytes: &[u8],
+) -> Result<(), ReadError> {
+    let Device { tenant, name, status, .. } = decode_row(key, bytes)?;
+    device_denials::set(transaction, &tenant, &name, status)
+}
+
+pub(super) fn discard(
+    transaction: &mut CommandTransaction<'_>,
+    key: &[u8],
+    _: &[u8],
+) -> Result<(), ReadError> {
+    transaction.delete(key.to_vec());
+    Ok(())
+}

@@ -1,0 +1,11 @@
+//! Older formats, the migrations and repairs that replace them, and the replay of audit logs.
+
+pub(crate) mod apply;
+pub(crate) mod keys;
+pub(crate) mod plan;
+pub(crate) mod query;
+pub mod replay;
+mod unrecorded_recovery;
+
+use unrecorded_recovery::follows_gap;
+pub use unrecorded_recovery::may_be_recovered;

@@ -1,0 +1,71 @@
+//! The progress of the repair and of the migration to format 4.
+
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+use revoq_credentials::{Millis, TenantName};
+use revoq_rows::{ReadError, Reader};
+
+use crate::keys;
+use crate::query::{horizon, jwt, row};
+
+/// The progress of the repair.
+#[derive(Debug, Encode, Decode)]
+pub(crate) struct UpkeepRepairProgress {
+    /// The next key to visit; `None` when the repair is complete.
+    #[cbor(n(0), with = "minicbor::bytes")]
+    pub(crate) next: Option<Vec<u8>>,
+    /// Whether the audit entries visited so far include a restore.
+    #[n(1)]
+    pub(crate) was_restored: bool,
+    /// Tenants in which an authority was denied after a restore.
+    #[n(2)]
+    pub(crate) suspect_tenants: BTreeSet<TenantName>,
+}
+
+pub(crate) fn repair(reader: &dyn Reader) -> Result<UpkeepRepairProgress, ReadError> {
+    let not_begun = || UpkeepRepairProgress {
+        next: Some(Vec::new()),
+        was_restored: false,
+        suspect_tenants: BTreeSet::new(),
+    };
+    Ok(row(reader, &keys::repair())?.unwrap_or_else(not_begun))
+}
+
+/// Whether all rows of earlier releases have been migrated.
+pub fn is_migrated(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(repair(reader)?.next.is_none())
+}
+
+/// Whether [`Operation::Repair`](crate::Operation::Repair) has work to do: the
+/// migration is unfinished, the pruning horizon is in the future, or a deleted tenant still has rows.
+pub fn needs_repair(reader: &dyn Reader, now: Millis) -> Result<bool, ReadError> {
+    Ok(!is_migrated(reader)? || horizon(reader)? > now || jwt::next_removal(reader)?.is_some())
+}
+
+/// The progress of the migration to format 4.
+#[derive(Debug, Default, Encode, Decode)]
+pub(crate) struct MigrationProgress {
+    /// The number of finished passes.
+    #[n(0)]
+    pub(crate) passes: usize,
+    /// The next key of the current pass.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub(crate) next: Vec<u8>,
+    #[n(2)]
+    pub(crate) is_complete: bool,
+}
+
+pub(crate) fn format_4_progress(reader: &dyn Reader) -> Result<MigrationProgress, ReadError> {
+    Ok(row(reader, &keys::format_4())?.unwrap_or_default())
+}
+
+/// Whether the migration to format 4 has begun. From then on, successors inherit denials as in that format.
+pub fn derives_denials(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(reader.get(&keys::format_4())?.is_some())
+}
+
+/// Whether the migration to format 4 is complete.
+pub fn has_format_4(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(format_4_progress(reader)?.is_complete)
+}

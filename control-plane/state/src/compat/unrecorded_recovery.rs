@@ -1,0 +1,64 @@
+//! Recognizes the recoveries by release 0.3.0 or earlier, which began no epoch.
+//!
+//! A forced recovery removed all replicas but one. That leaves the same audit entries as scaling in to one
+//! replica, so both count. So do pruned entries, unless the rows show that they had no such removal.
+
+use revoq_credentials::{AuditEntry, Feature, NodeId, NodeKind, Revision};
+use revoq_rows::{ReadError, Reader};
+
+use crate::cluster::epoch;
+use crate::limits::PAGE_SIZE_MAX;
+use crate::{keys, query};
+
+/// Whether any release may have recovered the cluster. Skips the audit entries up to the number `searched`, and
+/// advances it past those that show no recovery.
+pub fn may_be_recovered(reader: &dyn Reader, searched: &mut u64) -> Result<bool, ReadError> {
+    if epoch::current(reader)?.is_some() || query::is_in_use(reader, Feature::Restore)? {
+        return Ok(true);
+    }
+    if lost_replica_bound(reader)?.is_none() {
+        return Ok(false);
+    }
+    loop {
+        let page = query::audit(reader, *searched, PAGE_SIZE_MAX)?;
+        if page.is_empty() {
+            return Ok(false);
+        }
+        for entry in page {
+            if follows_gap(reader, &entry)? {
+                return Ok(true);
+            }
+            *searched = entry.number;
+        }
+    }
+}
+
+/// Whether an entry may be the first stored one after a recovery.
+pub(super) fn follows_gap(reader: &dyn Reader, entry: &AuditEntry) -> Result<bool, ReadError> {
+    if entry.action == "restore" {
+        return Ok(true);
+    }
+    if entry.number > 1 && entry.number == query::audit_pruned(reader)?.number + 1 {
+        let restored: Option<Revision> = query::row(reader, &keys::feature(Feature::Restore.name()))?;
+        let is_restore_pruned = restored.is_some_and(|restored| restored < entry.revision);
+        return Ok(is_restore_pruned || lost_replica_bound(reader)?.is_some());
+    }
+    if entry.action != "node.remove"
+        || entry.actor != "control-plane"
+        || !entry.before.starts_with("replica ")
+    {
+        return Ok(false);
+    }
+    let removed = entry.subject.strip_prefix("node ").and_then(|id| id.parse().ok()).map(NodeId);
+    Ok(removed < lost_replica_bound(reader)?)
+}
+
+/// An id above that of every replica that a forced recovery has removed; `None` if no node below it is missing.
+/// Ids only rise, and of any two current replicas, one joined after the recovery.
+fn lost_replica_bound(reader: &dyn Reader) -> Result<Option<NodeId>, ReadError> {
+    let (nodes, next) = (query::nodes(reader)?, NodeId(query::counts(reader)?.last_node.0 + 1));
+    let bound =
+        nodes.iter().filter(|node| node.kind == NodeKind::Replica).nth(1).map_or(next, |node| node.id);
+    let present = nodes.iter().filter(|node| node.id < bound).count() as u64;
+    Ok((present + 1 < bound.0).then_some(bound))
+}

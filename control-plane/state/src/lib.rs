@@ -1,0 +1,48 @@
+//! The credential state machine, which only replicas run.
+//!
+//! This crate does no I/O: no clock, randomness, sockets or files. A replica passes [`Command`]s in log order to
+//! [`apply()`], which reads through a [`Reader`](revoq_rows::Reader) and returns the rows to write, the outcome or
+//! refusal, and the [`Event`](revoq_credentials::Event) for broker nodes.
+//!
+//! ```text
+//!  request ── plan::* ── Command ──▶ apply(reader) ──▶ AppliedCommand { writes, result, event }
+//!                ▲                                                        │               │
+//!             query::* ◀────────────── rows, audit entries ◀──────────────┘          broker nodes
+//! ```
+//!
+//! Each subject has a directory with its commands, rows, keys, queries, plans and `apply`. [`query`] and [`plan`]
+//! re-export those of all subjects.
+//!
+//! A dry run calls [`apply()`] on the current state and discards the writes, so it reports the same counts as
+//! the real command.
+
+pub mod apply;
+mod audit;
+pub mod authorities;
+pub mod certificates;
+pub mod cluster;
+pub mod command;
+pub mod compat;
+mod error;
+mod keys;
+mod limits;
+pub mod logins;
+#[cfg(test)]
+mod model;
+pub mod plan;
+mod policies;
+pub mod query;
+pub mod revocation;
+pub mod tenants;
+pub mod webhooks;
+
+pub use apply::{AppliedCommand, apply};
+pub use certificates::{Companion, NewCertificate, Registration};
+pub use cluster::{
+    Cluster, FenceEnd, IdempotentRequest, JoinToken, KeptFence, KeptFenceNode, NewNode, RecalledCertificate,
+    ReplayProgress, RestoreState, Seat, SignInStep, StoredFenceRange,
+};
+pub use command::{Command, Operation};
+pub use error::Error;
+pub use logins::{NewPassword, NewToken};
+pub use revocation::query::SELECTOR_MATCH_MAX;

@@ -1,0 +1,5 @@
+//! Applies the commands about passwords, tokens and JWTs.
+
+pub(crate) mod jwt;
+pub(crate) mod passwords;
+pub(crate) mod tokens;

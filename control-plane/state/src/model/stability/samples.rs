@@ -1,0 +1,307 @@
+//! Every kind of operation, in an order in which most succeed. The model's runs add the remaining steps of
+//! revocation lists, renewals and JWTs.
+
+use crate::authorities::{AuthorityRequest, SignedChain, SubordinateOperation};
+use crate::certificates::ExpiryCommand;
+use crate::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
+use crate::cluster::epoch::RecoveryStep;
+use crate::cluster::key_rotation::{KeyRotationStep, SealedTable, SealedValue, SealingKeyId};
+use crate::logins::JwtStep;
+use crate::model::pki::{DAY, FIRST_OWN_CA, PKI, START};
+use crate::model::{cluster, list_issuer};
+use crate::revocation::NewCrlEdition;
+use crate::revocation::crl::{CrlBatch, CrlStep, CrlVersion};
+use crate::webhooks::{WebhookOperation, WebhookOptions, WebhookStep};
+use crate::*;
+use revoq_credentials::records::AuditHead;
+use revoq_credentials::subordinate::IssuerChain;
+use revoq_credentials::*;
+
+const END: Millis = Millis(START.0 + DAY);
+const REASON: RevocationReason = RevocationReason::KeyCompromise;
+
+/// The operations with their revisions. Those that enable a later format come last.
+pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
+    let groups = [
+        devices(),
+        transitions(),
+        configuration(),
+        nodes(400),
+        access(),
+        issuance(),
+        formats(),
+        recovery(800),
+    ];
+    (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
+}
+
+fn name<T: std::str::FromStr<Err = NameError>>(text: &str) -> T {
+    text.parse().expect("a valid name")
+}
+
+fn t() -> TenantName {
+    name("t")
+}
+
+fn hash(number: u8) -> Fingerprint {
+    Fingerprint([number; 32])
+}
+
+fn leaf(index: u8, device: &str) -> NewCertificate {
+    let new = PKI.leaves[usize::from(index)].new_certificate(CertificateId([index; 16]), t(), name(device));
+    NewCertificate { authority: PKI.is_issued_here(index.into()).then(|| name("own")), ..new }
+}
+
+fn password(username: &str) -> Operation {
+    let verifier = Verifier::new(vec![1; 16], 4_096, [1; 32], [2; 32]).expect("in range");
+    let (username, device) = (name(username), name("d"));
+    let password = NewPassword { tenant: t(), username, device, verifier, client_id: None, as_token: None };
+    Operation::SetPassword { password: password.into() }
+}
+
+fn devices() -> Vec<Operation> {
+    let own = Authority { sealed_key: Some(vec![4]), ..PKI.cas[FIRST_OWN_CA].authority(t(), name("own")) };
+    let rule = FirstUse::new(true, Template::common_name(), [].into()).expect("a rule");
+    let rule = rule.with_options(FirstUseOptions { existing_devices: true, direct_only: true });
+    let token = NewToken { fingerprint: hash(3), tenant: t(), device: name("d"), not_after: Some(END) };
+    let add = |index| Operation::AddCertificate { certificate: leaf(index, "d").into() };
+    let labels = |value| Labels::from([(name("site"), name(value))]);
+    vec![
+        Operation::CreateTenant { name: t() },
+        Operation::CreateAuthority { authority: own },
+        add(0),
+        Operation::CreateAuthority { authority: PKI.cas[0].authority(t(), name("ca")) },
+        Operation::LinkCertificates {
+            tenant: t(),
+            authority: name("ca"),
+            certificates: vec![leaf(0, "d").id],
+        },
+        Operation::SetFirstUse { tenant: t(), authority: name("ca"), first_use: Some(rule) },
+        Operation::CreateDevice { tenant: t(), name: name("pump 7"), labels: labels("hall 1") },
+        Operation::SetLabels { tenant: t(), name: name("d"), set: labels("a"), remove: vec![name("b")] },
+        Operation::Batch { tenant: t(), operations: vec![add(12)] },
+        password("user"),
+        password("user 2"),
+        Operation::AddToken { token: token.into() },
+        Operation::RecordUsage { used: vec![leaf(12, "d").fingerprint, hash(3)], time: START },
+    ]
+}
+
+fn transitions() -> Vec<Operation> {
+    let NewCertificate { issuer, serial, fingerprint, .. } = leaf(0, "d");
+    let steps = [
+        (Selector::Serial { issuer: Issuer::Der(issuer), serial }, Transition::Suspend),
+        (Selector::Fingerprint(fingerprint), Transition::Reactivate),
+        (Selector::Token(TokenId::of(&hash(3))), Transition::Suspend),
+        (Selector::DeviceTokens { tenant: t(), name: name("d") }, Transition::Revoke(REASON)),
+        (Selector::Password { tenant: t(), username: name("user 2") }, Transition::Delete),
+        (Selector::Label { tenant: t(), key: name("site"), value: name("hall 1") }, Transition::Suspend),
+        (Selector::Device { tenant: t(), name: name("pump 7") }, Transition::Delete),
+    ];
+    steps
+        .map(|(selector, transition)| Operation::Transition { selector, transition, comment: "c".into() })
+        .into()
+}
+
+fn configuration() -> Vec<Operation> {
+    let set = |key: &str, value: &str| Operation::set_setting(key.into(), Some(value.into()), None);
+    let policy = Policy::parse(name("p"), "allow connect\nallow publish a/#").expect("a policy");
+    let attach = |attachment, attached| Operation::SetAttachment {
+        tenant: t(),
+        policy: name("p"),
+        attachment,
+        attached,
+    };
+    let map = TopicMap::new("a/#", "b/${device}/#").expect("a topic map");
+    let webhook = |step| Operation::Webhook(WebhookOperation { tenant: t(), name: name("w"), step });
+    let (url, sealed_secret) = (Some("https://hooks.example/a".to_owned()), Some(vec![1].into()));
+    let options = WebhookOptions { url, sealed_secret, batch_size: Some(1) };
+    vec![
+        set("message_access", "withhold"),
+        set("events", "on"),
+        set("revocation_url", "http://pki.example"),
+        set("quota_sessions", "7"),
+        Operation::set_setting("client_certificate".into(), None, Some("optional".into())),
+        Operation::SetCrlDiscovery { tenant: t(), enabled: true },
+        Operation::ApplyPolicy { tenant: t(), policy, attachment: Some(Attachment::Tenant), beside: None },
+        attach(Attachment::Label(name("site"), Some(name("hall 1"))), true),
+        attach(Attachment::Tenant, false),
+        attach(Attachment::Label(name("site"), Some(name("hall 1"))), false),
+        Operation::DeletePolicy { tenant: t(), policy: name("p") },
+        Operation::SetTopicMap { tenant: t(), map: map.clone(), set: true },
+        Operation::SetTopicMap { tenant: t(), map, set: false },
+        webhook(WebhookStep::Create("a/#".into(), options.clone())),
+        webhook(WebhookStep::Update(options)),
+        webhook(WebhookStep::Delete),
+        Operation::UseFeature { name: "member-search".into() },
+    ]
+}
+
+fn nodes(first: u64) -> Vec<Operation> {
+    let (node, kind) = (NodeId(2), NodeKind::Broker);
+    let new = |text, number| NewNode { name: name(text), kind, address: None, fingerprint: hash(number) };
+    let fence = |step| Operation::FenceNode { node, step };
+    let kept = |end| KeptFenceNode {
+        node,
+        name: "b".into(),
+        end,
+        sessions_cut: 1,
+        gate_micros: 2,
+        confirmed_micros: 3,
+        until: Some(END),
+        declared_dead_by: None,
+    };
+    let nodes = [FenceEnd::Confirmed, FenceEnd::Fenced, FenceEnd::Exited].map(kept).into();
+    let revision = Revision(first);
+    vec![
+        Operation::CreateJoinToken {
+            token: JoinToken { hash: [1; 32], kind, uses_left: Some(3), expires: END },
+        },
+        Operation::JoinNode { token: [1; 32], node: new("b", 4) },
+        fence(NodeFenceStep::Begin),
+        fence(NodeFenceStep::Complete(Revision(first + 2))),
+        fence(NodeFenceStep::Reverse),
+        Operation::SetNodeAddress { node, address: Some("127.0.0.1:7001".into()) },
+        Operation::SetDrain { node: name("b"), duration_ms: Some(60_000) },
+        Operation::SetDrain { node: name("b"), duration_ms: None },
+        Operation::Rebalance { share: 10, duration_ms: 60_000 },
+        Operation::KeepFences { fences: vec![KeptFence { revision, nodes }], until: revision },
+        fence(NodeFenceStep::DeclareDead("root".into())),
+        fence(NodeFenceStep::Remove),
+        Operation::JoinNode { token: [1; 32], node: new("c", 5) },
+        Operation::RemoveNode { node: NodeId(3) },
+        Operation::FoundMessages { replica: NodeId(1) },
+        Operation::Resize {
+            replicas: vec![Seat { name: name("replica"), address: "127.0.0.1:7000".into() }],
+        },
+        Operation::Expiry(ExpiryCommand::RenewReplica {
+            node: NodeId(1),
+            fingerprint: hash(6),
+            not_after: END,
+        }),
+        Operation::RotateTicketKeys { keys: SealedTicketKeys(vec![5]), replaces: None },
+    ]
+}
+
+fn access() -> Vec<Operation> {
+    let user = |text, number, tenant, shows| {
+        let (name, fingerprint) = (name(text), hash(number));
+        Administrator { name, role: Role::Operator, fingerprint, not_after: END, tenant, shows }
+    };
+    let (link, cookie, not_after) = (hash(7), hash(8), END);
+    let [action, subject, code, detail] = ["suspend", "device t/d", "forbidden", "why"].map(String::from);
+    vec![
+        Operation::AddAdministrator { administrator: user("a", 10, Some(t()), None) },
+        Operation::AddAdministrator { administrator: user("b", 11, None, Some(Shown::Token)) },
+        Operation::Expiry(ExpiryCommand::ReissueAdministrator(user("a", 12, Some(t()), None))),
+        Operation::RemoveAdministrator { name: name("a") },
+        Operation::AddAdministratorWithin { administrator: user("b", 13, Some(t()), None) },
+        Operation::RemoveAdministratorWithin { tenant: Some(t()), name: name("b") },
+        Operation::SignIn { step: SignInStep::Offer { link, certificate: hash(2), not_after } },
+        Operation::SignIn { step: SignInStep::Redeem { link, cookie, not_after } },
+        Operation::SignIn { step: SignInStep::Use { cookie } },
+        Operation::SignIn { step: SignInStep::End { cookie } },
+        Operation::RecordRefusal { action, subject, code, detail },
+    ]
+}
+
+fn issuance() -> Vec<Operation> {
+    let (spki, certificate) = (PKI.cas[4].parsed.spki.clone(), PKI.cas[4].der.clone());
+    let request = AuthorityRequest {
+        tenant: t(),
+        name: name("sub"),
+        csr: vec![1],
+        spki,
+        sealed_key: vec![2],
+        created: START,
+    };
+    let issuers = IssuerChain::new([PKI.cas[3].der.clone()]).expect("there is an issuer");
+    let chain = SignedChain { certificate, issuers, not_before: START, not_after: END };
+    let edition = revoq_rows::decode(&revoq_rows::encode(&(1, START, hash(1)))).expect("an edition");
+    let policy = Some(RenewalPolicy { authority: Some(name("own")), ttl_ms: DAY, accepts_external: true });
+    let proof = RenewalProof::Certificate(leaf(12, "d").fingerprint);
+    vec![
+        Operation::Subordinate(SubordinateOperation::Request(request.clone())),
+        Operation::Subordinate(SubordinateOperation::Cancel(t(), name("sub"))),
+        Operation::Subordinate(SubordinateOperation::Request(request)),
+        Operation::Subordinate(SubordinateOperation::Complete(t(), name("sub"), chain)),
+        Operation::PublishCrl(NewCrlEdition { tenant: t(), authority: name("own"), previous: None, edition }),
+        Operation::Expiry(ExpiryCommand::BuildIndex),
+        RenewalCommand::SetPolicy { tenant: t(), policy }.into(),
+        RenewalCommand::CreateToken { tenant: t(), device: name("d"), fingerprint: hash(9), not_after: END }
+            .into(),
+        RenewalCommand::DeleteToken { tenant: t(), device: name("d") }.into(),
+        RenewalCommand::Issue { certificate: leaf(13, "d").into(), proof }.into(),
+    ]
+}
+
+fn formats() -> Vec<Operation> {
+    let serial = |index| {
+        let NewCertificate { tenant, issuer, serial, .. } = leaf(index, "d");
+        RevokedSerial { tenant, issuer, serial, issuer_key: PKI.cas[0].parsed.spki.clone(), reason: REASON }
+    };
+    let crl = |step: CrlStep| step.on(&t(), &name("list"));
+    let entries = vec![list_issuer::entry(&serial(0).serial, Some(REASON))];
+    vec![
+        Operation::RevokeUnseenSerial { serial: serial(18), comment: "c".into() },
+        Operation::Repair {},
+        Operation::FinishLinking { tenant: t(), authority: name("ca"), scanned: Some(Revision(700)) },
+        Operation::RevokeSerial { serial: serial(0), comment: "c".into() },
+        Operation::PruneAudit { until: 2 },
+        JwtStep::FetchFailed { problem: "p".into(), expected: None }.on(&t(), &name("absent")),
+        crl(CrlStep::Configure { config: list_issuer::config(0) }),
+        crl(CrlStep::RecordFailure { problem: Some("p".into()) }),
+        crl(CrlStep::UpdateLockout {}),
+        crl(CrlStep::Sweep { id: Revision(1) }),
+        crl(CrlStep::Expect { version: CrlVersion::default() }),
+        crl(CrlStep::Recall { batch: CrlBatch { entries, are_issuers: false } }),
+        crl(CrlStep::IfUnchanged { configured: None, step: CrlStep::Reset {}.into() }),
+    ]
+}
+
+fn recovery(first: u64) -> Vec<Operation> {
+    let key = SealingKeyId(first);
+    let sealed = || SealedTicketKeys(key.label(vec![1]));
+    let rotate = |step| Operation::RotateKey { step };
+    let value =
+        SealedValue { table: SealedTable::Authorities, tenant: t(), name: name("own"), sealed: vec![4] };
+    let NewCertificate { id, tenant, device, authority, fingerprint, serial, not_after, .. } = leaf(14, "e");
+    let (issued, is_suspended, revision) = (START, true, Revision(first));
+    let recalled = RecalledCertificate {
+        id,
+        tenant,
+        device,
+        authority,
+        fingerprint,
+        serial,
+        not_after,
+        issued,
+        is_suspended,
+    };
+    let denial = Denial { fingerprint: hash(20), state: State::Revoked, reason: Some(REASON), not_after };
+    let node = cluster::replica(9);
+    let progress = Some(ReplayProgress { submitted: 1, unfinished: 0 });
+    vec![
+        rotate(KeyRotationStep::Begin),
+        rotate(KeyRotationStep::Activate { ticket_keys: sealed(), cluster_authority: sealed().0 }),
+        rotate(KeyRotationStep::Reseal(vec![(value, sealed().0.into())])),
+        rotate(KeyRotationStep::Finish(key)),
+        Operation::Restore { node, replicas: Vec::new(), ticket_keys: sealed(), revision, time: START },
+        Operation::Recall { certificate: recalled.into() },
+        Operation::RestoreCertificate { certificate: leaf(5, "e").into(), issued },
+        Operation::NoteReplay {
+            until: AuditHead { number: 999, hash: [1; 32] },
+            is_complete: true,
+            progress,
+        },
+        RecoveryStep::Force { kept: revision }.into(),
+        RecoveryStep::Deny(denial).into(),
+        RecoveryStep::AwaitCrl(t(), name("list")).into(),
+        RecoveryStep::NoteReport { repeated: 1, failed: 2 }.into(),
+        RecoveryStep::NoteCertificate(id, fingerprint).into(),
+        RecoveryStep::Announce(KnownIntermediate { tenant: t(), der: PKI.cas[1].der.clone() }).into(),
+        RecoveryStep::NoteReplay(None).into(),
+        Operation::MigrateToFormat4 {},
+        Operation::RecordCertificate { certificate: leaf(15, "e").into() },
+    ]
+}

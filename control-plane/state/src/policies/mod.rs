@@ -1,0 +1,5 @@
+//! Policies, their attachments, and topic maps.
+
+pub(crate) mod apply;
+pub(crate) mod keys;
+pub(crate) mod query;

@@ -1,0 +1,127 @@
+//! Policy queries.
+
+use std::collections::BTreeSet;
+
+use revoq_credentials::{
+    Attachment, DeviceName, Labels, Policy, PolicyName, TenantName, TenantPolicies, TopicMap,
+};
+use revoq_rows::{ReadError, Reader};
+
+use crate::keys;
+use crate::limits::{POLICIES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX};
+use crate::query::{row, rows};
+
+/// Looks up a policy.
+pub fn policy(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &PolicyName,
+) -> Result<Option<Policy>, ReadError> {
+    row(reader, &keys::policy(tenant, name))
+}
+
+/// The policies of a tenant, ordered by name. The number of policies per tenant is limited.
+pub fn policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Policy>, ReadError> {
+    rows(reader, keys::policies(tenant), POLICIES_PER_TENANT_MAX)
+}
+
+/// The number of a tenant's policies, and their total [size](Policy::size).
+pub fn policy_totals(reader: &dyn Reader, tenant: &TenantName) -> Result<(u64, u64), ReadError> {
+    if let Some(totals) = row(reader, &keys::policy_totals(tenant))? {
+        return Ok(totals);
+    }
+    let all = policies(reader, tenant)?;
+    Ok((all.len() as u64, all.iter().map(Policy::size).sum()))
+}
+
+/// Whether any attached policy allows `connect`. The likeliest policies are read first, so that the usual
+/// cost does not grow with their number.
+pub fn is_connect_allowed(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    let (of_tenant, all) = (keys::attached(tenant, &Attachment::Tenant), keys::attachments(tenant));
+    for (prefix, limit) in [(of_tenant, usize::MAX), (all.clone(), 8), (all, usize::MAX)] {
+        let attached: Vec<(Attachment, PolicyName)> = rows(reader, prefix, limit)?;
+        let mut seen = BTreeSet::new();
+        // Labels sort after devices.
+        for (_, name) in attached.iter().rev() {
+            if seen.insert(name)
+                && policy(reader, tenant, name)?.is_some_and(|policy| policy.allows_connect())
+            {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// The attachments of a tenant's policies, or of one policy. A limit bounds their number.
+pub fn attachments(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    policy: Option<&PolicyName>,
+) -> Result<Vec<(Attachment, PolicyName)>, ReadError> {
+    let mut all: Vec<(Attachment, PolicyName)> = rows(reader, keys::attachments(tenant), usize::MAX)?;
+    all.retain(|(_, name)| policy.is_none_or(|policy| policy == name));
+    Ok(all)
+}
+
+/// The names of the policies with this attachment, sorted.
+pub fn attached(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    attachment: &Attachment,
+) -> Result<Vec<PolicyName>, ReadError> {
+    let found: Vec<(Attachment, PolicyName)> =
+        rows(reader, keys::attached(tenant, attachment), POLICIES_PER_TENANT_MAX)?;
+    Ok(found.into_iter().map(|(_, policy)| policy).collect())
+}
+
+/// The number of policy attachments in a tenant.
+pub fn attachment_count(reader: &dyn Reader, tenant: &TenantName) -> Result<u64, ReadError> {
+    Ok(row(reader, &keys::attachment_count(tenant))?.unwrap_or_default())
+}
+
+/// A tenant's topic maps, ordered by client-side prefix. A limit bounds their number.
+pub fn topic_maps(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<TopicMap>, ReadError> {
+    rows(reader, keys::topic_maps(tenant), TOPIC_MAPS_PER_TENANT_MAX)
+}
+
+/// A tenant's policies, attachments and topic maps, as broker nodes see them.
+pub fn policies_in_force(reader: &dyn Reader, tenant: &TenantName) -> Result<TenantPolicies, ReadError> {
+    let mut all = TenantPolicies::default();
+    for policy in policies(reader, tenant)? {
+        all.set(policy);
+    }
+    for (attachment, policy) in attachments(reader, tenant, None)? {
+        all.attach(policy, attachment);
+    }
+    for map in topic_maps(reader, tenant)? {
+        all.set_map(map);
+    }
+    Ok(all)
+}
+
+/// The part of [`policies_in_force`] that decides for one client. Its cost does not depend on other clients.
+pub fn policies_of_client(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    device: Option<&DeviceName>,
+    labels: &Labels,
+) -> Result<TenantPolicies, ReadError> {
+    let mut part = TenantPolicies::default();
+    for map in topic_maps(reader, tenant)? {
+        part.set_map(map);
+    }
+    // Any attachment restricts every client of the tenant.
+    let mut first: Vec<(Attachment, PolicyName)> = rows(reader, keys::attachments(tenant), 1)?;
+    let Some((attachment, name)) = first.pop() else { return Ok(part) };
+    part.attach(name, attachment);
+    for attachment in TenantPolicies::attachments_of(device, labels) {
+        for name in attached(reader, tenant, &attachment)? {
+            if let Some(policy) = policy(reader, tenant, &name)? {
+                part.set(policy);
+            }
+            part.attach(name, attachment.clone());
+        }
+    }
+    Ok(part)
+}

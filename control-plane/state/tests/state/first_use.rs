@@ -1,0 +1,321 @@
+//! Certificates and devices that an external authority's first-use rule registers.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use revoq_credentials::*;
+use revoq_state::cluster::epoch;
+use revoq_state::*;
+
+use crate::epochs::{force, migrated};
+use crate::replay::{copy, replay, restore};
+use crate::support::*;
+
+fn rule(needs_approval: bool) -> FirstUse {
+    let site = (name("site"), "${dn.L}".parse().expect("a template"));
+    FirstUse::new(needs_approval, Template::common_name(), [site].into()).expect("a rule")
+}
+
+/// Returns a control plane with the external authority `factory`, which has a first-use rule.
+fn plane(needs_approval: bool) -> TestControlPlane {
+    let mut plane = TestControlPlane::new();
+    trust(&mut plane, "factory", Some(rule(needs_approval)));
+    plane
+}
+
+fn trust(plane: &mut TestControlPlane, named: &str, first_use: Option<FirstUse>) {
+    let external = Authority { sealed_key: None, first_use, ..authority("default", named) };
+    plane.run(Operation::CreateAuthority { authority: external }).expect("trusts");
+}
+
+fn newcomer(
+    plane: &TestControlPlane,
+    device: &str,
+    number: u32,
+    by: &str,
+    needs_approval: bool,
+) -> NewCertificate {
+    let labels = [(name("site"), name("north"))].into();
+    let taken = Taken { needs_approval, labels, twin: None };
+    NewCertificate {
+        authority: Some(name(by)),
+        registration: Some(Registration::default()),
+        taken: Some(taken),
+        ..certificate("default", device, number, None, plane.time)
+    }
+}
+
+fn register(plane: &mut TestControlPlane, new: &NewCertificate) -> Result<Outcome, Refusal> {
+    plane.run(Operation::AddCertificate { certificate: Box::new(new.clone()) })
+}
+
+fn refused(plane: &mut TestControlPlane, new: &NewCertificate, expected: &str) {
+    let refusal = register(plane, new).expect_err(expected).to_string();
+    assert!(refusal.contains(expected), "{refusal}");
+}
+
+fn device_row(plane: &TestControlPlane, named: &str) -> Device {
+    let found = query::device(&plane.store, &TenantName::default(), &name(named));
+    found.expect("reads").expect("exists")
+}
+
+fn awaits_approval(plane: &TestControlPlane, new: &NewCertificate) -> bool {
+    let row = plane.certificate(new).expect("exists");
+    query::awaits_approval(&plane.store, &row).expect("reads")
+}
+
+#[test]
+fn the_first_certificate_creates_the_device_and_others_join_it() {
+    let mut plane = plane(false);
+    let (first, second) =
+        (newcomer(&plane, "pump", 1, "factory", false), newcomer(&plane, "pump", 2, "factory", false));
+    for new in [&first, &second] {
+        register(&mut plane, new).expect("registers");
+        assert_eq!(plane.last_entry().action, "register.on-first-use");
+        assert_eq!((plane.verdict(new), plane.state(new)), (AdmissionVerdict::Allow, State::Inactive));
+    }
+    let device = device_row(&plane, "pump");
+    assert_eq!((device.made_by, device.certificates), (Some(name("factory")), 2));
+    assert_eq!(device.labels, [(name("site"), name("north"))].into());
+}
+
+#[test]
+fn a_rule_cannot_claim_a_device_that_it_did_not_create() {
+    let mut plane = plane(false);
+    trust(&mut plane, "other", Some(rule(false)));
+    plane.run(create_device("default", "created", &[])).expect("creates");
+    plane.add("issued", 1, Some("ca"));
+    let of_other = newcomer(&plane, "taken", 2, "other", false);
+    register(&mut plane, &of_other).expect("registers");
+    for (number, device) in (10..).zip(["created", "issued", "taken"]) {
+        let new = newcomer(&plane, device, number, "factory", false);
+        refused(&mut plane, &new, &format!("`revoqctl certificate register '{device}' FILE`"));
+        let by_hand = NewCertificate { taken: None, ..new };
+        register(&mut plane, &by_hand).expect("manual registration is allowed");
+    }
+}
+
+#[test]
+fn reactivation_approves_a_pending_certificate() {
+    let mut plane = plane(true);
+    let new = newcomer(&plane, "pump", 1, "factory", true);
+    register(&mut plane, &new).expect("registers");
+    assert_eq!(plane.last_entry().action, "register.on-approval");
+    assert_eq!(plane.verdict(&new), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Suspended)));
+    assert!(awaits_approval(&plane, &new) && device_row(&plane, "pump").status == Status::ACTIVE);
+    plane.transition(Selector::Id(new.id), Transition::Reactivate).expect("approves");
+    assert_eq!((plane.verdict(&new), plane.state(&new)), (AdmissionVerdict::Allow, State::Inactive));
+    plane.transition(Selector::Id(new.id), Transition::Suspend).expect("suspends");
+    assert!(!awaits_approval(&plane, &new), "a later suspension is not a pending approval");
+    plane.transition(Selector::Id(new.id), Transition::Delete).expect("deletes");
+}
+
+#[test]
+fn first_use_does_not_bypass_a_denial() {
+    let mut plane = plane(false);
+    let new = |plane: &TestControlPlane, number| newcomer(plane, "pump", number, "factory", false);
+    let first = new(&plane, 1);
+    register(&mut plane, &first).expect("registers");
+    plane.transition(Selector::Id(first.id), Transition::Delete).expect("deletes");
+    refused(
+        &mut plane,
+        &first,
+        "was deleted; to let it in again: `revoqctl certificate register 'pump' FILE`",
+    );
+
+    plane.transition(device("pump"), Transition::Suspend).expect("suspends");
+    let second = new(&plane, 2);
+    register(&mut plane, &second).expect("joins the device");
+    assert_eq!(plane.verdict(&second), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Suspended)));
+    plane.transition(device("pump"), REVOKE).expect("revokes");
+    let third = new(&plane, 3);
+    refused(&mut plane, &third, "device default/pump is revoked");
+
+    let other = newcomer(&plane, "valve", 4, "factory", false);
+    plane.transition(authority_selector("factory"), Transition::Suspend).expect("suspends");
+    refused(&mut plane, &other, "authority default/factory is suspended");
+    plane.transition(authority_selector("factory"), Transition::Reactivate).expect("reactivates");
+    plane.transition(Selector::Tenant(TenantName::default()), REVOKE).expect("revokes");
+    refused(&mut plane, &other, "tenant default is revoked");
+}
+
+#[test]
+fn a_malleated_signature_does_not_bypass_a_denial() {
+    let mut plane = plane(false);
+    let first = newcomer(&plane, "pump", 1, "factory", false);
+    register(&mut plane, &first).expect("registers");
+    let twin = newcomer(&plane, "pump", 2, "factory", false);
+    let taken = Taken { needs_approval: false, labels: Labels::new(), twin: Some(first.fingerprint) };
+    let twin = NewCertificate { taken: Some(taken), ..twin };
+    refused(&mut plane, &twin, &format!("is certificate {} with another signature", first.id));
+    plane.transition(Selector::Id(first.id), REVOKE).expect("revokes");
+    refused(&mut plane, &twin, "with another signature");
+    plane.transition(Selector::Id(first.id), Transition::Delete).expect("deletes");
+    refused(&mut plane, &twin, "was deleted");
+}
+
+#[test]
+fn the_current_rule_applies() {
+    let mut plane = plane(false);
+    let new = newcomer(&plane, "pump", 1, "factory", false);
+    for first_use in [Some(rule(true)), None] {
+        let (tenant, authority) = (TenantName::default(), name("factory"));
+        plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("changes the rule");
+        refused(&mut plane, &new, "has another rule for certificates that are not registered");
+    }
+    let entry = query::audit(&plane.store, 0, 1_000).expect("reads");
+    let entry = entry.iter().find(|entry| entry.action == "authority.registration").expect("exists");
+    assert_eq!(entry.before, "registration on-first-use, device ${cn}, label site=${dn.L}");
+    assert_eq!(entry.after, "registration on-approval, device ${cn}, label site=${dn.L}");
+
+    let (tenant, authority, first_use) = (TenantName::default(), name("ca"), Some(rule(false)));
+    let refusal =
+        plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect_err("not external");
+    assert!(refusal.to_string().contains("give the rule to an external authority"), "{refusal}");
+}
+
+#[test]
+fn only_rules_need_the_feature() {
+    let mut plane = TestControlPlane::new();
+    let features = |plane: &TestControlPlane| query::features(&plane.store).expect("reads");
+    trust(&mut plane, "factory", None);
+    plane.add("pump", 1, None);
+    assert!(features(&plane).is_empty());
+    trust(&mut plane, "line", Some(rule(false)));
+    assert_eq!(features(&plane), ["first-use"]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_device_accepts_first_use_certificates_only_from_its_creator(
+        steps in proptest::collection::vec((0..5_u8, 0..3_usize, 0..2_usize), 1..60),
+    ) {
+        let mut plane = plane(false);
+        trust(&mut plane, "other", Some(rule(false)));
+        let mut makers: BTreeMap<&str, Option<&str>> = BTreeMap::new();
+        for (number, (kind, at, by)) in (1..).zip(steps) {
+            let (of, by) = (["d1", "d2", "d3"][at], ["factory", "other"][by]);
+            match kind {
+                0 => {
+                    let created = plane.run(create_device("default", of, &[])).is_ok();
+                    prop_assert_eq!(created, !makers.contains_key(of));
+                    makers.entry(of).or_insert(None);
+                }
+                1 => {
+                    let deleted = plane.transition(device(of), Transition::Delete).is_ok();
+                    prop_assert_eq!(deleted, makers.remove(of).is_some());
+                }
+                _ => {
+                    let new = newcomer(&plane, of, number, by, false);
+                    let is_taken = *makers.entry(of).or_insert(Some(by)) == Some(by);
+                    prop_assert_eq!(register(&mut plane, &new).is_ok(), is_taken, "{} by {}", of, by);
+                }
+            }
+        }
+    }
+}
+
+#[derive(minicbor::Encode)]
+struct ReleasedDevice {
+    #[n(0)]
+    tenant: TenantName,
+    #[n(1)]
+    name: DeviceName,
+    #[n(2)]
+    labels: Labels,
+    #[n(3)]
+    status: Status,
+    #[n(4)]
+    created: Millis,
+    #[n(5)]
+    certificates: u32,
+}
+
+#[test]
+fn rows_without_a_rule_keep_their_released_encoding() {
+    let mut plane = TestControlPlane::new();
+    plane.add("pump", 1, None);
+    let Device { tenant, name, labels, status, created, certificates, .. } = device_row(&plane, "pump");
+    let released = ReleasedDevice { tenant, name, labels, status, created, certificates };
+    let encoded = minicbor::to_vec(device_row(&plane, "pump")).expect("encodes");
+    assert_eq!(encoded, minicbor::to_vec(released).expect("encodes"));
+    // An array's first byte says how many fields follow.
+    let fields = |bytes: Vec<u8>| bytes[0] - 0x80;
+    let external = Authority { sealed_key: None, ..authority("default", "factory") };
+    assert_eq!(fields(minicbor::to_vec(authority("default", "ca")).expect("encodes")), 9);
+    assert_eq!(fields(minicbor::to_vec(&external).expect("encodes")), 8);
+    assert_eq!(fields(minicbor::to_vec(AuthorityView::from(&external)).expect("encodes")), 9);
+    assert_eq!(fields(minicbor::to_vec(Registration::default()).expect("encodes")), 2);
+    let certificate = certificate("default", "pump", 1, None, START);
+    assert_eq!(fields(minicbor::to_vec(certificate).expect("encodes")), 12);
+}
+
+#[test]
+fn a_rule_can_accept_existing_devices_that_have_its_labels() {
+    let mut plane = plane(false);
+    let accepting = rule(false).with_options(FirstUseOptions { existing_devices: true, direct_only: false });
+    let (tenant, first_use) = (TenantName::default(), Some(accepting.clone()));
+    let operation = Operation::SetFirstUse { tenant, authority: name("second"), first_use };
+    assert!(operation.features().any(|feature| feature == Feature::FirstUseOptions));
+    trust(&mut plane, "second", Some(accepting));
+    let first = newcomer(&plane, "pump", 1, "factory", false);
+    register(&mut plane, &first).expect("creates the device");
+    let second = newcomer(&plane, "pump", 2, "second", false);
+    for labels in [Labels::new(), [(name("site"), name("south"))].into()] {
+        let taken = Some(Taken { needs_approval: false, labels, twin: None });
+        refused(&mut plane, &NewCertificate { taken, ..second.clone() }, "did not make it");
+    }
+    register(&mut plane, &second).expect("has the same labels");
+}
+
+#[test]
+fn a_lost_registration_does_not_outlive_the_denial_of_its_device() {
+    let label = Selector::Label { tenant: TenantName::default(), key: name("site"), value: name("north") };
+    for (selector, transition) in
+        [(device("pump"), Transition::Delete), (label.clone(), REVOKE), (label, Transition::Suspend)]
+    {
+        let mut plane = migrated();
+        trust(&mut plane, "factory", Some(rule(false)));
+        let [kept, lost, unrelated] = [("pump", 1), ("pump", 2), ("valve", 3)]
+            .map(|(of, number)| newcomer(&plane, of, number, "factory", false));
+        register(&mut plane, &kept).expect("registers");
+        force(&mut plane);
+        plane.transition(selector.clone(), transition).expect("denies");
+        plane.time = plane.time.plus(1);
+        for new in [newcomer(&plane, "pump", 4, "factory", false), unrelated] {
+            register(&mut plane, &new).expect("it is newer than the recovery, or of another device");
+        }
+        refused(&mut plane, &lost, "predates a recovery");
+        if transition == Transition::Suspend {
+            plane.transition(selector, Transition::Reactivate).expect("reactivates");
+            register(&mut plane, &lost).expect("the suspension has ended");
+        } else {
+            register(&mut plane, &NewCertificate { taken: None, ..lost }).expect("this is a new grant");
+        }
+    }
+}
+
+#[test]
+fn each_recovery_puts_rules_in_doubt_until_they_are_set_again() {
+    let in_doubt =
+        |plane: &TestControlPlane| epoch::unconfirmed_rules(&plane.store, None).expect("reads").len();
+    let mut plane = migrated();
+    let backup = copy(&plane);
+    trust(&mut plane, "factory", Some(rule(false)));
+    trust(&mut plane, "approved", Some(rule(true)));
+    assert_eq!(in_doubt(&plane), 0);
+    let mut restored = restore(&backup);
+    replay(&mut restored, &plane);
+    assert_eq!(in_doubt(&restored), 1, "a replay confirms nothing");
+    for _ in 0..2 {
+        force(&mut plane);
+        assert_eq!(in_doubt(&plane), 1);
+        let (tenant, authority, first_use) = (TenantName::default(), name("factory"), Some(rule(false)));
+        plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("confirms");
+        assert_eq!(in_doubt(&plane), 0);
+    }
+    trust(&mut plane, "later", Some(rule(false)));
+    assert_eq!(in_doubt(&plane), 0);
+}

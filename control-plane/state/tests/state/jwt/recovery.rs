@@ -1,0 +1,36 @@
+//! The denials of JWTs that a broker node reports after a forced recovery.
+
+use revoq_state::cluster::epoch;
+
+use super::*;
+use crate::epochs::{force, report};
+
+#[test]
+fn reported_denials_outlast_a_key_fetch_and_a_reactivation_of_the_device() {
+    type Deny = fn(&mut TestControlPlane) -> Result<Outcome, Refusal>;
+    let denials: [Deny; 5] = [
+        |lost| run(lost, revoke("1")),
+        |lost| run(lost, change(Transition::Suspend)),
+        |lost| run(lost, JwtStep::RemoveKey { thumbprint: secret_key(SECRET).thumbprint() }),
+        |lost| run(lost, configure(JwtIssuerConfig { audiences: vec!["other".to_owned()], ..config() })),
+        |lost| lost.transition(device("pump"), Transition::Delete),
+    ];
+    for (number, deny) in denials.into_iter().enumerate() {
+        let (mut lost, token) = (migrated(plane()), token(&json!({})));
+        lost.run(create_device("default", "pump", &[("site", "north")])).expect("creates");
+        let mut survivor = crate::replay::copy(&lost);
+        deny(&mut lost).expect("denies");
+        force(&mut survivor);
+        assert_result(&survivor, &token, "OK");
+        report(&mut survivor, &lost.view, &epoch::ChangesSinceRecovery::default());
+        let keys = vec![secret_key(SECRET), secret_key(&[7; 32])];
+        run(&mut survivor, JwtStep::Fetched { keys, expected: None }).expect("fetches");
+        for transition in [Transition::Suspend, Transition::Reactivate] {
+            survivor.transition(device("pump"), transition).expect("changes");
+        }
+        let label =
+            Selector::Label { tenant: TenantName::default(), key: name("site"), value: name("north") };
+        survivor.transition(label, Transition::Reactivate).expect("selects the device's JWTs");
+        assert!(evaluate(&survivor, &token).is_err(), "denial {number} was lifted");
+    }
+}

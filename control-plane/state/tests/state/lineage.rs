@@ -1,0 +1,308 @@
+//! Denials reach successors, and the certificates whose rows a recovery lost.
+
+use revoq_credentials::lineage::{BACKDATED_MS, tagged_serial};
+use revoq_credentials::*;
+use revoq_state::certificates::renewal;
+use revoq_state::query::lineages;
+use revoq_state::*;
+
+use crate::renewal::{connect, migrate, renew, renew_and_connect, start, start_in_format_3};
+use crate::replay::{copy, replay, restore};
+use crate::support::*;
+
+const SUPERSEDE: Transition = Transition::Revoke(RevocationReason::Superseded);
+const UNSPECIFIED: Transition = Transition::Revoke(RevocationReason::Unspecified);
+const DENIALS: [Transition; 4] = [Transition::Suspend, UNSPECIFIED, REVOKE, Transition::Delete];
+
+/// Issues a certificate from the authority `old`, and renews it twice with `ca`. Returns the first and last.
+fn exchange(plane: &mut TestControlPlane) -> (NewCertificate, NewCertificate) {
+    plane.run(create_authority("default", "old")).expect("creates");
+    let first = plane.add("pump", 1, Some("old"));
+    plane.time = plane.time.plus(DAY);
+    let second = renew_and_connect(plane, &first);
+    (first, renew_and_connect(plane, &second))
+}
+
+fn issued_before(authority: Option<&str>, time: Millis) -> Selector {
+    Selector::IssuedBefore { tenant: TenantName::default(), authority: authority.map(name), time }
+}
+
+fn verdict(plane: &TestControlPlane, certificate: &NewCertificate) -> AdmissionVerdict {
+    let mut principal = principal(certificate);
+    if let TransportCredential::Certificate { not_before, .. } = &mut principal.credential {
+        *not_before = certificate.not_before;
+    }
+    plane.view.verdict(&principal, plane.time)
+}
+
+/// Decides as a broker node does, which has an unknown certificate recorded first.
+fn admits(plane: &mut TestControlPlane, certificate: &NewCertificate) -> bool {
+    if verdict(plane, certificate) == AdmissionVerdict::Deny(RejectionCause::Unrecorded) {
+        plane
+            .run(Operation::RecordCertificate { certificate: Box::new(certificate.clone()) })
+            .expect("records");
+    }
+    verdict(plane, certificate) == AdmissionVerdict::Allow
+}
+
+#[test]
+fn every_denial_of_an_authority_but_superseded_reaches_successors_in_one_change() {
+    let (mut base, unrelated) = start();
+    let (_, last) = exchange(&mut base);
+    for transition in DENIALS {
+        let mut plane = copy(&base);
+        plane.transition(authority_selector("old"), transition).expect("denies");
+        assert_eq!(plane.changes().len(), 1);
+        assert!(plane.affected.iter().any(|affected| affected.concerns(&principal(&last))));
+        let affected = lineages::affected_by(&base.store, plane.changes()).expect("reads");
+        assert_eq!(affected.iter().map(|one| one.certificates).sum::<u64>(), 1);
+        assert_eq!(plane.view.ends_session(&principal(&last)), transition != Transition::Suspend);
+        assert!(!admits(&mut plane, &last) && renew(&mut plane, &last).is_err(), "{transition}");
+        assert!(admits(&mut plane, &unrelated));
+    }
+}
+
+#[test]
+fn a_retired_predecessor_spares_its_successors_until_it_is_denied_again() {
+    let (mut base, _) = start();
+    let (first, last) = exchange(&mut base);
+    base.transition(authority_selector("old"), SUPERSEDE).expect("retires");
+    let mut deleted = copy(&base);
+    deleted.transition(Selector::Id(first.id), Transition::Delete).expect("deletes");
+    deleted.transition(authority_selector("old"), Transition::Delete).expect("deletes");
+    let by_time = [None, Some("old")].map(|authority| issued_before(authority, START.plus(1)));
+    for selector in [authority_selector("old"), Selector::Id(first.id)].into_iter().chain(by_time) {
+        for mut plane in [copy(&base), copy(&deleted)] {
+            assert!(admits(&mut plane, &last));
+            for transition in [Transition::Suspend, Transition::Reactivate, UNSPECIFIED] {
+                plane.transition(selector.clone(), transition).expect("changes");
+                assert_eq!(
+                    admits(&mut plane, &last),
+                    transition == Transition::Reactivate,
+                    "{transition} {selector}"
+                );
+                assert!(!admits(&mut plane, &first));
+            }
+            for transition in [SUPERSEDE, Transition::Reactivate, Transition::Delete] {
+                let _ = plane.transition(selector.clone(), transition);
+                assert!(!admits(&mut plane, &last), "{transition} {selector}");
+            }
+        }
+    }
+}
+
+#[test]
+fn superseding_or_deleting_a_suspended_predecessor_frees_no_successor() {
+    let (mut base, _) = start();
+    base.run(create_authority("default", "old")).expect("creates");
+    let first = base.add("pump", 1, Some("old"));
+    let unused = renew(&mut base, &first).expect("renews");
+    for selector in [Selector::Id(first.id), authority_selector("old")] {
+        let mut plane = copy(&base);
+        for transition in [Transition::Suspend, SUPERSEDE, Transition::Delete, Transition::Reactivate] {
+            plane.transition(selector.clone(), transition).expect("changes");
+            assert_eq!(
+                admits(&mut plane, &unused),
+                transition == Transition::Reactivate,
+                "{transition} {selector}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_predecessor_that_is_registered_again_keeps_its_successors() {
+    let (mut plane, _) = start();
+    let first = plane.add("pump", 1, None);
+    let second = renew_and_connect(&mut plane, &first);
+    plane.transition(Selector::Id(first.id), Transition::Delete).expect("deletes");
+    let again = NewCertificate { id: CertificateId([1; 16]), ..first };
+    plane.run(Operation::AddCertificate { certificate: Box::new(again.clone()) }).expect("registers");
+    assert!(admits(&mut plane, &again) && admits(&mut plane, &second));
+    let mut released = copy(&plane);
+    released.transition(Selector::Id(second.id), Transition::Delete).expect("deletes");
+    assert!(admits(&mut released, &again) && released.certificate(&again).is_some());
+    plane.transition(Selector::Fingerprint(again.fingerprint), REVOKE).expect("revokes");
+    assert!(!admits(&mut plane, &second));
+}
+
+#[test]
+fn an_upgrade_applies_earlier_compromises_and_reports_other_denials() {
+    let (mut base, _) = start_in_format_3();
+    let (first, last) = exchange(&mut base);
+    let mut forgotten = copy(&base);
+    forgotten.transition(Selector::Id(first.id), Transition::Delete).expect("deletes");
+    let spared = |plane: &TestControlPlane| lineages::spared_by_upgrade(&plane.store, None).expect("reads");
+    for (transition, base) in
+        DENIALS.into_iter().chain([SUPERSEDE]).flat_map(|of| [(of, &base), (of, &forgotten)])
+    {
+        let mut plane = copy(base);
+        plane.transition(authority_selector("old"), transition).expect("denies");
+        assert!(admits(&mut plane, &last));
+        migrate(&mut plane);
+        assert_eq!(admits(&mut plane, &last), transition != REVOKE, "{transition:?}");
+        if [REVOKE, SUPERSEDE].contains(&transition) {
+            assert_eq!(spared(&plane), []);
+            continue;
+        }
+        assert_eq!(spared(&plane), [("authority default/old".to_owned(), 1)]);
+        for decision in [SUPERSEDE, UNSPECIFIED] {
+            let mut plane = copy(&plane);
+            plane.transition(authority_selector("old"), decision).expect("decides");
+            assert_eq!((admits(&mut plane, &last), spared(&plane)), (decision == SUPERSEDE, Vec::new()));
+        }
+    }
+}
+
+/// A certificate that the lost cluster issued a day after the backup. It has no tag, as in release 0.3.0.
+fn lost(backup: &TestControlPlane, device: &str, number: u32) -> NewCertificate {
+    certificate("default", device, number, Some("ca"), backup.time.plus(DAY - BACKDATED_MS))
+}
+
+fn tagged(new: NewCertificate, predecessor: Option<&NewCertificate>) -> NewCertificate {
+    let serial = tagged_serial(new.id.0.map(|byte| byte | 1), predecessor.map(|old| &old.fingerprint));
+    NewCertificate { serial: Serial::from_bytes(&serial).expect("a serial"), ..new }
+}
+
+/// Restores a backup after two days, and opens the cluster after replaying the audit log of `log`.
+fn recover(backup: &TestControlPlane, log: &TestControlPlane) -> TestControlPlane {
+    let mut plane = restore(&TestControlPlane { time: backup.time.plus(2 * DAY), ..copy(backup) });
+    assert_eq!(replay(&mut plane, log), Vec::<String>::new());
+    let until = query::audit_head(&log.store).expect("reads").expect("entries");
+    plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("opens");
+    plane
+}
+
+#[test]
+fn every_denial_reaches_a_lost_certificate_before_and_after_it_is_recorded() {
+    let (mut backup, _) = start();
+    let (first, last) = exchange(&mut backup);
+    let label = Selector::Label { tenant: TenantName::default(), key: name("hall"), value: name("3") };
+    let by_time = issued_before(Some("ca"), backup.time.plus(2 * DAY));
+    let policy = Some(renewal::RenewalPolicy { authority: None, ttl_ms: DAY, accepts_external: false });
+    backup
+        .run(renewal::RenewalCommand::SetPolicy { tenant: TenantName::default(), policy }.into())
+        .expect("sets");
+    let untagged = lost(&backup, "pump", 100);
+    for selector in [
+        device("pump"),
+        label,
+        by_time,
+        Selector::Id(last.id),
+        authority_selector("old"),
+        Selector::Id(first.id),
+    ] {
+        for transition in
+            DENIALS.into_iter().filter(|of| (*of, &selector) != (Transition::Delete, &Selector::Id(first.id)))
+        {
+            for (new, is_recorded) in [&untagged, &tagged(untagged.clone(), Some(&last))]
+                .into_iter()
+                .flat_map(|new| [(new, false), (new, true)])
+            {
+                let mut plane = recover(&backup, &backup);
+                assert!(!is_recorded || admits(&mut plane, new));
+                plane.transition(selector.clone(), transition).expect("denies");
+                if (&selector, transition) == (&device("pump"), Transition::Delete) {
+                    plane.run(create_device("default", "pump", &[])).expect("creates it again");
+                }
+                assert!(!admits(&mut plane, new), "{transition} {selector} {is_recorded}");
+                if transition == Transition::Suspend {
+                    plane.transition(selector.clone(), Transition::Reactivate).expect("reactivates");
+                    assert!(admits(&mut plane, new), "{selector} {is_recorded}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_lost_certificate_renews_and_its_tag_keeps_it_apart_from_other_certificates() {
+    let (mut backup, first) = start();
+    let (_, other) = exchange(&mut backup);
+    let mut plane = recover(&backup, &backup);
+    assert_eq!(verdict(&plane, &other), AdmissionVerdict::Allow, "a recorded certificate needs no lookup");
+    let [renewed, direct] =
+        [tagged(lost(&backup, "pump", 100), Some(&first)), tagged(lost(&backup, "new", 101), None)];
+    plane.transition(authority_selector("old"), REVOKE).expect("revokes");
+    assert!(admits(&mut plane, &renewed) && admits(&mut plane, &direct));
+    connect(&mut plane, &renewed);
+    assert!(plane.view.is_superseded(&principal(&first)));
+    plane.transition(Selector::Id(direct.id), REVOKE).expect("revokes");
+    let mut again = recover(&backup, &plane);
+    assert!(admits(&mut again, &renewed) && !admits(&mut again, &direct));
+    let next = renew(&mut again, &renewed).expect("renews");
+    assert_eq!(verdict(&again, &next), AdmissionVerdict::Allow);
+}
+
+#[test]
+fn a_certificate_whose_predecessor_is_lost_too_needs_approval_and_is_linked_later() {
+    let (backup, _) = start();
+    let mut plane = recover(&backup, &backup);
+    let first = tagged(lost(&backup, "new", 100), None);
+    let second = tagged(lost(&backup, "new", 101), Some(&first));
+    assert!(!admits(&mut plane, &second));
+    plane.transition(Selector::Id(second.id), Transition::Reactivate).expect("approves");
+    assert!(admits(&mut plane, &second) && admits(&mut plane, &first));
+    plane.transition(Selector::Id(first.id), REVOKE).expect("revokes");
+    assert!(!admits(&mut plane, &second));
+}
+
+#[test]
+fn another_certificate_of_the_device_does_not_replace_the_approval() {
+    let (backup, _) = start();
+    let mut plane = recover(&backup, &backup);
+    assert!(!admits(&mut plane, &tagged(lost(&backup, "pump", 101), Some(&lost(&backup, "pump", 100)))));
+    assert!(!admits(&mut recover(&backup, &backup), &lost(&backup, "pump", 101)));
+
+    plane.time = plane.time.plus(DAY);
+    let unrelated = Box::new(certificate("default", "new", 102, None, START));
+    plane.run(Operation::AddCertificate { certificate: unrelated }).expect("registers");
+    assert!(!admits(&mut plane, &lost(&backup, "new", 103)));
+}
+
+#[test]
+fn superseding_a_lost_certificate_that_was_suspended_frees_no_successor() {
+    let (backup, _) = start();
+    let mut plane = recover(&backup, &backup);
+    let first = tagged(lost(&backup, "new", 100), None);
+    let second = tagged(certificate("default", "new", 101, Some("ca"), backup.time.plus(DAY)), Some(&first));
+    for transition in [Transition::Suspend, SUPERSEDE] {
+        plane.transition(issued_before(None, backup.time.plus(DAY + 1)), transition).expect("denies");
+    }
+    assert!(!admits(&mut plane, &first) && !admits(&mut plane, &second));
+    plane.transition(Selector::Id(first.id), Transition::Reactivate).expect("reactivates");
+    assert!(admits(&mut plane, &second));
+}
+
+#[test]
+fn denying_a_device_reaches_a_certificate_that_a_wrong_clock_placed_outside_the_gap() {
+    let (backup, _) = start();
+    let stray = certificate("default", "pump", 100, Some("ca"), START.minus(DAY));
+    for transition in DENIALS {
+        let mut plane = recover(&backup, &backup);
+        plane.transition(device("pump"), transition).expect("denies");
+        assert!(plane.affected.iter().any(|affected| affected.concerns(&principal(&stray))));
+        if transition == Transition::Delete {
+            plane.time = plane.time.plus(DAY);
+            let new = plane.add("pump", 101, Some("ca"));
+            assert_eq!(verdict(&plane, &new), AdmissionVerdict::Allow);
+        }
+        assert!(!admits(&mut plane, &stray), "{transition}");
+    }
+}
+
+#[test]
+fn an_upgrade_applies_the_denials_since_an_earlier_restore_to_lost_certificates() {
+    let (mut backup, _) = start_in_format_3();
+    backup.run(create_device("default", "valve", &[])).expect("creates");
+    let new = tagged(lost(&backup, "valve", 100), None);
+    for selector in [device("valve"), issued_before(None, START.plus(2 * DAY))] {
+        for transition in DENIALS {
+            let mut plane = recover(&backup, &backup);
+            plane.transition(selector.clone(), transition).expect("denies");
+            assert!(admits(&mut plane, &new));
+            migrate(&mut plane);
+            assert!(!admits(&mut plane, &new), "{transition} {selector}");
+        }
+    }
+}
