@@ -92,14 +92,3 @@ pub enum NodeFenceStep {
     #[n(4)]
     Remove,
 }
-
-impl NodeFenceStep {
-    /// The action in the audit log. The text is frozen.
-    pub fn action(&self) -> &'static str {
-        match self {
-            NodeFenceStep::Begin | NodeFenceStep::Complete(_) | NodeFenceStep::Reverse => NODE_FENCE_ACTION,
-            NodeFenceStep::DeclareDead(_) => "node.declare-dead",
-            NodeFenceStep::Remove => "node.remove",
-        }
-    }
-}

@@ -45,23 +45,10 @@ pub enum SubordinateOperation {
 }
 
 impl SubordinateOperation {
-    pub(crate) fn action(&self) -> &'static str {
-        match self {
-            SubordinateOperation::Request(_) => "authority.request",
-            SubordinateOperation::Cancel(..) => "authority.cancel-request",
-            SubordinateOperation::Complete(..) => "authority.complete",
-        }
-    }
-
     pub(crate) fn subject(&self) -> String {
         let (SubordinateOperation::Request(AuthorityRequest { tenant, name, .. })
         | SubordinateOperation::Cancel(tenant, name)
         | SubordinateOperation::Complete(tenant, name, _)) = self;
         format!("authority {tenant}/{name}")
-    }
-
-    /// A request contains a key, so the audit log must not store it.
-    pub(crate) fn is_replayable(&self) -> bool {
-        !matches!(self, SubordinateOperation::Request(_))
     }
 }

@@ -2,8 +2,8 @@
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::{
-    Administrator, AuthorityName, CertificateId, DeviceName, Feature, Fingerprint, Millis, NodeId, Serial,
-    Taken, TenantName,
+    Administrator, AuthorityName, CertificateId, DeviceName, Fingerprint, Millis, NodeId, Serial, Taken,
+    TenantName,
 };
 
 use super::rows::Registration;
@@ -91,29 +91,4 @@ pub enum ExpiryCommand {
     /// Replaces the certificate of the administrator with this name, tenant and role.
     #[n(2)]
     ReissueAdministrator(#[n(0)] Administrator),
-}
-
-impl ExpiryCommand {
-    pub(crate) fn action(&self) -> &'static str {
-        match self {
-            ExpiryCommand::BuildIndex => "expiry.index",
-            ExpiryCommand::RenewReplica { .. } => RENEW_REPLICA_ACTION,
-            ExpiryCommand::ReissueAdministrator(_) => "administrator.reissue",
-        }
-    }
-
-    pub(crate) fn subject(&self) -> String {
-        match self {
-            ExpiryCommand::BuildIndex => "cluster".to_owned(),
-            ExpiryCommand::RenewReplica { node, .. } => format!("node {node}"),
-            ExpiryCommand::ReissueAdministrator(new) => format!("administrator {}", new.full_name()),
-        }
-    }
-
-    pub(crate) fn feature(&self) -> Feature {
-        match self {
-            ExpiryCommand::BuildIndex => Feature::ExpiryIndex,
-            _ => Feature::CertificateReissue,
-        }
-    }
 }

@@ -12,8 +12,7 @@ use minicbor::{Decode, Encode};
 use revoq_credentials::lineage::LineageId;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::{
-    AuditEntry, AuthorityName, CertificateId, DeviceName, Fingerprint, Millis, RevocationReason, Selector,
-    Status, TenantName, Transition,
+    AuditEntry, AuthorityName, CertificateId, DeviceName, Fingerprint, Millis, Status, TenantName,
 };
 
 use super::command::NewCertificate;
@@ -189,49 +188,6 @@ impl From<RenewalCommand> for Operation {
 }
 
 impl RenewalCommand {
-    /// See [`Operation::action`].
-    pub(crate) fn action(&self) -> &'static str {
-        match self {
-            RenewalCommand::SetPolicy { policy: Some(_), .. } => "renewal.enable",
-            RenewalCommand::SetPolicy { policy: None, .. } => "renewal.disable",
-            RenewalCommand::CreateToken { .. } => "enrolment-token.create",
-            RenewalCommand::DeleteToken { .. } => "enrolment-token.delete",
-            RenewalCommand::Issue { proof: RenewalProof::Certificate(_), .. } => "renew",
-            RenewalCommand::Issue { proof: RenewalProof::Token(_), .. } => "enrol",
-            RenewalCommand::Restore { .. } => "recall",
-            RenewalCommand::Supersede { .. } => "revoke",
-        }
-    }
-
-    /// See [`Operation::subject`].
-    pub(crate) fn subject(&self) -> String {
-        match self {
-            RenewalCommand::SetPolicy { tenant, .. } => format!("tenant {tenant}"),
-            RenewalCommand::CreateToken { tenant, device, .. }
-            | RenewalCommand::DeleteToken { tenant, device } => format!("device {tenant}/{device}"),
-            RenewalCommand::Issue { certificate, .. } | RenewalCommand::Restore { certificate, .. } => {
-                certificate.subject()
-            }
-            RenewalCommand::Supersede { tenant, device, certificate, .. } => {
-                format!("certificate {certificate} of device {tenant}/{device}")
-            }
-        }
-    }
-
-    /// The operation that the audit entry stores for a [replay](crate::compat::replay).
-    pub(crate) fn record(&self) -> Option<Operation> {
-        match self {
-            RenewalCommand::CreateToken { .. } | RenewalCommand::DeleteToken { .. } => None,
-            // Unconditional, so that the certificate stays revoked even if its successor cannot be restored.
-            RenewalCommand::Supersede { certificate, .. } => Some(Operation::Transition {
-                selector: Selector::Id(*certificate),
-                transition: Transition::Revoke(RevocationReason::Superseded),
-                comment: String::new(),
-            }),
-            other => Some(other.clone().into()),
-        }
-    }
-
     /// The operation that repeats this recorded command. `None` if it contradicts the entry's hashed text.
     pub(crate) fn replayed(self, entry: &AuditEntry) -> Option<Operation> {
         let (certificate, proof, issued) = match self {

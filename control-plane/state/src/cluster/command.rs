@@ -1,10 +1,9 @@
 //! The contents of commands about the cluster.
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::settings::control::definition;
 use revoq_credentials::settings::events::KEY;
 use revoq_credentials::settings::quota;
-use revoq_credentials::{Feature, Fingerprint, NodeKind, NodeName, TenantName};
+use revoq_credentials::{Fingerprint, NodeKind, NodeName, TenantName};
 
 /// A node to add. `apply` assigns its id.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -35,10 +34,6 @@ pub struct ControlSettingChange {
 }
 
 impl ControlSettingChange {
-    pub(crate) fn feature(&self) -> Option<Feature> {
-        definition(&self.key).map(|definition| definition.feature)
-    }
-
     /// This text is frozen because `apply` writes it to the audit log.
     pub(crate) fn subject(&self) -> String {
         format!("setting {}", self.key)

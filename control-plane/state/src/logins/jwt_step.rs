@@ -7,6 +7,7 @@ use revoq_credentials::{
 };
 
 use crate::command::Operation;
+use crate::command::declarations::transition_action;
 
 /// A change that concerns one issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -105,10 +106,7 @@ impl JwtStep {
             JwtStep::Update { .. } => "jwt.update",
             JwtStep::Fetched { .. } | JwtStep::RemoveKey { .. } => "jwt.keys",
             JwtStep::FetchFailed { .. } => "jwt.failure",
-            JwtStep::Transition { transition: Transition::Suspend, .. } => "suspend",
-            JwtStep::Transition { transition: Transition::Reactivate, .. } => "reactivate",
-            JwtStep::Transition { transition: Transition::Revoke(_), .. } => "revoke",
-            JwtStep::Transition { transition: Transition::Delete, .. } => "delete",
+            JwtStep::Transition { transition, .. } => transition_action(*transition),
             JwtStep::RevokeId { .. } => "jwt.revoke",
             JwtStep::FirstUse { .. } => "jwt.first-use",
         }

@@ -47,20 +47,7 @@ pub struct WebhookOptions {
 }
 
 impl WebhookOperation {
-    pub(crate) fn action(&self) -> &'static str {
-        match self.step {
-            WebhookStep::Create(..) => "webhook.create",
-            WebhookStep::Update(_) => "webhook.update",
-            WebhookStep::Delete => "webhook.delete",
-        }
-    }
-
     pub(crate) fn subject(&self) -> String {
         format!("webhook {}/{}", self.tenant, self.name)
-    }
-
-    /// The other steps contain secrets.
-    pub(crate) fn is_replayable(&self) -> bool {
-        self.step == WebhookStep::Delete
     }
 }

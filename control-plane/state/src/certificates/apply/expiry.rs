@@ -9,6 +9,7 @@ use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::command::ExpiryCommand;
 use crate::cluster::apply::administrators;
+use crate::command::Operation;
 use crate::error::Error;
 use crate::keys;
 use crate::limits::REPAIR_MAX;
@@ -29,7 +30,8 @@ pub(crate) fn apply(
             (&new.fingerprint, &new.not_after)
         }
     };
-    transaction.audit(command.subject()).detail(format!("fingerprint {fingerprint}, until {not_after}"));
+    let subject = Operation::Expiry(command.clone()).subject();
+    transaction.audit(subject).detail(format!("fingerprint {fingerprint}, until {not_after}"));
     Ok(OperationResult::one())
 }
 

@@ -13,6 +13,7 @@ use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::{enrolment_tokens, lost_certificates};
 use crate::cluster::epoch::{self, Epoch, RecoveryStep};
 use crate::cluster::restored::RestoreState;
+use crate::command::Operation;
 use crate::error::Error;
 use crate::logins::apply::jwt;
 use crate::revocation::apply::{crls, denials};
@@ -52,7 +53,7 @@ pub(crate) fn step(txn: &mut CommandTransaction<'_>, step: &RecoveryStep) -> Res
         }
     };
     let Some(detail) = detail else { return Ok(OperationResult::default()) };
-    txn.audit(step.subject()).detail(detail);
+    txn.audit(Operation::from(step.clone()).subject()).detail(detail);
     Ok(OperationResult::one())
 }
 

@@ -2,12 +2,11 @@
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::{
-    CertificateId, CrlSourceName, Denial, Feature, Fingerprint, KnownIntermediate, Revision, TenantName,
+    CertificateId, CrlSourceName, Denial, Fingerprint, KnownIntermediate, Revision, TenantName,
 };
 
 use crate::cluster::restored::RestoreState;
 use crate::command::Operation;
-use crate::revocation::crl;
 
 /// A step of a forced recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -50,31 +49,5 @@ pub enum RecoveryStep {
 impl From<RecoveryStep> for Operation {
     fn from(step: RecoveryStep) -> Operation {
         Operation::Recovery(step)
-    }
-}
-
-impl RecoveryStep {
-    pub(crate) fn action(&self) -> &'static str {
-        match self {
-            RecoveryStep::Force { .. } => "recovery.force",
-            RecoveryStep::Deny(_) | RecoveryStep::AwaitCrl(..) | RecoveryStep::Announce(_) => "recovery.deny",
-            RecoveryStep::NoteReport { .. } => "recovery.report",
-            RecoveryStep::NoteCertificate(..) | RecoveryStep::NoteReplay(_) => "replay",
-        }
-    }
-
-    pub(crate) fn subject(&self) -> String {
-        match self {
-            RecoveryStep::Deny(denial) => format!("credential with fingerprint {}", denial.fingerprint),
-            RecoveryStep::AwaitCrl(tenant, source) => crl::subject(tenant, source),
-            RecoveryStep::Announce(ca) => {
-                format!("intermediate {} of tenant {}", Fingerprint::of(&ca.der), ca.tenant)
-            }
-            _ => "cluster".to_owned(),
-        }
-    }
-
-    pub(crate) fn feature(&self) -> Option<Feature> {
-        (!matches!(self, RecoveryStep::Force { .. })).then_some(Feature::DerivedDenials)
     }
 }

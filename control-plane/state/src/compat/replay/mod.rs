@@ -8,14 +8,14 @@
 mod entry_text;
 mod saved_log;
 
-use revoq_credentials::{AuditEntry, Fingerprint, Labels, Millis, NodeFenceStep, Selector, Transition};
+use revoq_credentials::{AuditEntry, Fingerprint, Labels, Millis, Selector};
 use revoq_rows::{ReadError, Reader};
 
 use crate::authorities::SubordinateOperation;
 use crate::certificates::ExpiryCommand;
-use crate::cluster::key_rotation::KeyRotationStep;
 use crate::cluster::{ControlSettingChange, EventSettingChange};
 use crate::command::Operation;
+use crate::command::declarations::Replay;
 use crate::{limits, query};
 pub(super) use entry_text::{denied as denial_from_text, operation as operation_from_text};
 pub use saved_log::{kept_predecessor, only_denial, precaution_for_labels};
@@ -124,30 +124,11 @@ pub(crate) fn dated_detail(original_time: Option<Millis>, detail: &str) -> Strin
 /// The record for the audit entry of a successful operation. `replaces` is true if the entry has a previous
 /// state.
 pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
-    match operation {
-        // The previous password must stay invalid, and the new one is secret.
-        Operation::SetPassword { password } if replaces => {
-            let selector =
-                Selector::Password { tenant: password.tenant.clone(), username: password.username.clone() };
-            let delete =
-                Operation::Transition { selector, transition: Transition::Delete, comment: String::new() };
-            Some(revoq_rows::encode(&delete))
-        }
-        // An earlier backup brings back the retired key, so the restored cluster rotates it again.
-        Operation::RotateKey { .. } => {
-            Some(revoq_rows::encode(&Operation::RotateKey { step: KeyRotationStep::Begin }))
-        }
-        Operation::FenceNode { node, step: NodeFenceStep::Remove } => {
-            Some(revoq_rows::encode(&Operation::RemoveNode { node: *node }))
-        }
-        Operation::Renewal { command } => command.record().as_ref().map(revoq_rows::encode),
-        Operation::Jwt { tenant, issuer, step } => {
-            Some(revoq_rows::encode(&step.for_replay().on(tenant, issuer)))
-        }
-        Operation::Crl { tenant, source, step } => {
-            Some(revoq_rows::encode(&step.for_replay()?.on(tenant, source)))
-        }
-        _ => operation.is_replayable().then(|| revoq_rows::encode(operation)),
+    match operation.replay() {
+        Replay::Never => None,
+        Replay::Itself => Some(revoq_rows::encode(operation)),
+        Replay::As(other) => Some(revoq_rows::encode(&other)),
+        Replay::IfReplacing(other) => replaces.then(|| revoq_rows::encode(&other)),
     }
 }
 

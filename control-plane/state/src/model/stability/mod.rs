@@ -13,6 +13,7 @@ use super::cluster::{ModelCluster, READ_SUCCEEDS};
 use super::history::Script;
 use super::steps::ModelTestRun;
 use super::{STEPS, run_steps};
+use crate::command::declarations::Replay;
 use crate::{AppliedCommand, Command, IdempotentRequest, apply};
 use revoq_credentials::{Event, Revision};
 
@@ -26,7 +27,10 @@ impl Transcript {
         let features: std::collections::BTreeSet<_> =
             command.features().map(revoq_credentials::Feature::name).collect();
         self.0.update(command.encode());
-        let declared = (operation.action(), operation.subject(), operation.is_replayable(), features);
+        // The pinned digests cover the records of renewals only through the writes.
+        let is_replayable = matches!(operation.replay(), Replay::Itself)
+            && !matches!(operation, crate::Operation::Renewal { .. });
+        let declared = (operation.action(), operation.subject(), is_replayable, features);
         self.0.update(revoq_rows::encode(&(declared, &applied.result)));
         self.0.update(applied.event.as_ref().map(Event::encode).unwrap_or_default());
         for write in &applied.writes {
