@@ -340,7 +340,8 @@ async fn leave(channel: &ControlChannel) {
     let left = channel.call(persistence, |channel| async move {
         v1::node_client::NodeClient::new(channel).leave(v1::LeaveRequest {}).await
     });
-    if let Ok(Err(error)) = tokio::time::timeout(LEAVE_TIMEOUT, left).await
+    let left = tokio::time::timeout(LEAVE_TIMEOUT, left).await;
+    if let Err(error) = left.unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("no replica responded")))
         && error.code() != Code::Unauthenticated
     {
         tracing::warn!(%error, "cannot tell the control plane that this node is leaving");
