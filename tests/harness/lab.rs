@@ -127,7 +127,7 @@ impl InProcessTestCluster {
         self.cluster.replica(n)?.web_address().context("the replica does not serve REST")
     }
 
-    /// The address of broker `n`'s TLS listener that accepts tokens in topics matching [`TOPIC_TOKEN`].
+    /// The address of broker `n`'s TLS listener that accepts tokens in topics matching `TOPIC_TOKEN`.
     pub fn topic_token_address(&self, n: usize) -> Result<SocketAddr> {
         let addresses = self.cluster.broker(n)?.addresses();
         let found = addresses.iter().rfind(|(served, _)| *served == ListenerKind::Tls);

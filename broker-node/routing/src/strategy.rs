@@ -25,7 +25,7 @@ pub enum SharedSubscriptionStrategy {
     /// Round robin among the members on the publisher's broker node.
     ///
     /// A [`SharedSubscriptions`](crate::SharedSubscriptions) holds only the members on one node, so it treats
-    /// this as [`RoundRobin`](Strategy::RoundRobin). The caller tries other nodes only if
+    /// this as [`RoundRobin`](Self::RoundRobin). The caller tries other nodes only if
     /// [`SharedSubscriptions::offer`](crate::SharedSubscriptions::offer) finds no local member.
     LocalFirst,
 }
@@ -63,7 +63,7 @@ impl SharedSubscriptionStrategy {
         }
     }
 
-    /// Looks up a strategy by its [name](Strategy::name).
+    /// Looks up a strategy by its [name](Self::name).
     #[must_use]
     pub fn from_name(name: &str) -> Option<SharedSubscriptionStrategy> {
         SharedSubscriptionStrategy::ALL.into_iter().find(|strategy| strategy.name() == name)

@@ -1,4 +1,4 @@
-//! The command line. Each command's arguments are defined with its implementation, in [`commands`].
+//! The command line. Each command's arguments are defined with its implementation, in `commands`.
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 

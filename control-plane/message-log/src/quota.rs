@@ -4,7 +4,7 @@
 //!
 //! 1. Once a tenant exceeds its quota, the leader evicts from its largest offline or stalled queues
 //!    ([`crate::query::evictions`]). That takes a scan of all queues, so it runs outside `apply`.
-//! 2. `apply` decides from one queue alone whether that queue is full ([`TenantQuota::allowance`]). This
+//! 2. `apply` decides from one queue alone whether that queue is full (`TenantQuota::allowance`). This
 //!    enforces the `reject` policy, and bounds the overshoot while the leader's evictions are in flight.
 //! 3. `apply` stops the growth of the log when [`ClusterQuotas::disk_room`] is used up, regardless of the
 //!    quotas.

@@ -1,6 +1,6 @@
 //! Parses password lists: handwritten files, spreadsheet exports and mosquitto password files.
 //!
-//! Each row is a login. [`header`] finds the column titles, [`columns`] assigns the fields, and [`hash`]
+//! Each row is a login. `header` finds the column titles, `columns` assigns the fields, and `hash`
 //! tells a hash from a password. Messages give line and column numbers but no content: any field
 //! may turn out to be a password.
 mod columns;

@@ -90,7 +90,7 @@ impl Store {
     /// # Errors
     /// - [`Error::Lost`] if acknowledged writes are missing from the write-ahead log.
     /// - [`Error::Damaged`] if files are corrupt or missing.
-    /// - [`Error::DiskUsage`] if files cannot be read or written.
+    /// - [`Error::Disk`] if files cannot be read or written.
     /// - [`Error::Storage`] otherwise, for example if another process has the store open.
     pub fn open_with(path: impl AsRef<Path>, budget: Budget) -> Result<Self, Error> {
         let path = path.as_ref();

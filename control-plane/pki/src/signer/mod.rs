@@ -2,7 +2,7 @@
 //!
 //! An authority's key exists in plaintext only inside a [`AuthoritySigner`], for the duration of one
 //! signature. Every leaf certificate is parsed again and compared with its profile before it is returned
-//! ([`lint`]).
+//! (`lint`).
 
 mod asn1;
 mod authority_chain;
@@ -62,7 +62,7 @@ pub trait AuthoritySigner: Send + Sync + 'static {
         parent: Option<&Issuer<'_, &KeyPair>>,
     ) -> Result<SealedAuthority, Error>;
 
-    /// Signs a leaf certificate and returns its DER, which has passed the [`lint`].
+    /// Signs a leaf certificate and returns its DER, which has passed the `lint`.
     fn sign(&self, issuing: IssuingAuthority<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error>;
 }
 

@@ -27,7 +27,7 @@ pub struct FeedEvent {
     pub revision: u64,
     /// The event itself.
     pub event: Arc<Event>,
-    /// A `revoq.v1.Event`; `None` if it is larger than [`EVENT_BYTES_MAX`].
+    /// A `revoq.v1.Event`; `None` if it is larger than `EVENT_BYTES_MAX`.
     pub wire: Option<Bytes>,
     /// When this replica began to apply the event, just after learning of the commit.
     pub applied: MonotonicTime,

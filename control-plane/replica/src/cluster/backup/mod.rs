@@ -1,7 +1,7 @@
 //! Taking backups, and bootstrapping a cluster from one.
 //!
 //! A backup file consists of a line of text ([`Summary`](revoq_proto::backup::Summary)), a salt, and
-//! [sealed](seal) chunks, which can be decrypted only with the replicas' secret:
+//! sealed chunks, which can be decrypted only with the replicas' secret:
 //!
 //! 1. the [keyring](revoq_pki::Keyring);
 //! 2. the rows of the credential state at one revision, in one or more chunks;
