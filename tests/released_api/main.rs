@@ -1,0 +1,46 @@
+//! A program written against the public Rust API of release 0.3.0. CI compiles it, and nothing runs it.
+//!
+//! Its struct literals name every field, so a new field breaks it. If it no longer compiles, restore the API
+//! instead of changing this program. Extend it with each release.
+
+mod broker;
+mod control;
+mod mqtt;
+mod proto;
+
+use std::path::PathBuf;
+
+use revoq_broker::{Broker, Listener, ListenerKind};
+use revoq_control::Replica;
+use revoq_local::{BrokerAddresses, Cluster, ConfigFiles, Layout, Options, Ports, ReplicaAddresses};
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    let address = "127.0.0.1:0".parse()?;
+    mqtt::round_trip()?;
+    control::run(address).await?;
+    broker::run(address).await?;
+
+    let options = Options {
+        data: PathBuf::new(),
+        replicas: 1,
+        brokers: 1,
+        ports: Ports::Free,
+        tcp: true,
+        listeners: vec![Listener::new(ListenerKind::Quic, address)],
+        config_files: ConfigFiles { broker: None, control: None },
+    };
+    let mut cluster = Cluster::start(options).await?;
+    cluster.wait_ready().await?;
+    let Layout { replicas, brokers } = cluster.layout();
+    let ReplicaAddresses { grpc: _, http: _, console: _ } = replicas[0];
+    let BrokerAddresses { tls: _, tcp: _, http: _ } = brokers[0];
+    let _: (&Replica, &Broker) = (cluster.replica(0)?, cluster.broker(0)?);
+    proto::call(&std::fs::read_to_string(cluster.bundle_path()?)?).await?;
+    cluster.stop_broker(0).await;
+    cluster.stop_replica(0).await;
+    cluster.start_replica(0).await?;
+    cluster.start_broker(0).await?;
+    cluster.shutdown().await;
+    Ok(())
+}
