@@ -27,7 +27,7 @@ use crate::cluster::apply::{
     settings, sign_ins,
 };
 use crate::command::{COMMAND_VERSION, Command, Operation};
-use crate::compat::apply::{format_4, repair};
+use crate::compat::apply::{format_4, recall, repair};
 use crate::error::Error;
 use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::logins::apply::{jwt, passwords, tokens};
@@ -215,7 +215,7 @@ fn dispatch_restore(
         Restore { node, replicas, ticket_keys, revision, time } => {
             restore::restore(txn, node, replicas, ticket_keys, (*revision, *time))
         }
-        Recall { certificate } => restore::recall(txn, certificate),
+        Recall { certificate } => recall::certificate(txn, certificate),
         RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),
         NoteReplay { until, is_complete, progress } => restore::advance(txn, *until, *is_complete, *progress),
         _ => unreachable!("`dispatch` passes only the operations above"),

@@ -1,6 +1,7 @@
 //! Older formats, the migrations and repairs that replace them, and the replay of audit logs.
 
 pub(crate) mod apply;
+pub(crate) mod format_3;
 pub(crate) mod keys;
 pub(crate) mod plan;
 pub(crate) mod query;

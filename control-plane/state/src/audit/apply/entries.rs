@@ -7,6 +7,7 @@ use revoq_rows::ReadError;
 use crate::apply::OperationResult;
 use crate::apply::transaction::{AuditEntryDraft, CommandTransaction};
 use crate::command::Command;
+use crate::compat::format_3;
 use crate::compat::replay;
 use crate::limits::{ACTOR_BYTES_MAX, AUDIT_TEXT_BYTES_MAX};
 use crate::{keys, query};
@@ -17,7 +18,7 @@ pub(crate) fn append(transaction: &mut CommandTransaction<'_>, command: &Command
         return Ok(());
     }
     let mut head = query::audit_head(transaction)?.unwrap_or(AuditHead { number: 0, hash: audit::GENESIS });
-    let has_record = drafts[0].outcome.is_empty() && transaction.uses(Feature::DurableRevocation)?;
+    let has_record = drafts[0].outcome.is_empty() && format_3::has_audit_records(transaction)?;
     let mut record =
         has_record.then(|| replay::record(&command.operation, !drafts[0].before.is_empty())).flatten();
     for draft in drafts {

@@ -1,12 +1,8 @@
 //! Links from registered certificates to the authorities above them; see [`plan`](crate::plan).
-//!
-//! Until [`Feature::DurableRevocation`] is in use, broker nodes may know only the authority in a
-//! certificate's row. An authority then denies its linked certificates one by one, by fingerprint.
 
 use revoq_credentials::x509::CrlPartition;
 use revoq_credentials::{
-    Authority, AuthorityName, Certificate, CertificateId, Feature, Refusal, Revision, State, Status,
-    TenantName,
+    Authority, AuthorityName, Certificate, CertificateId, Feature, Refusal, Revision, State, TenantName,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -14,13 +10,14 @@ use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length};
 use crate::certificates::apply::lineages;
 use crate::certificates::{self, Registration};
+use crate::compat::apply::format_2_links;
+use crate::compat::format_3;
 use crate::error::Error;
 use crate::keys;
 use crate::limits::{
-    AUTHORITIES_PER_TENANT_MAX, CERTIFICATE_BYTES_MAX, COMPANIONS_MAX, DISTINGUISHED_NAME_BYTES_MAX,
-    LINK_MAX, LINKED_PER_AUTHORITY_MAX,
+    AUTHORITIES_PER_TENANT_MAX, CERTIFICATE_BYTES_MAX, COMPANIONS_MAX, DISTINGUISHED_NAME_BYTES_MAX, LINK_MAX,
 };
-use crate::query::{self, expect_found, row, rows_of_index};
+use crate::query::{self, expect_found, row};
 
 /// Refuses a registration that exceeds the limits.
 pub(crate) fn check(registration: &Registration) -> Result<(), Refusal> {
@@ -37,7 +34,7 @@ pub(crate) fn check(registration: &Registration) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_at_most(name: &str, existing: usize, most: usize, remedy: &str) -> Result<(), Refusal> {
+pub(crate) fn check_at_most(name: &str, existing: usize, most: usize, remedy: &str) -> Result<(), Refusal> {
     if existing > most { Err(Refusal::limit(name, most as u64, remedy)) } else { Ok(()) }
 }
 
@@ -96,7 +93,7 @@ pub(crate) fn index_by_time(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
-    if transaction.uses(Feature::DurableRevocation)? {
+    if format_3::has_link_indexes(transaction)? {
         for name in query::registration(transaction, &certificate.id)?.unwrap_or_default().authorities {
             transaction.put_index_entry(certificates::apply::authority_key(certificate, Some(&name)));
         }
@@ -150,7 +147,7 @@ fn intermediate_keys(
     certificate: &Certificate,
     registration: &Registration,
 ) -> Result<Vec<[Vec<u8>; 2]>, ReadError> {
-    if !transaction.uses(Feature::DurableRevocation)? {
+    if !format_3::has_link_indexes(transaction)? {
         return Ok(Vec::new());
     }
     let prefixes =
@@ -164,7 +161,7 @@ fn unindex_by_time(
     certificate: &Certificate,
     name: &AuthorityName,
 ) -> Result<(), ReadError> {
-    if certificate.authority.as_ref() != Some(name) && transaction.uses(Feature::DurableRevocation)? {
+    if certificate.authority.as_ref() != Some(name) && format_3::has_link_indexes(transaction)? {
         transaction.delete(certificates::apply::authority_key(certificate, Some(name)));
     }
     Ok(())
@@ -176,10 +173,7 @@ pub(crate) fn queue(
     authority: &Authority,
 ) -> Result<(), ReadError> {
     let Authority { tenant, name, sealed_key, status, .. } = authority;
-    if sealed_key.is_none()
-        && status.state != State::Deleted
-        && transaction.uses(Feature::DurableRevocation)?
-    {
+    if sealed_key.is_none() && status.state != State::Deleted && format_3::has_link_indexes(transaction)? {
         transaction.put(keys::linking(tenant, name), &(tenant, name));
     }
     Ok(())
@@ -226,29 +220,6 @@ fn index_keys(certificate: &Certificate, registration: &Registration) -> Vec<Vec
     authorities.map(|prefix| keys::with_id(prefix, &certificate.id)).collect()
 }
 
-/// The most severe status that a certificate inherits: from its device, or from a linked authority that
-/// denies it by fingerprint.
-pub(crate) fn inherited_status(
-    reader: &dyn Reader,
-    certificate: &Certificate,
-    device: Status,
-) -> Result<Status, ReadError> {
-    let mut worst = device;
-    if query::is_in_use(reader, Feature::DurableRevocation)? {
-        return Ok(worst);
-    }
-    for name in query::registration(reader, &certificate.id)?.unwrap_or_default().authorities {
-        let authority: Option<Authority> = row(reader, &keys::authority(&certificate.tenant, &name))?;
-        if let Some(authority) = authority
-            && authority.status.state.is_denied()
-            && authority.status.state > worst.state
-        {
-            worst = authority.status;
-        }
-    }
-    Ok(worst)
-}
-
 /// Links certificates to an authority. Missing and already linked certificates are skipped, because the
 /// proposer's read may be stale.
 pub(crate) fn link(
@@ -262,12 +233,7 @@ pub(crate) fn link(
     // Includes a deleted authority, whose certificates stay denied.
     let authority: Option<Authority> = row(transaction, &keys::authority(tenant, name))?;
     let authority = expect_found(authority, "authority", &path)?;
-    if !transaction.uses(Feature::DurableRevocation)? {
-        let existing =
-            transaction.scan_prefix(keys::linked(tenant, name), LINKED_PER_AUTHORITY_MAX)?.len() + ids.len();
-        let remedy = "revoke those that were registered before the authority was trusted by label or by time";
-        check_at_most("linked_per_authority_max", existing, LINKED_PER_AUTHORITY_MAX, remedy)?;
-    }
+    format_2_links::check_count(transaction, &authority, ids.len())?;
     let mut done = OperationResult::default();
     for id in ids {
         if link_one(transaction, &authority, id)? { done.changed += 1 } else { done.unchanged += 1 }
@@ -289,7 +255,7 @@ fn link_one(
     };
     let mut registration = query::registration(transaction, id)?.unwrap_or_default();
     let name = &authority.name;
-    if certificate.tenant != authority.tenant && transaction.uses(Feature::DurableRevocation)? {
+    if certificate.tenant != authority.tenant && format_3::has_link_indexes(transaction)? {
         transaction.put_index_entry(keys::with_id(keys::overlaps(&authority.tenant, name), id));
     }
     if certificate.tenant != authority.tenant
@@ -303,14 +269,14 @@ fn link_one(
         Some(owner) => query::authority(transaction, &certificate.tenant, owner)?.is_some(),
         None => false,
     };
-    if transaction.uses(Feature::DurableRevocation)? {
+    if format_3::has_authority_paths(transaction)? {
         // A deleted authority keeps denying its certificates, even after another authority replaces it in
         // their rows.
         let deleted = certificate.authority.clone().filter(|_| !has_owner);
         let unlisted = deleted.filter(|deleted| !registration.authorities.contains(deleted));
         registration.authorities.extend(unlisted);
     } else {
-        unlink_deleted_authorities(transaction, &certificate, &mut registration)?;
+        format_2_links::unlink_deleted_authorities(transaction, &certificate, &mut registration)?;
     }
     registration.authorities.push(name.clone());
     transaction.put(keys::registration(id), &registration);
@@ -328,43 +294,10 @@ fn link_one(
     Ok(true)
 }
 
-fn update_denial(
+pub(crate) fn update_denial(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
     let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
     certificates::apply::deny(transaction, certificate, device).map(drop)
-}
-
-/// Unlinks a certificate from deleted authorities, so that older broker nodes accept the certificate once
-/// such an authority is trusted again.
-fn unlink_deleted_authorities(
-    transaction: &mut CommandTransaction<'_>,
-    certificate: &Certificate,
-    registration: &mut Registration,
-) -> Result<(), ReadError> {
-    for name in std::mem::take(&mut registration.authorities) {
-        if query::authority(transaction, &certificate.tenant, &name)?.is_some() {
-            registration.authorities.push(name);
-        } else {
-            transaction.delete(keys::with_id(keys::linked(&certificate.tenant, &name), &certificate.id));
-        }
-    }
-    Ok(())
-}
-
-/// Updates the denials of an authority's linked certificates, while broker nodes may need them. The proposer
-/// has made sure that there are at most [`LINKED_PER_AUTHORITY_MAX`].
-pub(crate) fn update_linked_denials(
-    transaction: &mut CommandTransaction<'_>,
-    authority: &Authority,
-) -> Result<(), ReadError> {
-    if transaction.uses(Feature::DurableRevocation)? {
-        return Ok(());
-    }
-    let (from, to) = revoq_rows::prefix(keys::linked(&authority.tenant, &authority.name));
-    for certificate in rows_of_index(transaction, (from, to), LINKED_PER_AUTHORITY_MAX)? {
-        update_denial(transaction, &certificate)?;
-    }
-    Ok(())
 }

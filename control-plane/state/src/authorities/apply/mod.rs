@@ -4,12 +4,13 @@ pub(crate) mod first_use;
 pub(crate) mod links;
 pub(crate) mod subordinates;
 
-use revoq_credentials::{Authority, AuthorityView, Change, Feature, Fingerprint, Refusal, State, Status};
+use revoq_credentials::{Authority, AuthorityView, Change, Fingerprint, Refusal, State, Status};
 use revoq_rows::Reader;
 
 use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length, check_limit};
 use crate::cluster::apply::key_rotation;
+use crate::compat::format_3;
 use crate::error::Error;
 use crate::keys;
 use crate::limits::{
@@ -26,7 +27,7 @@ pub(crate) fn create_authority(
     check_authority(transaction, authority)?;
     crls::admit_authority(transaction, authority)?;
     let Authority { tenant, name, fingerprint, .. } = authority;
-    let changed = transaction.uses(Feature::DurableRevocation)?.then_some(transaction.revision);
+    let changed = format_3::has_authority_paths(transaction)?.then_some(transaction.revision);
     let authority =
         Authority { status: Status::ACTIVE, created: transaction.time, changed, ..authority.clone() };
     transaction.put(keys::authority(tenant, name), &authority);
@@ -74,7 +75,7 @@ fn check_authority(transaction: &CommandTransaction<'_>, authority: &Authority) 
         return Err(Refusal::exists("authority with fingerprint", fingerprint, remedy).into());
     }
     compromised::check(transaction, tenant, &authority.der)?;
-    if transaction.uses(Feature::DurableRevocation)? {
+    if format_3::has_authority_paths(transaction)? {
         let existing_with_deleted =
             transaction.scan_prefix(keys::authorities(tenant), AUTHORITIES_WITH_DELETED_MAX)?.len() as u64;
         let remedy = "deleted authorities count too, so use another tenant";

@@ -22,7 +22,8 @@ use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length, check_limit};
 use crate::authorities::apply::{first_use, links};
 use crate::cluster::apply::recovery;
-use crate::compat::apply::{format_3_successors, incomplete};
+use crate::compat::apply::{format_2_links, format_3_successors, incomplete};
+use crate::compat::format_3;
 use crate::error::Error;
 use crate::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATES_PER_DEVICE_MAX, DISTINGUISHED_NAME_BYTES_MAX};
 use crate::query::renewals::deleted_predecessor_key;
@@ -160,7 +161,7 @@ fn registration(
     if first_use::status(new) != Status::INACTIVE {
         registration.get_or_insert_default().suspended_at = Some(transaction.revision);
     }
-    if (registration.is_some() || new.authority.is_none()) && transaction.uses(Feature::DurableRevocation)? {
+    if (registration.is_some() || new.authority.is_none()) && format_3::has_authority_paths(transaction)? {
         registration.get_or_insert_default().registered_at = Some(transaction.revision);
     }
     Ok(registration)
@@ -439,7 +440,7 @@ fn update_denial(
     let severity = |status: &Status| (status.state, status.state.ends_sessions(status.reason));
     let held = query::crls::hold(transaction, &id)?;
     let own = held.into_iter().chain(inherited).chain([status]).max_by_key(severity).unwrap_or(status);
-    let above = links::inherited_status(transaction, certificate, device)?;
+    let above = format_2_links::inherited_status(transaction, certificate, device)?;
     let is_changed =
         denials::set(transaction, fingerprint, denials::denial(fingerprint, own, above, not_after))?;
     if lineage.is_some() {

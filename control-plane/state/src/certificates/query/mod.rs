@@ -10,15 +10,16 @@ use std::ops::RangeInclusive;
 use revoq_credentials::ids::PageToken;
 use revoq_credentials::x509::{normal_form, reversed};
 use revoq_credentials::{
-    Authority, AuthorityName, Certificate, CertificateId, Device, DeviceCredential, DeviceName, Feature,
-    Fingerprint, Issuer, Millis, Serial, State, Status, Tenant, TenantName,
+    Authority, AuthorityName, Certificate, CertificateId, Device, DeviceCredential, DeviceName, Fingerprint,
+    Issuer, Millis, Serial, State, Status, Tenant, TenantName,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::rows::Registration;
+use crate::compat::format_3;
 use crate::keys;
 use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, PAGE_SIZE_MAX};
-use crate::query::{self, Page, SELECTOR_MATCH_MAX, is_in_use, page, restored, row};
+use crate::query::{self, Page, SELECTOR_MATCH_MAX, page, restored, row};
 
 /// Filters a list of certificates. Deleted certificates are never listed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -270,7 +271,7 @@ pub(crate) fn rows_of_device(
 ) -> Result<Vec<Certificate>, ReadError> {
     // A replay that skips missing entries can leave a device with more certificates than the limit. Earlier
     // releases read no more than the limit.
-    let reads_all = is_in_use(reader, Feature::DurableRevocation)?;
+    let reads_all = format_3::reads_excess_certificates(reader)?;
     let most = if reads_all { usize::MAX } else { CERTIFICATES_PER_DEVICE_MAX as usize };
     rows_of_index(reader, revoq_rows::prefix(keys::of_device(tenant, device)), most)
 }

@@ -1,16 +1,14 @@
 //! Restores a cluster from a backup, and replays later changes.
 
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{
-    Feature, Millis, Node, NodeId, NodeKind, Refusal, Revision, SealedTicketKeys, Status, audit, x509,
-};
+use revoq_credentials::{Millis, Node, NodeId, NodeKind, Refusal, Revision, SealedTicketKeys, audit};
 
 use super::{nodes, recovery, settings};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::authorities::apply::first_use;
 use crate::certificates::{self, NewCertificate};
-use crate::cluster::restored::{RecalledCertificate, ReplayProgress, RestoreState};
+use crate::cluster::restored::{ReplayProgress, RestoreState};
 use crate::cluster::rows::Seat;
 use crate::error::Error;
 use crate::revocation::apply::crls;
@@ -51,41 +49,6 @@ pub(crate) fn restore(
     Ok(OperationResult { node: Some(id), ..OperationResult::one() })
 }
 
-/// Adds a certificate that was issued or registered after the backup, from the text of its audit entry.
-pub(crate) fn recall(
-    transaction: &mut CommandTransaction<'_>,
-    recalled: &RecalledCertificate,
-) -> Result<OperationResult, Error> {
-    expect_restored(transaction)?;
-    let RecalledCertificate { tenant, authority, .. } = recalled;
-    let authority = authority.as_ref().map(|name| query::authority(transaction, tenant, name)).transpose()?;
-    // An external authority is only the likely issuer: an intermediate may have signed the certificate.
-    let guesses = transaction.uses(Feature::DurableRevocation)?;
-    let issuer = authority.flatten().filter(|authority| guesses || authority.sealed_key.is_some());
-    let is_external = issuer.as_ref().is_some_and(|authority| authority.sealed_key.is_none());
-    let issuer = issuer.and_then(|authority| x509::parse(&authority.der).ok());
-    let (issuer, issuer_text) =
-        issuer.map(|issuer| (issuer.subject, issuer.subject_text)).unwrap_or_default();
-    let new = NewCertificate {
-        id: recalled.id,
-        tenant: tenant.clone(),
-        device: recalled.device.clone(),
-        authority: recalled.authority.clone(),
-        fingerprint: recalled.fingerprint,
-        serial: recalled.serial.clone(),
-        issuer,
-        issuer_text,
-        subject_text: String::new(),
-        not_before: recalled.issued,
-        not_after: recalled.not_after,
-        der: Vec::new(),
-        registration: is_external.then(Default::default),
-        taken: None,
-    };
-    let status = if recalled.is_suspended { Status::SUSPENDED_UNUSED } else { Status::INACTIVE };
-    certificates::apply::restore(transaction, &new, status, recalled.issued)
-}
-
 /// Adds a certificate that was issued or registered after the backup, from the record of its audit entry.
 pub(crate) fn certificate(
     transaction: &mut CommandTransaction<'_>,
@@ -117,7 +80,7 @@ pub(crate) fn advance(
     Ok(OperationResult::one())
 }
 
-fn expect_restored(transaction: &CommandTransaction<'_>) -> Result<RestoreState, Error> {
+pub(crate) fn expect_restored(transaction: &CommandTransaction<'_>) -> Result<RestoreState, Error> {
     let problem = "does not wait for the audit log of a lost one";
     let refusal = || Refusal::precondition("the cluster", problem, "there is nothing to replay").into();
     query::restored(transaction)?.ok_or_else(refusal)

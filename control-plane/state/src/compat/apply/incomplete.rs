@@ -4,11 +4,12 @@
 //! finds them through the index that this module maintains. Registering such a certificate again completes
 //! it.
 
-use revoq_credentials::{Certificate, Feature, State};
+use revoq_credentials::{Certificate, State};
 use revoq_rows::ReadError;
 
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::NewCertificate;
+use crate::compat::format_3;
 use crate::{keys, query};
 
 /// Indexes a certificate if it is incomplete, and returns whether it is. A certificate issued by this cluster
@@ -19,7 +20,7 @@ pub(crate) fn index_if_incomplete(
 ) -> Result<bool, ReadError> {
     // Only restored certificates can lack a subject.
     if !certificate.subject_text.is_empty()
-        || !transaction.uses(Feature::DurableRevocation)?
+        || !format_3::has_link_indexes(transaction)?
         || !query::certificate_der(transaction, &certificate.id)?.is_empty()
     {
         return Ok(false);

@@ -1,10 +1,11 @@
 //! Compromised keys: a tenant cannot certify, register or trust one again.
 
 use revoq_credentials::x509::key_id;
-use revoq_credentials::{Feature, Refusal, RevocationReason, Status, TenantName};
+use revoq_credentials::{Refusal, RevocationReason, Status, TenantName};
 use revoq_rows::ReadError;
 
 use crate::apply::transaction::CommandTransaction;
+use crate::compat::format_3;
 use crate::error::Error;
 use crate::keys;
 
@@ -24,7 +25,7 @@ pub(crate) fn record_key(
     tenant: &TenantName,
     der: &[u8],
 ) -> Result<(), ReadError> {
-    if transaction.uses(Feature::DurableRevocation)?
+    if format_3::tracks_compromises(transaction)?
         && let Some(key) = key_id(der)
     {
         transaction.put_index_entry(keys::compromised_key(tenant, &key));

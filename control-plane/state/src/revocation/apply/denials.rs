@@ -1,10 +1,11 @@
 //! Derives the denied set from credential states, and prunes it.
 
-use revoq_credentials::{Change, Denial, Feature, Fingerprint, Millis, Status};
+use revoq_credentials::{Change, Denial, Fingerprint, Millis, Status};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::transitions;
 use crate::apply::transaction::CommandTransaction;
+use crate::compat::format_3;
 use crate::limits::{DENIED_AFTER_EXPIRY_MS, REPAIR_MAX};
 use crate::query::{self, effective_state};
 use crate::{certificates, keys};
@@ -71,7 +72,7 @@ pub(crate) fn prune(transaction: &mut CommandTransaction<'_>, limit: usize) -> R
         pruned.extend(query::denied(transaction, &fingerprint)?);
     }
     if let Some(last) = pruned.last()
-        && transaction.uses(Feature::DurableRevocation)?
+        && format_3::has_horizon(transaction)?
     {
         // The horizon comes first, because the event may reach a broker node in parts.
         let horizon = query::horizon(transaction)?.max(last.not_after.plus(1));

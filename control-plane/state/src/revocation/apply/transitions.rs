@@ -12,9 +12,11 @@ use revoq_rows::ReadError;
 use super::{compromised, crls, device_denials, exemptions};
 use crate::apply::transaction::{AuditEntryDraft, CommandTransaction};
 use crate::apply::{OperationResult, check_length};
-use crate::authorities::apply::{links, subordinates};
+use crate::authorities::apply::subordinates;
 use crate::certificates::apply::lost_certificates::pending;
 use crate::certificates::apply::{ancestry, enrolment_tokens};
+use crate::compat::apply::format_2_links;
+use crate::compat::format_3;
 use crate::error::Error;
 use crate::limits::COMMENT_BYTES_MAX;
 use crate::logins::apply::{jwt, passwords, tokens};
@@ -115,7 +117,7 @@ pub(crate) fn next(
         return Ok(Ok(raised));
     }
     Ok(match status.escalate(transition) {
-        Some(raised) if transaction.uses(Feature::DurableRevocation)? => Ok(raised),
+        Some(raised) if format_3::tracks_compromises(transaction)? => Ok(raised),
         _ => status.apply(transition),
     })
 }
@@ -193,7 +195,7 @@ fn change_authority(
         Err(error) => return Err(illegal(&subject, error).into()),
     };
     let state = authority.status.state;
-    if transaction.uses(Feature::DurableRevocation)? && before != State::Deleted {
+    if format_3::has_authority_paths(transaction)? && before != State::Deleted {
         authority.changed = Some(transaction.revision);
         check_stays_denied(transaction, &subject, &authority)?;
     }
@@ -209,7 +211,7 @@ fn change_authority(
     }
     transaction.put(keys::authority(&authority.tenant, &authority.name), &authority);
     transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
-    links::update_linked_denials(transaction, &authority)?;
+    format_2_links::update_linked_denials(transaction, &authority)?;
     Ok((
         OperationResult { changed: below, announce: true, ..OperationResult::default() },
         draft(subject, before, state),

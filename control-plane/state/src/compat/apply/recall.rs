@@ -1,0 +1,47 @@
+//! Replays the certificates of audit entries from before format 3, which have no record.
+
+use revoq_credentials::{Status, x509};
+
+use crate::apply::OperationResult;
+use crate::apply::transaction::CommandTransaction;
+use crate::certificates::{self, NewCertificate};
+use crate::cluster::RecalledCertificate;
+use crate::cluster::apply::restore::expect_restored;
+use crate::compat::format_3;
+use crate::error::Error;
+use crate::query;
+
+/// Adds a certificate that was issued or registered after the backup, from the text of its audit entry.
+pub(crate) fn certificate(
+    transaction: &mut CommandTransaction<'_>,
+    recalled: &RecalledCertificate,
+) -> Result<OperationResult, Error> {
+    expect_restored(transaction)?;
+    let RecalledCertificate { tenant, authority, .. } = recalled;
+    let authority = authority.as_ref().map(|name| query::authority(transaction, tenant, name)).transpose()?;
+    // An external authority is only the likely issuer: an intermediate may have signed the certificate.
+    let guesses = format_3::has_authority_paths(transaction)?;
+    let issuer = authority.flatten().filter(|authority| guesses || authority.sealed_key.is_some());
+    let is_external = issuer.as_ref().is_some_and(|authority| authority.sealed_key.is_none());
+    let issuer = issuer.and_then(|authority| x509::parse(&authority.der).ok());
+    let (issuer, issuer_text) =
+        issuer.map(|issuer| (issuer.subject, issuer.subject_text)).unwrap_or_default();
+    let new = NewCertificate {
+        id: recalled.id,
+        tenant: tenant.clone(),
+        device: recalled.device.clone(),
+        authority: recalled.authority.clone(),
+        fingerprint: recalled.fingerprint,
+        serial: recalled.serial.clone(),
+        issuer,
+        issuer_text,
+        subject_text: String::new(),
+        not_before: recalled.issued,
+        not_after: recalled.not_after,
+        der: Vec::new(),
+        registration: is_external.then(Default::default),
+        taken: None,
+    };
+    let status = if recalled.is_suspended { Status::SUSPENDED_UNUSED } else { Status::INACTIVE };
+    certificates::apply::restore(transaction, &new, status, recalled.issued)
+}
