@@ -8,6 +8,7 @@ mod audit;
 mod authorities;
 mod certificates;
 mod cluster;
+mod compat;
 mod dispatch;
 mod idempotency;
 mod logins;

@@ -234,8 +234,7 @@ impl AdminOperations {
         let precautions =
             if is_denial { self.precautions_warning(permit, &operation, dry_run).await? } else { None };
         let denied = external.as_ref().filter(|_| is_denial).map(|external| external.authority.clone());
-        let by_issuer =
-            crate::admin::authorities::links::tenant_of_issuer_denial(&operation).filter(|_| !dry_run);
+        let by_issuer = crate::admin::compat::tenant_of_issuer_denial(&operation).filter(|_| !dry_run);
         let done = if dry_run {
             let links = external.map(|external| external.links).unwrap_or_default();
             self.dry_run_transition(permit, operation, links, &mut warnings).await

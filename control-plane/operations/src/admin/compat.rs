@@ -1,0 +1,163 @@
+//! Keeps denials by authority complete in a cluster whose upgrade is unfinished.
+//!
+//! With [`Feature::DurableRevocation`], denying an authority needs no preparation. Until then an older broker
+//! node may know only a certificate's nearest authority. The authorities above the nearest authority deny the
+//! certificate through explicit links, whose number is limited.
+
+use revoq_credentials::limits::LINKED_PER_AUTHORITY_MAX;
+use revoq_credentials::{Authority, Feature, Selector, TenantName, Transition};
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
+use revoq_state::plan::{self, MissingAuthorityLink};
+use revoq_state::{Operation, query};
+
+use crate::access::AuthorizationProof;
+use crate::admin::AdminOperations;
+use crate::admin::certificates::serials::format_certificates;
+
+impl AdminOperations {
+    /// Returns the links that older broker nodes still need, before an authority is trusted or changes state.
+    /// Fails without changing anything if those nodes could not be told about every certificate.
+    pub(crate) async fn needed_links(
+        &self,
+        permit: AuthorizationProof<'_>,
+        authority: &Authority,
+        dry_run: bool,
+    ) -> Result<Vec<MissingAuthorityLink>, Error> {
+        if self.has_durable_revocation(permit).await? {
+            return Ok(Vec::new());
+        }
+        let (mut scan, reader) = (self.cluster.link_scan(authority).await?, self.read(permit).await?);
+        let target = authority.clone();
+        let (links, exceeds) = run_blocking(move || {
+            let mut links = Vec::new();
+            while let Some(page) =
+                scan.next_page(&reader)?.filter(|_| links.len() <= LINKED_PER_AUTHORITY_MAX)
+            {
+                links.extend(page.into_iter().filter(|link| link.leads_to(&target) && !link.is_overlap()));
+            }
+            links.sort_by_key(|link| link.certificate);
+            links.dedup();
+            let exceeds = plan::exceeds_listed_denials(&reader, &target, links.len())?;
+            Ok((links, exceeds))
+        })
+        .await?;
+        if exceeds {
+            self.enable_durable_revocation(authority, dry_run).await?;
+            return Ok(Vec::new());
+        }
+        if !links.is_empty() {
+            self.cluster.require_feature_for_change(Feature::LinkedCertificates, dry_run).await?;
+        }
+        Ok(links)
+    }
+
+    /// Writes the links that older broker nodes need, after an authority has changed state. Linking a
+    /// certificate to a denied authority denies it in the same command.
+    pub(crate) async fn link_for_older_nodes(
+        &self,
+        permit: AuthorizationProof<'_>,
+        authority: &Authority,
+    ) -> Result<AuthorityLinkingResult, Error> {
+        if self.has_durable_revocation(permit).await? {
+            return Ok(AuthorityLinkingResult::default());
+        }
+        let linked = self.link(permit, authority).await?;
+        // Certificates may have been registered since `needed_links` counted them.
+        if plan::exceeds_listed_denials(&self.read(permit).await?, authority, 0)? {
+            return Err(Error::Precondition(format!(
+                "the state of authority {}/{} changed, but more than {LINKED_PER_AUTHORITY_MAX} certificates \
+                 are now below it, and older broker nodes may not apply the change to all of them: upgrade \
+                 every node",
+                authority.tenant, authority.name
+            )));
+        }
+        Ok(linked)
+    }
+
+    /// Enables the index of links by time of issue if a selector would miss certificates without it. Returns whether
+    /// the cluster has that index.
+    pub(crate) async fn require_link_index(
+        &self,
+        permit: AuthorizationProof<'_>,
+        authority: &Authority,
+        dry_run: bool,
+    ) -> Result<bool, Error> {
+        if !self.has_durable_revocation(permit).await? {
+            let has_missing_links = !self.needed_links(permit, authority, dry_run).await?.is_empty();
+            if has_missing_links || plan::has_indirect_links(&self.read(permit).await?, authority)? {
+                self.enable_durable_revocation(authority, dry_run).await?;
+            }
+        }
+        self.has_durable_revocation(permit).await
+    }
+
+    /// Fails after a denial by issuer if the unfinished upgrade to format 4 would make its fence false.
+    pub(crate) async fn ensure_issuers_match(
+        &self,
+        permit: AuthorizationProof<'_>,
+        tenant: TenantName,
+    ) -> Result<(), Error> {
+        if query::has_format_4(&self.state.stale_read()?)? {
+            return Ok(());
+        }
+        let reader = self.read(permit).await?;
+        let missed = run_blocking(move || Ok(plan::denied_only_in_format_4(&reader, &tenant)?)).await?;
+        if missed.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Precondition(format!(
+            "the change is committed, but until every node is upgraded and the state is migrated, denials by \
+             issuer miss {}: suspend or revoke those by id, or finish the upgrade, and then repeat this command",
+            format_certificates(missed.iter())
+        )))
+    }
+
+    /// Runs the migration, if needed, before a denial by authority. A cluster that an earlier release
+    /// restored may have certificates without their contents, and only the migration finds them.
+    pub(crate) async fn find_incomplete_certificates(
+        &self,
+        permit: AuthorizationProof<'_>,
+        authority: &Authority,
+        dry_run: bool,
+    ) -> Result<(), Error> {
+        if !self.state.is_in_use(Feature::Restore) || query::is_migrated(&self.read(permit).await?)? {
+            return Ok(());
+        }
+        self.enable_durable_revocation(authority, dry_run).await?;
+        if dry_run { Ok(()) } else { self.cluster.migrate().await }
+    }
+
+    pub(crate) async fn has_durable_revocation(&self, permit: AuthorizationProof<'_>) -> Result<bool, Error> {
+        let feature = Feature::DurableRevocation;
+        Ok(self.state.is_in_use(feature) || query::is_in_use(&self.read(permit).await?, feature)?)
+    }
+
+    /// Enables [`Feature::DurableRevocation`], or explains why the operation must wait until it is enabled.
+    async fn enable_durable_revocation(&self, authority: &Authority, dry_run: bool) -> Result<(), Error> {
+        let upgraded = if dry_run {
+            self.cluster.require_feature_for_change(Feature::DurableRevocation, dry_run).await
+        } else {
+            self.cluster.repair().await
+        };
+        upgraded.map_err(|error| match error {
+            Error::Precondition(text) => Error::Precondition(format!(
+                "{text}. Until then, this would miss certificates below authority {}/{}: select those \
+                 certificates by their direct issuer or by device instead",
+                authority.tenant, authority.name
+            )),
+            other => other,
+        })
+    }
+}
+
+/// The tenant in which an operation denies certificates by their issuer.
+pub(crate) fn tenant_of_issuer_denial(operation: &Operation) -> Option<TenantName> {
+    match operation {
+        Operation::Transition { transition: Transition::Reactivate, .. } => None,
+        Operation::Transition { selector: Selector::Authority { tenant, .. }, .. } => Some(tenant.clone()),
+        Operation::RevokeSerial { serial, .. } => Some(serial.tenant.clone()),
+        _ => None,
+    }
+}
