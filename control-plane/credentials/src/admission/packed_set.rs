@@ -88,6 +88,16 @@ impl<V: Copy + PartialEq> PackedSet<V> {
     }
 
     fn add_chunk(&mut self, chunk: Arc<[PackedEntry<V>]>) {
+        debug_assert!((1..=CHUNK_LEN_MAX).contains(&chunk.len()), "the cost of a change is bounded");
+        debug_assert!(chunk.is_sorted_by(|a, b| a.fingerprint < b.fingerprint), "a search finds every entry");
+        debug_assert!(
+            chunk
+                .last()
+                .and_then(|last| self.chunks.get_prev(&last.fingerprint))
+                .and_then(|(_, other)| other.last())
+                .is_none_or(|before| before.fingerprint < chunk[0].fingerprint),
+            "chunks do not overlap"
+        );
         self.len += chunk.len();
         self.chunks.insert(chunk[0].fingerprint, chunk);
     }

@@ -132,6 +132,10 @@ impl View {
         match change {
             Change::Denied(denial) => {
                 self.denied.insert(*denial);
+                debug_assert!(
+                    self.denied.get::<Denial>(&denial.fingerprint).is_some(),
+                    "a denial takes effect"
+                );
                 Some(AffectedPrincipals::Credential(denial.fingerprint))
             }
             Change::Allowed(fingerprint) => {

@@ -260,6 +260,7 @@ fn finish(
 ) -> Result<AppliedCommand, ReadError> {
     audit::apply::entries::append(&mut transaction, command)?;
     publication::record_changes(&mut transaction)?;
+    debug_assert!(transaction.entries.is_empty(), "every audit entry is written");
     let event = done.announce.then(|| Event {
         revision: transaction.revision,
         time: command.time,

@@ -380,6 +380,7 @@ pub(crate) fn set_status(
     device: Status,
 ) -> Result<(), ReadError> {
     let before = std::mem::replace(&mut certificate.status, status).state;
+    debug_assert!(before < State::Revoked || status.state >= before, "revoked stays revoked");
     certificate.revision = transaction.revision;
     transaction.put(keys::certificate(&certificate.id), &certificate);
     if before == State::Suspended {

@@ -32,6 +32,10 @@ pub(crate) fn set(
     fingerprint: Fingerprint,
     new: Option<Denial>,
 ) -> Result<bool, ReadError> {
+    debug_assert!(
+        new.is_none_or(|new| new.fingerprint == fingerprint),
+        "rows and events name one credential"
+    );
     let old = query::denied(transaction, &fingerprint)?;
     if old == new {
         return Ok(false);

@@ -299,6 +299,10 @@ fn set_status(
     status: Status,
     device: Status,
 ) -> Result<(), ReadError> {
+    debug_assert!(
+        credential.status().state < State::Revoked || status.state >= State::Revoked,
+        "no transition undoes a revocation"
+    );
     match credential {
         DeviceCredential::Certificate(certificate) => {
             certificates::apply::set_status(transaction, *certificate, status, device)
