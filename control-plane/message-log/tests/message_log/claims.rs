@@ -87,14 +87,9 @@ fn commands_from_a_previous_holder_change_nothing() {
     let (will_bytes, terms) = (message("a", QoS::AtLeastOnce, true, "late"), terms(QoS::AtLeastOnce));
     let publish = |packet_id| {
         LogCommand::Publish(revoq_message_log::PublishCommand {
-            tenant: "t",
             session: Some(before),
             packet_id,
-            message: &will_bytes,
-            groups: Vec::new(),
-            claimant: None,
-            routed_groups: None,
-            must_retain: None,
+            ..plain_publish(&will_bytes)
         })
     };
     let subscribe =

@@ -12,16 +12,7 @@ use crate::harness::*;
 const FUTURE_COMMAND: &[u8] = &[0x82, 0x18, 99, 0x82, 0x01, 0x63, b'n', b'e', b'w'];
 
 fn publish(message: &[u8]) -> LogCommand<'_> {
-    LogCommand::Publish(PublishCommand {
-        tenant: "t",
-        session: None,
-        packet_id: 0,
-        message,
-        groups: Vec::new(),
-        claimant: None,
-        routed_groups: None,
-        must_retain: None,
-    })
+    LogCommand::Publish(plain_publish(message))
 }
 
 #[test]
@@ -148,26 +139,8 @@ fn invalid_commands_change_nothing() {
         publish(b""),
         publish(b"rubbish"),
         publish(&good[..good.len() - 1]),
-        LogCommand::Publish(PublishCommand {
-            tenant: "",
-            session: None,
-            packet_id: 0,
-            message: &good,
-            groups: Vec::new(),
-            claimant: None,
-            routed_groups: None,
-            must_retain: None,
-        }),
-        LogCommand::Publish(PublishCommand {
-            tenant: "t",
-            session: Some(elsewhere),
-            packet_id: 0,
-            message: &good,
-            groups: Vec::new(),
-            claimant: None,
-            routed_groups: None,
-            must_retain: None,
-        }),
+        LogCommand::Publish(PublishCommand { tenant: "", ..plain_publish(&good) }),
+        LogCommand::Publish(PublishCommand { session: Some(elsewhere), ..plain_publish(&good) }),
     ] {
         for _ in 0..2 {
             assert_eq!(log.request(A, command.clone()), Outcome::Unknown, "{command:?}");

@@ -7,16 +7,7 @@ use crate::harness::*;
 
 fn publish(log: &mut TestLog, session: Session<'_>, packet_id: u16, payload: &str) -> Outcome {
     let message = message("a", QoS::ExactlyOnce, false, payload);
-    let publish = PublishCommand {
-        tenant: "t",
-        session: Some(session),
-        packet_id,
-        message: &message,
-        groups: Vec::new(),
-        claimant: None,
-        routed_groups: None,
-        must_retain: None,
-    };
+    let publish = PublishCommand { session: Some(session), packet_id, ..plain_publish(&message) };
     log.request(A, LogCommand::Publish(publish))
 }
 

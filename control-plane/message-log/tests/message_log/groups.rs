@@ -24,19 +24,7 @@ fn join(log: &mut TestLog, session: Session<'_>) {
 fn publish(log: &mut TestLog, payload: &str) -> Outcome {
     let message = message("a", QoS::ExactlyOnce, false, payload);
     let groups = vec![GROUP];
-    log.request(
-        A,
-        LogCommand::Publish(PublishCommand {
-            tenant: "t",
-            session: None,
-            packet_id: 0,
-            message: &message,
-            groups,
-            claimant: None,
-            routed_groups: None,
-            must_retain: None,
-        }),
-    )
+    log.request(A, LogCommand::Publish(PublishCommand { groups, ..plain_publish(&message) }))
 }
 
 /// Disconnects the client.
@@ -247,16 +235,7 @@ fn a_message_is_removed_from_an_offline_member_once_and_unless_it_was_sent_with_
 }
 
 fn publish_to(message: &[u8], groups: Vec<u64>, routed_groups: Option<Vec<u64>>) -> LogCommand<'_> {
-    LogCommand::Publish(PublishCommand {
-        tenant: "t",
-        session: None,
-        packet_id: 0,
-        message,
-        groups,
-        claimant: None,
-        routed_groups,
-        must_retain: None,
-    })
+    LogCommand::Publish(PublishCommand { groups, routed_groups, ..plain_publish(message) })
 }
 
 #[test]

@@ -217,16 +217,7 @@ fn a_retained_message_is_accepted_until_its_connection_has_ended() {
     let first = log.claim(A, clean());
     let publish = || {
         let (groups, claimant) = (Vec::new(), Some((client("c"), first.claim)));
-        LogCommand::Publish(PublishCommand {
-            tenant: "t",
-            session: None,
-            packet_id: 0,
-            message: &message,
-            groups,
-            claimant,
-            routed_groups: None,
-            must_retain: None,
-        })
+        LogCommand::Publish(PublishCommand { groups, claimant, ..plain_publish(&message) })
     };
     let second = log.claim(B, clean());
     assert_eq!(log.request(A, publish()), Outcome::Published(false), "the takeover is in progress");
@@ -267,16 +258,7 @@ fn a_retransmission_is_not_stored_again_while_a_clean_start_takes_over() {
     let messages = ["first", "second"].map(|payload| message("a", QoS::ExactlyOnce, false, payload));
     let publish = |packet_id: u16| {
         let (session, message) = (Some(session), &messages[usize::from(packet_id) - 1]);
-        LogCommand::Publish(PublishCommand {
-            tenant: "t",
-            session,
-            packet_id,
-            message,
-            groups: Vec::new(),
-            claimant: None,
-            routed_groups: None,
-            must_retain: None,
-        })
+        LogCommand::Publish(PublishCommand { session, packet_id, ..plain_publish(message) })
     };
     log.request(A, publish(1));
     log.claim(B, ClaimCommand { clean_start: true, ..claim("c") });

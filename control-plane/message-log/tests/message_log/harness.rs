@@ -151,19 +151,7 @@ impl TestLog {
     }
 
     pub(crate) fn publish_as(&mut self, message: &[u8]) -> Outcome {
-        self.request(
-            A,
-            LogCommand::Publish(PublishCommand {
-                tenant: "t",
-                session: None,
-                packet_id: 0,
-                message,
-                groups: Vec::new(),
-                claimant: None,
-                routed_groups: None,
-                must_retain: None,
-            }),
-        )
+        self.request(A, LogCommand::Publish(plain_publish(message)))
     }
 
     /// Reports that a session has finished these messages, and all messages up to `floor`.
@@ -287,6 +275,20 @@ pub(crate) fn detach<'b>(client: Client<'b>, session: &Session<'_>) -> DetachCom
 
 pub(crate) fn message(topic: &str, qos: QoS, retain: bool, payload: &str) -> Vec<u8> {
     expiring(topic, qos, retain, payload, None)
+}
+
+/// Builds a publish in tenant `t` without a session, a packet ID or shared groups.
+pub(crate) fn plain_publish(message: &[u8]) -> PublishCommand<'_> {
+    PublishCommand {
+        tenant: "t",
+        session: None,
+        packet_id: 0,
+        message,
+        groups: Vec::new(),
+        claimant: None,
+        routed_groups: None,
+        must_retain: None,
+    }
 }
 
 /// Encodes a message that was received at the test log's start time.

@@ -144,12 +144,7 @@ impl ModelTest {
                 LogCommand::Publish(PublishCommand {
                     tenant: session.tenant,
                     session: publisher,
-                    packet_id: 0,
-                    message: &message,
-                    groups: Vec::new(),
-                    claimant: None,
-                    routed_groups: None,
-                    must_retain: None,
+                    ..plain_publish(&message)
                 })
             }
             9..=10 => {
@@ -158,11 +153,7 @@ impl ModelTest {
                     tenant: client.tenant,
                     session,
                     packet_id,
-                    message: &message,
-                    groups: Vec::new(),
-                    claimant: None,
-                    routed_groups: None,
-                    must_retain: None,
+                    ..plain_publish(&message)
                 })
             }
             11 => LogCommand::ReleasePacketId { session, packet_id },

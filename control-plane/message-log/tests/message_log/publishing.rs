@@ -31,19 +31,7 @@ fn a_queued_message_records_its_publisher() {
     let session = log.claim(A, claim("c"));
     log.subscribe(session, "a", QoS::AtLeastOnce);
     let message = message("a", QoS::AtLeastOnce, false, "1");
-    log.request(
-        A,
-        LogCommand::Publish(PublishCommand {
-            tenant: "t",
-            session: Some(session),
-            packet_id: 0,
-            message: &message,
-            groups: Vec::new(),
-            claimant: None,
-            routed_groups: None,
-            must_retain: None,
-        }),
-    );
+    log.request(A, LogCommand::Publish(PublishCommand { session: Some(session), ..plain_publish(&message) }));
     assert_eq!(log.queued(&session)[0].publisher, session.number);
 }
 
@@ -56,16 +44,7 @@ fn a_message_that_matches_no_queue_is_not_stored() {
     assert_eq!(log.publish("$SYS/x", "hidden"), Outcome::Published(false));
     assert_eq!(log.publish_as(&message("a", QoS::AtMostOnce, false, "0")), Outcome::Published(false));
     let other = message("a", QoS::AtLeastOnce, false, "elsewhere");
-    let other = PublishCommand {
-        tenant: "u",
-        session: None,
-        packet_id: 0,
-        message: &other,
-        groups: Vec::new(),
-        claimant: None,
-        routed_groups: None,
-        must_retain: None,
-    };
+    let other = PublishCommand { tenant: "u", ..plain_publish(&other) };
     assert_eq!(log.request(A, LogCommand::Publish(other)), Outcome::Published(false));
     assert_eq!(log.usage().queued, 0);
     log.subscribe(session, "$SYS/+", QoS::AtLeastOnce);

@@ -30,16 +30,7 @@ fn unit() -> u64 {
 }
 
 fn publish_command<'b>(message: &'b [u8], groups: &[u64]) -> LogCommand<'b> {
-    LogCommand::Publish(PublishCommand {
-        tenant: "t",
-        session: None,
-        packet_id: 0,
-        message,
-        groups: groups.to_vec(),
-        claimant: None,
-        routed_groups: None,
-        must_retain: None,
-    })
+    LogCommand::Publish(PublishCommand { groups: groups.to_vec(), ..plain_publish(message) })
 }
 
 impl TestLog {

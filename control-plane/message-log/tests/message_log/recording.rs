@@ -180,14 +180,5 @@ pub(crate) fn names(prefix: &str, count: usize) -> Vec<String> {
 
 pub(crate) fn publish<'b>(session: Session<'b>, message: &'b [u8], group: Option<u64>) -> LogCommand<'b> {
     let (session, groups) = (Some(session), Vec::from_iter(group));
-    LogCommand::Publish(PublishCommand {
-        tenant: "t",
-        session,
-        packet_id: 0,
-        message,
-        groups,
-        claimant: None,
-        routed_groups: None,
-        must_retain: None,
-    })
+    LogCommand::Publish(PublishCommand { session, groups, ..plain_publish(message) })
 }

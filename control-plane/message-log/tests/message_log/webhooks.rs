@@ -3,7 +3,7 @@
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
 use revoq_message_log::query::webhooks::{self, WebhookBacklog};
 use revoq_message_log::webhook::{WebhookCommand, WebhookId, WebhookProgress, WebhookSubscription};
-use revoq_message_log::{DiscardTarget, LogCommand, Outcome, Position, PublishCommand, UpgradeRule};
+use revoq_message_log::{DiscardTarget, LogCommand, Outcome, Position, UpgradeRule};
 use revoq_mqtt::QoS;
 
 use crate::harness::*;
@@ -47,16 +47,7 @@ fn repeated_commands_change_nothing_and_a_long_report_takes_several_steps() {
     let mut log = TestLog::new();
     subscribe(&mut log, 1);
     let message = &message("a", QoS::AtLeastOnce, false, "x");
-    let publish = PublishCommand {
-        tenant: "t",
-        session: None,
-        packet_id: 0,
-        message,
-        groups: vec![],
-        claimant: None,
-        routed_groups: None,
-        must_retain: None,
-    };
+    let publish = plain_publish(message);
     log.send(A, &vec![LogCommand::Publish(publish); 1500]);
     let early = deliver(&mut log, 1, 10);
     deliver(&mut log, 1, 1400);
