@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{CliTestEnv, MockResponses};
 
-fn fence(states: &[v1::FenceState], complete: bool) -> v1::FenceUpdate {
+pub(crate) fn fence(states: &[v1::FenceState], complete: bool) -> v1::FenceUpdate {
     let node = |(state, n): (&v1::FenceState, u64)| v1::FenceNode {
         node: n,
         name: format!("broker-{n}"),
@@ -30,12 +30,9 @@ async fn suspend_with_wait_reports_the_fence() {
         Ok(fence(&[Confirmed, Fenced], true)),
     ];
     let env = CliTestEnv::start([MockResponses { fence, ..MockResponses::default() }]).await;
-    let out = env.ok("certificate suspend --label site=north --wait --comment lost").await;
-    for expected in ["2 credentials; revision 18", "broker-1  confirmed", "broker-2  fenced"] {
-        assert!(out.contains(expected), "{expected}: {out}");
-    }
-    let json: Value =
-        serde_json::from_str(&env.ok("-o json device suspend pump --wait").await).expect("JSON");
+    let expected = ["2 credentials; revision 18", "broker-1  confirmed", "broker-2  fenced"];
+    env.prints("certificate suspend --label site=north --wait --comment lost", &expected).await;
+    let json = env.json("device suspend pump --wait").await;
     assert_eq!(json["fence"]["effective"], true, "{json:#}");
     assert_eq!(json["fence"]["nodes"][0]["gate_micros"], 140, "{json:#}");
 
@@ -101,8 +98,7 @@ async fn issued_certificates_are_written_to_files() {
     let mode = std::fs::metadata(env.path("pump/key.pem")).expect("present").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
-    let again = env.ctl("certificate issue pump --out {}/pump").await;
-    assert!(again.code == 2 && again.stderr.contains("--replace"), "{again:?}");
+    env.fails("certificate issue pump --out {}/pump", 2, "--replace").await;
     env.ok("certificate issue pump --out {}/pump --replace").await;
 
     std::fs::write(env.path("csr.pem"), "any").expect("written");
@@ -118,7 +114,7 @@ async fn issued_certificates_are_printed_without_out() {
         pem::decode("out", &done.stdout).expect("PEM").into_iter().map(|b| b.label).collect();
     assert_eq!(labels, ["PRIVATE KEY", "CERTIFICATE", "CERTIFICATE"]);
     assert!(done.stderr.contains("shown only once"), "{done:?}");
-    let json: Value = serde_json::from_str(&env.ok("-o json certificate issue pump").await).expect("JSON");
+    let json = env.json("certificate issue pump").await;
     assert!(json["key_pem"].is_string() && json["revision"] == 9, "{json:#}");
 }
 
@@ -134,7 +130,7 @@ async fn issue_reports_a_created_authority_and_a_shortened_lifetime() {
     for expected in ["had no authority, so devices was created", "cannot outlive its authority"] {
         assert!(done.code == 0 && done.stderr.contains(expected), "{done:?}");
     }
-    let json: Value = serde_json::from_str(&env.ok("-o json certificate issue pump").await).expect("JSON");
+    let json = env.json("certificate issue pump").await;
     assert_eq!((&json["created_authority"], &json["ends_with_authority"]), (&"devices".into(), &true.into()));
 }
 
@@ -151,12 +147,9 @@ async fn authority_trust_explains_its_effects_and_validates_arguments() {
     let one = pem::encode(pem::CERTIFICATE, &[0x30, 0]);
     std::fs::write(env.path("one.pem"), &one).expect("written");
     std::fs::write(env.path("two.pem"), one.repeat(2)).expect("written");
-    let out = env.ok("authority trust partner --certificate {}/one.pem").await;
-    for expected in
-        ["signed 2 registered certificates", "every certificate that it signed", "certificate register"]
-    {
-        assert!(out.contains(expected), "{expected}: {out}");
-    }
+    let expected =
+        ["signed 2 registered certificates", "every certificate that it signed", "certificate register"];
+    env.prints("authority trust partner --certificate {}/one.pem", &expected).await;
     let out = env.ok("authority trust partner --certificate {}/one.pem --registration on-first-use").await;
     assert!(out.contains("registered when they first connect"), "{out}");
     for (arguments, expected) in [
@@ -164,11 +157,11 @@ async fn authority_trust_explains_its_effects_and_validates_arguments() {
         ("--registration on-approval --device-name ${device}", "one of ${cn}"),
         ("--registration never", "on-first-use"),
     ] {
-        let done = env.ctl(&format!("authority trust partner --certificate {{}}/one.pem {arguments}")).await;
-        assert!(done.code == 2 && done.stderr.contains(expected), "{done:?}");
+        env.fails(&format!("authority trust partner --certificate {{}}/one.pem {arguments}"), 2, expected)
+            .await;
     }
-    let done = env.ctl("authority trust partner --certificate {}/two.pem").await;
-    assert!(done.code == 2 && done.stderr.contains("the file contains 2 certificates"), "{done:?}");
+    env.fails("authority trust partner --certificate {}/two.pem", 2, "the file contains 2 certificates")
+        .await;
 }
 
 /// The request carries the issuer's certificate and both readings of an ambiguous serial number. The output

@@ -2,6 +2,7 @@
 use revoq_proto::v1;
 use tonic::{Code, Status};
 
+use super::commands::fence;
 use super::{CliTestEnv, MockResponses};
 
 const SUSPEND: &str = "certificate suspend --device pump";
@@ -37,17 +38,12 @@ async fn replica_without_quorum_is_skipped() {
         MockResponses::default(),
     ])
     .await;
+    let requests = || [0, 1].map(|n| env.servers[n].transition_requests().len());
     env.ok(SUSPEND).await;
-    assert_eq!(
-        (env.servers[0].transition_requests().len(), env.servers[1].transition_requests().len()),
-        (1, 1)
-    );
+    assert_eq!(requests(), [1, 1]);
     let chosen = env.servers[1].address.clone();
     env.ok(&format!("--endpoint {chosen} {SUSPEND}")).await;
-    assert_eq!(
-        (env.servers[0].transition_requests().len(), env.servers[1].transition_requests().len()),
-        (1, 2)
-    );
+    assert_eq!(requests(), [1, 2]);
 }
 
 #[tokio::test]
@@ -60,14 +56,7 @@ async fn unreachable_endpoint_is_reported() {
 
 #[tokio::test]
 async fn unconfirmed_fence_names_the_node() {
-    let node = |n: u64, state: v1::FenceState| v1::FenceNode {
-        node: n,
-        name: format!("broker-{n}"),
-        state: state.into(),
-        ..Default::default()
-    };
-    let nodes = vec![node(1, v1::FenceState::Confirmed), node(2, v1::FenceState::Unconfirmed)];
-    let fence = vec![Ok(v1::FenceUpdate { revision: 18, nodes, complete: true })];
+    let fence = vec![Ok(fence(&[v1::FenceState::Confirmed, v1::FenceState::Unconfirmed], true))];
     let env = CliTestEnv::start([MockResponses { fence, ..MockResponses::default() }]).await;
     for line in ["setting set lease 7s --wait", "device suspend pump --wait"] {
         let done = env.ctl(line).await;
@@ -80,9 +69,7 @@ async fn unconfirmed_fence_names_the_node() {
 
 #[tokio::test]
 async fn interrupted_fence_resumes_on_another_replica() {
-    let waiting = v1::FenceUpdate { revision: 18, nodes: Vec::new(), complete: false };
-    let node = v1::FenceNode { name: "broker-1".to_owned(), state: 2, ..Default::default() };
-    let done = v1::FenceUpdate { revision: 18, nodes: vec![node], complete: true };
+    let (waiting, done) = (fence(&[], false), fence(&[v1::FenceState::Confirmed], true));
     let scripts =
         [vec![Ok(waiting)], vec![Ok(done)]].map(|fence| MockResponses { fence, ..MockResponses::default() });
     let env = CliTestEnv::start(scripts).await;
@@ -130,9 +117,7 @@ async fn usage_errors_are_reported_before_any_request() {
         ("certificate issue a --replace", "--out"),
         ("nonsense", "unrecognized"),
     ] {
-        let done = env.ctl(line).await;
-        assert_eq!(done.code, 2, "{line}: {done:?}");
-        assert!(done.stderr.contains(expected), "{line}: {done:?}");
+        env.fails(line, 2, expected).await;
     }
     assert!(env.servers[0].transition_requests().is_empty());
 }
@@ -143,8 +128,8 @@ async fn rejected_issue_leaves_no_directories_behind() {
     let env = CliTestEnv::start([MockResponses { issued: Err(refused), ..MockResponses::default() }]).await;
     std::fs::create_dir(env.path("there")).expect("created");
     for directory in ["new", "new/er", "there", "there/new"] {
-        let done = env.ctl(&format!("certificate issue pump --ttl 7300d --out {{}}/{directory}")).await;
-        assert!(done.code == 2 && done.stderr.contains("--ttl `7300d` is not valid"), "{done:?}");
+        let line = format!("certificate issue pump --ttl 7300d --out {{}}/{directory}");
+        env.fails(&line, 2, "--ttl `7300d` is not valid").await;
         assert!(!env.path("new").exists() && !env.path("there/new").exists(), "{directory} was left behind");
     }
     assert!(env.path("there").exists(), "an existing directory is kept");
@@ -191,7 +176,6 @@ async fn audit_log_with_gaps_fails_verification() {
     let entry = |number| v1::AuditEntry { number, ..Default::default() };
     for audit in [vec![entry(1)], vec![entry(5)]] {
         let env = CliTestEnv::start([MockResponses { audit, ..MockResponses::default() }]).await;
-        let done = env.ctl("audit verify").await;
-        assert!(done.code == 9 && done.stderr.contains("failed verification"), "{done:?}");
+        env.fails("audit verify", 9, "failed verification").await;
     }
 }

@@ -87,8 +87,7 @@ async fn one_invalid_line_aborts_the_whole_import() {
         assert!(!done.stderr.contains("SECRET"), "{done:?}");
     }
     assert_eq!(env.devices(), []);
-    let done = env.ctl("password import {}/list --iterations 1").await;
-    assert!(done.code == 2 && done.stderr.contains("--iterations"), "{done:?}");
+    env.fails("password import {}/list --iterations 1", 2, "--iterations").await;
 }
 
 #[tokio::test]

@@ -101,4 +101,23 @@ impl CliTestEnv {
         assert_eq!(done.code, 0, "{line}: {done:?}");
         done.stdout
     }
+
+    /// Like `ok`, and asserts that the output contains every string in `all`.
+    async fn prints(&self, line: &str, all: &[&str]) -> String {
+        let out = self.ok(line).await;
+        for expected in all {
+            assert!(out.contains(expected), "{line}: {expected:?} is not in {out}");
+        }
+        out
+    }
+
+    async fn json(&self, line: &str) -> serde_json::Value {
+        serde_json::from_str(&self.ok(&format!("-o json {line}")).await).expect("JSON")
+    }
+
+    /// Asserts that the command exits with `code`, and that standard error contains `expected`.
+    async fn fails(&self, line: &str, code: u8, expected: &str) {
+        let done = self.ctl(line).await;
+        assert!(done.code == code && done.stderr.contains(expected), "{line}: {expected:?}: {done:?}");
+    }
 }

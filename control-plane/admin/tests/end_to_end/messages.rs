@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use super::{CliTestEnv, CommandOutput};
+use super::CliTestEnv;
 
 /// A broker node that never joined. The tests propose its commands directly to the log.
 const PROCESS: Process = Process { node: 42, incarnation: [1; 16] };
@@ -172,23 +172,6 @@ impl MessageLogCluster {
         });
         self.propose(&publish.collect::<Vec<_>>()).await;
     }
-
-    async fn json(&self, line: &str) -> Value {
-        serde_json::from_str(&self.env.ok(&format!("-o json {line}")).await).expect("JSON")
-    }
-
-    async fn refused(&self, line: &str, code: u8, expected: &str) -> CommandOutput {
-        let done = self.env.ctl(line).await;
-        assert!(done.code == code && done.stderr.contains(expected), "{line}: {done:?}");
-        done
-    }
-}
-
-/// Asserts that `text` contains every string in `all`.
-fn assert_contains(text: &str, all: &[&str]) {
-    for expected in all {
-        assert!(text.contains(expected), "{expected:?} is not in {text}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -197,10 +180,10 @@ async fn session_show_explains_queued_messages() {
     for (line, code) in
         [("session show c", 3), ("session purge c", 4), ("retained list", 4), ("retained delete a", 4)]
     {
-        cluster.refused(line, code, "in the memory of broker nodes").await;
+        cluster.env.fails(line, code, "in the memory of broker nodes").await;
     }
     cluster.bootstrap_message_log().await;
-    cluster.refused("session show c", 3, "session of client \"c\" does not exist").await;
+    cluster.env.fails("session show c", 3, "session of client \"c\" does not exist").await;
     for line in ["device create pump", "tenant create acme", "device create valve --tenant acme"] {
         cluster.env.ok(line).await;
     }
@@ -212,12 +195,9 @@ async fn session_show_explains_queued_messages() {
     let session = cluster.connect(valve).await;
     cluster.disconnect(valve, session).await;
 
-    let shown = cluster.env.ok("session show c").await;
-    assert_contains(
-        &shown,
-        &["offline since:", "site/+/# (QoS 1)", "2 messages, ", "the client is offline", "valve"],
-    );
-    let json = cluster.json("session show c").await;
+    let expected = ["offline since:", "site/+/# (QoS 1)", "2 messages, ", "the client is offline", "valve"];
+    cluster.env.prints("session show c", &expected).await;
+    let json = cluster.env.json("session show c").await;
     assert_eq!(json!([json["total"], json["items"], json["missing"]]), json!([0, [], []]));
     let of = |n: usize, key: &str| json["kept"][n][key].clone();
     assert_eq!((of(0, "device"), of(0, "messages_waiting")), ("valve".into(), 0.into()));
@@ -225,7 +205,7 @@ async fn session_show_explains_queued_messages() {
     assert!(of(1, "oldest").is_string() && of(1, "ends").is_string(), "{json:#}");
 
     cluster.env.ok("device suspend pump").await;
-    assert_contains(&cluster.env.ok("session show c").await, &["device default/pump is suspended"]);
+    cluster.env.prints("session show c", &["device default/pump is suspended"]).await;
     cluster.env.ok("administrator issue olga --role operator --tenant acme --out {}/olga.toml").await;
     let done = cluster.env.run("--context {}/olga.toml session show c").await;
     assert!(done.code == 0 && done.stdout.contains("valve") && !done.stdout.contains("pump"), "{done:?}");
@@ -243,24 +223,21 @@ async fn purge_removes_one_session_and_requires_it_to_be_offline() {
     cluster.subscribe(session, "a").await;
     cluster.disconnect(pump, session).await;
     cluster.publish(&[message("a", false, b"1")]).await;
-    assert_contains(
-        &cluster.env.ok("session purge c --dry-run").await,
-        &["device default/pump would end", "1 message, "],
-    );
+    cluster.env.prints("session purge c --dry-run", &["device default/pump would end", "1 message, "]).await;
     cluster.connect(valve).await;
-    assert_contains(&cluster.env.ok("session show c").await, &["connected to:", "node 42"]);
-    cluster.refused("session purge c", 2, "--device with one of \"pump\", \"valve\"").await;
-    cluster.refused("session purge c --device valve", 4, "connected to node 42").await;
-    cluster.refused("session purge c --device valve --dry-run", 4, "add --disconnect").await;
-    cluster.refused("session purge c --tenant acme", 3, "--tenant").await;
-    assert_contains(&cluster.env.ok("session purge c --device pump").await, &["has ended", "1 message, "]);
-    cluster.refused("session purge c", 4, "connected to node 42").await;
-    let json = cluster.json("session purge c --disconnect").await;
+    cluster.env.prints("session show c", &["connected to:", "node 42"]).await;
+    cluster.env.fails("session purge c", 2, "--device with one of \"pump\", \"valve\"").await;
+    cluster.env.fails("session purge c --device valve", 4, "connected to node 42").await;
+    cluster.env.fails("session purge c --device valve --dry-run", 4, "add --disconnect").await;
+    cluster.env.fails("session purge c --tenant acme", 3, "--tenant").await;
+    cluster.env.prints("session purge c --device pump", &["has ended", "1 message, "]).await;
+    cluster.env.fails("session purge c", 4, "connected to node 42").await;
+    let json = cluster.env.json("session purge c --disconnect").await;
     assert_eq!((&json["dry_run"], &json["session"]["node"]), (&false.into(), &42.into()));
-    cluster.refused("session purge c", 3, "persistent session of client").await;
-    let audit = cluster.env.ok("audit list --tenant default").await;
+    cluster.env.fails("session purge c", 3, "persistent session of client").await;
+    let expected = ["sessions of device default/pump", "sessions of device default/valve"];
+    let audit = cluster.env.prints("audit list --tenant default", &expected).await;
     assert_eq!(audit.matches("session.purge").count(), 2, "{audit}");
-    assert_contains(&audit, &["sessions of device default/pump", "sessions of device default/valve"]);
     cluster.replica.shutdown().await;
 }
 
@@ -276,39 +253,30 @@ async fn retained_messages_are_listed_and_deleted_by_filter() {
             message("b", true, &binary),
         ])
         .await;
-    let table = cluster.env.ok("retained list").await;
-    assert_contains(&table, &["a/1", "21.5", "\\u{1b}[2J\\nrm -rf", "256", "…"]);
+    let table =
+        cluster.env.prints("retained list", &["a/1", "21.5", "\\u{1b}[2J\\nrm -rf", "256", "…"]).await;
     assert!(table.lines().count() == 4 && !table.contains('\x1b'), "{table}");
-    let json = cluster.json("retained list b").await;
+    let json = cluster.env.json("retained list b").await;
     let payload = base64::Engine::decode(
         &base64::prelude::BASE64_STANDARD,
         json["items"][0]["payload"].as_str().expect("text"),
     );
     assert_eq!((payload, &json["next"]), (Ok(binary), &Value::Null));
-    let first = cluster.json("retained list --limit 1").await;
+    let first = cluster.env.json("retained list --limit 1").await;
     assert_eq!((&first["items"][0]["topic"], &first["next"]), (&"a/1".into(), &"a/1".into()));
-    assert_eq!(cluster.json("retained list --after a/1").await["items"][0]["topic"], "a/2");
-    cluster.refused("retained list a#", 2, "filter `a#` is not valid").await;
-    cluster.refused("retained list --tenant acme", 3, "acme").await;
+    assert_eq!(cluster.env.json("retained list --after a/1").await["items"][0]["topic"], "a/2");
+    cluster.env.fails("retained list a#", 2, "filter `a#` is not valid").await;
+    cluster.env.fails("retained list --tenant acme", 3, "acme").await;
 
     let many: Vec<_> = (0..1_500).map(|n| message(&format!("many/{n}"), true, b"x")).collect();
     cluster.publish(&many).await;
     assert_eq!(cluster.env.ok("retained list many/+ --limit 1200").await.lines().count(), 1_201);
-    assert_contains(
-        &cluster.env.ok("retained delete # --dry-run").await,
-        &["dry run: 1503 retained messages"],
-    );
-    assert_contains(
-        &cluster.env.ok("retained delete many/#").await,
-        &["1500 retained messages with 1500 bytes deleted"],
-    );
-    assert_contains(&cluster.env.ok("retained delete a/1").await, &["1 retained message with 4 bytes"]);
-    assert_contains(&cluster.env.ok("retained delete none").await, &["0 retained messages"]);
+    cluster.env.prints("retained delete # --dry-run", &["dry run: 1503 retained messages"]).await;
+    cluster.env.prints("retained delete many/#", &["1500 retained messages with 1500 bytes deleted"]).await;
+    cluster.env.prints("retained delete a/1", &["1 retained message with 4 bytes"]).await;
+    cluster.env.prints("retained delete none", &["0 retained messages"]).await;
     assert_eq!(cluster.env.ok("retained list").await.lines().count(), 3);
-    assert_contains(
-        &cluster.env.ok("audit list --tenant default").await,
-        &["1500 retained messages of many/#"],
-    );
+    cluster.env.prints("audit list --tenant default", &["1500 retained messages of many/#"]).await;
     cluster.replica.shutdown().await;
 }
 
@@ -323,10 +291,10 @@ async fn any_replica_serves_queries_and_changes() {
     cluster.disconnect(pump, session).await;
     cluster.publish(&[message("a", true, b"1")]).await;
     let endpoint = format!("--endpoint {}", other.address());
-    assert_contains(&cluster.env.ok(&format!("{endpoint} session show c")).await, &["offline since:"]);
-    assert_contains(&cluster.env.ok(&format!("{endpoint} session purge c")).await, &["has ended"]);
-    cluster.refused("session purge c", 3, "does not exist").await;
-    assert_contains(&cluster.env.ok(&format!("{endpoint} retained delete a")).await, &["1 retained message"]);
+    cluster.env.prints(&format!("{endpoint} session show c"), &["offline since:"]).await;
+    cluster.env.prints(&format!("{endpoint} session purge c"), &["has ended"]).await;
+    cluster.env.fails("session purge c", 3, "does not exist").await;
+    cluster.env.prints(&format!("{endpoint} retained delete a"), &["1 retained message"]).await;
     assert_eq!(cluster.env.ok("retained list").await.lines().count(), 1);
     other.shutdown().await;
     cluster.replica.shutdown().await;

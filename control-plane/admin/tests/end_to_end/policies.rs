@@ -10,7 +10,7 @@ use serde_json::Value;
 use tonic::{Request, Response, Status};
 
 use crate::CliTestEnv;
-use crate::server::MockResponses;
+use crate::server::{MockResponses, Reply};
 
 const TEXT: &str = "allow connect\nallow publish \"pumpe süd/${device}/#\"\n";
 
@@ -31,7 +31,7 @@ impl MockPolicies {
         &self,
         name: &str,
         change: impl FnOnce(&mut v1::ShowPolicyResponse),
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
+    ) -> Reply<v1::ChangeResponse> {
         change(self.0.lock().expect("the lock is not poisoned").entry(name.to_owned()).or_default());
         Ok(Response::new(v1::ChangeResponse { revision: 18, ..Default::default() }))
     }
@@ -39,10 +39,7 @@ impl MockPolicies {
 
 #[tonic::async_trait]
 impl policies_server::Policies for MockPolicies {
-    async fn apply(
-        &self,
-        request: Request<v1::ApplyPolicyRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
+    async fn apply(&self, request: Request<v1::ApplyPolicyRequest>) -> Reply<v1::ChangeResponse> {
         let v1::ApplyPolicyRequest { policy, clients, beside } = request.into_inner();
         let (tenant, parsed) = convert::policy(&policy.unwrap_or_default()).expect("a policy");
         let (name, policy) = (parsed.name.to_string(), Some(convert::to_policy(&tenant, &parsed)));
@@ -55,10 +52,7 @@ impl policies_server::Policies for MockPolicies {
         })
     }
 
-    async fn list(
-        &self,
-        _: Request<v1::ListPoliciesRequest>,
-    ) -> Result<Response<v1::ListPoliciesResponse>, Status> {
+    async fn list(&self, _: Request<v1::ListPoliciesRequest>) -> Reply<v1::ListPoliciesResponse> {
         let known = self.0.lock().expect("the lock is not poisoned");
         let listed = |policy: &v1::ShowPolicyResponse| v1::list_policies_response::Listed {
             policy: policy.policy.clone(),
@@ -71,19 +65,13 @@ impl policies_server::Policies for MockPolicies {
         }))
     }
 
-    async fn show(
-        &self,
-        request: Request<v1::PolicyName>,
-    ) -> Result<Response<v1::ShowPolicyResponse>, Status> {
+    async fn show(&self, request: Request<v1::PolicyName>) -> Reply<v1::ShowPolicyResponse> {
         let known = self.0.lock().expect("the lock is not poisoned");
         let found = known.get(&request.into_inner().name).cloned();
         found.map(Response::new).ok_or_else(|| Status::not_found("there is no such policy"))
     }
 
-    async fn attach(
-        &self,
-        request: Request<v1::AttachPolicyRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
+    async fn attach(&self, request: Request<v1::AttachPolicyRequest>) -> Reply<v1::ChangeResponse> {
         let request = request.into_inner();
         self.change(&request.policy, |known| {
             known.clients.retain(|clients| Some(clients) != request.clients.as_ref());
@@ -91,16 +79,13 @@ impl policies_server::Policies for MockPolicies {
         })
     }
 
-    async fn delete(&self, request: Request<v1::PolicyName>) -> Result<Response<v1::ChangeResponse>, Status> {
+    async fn delete(&self, request: Request<v1::PolicyName>) -> Reply<v1::ChangeResponse> {
         self.0.lock().expect("the lock is not poisoned").remove(&request.into_inner().name);
         Ok(Response::new(v1::ChangeResponse::default()))
     }
 
     /// Returns a deciding statement whose text describes the request.
-    async fn test(
-        &self,
-        request: Request<v1::TestPolicyRequest>,
-    ) -> Result<Response<v1::TestPolicyResponse>, Status> {
+    async fn test(&self, request: Request<v1::TestPolicyRequest>) -> Reply<v1::TestPolicyResponse> {
         let request = request.into_inner();
         let by = v1::PolicyStatement {
             policy: "echo".to_owned(),
@@ -115,10 +100,7 @@ impl policies_server::Policies for MockPolicies {
         }))
     }
 
-    async fn explain(
-        &self,
-        _: Request<v1::ExplainPolicyRequest>,
-    ) -> Result<Response<v1::ExplainPolicyResponse>, Status> {
+    async fn explain(&self, _: Request<v1::ExplainPolicyRequest>) -> Reply<v1::ExplainPolicyResponse> {
         Ok(Response::new(v1::ExplainPolicyResponse { revision: 5, ..Default::default() }))
     }
 }
@@ -155,11 +137,9 @@ async fn invalid_policy_file_is_reported_with_its_line() {
         (b"allow connect\nallow publish s\xfcd/#", 1, "line 2 is neither UTF-8 nor UTF-16"),
     ] {
         std::fs::write(env.path("file"), content).expect("written");
-        let done = env.ctl("policy apply own {}/file").await;
-        assert!(done.code == code && done.stderr.contains(expected), "{expected}: {done:?}");
+        env.fails("policy apply own {}/file", code, expected).await;
     }
-    let missing = env.ctl("policy apply own {}/nothing").await;
-    assert!(missing.code == 1 && missing.stderr.contains("nothing: No such file"), "{missing:?}");
+    env.fails("policy apply own {}/nothing", 1, "nothing: No such file").await;
     assert_eq!(env.servers[0].policies.of("own"), None);
 }
 
@@ -233,12 +213,9 @@ async fn own_topics_also_allows_services_and_is_idempotent() {
 #[tokio::test]
 async fn policy_test_and_explain_report_client_permissions() {
     let env = CliTestEnv::start([MockResponses::default()]).await;
-    let out = env.ok("policy test pump publish a/b --qos 1 --retain --client-id x --tenant acme").await;
-    for expected in
-        ["yes: policy echo", "\"acme\"", "\"pump\"", "\"a/b\"", "\"x\"", "qos: 1", "retain: true", "Publish"]
-    {
-        assert!(out.contains(expected), "{expected}: {out}");
-    }
+    let expected =
+        ["yes: policy echo", "\"acme\"", "\"pump\"", "\"a/b\"", "\"x\"", "qos: 1", "retain: true", "Publish"];
+    env.prints("policy test pump publish a/b --qos 1 --retain --client-id x --tenant acme", &expected).await;
     assert!(env.ok("policy test pump connect").await.contains("Connect"));
     let done = env.ctl("policy explain pump").await;
     assert!(
@@ -268,7 +245,6 @@ async fn invalid_arguments_are_rejected() {
         ("policy explain a/b", "none of them `/`"),
         ("policy show own --tenant A", "tenant"),
     ] {
-        let done = env.ctl(line).await;
-        assert!(done.code == 2 && done.stderr.contains(expected), "{line}: {done:?}");
+        env.fails(line, 2, expected).await;
     }
 }

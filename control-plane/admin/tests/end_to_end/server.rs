@@ -133,6 +133,7 @@ impl MockServer {
     }
 }
 
+pub(crate) type Reply<T> = Result<Response<T>, Status>;
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 fn messages<T: Clone + Send + 'static>(script: &[Result<T, Status>]) -> Response<ResponseStream<T>> {
@@ -144,19 +145,16 @@ impl Credentials for MockServices {
     type FenceStream = ResponseStream<v1::FenceUpdate>;
     type WatchStream = ResponseStream<v1::Event>;
 
-    async fn transition(
-        &self,
-        request: Request<v1::TransitionRequest>,
-    ) -> Result<Response<v1::TransitionResponse>, Status> {
+    async fn transition(&self, request: Request<v1::TransitionRequest>) -> Reply<v1::TransitionResponse> {
         self.seen.lock().expect("the lock is not poisoned").push(request.into_inner());
         self.script.transition.clone().map(Response::new)
     }
 
-    async fn fence(&self, _: Request<v1::FenceRequest>) -> Result<Response<Self::FenceStream>, Status> {
+    async fn fence(&self, _: Request<v1::FenceRequest>) -> Reply<Self::FenceStream> {
         Ok(messages(&self.script.fence))
     }
 
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Reply<Self::WatchStream> {
         let after = request.into_inner().revision;
         let newer =
             |event: &&Result<v1::Event, Status>| event.as_ref().map_or(true, |event| event.revision > after);
@@ -167,17 +165,11 @@ impl Credentials for MockServices {
 
 #[tonic::async_trait]
 impl Certificates for MockServices {
-    async fn issue(
-        &self,
-        _: Request<v1::IssueCertificateRequest>,
-    ) -> Result<Response<v1::IssueCertificateResponse>, Status> {
+    async fn issue(&self, _: Request<v1::IssueCertificateRequest>) -> Reply<v1::IssueCertificateResponse> {
         self.script.issued.clone().map(Response::new)
     }
 
-    async fn sign(
-        &self,
-        _: Request<v1::SignCertificateRequest>,
-    ) -> Result<Response<v1::IssueCertificateResponse>, Status> {
+    async fn sign(&self, _: Request<v1::SignCertificateRequest>) -> Reply<v1::IssueCertificateResponse> {
         let private_key = Default::default();
         Ok(Response::new(v1::IssueCertificateResponse { private_key, ..self.script.issued.clone()? }))
     }
@@ -185,14 +177,14 @@ impl Certificates for MockServices {
     async fn register(
         &self,
         _: Request<v1::RegisterCertificateRequest>,
-    ) -> Result<Response<v1::RegisterCertificateResponse>, Status> {
+    ) -> Reply<v1::RegisterCertificateResponse> {
         Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn list(
         &self,
         request: Request<v1::ListCertificatesRequest>,
-    ) -> Result<Response<v1::ListCertificatesResponse>, Status> {
+    ) -> Reply<v1::ListCertificatesResponse> {
         let request = request.into_inner();
         let start = request.page_token.parse::<u32>().unwrap_or(0);
         let end = (start + request.page_size.min(1_000)).min(self.script.certificates);
@@ -202,11 +194,11 @@ impl Certificates for MockServices {
         Ok(Response::new(v1::ListCertificatesResponse { certificates, next_page_token, revision: 5 }))
     }
 
-    async fn show(&self, _: Request<v1::Selector>) -> Result<Response<v1::Certificate>, Status> {
+    async fn show(&self, _: Request<v1::Selector>) -> Reply<v1::Certificate> {
         Err(Status::not_found("there is no certificate of this id"))
     }
 
-    async fn explain(&self, _: Request<v1::Selector>) -> Result<Response<v1::ExplainResponse>, Status> {
+    async fn explain(&self, _: Request<v1::Selector>) -> Reply<v1::ExplainResponse> {
         let check = |subject: &str, finding: &str, passed| v1::explain_response::Check {
             subject: subject.to_owned(),
             finding: finding.to_owned(),
@@ -219,48 +211,30 @@ impl Certificates for MockServices {
 
 #[tonic::async_trait]
 impl Authorities for MockServices {
-    async fn create(
-        &self,
-        _: Request<v1::CreateAuthorityRequest>,
-    ) -> Result<Response<v1::CreateAuthorityResponse>, Status> {
+    async fn create(&self, _: Request<v1::CreateAuthorityRequest>) -> Reply<v1::CreateAuthorityResponse> {
         Err(Status::unimplemented("not used by these tests"))
     }
 
-    async fn trust(
-        &self,
-        _: Request<v1::TrustAuthorityRequest>,
-    ) -> Result<Response<v1::CreateAuthorityResponse>, Status> {
+    async fn trust(&self, _: Request<v1::TrustAuthorityRequest>) -> Reply<v1::CreateAuthorityResponse> {
         Ok(Response::new(self.script.trusted.clone()))
     }
 
-    async fn set_first_use(
-        &self,
-        _: Request<v1::SetFirstUseRequest>,
-    ) -> Result<Response<v1::ChangeResponse>, Status> {
+    async fn set_first_use(&self, _: Request<v1::SetFirstUseRequest>) -> Reply<v1::ChangeResponse> {
         Err(Status::unimplemented("not used by these tests"))
     }
 
-    async fn list(
-        &self,
-        _: Request<v1::ListAuthoritiesRequest>,
-    ) -> Result<Response<v1::ListAuthoritiesResponse>, Status> {
+    async fn list(&self, _: Request<v1::ListAuthoritiesRequest>) -> Reply<v1::ListAuthoritiesResponse> {
         Err(Status::unimplemented("not used by these tests"))
     }
 
-    async fn root(
-        &self,
-        _: Request<v1::AuthorityName>,
-    ) -> Result<Response<v1::AuthorityRootResponse>, Status> {
+    async fn root(&self, _: Request<v1::AuthorityName>) -> Reply<v1::AuthorityRootResponse> {
         Err(Status::unimplemented("not used by these tests"))
     }
 }
 
 #[tonic::async_trait]
 impl Passwords for MockServices {
-    async fn set(
-        &self,
-        request: Request<v1::SetPasswordRequest>,
-    ) -> Result<Response<v1::SetPasswordResponse>, Status> {
+    async fn set(&self, request: Request<v1::SetPasswordRequest>) -> Reply<v1::SetPasswordResponse> {
         let request = request.into_inner();
         if request.username == self.script.refused {
             return Err(Status::failed_precondition("it is a token; give another"));
@@ -271,10 +245,7 @@ impl Passwords for MockServices {
     }
 
     /// Returns at most two passwords per page.
-    async fn list(
-        &self,
-        request: Request<v1::ListPasswordsRequest>,
-    ) -> Result<Response<v1::ListPasswordsResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListPasswordsRequest>) -> Reply<v1::ListPasswordsResponse> {
         let after = request.into_inner().page_token;
         let known = self.passwords.lock().expect("the lock is not poisoned");
         let mut later = known.values().filter(|password| password.username > after);
@@ -290,17 +261,14 @@ impl Passwords for MockServices {
         Ok(Response::new(v1::ListPasswordsResponse { passwords, next_page_token, revision: 5 }))
     }
 
-    async fn show(&self, _: Request<v1::PasswordName>) -> Result<Response<v1::Password>, Status> {
+    async fn show(&self, _: Request<v1::PasswordName>) -> Reply<v1::Password> {
         Err(Status::unimplemented("not used by these tests"))
     }
 }
 
 #[tonic::async_trait]
 impl Settings for MockServices {
-    async fn list(
-        &self,
-        _: Request<v1::ListSettingsRequest>,
-    ) -> Result<Response<v1::ListSettingsResponse>, Status> {
+    async fn list(&self, _: Request<v1::ListSettingsRequest>) -> Reply<v1::ListSettingsResponse> {
         let setting = |key: &str, value: &str| v1::Setting {
             key: key.to_owned(),
             value: value.to_owned(),
@@ -310,24 +278,18 @@ impl Settings for MockServices {
         Ok(Response::new(v1::ListSettingsResponse { settings, revision: 5 }))
     }
 
-    async fn set(&self, _: Request<v1::SetSettingRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
+    async fn set(&self, _: Request<v1::SetSettingRequest>) -> Reply<v1::ChangeResponse> {
         Ok(Response::new(v1::ChangeResponse { revision: 18, ..Default::default() }))
     }
 
-    async fn rehearse(
-        &self,
-        _: Request<v1::RehearseSettingRequest>,
-    ) -> Result<Response<v1::ListSessionsResponse>, Status> {
+    async fn rehearse(&self, _: Request<v1::RehearseSettingRequest>) -> Reply<v1::ListSessionsResponse> {
         Err(Status::unimplemented("not used by these tests"))
     }
 }
 
 #[tonic::async_trait]
 impl Audit for MockServices {
-    async fn list(
-        &self,
-        request: Request<v1::ListAuditRequest>,
-    ) -> Result<Response<v1::ListAuditResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListAuditRequest>) -> Reply<v1::ListAuditResponse> {
         let v1::ListAuditRequest { after, page_size, .. } = request.into_inner();
         let all = &self.script.audit;
         let newer = all.iter().filter(|entry| entry.number > after);
