@@ -80,25 +80,21 @@ fn authorities() {
     assert!(
         refused(&mut plane, create_authority("default", "ca")).starts_with("exists: authority `default/ca`")
     );
+    let create = |authority| Operation::CreateAuthority { authority };
     let twin = Authority { tenant: name("t1"), ..authority("default", "ca") };
-    let refusal = refused(&mut plane, Operation::CreateAuthority { authority: twin });
+    let refusal = refused(&mut plane, create(twin));
     assert!(refusal.contains("it is authority default/ca"), "{refusal}");
     let other = Authority { fingerprint: Fingerprint([0; 32]), ..authority("t1", "x") };
-    assert!(
-        refused(&mut plane, Operation::CreateAuthority { authority: other })
-            .starts_with("invalid: fingerprint")
-    );
+    assert!(refused(&mut plane, create(other)).starts_with("invalid: fingerprint"));
     let expired = Authority { not_after: START.minus(1), ..authority("t1", "x") };
-    assert!(refused(&mut plane, Operation::CreateAuthority { authority: expired }).contains("it has passed"));
+    assert!(refused(&mut plane, create(expired)).contains("it has passed"));
     let huge = Authority { sealed_key: Some(vec![0; 70_000]), ..authority("t1", "x") };
-    assert!(
-        refused(&mut plane, Operation::CreateAuthority { authority: huge }).contains("at most 65536 bytes")
-    );
+    assert!(refused(&mut plane, create(huge)).contains("at most 65536 bytes"));
     assert!(
         refused(&mut plane, create_authority("t2", "x")).starts_with("not_found: there is no tenant `t2`")
     );
     let trusted = Authority { sealed_key: None, status: Status::INACTIVE, ..authority("t1", "x") };
-    plane.run(Operation::CreateAuthority { authority: trusted }).expect("trusts");
+    plane.run(create(trusted)).expect("trusts");
     assert_eq!(plane.last_entry().action, "authority.trust");
     let [Change::Authority(view)] = plane.changes() else { panic!("one change") };
     assert!(!view.signs && view.state == State::Active);

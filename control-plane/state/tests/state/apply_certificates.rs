@@ -6,12 +6,8 @@ use revoq_state::*;
 
 use crate::support::*;
 
-fn add(new: &NewCertificate) -> Operation {
-    Operation::AddCertificate { certificate: Box::new(new.clone()) }
-}
-
 fn refused(plane: &mut TestControlPlane, new: &NewCertificate) -> String {
-    let refusal = plane.run(add(new)).expect_err("is refused");
+    let refusal = plane.run(add_certificate(new)).expect_err("is refused");
     format!("{}: {refusal}", refusal.code())
 }
 
@@ -19,7 +15,7 @@ fn refused(plane: &mut TestControlPlane, new: &NewCertificate) -> String {
 fn issuing() {
     let mut plane = TestControlPlane::new();
     let new = certificate("default", "d1", 1, Some("ca"), plane.time);
-    let outcome = plane.run(add(&new)).expect("adds");
+    let outcome = plane.run(add_certificate(&new)).expect("adds");
     assert_eq!((outcome.changed, outcome.certificate), (1, Some(new.id)));
     assert_eq!(plane.changes(), [Change::Registered(new.fingerprint)]);
     assert_eq!(plane.verdict(&new), AdmissionVerdict::Allow);
@@ -71,8 +67,8 @@ fn duplicates() {
     assert!(refused(&mut plane, &serial).contains("an authority uses a serial number once"));
     let leaf = NewCertificate { serial: new.serial.clone(), ..certificate("default", "d1", 2, None, START) };
     let twin = NewCertificate { serial: new.serial.clone(), ..certificate("default", "d1", 3, None, START) };
-    plane.run(add(&leaf)).expect("a leaf may have any serial number");
-    plane.run(add(&twin)).expect("two leaves may share a serial number");
+    plane.run(add_certificate(&leaf)).expect("a leaf may have any serial number");
+    plane.run(add_certificate(&twin)).expect("two leaves may share a serial number");
     plane.transition(Selector::Id(new.id), Transition::Delete).expect("deletes");
     assert!(refused(&mut plane, &other_id).contains("it was deleted and stays denied until it expires"));
 }
@@ -88,7 +84,7 @@ fn adding_under_a_denied_authority_or_device() {
     let leaf = certificate("default", "d2", 2, None, plane.time);
     plane.run(create_device("default", "d2", &[])).expect("creates");
     plane.transition(device("d2"), Transition::Suspend).expect("suspends");
-    plane.run(add(&leaf)).expect("adds to a suspended device");
+    plane.run(add_certificate(&leaf)).expect("adds to a suspended device");
     assert_eq!(plane.verdict(&leaf), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Suspended)));
     plane.transition(device("d2"), REVOKE).expect("revokes");
     let leaf = certificate("default", "d2", 3, None, plane.time);
@@ -168,7 +164,7 @@ fn a_deleted_registered_certificate_is_removed_but_stays_denied() {
         AdmissionVerdict::Deny(RejectionCause::Certificate(State::Deleted)),
         "for live sessions"
     );
-    plane.run(add(&new)).expect("registers it again");
+    plane.run(add_certificate(&new)).expect("registers it again");
     assert_eq!(plane.changes(), [Change::Allowed(new.fingerprint), Change::Registered(new.fingerprint)]);
     assert_eq!(plane.verdict(&new), AdmissionVerdict::Allow);
 }

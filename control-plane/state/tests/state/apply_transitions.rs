@@ -197,8 +197,7 @@ fn long_comments_are_refused() {
 fn a_dry_run_counts_as_the_command_would() {
     let mut plane = TestControlPlane::new();
     (0..5).for_each(|number| drop(plane.add("d1", number, Some("ca"))));
-    let operation =
-        Operation::Transition { selector: device("d1"), transition: REVOKE, comment: String::new() };
+    let operation = change_state(device("d1"), REVOKE);
     let command = Command::new("alice", plane.time, operation.clone());
     let dry = apply(&plane.store, plane.revision, &command).expect("reads").result.expect("legal");
     let real = plane.run(operation).expect("legal");

@@ -227,10 +227,7 @@ fn a_saved_log_revokes_a_certificate_by_its_lost_id() {
 #[test]
 fn the_denial_of_a_lost_external_authority_fails_visibly() {
     let (mut lost, mut survivor) = (migrated(), migrated());
-    let Operation::CreateAuthority { authority } = create_authority("default", "plant") else {
-        unreachable!("it creates an authority")
-    };
-    let authority = Authority { sealed_key: None, ..authority };
+    let authority = Authority { sealed_key: None, ..authority("default", "plant") };
     lost.run(Operation::CreateAuthority { authority }).expect("trusts");
     lost.transition(authority_selector("plant"), REVOKE).expect("revokes");
     force(&mut survivor);

@@ -11,7 +11,8 @@ use revoq_state::query::CertificateFilter;
 use revoq_state::query::expiry::{DeviceExpiryScan, ExpirySummary, is_indexed};
 use revoq_state::*;
 
-use crate::queries::CountingReader;
+use crate::apply_admin::{join, token};
+use crate::queries::{CountingReader, all};
 use crate::support::*;
 
 /// Adds a certificate that is a year old, and expires `days` after the start.
@@ -20,7 +21,7 @@ fn add(plane: &mut TestControlPlane, device: &str, days: u64) -> NewCertificate 
     let (tenant, device) = device.split_once('/').unwrap_or(("default", device));
     let new = certificate(tenant, device, number, Some("ca"), START.minus(365 * DAY));
     let new = NewCertificate { not_after: START.plus(days * DAY), ..new };
-    plane.run_unchecked(Operation::AddCertificate { certificate: Box::new(new.clone()) }).expect("adds");
+    plane.run_unchecked(add_certificate(&new)).expect("adds");
     new
 }
 
@@ -36,15 +37,7 @@ fn scan(reader: &dyn Reader, now: Millis) -> ExpirySummary {
 
 fn count_within(reader: &dyn Reader, days: u64) -> usize {
     let filter = CertificateFilter { expires: Some(START..=START.plus(days * DAY)), ..Default::default() };
-    let (mut count, mut token) = (0, None);
-    loop {
-        let page =
-            query::list_certificates(reader, &name("default"), &filter, 70, token.as_ref()).expect("reads");
-        (count, token) = (count + page.items.len(), page.next);
-        if token.is_none() {
-            return count;
-        }
-    }
+    all(|token| query::list_certificates(reader, &name("default"), &filter, 70, token).expect("reads")).len()
 }
 
 #[test]
@@ -108,14 +101,9 @@ fn a_certificate_is_overdue_only_after_its_renewal_time() {
 #[test]
 fn all_certificates_of_a_replica_identify_it_until_it_is_removed() {
     let mut plane = TestControlPlane::new();
-    let token =
-        JoinToken { hash: [7; 32], kind: NodeKind::Replica, uses_left: Some(1), expires: START.plus(DAY) };
-    plane.run(Operation::CreateJoinToken { token }).expect("creates");
+    plane.run(Operation::CreateJoinToken { token: token(7, NodeKind::Replica, Some(1)) }).expect("creates");
     let fingerprints = [70, 71, 72].map(|byte| Fingerprint([byte; 32]));
-    let address = Some("second:1".to_owned());
-    let node =
-        NewNode { name: name("second"), kind: NodeKind::Replica, address, fingerprint: fingerprints[0] };
-    let node = plane.run(Operation::JoinNode { token: [7; 32], node }).expect("joins").node.expect("an id");
+    let node = plane.run(join(7, "second", NodeKind::Replica, 70)).expect("joins").node.expect("an id");
     let renew =
         |fingerprint| Operation::Expiry(ExpiryCommand::RenewReplica { node, fingerprint, not_after: START });
     let owners = |plane: &TestControlPlane| {

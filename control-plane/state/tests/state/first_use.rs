@@ -46,7 +46,7 @@ fn newcomer(
 }
 
 fn register(plane: &mut TestControlPlane, new: &NewCertificate) -> Result<Outcome, Refusal> {
-    plane.run(Operation::AddCertificate { certificate: Box::new(new.clone()) })
+    plane.run(add_certificate(new))
 }
 
 fn refused(plane: &mut TestControlPlane, new: &NewCertificate, expected: &str) {

@@ -48,11 +48,7 @@ fn a_retry_changes_nothing_and_returns_the_first_outcome() {
 #[test]
 fn a_refused_request_can_be_retried() {
     let mut plane = TestControlPlane::new();
-    let suspend = || Operation::Transition {
-        selector: device("d1"),
-        transition: Transition::Suspend,
-        comment: String::new(),
-    };
+    let suspend = || change_state(device("d1"), Transition::Suspend);
     run(&mut plane, suspend(), REQUEST).expect_err("there is no device");
     assert_eq!(stored_rows(&plane), 0);
     plane.run(create_device("default", "d1", &[])).expect("creates");

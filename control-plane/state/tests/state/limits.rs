@@ -47,10 +47,8 @@ fn authorities_of_a_tenant() {
 #[test]
 fn certificates_of_a_device() {
     let mut plane = TestControlPlane::new();
-    let operations = (0..).map(|number| {
-        let new = certificate("default", "d1", number, Some("ca"), START);
-        Operation::AddCertificate { certificate: Box::new(new) }
-    });
+    let operations =
+        (0..).map(|number| add_certificate(&certificate("default", "d1", number, Some("ca"), START)));
     let expected = (CERTIFICATES_PER_DEVICE_MAX.into(), "certificates_per_device_max".to_owned());
     assert_eq!(fill(&mut plane, operations), expected);
     let outcome = plane.transition(device("d1"), Transition::Suspend).expect("suspends");
@@ -133,11 +131,7 @@ fn matches_of_a_selector() {
         let certificate = Box::new(certificate("default", &of, number, Some("ca"), START));
         plane.run_unchecked(Operation::AddCertificate { certificate }).expect("adds");
     }
-    let suspend = |selector: &Selector| Operation::Transition {
-        selector: selector.clone(),
-        transition: Transition::Suspend,
-        comment: String::new(),
-    };
+    let suspend = |selector: &Selector| change_state(selector.clone(), Transition::Suspend);
     for selector in [&label, &before] {
         let refusal = plane.run_unchecked(suspend(selector)).expect_err("one too many");
         assert!(refusal.to_string().contains("narrow it"), "{refusal}");

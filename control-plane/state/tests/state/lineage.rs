@@ -117,7 +117,7 @@ fn a_predecessor_that_is_registered_again_keeps_its_successors() {
     let second = renew_and_connect(&mut plane, &first);
     plane.transition(Selector::Id(first.id), Transition::Delete).expect("deletes");
     let again = NewCertificate { id: CertificateId([1; 16]), ..first };
-    plane.run(Operation::AddCertificate { certificate: Box::new(again.clone()) }).expect("registers");
+    plane.run(add_certificate(&again)).expect("registers");
     assert!(admits(&mut plane, &again) && admits(&mut plane, &second));
     let mut released = copy(&plane);
     released.transition(Selector::Id(second.id), Transition::Delete).expect("deletes");

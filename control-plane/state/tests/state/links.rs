@@ -31,7 +31,7 @@ fn register(plane: &mut TestControlPlane, device: &str, number: u32, authorities
     let authority = authorities.next();
     let registration = Some(Registration { authorities: authorities.collect(), ..Registration::default() });
     let new = NewCertificate { authority, registration, ..new };
-    plane.run(Operation::AddCertificate { certificate: Box::new(new.clone()) }).expect("registers");
+    plane.run(add_certificate(&new)).expect("registers");
     new
 }
 

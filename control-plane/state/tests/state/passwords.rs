@@ -49,13 +49,14 @@ fn verdict(
     plane.view.verdict(&principal, plane.time)
 }
 
+fn denied_as(state: State) -> AdmissionVerdict {
+    AdmissionVerdict::Deny(RejectionCause::Password(state))
+}
+
 /// A cluster that does not require client certificates.
 fn plane() -> TestControlPlane {
     let mut plane = TestControlPlane::new();
-    let optional = Some("optional".to_owned());
-    let operation =
-        Operation::SetSetting { key: "client_certificate".to_owned(), value: optional, before: None };
-    plane.run(operation).expect("sets");
+    plane.run(set_setting("client_certificate", Some("optional"))).expect("sets");
     plane
 }
 
@@ -99,7 +100,7 @@ fn a_password_is_set_used_and_denied() {
     assert_eq!(password(&plane, "pump").expect("exists").status, Status::ACTIVE);
     plane.transition(selector("pump"), Transition::Suspend).expect("suspends");
     assert_eq!(plane.affected, [AffectedPrincipals::Credential(first.fingerprint)]);
-    let suspended = AdmissionVerdict::Deny(RejectionCause::Password(State::Suspended));
+    let suspended = denied_as(State::Suspended);
     assert_eq!(verdict(&plane, first.fingerprint, None), suspended);
     plane.transition(selector("pump"), Transition::Reactivate).expect("reactivates");
     assert_eq!(verdict(&plane, first.fingerprint, None), AdmissionVerdict::Allow);
@@ -112,7 +113,7 @@ fn a_password_is_set_used_and_denied() {
     plane.run(set("pump", "d2", 2)).expect("the name is free");
     let second = password(&plane, "pump").expect("exists").fingerprint;
     assert_eq!(verdict(&plane, second, None), AdmissionVerdict::Allow);
-    let deleted = AdmissionVerdict::Deny(RejectionCause::Password(State::Deleted));
+    let deleted = denied_as(State::Deleted);
     assert_eq!(verdict(&plane, first.fingerprint, None), deleted, "the old password stays denied");
 }
 
@@ -126,19 +127,13 @@ fn a_new_password_denies_the_previous_one() {
     plane.run(set("pump", "d1", 1)).expect("even the same verifier makes another credential");
     let second = password(&plane, "pump").expect("exists").fingerprint;
     assert!(plane.affected.contains(&AffectedPrincipals::Credential(first)), "its sessions are re-evaluated");
-    assert_eq!(
-        verdict(&plane, first, None),
-        AdmissionVerdict::Deny(RejectionCause::Password(State::Suspended))
-    );
+    assert_eq!(verdict(&plane, first, None), denied_as(State::Suspended));
     assert_eq!(verdict(&plane, second, None), AdmissionVerdict::Allow);
     plane.transition(selector("pump"), Transition::Suspend).expect("suspends");
     plane.run(set("pump", "d1", 3)).expect("sets");
     let third = password(&plane, "pump").expect("exists");
     assert_eq!(third.status.state, State::Suspended, "a new password stays suspended");
-    assert_eq!(
-        verdict(&plane, third.fingerprint, None),
-        AdmissionVerdict::Deny(RejectionCause::Password(State::Suspended))
-    );
+    assert_eq!(verdict(&plane, third.fingerprint, None), denied_as(State::Suspended));
     assert_eq!((plane.counts().passwords, plane.counts().denied), (1, 3));
     plane.time = plane.time.plus(DENIED_AFTER_EXPIRY_MS + 2 * DAY);
     plane.run(set("valve", "d1", 4)).expect("prunes");
@@ -156,10 +151,7 @@ fn device_label_and_tenant_selectors_apply_to_passwords() {
     let outcome = plane.transition(device("d1"), Transition::Suspend).expect("suspends");
     assert_eq!(outcome.changed, 2);
     let state = State::Suspended;
-    let denied = (
-        AdmissionVerdict::Deny(RejectionCause::Certificate(state)),
-        AdmissionVerdict::Deny(RejectionCause::Password(state)),
-    );
+    let denied = (AdmissionVerdict::Deny(RejectionCause::Certificate(state)), denied_as(state));
     assert_eq!(both(&plane), denied);
     plane.transition(device("d1"), Transition::Reactivate).expect("reactivates");
     assert_eq!(both(&plane), (AdmissionVerdict::Allow, AdmissionVerdict::Allow));
@@ -172,10 +164,7 @@ fn device_label_and_tenant_selectors_apply_to_passwords() {
     assert_eq!(verdict(&plane, fingerprint, None), AdmissionVerdict::Deny(RejectionCause::Tenant(state)));
     plane.transition(tenant, Transition::Reactivate).expect("reactivates");
     plane.transition(device("d1"), Transition::Delete).expect("deletes");
-    assert_eq!(
-        verdict(&plane, fingerprint, None),
-        AdmissionVerdict::Deny(RejectionCause::Password(State::Deleted))
-    );
+    assert_eq!(verdict(&plane, fingerprint, None), denied_as(State::Deleted));
     assert_eq!((password(&plane, "pump"), plane.counts().passwords), (None, 0));
 }
 
@@ -190,7 +179,7 @@ fn a_session_with_certificate_and_password_is_denied_by_either() {
     let both = |plane: &TestControlPlane| verdict(plane, fingerprint, Some(&certificate));
     assert_eq!(both(&plane), AdmissionVerdict::Allow);
     plane.transition(selector("pump"), Transition::Suspend).expect("suspends");
-    assert_eq!(both(&plane), AdmissionVerdict::Deny(RejectionCause::Password(State::Suspended)));
+    assert_eq!(both(&plane), denied_as(State::Suspended));
     plane.transition(selector("pump"), Transition::Reactivate).expect("reactivates");
     plane.transition(Selector::Id(certificate.id), REVOKE).expect("revokes");
     assert_eq!(both(&plane), AdmissionVerdict::Deny(RejectionCause::Certificate(State::Revoked)));
@@ -301,7 +290,7 @@ impl PasswordModel {
 
     fn expected(&self) -> impl Iterator<Item = (Fingerprint, AdmissionVerdict)> + '_ {
         let of = |state: State| match state.is_denied() {
-            true => AdmissionVerdict::Deny(RejectionCause::Password(state)),
+            true => denied_as(state),
             false => AdmissionVerdict::Allow,
         };
         let there = self.passwords.values().map(move |(fingerprint, own, device)| {
@@ -387,11 +376,7 @@ proptest! {
 
 #[test]
 fn extended_usernames_need_a_feature_and_are_replayed_whole() {
-    let suspend = |username| Operation::Transition {
-        selector: selector(username),
-        transition: Transition::Suspend,
-        comment: String::new(),
-    };
+    let suspend = |username| change_state(selector(username), Transition::Suspend);
     let mut plane = TestControlPlane::new();
     for username in ["pump", "pump 7", "a/b", "ä", "pump of device default/d1"] {
         for operation in [set(username, "d1", 1), suspend(username)] {

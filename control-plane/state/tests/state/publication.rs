@@ -21,7 +21,7 @@ fn plane() -> (TestControlPlane, Authority, [NewCertificate; 2]) {
             issuer: issuer.clone(),
             ..certificate("default", "pump", number, Some("own"), START)
         };
-        plane.run(Operation::AddCertificate { certificate: Box::new(new.clone()) }).expect("adds it");
+        plane.run(add_certificate(&new)).expect("adds it");
         new
     });
     (plane, authority, issued)

@@ -11,7 +11,7 @@ use revoq_state::*;
 use crate::support::*;
 
 /// Collects the items from all pages of a list.
-fn all<T>(mut page: impl FnMut(Option<&PageToken>) -> Page<T>) -> Vec<T> {
+pub(crate) fn all<T>(mut page: impl FnMut(Option<&PageToken>) -> Page<T>) -> Vec<T> {
     let (mut items, mut token) = (Vec::new(), None);
     loop {
         let Page { items: more, next } = page(token.as_ref());
@@ -60,7 +60,7 @@ fn a_sparse_filter_scans_over_several_pages() {
         .map(|number| {
             plane.time = START.plus(u64::from(number));
             let new = certificate("default", "d1", number, None, plane.time);
-            let operation = Operation::AddCertificate { certificate: Box::new(new.clone()) };
+            let operation = add_certificate(&new);
             plane.run_unchecked(operation).expect("adds");
             new
         })

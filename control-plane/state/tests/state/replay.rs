@@ -88,8 +88,7 @@ fn bulk_batches_are_atomic_and_replayed_entry_by_entry() {
         tenant: name("default"),
         operations: operations.to_vec(),
     };
-    let revoke =
-        |of| Operation::Transition { selector: device(of), transition: REVOKE, comment: String::new() };
+    let revoke = |of| change_state(device(of), REVOKE);
     let new = [("a", 1), ("b", 2), ("c", 3)]
         .map(|(of, number)| certificate("default", of, number, None, lost.time));
     lost.run(batch(&new.clone().map(|new| Operation::AddCertificate { certificate: Box::new(new) })))
@@ -161,8 +160,7 @@ fn changes_that_cannot_be_replayed_are_reported() {
     lost.run(Operation::AddAdministrator { administrator: administrator("eve", Role::Operator, 7) })
         .expect("adds");
     lost.run(Operation::RemoveAdministrator { name: name("eve") }).expect("removes");
-    lost.run(Operation::SetSetting { key: "lease".to_owned(), value: Some("3s".to_owned()), before: None })
-        .expect("sets");
+    lost.run(set_setting("lease", Some("3s"))).expect("sets");
     let mut restored = restore(&backup);
     assert_eq!(replay(&mut restored, &lost), ["authority default/other"]);
     assert_eq!(query::administrators(&restored.store).expect("reads").len(), 1);

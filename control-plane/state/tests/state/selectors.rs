@@ -113,7 +113,7 @@ fn leaves_with_one_serial_number_are_changed_together() {
         })
         .collect();
     for new in &twins {
-        plane.run(Operation::AddCertificate { certificate: Box::new(new.clone()) }).expect("adds");
+        plane.run(add_certificate(new)).expect("adds");
     }
     let selector = Selector::Serial { issuer: Issuer::Der(b"self".to_vec()), serial: name("5") };
     assert_eq!(plane.transition(selector.clone(), Transition::Suspend).expect("suspends").changed, 2);
@@ -128,7 +128,7 @@ fn issuers_stored_by_the_first_release_are_found_by_their_printed_form() {
         issuer_text: "CN=#0047007200f600df0065,O=#506c616e74202620436f,C=DE".to_owned(),
         ..certificate("default", "d1", 1, None, START)
     };
-    plane.run(Operation::AddCertificate { certificate: Box::new(new.clone()) }).expect("adds");
+    plane.run(add_certificate(&new)).expect("adds");
     for (text, is_there) in [
         ("C = DE, O = Plant & Co, CN = Gr\\C3\\B6\\C3\\9Fe", true),
         ("C = DE, O = Plant, CN = Gr\u{f6}\u{df}e", false),

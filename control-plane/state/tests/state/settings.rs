@@ -9,7 +9,7 @@ use revoq_credentials::{
 };
 use revoq_state::{Operation, query};
 
-use crate::support::TestControlPlane;
+use crate::support::{TestControlPlane, set_setting};
 
 #[test]
 fn definitions_agree_with_the_defaults() {
@@ -83,14 +83,10 @@ fn errors_name_key_value_and_remedy() {
     assert_eq!(settings, Settings::default(), "an error changes nothing");
 }
 
-fn set(key: &str, value: Option<&str>) -> Operation {
-    Operation::SetSetting { key: key.to_owned(), value: value.map(str::to_owned), before: None }
-}
-
 #[test]
 fn setting_and_resetting() {
     let mut plane = TestControlPlane::new();
-    let outcome = plane.run(set("lease", Some("2000ms"))).expect("sets");
+    let outcome = plane.run(set_setting("lease", Some("2000ms"))).expect("sets");
     assert_eq!((outcome.changed, outcome.unchanged), (1, 0));
     assert_eq!(plane.changes(), [Change::Setting { key: "lease".to_owned(), value: "2s".to_owned() }]);
     assert_eq!(plane.view.settings().lease, Duration::from_secs(2));
@@ -101,11 +97,11 @@ fn setting_and_resetting() {
         ("setting.set", "5s", "2s")
     );
 
-    let outcome = plane.run(set("lease", Some("2s"))).expect("sets");
+    let outcome = plane.run(set_setting("lease", Some("2s"))).expect("sets");
     assert_eq!((outcome.changed, outcome.unchanged), (0, 1));
     assert_eq!(plane.event, None);
 
-    plane.run(set("lease", None)).expect("resets");
+    plane.run(set_setting("lease", None)).expect("resets");
     assert_eq!(plane.view.settings(), &Settings::default());
     assert_eq!(query::settings(&plane.store).expect("reads"), Settings::default());
 }
@@ -113,7 +109,11 @@ fn setting_and_resetting() {
 #[test]
 fn refusals() {
     let mut plane = TestControlPlane::new();
-    for operation in [set("lease", Some("1y")), set("nope", None), set("nope", Some(&"x".repeat(300)))] {
+    for operation in [
+        set_setting("lease", Some("1y")),
+        set_setting("nope", None),
+        set_setting("nope", Some(&"x".repeat(300))),
+    ] {
         assert!(matches!(plane.run(operation), Err(Refusal::Invalid { .. })));
     }
 }
@@ -142,19 +142,18 @@ fn durations_are_replicated_in_a_form_that_every_release_accepts() {
         assert_eq!(to_replicated_form(key, typed.to_owned()), expected, "{key} {typed}");
     }
     let mut plane = TestControlPlane::new();
-    assert!(matches!(plane.run(set("lease", Some("1m 30s"))), Err(Refusal::Invalid { .. })), "as released");
-    plane.run(set("lease", Some(&to_replicated_form("lease", "1m 30s".to_owned())))).expect("sets");
+    assert!(
+        matches!(plane.run(set_setting("lease", Some("1m 30s"))), Err(Refusal::Invalid { .. })),
+        "as released"
+    );
+    plane.run(set_setting("lease", Some(&to_replicated_form("lease", "1m 30s".to_owned())))).expect("sets");
     assert_eq!(plane.view.settings().lease, Duration::from_secs(90));
 }
 
 #[test]
 fn anonymous_is_unchecked_until_it_is_first_set() {
     let mut plane = TestControlPlane::new();
-    let set = |value: Option<&str>| Operation::SetSetting {
-        key: "anonymous".to_owned(),
-        value: value.map(str::to_owned),
-        before: None,
-    };
+    let set = |value: Option<&str>| set_setting("anonymous", value);
     assert!(set(None).features().eq([Feature::Login]));
     let shown = |plane: &TestControlPlane| query::setting(&plane.store, "anonymous").expect("reads");
     assert_eq!(shown(&plane).as_deref(), Some("unchecked"));
@@ -170,7 +169,8 @@ fn anonymous_is_unchecked_until_it_is_first_set() {
 fn withholding_payloads_needs_a_feature_and_a_new_command() {
     let mut plane = TestControlPlane::new();
     for value in ["withhold", "nothing"] {
-        let refusal = plane.run(set("message_access", Some(value))).expect_err("as older replicas do");
+        let refusal =
+            plane.run(set_setting("message_access", Some(value))).expect_err("as older replicas do");
         assert!(refusal.to_string().ends_with("give one of refuse, allow"), "{refusal}");
     }
     let withhold = Operation::set_setting("message_access".to_owned(), Some("withhold".to_owned()), None);
@@ -182,7 +182,7 @@ fn withholding_payloads_needs_a_feature_and_a_new_command() {
         [entry.action, entry.subject, entry.after],
         ["setting.set", "setting message_access", "withhold"]
     );
-    plane.run(set("message_access", None)).expect("resets");
+    plane.run(set_setting("message_access", None)).expect("resets");
     assert_eq!(plane.view.settings().message_access, MessageAccess::Refuse);
 }
 

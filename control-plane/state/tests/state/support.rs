@@ -88,14 +88,14 @@ impl TestControlPlane {
         selector: Selector,
         transition: Transition,
     ) -> Result<Outcome, Refusal> {
-        self.run(Operation::Transition { selector, transition, comment: String::new() })
+        self.run(change_state(selector, transition))
     }
 
     /// Adds a certificate that `authority` issued, or registers one if `authority` is `None`. Creates the
     /// device if necessary. Each `number` gives a different certificate.
     pub(crate) fn add(&mut self, device: &str, number: u32, authority: Option<&str>) -> NewCertificate {
         let new = certificate("default", device, number, authority, self.time);
-        self.run(Operation::AddCertificate { certificate: Box::new(new.clone()) }).expect("adds");
+        self.run(add_certificate(&new)).expect("adds");
         new
     }
 
@@ -223,6 +223,18 @@ pub(crate) fn create_authority(tenant: &str, of: &str) -> Operation {
 pub(crate) fn create_device(tenant: &str, device: &str, labels: &[(&str, &str)]) -> Operation {
     let labels = labels.iter().map(|(key, value)| (name(key), name(value))).collect();
     Operation::CreateDevice { tenant: name(tenant), name: name(device), labels }
+}
+
+pub(crate) fn add_certificate(new: &NewCertificate) -> Operation {
+    Operation::AddCertificate { certificate: Box::new(new.clone()) }
+}
+
+pub(crate) fn change_state(selector: Selector, transition: Transition) -> Operation {
+    Operation::Transition { selector, transition, comment: String::new() }
+}
+
+pub(crate) fn set_setting(key: &str, value: Option<&str>) -> Operation {
+    Operation::SetSetting { key: key.to_owned(), value: value.map(str::to_owned), before: None }
 }
 
 pub(crate) fn certificate(

@@ -15,10 +15,6 @@ pub(crate) fn add(number: u8, device: &str, not_after: Option<Millis>) -> Operat
     Operation::AddToken { token: Box::new(token) }
 }
 
-fn change(selector: Selector, transition: Transition) -> Operation {
-    Operation::Transition { selector, transition, comment: String::new() }
-}
-
 fn token(number: u8) -> Selector {
     Selector::Token(TokenId::of(&fingerprint(number)))
 }
@@ -31,8 +27,7 @@ fn verdict(plane: &TestControlPlane, number: u8, not_after: Option<Millis>) -> A
 /// A cluster that does not require client certificates.
 fn plane() -> TestControlPlane {
     let mut plane = TestControlPlane::new();
-    let (key, value) = ("client_certificate".to_owned(), Some("off".to_owned()));
-    plane.run(Operation::SetSetting { key, value, before: None }).expect("sets");
+    plane.run(set_setting("client_certificate", Some("off"))).expect("sets");
     plane
 }
 
@@ -56,15 +51,15 @@ fn a_token_is_denied_directly_or_through_its_device_or_tenant() {
             AdmissionVerdict::Deny(RejectionCause::Tenant(State::Suspended)),
         ),
     ] {
-        plane.run(change(selector.clone(), Transition::Suspend)).expect("suspends");
+        plane.run(change_state(selector.clone(), Transition::Suspend)).expect("suspends");
         assert_eq!((verdict(&plane, 1, None), verdict(&plane, 2, None)), (one, other), "{selector}");
-        plane.run(change(selector, Transition::Reactivate)).expect("reactivates");
+        plane.run(change_state(selector, Transition::Reactivate)).expect("reactivates");
         assert_eq!(
             (verdict(&plane, 1, None), verdict(&plane, 2, None)),
             (AdmissionVerdict::Allow, AdmissionVerdict::Allow)
         );
     }
-    plane.run(change(token(1), Transition::Delete)).expect("deletes");
+    plane.run(change_state(token(1), Transition::Delete)).expect("deletes");
     assert_eq!(verdict(&plane, 1, None), AdmissionVerdict::Deny(RejectionCause::Token(State::Deleted)));
     assert_eq!(query::token_by_id(&plane.store, &TokenId::of(&fingerprint(1))), Ok(None));
     plane.run(add(1, "valve", None)).expect("a deleted token can be reused");

@@ -56,8 +56,7 @@ fn clients_without_a_certificate() {
         ("optional", AdmissionVerdict::Allow),
         ("required", AdmissionVerdict::Deny(RejectionCause::CertificateRequired)),
     ] {
-        let (key, value) = ("client_certificate".to_owned(), Some(value.to_owned()));
-        plane.run(Operation::SetSetting { key, value, before: None }).expect("sets");
+        plane.run(set_setting("client_certificate", Some(value))).expect("sets");
         assert_eq!(plane.affected, [AffectedPrincipals::Settings]);
         assert_eq!(plane.view.verdict(&anonymous, START), expected);
         assert_eq!(plane.verdict(&new), AdmissionVerdict::Allow);

@@ -36,7 +36,7 @@ fn webhooks_are_limited_and_end_with_their_tenant() {
     let largest = operation("default", "a", create(WEBHOOK_FILTER_BYTES_MAX, WEBHOOK_BATCH_MAX));
     assert_eq!(plane.run(largest.clone()).expect_err("the cluster is full").code(), "limit");
     let (selector, transition) = (Selector::Tenant(name("t0")), Transition::Delete);
-    plane.run(Operation::Transition { selector, transition, comment: String::new() }).expect("deletes");
+    plane.run(change_state(selector, transition)).expect("deletes");
     plane.run(largest).expect("there is room");
 }
 

@@ -51,9 +51,7 @@ fn the_repair_removes_the_remaining_rows_of_a_deleted_tenant() {
         plane.run(create().on(&tenant, &name("idp"))).expect("creates");
         (0..rows).for_each(|id: u32| revoke_in_store(&mut plane, &tenant, &id.to_string()));
         let (selector, transition) = (Selector::Tenant(tenant.clone()), Transition::Delete);
-        plane
-            .run_unchecked(Operation::Transition { selector, transition, comment: String::new() })
-            .expect("deletes");
+        plane.run_unchecked(change_state(selector, transition)).expect("deletes");
         assert!(count(&plane, b"jr") > 0);
         let mut plane = migrated(plane);
         while query::needs_repair(&plane.store, plane.time).expect("reads") {
