@@ -25,7 +25,8 @@ impl Seal for CustomSeal {
 
 pub(crate) async fn run(address: SocketAddr) -> Result<(), Error> {
     let _: &dyn Seal = &CustomSeal(KeyEncryptionKey::generate()?);
-    Config::new("replica", "data").check()?;
+    Config { timings: Timings::default(), limits: Limits::default(), ..Config::new("replica", "data") }
+        .check()?;
     Config::load(&Args {
         config: None::<PathBuf>,
         name: None::<String>,

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::support::{TENANT, TestCluster, administrator, expect_error, tenant_administrator, until};
+use crate::support::{
+    TENANT, TestCluster, administrator, expect_error, tenant_administrator, transition_request, until,
+};
 use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, KeyPair};
 use revoq_control::NodeKind;
@@ -46,12 +48,7 @@ async fn roles_limit_what_callers_may_do() -> Result<()> {
     settings.list(v1::ListSettingsRequest {}).await?;
     let set = v1::SetSettingRequest { key: "lease".into(), value: "6s".into(), before: None };
     expect_error(settings.set(set).await, Code::PermissionDenied, &["otto", "operator", "administrator"])?;
-    let tenant = v1::Selector { selector: Some(v1::selector::Selector::Tenant(TENANT.into())) };
-    let suspend = v1::TransitionRequest {
-        transition: v1::Transition::Suspend.into(),
-        selector: Some(tenant),
-        ..Default::default()
-    };
+    let suspend = transition_request(v1::Transition::Suspend, v1::selector::Selector::Tenant(TENANT.into()));
     let refusal = CredentialsClient::new(operator.clone()).transition(suspend).await;
     expect_error(refusal, Code::PermissionDenied, &["tenant default", "administrator", "otto"])?;
     until("both rejections are in the audit log", async || {
@@ -215,8 +212,7 @@ async fn watch_ends_when_its_administrator_is_removed() -> Result<()> {
     let watcher = administrator(&replicas, "wanda", v1::Role::Auditor, 60_000).await?;
     let mut client = CredentialsClient::new(replicas.channel_as(0, &watcher)?);
     let mut events = client.watch(v1::WatchRequest { revision: 0 }).await?.into_inner();
-    let mut settings = SettingsClient::new(replicas.channel(0)?);
-    settings.set(v1::SetSettingRequest { key: "lease".into(), value: "6s".into(), before: None }).await?;
+    replicas.set(0, "lease", "6s").await?;
     let event = events.message().await?.context("an event")?;
     ensure!(event.action == "setting.set" && event.actor == "administrator", "{event:?}");
     let mut administrators = AdministratorsClient::new(replicas.channel(0)?);
@@ -276,20 +272,13 @@ async fn tenant_administrator_cannot_see_or_change_other_tenants() -> Result<()>
         (v1::selector::Selector::Device(device), Code::PermissionDenied, "tenant other"),
     ];
     for (selector, code, text) in selectors {
+        let request = transition_request(v1::Transition::Revoke, selector.clone());
         let selector = v1::Selector { selector: Some(selector) };
-        let transition = v1::Transition::Revoke.into();
-        let request =
-            v1::TransitionRequest { transition, selector: Some(selector.clone()), ..Default::default() };
         let refusal = CredentialsClient::new(olga.clone()).transition(request).await;
         expect_error(refusal, code, &[text])?;
         expect_error(certificates.show(selector).await, Code::NotFound, &["of your tenant"])?;
     }
-    let tenant = Some(v1::Selector { selector: Some(v1::selector::Selector::Tenant("acme".into())) });
-    let suspend = v1::TransitionRequest {
-        transition: v1::Transition::Suspend.into(),
-        selector: tenant,
-        ..Default::default()
-    };
+    let suspend = transition_request(v1::Transition::Suspend, v1::selector::Selector::Tenant("acme".into()));
     let refusal = CredentialsClient::new(olga.clone()).transition(suspend).await;
     expect_error(refusal, Code::PermissionDenied, &["whole cluster"])?;
     let refusal = ClusterClient::new(olga.clone()).status(v1::ClusterStatusRequest {}).await;

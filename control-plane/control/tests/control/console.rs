@@ -5,16 +5,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
-use revoq_proto::v1::broker_message::{Hello, Message, Renew};
+use revoq_proto::v1::broker_message::{Message, Renew};
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::control_message::Message as Sent;
-use revoq_proto::v1::node_client::NodeClient;
 use tokio::process::Command;
-use tokio::sync::{mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::watch;
 use tonic::transport::Channel;
 
-use crate::support::{TestCluster, administrator, until};
+use crate::rest::{RestClient, on_loopback};
+use crate::support::{TestCluster, administrator, hello, until};
 
 /// A signed-in browser, simulated with curl and a cookie jar.
 struct CurlBrowser {
@@ -55,12 +54,8 @@ impl CurlBrowser {
 
 /// Starts a fake broker node that reports `sessions` sessions and ignores all queries.
 async fn start_fake_broker(replicas: &TestCluster, name: &str, sessions: u64) -> Result<()> {
-    let channel = replicas.channel_as(0, &replicas.join_broker(name).await?)?;
-    let (out, outbound) = mpsc::channel(4);
+    let (out, mut inbound) = replicas.watch(0, &replicas.join_broker(name).await?, &hello()).await?;
     let say = |message| v1::BrokerMessage { message: Some(message) };
-    let (incarnation, features) = (vec![1; 16].into(), revoq_credentials::features::known());
-    out.send(say(Message::Hello(Hello { incarnation, features, ..Hello::default() }))).await?;
-    let mut inbound = NodeClient::new(channel).watch(ReceiverStream::new(outbound)).await?.into_inner();
     let (revision_sender, revision) = watch::channel(0);
     tokio::spawn(async move {
         let mut renewal = tokio::time::interval(Duration::from_millis(500));
@@ -88,8 +83,7 @@ async fn start_fake_broker(replicas: &TestCluster, name: &str, sessions: u64) ->
 /// The fake brokers respond to no session query, so the total can only come from their lease renewals.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn overview_counts_a_million_sessions_without_listing_them() -> Result<()> {
-    let mut replicas =
-        TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     for number in 0..10 {
         start_fake_broker(&replicas, &format!("b{number}"), 100_000).await?;
     }
@@ -104,8 +98,7 @@ async fn overview_counts_a_million_sessions_without_listing_them() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_host_foreign_origin_and_missing_cookie_are_rejected() -> Result<()> {
-    let mut replicas =
-        TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let browser = CurlBrowser::sign_in(&replicas).await?;
     let (code, _) = browser.request("/", &["-H", "host: evil.example"]).await?;
     ensure!(code == 421, "wrong host: {code}");
@@ -125,8 +118,7 @@ async fn wrong_host_foreign_origin_and_missing_cookie_are_rejected() -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sign_in_is_valid_on_every_replica_until_the_administrator_is_removed() -> Result<()> {
-    let mut replicas =
-        TestCluster::start_with(3, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let mut replicas = TestCluster::start_with(3, on_loopback).await?;
     let olga = administrator(&replicas, "olga", v1::Role::Operator, 0).await?;
     let mut browser = CurlBrowser::sign_in_as(replicas.channel_as(0, &olga)?).await?;
     let addresses = (0..3).map(|n| replicas.get(n).web_address().context("no console address"));
@@ -150,8 +142,7 @@ async fn sign_in_is_valid_on_every_replica_until_the_administrator_is_removed() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
-    let mut replicas =
-        TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let browser = CurlBrowser::sign_in(&replicas).await?;
     let issue = v1::IssueCertificateRequest {
         tenant: "default".to_owned(),
@@ -160,16 +151,7 @@ async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
     };
     let issued = CertificatesClient::new(replicas.channel(0)?).issue(issue).await?.into_inner();
     let certificate = issued.certificate.context("no certificate was issued")?;
-    let token_request = v1::CreateAccessRequest {
-        name: "ci".to_owned(),
-        role: v1::Role::Operator.into(),
-        ..Default::default()
-    };
-    let token = AdministratorsClient::new(replicas.channel(0)?)
-        .create_access(token_request)
-        .await?
-        .into_inner()
-        .token;
+    let token = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?.token;
     let authorization = format!("authorization: Bearer {token}");
     let password = ["-H", &authorization, "-H", "content-type: application/json", "-d"];
     let password = [&password[..], &[r#"{"username": "boiler", "device": "pump-7"}"#]].concat();
@@ -205,8 +187,7 @@ async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_hold_warns_and_a_repeat_redirects_to_the_fence() -> Result<()> {
-    let mut replicas =
-        TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let browser = CurlBrowser::sign_in(&replicas).await?;
     let (code, page) = browser.request("/issue", &["-d", "tenant=default", "-d", "device=pump"]).await?;
     ensure!(code == 200, "{page}");
@@ -224,7 +205,7 @@ async fn certificate_hold_warns_and_a_repeat_redirects_to_the_fence() -> Result<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocation_works_while_the_message_log_has_no_quorum() -> Result<()> {
     let mut replicas = TestCluster::start_with(3, |config| {
-        config.web_listen = "127.0.0.1:0".parse().ok();
+        on_loopback(config);
         config.settings.push(("sessions".to_owned(), "replicated".to_owned()));
     })
     .await?;
@@ -255,13 +236,7 @@ async fn revocation_works_while_the_message_log_has_no_quorum() -> Result<()> {
     expect(address, &[], 200, "sessions are not counted").await?;
     expect(address, &["-d", "comment=stolen"], 303, "").await?;
 
-    let request = v1::CreateAccessRequest {
-        name: "ci".to_owned(),
-        role: v1::Role::Operator.into(),
-        ..Default::default()
-    };
-    let token =
-        AdministratorsClient::new(replicas.channel(0)?).create_access(request).await?.into_inner().token;
+    let token = RestClient::create(&replicas, "ci", v1::Role::Operator, "").await?.token;
     let authorization = format!("authorization: Bearer {token}");
     expect("/api/v1/status", &["-H", &authorization], 200, r#""safe_to_stop":false"#).await?;
     let body = r#"{"state": "revoked", "selector": {"device": "two"}}"#;
@@ -277,8 +252,7 @@ fn tone(state: &str) -> &str {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn issuing_from_a_csr_offers_no_key_download() -> Result<()> {
-    let mut replicas =
-        TestCluster::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
     let browser = CurlBrowser::sign_in(&replicas).await?;
     let request =
         rcgen::CertificateParams::default().serialize_request(&rcgen::KeyPair::generate()?)?.pem()?;

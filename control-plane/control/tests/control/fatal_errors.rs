@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::access_control::get;
 use crate::support::process::{ReplicaProcess, address, administrator, change};
-use crate::support::{TestCluster, expect_error, until};
+use crate::support::{TestCluster, expect_error, hello, until};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::join_all;
 use futures_util::stream::unfold;
@@ -15,7 +15,7 @@ use revoq_control::{NodeKind, Replica};
 use revoq_proto::client::Tls;
 use revoq_proto::token::JoinToken;
 use revoq_proto::v1;
-use revoq_proto::v1::broker_message::{Hello, Message, Renew};
+use revoq_proto::v1::broker_message::{Message, Renew};
 use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::settings_client::SettingsClient;
 use tokio::net::TcpStream;
@@ -71,10 +71,7 @@ async fn watch(
     n: usize,
     broker: &Tls,
 ) -> Result<tonic::Streaming<v1::ControlMessage>, tonic::Status> {
-    let incarnation = vec![1; 16].into();
-    let features = revoq_credentials::features::known();
-    let hello = Message::Hello(Hello { incarnation, features, revision: 0, ..Hello::default() });
-    let hello = tokio_stream::once(v1::BrokerMessage { message: Some(hello) });
+    let hello = tokio_stream::once(v1::BrokerMessage { message: Some(Message::Hello(hello())) });
     let channel =
         replicas.channel_as(n, broker).map_err(|error| tonic::Status::unknown(error.to_string()))?;
     // Keep renewing the lease, so that the broker is not considered lost.

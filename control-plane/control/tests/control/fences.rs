@@ -4,21 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::support::{TestCluster, expect_error, until};
+use crate::support::{TestCluster, expect_error, hello};
 use anyhow::{Context, Result, ensure};
 use prost::Message as _;
 use revoq_control::Replica;
-use revoq_proto::v1::broker_message::{Ack, Cut, Farewell, Hello, Message, Renew, SessionsReply};
+use revoq_proto::v1::broker_message::{Ack, Cut, Farewell, Message, Renew, SessionsReply};
 use revoq_proto::v1::control_message::Message as Sent;
 use revoq_proto::v1::credentials_client::CredentialsClient;
-use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::sessions_client::SessionsClient;
-use revoq_proto::v1::settings_client::SettingsClient;
 use revoq_proto::v1::{self, BrokerMessage, FenceState, FenceUpdate};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,16 +45,7 @@ impl FakeBroker {
     /// Joins, opens a watch stream to replica `n`, and waits for a lease.
     async fn start(replicas: &TestCluster, n: usize, name: &str) -> Result<FakeBroker> {
         let identity = replicas.join_broker(name).await?;
-        let stream = until("the replica knows the node", async || {
-            let (to_replica, messages) = mpsc::channel(64);
-            let (incarnation, features) = (vec![1; 16].into(), revoq_credentials::features::known());
-            let hello = Hello { incarnation, features, revision: 0, ..Hello::default() };
-            to_replica.send(broker_message(Message::Hello(hello))).await?;
-            let mut node = NodeClient::new(replicas.channel_as(n, &identity)?);
-            let stream = node.watch(ReceiverStream::new(messages)).await?.into_inner();
-            Ok(Some((to_replica, stream)))
-        });
-        let (to_replica, stream) = stream.await?;
+        let (to_replica, stream) = replicas.watch(n, &identity, &hello()).await?;
         let mute = Arc::<AtomicBool>::default();
         let (granted, grants) = watch::channel(0);
         let task = tokio::spawn(serve(stream, to_replica.clone(), Arc::clone(&mute), granted));
@@ -131,11 +119,6 @@ fn handle_message(
     Some(Message::Ack(Ack { revision: *revision, cuts }))
 }
 
-async fn set(replicas: &TestCluster, n: usize, key: &str, value: &str) -> Result<u64> {
-    let request = v1::SetSettingRequest { key: key.to_owned(), value: value.to_owned(), before: None };
-    Ok(SettingsClient::new(replicas.channel(n)?).set(request).await?.into_inner().revision)
-}
-
 async fn fence(replicas: &TestCluster, n: usize, revision: u64) -> Result<Streaming<FenceUpdate>> {
     let mut client = CredentialsClient::new(replicas.channel(n)?);
     Ok(client.fence(v1::FenceRequest { revision }).await?.into_inner())
@@ -165,7 +148,7 @@ async fn fence_on_any_replica_lists_every_broker() -> Result<()> {
     }
     for round in 0..9 {
         let n = round % 3;
-        let revision = set(&replicas, n, "cut_deadline", &format!("{}ms", 1_000 + round)).await?;
+        let revision = replicas.set(n, "cut_deadline", &format!("{}ms", 1_000 + round)).await?;
         let update = completed(fence(&replicas, n, revision).await?).await?;
         ensure!(update.revision == revision && update.nodes.len() == 3, "{update:?}");
         for node in &update.nodes {
@@ -176,7 +159,7 @@ async fn fence_on_any_replica_lists_every_broker() -> Result<()> {
     let request = v1::ListSessionsRequest::default();
     let listed = SessionsClient::new(replicas.channel(1)?).list(request).await?.into_inner();
     ensure!(listed.total == 3 && listed.missing.is_empty(), "{listed:?}");
-    let committed = set(&replicas, 0, "cut_deadline", "2s").await?;
+    let committed = replicas.set(0, "cut_deadline", "2s").await?;
     for n in 0..3 {
         let mut client = CredentialsClient::new(replicas.channel(n)?);
         let request = v1::FenceRequest { revision: committed + 1_000 };
@@ -191,11 +174,11 @@ async fn departing_broker_is_fenced_without_a_timeout() -> Result<()> {
     let mut replicas = TestCluster::start(3).await?;
     let follower = replicas.follower().await?;
     // This grace period outlasts the test, so only the farewell can complete the fence.
-    set(&replicas, 0, "stale_grace", "1h").await?;
+    replicas.set(0, "stale_grace", "1h").await?;
     let leaving = FakeBroker::start(&replicas, follower, "leaving").await?;
     leaving.mute.store(true, Ordering::SeqCst);
     leaving.to_replica.send(broker_message(Message::Farewell(Farewell {}))).await?;
-    let revision = set(&replicas, 0, "cut_deadline", "1s").await?;
+    let revision = replicas.set(0, "cut_deadline", "1s").await?;
     let update = completed(fence(&replicas, follower, revision).await?).await?;
     ensure!(state(&update, &leaving)? == FenceState::Fenced, "{update:?}");
     replicas.stop().await;
@@ -206,22 +189,22 @@ async fn departing_broker_is_fenced_without_a_timeout() -> Result<()> {
 async fn silent_broker_is_fenced_by_timeout() -> Result<()> {
     let mut replicas = TestCluster::start(3).await?;
     let follower = replicas.follower().await?;
-    set(&replicas, 0, "stale_grace", "400ms").await?;
-    let revision = set(&replicas, 0, "lease", "3s").await?;
+    replicas.set(0, "stale_grace", "400ms").await?;
+    let revision = replicas.set(0, "lease", "3s").await?;
     let silent = FakeBroker::start(&replicas, follower, "silent").await?;
     let lively = FakeBroker::start(&replicas, (follower + 1) % 3, "lively").await?;
     completed(fence(&replicas, 0, revision).await?).await?;
 
     silent.mute.store(true, Ordering::SeqCst);
-    let revision = set(&replicas, 0, "cut_deadline", "1s").await?;
+    let revision = replicas.set(0, "cut_deadline", "1s").await?;
     let update = completed(fence(&replicas, follower, revision).await?).await?;
     ensure!(state(&update, &silent)? == FenceState::Fenced, "{update:?}");
     ensure!(state(&update, &lively)? == FenceState::Confirmed, "{update:?}");
 
-    set(&replicas, 0, "stale_grace", "never").await?;
+    replicas.set(0, "stale_grace", "never").await?;
     let unbounded = FakeBroker::start(&replicas, follower, "unbounded").await?;
     unbounded.mute.store(true, Ordering::SeqCst);
-    let revision = set(&replicas, 0, "cut_deadline", "2s").await?;
+    let revision = replicas.set(0, "cut_deadline", "2s").await?;
     let update = completed(fence(&replicas, follower, revision).await?).await?;
     ensure!(state(&update, &unbounded)? == FenceState::Unconfirmed, "{update:?}");
     replicas.stop().await;
@@ -234,12 +217,12 @@ async fn an_earlier_grace_period_outlasts_its_event_and_a_restart() -> Result<()
         (config.limits.changes_kept, config.limits.changes_in_memory) = (20, 10);
     })
     .await?;
-    set(&replicas, 0, "stale_grace", "never").await?;
+    replicas.set(0, "stale_grace", "never").await?;
     let silent = FakeBroker::start(&replicas, 0, "silent").await?;
     silent.mute.store(true, Ordering::SeqCst);
-    let mut revision = set(&replicas, 0, "stale_grace", "400ms").await?;
+    let mut revision = replicas.set(0, "stale_grace", "400ms").await?;
     for value in ["1s", "2s"].repeat(25) {
-        revision = set(&replicas, 0, "cut_deadline", value).await?;
+        revision = replicas.set(0, "cut_deadline", value).await?;
     }
     replicas.stop().await;
     replicas.restart().await?;
@@ -253,14 +236,14 @@ async fn an_earlier_grace_period_outlasts_its_event_and_a_restart() -> Result<()
 async fn fence_continues_after_a_leader_change() -> Result<()> {
     let mut replicas = TestCluster::start(3).await?;
     let follower = replicas.follower().await?;
-    set(&replicas, 0, "stale_grace", "1s").await?;
-    let revision = set(&replicas, 0, "lease", "30s").await?;
+    replicas.set(0, "stale_grace", "1s").await?;
+    let revision = replicas.set(0, "lease", "30s").await?;
     let mut broker = FakeBroker::start(&replicas, follower, "broker").await?;
     completed(fence(&replicas, follower, revision).await?).await?;
     broker.granted().await?;
 
     broker.mute.store(true, Ordering::SeqCst);
-    let revision = set(&replicas, 0, "cut_deadline", "1s").await?;
+    let revision = replicas.set(0, "cut_deadline", "1s").await?;
     let mut fence = fence(&replicas, follower, revision).await?;
     let update = fence.next().await.context("no initial update")??;
     ensure!(!update.complete && state(&update, &broker)? == FenceState::Waiting, "{update:?}");

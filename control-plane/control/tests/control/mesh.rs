@@ -2,21 +2,19 @@
 
 use std::time::Duration;
 
-use crate::support::{TestCluster, expect_error, until};
+use crate::support::{TestCluster, expect_error, hello, until};
 use anyhow::{Context, Result, ensure};
 use prost::Message as _;
-use revoq_credentials::{Change, Event, Revision, View, features};
+use revoq_credentials::{Change, Event, Revision, View};
 use revoq_proto::v1::broker_message::{Ack, Hello, Message, Renew};
 use revoq_proto::v1::control_message::Message as Sent;
 use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::nodes_client::NodesClient;
-use revoq_proto::v1::settings_client::SettingsClient;
 use revoq_proto::v1::{self, BrokerMessage};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{interval, timeout};
 use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -44,14 +42,7 @@ impl FakeMeshBroker {
         no_link_to: &[u64],
     ) -> Result<FakeMeshBroker> {
         let identity = replicas.join_broker(name).await?;
-        let (to_replica, stream) = until("the replica knows the node", async || {
-            let (to_replica, messages) = mpsc::channel(64);
-            let hello = Message::Hello(hello.clone());
-            to_replica.send(BrokerMessage { message: Some(hello) }).await?;
-            let mut node = NodeClient::new(replicas.channel_as(n, &identity)?);
-            Ok(Some((to_replica, node.watch(ReceiverStream::new(messages)).await?.into_inner())))
-        })
-        .await?;
+        let (to_replica, stream) = replicas.watch(n, &identity, &hello).await?;
         let (seen, view) = watch::channel(View::new());
         let task = tokio::spawn(serve(stream, to_replica, seen, no_link_to.to_vec()));
         Ok(FakeMeshBroker { view, task })
@@ -117,19 +108,13 @@ fn apply_message(sent: v1::ControlMessage, view: &View) -> Result<View> {
 
 /// Returns the `Hello` of a current-release broker whose mesh address is `address`.
 fn hello_with_address(address: &str) -> Hello {
-    let (incarnation, address) = (vec![1; 16].into(), address.to_owned());
-    Hello { incarnation, address, features: features::known(), ..Hello::default() }
-}
-
-async fn set(replicas: &TestCluster, key: &str, value: &str) -> Result<u64> {
-    let request = v1::SetSettingRequest { key: key.to_owned(), value: value.to_owned(), before: None };
-    Ok(SettingsClient::new(replicas.channel(0)?).set(request).await?.into_inner().revision)
+    Hello { address: address.to_owned(), ..hello() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokers_discover_each_other() -> Result<()> {
     let mut replicas = TestCluster::start(2).await?;
-    set(&replicas, "lease", "1s").await?;
+    replicas.set(0, "lease", "1s").await?;
     let mut first =
         FakeMeshBroker::start(&replicas, 0, "b1", hello_with_address("b1.example:7001"), &[]).await?;
     first.wait_for_peers(&[("b1", "b1.example:7001")]).await?;
@@ -162,7 +147,7 @@ async fn brokers_discover_each_other() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
     let mut replicas = TestCluster::start(1).await?;
-    set(&replicas, "lease", "1s").await?;
+    replicas.set(0, "lease", "1s").await?;
     // New clusters use these from the start.
     let initial = ["durable-revocation", "derived-denials", "node-fencing", "expiry-index", "login"];
     let features = initial.map(str::to_owned).into();
@@ -175,7 +160,7 @@ async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
         Ok(nodes.iter().any(|node| node.name == "new" && node.status == "fresh").then_some(()))
     })
     .await?;
-    let revision = Revision(set(&replicas, "cut_deadline", "1500ms").await?);
+    let revision = Revision(replicas.set(0, "cut_deadline", "1500ms").await?);
     for broker in [&mut old, &mut new] {
         broker.view.wait_for(|view| view.revision() >= revision).await?;
         broker.wait_for_peers(&[]).await?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::log_leader::broker::claim;
 use crate::support::{TENANT, TestCluster, until};
 use anyhow::{Context, Result, ensure};
 use revoq_consensus::{Group, Status};
@@ -29,17 +30,7 @@ fn client(id: &str) -> Client<'_> {
 /// Returns an entry in which a broker node registers and one of its clients claims a persistent session.
 fn entry(node: u64, id: &str) -> Vec<u8> {
     let process = Process { node, incarnation: [7; 16] };
-    let claim = ClaimCommand {
-        client: client(id),
-        clean_start: false,
-        expiry_s: u32::MAX,
-        fingerprints: Vec::new(),
-        revision: 1,
-        will: None,
-        until: None,
-        denied_will: None,
-        yields_after: None,
-    };
+    let claim = ClaimCommand { client: client(id), expiry_s: u32::MAX, revision: 1, ..claim(id, &[], None) };
     let (mut greet, mut claims) = (Vec::new(), Vec::new());
     LogCommand::RegisterProcess(process).encode(&mut greet);
     LogCommand::Claim(claim).encode(&mut claims);
@@ -101,6 +92,15 @@ impl KillableReplica {
         Ok(KillableReplica { replica: started??, threads })
     }
 
+    /// The replica that bootstrapped the log is its leader, unless high load caused an election.
+    pub(crate) fn kill_log_leader(others: &mut Vec<KillableReplica>) {
+        let leads = |other: &KillableReplica| {
+            group(&other.replica).is_ok_and(|group| group.leadership().borrow().is_leader)
+        };
+        let leader = others.iter().position(leads).unwrap_or_default();
+        others.swap_remove(leader).kill();
+    }
+
     /// Simulates a crash: there is no leadership transfer and no graceful shutdown.
     pub(crate) fn kill(self) {
         self.threads.shutdown_background();
@@ -135,12 +135,7 @@ async fn message_log_survives_the_loss_of_its_leader() -> Result<()> {
     begin_session(replicas.get(0), 11, "before").await?;
     has_sessions(&others[1].replica, &["before"]).await?;
 
-    // The replica that bootstrapped the log is its leader, unless high load caused an election.
-    let leads = |other: &KillableReplica| {
-        group(&other.replica).is_ok_and(|group| group.leadership().borrow().is_leader)
-    };
-    let leader = others.iter().position(leads).unwrap_or_default();
-    others.swap_remove(leader).kill();
+    KillableReplica::kill_log_leader(&mut others);
     begin_session(replicas.get(0), 12, "after").await?;
     has_sessions(&others[0].replica, &["before", "after"]).await?;
     let KillableReplica { replica, threads } = others.remove(0);

@@ -37,6 +37,10 @@ fn policy(
     v1::ApplyPolicyRequest { policy: Some(policy), clients, beside: None }
 }
 
+fn attach_own(tenant: &str) -> v1::AttachPolicyRequest {
+    v1::AttachPolicyRequest { tenant: tenant.into(), policy: "own".into(), clients: all(), detach: false }
+}
+
 fn test_request(device: &str, action: PolicyAction, topic: &str) -> v1::TestPolicyRequest {
     let subject = v1::PolicySubject { tenant: TENANT.into(), device: device.into(), ..Default::default() };
     v1::TestPolicyRequest {
@@ -159,12 +163,7 @@ async fn policies_are_listed_attached_and_deleted() -> Result<()> {
     let text = "allow connect\nallow publish \"a b/#\"\n";
     policies.apply(policy(TENANT, "own", text, None)).await?;
     let name = v1::PolicyName { tenant: TENANT.into(), name: "own".into() };
-    let attach = |clients, detach| v1::AttachPolicyRequest {
-        tenant: TENANT.into(),
-        policy: "own".into(),
-        clients,
-        detach,
-    };
+    let attach = |clients, detach| v1::AttachPolicyRequest { clients, detach, ..attach_own(TENANT) };
     for site in 0..12 {
         policies.attach(attach(labelled("site", Some(&site.to_string())), false)).await?;
     }
@@ -214,12 +213,7 @@ async fn invalid_input_is_reported_with_field_value_and_remedy() -> Result<()> {
     ] {
         expect_error(policies.apply(request).await, code, names)?;
     }
-    let unknown = v1::AttachPolicyRequest {
-        tenant: TENANT.into(),
-        policy: "own".into(),
-        clients: all(),
-        detach: false,
-    };
+    let unknown = attach_own(TENANT);
     expect_error(policies.attach(unknown.clone()).await, Code::NotFound, &["policy", "default/own"])?;
     let nobody = v1::AttachPolicyRequest { clients: None, ..unknown };
     expect_error(policies.attach(nobody).await, Code::InvalidArgument, &["clients"])?;
@@ -236,32 +230,17 @@ async fn an_invalid_test_request_is_reported_with_field_value_and_remedy() -> Re
     let publish = |topic| test_request("pump", PolicyAction::Publish, topic);
     let long =
         Some(v1::PolicySubject { client_id: "x".repeat(1_025), ..publish("a").subject.unwrap_or_default() });
-    for (request, code, names) in [
-        (
-            test_request("nobody", PolicyAction::Connect, ""),
-            Code::NotFound,
-            &["device", "default/nobody"][..],
-        ),
-        (publish("a/#"), Code::InvalidArgument, &["topic", "a/#", "must not contain + or #"]),
-        (
-            test_request("pump", PolicyAction::Subscribe, "#/a"),
-            Code::InvalidArgument,
-            &["topic", "#/a", "# must be last"],
-        ),
-        (
-            test_request("pump", PolicyAction::Unspecified, ""),
-            Code::InvalidArgument,
-            &["action", "connect, publish"],
-        ),
-        (v1::TestPolicyRequest { qos: 3, ..publish("a") }, Code::InvalidArgument, &["qos", "3", "0, 1 or 2"]),
-        (
-            v1::TestPolicyRequest { subject: long, ..publish("a") },
-            Code::InvalidArgument,
-            &["client_id", "1024"],
-        ),
-        (v1::TestPolicyRequest { subject: None, ..publish("a") }, Code::InvalidArgument, &["subject"]),
+    let unknown = test_request("nobody", PolicyAction::Connect, "");
+    expect_error(policies.test(unknown).await, Code::NotFound, &["device", "default/nobody"])?;
+    for (request, names) in [
+        (publish("a/#"), &["topic", "a/#", "must not contain + or #"][..]),
+        (test_request("pump", PolicyAction::Subscribe, "#/a"), &["topic", "#/a", "# must be last"]),
+        (test_request("pump", PolicyAction::Unspecified, ""), &["action", "connect, publish"]),
+        (v1::TestPolicyRequest { qos: 3, ..publish("a") }, &["qos", "3", "0, 1 or 2"]),
+        (v1::TestPolicyRequest { subject: long, ..publish("a") }, &["client_id", "1024"]),
+        (v1::TestPolicyRequest { subject: None, ..publish("a") }, &["subject"]),
     ] {
-        expect_error(policies.test(request).await, code, names)?;
+        expect_error(policies.test(request).await, Code::InvalidArgument, names)?;
     }
     replicas.stop().await;
     Ok(())
@@ -271,12 +250,7 @@ async fn an_invalid_test_request_is_reported_with_field_value_and_remedy() -> Re
 async fn changes(channel: Channel, tenant: &str) -> [Result<v1::ChangeResponse, Status>; 3] {
     let mut policies = PoliciesClient::new(channel);
     let name = v1::PolicyName { tenant: tenant.into(), name: "own".into() };
-    let attach = v1::AttachPolicyRequest {
-        tenant: tenant.into(),
-        policy: "own".into(),
-        clients: all(),
-        detach: false,
-    };
+    let attach = attach_own(tenant);
     [
         policies.apply(policy(tenant, "own", "allow connect", None)).await,
         policies.attach(attach).await,

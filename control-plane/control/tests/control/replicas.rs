@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use crate::support::{TENANT, TestCluster, expect_error, until};
+use crate::support::{TENANT, TestCluster, expect_error, transition_request, until};
 use anyhow::{Context, Result, ensure};
 use revoq_control::{NodeKind, Replica};
 use revoq_proto::client::{Identity, Tls};
@@ -42,15 +42,6 @@ async fn show(replicas: &TestCluster, n: usize, id: &str) -> Result<v1::Certific
     Ok(CertificatesClient::new(replicas.channel(n)?).show(by_id(id)).await?.into_inner())
 }
 
-fn request(transition: v1::Transition, id: &str, dry_run: bool) -> v1::TransitionRequest {
-    v1::TransitionRequest {
-        transition: transition.into(),
-        selector: Some(by_id(id)),
-        dry_run,
-        ..Default::default()
-    }
-}
-
 async fn audit(replicas: &TestCluster, n: usize) -> Result<Vec<v1::AuditEntry>> {
     let mut client = AuditClient::new(replicas.channel(n)?);
     Ok(client.list(v1::ListAuditRequest::default()).await?.into_inner().entries)
@@ -67,19 +58,16 @@ async fn changes_through_any_replica_survive_a_restart() -> Result<()> {
     ensure!(show(&replicas, follower, &certificate.id).await?.state() == v1::State::Inactive);
 
     let mut through_follower = CredentialsClient::new(replicas.channel(follower)?);
-    let dry_run = through_follower
-        .transition(request(v1::Transition::Suspend, &certificate.id, true))
-        .await?
-        .into_inner();
+    let suspend =
+        transition_request(v1::Transition::Suspend, Selector::CertificateId(certificate.id.clone()));
+    let dry_run = v1::TransitionRequest { dry_run: true, ..suspend.clone() };
+    let dry_run = through_follower.transition(dry_run).await?.into_inner();
     ensure!((dry_run.revision, dry_run.credentials) == (0, 1), "{dry_run:?}");
     ensure!(
         show(&replicas, 0, &certificate.id).await?.state() == v1::State::Inactive,
         "a dry run changes nothing"
     );
-    let done = through_follower
-        .transition(request(v1::Transition::Suspend, &certificate.id, false))
-        .await?
-        .into_inner();
+    let done = through_follower.transition(suspend).await?.into_inner();
     ensure!(done.revision > 0 && done.credentials == 1, "{done:?}");
     for n in 0..3 {
         let seen = show(&replicas, n, &certificate.id).await?;

@@ -24,18 +24,18 @@ use tokio::process::Command;
 
 use crate::support::{TENANT, TestCluster, until};
 
-fn on_loopback(config: &mut Config) {
+pub(crate) fn on_loopback(config: &mut Config) {
     config.web_listen = "127.0.0.1:0".parse().ok();
 }
 
 /// A REST client with an API token.
-struct RestClient<'a> {
+pub(crate) struct RestClient<'a> {
     replicas: &'a TestCluster,
-    token: String,
+    pub(crate) token: String,
 }
 
 impl RestClient<'_> {
-    async fn create<'a>(
+    pub(crate) async fn create<'a>(
         replicas: &'a TestCluster,
         name: &str,
         role: v1::Role,

@@ -2,21 +2,17 @@
 
 use std::time::Duration;
 
-use crate::support::{TestCluster, until};
+use crate::support::{TestCluster, hello};
 use anyhow::{Context, Result, ensure};
 use prost::Message as _;
 use revoq_control::{Config, Limits};
 use revoq_proto::client::Tls;
 use revoq_proto::v1::broker_message::{Ack, Hello, Message};
 use revoq_proto::v1::control_message::Message as Sent;
-use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::settings_client::SettingsClient;
 use revoq_proto::v1::{self, BrokerMessage};
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -43,9 +39,8 @@ impl FakeWatcher {
 
     /// Watches replica `n` until the view reaches `revision`, then closes the stream.
     async fn watch(&mut self, replicas: &TestCluster, n: usize, revision: u64) -> Result<ReceivedUpdates> {
-        // Retry, because the replica may not know yet that the node has joined or restarted.
-        let (to_replica, mut stream) =
-            until("the stream is opened", async || Ok(Some(self.open(replicas, n).await?))).await?;
+        let hello = Hello { revision: self.revision, ..hello() };
+        let (to_replica, mut stream) = replicas.watch(n, &self.identity, &hello).await?;
         let mut received = ReceivedUpdates::default();
         while self.revision < revision {
             let sent = timeout(RECEIVE_TIMEOUT, stream.next())
@@ -56,19 +51,6 @@ impl FakeWatcher {
             to_replica.send(BrokerMessage { message: Some(ack) }).await?;
         }
         Ok(received)
-    }
-
-    async fn open(
-        &self,
-        replicas: &TestCluster,
-        n: usize,
-    ) -> Result<(mpsc::Sender<BrokerMessage>, Streaming<v1::ControlMessage>)> {
-        let (to_replica, messages) = mpsc::channel(64);
-        let (incarnation, features) = (vec![1; 16].into(), revoq_credentials::features::known());
-        let hello = Hello { incarnation, features, revision: self.revision, ..Hello::default() };
-        to_replica.send(BrokerMessage { message: Some(Message::Hello(hello)) }).await?;
-        let mut node = NodeClient::new(replicas.channel_as(n, &self.identity)?);
-        Ok((to_replica, node.watch(ReceiverStream::new(messages)).await?.into_inner()))
     }
 
     fn handle_message(&mut self, sent: v1::ControlMessage, received: &mut ReceivedUpdates) -> Result<()> {

@@ -225,17 +225,21 @@ impl FakeLogClient {
 
     /// Publishes a message from a client without a session, and returns the command number.
     pub(crate) fn publish(&mut self, message: &[u8]) -> Result<u64> {
-        self.enqueue(&LogCommand::Publish(PublishCommand {
-            tenant: TENANT,
-            session: None,
-            packet_id: 0,
-            message,
-            groups: Vec::new(),
-            claimant: None,
-            routed_groups: None,
-            must_retain: None,
-        }))
+        self.enqueue(&publish_command(TENANT, message))
     }
+}
+
+pub(crate) fn publish_command<'b>(tenant: &'b str, message: &'b [u8]) -> LogCommand<'b> {
+    LogCommand::Publish(PublishCommand {
+        tenant,
+        session: None,
+        packet_id: 0,
+        message,
+        groups: Vec::new(),
+        claimant: None,
+        routed_groups: None,
+        must_retain: None,
+    })
 }
 
 pub(crate) fn channels(replicas: &TestCluster, count: usize, tls: &Tls) -> Result<Vec<Channel>> {

@@ -1,15 +1,15 @@
 //! The message log's leader serving broker nodes, over gRPC and mutual TLS.
 
-mod broker;
+pub(crate) mod broker;
 
 use std::net::SocketAddr;
 
 use crate::messages::{KillableReplica, wait_for_voters};
-use crate::support::{TENANT, TestCluster, expect_error, until};
+use crate::support::{TENANT, TestCluster, expect_error, transition_request, until};
 use anyhow::{Context, Result, anyhow, ensure};
-use broker::{FakeLogClient, channels, claim, message, payload};
+use broker::{FakeLogClient, channels, claim, message, payload, publish_command};
 use revoq_credentials::NodeId;
-use revoq_message_log::{ClaimCommand, Client, Fingerprint, LogCommand, PublishCommand, Session, query};
+use revoq_message_log::{ClaimCommand, Client, Fingerprint, LogCommand, Session, query};
 use revoq_proto::client::{ControlChannel, Options, endpoint};
 use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
@@ -173,12 +173,7 @@ async fn publish_while_the_leader_dies(
             broker.poll().await?;
         }
         if n == MESSAGES / 2 {
-            // The replica that bootstrapped the log is its leader, unless high load caused an election.
-            let leads = |other: &KillableReplica| {
-                other.replica.messages().is_some_and(|group| group.leadership().borrow().is_leader)
-            };
-            let leader = others.iter().position(leads).unwrap_or_default();
-            others.swap_remove(leader).kill();
+            KillableReplica::kill_log_leader(others);
         }
     }
     let mut last = 0;
@@ -229,12 +224,8 @@ async fn issue(replicas: &TestCluster) -> Result<(Fingerprint, String)> {
 }
 
 async fn revoke(replicas: &TestCluster, what: Selector, reason: v1::RevocationReason) -> Result<()> {
-    let request = v1::TransitionRequest {
-        transition: v1::Transition::Revoke.into(),
-        selector: Some(v1::Selector { selector: Some(what) }),
-        reason: reason.into(),
-        ..Default::default()
-    };
+    let request =
+        v1::TransitionRequest { reason: reason.into(), ..transition_request(v1::Transition::Revoke, what) };
     CredentialsClient::new(replicas.channel(0)?).transition(request).await?;
     Ok(())
 }
@@ -277,28 +268,12 @@ async fn deleting_a_tenant_removes_all_its_rows() -> Result<()> {
         // An anonymous client, which no purge by credential would match.
         let client = Client { tenant, device: "", id: "c" };
         broker.execute(&LogCommand::Claim(ClaimCommand { client, ..claim("c", &[], None) })).await?;
-        let message = &message("a", true, "kept");
-        broker
-            .execute(&LogCommand::Publish(PublishCommand {
-                tenant,
-                session: None,
-                packet_id: 0,
-                message,
-                groups: Vec::new(),
-                claimant: None,
-                routed_groups: None,
-                must_retain: None,
-            }))
-            .await?;
+        broker.execute(&publish_command(tenant, &message("a", true, "kept"))).await?;
     }
     let tenants =
         || anyhow::Ok(query::tenants(&replicas.get(0).messages().context("no message log")?.reader()?)?);
     ensure!(tenants()? == [TENANT, GONE], "{:?}", tenants()?);
-    let request = v1::TransitionRequest {
-        transition: v1::Transition::Delete.into(),
-        selector: Some(v1::Selector { selector: Some(Selector::Tenant(GONE.into())) }),
-        ..Default::default()
-    };
+    let request = transition_request(v1::Transition::Delete, Selector::Tenant(GONE.into()));
     CredentialsClient::new(replicas.channel(0)?).transition(request).await?;
     until("the tenant is purged", async || Ok((tenants()? == [TENANT]).then_some(()))).await?;
     replicas.stop().await;

@@ -13,14 +13,21 @@ use revoq_proto::context::Bundle;
 use revoq_proto::pem;
 use revoq_proto::v1;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
+use revoq_proto::v1::broker_message::{Hello, Message};
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::node_client::NodeClient;
+use revoq_proto::v1::selector::Selector;
+use revoq_proto::v1::settings_client::SettingsClient;
 use tempfile::TempDir;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 pub(crate) const TENANT: &str = "default";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+type WatchStream = (mpsc::Sender<v1::BrokerMessage>, tonic::Streaming<v1::ControlMessage>);
 
 /// In-process replicas, numbered from 0, and their data directories.
 pub(crate) struct TestCluster {
@@ -153,6 +160,23 @@ impl TestCluster {
         self.identity(&joined.certificates, key.serialized_der())
     }
 
+    /// Opens a broker node's watch stream. Retries until replica `n` knows the node.
+    pub(crate) async fn watch(&self, n: usize, broker: &Tls, hello: &Hello) -> Result<WatchStream> {
+        until("the replica knows the node", async || {
+            let (to_replica, messages) = mpsc::channel(64);
+            to_replica.send(v1::BrokerMessage { message: Some(Message::Hello(hello.clone())) }).await?;
+            let mut node = NodeClient::new(self.channel_as(n, broker)?);
+            Ok(Some((to_replica, node.watch(ReceiverStream::new(messages)).await?.into_inner())))
+        })
+        .await
+    }
+
+    /// Changes a setting through replica `n`, and returns the revision.
+    pub(crate) async fn set(&self, n: usize, key: &str, value: &str) -> Result<u64> {
+        let request = v1::SetSettingRequest { key: key.to_owned(), value: value.to_owned(), before: None };
+        Ok(SettingsClient::new(self.channel(n)?).set(request).await?.into_inner().revision)
+    }
+
     pub(crate) async fn status(&self, n: usize) -> Result<v1::ClusterStatusResponse> {
         let mut client = ClusterClient::new(self.channel(n)?);
         Ok(client.status(v1::ClusterStatusRequest {}).await?.into_inner())
@@ -170,6 +194,17 @@ impl TestCluster {
         })
         .await
     }
+}
+
+/// Returns the `Hello` of a current-release broker node without a view.
+pub(crate) fn hello() -> Hello {
+    let features = revoq_credentials::features::known();
+    Hello { incarnation: vec![1; 16].into(), features, ..Hello::default() }
+}
+
+pub(crate) fn transition_request(transition: v1::Transition, selector: Selector) -> v1::TransitionRequest {
+    let selector = Some(v1::Selector { selector: Some(selector) });
+    v1::TransitionRequest { transition: transition.into(), selector, ..Default::default() }
 }
 
 /// Issues a certificate for a cluster-wide administrator.
