@@ -6,23 +6,15 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use revoq_mqtt::{QoS, Topic, TopicFilter, matches};
 use revoq_routing::{
-    FilterKey, FilterShape, HashSeeds, InterestNotice, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX,
-    TENANTS_MAX,
+    FilterKey, FilterShape, InterestNotice, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX, TENANTS_MAX,
 };
+
+use crate::{filter, keys};
 
 const NODES: u8 = 4;
 const TENANTS: u64 = 2;
 /// A limit that no test reaches.
 const UNLIMITED: usize = 1 << 20;
-
-/// Fixed seeds are fine in tests.
-fn keys() -> HashSeeds {
-    HashSeeds::from([1, 2, 3, 4])
-}
-
-fn filter(text: &str) -> TopicFilter {
-    text.parse().expect("a filter")
-}
 
 fn recipients(peers: &PeerInterest, tenant: u64, topic: &str, qos: QoS) -> Vec<u8> {
     let mut recipients = Vec::new();

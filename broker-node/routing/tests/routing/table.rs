@@ -5,16 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use revoq_mqtt::{Topic, TopicFilter, matches};
-use revoq_routing::{HashSeeds, SubscriptionTable};
+use revoq_routing::SubscriptionTable;
 
-/// Fixed seeds are fine in tests.
-fn keys() -> HashSeeds {
-    HashSeeds::from([1, 2, 3, 4])
-}
-
-fn filter(text: &str) -> TopicFilter {
-    text.parse().expect("a filter")
-}
+use crate::{filter, keys};
 
 fn matched(table: &SubscriptionTable<u32, u8>, topic: &str) -> Vec<(u32, u8)> {
     let mut found = Vec::new();

@@ -2,23 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use revoq_mqtt::{QoS, Topic, TopicFilter};
+use revoq_mqtt::{QoS, Topic};
 use revoq_routing::{
-    HashSeeds, InterestNotice, MemberSelectionInput, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX,
+    InterestNotice, MemberSelectionInput, OwnInterest, PeerInterest, QosClasses, SHAPES_MAX,
     SharedSubscriptionStrategy, stable_hash,
 };
 
+use crate::{filter, keys};
+
 const TENANT: u64 = 1;
 const GROUP: &str = "$share/g/a/#";
-
-/// Fixed seeds are fine in tests.
-fn keys() -> HashSeeds {
-    HashSeeds::from([1, 2, 3, 4])
-}
-
-fn filter(text: &str) -> TopicFilter {
-    text.parse().expect("a filter")
-}
 
 /// Several nodes, and the combined interest that each of them sees.
 struct TestMesh {

@@ -6,14 +6,9 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::strategy::Strategy as Generate;
 use revoq_mqtt::{Topic, TopicFilter, matches};
-use revoq_routing::{
-    HashSeeds, MemberSelectionInput, SharedSubscriptionStrategy, SharedSubscriptions, stable_hash,
-};
+use revoq_routing::{MemberSelectionInput, SharedSubscriptionStrategy, SharedSubscriptions, stable_hash};
 
-/// Fixed seeds are fine in tests.
-fn keys() -> HashSeeds {
-    HashSeeds::from([1, 2, 3, 4])
-}
+use crate::keys;
 
 const FILTERS: [&str; 6] =
     ["$share/g/a/b", "$share/h/a/b", "$share/g/a/+", "$share/g/#", "$queue/a/b", "$queue/+/b"];

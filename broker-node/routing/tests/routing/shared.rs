@@ -1,18 +1,9 @@
 //! Group membership and member selection for shared subscriptions.
 
-use revoq_mqtt::{Topic, TopicFilter};
-use revoq_routing::{
-    HashSeeds, MemberSelectionInput, SharedSubscriptionStrategy, SharedSubscriptions, stable_hash,
-};
+use revoq_mqtt::Topic;
+use revoq_routing::{MemberSelectionInput, SharedSubscriptionStrategy, SharedSubscriptions, stable_hash};
 
-/// Fixed seeds are fine in tests.
-fn keys() -> HashSeeds {
-    HashSeeds::from([1, 2, 3, 4])
-}
-
-fn filter(text: &str) -> TopicFilter {
-    text.parse().expect("a filter")
-}
+use crate::{filter, keys};
 
 fn selection_input(random: u64) -> MemberSelectionInput {
     MemberSelectionInput { publisher: stable_hash(b"device-1"), random }
