@@ -2,6 +2,7 @@
 //! seeds, and by an invariant that it is expected to violate.
 
 use crate::fault::InjectedFault;
+use crate::runner::{detect, faults};
 use crate::world::run;
 
 /// The number of seeds to try for each fault.
@@ -54,32 +55,7 @@ fn first_seed(fault: InjectedFault) -> u64 {
 
 /// Runs seeds until one detects the fault.
 fn assert_detected(fault: InjectedFault) {
-    for seed in first_seed(fault)..first_seed(fault) + SEEDS_MAX {
-        let Some(violation) = run(seed, Some(fault), false).violation else { continue };
-        println!("{fault:?} was detected by seed {seed}: {violation}");
-        assert!(
-            expected_violations(fault).contains(&violation.invariant),
-            "{fault:?} violates an unexpected invariant at seed {seed}: {violation}"
-        );
-        return;
-    }
-    panic!("{fault:?} was not detected within {SEEDS_MAX} seeds");
-}
-
-macro_rules! faults {
-    ($($test:ident: $fault:ident,)*) => {
-        $(
-            #[test]
-            fn $test() {
-                assert_detected(InjectedFault::$fault);
-            }
-        )*
-
-        #[test]
-        fn every_fault_has_a_test() {
-            assert_eq!([$(InjectedFault::$fault),*], InjectedFault::ALL);
-        }
-    };
+    detect(run, fault, first_seed(fault)..first_seed(fault) + SEEDS_MAX, expected_violations(fault));
 }
 
 faults! {

@@ -39,6 +39,7 @@ mod plan;
 mod raft;
 mod replica;
 mod rng;
+mod runner;
 mod seeds;
 mod totals;
 mod trace;

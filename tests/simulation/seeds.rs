@@ -1,100 +1,34 @@
 //! Runs the simulation over many seeds.
 
-use std::collections::BTreeSet;
-use std::ops::Range;
-use std::time::Instant;
-
-use crate::totals::Totals;
-use crate::world::{RunReport, run};
+use crate::runner;
+use crate::world::run;
 
 /// The number of seeds in each of the two halves.
 const SEEDS: u64 = 1_000;
 const SEEDS_LONG: u64 = 50_000;
 
-/// The number of trace lines to print.
-const PRINTED_LINES: usize = 60;
-
-fn half(of: u64) -> Range<u64> {
+fn run_half(half: u64) {
     let seeds = if std::env::var_os("REVOQ_LONG").is_some() { SEEDS_LONG } else { SEEDS };
-    of * seeds..(of + 1) * seeds
-}
-
-/// Runs the seeds and returns their totals. Panics at the first invariant violation.
-fn run_seeds(seeds: Range<u64>) -> Totals {
-    let (begun, mut totals) = (Instant::now(), Totals::default());
-    let count = seeds.end - seeds.start;
-    for seed in seeds {
-        let report = run(seed, None, false);
-        totals += report.totals;
-        if report.violation.is_some() {
-            fail(seed);
-        }
-    }
-    let took = begun.elapsed().as_secs_f64();
-    println!(
-        "{count} seeds in {took:.1} s, {:.0} seeds/s: {totals}",
-        f64::from(u32::try_from(count).expect("the value is small")) / took
-    );
-    totals
-}
-
-/// Reruns a failed seed with tracing, prints the trace and panics with the violation.
-fn fail(seed: u64) -> ! {
-    let RunReport { totals, violation, lines, .. } = run(seed, None, true);
-    print(&lines);
-    let violation = violation.expect("the rerun fails like the first run");
-    panic!(
-        "seed {seed}, step {}: {violation}\nto reproduce it, run the test one_seed with REVOQ_SEED={seed}",
-        totals.steps
-    );
-}
-
-/// Prints the end of a trace, or all retained lines if `REVOQ_SEED` is set.
-fn print(lines: &[String]) {
-    let all = std::env::var_os("REVOQ_SEED").is_some();
-    let skip = if all { 0 } else { lines.len().saturating_sub(PRINTED_LINES) };
-    lines.iter().skip(skip).for_each(|line| println!("{line}"));
-}
-
-/// Asserts that every counted kind of event happened at least once.
-fn assert_all_events_occurred(totals: Totals) {
-    let text = totals.to_string();
-    assert!(!text.split(", ").any(|part| part.starts_with("0 ")), "an event count is zero: {text}");
+    runner::run_seeds(run, half * seeds..(half + 1) * seeds);
 }
 
 #[test]
 fn the_first_half_of_the_seeds_violates_no_invariant() {
-    assert_all_events_occurred(run_seeds(half(0)));
+    run_half(0);
 }
 
 #[test]
 fn the_second_half_of_the_seeds_violates_no_invariant() {
-    assert_all_events_occurred(run_seeds(half(1)));
+    run_half(1);
 }
 
 /// Runs the seed in `REVOQ_SEED` (1 by default) and prints its trace.
 #[test]
 fn one_seed() {
-    let seed = std::env::var("REVOQ_SEED").ok().map(|seed| seed.parse().expect("REVOQ_SEED is a number"));
-    let seed = seed.unwrap_or(1);
-    let report = run(seed, None, true);
-    if report.violation.is_some() {
-        fail(seed);
-    }
-    print(&report.lines);
-    println!("seed {seed}: {}", report.totals);
+    runner::trace(run, runner::chosen_seed().unwrap_or(1));
 }
 
 #[test]
 fn the_same_seed_takes_the_same_steps() {
-    for seed in 0..20 {
-        let (one, other) = (run(seed, None, false), run(seed, None, true));
-        assert_eq!((one.hash, one.totals), (other.hash, other.totals), "seed {seed}");
-    }
-}
-
-#[test]
-fn different_seeds_take_different_steps() {
-    let hashes: BTreeSet<u64> = (0..20).map(|seed| run(seed, None, false).hash).collect();
-    assert_eq!(hashes.len(), 20);
+    runner::assert_deterministic(run, 0..20);
 }

@@ -89,7 +89,7 @@ fn no_unfinished_work_is_marked() {
     }
 }
 
-/// A run must depend only on its seed. Only `seeds.rs`, which measures seeds per second, may read a clock.
+/// A run must depend only on its seed. Only `runner.rs`, which reports the elapsed time, may read a clock.
 #[test]
 fn the_simulation_is_sans_io() {
     let forbidden =
@@ -98,7 +98,7 @@ fn the_simulation_is_sans_io() {
     let files: Vec<PathBuf> =
         tracked(&[".rs"]).into_iter().filter(|path| path.starts_with(&simulation)).collect();
     assert!(files.len() > 20, "{files:?}");
-    for path in files.iter().filter(|path| !path.ends_with("seeds.rs")) {
+    for path in files.iter().filter(|path| !path.ends_with("runner.rs")) {
         let text = read(path);
         let found = forbidden.iter().find(|used| text.contains(**used));
         assert!(found.is_none(), "{}: {found:?}", path.display());

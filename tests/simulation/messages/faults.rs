@@ -3,6 +3,7 @@
 
 use super::fault::InjectedFault;
 use super::world::run;
+use crate::runner::{detect, faults};
 
 /// Only seeds below this limit are tried.
 const SEEDS_MAX: u64 = 10_000;
@@ -58,32 +59,7 @@ fn first_seed(fault: InjectedFault) -> u64 {
 
 /// Runs seeds until one detects the fault.
 fn assert_detected(fault: InjectedFault) {
-    for seed in first_seed(fault)..SEEDS_MAX {
-        let Some(violation) = run(seed, Some(fault), false).violation else { continue };
-        println!("{fault:?} was detected by seed {seed}: {violation}");
-        assert!(
-            expected_violations(fault).contains(&violation.invariant),
-            "{fault:?} violates an unexpected invariant at seed {seed}: {violation}"
-        );
-        return;
-    }
-    panic!("{fault:?} was not detected within {SEEDS_MAX} seeds");
-}
-
-macro_rules! faults {
-    ($($test:ident: $fault:ident,)*) => {
-        $(
-            #[test]
-            fn $test() {
-                assert_detected(InjectedFault::$fault);
-            }
-        )*
-
-        #[test]
-        fn every_fault_has_a_test() {
-            assert_eq!([$(InjectedFault::$fault),*], InjectedFault::ALL);
-        }
-    };
+    detect(run, fault, first_seed(fault)..SEEDS_MAX, expected_violations(fault));
 }
 
 faults! {

@@ -15,6 +15,7 @@ use super::totals::Totals;
 use crate::clock::{MILLISECOND, SECOND, SimulatedClock, SimulatedTime};
 use crate::invariants::InvariantViolation;
 use crate::plan::ScenarioPlan;
+use crate::runner::RunReport;
 
 /// The interval between checks of the whole cluster.
 const CHECK_INTERVAL: SimulatedTime = 500 * MILLISECOND;
@@ -36,18 +37,8 @@ pub(super) struct SimulatedCluster {
     last_checked: SimulatedTime,
 }
 
-/// The result of a run.
-#[derive(Clone, Debug)]
-pub(super) struct RunReport {
-    pub(super) hash: u64,
-    pub(super) totals: Totals,
-    pub(super) violation: Option<InvariantViolation>,
-    /// The last lines of the trace. Empty unless the run was verbose.
-    pub(super) lines: Vec<String>,
-}
-
 /// Runs one seed to completion.
-pub(super) fn run(seed: u64, fault: Option<InjectedFault>, is_verbose: bool) -> RunReport {
+pub(super) fn run(seed: u64, fault: Option<InjectedFault>, is_verbose: bool) -> RunReport<Totals> {
     let mut world = SimulatedCluster::new(seed, fault, is_verbose);
     let violation = world.run_scenario().err();
     let mut totals = world.engine.totals;

@@ -24,6 +24,7 @@ use crate::packet::{NetworkPacket, SimAddress, TimerEvent};
 use crate::plan::ScenarioPlan;
 use crate::replica::SimulatedReplica;
 use crate::rng::SeededRng;
+use crate::runner::RunReport;
 use crate::totals::Totals;
 
 /// The interval between checks of the whole cluster.
@@ -50,18 +51,8 @@ pub(crate) struct SimulatedCluster {
     invariants: InvariantSet,
 }
 
-/// The result of a run.
-#[derive(Clone, Debug)]
-pub(crate) struct RunReport {
-    pub(crate) hash: u64,
-    pub(crate) totals: Totals,
-    pub(crate) violation: Option<InvariantViolation>,
-    /// The last lines of the trace. Empty unless the run was verbose.
-    pub(crate) lines: Vec<String>,
-}
-
 /// Runs one seed to completion.
-pub(crate) fn run(seed: u64, fault: Option<InjectedFault>, verbose: bool) -> RunReport {
+pub(crate) fn run(seed: u64, fault: Option<InjectedFault>, verbose: bool) -> RunReport<Totals> {
     let mut world = SimulatedCluster::new(seed, fault, verbose);
     let violation = world.run_scenario().err();
     world.engine.totals.steps = world.engine.trace.steps();
