@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use revoq_mqtt::{Connect, Packet, PacketId, PublishProperties, QoS, Version, Will};
+use revoq_mqtt::{Connect, Packet, PacketId, QoS, Will};
 use revoq_proto::v1::{self, FenceState, Transition};
 use revoq_tests::faketime::FakeClock;
+use revoq_tests::packets::{self, persistent};
 use revoq_tests::wait::now_ms;
 use revoq_tests::{
-    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease,
-    access, mqtt, until,
+    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease, access, mqtt, until,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ const JUMP_S: i64 = 40 * DAY_S;
 
 /// Uses the default lease, which is long enough not to expire on a busy machine.
 fn fleet_config(replicas: usize) -> FleetConfig {
-    FleetConfig { replicas, brokers: 1, settings: vec![("sessions", "replicated")], ..FleetConfig::default() }
+    FleetConfig { settings: vec![("sessions", "replicated")], ..FleetConfig::sized(replicas, 1) }
 }
 
 /// State that a jump of 40 days would destroy: a denial, a persistent session, a queued message and a
@@ -68,12 +68,6 @@ impl ClockJumpSensitiveState {
     }
 }
 
-fn persistent(client_id: &str, expiry_s: u32) -> Result<Connect> {
-    let mut connect = Connect::new(Version::V5, client_id.parse()?);
-    (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(expiry_s));
-    Ok(connect)
-}
-
 /// Connects with retries. When its replica's clock jumps, a broker node suspects that it was paused, and
 /// accepts no client until its next lease.
 async fn connect(
@@ -81,12 +75,7 @@ async fn connect(
     device: &DeviceWithCertificate,
     connect: Connect,
 ) -> Result<MqttTestClient> {
-    until("the client is accepted", TIMEOUT, || async {
-        Ok(MqttTestClient::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect.clone())
-            .await?
-            .ok())
-    })
-    .await
+    fleet.connect_retrying(0, &device.leaf, connect, TIMEOUT).await
 }
 
 /// Waits for the will of a session that expires after one second. By then the message log has expired
@@ -94,8 +83,7 @@ async fn connect(
 async fn expect_expiry_to_run(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<()> {
     let mut observer = connect(fleet, device, persistent("observer", 0)?).await?;
     observer.subscribe("will").await?;
-    let (topic, payload, properties) = ("will".parse()?, "gone".into(), PublishProperties::default());
-    let will = Will { qos: QoS::AtLeastOnce, retain: false, topic, payload, delay_s: HOUR_S, properties };
+    let will = Will { delay_s: HOUR_S, ..packets::will("will", "gone", QoS::AtLeastOnce)? };
     drop(connect(fleet, device, Connect { will: Some(will), ..persistent("brief", 1)? }).await?);
     ensure!(observer.next_message().await.context("the will")?.payload == "gone");
     Ok(())
@@ -252,10 +240,8 @@ async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_of_the_previous_release_outvote_a_wrong_clock_with_releases() -> Result<()> {
     let released = UnpackedRelease::find(revoq_tests::released::SECOND)?;
-    let mut programs: Vec<_> =
-        (0..2).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
-    programs.push((TestClusterHost::Broker(0), released.path("revoq-broker")));
-    let fleet = ProcessFleet::start(FleetConfig { binaries: programs, ..fleet_config(3) }).await?;
+    let binaries = released.binaries(0..2, 0..1);
+    let fleet = ProcessFleet::start(FleetConfig { binaries, ..fleet_config(3) }).await?;
     let expirable = ClockJumpSensitiveState::create(&fleet).await?;
     let clock = FakeClock::new(&fleet, 2)?;
     clock.set(JUMP_S)?;

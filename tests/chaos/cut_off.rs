@@ -117,11 +117,7 @@ impl PartitionFixture {
         let was_cut = can_receive && denied == SessionEnd::Disconnect(ReasonCode::AdministrativeAction);
         ensure!(was_cut || denied == bystander, "{denied:?}");
         let expected = if was_cut { 2.0 } else { 3.0 };
-        until(&format!("{expected} sessions count as lapsed"), TIMEOUT, || async {
-            let lapsed = fleet.metric(PARTITIONED, "revoq_broker_gates_shut_total", "lapsed").await?;
-            Ok((lapsed == expected).then_some(()))
-        })
-        .await?;
+        fleet.wait_metric(PARTITIONED, "revoq_broker_gates_shut_total", "lapsed", expected).await?;
         let end = elsewhere.await??;
         ensure!(end == SessionEnd::Disconnect(ReasonCode::AdministrativeAction), "{end:?}");
         self.expect_lapsed().await?;

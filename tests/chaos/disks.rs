@@ -251,8 +251,7 @@ async fn copy(from: &Path, to: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_torn_write_ahead_log_loses_no_acknowledged_change() -> Result<()> {
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 0, ..FleetConfig::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig::sized(1, 0)).await?;
     let (state, backup) = (fleet.data(0).join("state"), fleet.directory().join("kept"));
     let mut acknowledged = suspend(&fleet, 0, 20, "first").await?;
     let mut refused = 0;

@@ -3,16 +3,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
-use revoq_mqtt::{Connect, Packet, PacketId, Version};
+use revoq_mqtt::{Packet, PacketId};
 use revoq_tests::access::{AUTHORITY, issue};
 use revoq_tests::mqtt::message;
 use revoq_tests::released::SECOND;
 use revoq_tests::{
     DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease,
-    is_long, until,
+    is_long, packets, until,
 };
 
 use crate::support::rounds;
@@ -132,11 +132,8 @@ async fn snapshots(fleet: &ProcessFleet, n: usize, group: &str, outcome: &str) -
 }
 
 async fn resume(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> Result<MqttTestClient> {
-    let mut connect = Connect::new(Version::V5, "backend".parse()?);
-    (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
-    let attempt =
-        MqttTestClient::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect).await?;
-    attempt.map_err(|refused| anyhow!("{refused:?}"))
+    let connect = packets::persistent("backend", 3600)?;
+    fleet.connect_with(0, device, connect).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -43,14 +43,9 @@ async fn run(kinds: &[MeshFaultKind]) -> Result<()> {
         [FleetConfig::default().settings, vec![("client_certificate", "optional"), ("sessions", "node")]]
             .concat();
     let also = vec![ListenerKind::Tcp];
-    let fleet = ProcessFleet::start(FleetConfig {
-        replicas: 1,
-        brokers: NODES,
-        settings,
-        other_listeners: also,
-        ..FleetConfig::default()
-    })
-    .await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { settings, other_listeners: also, ..FleetConfig::sized(1, NODES) })
+            .await?;
     let device = fleet.issue("oracle").await?;
     rounds(async |seed| run_round(&fleet, &device, kinds, seed).await).await
 }

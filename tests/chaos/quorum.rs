@@ -50,8 +50,7 @@ async fn without_a_quorum_changes_fail_and_sessions_end_after_the_grace_period()
         [fleet.connect(0, &device, "device").await?, fleet.connect(1, &device, "elsewhere").await?];
     let (left, next) = lose_quorum(&fleet).await?;
     for session in sessions {
-        let end = session.ended().await?;
-        ensure!(end == SessionEnd::Disconnect(ReasonCode::UseAnotherServer), "{end:?}");
+        session.disconnected(ReasonCode::UseAnotherServer).await?;
     }
     wait_until_unready(&fleet, 0, "all sessions are closed").await?;
     let answer = fleet.revoqctl(&["--timeout", "4s", "certificate", "suspend", "--device", "other"]).await?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use revoq_mqtt::{QoS, Version};
+use revoq_mqtt::QoS;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{ProcessOutput, binary};
 use revoq_tests::released::{FIRST, UnpackedRelease};
@@ -62,8 +62,7 @@ async fn with_old_brokers(released: &UnpackedRelease, brokers: usize) -> Result<
     let old = released.path("revoq-broker");
     let mut binaries: Vec<_> = (0..brokers).map(|n| (TestClusterHost::Broker(n), old.clone())).collect();
     binaries.push((TestClusterHost::Replica(0), released.path("revoq-control")));
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers, binaries, ..FleetConfig::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { binaries, ..FleetConfig::sized(1, brokers) }).await?;
     fleet.upgrade_replica(0).await?;
     Ok(fleet)
 }
@@ -89,7 +88,8 @@ async fn a_broker_of_the_first_release_serves_until_a_new_feature_is_used() -> R
     let trusted = machine.trust(&fleet).await?;
     ensure!(trusted.code == 0, "{trusted:?}");
     ensure!(fleet.status(0).await?.features.iter().any(|name| name == "linked-certificates"), "not in use");
-    let client = connect(&fleet, 0, &machine.leaf).await?.context("the registered leaf was rejected")?;
+    let client =
+        fleet.connect_leaf(0, &machine.leaf, "m1").await?.context("the registered leaf was rejected")?;
     fleet.revoqctl_ok(&["authority", "revoke", "external", "--yes", "--wait"]).await?;
     client.ended().await?;
 
@@ -100,7 +100,10 @@ async fn a_broker_of_the_first_release_serves_until_a_new_feature_is_used() -> R
     fleet.broker_process(1).replace_binary(binary("revoq-broker")?).await;
     fleet.start_broker(1).await?;
     fleet.broker_ready(1, TIMEOUT).await?;
-    ensure!(connect(&fleet, 1, &machine.leaf).await?.is_none(), "the upgraded broker accepts a revoked leaf");
+    ensure!(
+        fleet.connect_leaf(1, &machine.leaf, "m1").await?.is_none(),
+        "the upgraded broker accepts a revoked leaf"
+    );
     Ok(())
 }
 
@@ -145,14 +148,6 @@ async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
     Ok(())
 }
 
-async fn connect(
-    fleet: &ProcessFleet,
-    broker: usize,
-    leaf: &LeafCertificate,
-) -> Result<Option<MqttTestClient>> {
-    Ok(MqttTestClient::connect(fleet.broker(broker), fleet.tls(Some(leaf))?, Version::V5, "m1").await?.ok())
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_are_upgraded_one_by_one() -> Result<()> {
     let released = UnpackedRelease::find(FIRST)?;
@@ -185,7 +180,7 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
     })
     .await?;
     fleet.revoqctl_ok(&["authority", "revoke", "external", "--yes", "--wait"]).await?;
-    ensure!(connect(&fleet, 0, &machine.leaf).await?.is_none(), "accepted after revocation");
+    ensure!(fleet.connect_leaf(0, &machine.leaf, "m1").await?.is_none(), "accepted after revocation");
     let (inside, outside) = (fleet.status(0).await?, fleet.status(2).await?);
     ensure!(outside.revision < inside.revision, "the old replica received entries: {outside:?}");
     let names: Vec<_> =
@@ -202,19 +197,14 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_authority_suspension_that_a_release_ignored_applies_after_the_upgrade() -> Result<()> {
     let released = UnpackedRelease::find(FIRST)?;
-    let binaries = vec![
-        (TestClusterHost::Replica(0), released.path("revoq-control")),
-        (TestClusterHost::Broker(0), released.path("revoq-broker")),
-    ];
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, binaries, ..FleetConfig::default() })
-            .await?;
+    let binaries = released.binaries(0..1, 0..1);
+    let fleet = ProcessFleet::start(FleetConfig { binaries, ..FleetConfig::sized(1, 1) }).await?;
     let machine = ExternalDevice::register(&fleet).await?;
     let trusted = machine.trust(&fleet).await?;
     ensure!(trusted.code == 0, "{trusted:?}");
     let suspend = ["authority", "suspend", "external", "--wait"];
     fleet.revoqctl_ok(&suspend).await?;
-    connect(&fleet, 0, &machine.leaf).await?.context("the release must ignore the suspension")?;
+    fleet.connect_leaf(0, &machine.leaf, "m1").await?.context("the release must ignore the suspension")?;
 
     fleet.upgrade_replica(0).await?;
     let again = fleet.revoqctl(&suspend).await?;
@@ -223,6 +213,6 @@ async fn an_authority_suspension_that_a_release_ignored_applies_after_the_upgrad
         "the old broker node must block the change: {again:?}"
     );
     fleet.upgrade_broker(0).await?;
-    ensure!(connect(&fleet, 0, &machine.leaf).await?.is_none(), "accepted while suspended");
+    ensure!(fleet.connect_leaf(0, &machine.leaf, "m1").await?.is_none(), "accepted while suspended");
     Ok(())
 }

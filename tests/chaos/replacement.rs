@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use revoq_mqtt::{Connect, Version};
 use revoq_proto::v1;
 use revoq_tests::process::run;
 use revoq_tests::released::{SECOND, UnpackedRelease};
 use revoq_tests::{
-    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, is_long, until,
+    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, is_long, packets,
+    until,
 };
 
 use crate::support::rounds;
@@ -50,8 +50,7 @@ impl ReplacementFixture {
     /// Connects the client with the persistent session.
     async fn resume(&self) -> Result<MqttTestClient> {
         until("the persistent client connects", TIMEOUT, || async {
-            let mut connect = Connect::new(Version::V5, "backend".parse()?);
-            (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
+            let connect = packets::persistent("backend", 3600)?;
             let tls = self.fleet.tls(Some(&self.device.leaf))?;
             let attempt = MqttTestClient::connect_with(self.fleet.broker(0), tls, connect).await;
             Ok(attempt.ok().and_then(Result::ok))

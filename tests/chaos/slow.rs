@@ -175,10 +175,7 @@ async fn distant_nodes_link_again_after_one_way_loss() -> Result<()> {
     for (from, to) in [(0, 1), (1, 0)] {
         fleet.hosts().cut_oneway(Broker(from), Broker(to)).await?;
         clients.send(100 + from).await?;
-        until("the link is down", TIMEOUT, || async {
-            Ok((fleet.metric(to, "revoq_broker_mesh_links", "").await? == 0.0).then_some(()))
-        })
-        .await?;
+        fleet.wait_metric(to, "revoq_broker_mesh_links", "", 0.0).await?;
         fleet.hosts().heal().await?;
         clients.expect(100 + from).await?;
         fleet.wait_linked().await?;

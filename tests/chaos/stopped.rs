@@ -194,9 +194,7 @@ async fn pause_once(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_broker_passes_no_traffic_for_a_denied_device() -> Result<()> {
     let settings = vec![("lease", "3s"), ("stale_grace", "0s")];
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, settings, ..FleetConfig::default() })
-            .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 1) }).await?;
     let (denied, bystander) = (fleet.issue("denied").await?, fleet.issue("bystander").await?);
     for round in 0..rounds(3, 60) {
         eprintln!("round {round}");

@@ -36,11 +36,9 @@ fn fleet_config(replicas: usize, brokers: usize, directory: &TempDir) -> FleetCo
     let directory: &'static str = directory.path().display().to_string().leak();
     let broker_environment = vec![("REVOQ_BROKER_RUNTIME_DIRECTORY", directory)];
     FleetConfig {
-        replicas,
-        brokers,
         settings: vec![("stale_grace", "1h")],
         broker_environment,
-        ..FleetConfig::default()
+        ..FleetConfig::sized(replicas, brokers)
     }
 }
 

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use revoq_mqtt::{Connect, Packet, PacketId, Publish, Version};
+use revoq_mqtt::{Connect, Packet, PacketId, Publish};
 use revoq_tests::{
     ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, fleet, is_long, mqtt,
-    until,
+    packets, until,
 };
 use tempfile::TempDir;
 
@@ -26,13 +26,11 @@ pub(crate) const NO_UNKNOWN_BROKERS: &str = "node declare-dead 0 --yes";
 /// One replica with a secret, and one broker node.
 pub(crate) fn single_replica_plan() -> FleetConfig {
     let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];
-    FleetConfig { replicas: 1, brokers: 1, replica_environment, ..FleetConfig::default() }
+    FleetConfig { replica_environment, ..FleetConfig::sized(1, 1) }
 }
 
 fn persistent_connect(device: &DeviceWithCertificate) -> Result<Connect> {
-    let mut connect = Connect::new(Version::V5, device.name.parse()?);
-    (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(24 * 3600));
-    Ok(connect)
+    packets::persistent(&device.name, 24 * 3600)
 }
 
 /// Connects with a persistent session, retrying while the broker node rejects the client.
@@ -40,11 +38,7 @@ pub(crate) async fn resume(
     cluster: &ClusterAccess,
     device: &DeviceWithCertificate,
 ) -> Result<MqttTestClient> {
-    until(&format!("{} is accepted", device.name), RESTORE_TIMEOUT, || async {
-        let tls = cluster.tls(Some(&device.leaf))?;
-        Ok(MqttTestClient::connect_with(cluster.broker(0), tls, persistent_connect(device)?).await?.ok())
-    })
-    .await
+    cluster.connect_retrying(0, &device.leaf, persistent_connect(device)?, RESTORE_TIMEOUT).await
 }
 
 /// Creates a persistent session with one subscription, and leaves it offline.

@@ -2,13 +2,8 @@
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{ReasonCode, Version};
-use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{FenceState, FenceUpdate, Transition};
 use revoq_tests::{ConnectRejection, InProcessTestCluster, MqttTestClient, SessionEnd};
-
-fn by_fingerprint(device: &revoq_tests::DeviceWithCertificate) -> Selector {
-    Selector::Fingerprint(device.certificate.fingerprint.clone())
-}
 
 /// Checks that every broker node confirmed the fence, and that they cut `sessions` sessions in total.
 fn expect_confirmed(fence: &FenceUpdate, sessions: u64) -> Result<()> {
@@ -51,7 +46,7 @@ async fn cut_through(
         victims.push(lab.connect(broker, victim, &format!("victim-{broker}")).await?);
         bystanders.push(lab.connect(broker, &bystander, &format!("bystander-{broker}")).await?);
     }
-    let fence = lab.change(replica, transition, by_fingerprint(victim)).await?;
+    let fence = lab.change(replica, transition, victim.selector()).await?;
     expect_confirmed(&fence, 2)?;
     for client in victims {
         let end = client.ended().await?;
@@ -69,11 +64,11 @@ async fn suspend_reactivate_revoke_and_delete_through_every_replica() -> Result<
     for replica in 0..3 {
         let victim = lab.issue(&format!("victim-{replica}")).await?;
         cut_through(&lab, replica, Transition::Suspend, &victim).await?;
-        expect_confirmed(&lab.change(replica, Transition::Reactivate, by_fingerprint(&victim)).await?, 0)?;
+        expect_confirmed(&lab.change(replica, Transition::Reactivate, victim.selector()).await?, 0)?;
         lab.connect(0, &victim, "back").await?.ping().await?;
         cut_through(&lab, replica, Transition::Revoke, &victim).await?;
         let status = lab
-            .transition(replica, Transition::Reactivate, by_fingerprint(&victim), false)
+            .transition(replica, Transition::Reactivate, victim.selector(), false)
             .await
             .expect_err("a revocation is permanent");
         ensure!(status.code() == tonic::Code::FailedPrecondition, "{status:?}");
@@ -95,7 +90,7 @@ async fn clients_before_mqtt_5_are_closed_without_disconnect() -> Result<()> {
         let client = MqttTestClient::connect(lab.broker(0), config.clone(), version, id)
             .await?
             .expect("a valid client");
-        expect_confirmed(&lab.change(0, Transition::Suspend, by_fingerprint(&device)).await?, 1)?;
+        expect_confirmed(&lab.change(0, Transition::Suspend, device.selector()).await?, 1)?;
         ensure!(client.ended().await? == SessionEnd::Silent);
         ensure!(
             MqttTestClient::connect(lab.broker(0), config, version, id).await?.is_err(),
@@ -114,7 +109,7 @@ async fn nothing_passes_a_shut_gate() -> Result<()> {
     listening.subscribe("news/#").await?;
     let mut sending = lab.connect(0, &sender, "sender").await?;
     sending.publish_acknowledged("news/1", "before").await?;
-    expect_confirmed(&lab.change(0, Transition::Suspend, by_fingerprint(&sender)).await?, 1)?;
+    expect_confirmed(&lab.change(0, Transition::Suspend, sender.selector()).await?, 1)?;
     // The socket may still accept bytes, but the broker must not process them.
     let _ = sending.publish("news/2", "after").await;
     let third = lab.issue("third").await?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join_all;
 use revoq_mqtt::ReasonCode;
-use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, SessionEnd, is_long, until};
+use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, is_long, until};
 use tokio::time::sleep;
 
 const DRAIN_DELAY: Duration = Duration::from_secs(1);
@@ -15,8 +15,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn fleet(delay: &'static str) -> Result<ProcessFleet> {
     let broker_environment = vec![("REVOQ_BROKER_DRAIN_DELAY", delay), ("REVOQ_BROKER_DRAIN_DURATION", "3s")];
-    ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, broker_environment, ..FleetConfig::default() })
-        .await
+    ProcessFleet::start(FleetConfig { broker_environment, ..FleetConfig::sized(1, 1) }).await
 }
 
 /// Waits until all clients are disconnected with `reason`, in a drain of `duration` that starts no earlier
@@ -28,9 +27,8 @@ pub(crate) async fn expect_gradual_disconnects(
     duration: Duration,
 ) -> Result<()> {
     let end_time = async |client: MqttTestClient| {
-        let end = client.ended().await?;
-        ensure!(end == SessionEnd::Disconnect(reason), "{end:?}");
-        Ok(Instant::now())
+        client.disconnected(reason).await?;
+        anyhow::Ok(Instant::now())
     };
     let mut times = try_join_all(clients.into_iter().map(end_time)).await?;
     times.sort_unstable();

@@ -7,8 +7,7 @@ use revoq_tests::{FleetConfig, ProcessFleet};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dry_run_names_the_node_whose_session_count_is_missing() -> Result<()> {
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 2, ..FleetConfig::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig::sized(1, 2)).await?;
     fleet.set("stale_grace", "1h").await?;
     fleet.set("client_certificate", "optional").await?;
     let mut session = fleet.connect(0, &fleet.issue("pump").await?, "pump").await?;

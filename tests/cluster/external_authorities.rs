@@ -2,17 +2,8 @@
 //! or after it was trusted.
 
 use anyhow::{Result, ensure};
-use revoq_mqtt::Version;
+use revoq_tests::InProcessTestCluster;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient};
-
-async fn connect(
-    lab: &InProcessTestCluster,
-    leaf: &LeafCertificate,
-    client_id: &str,
-) -> Result<Option<MqttTestClient>> {
-    Ok(MqttTestClient::connect(lab.broker(0), lab.tls(Some(leaf))?, Version::V5, client_id).await?.ok())
-}
 
 /// Registers a leaf certificate from a file that contains all of `chain`.
 async fn register(lab: &InProcessTestCluster, device: &str, chain: &[&[u8]]) -> Result<()> {
@@ -39,7 +30,7 @@ async fn denying_an_external_authority_denies_its_certificates() -> Result<()> {
     register(&lab, "m1", &[&before.chain[0]]).await?;
     register(&lab, "m3", &[&below.chain[0], &line.chain[0]]).await?;
     register(&lab, "m4", &[&stranger.chain[0]]).await?;
-    let mut early = connect(&lab, &before, "early").await?;
+    let mut early = lab.connect_leaf(0, &before, "early").await?;
     trust(&lab, "factory-a", &factory).await?;
     register(&lab, "m2", &[&after.chain[0]]).await?;
 
@@ -47,21 +38,21 @@ async fn denying_an_external_authority_denies_its_certificates() -> Result<()> {
         for (leaf, who) in
             [(&before, "before"), (&after, "after"), (&below, "below"), (&stranger, "stranger")]
         {
-            ensure!(connect(&lab, leaf, who).await?.is_some(), "{who} is rejected before `{change}`");
+            ensure!(lab.connect_leaf(0, leaf, who).await?.is_some(), "{who} is rejected before `{change}`");
         }
         let output = lab.revoqctl_ok(&["authority", change, "factory-a", "--yes", "--wait"]).await?;
         ensure!(output.contains('3') && output.contains("confirmed"), "{output}");
         early.take().expect("the client was accepted").ended().await?;
         for (leaf, who) in [(&before, "before"), (&after, "after"), (&below, "below")] {
-            ensure!(connect(&lab, leaf, who).await?.is_none(), "{who} is accepted after `{change}`");
+            ensure!(lab.connect_leaf(0, leaf, who).await?.is_none(), "{who} is accepted after `{change}`");
         }
         ensure!(
-            connect(&lab, &stranger, "stranger").await?.is_some(),
+            lab.connect_leaf(0, &stranger, "stranger").await?.is_some(),
             "another authority's device is rejected"
         );
         if let Some(back) = back {
             lab.revoqctl_ok(&["authority", back, "factory-a", "--wait"]).await?;
-            early = connect(&lab, &before, "early").await?;
+            early = lab.connect_leaf(0, &before, "early").await?;
         }
     }
     lab.cluster.shutdown().await;
@@ -75,9 +66,9 @@ async fn certificates_of_a_deleted_authority_are_rejected() -> Result<()> {
     let leaf = factory.leaf("m1", 1)?;
     register(&lab, "m1", &[&leaf.chain[0]]).await?;
     trust(&lab, "factory-a", &factory).await?;
-    ensure!(connect(&lab, &leaf, "m1").await?.is_some(), "a registered certificate is rejected");
+    ensure!(lab.connect_leaf(0, &leaf, "m1").await?.is_some(), "a registered certificate is rejected");
     lab.revoqctl_ok(&["authority", "delete", "factory-a", "--yes", "--wait"]).await?;
-    ensure!(connect(&lab, &leaf, "m1").await?.is_none(), "accepted although its authority is deleted");
+    ensure!(lab.connect_leaf(0, &leaf, "m1").await?.is_none(), "accepted although its authority is deleted");
     lab.cluster.shutdown().await;
     Ok(())
 }

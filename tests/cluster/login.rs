@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use revoq_broker::ListenerKind;
-use revoq_mqtt::{Connect, Packet, PublishProperties, QoS, ReasonCode, Version, Will, decode};
+use revoq_mqtt::{Connect, Packet, QoS, ReasonCode, Version, decode};
 use revoq_proto::v1;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::mqtt::message;
@@ -14,7 +14,7 @@ use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::set_password;
 use revoq_tests::transports::open;
 use revoq_tests::wait::now_ms;
-use revoq_tests::{FleetConfig, InProcessTestCluster, LeafCertificate, ProcessFleet, until};
+use revoq_tests::{FleetConfig, InProcessTestCluster, LeafCertificate, ProcessFleet, packets, until};
 
 const PUMP_TOKEN: &str = "pump-token-1";
 const VALVE_TOKEN: &str = "valve-token-1";
@@ -235,8 +235,7 @@ async fn every_combination_of_settings_and_credentials_has_the_expected_outcome(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn allowing_anonymous_clients_causes_a_warning() -> Result<()> {
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 0, ..FleetConfig::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig::sized(1, 0)).await?;
     let status = async || fleet.revoqctl_ok(&["cluster", "status"]).await;
     ensure!(status().await?.contains("revoqctl policy apply own-topics"), "{}", status().await?);
     fleet.revoqctl_ok(&["policy", "apply", "own-topics"]).await?;
@@ -260,14 +259,7 @@ async fn the_first_topic_identifies_a_client() -> Result<()> {
         let stream = open(ListenerKind::Tls, lab.topic_token_address(0)?, lab.tls(None)?).await?;
         let mut raw = RawMqttClient::new(stream, version);
         let mut connect = Connect { keepalive_s: 60, ..Connect::new(version, client_id.parse()?) };
-        connect.will = Some(Will {
-            qos: QoS::AtMostOnce,
-            retain: false,
-            topic: "will".parse()?,
-            payload: Bytes::copy_from_slice(client_id.as_bytes()),
-            delay_s: 0,
-            properties: PublishProperties::default(),
-        });
+        connect.will = Some(packets::will("will", client_id.to_owned(), QoS::AtMostOnce)?);
         raw.send_packet(&Packet::Connect(Box::new(connect))).await?;
         let Packet::ConnAck(ack) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
         ensure!(ack.reason == ReasonCode::Success, "{ack:?}");

@@ -42,13 +42,7 @@ async fn stop(process: &NodeProcess) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_replica_and_one_broker_node_stop_cleanly() -> Result<()> {
-    let fleet = ProcessFleet::start(FleetConfig {
-        replicas: 1,
-        brokers: 1,
-        settings: Vec::new(),
-        ..FleetConfig::default()
-    })
-    .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings: Vec::new(), ..FleetConfig::sized(1, 1) }).await?;
     let _clients = start_traffic(&fleet).await?;
     stop(fleet.replica_process(0)).await?;
     stop(fleet.broker_process(0)).await
@@ -82,13 +76,7 @@ async fn revoq_local_stops_cleanly() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_filter_that_names_openraft_enables_it() -> Result<()> {
     let replica_environment = vec![("REVOQ_CONTROL_LOG", "info,openraft=info")];
-    let fleet = ProcessFleet::start(FleetConfig {
-        replicas: 1,
-        brokers: 0,
-        replica_environment,
-        ..FleetConfig::default()
-    })
-    .await?;
+    let fleet = ProcessFleet::start(FleetConfig { replica_environment, ..FleetConfig::sized(1, 0) }).await?;
     ensure!(fleet.replica_process(0).log().contains("openraft"));
     Ok(())
 }

@@ -47,10 +47,7 @@ async fn publish(
 /// Waits until no broker node copies messages, which takes a few seconds after the last follower has left.
 async fn wait_for_no_followers(lab: &InProcessTestCluster) -> Result<()> {
     for broker in 0..lab.brokers() {
-        revoq_tests::until("no followers are left", TIMEOUT, || async {
-            Ok((lab.metric(broker, "revoq_broker_followers", "").await? == 0.0).then_some(()))
-        })
-        .await?;
+        lab.wait_metric(broker, "revoq_broker_followers", "", 0.0).await?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use revoq_mqtt::{Packet, QoS, ReasonCode, Version};
 use revoq_proto::v1::{FenceUpdate, Transition};
 use revoq_tests::mqtt::message;
 use revoq_tests::transports::{QuicMultiStreamClient, TransportStream};
-use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, SessionEnd, until};
+use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, SessionEnd};
 use rustls::ClientConfig;
 use tokio::time::{sleep, timeout};
 
@@ -20,12 +20,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn fleet(brokers: usize) -> Result<ProcessFleet> {
     ProcessFleet::start(FleetConfig {
-        replicas: 1,
-        brokers,
         settings: Vec::new(),
         other_listeners: vec![ListenerKind::Quic],
         broker_environment: vec![("REVOQ_BROKER_QUIC_MULTI_STREAM", "true")],
-        ..FleetConfig::default()
+        ..FleetConfig::sized(1, brokers)
     })
     .await
 }
@@ -70,8 +68,7 @@ impl MultiStreamSession {
 
     /// Checks that DISCONNECT arrives on the control stream, and that the data streams end without a packet.
     async fn ended(self, reason: ReasonCode) -> Result<()> {
-        let end = self.client.control.ended().await?;
-        ensure!(end == SessionEnd::Disconnect(reason), "{end:?}");
+        self.client.control.disconnected(reason).await?;
         for stream in self.streams {
             let end = stream.ended().await?;
             ensure!(end == SessionEnd::Silent, "a data stream: {end:?}");
@@ -88,11 +85,7 @@ async fn expect_rejected(fleet: &ProcessFleet, broker: usize, tls: &ClientConfig
 }
 
 async fn wait_for_open_streams(fleet: &ProcessFleet, broker: usize, expected: usize) -> Result<()> {
-    until(&format!("{expected} data streams"), TIMEOUT, || async {
-        let open = fleet.metric(broker, "revoq_broker_data_streams", "").await?;
-        Ok((open == expected as f64).then_some(()))
-    })
-    .await
+    fleet.wait_metric(broker, "revoq_broker_data_streams", "", expected as f64).await
 }
 
 /// The victim's client id on a node. Client ids must be unique across nodes.
@@ -183,8 +176,7 @@ async fn nothing_passes_on_any_stream_after_the_fence() -> Result<()> {
     let fence = fleet.change(0, Transition::Suspend, victim.selector()).await?;
     ensure!(sessions_cut(&fence) == 1, "{fence:#?}");
     count_received(&mut witness).await?;
-    let end = client.control.ended().await?;
-    ensure!(end == SessionEnd::Disconnect(ReasonCode::AdministrativeAction), "{end:?}");
+    client.control.disconnected(ReasonCode::AdministrativeAction).await?;
     for publisher in publishers {
         let end = publisher.await??;
         ensure!(end == SessionEnd::Silent, "{end:?}");

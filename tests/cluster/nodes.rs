@@ -93,8 +93,7 @@ async fn a_drained_node_rejects_clients_until_it_is_undrained() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
-    let fixture =
-        DrainFixture::start(FleetConfig { replicas: 1, brokers: 3, ..FleetConfig::default() }).await?;
+    let fixture = DrainFixture::start(FleetConfig::sized(1, 3)).await?;
     let scale = if is_long() { 50 } else { 1 };
     let (mut full, mut half) = (fixture.connect(0, 90 * scale).await?, fixture.connect(1, 30 * scale).await?);
     // Keyed by name, because nodes are listed in the order in which they joined, which varies.

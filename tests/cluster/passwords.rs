@@ -13,7 +13,7 @@ use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFle
 /// Starts two broker nodes with the given `client_certificate` setting.
 async fn fleet(client_certificate: &'static str) -> Result<ProcessFleet> {
     let settings = vec![("client_certificate", client_certificate)];
-    ProcessFleet::start(FleetConfig { replicas: 1, brokers: 2, settings, ..FleetConfig::default() }).await
+    ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 2) }).await
 }
 
 async fn socket(
@@ -64,7 +64,7 @@ async fn expect_refused(fleet: &ProcessFleet, scram: impl Fn() -> ScramClient) -
     Ok(())
 }
 
-async fn expect_cut(sessions: Vec<RawMqttClient>) -> Result<()> {
+pub(crate) async fn expect_cut(sessions: Vec<RawMqttClient>) -> Result<()> {
     for raw in sessions {
         raw.disconnected(ReasonCode::AdministrativeAction).await?;
     }

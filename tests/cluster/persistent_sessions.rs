@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use revoq_mqtt::{Connect, Packet, QoS, Version};
+use revoq_mqtt::{Packet, QoS};
 use revoq_proto::v1::Transition;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient, packets};
 use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -16,10 +16,8 @@ pub(super) async fn connect_persistent(
     lab: &InProcessTestCluster,
     device: &DeviceWithCertificate,
 ) -> Result<(MqttTestClient, bool)> {
-    let mut connect = Connect::new(Version::V5, "lasting".parse()?);
-    (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
-    let attempt = MqttTestClient::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
-    let client = attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
+    let connect = packets::persistent("lasting", 3600)?;
+    let client = lab.connect_with(0, device, connect).await?;
     let present = client.is_session_present();
     Ok((client, present))
 }

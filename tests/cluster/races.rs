@@ -6,12 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
-use revoq_mqtt::{Connect, Packet, Publish, PublishProperties, QoS, Version};
+use revoq_mqtt::{Connect, Packet, QoS, Version};
 use revoq_proto::v1::Transition;
 use revoq_tests::credential::{CredentialKind, TestCredential};
 use revoq_tests::mqtt::RESPONSE_TIMEOUT;
-use revoq_tests::{InProcessTestCluster, MqttTestClient, is_long};
+use revoq_tests::{InProcessTestCluster, MqttTestClient, is_long, packets};
 use rustls::ClientConfig;
 
 /// Two for each kind of credential.
@@ -149,15 +148,8 @@ async fn connect_and_publish(
 }
 
 fn publish(worker: u64, payload: &'static str) -> Packet {
-    Packet::Publish(Publish {
-        dup: false,
-        qos: QoS::AtMostOnce,
-        retain: false,
-        topic: format!("from/{worker}").parse().expect("the topic is valid"),
-        packet_id: None,
-        properties: PublishProperties::default(),
-        payload: Bytes::from_static(payload.as_bytes()),
-    })
+    let publish = packets::publish(&format!("from/{worker}"), payload, QoS::AtMostOnce);
+    Packet::Publish(publish.expect("the topic is valid"))
 }
 
 /// Expects the session to end without a response to a packet sent after the fence, and without a message

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
 use revoq_broker::ListenerKind;
-use revoq_mqtt::{Connect, Packet, Publish, PublishProperties, QoS, Version, Will};
+use revoq_mqtt::{Connect, Packet, QoS, Version};
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::transports::open;
-use revoq_tests::{FleetConfig, ProcessFleet, is_long};
+use revoq_tests::{FleetConfig, ProcessFleet, is_long, packets};
 use rustls::ClientConfig;
 use tokio::time::sleep;
 
@@ -62,22 +61,12 @@ impl ReconnectFixture {
 
 /// Returns a CONNECT packet with a will whose payload is `gone`.
 fn with_will(client_id: &str, topic: &str) -> Result<Connect> {
-    let (payload, properties) = (Bytes::from_static(b"gone"), PublishProperties::default());
-    let will =
-        Will { qos: QoS::AtMostOnce, retain: false, topic: topic.parse()?, payload, delay_s: 0, properties };
+    let will = packets::will(topic, "gone", QoS::AtMostOnce)?;
     Ok(Connect { will: Some(will), ..Connect::new(Version::V5, client_id.parse()?) })
 }
 
 fn message(topic: &str, payload: String) -> Result<Packet> {
-    Ok(Packet::Publish(Publish {
-        dup: false,
-        qos: QoS::AtMostOnce,
-        retain: false,
-        topic: topic.parse()?,
-        packet_id: None,
-        properties: PublishProperties::default(),
-        payload: payload.into(),
-    }))
+    Ok(Packet::Publish(packets::publish(topic, payload, QoS::AtMostOnce)?))
 }
 
 // A single thread ensures that packets reach the broker's sockets in the order sent, on every transport.
@@ -140,10 +129,7 @@ async fn disconnect_is_processed_when_the_client_has_stopped_reading() -> Result
         ensure!(!flood.is_finished(), "the flood stopped early");
         flood.abort();
         // Wait until only the watcher is connected.
-        revoq_tests::until("the other sessions end", Duration::from_secs(60), || async {
-            Ok((fixture.fleet.metric(0, "revoq_broker_sessions ", "").await? == 1.0).then_some(()))
-        })
-        .await?;
+        fixture.fleet.wait_metric(0, "revoq_broker_sessions ", "", 1.0).await?;
         watcher.expect_quiet().await?;
     }
     Ok(())

@@ -1,21 +1,14 @@
 //! Certificate rotation: revoking the old certificate as superseded preserves the device's queued messages.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Packet, QoS, ReasonCode};
 use revoq_proto::v1::Transition;
-use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, SessionEnd, until};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
 
 use super::persistent_sessions::connect_persistent;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 async fn wait_for_offline_sessions(lab: &InProcessTestCluster, expected: f64) -> Result<()> {
-    until(&format!("{expected} offline sessions"), TIMEOUT, || async {
-        Ok((lab.metric(0, "revoq_broker_sessions_away", "").await? == expected).then_some(()))
-    })
-    .await
+    lab.wait_metric(0, "revoq_broker_sessions_away", "", expected).await
 }
 
 async fn revoke(lab: &InProcessTestCluster, device: &DeviceWithCertificate, more: &[&str]) -> Result<String> {
@@ -51,8 +44,7 @@ async fn queued_messages_survive_when_a_certificate_is_superseded() -> Result<()
 
     // A live connection is cut as with any revocation, but its session is preserved.
     revoke(&lab, &new, &["--reason", "superseded", "--wait"]).await?;
-    let end = client.ended().await?;
-    ensure!(end == SessionEnd::Disconnect(ReasonCode::AdministrativeAction), "{end:?}");
+    client.disconnected(ReasonCode::AdministrativeAction).await?;
     ensure!(lab.try_connect(0, &new, "again").await?.is_err(), "a superseded certificate was accepted");
     let (client, present) = connect_persistent(&lab, &newest).await?;
     ensure!(present, "the session of the live connection is gone");

@@ -11,6 +11,8 @@ use revoq_tests::scram::set_password;
 use revoq_tests::transports::open;
 use revoq_tests::{FleetConfig, ProcessFleet};
 
+use crate::passwords::expect_cut;
+
 const DEVICE: &str = "pump-7";
 
 /// The CONNECT fields of a password or token, and the kind and name that identify it in `revoqctl`.
@@ -44,13 +46,6 @@ impl LoginCredential<'_> {
         }
         Ok(all)
     }
-}
-
-async fn expect_cut(sessions: Vec<RawMqttClient>) -> Result<()> {
-    for raw in sessions {
-        raw.disconnected(ReasonCode::AdministrativeAction).await?;
-    }
-    Ok(())
 }
 
 /// Suspends the credential or its device, checks which sessions are cut, and reactivates it.

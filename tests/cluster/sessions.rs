@@ -4,8 +4,7 @@ use anyhow::{Result, ensure};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::sessions_client::SessionsClient;
 use revoq_proto::v1::{self, DisconnectSessionsRequest};
-use revoq_tests::process::run;
-use revoq_tests::{InProcessTestCluster, SessionEnd};
+use revoq_tests::{InProcessTestCluster, SessionEnd, http};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_are_listed_and_disconnected_on_every_node_without_a_denial() -> Result<()> {
@@ -40,13 +39,6 @@ async fn sessions_are_listed_and_disconnected_on_every_node_without_a_denial() -
     Ok(())
 }
 
-async fn http(address: std::net::SocketAddr, path: &str) -> Result<(String, String)> {
-    let url = format!("http://{address}{path}");
-    let done = run("curl", ["-s", "--max-time", "60", "-w", "\n%{http_code}", &url]).await?;
-    let (body, code) = done.out.rsplit_once('\n').unwrap_or_default();
-    Ok((code.to_owned(), body.to_owned()))
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_is_ready_only_while_its_view_is_fresh() -> Result<()> {
     let mut lab = InProcessTestCluster::start(1, 1).await?;
@@ -54,19 +46,19 @@ async fn a_broker_is_ready_only_while_its_view_is_fresh() -> Result<()> {
     let device = lab.issue("device").await?;
     let client = lab.connect(0, &device, "device").await?;
     let address = lab.cluster.layout().brokers[0].http;
-    ensure!(http(address, "/healthz").await?.0 == "200");
-    ensure!(http(address, "/readyz").await?.0 == "200");
-    let (code, metrics) = http(address, "/metrics").await?;
-    ensure!(code == "200" && metrics.contains("revoq_broker_sessions 1"), "{metrics}");
+    ensure!(http::get(address, "/healthz").await?.0 == 200);
+    ensure!(http::get(address, "/readyz").await?.0 == 200);
+    let (code, metrics) = http::get(address, "/metrics").await?;
+    ensure!(code == 200 && metrics.contains("revoq_broker_sessions 1"), "{metrics}");
 
     lab.cluster.stop_replica(0).await;
     revoq_tests::until(
         "the node becomes unready after its lease",
         std::time::Duration::from_secs(60),
-        || async { Ok((http(address, "/readyz").await?.0 == "503").then_some(())) },
+        || async { Ok((http::get(address, "/readyz").await?.0 == 503).then_some(())) },
     )
     .await?;
-    ensure!(http(address, "/healthz").await?.0 == "200", "the liveness check failed");
+    ensure!(http::get(address, "/healthz").await?.0 == 200, "the liveness check failed");
     let end = client.ended().await?;
     ensure!(matches!(end, SessionEnd::Disconnect(_)), "expected DISCONNECT after the grace period: {end:?}");
     ensure!(lab.try_connect(0, &device, "again").await?.is_err(), "a stale view accepted a client");

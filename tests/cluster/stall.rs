@@ -34,10 +34,7 @@ async fn a_client_that_never_reads_is_reset_at_the_cut_deadline() -> Result<()> 
         Ok((error.is_some() || ready.is_write_closed()).then_some(()))
     })
     .await?;
-    until("the reset is attributed to the deadline", TIMEOUT, || async {
-        Ok((lab.metric(0, "revoq_broker_resets_total", "").await? == 1.0).then_some(()))
-    })
-    .await?;
+    lab.wait_metric(0, "revoq_broker_resets_total", "", 1.0).await?;
     lab.cluster.shutdown().await;
     Ok(())
 }
@@ -69,10 +66,7 @@ async fn a_first_byte_that_is_not_tls_closes_without_a_timeout() -> Result<()> {
     let mut answer = Vec::new();
     // The node may reset the connection.
     let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.context("still open")?;
-    until("the first byte is counted as the cause", TIMEOUT, || async {
-        Ok((lab.metric(0, HANDSHAKES, "result=\"not_tls\"").await? == 1.0).then_some(()))
-    })
-    .await?;
+    lab.wait_metric(0, HANDSHAKES, "result=\"not_tls\"", 1.0).await?;
     ensure!(answer.is_empty(), "plaintext was answered: {answer:?}");
     lab.cluster.shutdown().await;
     Ok(())

@@ -47,10 +47,7 @@ async fn try_log_in(fleet: &ProcessFleet, username: &str) -> Result<(RawMqttClie
 async fn fleet_with_passwords(last: usize, iterations: u32) -> Result<Arc<ProcessFleet>> {
     revoq_proto::open_files::raise_limit();
     let settings = vec![("client_certificate", "off"), ("anonymous", "refuse")];
-    let fleet = Arc::new(
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, settings, ..FleetConfig::default() })
-            .await?,
-    );
+    let fleet = Arc::new(ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 1) }).await?);
     // All devices share one verifier. The node does not exploit that, and hashes each password.
     let verifier = scram::verifier("pencil", vec![7; 16], iterations).expect("a valid password");
     let verifier = v1::Verifier::from(&verifier);

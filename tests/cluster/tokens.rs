@@ -65,8 +65,7 @@ async fn sessions_end_when_their_token_expires() -> Result<()> {
         }
     };
     for client in short {
-        let end = client.ended().await?;
-        ensure!(end == SessionEnd::Disconnect(ReasonCode::NotAuthorized), "{end:?}");
+        client.disconnected(ReasonCode::NotAuthorized).await?;
         ensure!(now_ms()? >= end_ms, "the session ended before the token expired");
     }
     for broker in 0..2 {

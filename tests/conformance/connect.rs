@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Auth, Authentication, ClientId, Connect, Packet, QoS, ReasonCode, Version, Will};
+use revoq_tests::packets;
 use revoq_tests::raw::RawMqttClient;
 
-use crate::context::{STANDARD_VERSIONS, TestCaseContext, VERSIONS, message, message_at};
+use crate::context::{STANDARD_VERSIONS, TestCaseContext, VERSIONS, message_at};
 use crate::malformed::{expect_disconnect, expect_rejected};
 use crate::timers::before_expiry;
 use crate::wire::{connect, connect_as, frame, no_properties, properties, publish, subscribe, text};
@@ -307,16 +308,7 @@ async fn a_client_identifier_is_taken_over(context: TestCaseContext) -> Result<(
 }
 
 fn will(topic: &str) -> Will {
-    let message = message(topic, "gone");
-    let properties = Default::default();
-    Will {
-        qos: QoS::AtMostOnce,
-        retain: false,
-        topic: message.topic,
-        payload: message.payload,
-        delay_s: 0,
-        properties,
-    }
+    packets::will(topic, "gone", QoS::AtMostOnce).expect("a topic")
 }
 
 async fn an_unsupported_authentication_method(context: TestCaseContext) -> Result<()> {

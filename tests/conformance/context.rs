@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
 use futures_util::FutureExt as _;
 use revoq_broker::ListenerKind;
-use revoq_mqtt::{ClientId, ConnAck, Connect, Packet, Publish, PublishProperties, QoS, Version};
+use revoq_mqtt::{ClientId, ConnAck, Connect, Packet, Publish, QoS, Version};
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::set_password;
 use revoq_tests::transports::open;
-use revoq_tests::{FleetConfig, ProcessFleet};
+use revoq_tests::{FleetConfig, ProcessFleet, packets};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -220,15 +219,7 @@ impl TestCaseContext {
 
 /// Builds a QoS 0 message.
 pub(crate) fn message(topic: &str, payload: &str) -> Publish {
-    Publish {
-        dup: false,
-        qos: QoS::AtMostOnce,
-        retain: false,
-        topic: topic.parse().expect("a topic"),
-        packet_id: None,
-        properties: PublishProperties::default(),
-        payload: Bytes::copy_from_slice(payload.as_bytes()),
-    }
+    packets::publish(topic, payload.to_owned(), QoS::AtMostOnce).expect("a topic")
 }
 
 /// Builds a message with this QoS. The packet identifier is assigned when it is published.

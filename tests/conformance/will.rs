@@ -1,8 +1,8 @@
 //! Wills of clean sessions.
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
-use revoq_mqtt::{Connect, Disconnect, Packet, PublishProperties, QoS, ReasonCode, Version, Will};
+use revoq_mqtt::{Connect, Disconnect, Packet, QoS, ReasonCode, Version, Will};
+use revoq_tests::packets;
 use revoq_tests::raw::RawMqttClient;
 
 use crate::context::{QOS, STANDARD_VERSIONS, TestCaseContext, VERSIONS};
@@ -22,9 +22,7 @@ crate::cases!(
 );
 
 fn will(topic: &str, qos: QoS, retain: bool) -> Result<Will> {
-    let properties = PublishProperties::default();
-    let payload = Bytes::from_static(b"gone");
-    Ok(Will { qos, retain, topic: topic.parse()?, payload, delay_s: 0, properties })
+    Ok(Will { retain, ..packets::will(topic, "gone", qos)? })
 }
 
 /// Returns a subscriber to a will topic, and a client with that will.

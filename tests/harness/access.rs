@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use revoq_broker::ListenerKind;
-use revoq_mqtt::Version;
+use revoq_mqtt::{Connect, Version};
 use revoq_proto::client::{Identity, Options as ClientOptions, Tls, endpoint};
 use revoq_proto::context::Bundle;
 use revoq_proto::v1;
@@ -23,6 +23,7 @@ use crate::mqtt::{self, ConnectRejection, LeafCertificate, MqttTestClient};
 use crate::process::{ProcessOutput, binary, run_with};
 use crate::wait::until;
 
+const METRIC_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for ready brokers to establish their mesh links, even under heavy load.
 const LINK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -396,6 +397,43 @@ impl ClusterAccess {
         MqttTestClient::connect(self.broker(n), self.tls(Some(&device.leaf))?, Version::V5, client_id).await
     }
 
+    /// Like [`Self::connect`], with a custom CONNECT.
+    pub async fn connect_with(
+        &self,
+        n: usize,
+        device: &DeviceWithCertificate,
+        connect: Connect,
+    ) -> Result<MqttTestClient> {
+        let tls = self.tls(Some(&device.leaf))?;
+        let attempt = MqttTestClient::connect_with(self.broker(n), tls, connect).await?;
+        attempt.map_err(|refused| anyhow::anyhow!("broker {n} rejected {}: {refused:?}", device.name))
+    }
+
+    /// Connects to broker `n`, retrying for up to `limit` while it rejects the client.
+    pub async fn connect_retrying(
+        &self,
+        n: usize,
+        leaf: &LeafCertificate,
+        connect: Connect,
+        limit: Duration,
+    ) -> Result<MqttTestClient> {
+        until(&format!("broker {n} accepts {:?}", connect.client_id), limit, || async {
+            let tls = self.tls(Some(leaf))?;
+            Ok(MqttTestClient::connect_with(self.broker(n), tls, connect.clone()).await?.ok())
+        })
+        .await
+    }
+
+    /// Connects to broker `n` with any certificate. Returns `None` if the client is rejected.
+    pub async fn connect_leaf(
+        &self,
+        n: usize,
+        leaf: &LeafCertificate,
+        client_id: &str,
+    ) -> Result<Option<MqttTestClient>> {
+        Ok(MqttTestClient::connect(self.broker(n), self.tls(Some(leaf))?, Version::V5, client_id).await?.ok())
+    }
+
     /// Writes a device's `chain.pem` and `key.pem` and the cluster's `root.pem`, and returns their directory.
     pub fn write_pem(&self, device: &DeviceWithCertificate) -> Result<PathBuf> {
         let directory = self.directory().join(&device.name);
@@ -459,6 +497,14 @@ impl ClusterAccess {
                 }
             }
             Ok(Some(()))
+        })
+        .await
+    }
+
+    /// Waits until [`Self::metric`] returns `value`.
+    pub async fn wait_metric(&self, n: usize, name: &str, label: &str, value: f64) -> Result<()> {
+        until(&format!("{name}{{{label}}} of broker {n} is {value}"), METRIC_TIMEOUT, || async {
+            Ok((self.metric(n, name, label).await? == value).then_some(()))
         })
         .await
     }

@@ -91,19 +91,18 @@ impl FleetConfig {
         other.map_or_else(|| binary(built), |(_, program)| Ok(program.clone()))
     }
 
+    /// The default configuration with other numbers of replicas and brokers.
+    pub fn sized(replicas: usize, brokers: usize) -> FleetConfig {
+        FleetConfig { replicas, brokers, ..FleetConfig::default() }
+    }
+
     /// One replica and one broker, with the additional listeners `also`.
     pub fn single(
         client_certificate: &'static str,
         other_listeners: impl Into<Vec<ListenerKind>>,
     ) -> FleetConfig {
         let settings = vec![("client_certificate", client_certificate)];
-        FleetConfig {
-            replicas: 1,
-            brokers: 1,
-            settings,
-            other_listeners: other_listeners.into(),
-            ..FleetConfig::default()
-        }
+        FleetConfig { settings, other_listeners: other_listeners.into(), ..FleetConfig::sized(1, 1) }
     }
 }
 

@@ -17,6 +17,7 @@ pub mod lab;
 pub mod link;
 pub mod mqtt;
 pub mod oracle;
+pub mod packets;
 pub mod process;
 pub mod raw;
 pub mod released;

@@ -4,18 +4,22 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use revoq_mqtt::{
-    Ack, ClientId, Connect, Disconnect, Packet, PacketId, Peek, Publish, PublishProperties, QoS, ReasonCode,
-    Subscribe, SubscribeOptions, Subscription, Topic, TopicFilter, Version, decode, encode, peek,
+    Ack, ClientId, Connect, Disconnect, Packet, PacketId, Peek, Publish, QoS, ReasonCode, Version, decode,
+    encode, peek,
 };
+use revoq_proto::pem;
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+
+use crate::packets;
 
 /// Long enough for a busy machine. Anything slower is considered hung.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -27,6 +31,15 @@ pub struct LeafCertificate {
     pub chain: Vec<CertificateDer<'static>>,
     /// The private key.
     pub key: PrivateKeyDer<'static>,
+}
+
+impl LeafCertificate {
+    /// Parses a PEM chain and its PEM key.
+    pub fn from_pem(chain: &str, key: &str) -> Result<LeafCertificate> {
+        let chain = pem::decode_all("chain", pem::CERTIFICATE, chain).with_context(|| chain.to_owned())?;
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())?;
+        Ok(LeafCertificate { chain: chain.into_iter().map(Into::into).collect(), key })
+    }
 }
 
 impl Clone for LeafCertificate {
@@ -60,15 +73,8 @@ pub fn tls(
 
 /// Builds a PUBLISH, at QoS 1 if `packet_id` is given and at QoS 0 otherwise.
 pub fn message(topic: &str, payload: &str, packet_id: Option<PacketId>) -> Result<Packet> {
-    Ok(Packet::Publish(Publish {
-        dup: false,
-        qos: if packet_id.is_some() { QoS::AtLeastOnce } else { QoS::AtMostOnce },
-        retain: false,
-        topic: topic.parse::<Topic>()?,
-        packet_id,
-        properties: PublishProperties::default(),
-        payload: Bytes::copy_from_slice(payload.as_bytes()),
-    }))
+    let qos = if packet_id.is_some() { QoS::AtLeastOnce } else { QoS::AtMostOnce };
+    Ok(Packet::Publish(Publish { packet_id, ..packets::publish(topic, payload.to_owned(), qos)? }))
 }
 
 /// Builds a CONNECT with a username and an optional password.
@@ -261,15 +267,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttTestClient<S> {
     /// Subscribes and waits for SUBACK.
     pub async fn subscribe_at(&mut self, filter: &str, qos: QoS) -> Result<()> {
         let packet_id = self.next_id();
-        let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
-        let subscriptions = vec![Subscription { filter: filter.parse::<TopicFilter>()?, options }];
-        let subscribe = Subscribe {
-            packet_id,
-            subscription_id: None,
-            user_properties: Default::default(),
-            subscriptions,
-        };
-        self.send(&Packet::Subscribe(subscribe)).await?;
+        self.send(&packets::subscribe(packet_id, [filter], qos)?).await?;
         match self.receive().await? {
             Packet::SubAck(ack) if ack.reasons.iter().all(|reason| (*reason as u8) < 0x80) => Ok(()),
             other => bail!("SUBACK expected, not {other:?}"),
@@ -311,6 +309,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttTestClient<S> {
     pub async fn ended(self) -> Result<SessionEnd> {
         let listen = self.listen(|_| ());
         tokio::time::timeout(RESPONSE_TIMEOUT, listen).await.context("the session did not end")
+    }
+
+    /// Waits until the broker ends the session, which it must do by DISCONNECT with `reason`.
+    pub async fn disconnected(self, reason: ReasonCode) -> Result<()> {
+        let end = self.ended().await?;
+        ensure!(end == SessionEnd::Disconnect(reason), "DISCONNECT with {reason:?} expected, not {end:?}");
+        Ok(())
     }
 
     /// Passes each message to `each`, without acknowledging it, until the broker ends the session.

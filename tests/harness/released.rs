@@ -3,13 +3,14 @@
 //! A test that uses them is in a module named `released`, or its name ends in `_with_releases`. `tests/run`
 //! reports those tests as skipped if the releases are unavailable.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use tokio::process::Command;
 
-use crate::ClusterAccess;
 use crate::process::run_with;
+use crate::{ClusterAccess, TestClusterHost};
 
 /// The first release.
 pub const FIRST: &str = "0965c52";
@@ -34,6 +35,12 @@ impl UnpackedRelease {
     /// The path of a binary.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
+    }
+
+    /// The [`crate::FleetConfig::binaries`] with which these replicas and brokers run the release.
+    pub fn binaries(&self, replicas: Range<usize>, brokers: Range<usize>) -> Vec<(TestClusterHost, PathBuf)> {
+        let replicas = replicas.map(|n| (TestClusterHost::Replica(n), self.path("revoq-control")));
+        replicas.chain(brokers.map(|n| (TestClusterHost::Broker(n), self.path("revoq-broker")))).collect()
     }
 
     /// Like [`ClusterAccess::revoqctl_ok`], with the release's `revoqctl`.

@@ -83,11 +83,9 @@ impl ChaosWorkload {
             ("REVOQ_CONTROL_LIMITS_CHANGES_KEPT", "1000"),
         ];
         let fleet = ProcessFleet::start(FleetConfig {
-            replicas: REPLICAS,
-            brokers: BROKERS,
             settings: vec![("lease", "1s"), ("stale_grace", "1s")],
             replica_environment,
-            ..FleetConfig::default()
+            ..FleetConfig::sized(REPLICAS, BROKERS)
         })
         .await?;
         let mut workload = ChaosWorkload {

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use revoq_mqtt::{Connect, Packet, PacketId, Publish, PublishProperties, QoS, Version};
-use revoq_tests::{DeviceWithCertificate, MqttTestClient, ProcessFleet, until};
+use revoq_mqtt::{Connect, Packet, QoS, Version};
+use revoq_tests::{DeviceWithCertificate, MqttTestClient, ProcessFleet, packets, until};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -121,15 +121,7 @@ impl MessageFeed {
         let mut payload = vec![0; self.size(number)?];
         aws_lc_rs::rand::fill(&mut payload)?;
         payload[..8].copy_from_slice(&number.to_be_bytes());
-        Ok(Packet::Publish(Publish {
-            dup: false,
-            qos: QoS::AtLeastOnce,
-            retain: false,
-            topic: self.topic.parse()?,
-            packet_id: Some(PacketId::FIRST),
-            properties: PublishProperties::default(),
-            payload: payload.into(),
-        }))
+        Ok(Packet::Publish(packets::publish(self.topic, payload, QoS::AtLeastOnce)?))
     }
 
     async fn publish(

@@ -1,7 +1,7 @@
 //! A recovered cluster neither reuses the revisions of its lost history, nor forgets the denials in it.
 
+use revoq_mqtt::Version;
 use revoq_proto::v1;
-use revoq_tests::TestClusterHost;
 use revoq_tests::credential::{CredentialKind, TestCredential};
 use revoq_tests::released::{THIRD, UnpackedRelease};
 
@@ -102,8 +102,7 @@ async fn a_broker_that_is_ahead_of_the_survivor_takes_a_snapshot() -> Result<()>
 /// Starts release 0.3.0.
 async fn start_released(plan: FleetConfig) -> Result<ProcessFleet> {
     let released = UnpackedRelease::find(THIRD)?;
-    let replicas = (0..plan.replicas).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control")));
-    let binaries = replicas.chain([(TestClusterHost::Broker(0), released.path("revoq-broker"))]).collect();
+    let binaries = released.binaries(0..plan.replicas, 0..1);
     ProcessFleet::start(FleetConfig { binaries, ..patient(plan) }).await
 }
 

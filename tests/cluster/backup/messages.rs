@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use revoq_mqtt::{QoS, Will};
+use revoq_mqtt::QoS;
 use revoq_proto::backup::Summary;
 use revoq_tests::TestClusterHost;
 use revoq_tests::process::binary;
@@ -30,18 +30,9 @@ fn message_index(backup: &Path) -> Result<u64> {
 /// Connects a client whose will is its name.
 async fn connect_with_will(fleet: &ProcessFleet, name: &str) -> Result<MqttTestClient> {
     let device = fleet.issue(name).await?;
-    let will = Will {
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        delay_s: 0,
-        topic: "wills".parse()?,
-        payload: name.to_owned().into(),
-        properties: Default::default(),
-    };
+    let will = packets::will("wills", name.to_owned(), QoS::AtLeastOnce)?;
     let connect = Connect { will: Some(will), ..persistent_connect(&device)? };
-    let attempt =
-        MqttTestClient::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect).await?;
-    attempt.map_err(|refused| anyhow!("{refused:?}"))
+    fleet.connect_with(0, &device, connect).await
 }
 
 async fn wait_offline(fleet: &ProcessFleet, context: &str, client_id: &str) -> Result<()> {

@@ -20,8 +20,8 @@ use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
 use revoq_proto::v1::Transition;
 use revoq_proto::v1::selector::Selector;
-use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::{OutputFollower, paho_broker_tests, python, run};
+use revoq_tests::{ClusterAccess, InProcessTestCluster};
 use tokio::process::Command;
 
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ fn url_path(kind: ListenerKind) -> &'static str {
     }
 }
 
-fn write_root_certificate(lab: &InProcessTestCluster) -> Result<PathBuf> {
+fn write_root_certificate(lab: &ClusterAccess) -> Result<PathBuf> {
     let path = lab.directory().join("root.pem");
     std::fs::write(&path, &lab.bundle().authority)?;
     Ok(path)

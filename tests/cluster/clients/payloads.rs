@@ -6,15 +6,9 @@ use revoq_tests::process::{python, run_with};
 use revoq_tests::{FleetConfig, ProcessFleet, is_long};
 use tokio::process::Command;
 
-use super::{PACKET_SIZE_MAX, script};
+use super::{PACKET_SIZE_MAX, script, write_root_certificate};
 
 const SIZES: [usize; 4] = [1, 1_000, 1024 * 1024, 16 * 1024 * 1024];
-
-fn write_root_certificate(fleet: &ProcessFleet) -> Result<std::path::PathBuf> {
-    let path = fleet.directory().join("root.pem");
-    std::fs::write(&path, &fleet.bundle().authority)?;
-    Ok(path)
-}
 
 /// Sends a payload through mosquitto's clients. It is retained, so the subscriber can start afterwards.
 async fn check_mosquitto_payload(fleet: &ProcessFleet, version: &str, size: usize, qos: &str) -> Result<()> {

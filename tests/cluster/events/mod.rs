@@ -8,8 +8,10 @@ mod recovery;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use revoq_mqtt::{Connect, Disconnect, Packet, PublishProperties, QoS, ReasonCode, Version, Will};
-use revoq_tests::{ClusterAccess, DeviceWithCertificate, InProcessTestCluster, MqttTestClient, until};
+use revoq_mqtt::{Connect, Disconnect, Packet, QoS, ReasonCode, Version};
+use revoq_tests::{
+    ClusterAccess, DeviceWithCertificate, InProcessTestCluster, MqttTestClient, packets, until,
+};
 use serde_json::{Value, json};
 
 use crate::revoqctl::stdout as run;
@@ -75,8 +77,7 @@ fn session(client_id: &str, is_persistent: bool) -> Result<Connect> {
 }
 
 fn with_will(connect: Connect, topic: &str) -> Result<Connect> {
-    let (topic, payload, properties) = (topic.parse()?, "will".into(), PublishProperties::default());
-    let will = Will { qos: QoS::AtLeastOnce, retain: false, delay_s: 0, topic, payload, properties };
+    let will = packets::will(topic, "will", QoS::AtLeastOnce)?;
     Ok(Connect { will: Some(will), ..connect })
 }
 
@@ -87,11 +88,7 @@ async fn connect(
     connect: Connect,
     filters: &[&str],
 ) -> Result<MqttTestClient> {
-    let mut client = until("a client connects", TIMEOUT, || async {
-        let tls = cluster.tls(Some(&device.leaf))?;
-        Ok(MqttTestClient::connect_with(cluster.broker(n), tls, connect.clone()).await?.ok())
-    })
-    .await?;
+    let mut client = cluster.connect_retrying(n, &device.leaf, connect, TIMEOUT).await?;
     for filter in filters {
         client.subscribe(filter).await?;
     }

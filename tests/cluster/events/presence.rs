@@ -126,9 +126,7 @@ async fn the_reason_says_how_a_connection_ended() -> Result<()> {
 async fn the_clients_of_a_killed_node_are_reported() -> Result<()> {
     const CLIENTS: usize = 40;
     let settings = vec![("sessions", "replicated")];
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 3, settings, ..FleetConfig::default() })
-            .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 3) }).await?;
     fleet.wait_linked().await?;
     let (monitor, pump) = prepare(&fleet).await?;
     let mut clients = Vec::new();

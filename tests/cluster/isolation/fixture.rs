@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use prost::Message;
 use revoq_mqtt::{Connect, Version};
 use revoq_proto::v1::selector::Selector;
@@ -292,7 +292,7 @@ impl TestTenant {
         let cut_revision = cut_and_refuse(lab, tenant, mark).await?;
         let pump = lab.issue_in(tenant, "factory", "pump").await?;
         leave_messages(lab, tenant, mark, &pump).await?;
-        let mut online = connect(lab, &pump, Connect::new(Version::V5, "online".parse()?)).await?;
+        let mut online = lab.connect_with(0, &pump, Connect::new(Version::V5, "online".parse()?)).await?;
         online.subscribe("commands").await?;
         wait_until_used(lab, &pump).await?;
         Ok(TestTenant { pump, registered, token_id, api_token, credentials, online, cut_revision })
@@ -372,7 +372,7 @@ async fn leave_messages(
 ) -> Result<()> {
     let mut persistent = Connect::new(Version::V5, "offline".parse()?);
     (persistent.clean_start, persistent.properties.session_expiry_s) = (false, Some(3_600));
-    let mut client = connect(lab, pump, persistent).await?;
+    let mut client = lab.connect_with(0, pump, persistent).await?;
     client.subscribe("state/#").await?;
     drop(client);
     until("the client is offline", TIMEOUT, || async {
@@ -385,15 +385,6 @@ async fn leave_messages(
     let retained =
         message!(PublishRequest, tenant: tenant, topic: topic, payload: payload, qos: 1_u32, retain: true);
     call(lab, "Topics.Publish", retained).await
-}
-
-async fn connect(
-    lab: &InProcessTestCluster,
-    device: &DeviceWithCertificate,
-    connect: Connect,
-) -> Result<MqttTestClient> {
-    let attempt = MqttTestClient::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
-    attempt.map_err(|refused| anyhow!("{refused:?}"))
 }
 
 /// Broker nodes report first use in the background, which would otherwise change the state during a test.

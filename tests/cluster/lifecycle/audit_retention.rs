@@ -10,25 +10,19 @@ use revoq_tests::{FleetConfig, ProcessFleet, until};
 use tonic::Code;
 
 use crate::backup::{destroy_all_replicas, restore, single_replica_plan};
-use crate::revoqctl::{json, run, succeed};
+use crate::revoqctl::{fails, json, succeed};
 
 const PRUNE: &str = "audit prune archive --older-than 4m";
-
-async fn expect_failure(fleet: &ProcessFleet, line: &str, message: &str) -> Result<()> {
-    let done = run(fleet, line).await?;
-    ensure!(done.code != 0 && done.err.contains(message), "{line}: {done:?}");
-    Ok(())
-}
 
 /// Nothing is pruned unless the archive holds it intact.
 async fn expect_guards(fleet: &ProcessFleet, first_file: &std::path::Path) -> Result<()> {
     let content = std::fs::read_to_string(first_file)?;
     std::fs::write(first_file, content.replace("stolen", "intact"))?;
-    expect_failure(fleet, PRUNE, "was changed").await?;
+    fails(fleet, PRUNE, "was changed").await?;
     std::fs::remove_file(first_file)?;
-    expect_failure(fleet, PRUNE, "lacks entries 1 to").await?;
+    fails(fleet, PRUNE, "lacks entries 1 to").await?;
     std::fs::write(first_file, content)?;
-    expect_failure(fleet, "audit prune archive --older-than 1m", "at least 2m").await?;
+    fails(fleet, "audit prune archive --older-than 1m", "at least 2m").await?;
     let exported_hash = vec![7; 32].into();
     let request =
         v1::PruneAuditRequest { older_than_ms: 120_000, exported: 3, exported_hash, dry_run: false };
@@ -72,7 +66,7 @@ async fn a_pruned_revocation_is_replayed_from_the_archive() -> Result<()> {
     );
     ensure!(json(&fleet, PRUNE).await?["pruned"] == 0);
     ensure!(json(&fleet, "audit verify archive").await?["first"] == 1);
-    expect_failure(&fleet, "audit export outdated", "which were pruned").await?;
+    fails(&fleet, "audit export outdated", "which were pruned").await?;
     for has_gap in [true, false] {
         let notes = succeed(&fleet, "cluster backup --keep 2 --every 1h backups").await?.err;
         ensure!([notes.contains("were pruned"), notes.contains(".backup")] == [has_gap; 2], "{notes}");
@@ -80,9 +74,9 @@ async fn a_pruned_revocation_is_replayed_from_the_archive() -> Result<()> {
 
     destroy_all_replicas(&fleet).await?;
     let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
-    expect_failure(&fleet, &format!("{context} audit replay backups --finish"), "does not continue").await?;
+    fails(&fleet, &format!("{context} audit replay backups --finish"), "does not continue").await?;
     succeed(&fleet, &format!("{context} audit replay backups archive --finish")).await?;
     ensure!(json(&fleet, "--context new.toml device show stolen").await?["state"] == "revoked");
-    expect_failure(&fleet, "--context old.toml device list", "no longer").await?;
-    expect_failure(&fleet, PRUNE, "before this one was restored").await
+    fails(&fleet, "--context old.toml device list", "no longer").await?;
+    fails(&fleet, PRUNE, "before this one was restored").await
 }

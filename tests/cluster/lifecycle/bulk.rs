@@ -5,18 +5,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use revoq_credentials::Fingerprint;
 use revoq_credentials::limits::BULK_ENTRIES_MAX;
-use revoq_mqtt::Version;
 use revoq_proto::v1::bulk_revoke_request::{Entry, entry::Target};
 use revoq_proto::{pem, v1};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{
-    ClusterAccess, FleetConfig, InProcessTestCluster, LeafCertificate, MqttTestClient, ProcessFleet,
-};
+use revoq_tests::{ClusterAccess, FleetConfig, InProcessTestCluster, LeafCertificate, ProcessFleet};
 use serde_json::Value;
 
-fn write(lab: &ClusterAccess, name: &str, content: impl AsRef<[u8]>) -> Result<()> {
-    Ok(std::fs::write(lab.directory().join(name), content)?)
-}
+use super::crls::write;
 
 fn bundle<'a>(leaves: impl IntoIterator<Item = &'a LeafCertificate>) -> String {
     leaves.into_iter().map(|leaf| pem::encode_certificates(&leaf.chain[..1])).collect()
@@ -31,14 +26,6 @@ async fn expect_errors(lab: &ClusterAccess, line: &str, errors: &[&str]) -> Resu
     let done = lab.revoqctl(&line.split(' ').chain(["--timeout", "2m"]).collect::<Vec<_>>()).await?;
     ensure!(done.code == 2 && errors.iter().all(|error| done.err.contains(error)), "{line}: {done:?}");
     Ok(())
-}
-
-async fn connect(
-    lab: &ClusterAccess,
-    broker: usize,
-    leaf: &LeafCertificate,
-) -> Result<Option<MqttTestClient>> {
-    Ok(MqttTestClient::connect(lab.broker(broker), lab.tls(Some(leaf))?, Version::V5, "").await?.ok())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,8 +44,8 @@ async fn a_fleet_is_imported_and_revoked_with_one_fence() -> Result<()> {
     ensure!(done["imported"] == count && done["fence"]["effective"] == true, "{done}");
     ensure!(json(&lab, "device show meter-7").await?["labels"]["number"] == "7");
     ensure!(json(&lab, "certificate list --device meter-7").await?["items"][0]["authority"] == "plant");
-    let mut first = connect(&lab, 0, &leaves[0]).await?.context("imported")?;
-    let last = connect(&lab, 1, &leaves[count - 1]).await?.context("imported")?;
+    let mut first = lab.connect_leaf(0, &leaves[0], "").await?.context("imported")?;
+    let last = lab.connect_leaf(1, &leaves[count - 1], "").await?.context("imported")?;
 
     let rows: String =
         leaves.iter().map(|leaf| format!("{};x\r\n", Fingerprint::of(&leaf.chain[0]))).collect();
@@ -81,7 +68,10 @@ async fn a_fleet_is_imported_and_revoked_with_one_fence() -> Result<()> {
     json(&lab, "device delete meter-2").await?;
     let again = json(&lab, &format!("{import} --skip-rejected --wait")).await?;
     ensure!(again["imported"] == 0 && again["unchanged"] == count - 1, "{again}");
-    ensure!(connect(&lab, 0, &leaves[0]).await?.is_none() && connect(&lab, 0, &leaves[1]).await?.is_none());
+    ensure!(
+        lab.connect_leaf(0, &leaves[0], "").await?.is_none()
+            && lab.connect_leaf(0, &leaves[1], "").await?.is_none()
+    );
     lab.revoqctl_ok(&["audit", "verify"]).await?;
     lab.cluster.shutdown().await;
     Ok(())
@@ -102,7 +92,7 @@ async fn serial_numbers_revoke_registered_unseen_and_ca_certificates() -> Result
     .await?;
     json(&lab, "certificate import fleet.pem --wait").await?;
     json(&lab, "device show m-below").await?;
-    let sessions = [connect(&lab, 0, &known).await?, connect(&lab, 0, &below).await?];
+    let sessions = [lab.connect_leaf(0, &known, "").await?, lab.connect_leaf(0, &below, "").await?];
 
     write(&lab, "list.csv", "serial\n10\n20\n30\n")?;
     let revoke = "certificate revoke --from list.csv --serial-format hex --issuer";
@@ -112,7 +102,7 @@ async fn serial_numbers_revoke_registered_unseen_and_ca_certificates() -> Result
     let done = json(&lab, &format!("{revoke} root.pem --wait")).await?;
     ensure!(done["credentials"] == 3 && done["unregistered"] == 2, "{done}");
     for leaf in [&known, &unseen, &below] {
-        ensure!(connect(&lab, 0, leaf).await?.is_none());
+        ensure!(lab.connect_leaf(0, leaf, "").await?.is_none());
     }
     for session in sessions {
         session.context("imported")?.ended().await?;
@@ -120,7 +110,8 @@ async fn serial_numbers_revoke_registered_unseen_and_ca_certificates() -> Result
     write(&lab, "unseen.pem", bundle([&unseen]))?;
     expect_errors(&lab, "certificate import unseen.pem", &["revoked"]).await?;
 
-    let spared = connect(&lab, 0, &root.leaf("spared", 10)?).await?.context("decimal 10 is not listed")?;
+    let spared =
+        lab.connect_leaf(0, &root.leaf("spared", 10)?, "").await?.context("decimal 10 is not listed")?;
     let entry = |device: &str| Entry { target: Some(Target::Device(device.to_owned())) };
     for (entries, error) in [
         (vec![entry("m-spared"), entry("absent")], "entry 1"),
@@ -151,8 +142,8 @@ async fn a_revocation_can_be_repeated_after_the_leader_is_killed() -> Result<()>
     write(&fleet, "list.csv", rows)?;
     json(&fleet, "authority trust plant --certificate root.pem").await?;
     json(&fleet, "certificate import fleet.pem --wait").await?;
-    let first = connect(&fleet, 0, &leaves[0]).await?.context("imported")?;
-    let last = connect(&fleet, 0, &leaves[count - 1]).await?.context("imported")?;
+    let first = fleet.connect_leaf(0, &leaves[0], "").await?.context("imported")?;
+    let last = fleet.connect_leaf(0, &leaves[count - 1], "").await?.context("imported")?;
 
     let leader = fleet.leader().await?;
     let kill = async {

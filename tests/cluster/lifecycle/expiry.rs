@@ -45,7 +45,7 @@ async fn expiring_certificates_are_reported_until_they_are_replaced() -> Result<
     };
     write_server_certificate(5)?;
     let broker_environment = vec![("REVOQ_BROKER_TLS_CERTIFICATE", path)];
-    let config = FleetConfig { replicas: 3, brokers: 1, broker_environment, ..FleetConfig::default() };
+    let config = FleetConfig { broker_environment, ..FleetConfig::sized(3, 1) };
     let fleet = ProcessFleet::start(config).await?;
     for (device, days) in [("later", 40), ("soon", 10), ("superseded", 3)] {
         fleet.register(device, expiring_in(days)?.0.der()).await?;
@@ -89,8 +89,7 @@ async fn expiring_certificates_are_reported_until_they_are_replaced() -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_outlive_their_first_certificates_without_a_restart() -> Result<()> {
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 3, brokers: 0, ..FleetConfig::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig::sized(3, 0)).await?;
     let clock = FakeClock::new(&fleet, 0)?;
     for n in 0..3 {
         clock.restart(&fleet, n).await?;

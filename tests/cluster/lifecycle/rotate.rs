@@ -31,8 +31,7 @@ const PREVIOUS: [(&str, &str); 2] =
 
 async fn start(replicas: usize) -> Result<ProcessFleet> {
     let settings = vec![("client_certificate", "optional"), ("anonymous", "refuse"), ("stale_grace", "1h")];
-    let config =
-        FleetConfig { replicas, brokers: 1, settings, has_static_peers: true, ..FleetConfig::default() };
+    let config = FleetConfig { settings, has_static_peers: true, ..FleetConfig::sized(replicas, 1) };
     ProcessFleet::start(config).await
 }
 

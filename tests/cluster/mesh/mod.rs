@@ -15,9 +15,9 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use revoq_broker::ListenerKind;
-use revoq_mqtt::{Ack, Connect, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Version};
+use revoq_mqtt::{Ack, Connect, Packet, Publish, PublishProperties, QoS, ReasonCode, Version};
 use revoq_tests::transports::{self, TransportStream};
-use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient, is_long};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, MqttTestClient, is_long, packets};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -44,15 +44,7 @@ impl MeshFixture {
 }
 
 fn message(topic: &str, payload: impl Into<Bytes>, qos: QoS) -> Result<Packet> {
-    Ok(Packet::Publish(Publish {
-        dup: false,
-        qos,
-        retain: false,
-        topic: topic.parse()?,
-        packet_id: (qos > QoS::AtMostOnce).then_some(PacketId::FIRST),
-        properties: PublishProperties::default(),
-        payload: payload.into(),
-    }))
+    Ok(Packet::Publish(packets::publish(topic, payload, qos)?))
 }
 
 /// Sends PINGREQ, and returns the payloads that arrive before PINGRESP. Does not acknowledge them.

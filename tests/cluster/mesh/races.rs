@@ -3,10 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
-use revoq_mqtt::{
-    Packet, PacketId, QoS, Subscribe, SubscribeOptions, Subscription, Unsubscribe, UserProperties,
-};
-use revoq_tests::{MqttTestClient, is_long};
+use revoq_mqtt::{Packet, PacketId, QoS, Unsubscribe, UserProperties};
+use revoq_tests::{MqttTestClient, is_long, packets};
 use tokio::task::JoinSet;
 
 use super::{MeshFixture, NODES, message, publish};
@@ -48,14 +46,7 @@ async fn send_and_await_ack(client: &mut MqttTestClient, packet: &Packet) -> Res
 
 async fn subscribe(client: &mut MqttTestClient, filter: &str) -> Result<()> {
     // At QoS 0, so that nothing needs to be acknowledged.
-    let options = SubscribeOptions { qos: QoS::AtMostOnce, ..SubscribeOptions::default() };
-    let subscribe = Subscribe {
-        packet_id: PacketId::FIRST,
-        subscription_id: None,
-        user_properties: UserProperties::default(),
-        subscriptions: vec![Subscription { filter: filter.parse()?, options }],
-    };
-    send_and_await_ack(client, &Packet::Subscribe(subscribe)).await
+    send_and_await_ack(client, &packets::subscribe(PacketId::FIRST, [filter], QoS::AtMostOnce)?).await
 }
 
 async fn unsubscribe(client: &mut MqttTestClient, filter: &str) -> Result<()> {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
-use revoq_mqtt::{Connect, Packet, PacketId, QoS, Subscribe, SubscribeOptions, Subscription, Version};
+use revoq_mqtt::{Connect, Packet, PacketId, QoS, Version};
 use revoq_tests::mqtt::{login, message, tls};
 use revoq_tests::transports::{TransportStream, open};
-use revoq_tests::{LeafCertificate, MqttTestClient};
+use revoq_tests::{LeafCertificate, MqttTestClient, packets};
 
 use super::installation::{Installation, LISTENERS, MARKER, address};
 
@@ -75,16 +75,8 @@ impl Transcript {
 
     async fn subscribe(&mut self, clients: &mut [Client]) -> Result<()> {
         for client in clients {
-            let options = SubscribeOptions { qos: QoS::AtMostOnce, ..SubscribeOptions::default() };
-            let filters =
-                ["#", "$s/+", MARKER].into_iter().map(|it| Ok(Subscription { filter: it.parse()?, options }));
-            let subscribe = Subscribe {
-                packet_id: PacketId::FIRST,
-                subscription_id: None,
-                user_properties: Default::default(),
-                subscriptions: filters.collect::<Result<_>>()?,
-            };
-            client.connection.send(&Packet::Subscribe(subscribe)).await?;
+            let subscribe = packets::subscribe(PacketId::FIRST, ["#", "$s/+", MARKER], QoS::AtMostOnce)?;
+            client.connection.send(&subscribe).await?;
             self.read_until(client, |packet| matches!(packet, Packet::SubAck(_))).await?;
         }
         Ok(())

@@ -1,10 +1,10 @@
 //! Filtered subscriptions. A denied message always precedes an allowed one, which proves its absence.
 
 use anyhow::{Result, ensure};
-use revoq_mqtt::{Connect, PublishProperties, QoS, ReasonCode, Version, Will};
+use revoq_mqtt::{Connect, QoS, ReasonCode, Version};
 use revoq_proto::v1::policy_clients::Clients;
 use revoq_tests::raw::RawMqttClient;
-use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, packets};
 
 use super::{client, connect, message, open_to_all, publish, subscribe, try_client};
 
@@ -86,15 +86,7 @@ impl Fixture {
         subscribe(&mut reading, "will/#", QoS::AtLeastOnce).await?;
         // A client's next connection follows its will.
         for level in ["hidden", "shown"] {
-            let (topic, properties) = (format!("will/{level}").parse()?, PublishProperties::default());
-            let will = Will {
-                qos: QoS::AtLeastOnce,
-                retain: false,
-                topic,
-                payload: level.into(),
-                delay_s: 0,
-                properties,
-            };
+            let will = packets::will(&format!("will/{level}"), level, QoS::AtLeastOnce)?;
             let connect = Connect { will: Some(will), ..connect(Version::V5, "author")? };
             client(&self.lab, 1, &self.reader, connect).await?.drop_connection().await;
         }

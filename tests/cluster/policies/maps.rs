@@ -1,11 +1,9 @@
 //! Topic maps, and the effect of changing one on connected clients and offline sessions.
 
 use anyhow::{Result, ensure};
-use revoq_mqtt::{
-    Connect, Forwarded, ForwardedProperty, PublishProperties, QoS, ReasonCode, Topic, Version, Will,
-};
+use revoq_mqtt::{Connect, Forwarded, ForwardedProperty, PublishProperties, QoS, ReasonCode, Topic, Version};
 use revoq_tests::raw::RawMqttClient;
-use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, packets};
 
 use super::{client, connect, message, publish, subscribe};
 
@@ -152,14 +150,8 @@ async fn response_topics_are_mapped_with_their_messages() -> Result<()> {
     for filter in ["devices/pump/question", "devices/pump/gone"] {
         subscribe(&mut observer, filter, QoS::AtLeastOnce).await?;
     }
-    let will = Will {
-        delay_s: 0,
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        topic: "v1/devices/me/gone".parse()?,
-        payload: "will".into(),
-        properties: response_topic("v1/devices/me/why")?,
-    };
+    let mut will = packets::will("v1/devices/me/gone", "will", QoS::AtLeastOnce)?;
+    will.properties = response_topic("v1/devices/me/why")?;
     let dying = Connect { will: Some(will), ..connect(Version::V5, "pump")? };
     let mut requester = client(&lab, 0, &pump, dying).await?;
     publish_request(&mut requester, "v1/devices/me/question", "v1/devices/me/answer").await?;

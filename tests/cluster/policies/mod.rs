@@ -10,16 +10,12 @@ mod races;
 mod storm;
 
 use anyhow::{Result, ensure};
-use bytes::Bytes;
 use revoq_broker::ListenerKind;
-use revoq_mqtt::{
-    Connect, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Subscribe, SubscribeOptions,
-    Subscription, Version,
-};
+use revoq_mqtt::{Connect, Packet, PacketId, Publish, QoS, ReasonCode, Version};
 use revoq_proto::v1::policy_clients::{All, Clients};
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::transports::open;
-use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, packets};
 
 const OPEN: &str = "allow connect\nallow publish,subscribe #";
 
@@ -60,24 +56,13 @@ fn connect(version: Version, client_id: &str) -> Result<Connect> {
 }
 
 fn message(topic: &str, payload: &str, qos: QoS, retain: bool) -> Result<Publish> {
-    let (dup, packet_id) = (false, None);
-    let (topic, payload) = (topic.parse()?, Bytes::copy_from_slice(payload.as_bytes()));
-    Ok(Publish { dup, qos, retain, topic, packet_id, properties: PublishProperties::default(), payload })
+    Ok(Publish { retain, packet_id: None, ..packets::publish(topic, payload.to_owned(), qos)? })
 }
 
 /// Subscribes, and returns the reason code of SUBACK.
 async fn subscribe(raw: &mut RawMqttClient, filter: &str, qos: QoS) -> Result<ReasonCode> {
     let packet_id = raw.next_id();
-    let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
-    let subscriptions = vec![Subscription { filter: filter.parse()?, options }];
-    let user_properties = Default::default();
-    raw.send_packet(&Packet::Subscribe(Subscribe {
-        packet_id,
-        subscription_id: None,
-        user_properties,
-        subscriptions,
-    }))
-    .await?;
+    raw.send_packet(&packets::subscribe(packet_id, [filter], qos)?).await?;
     match raw.packet().await? {
         Packet::SubAck(ack) if ack.reasons.len() == 1 => Ok(ack.reasons[0]),
         _ => Err(raw.failed("SUBACK was expected")),

@@ -3,9 +3,8 @@
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, PublishProperties, QoS, ReasonCode, Topic, TopicAlias, Version, Will};
-use revoq_tests::mqtt::RESPONSE_TIMEOUT;
 use revoq_tests::raw::RawMqttClient;
-use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, until};
+use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, packets};
 
 use super::{client, connect, message, publish, subscribe};
 
@@ -96,14 +95,9 @@ async fn no_device_reads_the_topics_of_another() -> Result<()> {
 
 /// Returns a CONNECT packet with a will on one of the pump's topics.
 fn with_will(version: Version, client_id: &str, delay_s: u32) -> Result<Connect> {
-    let will = Will {
-        delay_s: if version.is_v5() { delay_s } else { 0 },
-        qos: QoS::AtLeastOnce,
-        retain: true,
-        topic: "devices/pump/secret".parse()?,
-        payload: "will".into(),
-        properties: PublishProperties::default(),
-    };
+    let delay_s = if version.is_v5() { delay_s } else { 0 };
+    let will =
+        Will { delay_s, retain: true, ..packets::will("devices/pump/secret", "will", QoS::AtLeastOnce)? };
     let mut connect = Connect { will: Some(will), ..connect(version, client_id)? };
     connect.properties.session_expiry_s = version.is_v5().then_some(60);
     Ok(connect)
@@ -146,11 +140,7 @@ async fn no_device_writes_to_the_topics_of_another() -> Result<()> {
     subscribe(&mut late, "#", QoS::AtLeastOnce).await?;
     late.expect_quiet().await?;
     // Two wills and nine messages for each of three versions, and two messages with a topic alias.
-    until("35 denials are counted", RESPONSE_TIMEOUT, || async {
-        let denied = fixture.lab.metric(1, "revoq_broker_policy_denials_total", "publish").await?;
-        Ok((denied == 35.0).then_some(()))
-    })
-    .await?;
+    fixture.lab.wait_metric(1, "revoq_broker_policy_denials_total", "publish", 35.0).await?;
     fixture.lab.cluster.shutdown().await;
     Ok(())
 }

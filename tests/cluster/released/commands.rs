@@ -3,11 +3,9 @@
 use anyhow::{Result, ensure};
 use rcgen::RevocationReason;
 use revoq_mqtt::Version;
-use revoq_proto::pem;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::released::{FIRST, SECOND, THIRD, UnpackedRelease};
 use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::current;
 
@@ -108,12 +106,7 @@ pub(super) async fn populate(
 /// Reads a certificate that [`populate`] has issued.
 pub(super) fn leaf(fleet: &ProcessFleet, device: &str) -> Result<LeafCertificate> {
     let read = |name: &str| std::fs::read_to_string(fleet.directory().join(device).join(name));
-    let chain = pem::decode_all("chain", pem::CERTIFICATE, &read("chain.pem")?)?;
-    let key = pem::private_key("key", &read("key.pem")?)?;
-    Ok(LeafCertificate {
-        chain: chain.into_iter().map(CertificateDer::from).collect(),
-        key: PrivateKeyDer::try_from(key.der).map_err(anyhow::Error::msg)?,
-    })
+    LeafCertificate::from_pem(&read("chain.pem")?, &read("key.pem")?)
 }
 
 /// Checks which devices can connect after [`populate`].

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_local::{Layout, Ports};
-use revoq_mqtt::{Connect, Version};
+use revoq_mqtt::Version;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
 use revoq_tests::released::{FIRST, SECOND, THIRD, UnpackedRelease};
-use revoq_tests::{MqttTestClient, ProcessFleet, until};
+use revoq_tests::{MqttTestClient, ProcessFleet, packets, until};
 use serde_json::Value;
 
 use super::commands::{
@@ -32,13 +32,7 @@ fn contains_all(now: &Value, then: &Value) -> bool {
 
 /// Connects as `pump-1` with a persistent session.
 async fn connect_persistent(fleet: &ProcessFleet, client_id: &str) -> Result<MqttTestClient> {
-    until(&format!("{client_id} connects"), TIMEOUT, || async {
-        let tls = fleet.tls(Some(&leaf(fleet, "pump-1")?))?;
-        let mut connect = Connect::new(Version::V5, client_id.parse()?);
-        (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(600));
-        Ok(MqttTestClient::connect_with(fleet.broker(0), tls, connect).await?.ok())
-    })
-    .await
+    fleet.connect_retrying(0, &leaf(fleet, "pump-1")?, packets::persistent(client_id, 600)?, TIMEOUT).await
 }
 
 /// Queues a message for the offline client `archive`.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use rcgen::RevocationReason::KeyCompromise;
-use revoq_mqtt::{Connect, Version};
+use revoq_mqtt::Version;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
 use revoq_tests::released::{THIRD, UnpackedRelease};
-use revoq_tests::{FleetConfig, LeafCertificate, MqttTestClient, ProcessFleet, TestClusterHost, until};
+use revoq_tests::{FleetConfig, LeafCertificate, MqttTestClient, ProcessFleet, packets, until};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -50,8 +50,7 @@ async fn expect_final(fleet: &ProcessFleet) -> Result<()> {
 /// Connects with a persistent session, as soon as the broker node accepts it.
 async fn connect(fleet: &ProcessFleet, leaf: &LeafCertificate, id: &str) -> Result<MqttTestClient> {
     until(&format!("{id} connects"), TIMEOUT, || async {
-        let mut connect = Connect::new(Version::V5, id.parse()?);
-        (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3_600));
+        let connect = packets::persistent(id, 3_600)?;
         let attempt = MqttTestClient::connect_with(fleet.broker(0), fleet.tls(Some(leaf))?, connect).await;
         Ok(attempt.ok().and_then(Result::ok))
     })
@@ -176,10 +175,7 @@ async fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_traffic_with
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_hold_an_old_broker_can_return_after_a_shutdown_or_a_crash() -> Result<()> {
     let release = UnpackedRelease::find(THIRD)?;
-    let binaries = vec![
-        (TestClusterHost::Replica(0), release.path("revoq-control")),
-        (TestClusterHost::Broker(1), release.path("revoq-broker")),
-    ];
+    let binaries = release.binaries(0..1, 1..2);
     let mut config = FleetConfig { replicas: 1, binaries, ..FleetConfig::default() };
     config.settings.push(("sessions", "replicated"));
     let fleet = &ProcessFleet::start(config).await?;

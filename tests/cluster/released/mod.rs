@@ -12,18 +12,17 @@ mod rolling;
 use std::time::Duration;
 
 use anyhow::Result;
-use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, UnpackedRelease};
+use revoq_tests::{FleetConfig, ProcessFleet, UnpackedRelease};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster of current binaries with one broker node and the product's default settings.
 fn current(replicas: usize) -> FleetConfig {
-    FleetConfig { replicas, brokers: 1, settings: Vec::new(), ..FleetConfig::default() }
+    FleetConfig { settings: Vec::new(), ..FleetConfig::sized(replicas, 1) }
 }
 
 /// Starts the cluster with the binaries of `release` instead.
 async fn start_released(release: &UnpackedRelease, config: FleetConfig) -> Result<ProcessFleet> {
-    let replicas = (0..config.replicas).map(|n| (TestClusterHost::Replica(n), release.path("revoq-control")));
-    let binaries = replicas.chain([(TestClusterHost::Broker(0), release.path("revoq-broker"))]).collect();
+    let binaries = release.binaries(0..config.replicas, 0..1);
     ProcessFleet::start(FleetConfig { binaries, ..config }).await
 }

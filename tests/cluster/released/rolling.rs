@@ -6,7 +6,6 @@ use futures_util::future::try_join_all;
 use rcgen::RevocationReason::{CertificateHold, KeyCompromise};
 use rcgen::{CertificateParams, KeyPair};
 use revoq_credentials::Fingerprint;
-use revoq_mqtt::Version;
 use revoq_proto::pem;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::released::{THIRD, UnpackedRelease};
@@ -26,7 +25,7 @@ struct RenewedDevice {
 }
 
 async fn connect(fleet: &ProcessFleet, leaf: &LeafCertificate) -> Result<Option<MqttTestClient>> {
-    Ok(MqttTestClient::connect(fleet.broker(0), fleet.tls(Some(leaf))?, Version::V5, "").await?.ok())
+    fleet.connect_leaf(0, leaf, "").await
 }
 
 async fn session(fleet: &ProcessFleet, device: &RenewedDevice) -> Result<MqttTestClient> {

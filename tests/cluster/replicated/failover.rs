@@ -181,9 +181,7 @@ async fn broker_nodes_resume_their_streams_after_an_election() -> Result<()> {
     const TRANSFERS: &str = "revoq_control_messages_full_transfers_total";
     const APPLIED: &str = "revoq_control_messages_applied";
     let settings = vec![("sessions", "replicated")];
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 3, brokers: 2, settings, ..FleetConfig::default() })
-            .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(3, 2) }).await?;
     fleet.wait_feature("incremental-maintenance").await?;
     let device = fleet.issue("device").await?;
     let (mut subscriber, _) = super::connect_persistent(&fleet, 0, &device, "subscriber").await?;

@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
-use revoq_mqtt::{
-    Packet, PacketId, Publish, QoS, ReasonCode, Subscribe, SubscribeOptions, Subscription, UserProperties,
-    Version,
-};
+use revoq_mqtt::{Packet, PacketId, Publish, QoS, ReasonCode, Version};
 use revoq_proto::{GRPC_PAGE_MAX, v1};
 use revoq_tests::{
-    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease,
-    released, until,
+    DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease, packets, released,
+    until,
 };
 
 use super::{LEADER_TIMEOUT, connect_persistent, is_long, next, retain, retained};
@@ -24,7 +21,7 @@ const TOO_LARGE: usize = 18 * MIB;
 fn plan(replicas: usize, brokers: usize) -> FleetConfig {
     let broker_environment = vec![("REVOQ_BROKER_PACKET_SIZE_MAX", "33554432")];
     let settings = vec![("sessions", "replicated")];
-    FleetConfig { replicas, brokers, settings, broker_environment, ..FleetConfig::default() }
+    FleetConfig { settings, broker_environment, ..FleetConfig::sized(replicas, brokers) }
 }
 
 /// Publishes with RETAIN, and returns the reason code.
@@ -267,11 +264,8 @@ async fn reads_of_retained_pictures_share_one_budget() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_the_previous_release_work_with_current_ones_with_releases() -> Result<()> {
     let release = UnpackedRelease::find(released::SECOND)?;
-    let programs = vec![
-        (TestClusterHost::Replica(0), release.path("revoq-control")),
-        (TestClusterHost::Broker(1), release.path("revoq-broker")),
-    ];
-    let fleet = ProcessFleet::start(FleetConfig { binaries: programs, ..plan(1, 2) }).await?;
+    let binaries = release.binaries(0..1, 1..2);
+    let fleet = ProcessFleet::start(FleetConfig { binaries, ..plan(1, 2) }).await?;
     let device = fleet.issue("device").await?;
     expect_session_moves(&fleet, &device, "old-replica").await?;
     fleet.upgrade_replica(0).await?;
@@ -313,15 +307,9 @@ async fn a_subscribe_with_more_filters_than_one_read_covers_gets_every_retained_
     for topic in &topics {
         retain(&mut client, topic, topic).await?;
     }
-    let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..Default::default() };
-    let subscription = |number| Ok(Subscription { filter: format!("state/{number}").parse()?, options });
-    let subscribe = Subscribe {
-        packet_id: PacketId::new(7).context("an identifier")?,
-        subscription_id: None,
-        user_properties: UserProperties::default(),
-        subscriptions: (0..2_003).map(subscription).collect::<Result<_>>()?,
-    };
-    client.send(&Packet::Subscribe(subscribe)).await?;
+    let packet_id = PacketId::new(7).context("an identifier")?;
+    let filters = (0..2_003).map(|number| format!("state/{number}"));
+    client.send(&packets::subscribe(packet_id, filters, QoS::AtLeastOnce)?).await?;
     ensure!(matches!(client.receive().await?, Packet::SubAck(_)));
     for topic in topics {
         ensure!(next(&mut client).await? == topic);

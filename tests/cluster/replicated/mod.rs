@@ -15,10 +15,10 @@ mod statistics;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use revoq_mqtt::{Connect, Packet, PacketId, Publish, QoS, ReasonCode, Version, Will};
+use revoq_mqtt::{Connect, Packet, PacketId, Publish, QoS, ReasonCode};
 use revoq_tests::{
-    ClusterAccess, DeviceWithCertificate, InProcessTestCluster, MqttTestClient, ProcessFleet, SessionEnd,
-    is_long, mqtt, until,
+    ClusterAccess, DeviceWithCertificate, InProcessTestCluster, MqttTestClient, ProcessFleet, is_long, mqtt,
+    packets, until,
 };
 use tokio::time::timeout;
 
@@ -36,9 +36,7 @@ async fn lab(replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
 }
 
 fn persistent_connect_packet(client_id: &str) -> Result<Connect> {
-    let mut connect = Connect::new(Version::V5, client_id.parse()?);
-    (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
-    Ok(connect)
+    packets::persistent(client_id, 3600)
 }
 
 /// Connects to broker node `n` with a persistent session. Returns the client and Session Present.
@@ -49,9 +47,7 @@ async fn connect_persistent(
     client_id: &str,
 ) -> Result<(MqttTestClient, bool)> {
     let connect = persistent_connect_packet(client_id)?;
-    let attempt =
-        MqttTestClient::connect_with(cluster.broker(n), cluster.tls(Some(&device.leaf))?, connect).await?;
-    let client = attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
+    let client = cluster.connect_with(n, device, connect).await?;
     let present = client.is_session_present();
     Ok((client, present))
 }
@@ -128,8 +124,7 @@ async fn one_client_id_of_a_device_has_one_connection() -> Result<()> {
     let (mut undisturbed, _) = connect_persistent(&lab, 0, &other, "same").await?;
     let (mut second, present) = connect_persistent(&lab, 1, &device, "same").await?;
     ensure!(present, "the session is lost");
-    let end = first.ended().await?;
-    ensure!(end == SessionEnd::Disconnect(ReasonCode::SessionTakenOver), "{end:?}");
+    first.disconnected(ReasonCode::SessionTakenOver).await?;
     second.ping().await?;
     undisturbed.ping().await?;
     lab.cluster.shutdown().await;
@@ -204,14 +199,7 @@ async fn a_will_reaches_every_kind_of_subscriber_once() -> Result<()> {
     persistent.subscribe("gone").await?;
     let mut clean = lab.connect(1, &other, "transient").await?;
     clean.subscribe("gone").await?;
-    let will = Will {
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        delay_s: 0,
-        topic: "gone".parse()?,
-        payload: "it went without a word".into(),
-        properties: Default::default(),
-    };
+    let will = packets::will("gone", "it went without a word", QoS::AtLeastOnce)?;
     let connect = Connect { will: Some(will), ..persistent_connect_packet("mortal")? };
     let will_client =
         MqttTestClient::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;

@@ -6,8 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use revoq_mqtt::{Ack, Packet, PacketId, Publish, QoS, ReasonCode};
 use revoq_tests::{
-    ConnectRejection, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, SessionEnd, fleet,
-    mqtt, until,
+    ConnectRejection, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, fleet, mqtt, until,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -24,7 +23,7 @@ const WITHHELD: &str = "revoq_broker_withheld_acknowledgements";
 fn plan(lease: &'static str) -> FleetConfig {
     let settings =
         vec![("sessions", "replicated"), ("lease", lease), ("stale_grace", "1h"), ("stale_new", "serve")];
-    FleetConfig { replicas: 1, brokers: 1, settings, ..FleetConfig::default() }
+    FleetConfig { settings, ..FleetConfig::sized(1, 1) }
 }
 
 async fn until_metric(fleet: &ProcessFleet, name: &str, value: f64) -> Result<()> {
@@ -166,8 +165,7 @@ async fn expect_recovery(
     };
     until("the clients are disconnected", LEADER_TIMEOUT, cut).await?;
     for client in stale {
-        let end = client.ended().await?;
-        ensure!(end == SessionEnd::Disconnect(ReasonCode::UseAnotherServer), "{end:?}");
+        client.disconnected(ReasonCode::UseAnotherServer).await?;
     }
     until_metric(fleet, AVAILABLE, 1.0).await?;
     let (mut persistent, present) = connect_persistent(fleet, 0, device, "persistent").await?;

@@ -11,8 +11,7 @@ use revoq_mqtt::{Packet, PacketId, ReasonCode};
 use revoq_proto::v1::Transition;
 use revoq_tests::released::{SECOND, UnpackedRelease};
 use revoq_tests::{
-    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, mqtt,
-    until,
+    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, mqtt, until,
 };
 use tokio::time::{Instant, sleep};
 
@@ -25,14 +24,8 @@ const PICTURE_BYTES: usize = 64 * 1024;
 /// Starts one broker node and a device, and waits until quotas are in force.
 async fn start(replicas: usize, small_disk: Option<usize>) -> Result<(ProcessFleet, DeviceWithCertificate)> {
     let settings = vec![("sessions", "replicated")];
-    let fleet = ProcessFleet::start(FleetConfig {
-        replicas,
-        brokers: 1,
-        settings,
-        small_disk,
-        ..FleetConfig::default()
-    })
-    .await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { settings, small_disk, ..FleetConfig::sized(replicas, 1) }).await?;
     let device = fleet.issue("device").await?;
     go_offline(&fleet, &device, "first", "unused").await?;
     wait_for_quota(&fleet, |_| true).await?;
@@ -265,19 +258,9 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation_with_mounts() -> R
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_evicts_nothing_with_releases() -> Result<()> {
     let released = UnpackedRelease::find(SECOND)?;
-    let programs = vec![
-        (TestClusterHost::Replica(0), released.path("revoq-control")),
-        (TestClusterHost::Broker(0), released.path("revoq-broker")),
-    ];
+    let binaries = released.binaries(0..1, 0..1);
     let settings = vec![("sessions", "replicated")];
-    let fleet = ProcessFleet::start(FleetConfig {
-        replicas: 1,
-        brokers: 1,
-        settings,
-        binaries: programs,
-        ..FleetConfig::default()
-    })
-    .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings, binaries, ..FleetConfig::sized(1, 1) }).await?;
     let device = fleet.issue("device").await?;
     go_offline(&fleet, &device, "archive", "camera/#").await?;
     let publish_pictures = async |numbers: std::ops::Range<u64>| {

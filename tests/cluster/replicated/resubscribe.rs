@@ -1,8 +1,8 @@
 //! A client that resumes its session and repeats its subscriptions.
 
 use anyhow::{Context, Result, ensure};
-use revoq_mqtt::{Packet, PacketId, QoS, Subscribe, SubscribeOptions, Subscription, Unsubscribe};
-use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet};
+use revoq_mqtt::{Packet, PacketId, QoS, Unsubscribe};
+use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, packets};
 
 use super::{connect_persistent, expect_marker_next, lab, next, retain};
 
@@ -19,9 +19,7 @@ async fn subscribe_all(fleet: &ProcessFleet, client: &mut MqttTestClient, qos: Q
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unchanged_subscription_needs_no_command() -> Result<()> {
     let settings = vec![("sessions", "replicated")];
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 2, settings, ..FleetConfig::default() })
-            .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 2) }).await?;
     let device = fleet.issue("device").await?;
     for (node, qos, is_stored, case) in [
         (0, QoS::AtLeastOnce, true, "new"),
@@ -56,19 +54,13 @@ async fn an_unchanged_subscription_receives_retained_messages_and_keeps_its_orde
     }
 
     let (mut client, _) = connect_persistent(&lab, 0, &device, "lasting").await?;
-    let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
-    let subscribe = Subscribe {
-        packet_id: PacketId::new(1).context("an identifier")?,
-        subscription_id: None,
-        user_properties: Default::default(),
-        subscriptions: vec![Subscription { filter: "config".parse()?, options }],
-    };
+    let subscribe = packets::subscribe(PacketId::FIRST, ["config"], QoS::AtLeastOnce)?;
     let unsubscribe = Unsubscribe {
         packet_id: PacketId::new(2).context("an identifier")?,
         user_properties: Default::default(),
         filters: vec!["config".parse()?],
     };
-    client.send_all(&[Packet::Subscribe(subscribe), Packet::Unsubscribe(unsubscribe)]).await?;
+    client.send_all(&[subscribe, Packet::Unsubscribe(unsubscribe)]).await?;
     while !matches!(client.receive().await?, Packet::UnsubAck(_)) {}
 
     let (mut client, _) = connect_persistent(&lab, 0, &device, "lasting").await?;

@@ -92,14 +92,9 @@ async fn undelivered_retained_messages_arrive_after_a_reconnect() -> Result<()> 
 async fn start_fleet(brokers: usize) -> Result<(ProcessFleet, DeviceWithCertificate)> {
     let settings = vec![("sessions", "replicated"), ("stale_grace", "10m"), ("quota_retained_bytes", "1MiB")];
     let broker_environment = vec![("REVOQ_BROKER_RETAINED_BYTES_MAX", "1048576")];
-    let fleet = ProcessFleet::start(FleetConfig {
-        replicas: 1,
-        brokers,
-        settings,
-        broker_environment,
-        ..FleetConfig::default()
-    })
-    .await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { settings, broker_environment, ..FleetConfig::sized(1, brokers) })
+            .await?;
     fleet.wait_message_log().await?;
     fleet.wait_feature("complete-delivery").await?;
     let device = fleet.issue("device").await?;

@@ -34,8 +34,7 @@ async fn expect(
 async fn statistics_count_the_message_log_per_tenant() -> Result<()> {
     let (settings, broker_environment) =
         (vec![("sessions", "replicated")], vec![("REVOQ_BROKER_SYS_INTERVAL", "1s")]);
-    let plan =
-        FleetConfig { replicas: 1, brokers: 1, settings, broker_environment, ..FleetConfig::default() };
+    let plan = FleetConfig { settings, broker_environment, ..FleetConfig::sized(1, 1) };
     let fleet = ProcessFleet::start(plan).await?;
     let device = fleet.issue("device").await?;
     let (mut persistent, _) = connect_persistent(&fleet, 0, &device, "persistent").await?;

@@ -1,10 +1,8 @@
 //! Registration on first use of certificates created by the `openssl` command.
 
 use anyhow::{Result, ensure};
-use revoq_proto::pem;
 use revoq_tests::process::run_with;
 use revoq_tests::{ClusterAccess, InProcessTestCluster, LeafCertificate};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::*;
 
@@ -41,14 +39,7 @@ async fn sign(
 fn leaf(cluster: &ClusterAccess, chain: &[&str]) -> Result<LeafCertificate> {
     let read = |file: String| std::fs::read_to_string(cluster.directory().join(file));
     let text = chain.iter().map(|name| read(format!("{name}.pem"))).collect::<Result<String, _>>()?;
-    let key = pem::private_key("key", &read(format!("{}.key", chain[0]))?)?;
-    Ok(LeafCertificate {
-        chain: pem::decode_all("chain", pem::CERTIFICATE, &text)?
-            .into_iter()
-            .map(CertificateDer::from)
-            .collect(),
-        key: PrivateKeyDer::try_from(key.der).map_err(anyhow::Error::msg)?,
-    })
+    LeafCertificate::from_pem(&text, &read(format!("{}.key", chain[0]))?)
 }
 
 async fn with_root() -> Result<InProcessTestCluster> {

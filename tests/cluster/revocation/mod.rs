@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use revoq_mqtt::Version;
 use revoq_proto::{pem, v1};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::ProcessOutput;
@@ -22,11 +21,12 @@ use crate::revoqctl::{run, succeed};
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// `None` if the handshake or CONNECT is rejected.
-async fn connect(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Option<MqttTestClient>> {
+pub(crate) async fn connect(
+    cluster: &ClusterAccess,
+    leaf: &LeafCertificate,
+) -> Result<Option<MqttTestClient>> {
     let client_id = revoq_credentials::Fingerprint::of(&leaf.chain[0]).to_string();
-    Ok(MqttTestClient::connect(cluster.broker(0), cluster.tls(Some(leaf))?, Version::V5, &client_id)
-        .await?
-        .ok())
+    cluster.connect_leaf(0, leaf, &client_id).await
 }
 
 async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<MqttTestClient> {

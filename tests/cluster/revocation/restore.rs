@@ -15,11 +15,9 @@ const SECRET: (&str, &str) = ("REVOQ_CONTROL_SECRET", fleet::SECRET);
 /// Starts a cluster of one replica that was never resized, using the given binaries.
 async fn start(programs: Vec<(TestClusterHost, std::path::PathBuf)>) -> Result<ProcessFleet> {
     ProcessFleet::start(FleetConfig {
-        replicas: 1,
-        brokers: 1,
         replica_environment: vec![SECRET],
         binaries: programs,
-        ..FleetConfig::default()
+        ..FleetConfig::sized(1, 1)
     })
     .await
 }

@@ -5,7 +5,7 @@ use rcgen::KeyUsagePurpose;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::faketime::FakeClock;
 use revoq_tests::released::{SECOND, UnpackedRelease};
-use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, until};
+use revoq_tests::{FleetConfig, ProcessFleet, until};
 
 use super::*;
 
@@ -18,11 +18,8 @@ pub(super) async fn until_upgraded(fleet: &ProcessFleet) -> Result<()> {
 }
 
 async fn start(released: &UnpackedRelease, replicas: usize) -> Result<ProcessFleet> {
-    let mut programs: Vec<_> =
-        (0..replicas).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
-    programs.push((TestClusterHost::Broker(0), released.path("revoq-broker")));
-    ProcessFleet::start(FleetConfig { replicas, brokers: 1, binaries: programs, ..FleetConfig::default() })
-        .await
+    let binaries = released.binaries(0..replicas, 0..1);
+    ProcessFleet::start(FleetConfig { binaries, ..FleetConfig::sized(replicas, 1) }).await
 }
 
 /// Suspends the root, which must cut the session, and reactivates it.

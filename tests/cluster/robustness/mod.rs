@@ -17,12 +17,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use revoq_broker::ListenerKind;
-use revoq_mqtt::{
-    Connect, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Subscribe, SubscribeOptions,
-    Subscription, TopicFilter, Version,
-};
+use revoq_mqtt::{Connect, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Version};
 use revoq_tests::link::{BrokerRoute, PacketConnection};
-use revoq_tests::{FleetConfig, ProcessFleet};
+use revoq_tests::{FleetConfig, ProcessFleet, packets};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -92,14 +89,7 @@ async fn next(link: &mut PacketConnection) -> Result<Packet> {
 
 /// Subscribes, and returns the reason codes of SUBACK.
 async fn subscribe(link: &mut PacketConnection, filters: &[&str], qos: QoS) -> Result<Vec<ReasonCode>> {
-    let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
-    let subscription = |filter: &&str| -> Result<Subscription> {
-        Ok(Subscription { filter: filter.parse::<TopicFilter>()?, options })
-    };
-    let subscriptions = filters.iter().map(subscription).collect::<Result<Vec<_>>>()?;
-    let (packet_id, user_properties) = (PacketId::FIRST, Default::default());
-    let subscribe = Subscribe { packet_id, subscription_id: None, user_properties, subscriptions };
-    link.send(&[Packet::Subscribe(subscribe)]).await?;
+    link.send(&[packets::subscribe(PacketId::FIRST, filters, qos)?]).await?;
     match next(link).await? {
         Packet::SubAck(ack) => Ok(ack.reasons),
         other => bail!("SUBACK expected, not {other:?}"),

@@ -13,7 +13,7 @@ use revoq_mqtt::{Connect, ReasonCode, Version};
 use revoq_tests::link::BrokerRoute;
 use revoq_tests::mqtt::connect_tls;
 use revoq_tests::transports::{QuicMultiStreamClient, dial, quic_config};
-use revoq_tests::{ProcessFleet, SessionEnd, until};
+use revoq_tests::{ProcessFleet, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
@@ -131,8 +131,7 @@ async fn slow_data_stream(fleet: &ProcessFleet) -> Result<()> {
         last_byte = Instant::now();
         slow.write_all(&[byte]).await?;
     }
-    let end = client.control.ended().await?;
-    ensure!(end == SessionEnd::Disconnect(ReasonCode::KeepAliveTimeout), "{end:?}");
+    client.control.disconnected(ReasonCode::KeepAliveTimeout).await?;
     expect_keep_alive_restarted(last_byte)
 }
 

@@ -101,7 +101,7 @@ async fn nothing_acknowledged_is_lost_while_the_receiver_is_down_and_nodes_are_k
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_subscribes_again_after_a_restore_without_messages() -> Result<()> {
-    let config = FleetConfig { replicas: 1, brokers: 1, has_static_peers: true, ..FleetConfig::default() };
+    let config = FleetConfig { has_static_peers: true, ..FleetConfig::sized(1, 1) };
     let fleet = ProcessFleet::start(config).await?;
     let device = fleet.issue("sensor").await?;
     let receiver = Receiver::start(&fleet, &[&create_without_receiver(&fleet).await?]).await?;
@@ -116,8 +116,7 @@ async fn a_webhook_subscribes_again_after_a_restore_without_messages() -> Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn qos_0_is_dropped_and_counted_while_the_log_is_stalled() -> Result<()> {
     let settings = vec![("stale_grace", "10m")];
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 1, settings, ..Default::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 1) }).await?;
     let mut publisher = fleet.connect(0, &fleet.issue("sensor").await?, "sensor").await?;
     let receiver = Receiver::start(&fleet, &[&create_without_receiver(&fleet).await?]).await?;
     fleet.replica_process(0).pause().await?;
@@ -163,13 +162,7 @@ async fn a_closed_cluster_sends_no_backlog() -> Result<()> {
 
 /// Starts a cluster whose webhook has a backlog. Also returns the address at which to start the receiver.
 async fn start_with_backlog(payloads: &[&str]) -> Result<(ProcessFleet, String)> {
-    let fleet = ProcessFleet::start(FleetConfig {
-        replicas: 1,
-        brokers: 1,
-        settings: Vec::new(),
-        ..Default::default()
-    })
-    .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings: Vec::new(), ..FleetConfig::sized(1, 1) }).await?;
     let address = create_without_receiver(&fleet).await?;
     let mut sensor = fleet.connect(0, &fleet.issue("sensor").await?, "sensor").await?;
     for payload in payloads {

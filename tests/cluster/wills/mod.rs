@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
-use revoq_mqtt::{Connect, PublishProperties, QoS, Version, Will};
+use revoq_mqtt::{Connect, QoS, Version, Will};
 use revoq_proto::v1::policy_clients::{All, Clients};
-use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, until};
+use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, packets, until};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Every client may publish to this topic, to find the end of its pending messages.
@@ -27,9 +27,7 @@ const OPEN: &str = "allow connect\nallow publish,subscribe #\nallow publish,subs
 /// Starts one replica and two broker nodes.
 async fn start(sessions: &'static str, more: &[(&'static str, &'static str)]) -> Result<ProcessFleet> {
     let settings = [&[("sessions", sessions)], more].concat();
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, brokers: 2, settings, ..FleetConfig::default() })
-            .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(1, 2) }).await?;
     fleet.wait_linked().await?;
     if sessions == "replicated" {
         wait_enabled(&fleet).await?;
@@ -58,14 +56,7 @@ fn without_will(client_id: &str, expiry_s: u32) -> Result<Connect> {
 }
 
 fn with_will(topic: &str, delay_s: u32, expiry_s: u32) -> Result<Connect> {
-    let will = Will {
-        qos: QoS::AtLeastOnce,
-        retain: true,
-        delay_s,
-        topic: topic.parse()?,
-        payload: "offline".into(),
-        properties: PublishProperties::default(),
-    };
+    let will = Will { retain: true, delay_s, ..packets::will(topic, "offline", QoS::AtLeastOnce)? };
     Ok(Connect { will: Some(will), ..without_will(topic, expiry_s)? })
 }
 
@@ -76,11 +67,7 @@ async fn connect(
     device: &DeviceWithCertificate,
     connect: Connect,
 ) -> Result<MqttTestClient> {
-    until("a client connects", TIMEOUT, || async {
-        let tls = fleet.tls(Some(&device.leaf))?;
-        Ok(MqttTestClient::connect_with(fleet.broker(n), tls, connect.clone()).await?.ok())
-    })
-    .await
+    fleet.connect_retrying(n, &device.leaf, connect, TIMEOUT).await
 }
 
 /// Waits until the broker nodes have noticed which connections are closed.

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use revoq_tests::process::binary;
 use revoq_tests::released::UnpackedRelease;
-use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost};
+use revoq_tests::{FleetConfig, ProcessFleet};
 
 use super::{
     NEVER, TIMEOUT, connect, expect_retained, set_policy, wait_connected, wait_dropped, wait_enabled,
@@ -13,17 +13,10 @@ use super::{
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade_with_releases() -> Result<()> {
     let released = UnpackedRelease::find(revoq_tests::released::SECOND)?;
-    let mut programs: Vec<_> =
-        (0..3).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
-    programs.push((TestClusterHost::Broker(0), released.path("revoq-broker")));
+    let binaries = released.binaries(0..3, 0..1);
     let settings = vec![("sessions", "replicated")];
-    let fleet = ProcessFleet::start(FleetConfig {
-        brokers: 1,
-        settings,
-        binaries: programs,
-        ..FleetConfig::default()
-    })
-    .await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { brokers: 1, settings, binaries, ..FleetConfig::default() }).await?;
     let device = fleet.issue("device").await?;
     let stored = ["wills/kept", "wills/removed", "$SYS/wills"];
     for topic in stored {

@@ -5,11 +5,7 @@ use rcgen::RevocationReason::{CaCompromise, KeyCompromise};
 use rcgen::{CrlDistributionPoint, CrlIssuingDistributionPoint};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::released::{THIRD, UnpackedRelease};
-use revoq_tests::{
-    ClusterAccess, FleetConfig, InProcessTestCluster, LeafCertificate, ProcessFleet, TestClusterHost,
-};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use revoq_tests::{ClusterAccess, FleetConfig, InProcessTestCluster, LeafCertificate, ProcessFleet};
 use serde_json::{Value, json};
 
 use super::tools::{OPENSSL_CONFIG, shell};
@@ -43,12 +39,8 @@ async fn create_ca(lab: &ClusterAccess, (name, options): (&str, &str)) -> Result
 }
 
 fn read_leaf(lab: &ClusterAccess, number: usize) -> Result<LeafCertificate> {
-    let [pem, key] =
-        ["pem", "key"].map(|kind| std::fs::read(lab.directory().join(format!("{number}.{kind}"))));
-    Ok(LeafCertificate {
-        chain: vec![CertificateDer::from_pem_slice(&pem?)?],
-        key: PrivateKeyDer::from_pem_slice(&key?)?,
-    })
+    let read = |kind: &str| std::fs::read_to_string(lab.directory().join(format!("{number}.{kind}")));
+    LeafCertificate::from_pem(&read("pem")?, &read("key")?)
 }
 
 async fn import(lab: &ClusterAccess, source: &str, issuer: &ExternalAuthority, crl: &[u8]) -> Result<Value> {
@@ -171,11 +163,8 @@ async fn a_source_is_partial_until_every_partition_is_followed() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_missed_denial_is_reported_during_an_upgrade_and_applied_after_it_with_releases() -> Result<()> {
     let old = UnpackedRelease::find(THIRD)?;
-    let replicas = (0..3).map(|n| (TestClusterHost::Replica(n), old.path("revoq-control")));
-    let binaries = replicas.chain([(TestClusterHost::Broker(0), old.path("revoq-broker"))]).collect();
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 3, brokers: 1, binaries, ..FleetConfig::default() })
-            .await?;
+    let binaries = old.binaries(0..3, 0..1);
+    let fleet = ProcessFleet::start(FleetConfig { binaries, ..FleetConfig::sized(3, 1) }).await?;
     let mut listed = Vec::new();
     for (replica, ca @ (name, _)) in ODD_CAS.into_iter().take(2).enumerate() {
         fleet.upgrade_replica(replica).await?;

@@ -11,11 +11,10 @@ mod urls;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use revoq_credentials::Fingerprint;
-use revoq_mqtt::Version;
 use revoq_tests::{ClusterAccess, InProcessTestCluster, LeafCertificate, MqttTestClient, http, until};
 use serde_json::Value;
 
+use crate::revocation::connect;
 use crate::revoqctl::{fails, json as ctl};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -30,14 +29,6 @@ async fn trust(cluster: &ClusterAccess, name: &str, pem: &str) -> Result<()> {
     let line = format!("authority trust {name} --certificate trusted.pem --registration on-first-use");
     let revision = ctl(cluster, &line).await?["revision"].as_u64().context("a revision")?;
     cluster.fence(0, revision).await.map(drop)
-}
-
-/// `None` if the certificate is rejected.
-async fn connect(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Option<MqttTestClient>> {
-    let client_id = Fingerprint::of(&leaf.chain[0]).to_string();
-    Ok(MqttTestClient::connect(cluster.broker(0), cluster.tls(Some(leaf))?, Version::V5, &client_id)
-        .await?
-        .ok())
 }
 
 async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<MqttTestClient> {

@@ -44,13 +44,7 @@ async fn check_rejected(fleet: &ProcessFleet, leaf: &LeafCertificate, finding: &
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocations_after_the_backup_stay_and_the_list_must_be_reloaded() -> Result<()> {
-    let config = FleetConfig {
-        replicas: 1,
-        brokers: 1,
-        settings: Vec::new(),
-        has_static_peers: true,
-        ..FleetConfig::default()
-    };
+    let config = FleetConfig { settings: Vec::new(), has_static_peers: true, ..FleetConfig::sized(1, 1) };
     let fleet = ProcessFleet::start(config).await?;
     let root = ExternalAuthority::root("Plant")?;
     let line = root.intermediate_with("Line", |params| params.serial_number = Some(7.into()))?;

@@ -90,13 +90,7 @@ async fn a_claim_names_the_device_and_sessions_end_at_expiry() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denials_after_a_backup_survive_the_restore() -> Result<()> {
-    let config = FleetConfig {
-        replicas: 1,
-        brokers: 1,
-        settings: Vec::new(),
-        has_static_peers: true,
-        ..FleetConfig::default()
-    };
+    let config = FleetConfig { settings: Vec::new(), has_static_peers: true, ..FleetConfig::sized(1, 1) };
     let (fleet, provider) = (ProcessFleet::start(config).await?, Provider::start("ES256-a,ES256-b").await?);
     allow_jwts(&fleet).await?;
     // A replica in its own network namespace cannot reach the provider.

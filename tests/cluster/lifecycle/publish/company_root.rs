@@ -142,13 +142,7 @@ async fn an_unusable_chain_is_rejected_with_its_cause() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replay_restores_the_chain_and_the_crl_continues() -> Result<()> {
     let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];
-    let fleet = ProcessFleet::start(FleetConfig {
-        replicas: 1,
-        brokers: 1,
-        replica_environment,
-        ..FleetConfig::default()
-    })
-    .await?;
+    let fleet = ProcessFleet::start(FleetConfig { replica_environment, ..FleetConfig::sized(1, 1) }).await?;
     succeed(&fleet, &format!("openssl req -x509 {NEW_KEY} -keyout root.key -out root.pem -subj /CN=Root"))
         .await?;
     succeed(&fleet, "revoqctl authority request plant --out plant.csr").await?;

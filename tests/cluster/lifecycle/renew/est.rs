@@ -1,6 +1,7 @@
 //! Enrolment and renewal over EST, with strongSwan and curl.
 
 use revoq_credentials::limits::CSR_BYTES_MAX;
+use revoq_proto::pem;
 use revoq_tests::InProcessTestCluster;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{binary, run_with};
@@ -58,8 +59,8 @@ async fn strongswan_enrols_and_renews_as_in_the_manual() -> Result<()> {
     let script = example("pki --est")?.strip_prefix("EST=https://localhost:8443").context("another URL")?;
     est.shell(&format!("EST={}{script}", est.url.replace("localhost", "127.0.0.1"))).await?;
     let read = |name| std::fs::read_to_string(est.lab.directory().join(name));
-    let first = leaf(&read("cert.pem")?, &read("key.pem")?)?;
-    let next = leaf(&read("next-cert.pem")?, &read("next-key.pem")?)?;
+    let first = LeafCertificate::from_pem(&read("cert.pem")?, &read("key.pem")?)?;
+    let next = LeafCertificate::from_pem(&read("next-cert.pem")?, &read("next-key.pem")?)?;
     let old_session = connect(&est.lab, &first).await?.context("the enrolled certificate is rejected")?;
     let mut new_session = connect(&est.lab, &next).await?.context("the renewed certificate is rejected")?;
     old_session.ended().await?;
@@ -76,7 +77,7 @@ async fn a_certificate_renews_although_a_used_token_is_sent() -> Result<()> {
     let (both, mut seen) = (format!("{login} --cert current.pem"), Vec::new());
     for ((key, csr), options) in [(&first, &login), (&first, &both), (&first, &both), (&new_csr()?, &both)] {
         let response = est.post("simpleenroll", csr, options).await?;
-        let issued = fingerprint(&leaf(&response, key)?);
+        let issued = fingerprint(&LeafCertificate::from_pem(&response, key)?);
         ensure!(!seen.contains(&issued), "an earlier certificate is returned");
         ensure!(
             est.post("simpleenroll", csr, options).await? == response,
@@ -117,7 +118,9 @@ async fn a_token_enrols_one_key_in_its_own_tenant() -> Result<()> {
     }
     let response = est.post("simpleenroll", &csr, &login).await?;
     ensure!(response == est.post("acme/simpleenroll", &csr, &format!("{login} --tls-max 1.2")).await?);
-    connect(&est.lab, &leaf(&response, &key)?).await?.context("the enrolled certificate is rejected")?;
+    connect(&est.lab, &LeafCertificate::from_pem(&response, &key)?)
+        .await?
+        .context("the enrolled certificate is rejected")?;
     expect_text(&est.post("simpleenroll", &new_csr()?.1, &login).await?, "has already been used")?;
     let audit = ctl(&est.lab, "audit list --tenant acme --output json").await?;
     ensure!(audit.matches("\"enrol\"").count() == 1 && !audit.contains(token.trim()), "{audit}");
@@ -139,7 +142,7 @@ async fn a_manufacturers_certificate_enrols_and_its_denials_reach_the_successor(
     lab.fence(0, lab.status(0).await?.revision).await?;
     expect_text(&enrol().await?, "--accept-external")?;
     ctl(lab, "renewal enable --accept-external").await?;
-    let new = leaf(&enrol().await?, &key)?;
+    let new = LeafCertificate::from_pem(&enrol().await?, &key)?;
 
     ctl(lab, &format!("certificate suspend {} --wait", fingerprint(&birth))).await?;
     expect_text(&enrol().await?, "403 denied")?;
@@ -184,10 +187,11 @@ async fn a_crl_revokes_the_successors_of_a_leaf_and_of_an_intermediate() -> Resu
         let (key, csr) = new_csr()?;
         let response =
             est.post("simplereenroll", &csr, &format!("--cert {name}.pem --key {name}.key")).await?;
-        let session =
-            connect(&est.lab, &leaf(&response, &key)?).await?.context("the successor is rejected")?;
+        let session = connect(&est.lab, &LeafCertificate::from_pem(&response, &key)?)
+            .await?
+            .context("the successor is rejected")?;
         let old = est.shell(&format!("cat {name}.pem {name}.key")).await?;
-        wait_until_superseded(&est.lab, &leaf(&old, &old)?).await.map(|()| session)
+        wait_until_superseded(&est.lab, &LeafCertificate::from_pem(&old, &old)?).await.map(|()| session)
     };
     let (pump, mut valve) = (exchange("pump").await?, exchange("valve").await?);
     ctl(&est.lab, "crl import line line.crl --wait").await?;

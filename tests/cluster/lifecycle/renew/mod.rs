@@ -9,11 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, KeyPair};
 use revoq_credentials::Fingerprint;
-use revoq_mqtt::Version;
-use revoq_proto::pem;
 use revoq_tests::{ClusterAccess, LeafCertificate, MqttTestClient, until};
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject as _;
 
 use crate::revoqctl::stdout as ctl;
 
@@ -33,19 +29,13 @@ fn new_csr() -> Result<(String, String)> {
     Ok((key.serialize_pem(), csr.pem()?))
 }
 
-fn leaf(chain: &str, key: &str) -> Result<LeafCertificate> {
-    let chain = pem::decode_all("chain", pem::CERTIFICATE, chain).with_context(|| chain.to_owned())?;
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())?;
-    Ok(LeafCertificate { chain: chain.into_iter().map(Into::into).collect(), key })
-}
-
 fn fingerprint(leaf: &LeafCertificate) -> String {
     Fingerprint::of(&leaf.chain[0]).to_string()
 }
 
 /// `None` if the certificate is rejected.
 async fn connect(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Option<MqttTestClient>> {
-    Ok(MqttTestClient::connect(cluster.broker(0), cluster.tls(Some(leaf))?, Version::V5, "").await?.ok())
+    cluster.connect_leaf(0, leaf, "").await
 }
 
 async fn wait_until_superseded(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<()> {

@@ -6,7 +6,7 @@ use std::pin::pin;
 use futures_util::FutureExt;
 use revoq_credentials::limits::CSR_BYTES_MAX;
 use revoq_credentials::x509;
-use revoq_mqtt::{Ack, Connect, Forwarded, ForwardedProperty, Packet, PacketId, QoS, ReasonCode};
+use revoq_mqtt::{Ack, Connect, Forwarded, ForwardedProperty, Packet, PacketId, QoS, ReasonCode, Version};
 use revoq_proto::v1::Transition;
 use revoq_tests::InProcessTestCluster;
 use revoq_tests::mqtt::message;
@@ -61,7 +61,7 @@ async fn the_paho_example_renews_and_loses_no_message() -> Result<()> {
     missing.retain(|line| !device.lines_read().contains(line));
     ensure!(missing.is_empty(), "lost {missing:?}");
     drop(device);
-    let new = leaf(&read("device.pem")?, &read("device.pem")?)?;
+    let new = LeafCertificate::from_pem(&read("device.pem")?, &read("device.pem")?)?;
     ensure!(connect_persistent(&lab, &new).await?.is_session_present());
     lab.cluster.shutdown().await;
     Ok(())
@@ -72,7 +72,8 @@ async fn a_renewal_is_private_repeatable_and_keeps_the_names() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     ctl(&lab, "certificate issue pump --out pump --common-name P7 --san URI:plant:7").await?;
     let read = |name| std::fs::read_to_string(lab.directory().join(name));
-    let (old, (key, csr)) = (leaf(&read("pump/chain.pem")?, &read("pump/key.pem")?)?, new_csr()?);
+    let (old, (key, csr)) =
+        (LeafCertificate::from_pem(&read("pump/chain.pem")?, &read("pump/key.pem")?)?, new_csr()?);
     let mut client = connect(&lab, &old).await?.context("rejected")?;
     let mut other = lab.connect(0, &lab.issue("other").await?, "other").await?;
     other.subscribe("$revoq/#").await?;
@@ -84,7 +85,7 @@ async fn a_renewal_is_private_repeatable_and_keeps_the_names() -> Result<()> {
 
     let response = request(&mut client, &format!("{csr:CSR_BYTES_MAX$}")).await?;
     ensure!(response.starts_with(ACCEPTED) && response == request(&mut client, &csr).await?, "{response}");
-    let new = leaf(&response, &key)?;
+    let new = LeafCertificate::from_pem(&response, &key)?;
     let parsed = x509::parse(&new.chain[0])?;
     ensure!(
         parsed.subject_text == "CN=P7" && parsed.uris == ["urn:revoq:default:pump", "plant:7"],
@@ -135,7 +136,7 @@ async fn no_renewal_outlives_the_fence_that_it_races_with() -> Result<()> {
         // The delay converges on the point at which the two commands cross.
         match client.receive_or_end().await? {
             Some(Packet::Publish(response)) if response.topic.as_str() == ACCEPTED => {
-                let new = leaf(std::str::from_utf8(&response.payload)?, &key)?;
+                let new = LeafCertificate::from_pem(std::str::from_utf8(&response.payload)?, &key)?;
                 ensure!(connect(&lab, &new).await?.is_none(), "a successor outlived {transition:?}");
                 delay /= 2;
             }

@@ -4,7 +4,7 @@ use rcgen::RevocationReason::{CaCompromise, CertificateHold, KeyCompromise, Supe
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::fleet::SECRET;
 use revoq_tests::released::{THIRD, UnpackedRelease};
-use revoq_tests::{FleetConfig, InProcessTestCluster, ProcessFleet, TestClusterHost};
+use revoq_tests::{FleetConfig, InProcessTestCluster, ProcessFleet};
 
 use super::*;
 use crate::lifecycle::crls::write;
@@ -16,7 +16,7 @@ async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<Mqtt
 
 async fn renew(cluster: &ClusterAccess, old: &LeafCertificate) -> Result<LeafCertificate> {
     let (key, csr) = new_csr()?;
-    leaf(&mqtt::request(&mut session(cluster, old).await?, &csr).await?, &key)
+    LeafCertificate::from_pem(&mqtt::request(&mut session(cluster, old).await?, &csr).await?, &key)
 }
 
 /// Checks that a command cuts a certificate's session and keeps it from connecting.
@@ -158,13 +158,7 @@ async fn no_denial_of_a_held_certificate_frees_its_successor() -> Result<()> {
 
 fn single_node() -> FleetConfig {
     let replica_environment = vec![("REVOQ_CONTROL_SECRET", SECRET)];
-    FleetConfig {
-        replicas: 1,
-        brokers: 1,
-        replica_environment,
-        settings: Vec::new(),
-        ..FleetConfig::default()
-    }
+    FleetConfig { replica_environment, settings: Vec::new(), ..FleetConfig::sized(1, 1) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -201,10 +195,7 @@ async fn certificates_renewed_after_the_backup_can_be_denied_and_renewed() -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_cuts_only_the_successors_of_compromised_manufacturers_with_releases() -> Result<()> {
     let released = UnpackedRelease::find(THIRD)?;
-    let binaries = vec![
-        (TestClusterHost::Replica(0), released.path("revoq-control")),
-        (TestClusterHost::Broker(0), released.path("revoq-broker")),
-    ];
+    let binaries = released.binaries(0..1, 0..1);
     let fleet = ProcessFleet::start(FleetConfig { binaries, ..single_node() }).await?;
     ctl(&fleet, "renewal enable --accept-external").await?;
     let stolen = Manufacturer::exchanged(&fleet, "stolen").await?;
