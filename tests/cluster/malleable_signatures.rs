@@ -22,9 +22,7 @@ async fn denying_a_certificate_also_denies_its_ecdsa_twin() -> Result<()> {
             let end = live.ended().await?;
             ensure!(end == SessionEnd::Disconnect(ReasonCode::AdministrativeAction), "not cut: {end:?}");
         }
-        let answer =
-            MqttTestClient::connect(lab.broker(0), lab.tls(Some(&twin))?, Version::V5, "pump").await?;
-        ensure!(answer.is_err(), "the twin was accepted after {change}");
+        ensure!(lab.connect_leaf(0, &twin, "pump").await?.is_none(), "the twin was accepted after {change}");
     }
     lab.cluster.shutdown().await;
     Ok(())

@@ -191,9 +191,7 @@ async fn no_connect_outlives_the_fence_of_a_suspension_that_it_races() -> Result
         // The observer never sends, so disable the keep-alive.
         let connect =
             Connect { keepalive_s: 0, ..Connect::new(Version::V5, format!("observer-{broker}").parse()?) };
-        let attempt =
-            MqttTestClient::connect_with(lab.broker(broker), lab.tls(Some(&witness.leaf))?, connect).await?;
-        let mut observer = attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))?;
+        let mut observer = lab.connect_with(broker, &witness, connect).await?;
         observer.subscribe("from/+").await?;
         observers.push(tokio::spawn(observe(observer)));
     }

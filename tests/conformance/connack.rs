@@ -3,7 +3,8 @@
 use std::num::NonZeroU32;
 
 use anyhow::{Result, ensure};
-use revoq_mqtt::{Packet, QoS, ReasonCode, SubAck, Subscribe, SubscribeOptions, Subscription, Text, Version};
+use revoq_mqtt::{Packet, QoS, ReasonCode, SubAck, Text, Version};
+use revoq_tests::packets;
 
 use crate::context::{QOS, RESPONSE_INFORMATION, STANDARD_VERSIONS, TestCaseContext, VERSIONS};
 use crate::wire::{connect, text};
@@ -140,13 +141,7 @@ async fn no_reason_string_without_problem_information(context: TestCaseContext) 
     // The SUBACK for a rejected filter could carry a Reason String.
     let deep = vec!["x"; 200].join("/");
     let packet_id = client.next_id();
-    let mut subscriptions = Vec::new();
-    for filter in [&topic, &deep] {
-        subscriptions.push(Subscription { filter: filter.parse()?, options: SubscribeOptions::default() });
-    }
-    let subscribe =
-        Subscribe { packet_id, subscription_id: None, user_properties: Default::default(), subscriptions };
-    client.send_packet(&Packet::Subscribe(subscribe)).await?;
+    client.send_packet(&packets::subscribe(packet_id, [&topic, &deep], QoS::AtMostOnce)?).await?;
     let reasons = vec![ReasonCode::Success, ReasonCode::TopicFilterInvalid];
     client
         .expect_packet(&Packet::SubAck(SubAck { packet_id, reasons, properties: Default::default() }))

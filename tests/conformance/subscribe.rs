@@ -1,9 +1,8 @@
 //! SUBSCRIBE and SUBACK, and delivery to overlapping subscriptions.
 
 use anyhow::{Result, ensure};
-use revoq_mqtt::{
-    Packet, QoS, ReasonCode, SubAck, Subscribe, SubscribeOptions, Subscription, SubscriptionId, Version,
-};
+use revoq_mqtt::{Packet, QoS, ReasonCode, SubAck, SubscribeOptions, SubscriptionId, Version};
+use revoq_tests::packets;
 use revoq_tests::raw::RawMqttClient;
 
 use crate::context::{QOS, STANDARD_VERSIONS, TestCaseContext, message, message_at};
@@ -231,12 +230,8 @@ async fn a_long_filter(context: TestCaseContext) -> Result<()> {
         let mut long = context.topic("t");
         long.push_str(&"x".repeat(65_535 - long.len()));
         let mut client = context.client(version).await?;
-        let options = SubscribeOptions::default();
-        let subscriptions = vec![Subscription { filter: long.parse()?, options }];
         let packet_id = client.next_id();
-        let user_properties = Default::default();
-        let subscribe = Subscribe { packet_id, subscription_id: None, user_properties, subscriptions };
-        client.send_packet(&Packet::Subscribe(subscribe)).await?;
+        client.send_packet(&packets::subscribe(packet_id, [&long], QoS::AtMostOnce)?).await?;
         let reasons = vec![ReasonCode::Success];
         client
             .expect_packet(&Packet::SubAck(SubAck { packet_id, reasons, properties: Default::default() }))

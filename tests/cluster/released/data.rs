@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_local::{Layout, Ports};
-use revoq_mqtt::Version;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
 use revoq_tests::released::{FIRST, SECOND, THIRD, UnpackedRelease};
@@ -118,11 +117,7 @@ async fn the_data_of_the_second_release_opens_without_loss_and_is_migrated() -> 
     run("authority trust root --certificate root.pem").await?;
     run("authority trust middle --certificate middle.pem --registration on-first-use").await?;
     let factory = middle.leaf("factory-1", 1)?;
-    let connect = || async {
-        Ok(MqttTestClient::connect(fleet.broker(0), fleet.tls(Some(&factory))?, Version::V5, "factory-1")
-            .await?
-            .ok())
-    };
+    let connect = || fleet.connect_leaf(0, &factory, "factory-1");
     until("the certificate is registered", TIMEOUT, connect).await?;
     // The broker node reports a first use later, which changes the list of certificates.
     until("both certificates are activated", TIMEOUT, || async {

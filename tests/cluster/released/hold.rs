@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use rcgen::RevocationReason::KeyCompromise;
-use revoq_mqtt::Version;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
 use revoq_tests::released::{THIRD, UnpackedRelease};
@@ -126,9 +125,7 @@ async fn register_and_revoke(fleet: &ProcessFleet) -> Result<Vec<LeafCertificate
 
 async fn expect_registered(fleet: &ProcessFleet, leaves: &[LeafCertificate]) -> Result<()> {
     ensure!(connect(fleet, &leaves[1], "pump").await?.is_session_present(), "a session is lost");
-    let revoked =
-        MqttTestClient::connect(fleet.broker(0), fleet.tls(Some(&leaves[0]))?, Version::V5, "").await?;
-    ensure!(revoked.is_err(), "a revocation is lost");
+    ensure!(fleet.connect_leaf(0, &leaves[0], "").await?.is_none(), "a revocation is lost");
     Ok(())
 }
 
@@ -235,8 +232,7 @@ async fn lose_certificate(fleet: &ProcessFleet) -> Result<LeafCertificate> {
 
 async fn revoke_lost(fleet: &ProcessFleet, lost: &LeafCertificate) -> Result<()> {
     succeed(fleet, "device revoke meter --yes --wait").await?;
-    let attempt = MqttTestClient::connect(fleet.broker(0), fleet.tls(Some(lost))?, Version::V5, "").await?;
-    ensure!(attempt.is_err(), "the lost certificate is accepted");
+    ensure!(fleet.connect_leaf(0, lost, "").await?.is_none(), "the lost certificate is accepted");
     Ok(())
 }
 

@@ -201,9 +201,7 @@ async fn a_will_reaches_every_kind_of_subscriber_once() -> Result<()> {
     clean.subscribe("gone").await?;
     let will = packets::will("gone", "it went without a word", QoS::AtLeastOnce)?;
     let connect = Connect { will: Some(will), ..persistent_connect_packet("mortal")? };
-    let will_client =
-        MqttTestClient::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
-    drop(will_client.map_err(|refused| anyhow::anyhow!("{refused:?}"))?);
+    drop(lab.connect_with(0, &device, connect).await?);
     for client in [&mut persistent, &mut clean] {
         ensure!(next(client).await? == "it went without a word");
     }

@@ -26,11 +26,6 @@ fn plan(lease: &'static str) -> FleetConfig {
     FleetConfig { settings, ..FleetConfig::sized(1, 1) }
 }
 
-async fn until_metric(fleet: &ProcessFleet, name: &str, value: f64) -> Result<()> {
-    let has_value = || async { Ok((fleet.metric(0, name, "").await? == value).then_some(())) };
-    until(&format!("{name} is {value}"), LEADER_TIMEOUT, has_value).await
-}
-
 async fn publish(client: &mut MqttTestClient, topic: &str, payload: &str, qos: QoS) -> Result<()> {
     let packet_id = PacketId::new(u16::from(qos as u8));
     let Packet::Publish(publish) = mqtt::message(topic, payload, packet_id)? else { bail!("no PUBLISH") };
@@ -66,9 +61,9 @@ async fn stop_replica(fleet: &ProcessFleet) -> Result<OutageClients> {
     clean.subscribe("live").await?;
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     retain(&mut publisher, "state", "before").await?;
-    until_metric(fleet, AVAILABLE, 1.0).await?;
+    fleet.wait_metric(0, AVAILABLE, "", 1.0).await?;
     fleet.replica_process(0).kill().await?;
-    until_metric(fleet, AVAILABLE, 0.0).await?;
+    fleet.wait_metric(0, AVAILABLE, "", 0.0).await?;
     Ok(OutageClients { device, publisher, clean, persistent })
 }
 
@@ -84,7 +79,7 @@ async fn within_the_lease_only_messages_that_need_storage_are_held() -> Result<(
         }
     }
     publish(&mut publisher, "stored", "withheld", QoS::AtLeastOnce).await?;
-    until_metric(&fleet, WITHHELD, 1.0).await?;
+    fleet.wait_metric(0, WITHHELD, "", 1.0).await?;
     expect_silence(&mut publisher).await?;
     expect_no_message(&mut persistent).await?;
     let (is_ready, text) = fleet.readiness(0).await?;
@@ -112,7 +107,7 @@ async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
     let mut new = fleet.connect(0, &device, "new").await?;
     new.subscribe("state").await?;
     publisher.send(&retained("live", "retained")?).await?;
-    until_metric(&fleet, WITHHELD, 4.0).await?;
+    fleet.wait_metric(0, WITHHELD, "", 4.0).await?;
     for client in [&mut publisher, &mut clean, &mut persistent, &mut new] {
         expect_silence(client).await?;
     }
@@ -128,14 +123,14 @@ async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
     );
 
     fleet.start_replica(0).await?;
-    until_metric(&fleet, AVAILABLE, 1.0).await?;
+    fleet.wait_metric(0, AVAILABLE, "", 1.0).await?;
     for _ in 0..4 {
         acknowledgement(&mut publisher).await?;
     }
     for (client, expected) in [(&mut persistent, "queued"), (&mut clean, "retained"), (&mut new, "before")] {
         ensure!(next(client).await? == expected, "{expected}");
     }
-    until_metric(&fleet, WITHHELD, 0.0).await?;
+    fleet.wait_metric(0, WITHHELD, "", 0.0).await?;
     until("the recovery is logged", LEADER_TIMEOUT, || async { Ok(is_logged("is available again")) }).await
 }
 
@@ -167,7 +162,7 @@ async fn expect_recovery(
     for client in stale {
         client.disconnected(ReasonCode::UseAnotherServer).await?;
     }
-    until_metric(fleet, AVAILABLE, 1.0).await?;
+    fleet.wait_metric(0, AVAILABLE, "", 1.0).await?;
     let (mut persistent, present) = connect_persistent(fleet, 0, device, "persistent").await?;
     ensure!(present == is_restored, "Session Present is {present}");
     if !present {
@@ -194,10 +189,10 @@ async fn a_broker_node_recovers_from_an_older_message_log() -> Result<()> {
     connect_persistent(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
     let (log, older) = (fleet.data(0).join("messages"), fleet.directory().join("older"));
     fleet.replica_process(0).terminate(Duration::from_secs(60)).await?;
-    until_metric(&fleet, AVAILABLE, 0.0).await?;
+    fleet.wait_metric(0, AVAILABLE, "", 0.0).await?;
     copy(&log, &older)?;
     fleet.start_replica(0).await?;
-    until_metric(&fleet, AVAILABLE, 1.0).await?;
+    fleet.wait_metric(0, AVAILABLE, "", 1.0).await?;
     let stale = diverge(&fleet, &device).await?;
     fleet.replica_process(0).kill().await?;
     std::fs::remove_dir_all(&log)?;

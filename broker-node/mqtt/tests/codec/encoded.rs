@@ -7,7 +7,7 @@ use revoq_mqtt::{
     TopicAlias, Version, decode,
 };
 
-use crate::generate;
+use crate::{generate, packets};
 
 fn decoded(out: BytesMut, version: Version) -> Publish {
     match decode(out.freeze(), version) {
@@ -84,15 +84,7 @@ fn write_for_adds_per_recipient_properties() {
 
 #[test]
 fn the_payload_is_not_copied() {
-    let publish = Publish {
-        dup: false,
-        qos: QoS::AtMostOnce,
-        retain: false,
-        topic: "a".parse().expect("legal"),
-        packet_id: None,
-        properties: PublishProperties::default(),
-        payload: Bytes::from(vec![7; 1 << 20]),
-    };
+    let publish = Publish { payload: Bytes::from(vec![7; 1 << 20]), ..packets::publish() };
     let encoded = EncodedPublish::new(&publish, Version::V311, QoS::AtMostOnce, false, false).expect("legal");
     assert_eq!(encoded.payload().as_ptr(), publish.payload.as_ptr());
     let mut head = BytesMut::new();

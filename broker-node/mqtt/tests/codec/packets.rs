@@ -98,7 +98,7 @@ fn connack_properties() {
     assert_round_trip("none", frame(0x20, &[&[0, 0x8A, 0]]), V5, &Packet::ConnAck(refusal));
 }
 
-fn publish() -> Publish {
+pub(crate) fn publish() -> Publish {
     Publish {
         dup: false,
         qos: QoS::AtMostOnce,
