@@ -1,6 +1,5 @@
 //! openraft's state machine interface, implemented on RocksDB. Entries are applied in batches.
 
-mod handoff;
 mod overlay;
 pub(crate) mod reclaim;
 
@@ -264,7 +263,6 @@ impl<M: Machine> StateMachine<M> {
         applied: Applied<M::Event>,
         work: &mut ApplyBatch<M::Event>,
     ) -> (Vec<Write>, Bytes) {
-        handoff::checkpoint();
         let index = entry.log_id.index;
         match entry.payload {
             EntryPayload::Normal(command) => work.bytes += command.0.len(),
@@ -383,22 +381,18 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        handoff::if_slow(async {
-            let mut work = ApplyBatch::default();
-            let mut has_pending = false;
-            while let Some((entry, responder)) = entries.try_next().await? {
-                let response = self.apply_entry(entry, &mut work)?;
-                handoff::checkpoint();
-                work.responses.extend(responder.map(|responder| (responder, response)));
-                has_pending = true;
-                if work.bytes > BATCH_BYTES_MAX {
-                    self.commit_and_pace(&mut work).await?;
-                    has_pending = false;
-                }
+        let mut work = ApplyBatch::default();
+        let mut has_pending = false;
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let response = self.apply_entry(entry, &mut work)?;
+            work.responses.extend(responder.map(|responder| (responder, response)));
+            has_pending = true;
+            if work.bytes > BATCH_BYTES_MAX {
+                self.commit_and_pace(&mut work).await?;
+                has_pending = false;
             }
-            if has_pending { self.commit_and_pace(&mut work).await } else { Ok(()) }
-        })
-        .await
+        }
+        if has_pending { self.commit_and_pace(&mut work).await } else { Ok(()) }
     }
 
     async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {

@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
 use rocksdb::ReadOptions;
 
-use super::handoff;
 use crate::reader::{collect_rows, each_stored_row};
 use crate::store::{ColumnFamilyHandle, Db, DirtyRows, GroupStore, ReadCache, RowVisitor, row_key};
 
@@ -28,7 +27,6 @@ impl Reader for WriteBackReader<'_> {
     }
 
     fn visit(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) -> Result<(), ReadError> {
-        handoff::count_read();
         if let Some(value) = self.dirty.get(key) {
             value.into_iter().for_each(visit);
             return Ok(());
@@ -52,7 +50,6 @@ impl Reader for WriteBackReader<'_> {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        handoff::checkpoint();
         let read = |from: &[u8], visit: &mut RowVisitor<'_>| {
             self.store.with_state(|db, family| each_stored_row(db, family, (from, to), visit))
         };
@@ -75,12 +72,10 @@ pub(crate) struct OverlayReader<'a> {
 
 impl Reader for OverlayReader<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        handoff::count_read();
         self.pending.get(key, &self.stored)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        handoff::checkpoint();
         self.pending.scan(from, to, limit, &self.stored)
     }
 }

@@ -7,8 +7,7 @@ use std::thread::available_parallelism;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// Workers wake each other several times per entry, so only a large machine has more than one. A single worker
-/// is replaced by another thread while it applies a slow entry.
+/// Workers wake each other several times per entry, so only a large machine has more than one.
 const CPUS_PER_WORKER: usize = 4;
 const WORKERS_MAX: usize = 4;
 
