@@ -401,7 +401,9 @@ mod tests {
     async fn abandoned_and_overdue_passwords_are_not_hashed() {
         let (passwords, skipped) = (PasswordVerifier::new(10, 1, 1024), Fingerprint([2; 32]));
         let (overdue, verdict) = oneshot::channel();
-        for (reply, wait) in [(oneshot::channel().0, WAIT_MAX), (overdue, Duration::ZERO)] {
+        let (abandoned, client) = oneshot::channel();
+        drop(client);
+        for (reply, wait) in [(abandoned, WAIT_MAX), (overdue, Duration::ZERO)] {
             passwords.shared.queue.lock().requests.push_back(VerificationRequest {
                 fingerprint: skipped,
                 verifier: verifier(),
