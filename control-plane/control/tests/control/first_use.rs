@@ -66,6 +66,7 @@ async fn concurrent_first_use_registers_a_certificate_once() -> Result<()> {
     let factory = FactoryAuthority::new()?;
     AuthoritiesClient::new(channel.clone()).trust(factory.trust(TENANT)).await?;
     let (one, other) = (replicas.join_broker("broker-1").await?, replicas.join_broker("broker-2").await?);
+    replicas.catch_up().await?;
     let mut one = NodeClient::new(replicas.channel_as(0, &one)?);
     let mut other = NodeClient::new(replicas.channel_as(1, &other)?);
     for number in 0..5 {
@@ -168,6 +169,7 @@ async fn first_uses_share_commits_and_fail_independently() -> Result<()> {
     let device = v1::CreateDeviceRequest { tenant: TENANT.into(), name: "pump-0".into(), labels: Vec::new() };
     DevicesClient::new(channel.clone()).create(device).await?;
     let broker = replicas.join_broker("broker-1").await?;
+    replicas.catch_up().await?;
     let mut one = LookupsClient::new(replicas.channel_as(1, &broker)?);
     let mut other = LookupsClient::new(replicas.channel_as(2, &broker)?);
     let mut chains =

@@ -160,6 +160,16 @@ impl TestCluster {
         self.identity(&joined.certificates, key.serialized_der())
     }
 
+    /// Waits until every running replica has applied as much as the first one. A replica identifies callers by
+    /// its own state, so it rejects a new node until then.
+    pub(crate) async fn catch_up(&self) -> Result<()> {
+        let applied = self.get(0).status().applied;
+        until("every replica has caught up", async || {
+            Ok(self.running.iter().flatten().all(|replica| replica.status().applied >= applied).then_some(()))
+        })
+        .await
+    }
+
     /// Opens a broker node's watch stream. Retries until replica `n` knows the node.
     pub(crate) async fn watch(&self, n: usize, broker: &Tls, hello: &Hello) -> Result<WatchStream> {
         until("the replica knows the node", async || {
