@@ -13,7 +13,7 @@ mod revoq;
 mod roles;
 mod rumqttd;
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -230,13 +230,10 @@ impl std::fmt::Display for TcpOrTls {
     }
 }
 
-/// Returns loopback addresses that were free a moment ago.
+/// Returns loopback addresses that stay free while their servers start or restart.
 pub(crate) fn free_addresses<const N: usize>() -> Result<[SocketAddr; N]> {
-    // Bind all at once, so that the ports differ.
-    let listeners: Vec<TcpListener> =
-        (0..N).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
-    let addresses = listeners.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>()?;
-    Ok(addresses.try_into().expect("one address per listener"))
+    let addresses = (0..N).map(|_| revoq_local::reserve_address()).collect::<Result<Vec<_>>>()?;
+    Ok(addresses.try_into().expect("there are N addresses"))
 }
 
 /// Runs `program` and returns the first line of its output, or `None` if it does not exist.

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::path::Path;
+use std::sync::Mutex;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
@@ -123,6 +124,25 @@ const FREE_PORTS: std::ops::Range<u16> = 12_000..32_000;
 /// The number of consecutive ports per layout.
 const PORTS_PER_BLOCK: u16 = 40;
 
+/// Returns a loopback address for a server that starts later. As with [`Ports::Free`], the port is reserved
+/// until this process exits.
+///
+/// # Errors
+///
+/// Fails if no port is free.
+pub fn reserve_address() -> Result<SocketAddr> {
+    static UNUSED: Mutex<std::ops::Range<u16>> = Mutex::new(0..0);
+    let mut unused = UNUSED.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    for _ in FREE_PORTS.step_by(PORTS_PER_BLOCK.into()) {
+        if let Some(port) = unused.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()) {
+            return Ok((Ipv4Addr::LOCALHOST, port).into());
+        }
+        let first = PortAllocator::new(Ports::Free).next;
+        *unused = first..first + PORTS_PER_BLOCK;
+    }
+    bail!("no loopback port in {FREE_PORTS:?} is free")
+}
+
 /// Allocates addresses.
 struct PortAllocator {
     ports: Ports,
@@ -178,6 +198,17 @@ mod tests {
         let blocks: std::collections::BTreeSet<_> =
             (0..100).map(|_| PortAllocator::new(Ports::Free).next).collect();
         assert_eq!(blocks.len(), 100);
+    }
+
+    #[test]
+    fn reserved_ports_differ_and_belong_to_no_other_layout() -> Result<()> {
+        let mut ports = std::collections::BTreeSet::new();
+        for _ in 0..3 * PORTS_PER_BLOCK {
+            let port = reserve_address()?.port();
+            ensure!(FREE_PORTS.contains(&port) && ports.insert(port), "{port}");
+            ensure!(!reserve((port - FREE_PORTS.start) / PORTS_PER_BLOCK), "{port} is not reserved");
+        }
+        Ok(())
     }
 
     #[test]

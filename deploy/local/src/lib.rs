@@ -12,4 +12,4 @@ mod secret;
 
 pub use cluster::{Cluster, Options};
 pub use config::ConfigFiles;
-pub use layout::{BrokerAddresses, Layout, Ports, ReplicaAddresses};
+pub use layout::{BrokerAddresses, Layout, Ports, ReplicaAddresses, reserve_address};

@@ -5,7 +5,6 @@ use std::time::Instant;
 use anyhow::Result;
 use revoq_proto::v1;
 use serde::Serialize;
-use tokio::net::TcpListener;
 use tonic::transport::Channel;
 
 use super::StartArguments;
@@ -89,7 +88,7 @@ pub(super) async fn baseline() -> Result<BrokerStart> {
 
 async fn start_broker(cluster: &mut ReplicaCluster, n: usize) -> Result<(BrokerProcess, BrokerStart)> {
     let token = cluster.replica(0)?.broker_token().await?;
-    let http = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
+    let http = revoq_local::reserve_address()?;
     let job =
         BrokerParameters { name: format!("broker-{n}"), replicas: cluster.addresses.clone(), token, http };
     let begun = Instant::now();
