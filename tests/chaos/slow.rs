@@ -124,7 +124,7 @@ async fn an_entry_that_takes_seconds_to_transfer_is_committed() -> Result<()> {
 
 #[tokio::test]
 async fn a_large_message_reaches_the_log_over_a_narrow_link() -> Result<()> {
-    let cluster = SlowCluster::start().await?;
+    let cluster = SlowCluster::with_replicas(1).await?;
     let mut publisher = cluster.fleet.connect(0, &cluster.backend, "publisher").await?;
     cluster.inject(Broker(0), NARROW_LINK).await?;
     let (node, start) = (cluster.fleet.broker_process(0), cluster.fleet.broker_process(0).log_length());
@@ -134,7 +134,7 @@ async fn a_large_message_reaches_the_log_over_a_narrow_link() -> Result<()> {
 
 #[tokio::test]
 async fn a_large_message_is_pushed_over_a_narrow_link() -> Result<()> {
-    let cluster = SlowCluster::start().await?;
+    let cluster = SlowCluster::with_replicas(1).await?;
     let mut backend = cluster.connect_backend(0).await?;
     let mut publisher = cluster.fleet.connect(1, &cluster.backend, "publisher").await?;
     cluster.inject(Broker(0), NARROW_LINK).await?;
@@ -254,8 +254,13 @@ struct SlowCluster {
 
 impl SlowCluster {
     async fn start() -> Result<SlowCluster> {
+        SlowCluster::with_replicas(REPLICAS.len()).await
+    }
+
+    async fn with_replicas(replicas: usize) -> Result<SlowCluster> {
         let disks = SlowDisks::build().await?;
         let config = FleetConfig {
+            replicas,
             has_relays: true,
             settings: vec![("sessions", "replicated"), ("stale_grace", "20s")],
             replica_environment: vec![disks.variable()],
@@ -386,7 +391,8 @@ async fn expect_message(client: &mut MqttTestClient, bytes: usize) -> Result<()>
     Ok(())
 }
 
-/// Fails if a broker node has lost its stream since its log had the length `start`.
+/// Fails if a broker node has lost its stream since its log had the length `start`. The cluster must have one
+/// replica, because an election also ends the stream.
 fn expect_same_log_stream(node: &NodeProcess, start: usize) -> Result<()> {
     let log = node.log_since(start);
     ensure!(!log.contains("the stream to the message log ended"), "{log}");
