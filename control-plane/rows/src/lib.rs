@@ -6,11 +6,13 @@
 
 mod cached;
 mod codec;
+mod entry;
 mod memory;
 mod pending;
 
 pub use cached::CachedReader;
 pub use codec::{decode, decode_row, encode, encode_into};
+pub use entry::{Digest, Entry, EntryHasher};
 pub use memory::MemoryStore;
 pub use pending::{WriteBuffer, scan_with_changes};
 
@@ -47,15 +49,18 @@ pub trait Reader {
 pub struct ReadError(pub String);
 
 /// A change to one row.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, minicbor::Encode, minicbor::Decode)]
 pub enum Write {
     /// Sets a key to a value.
-    Put(Vec<u8>, Vec<u8>),
+    #[n(0)]
+    Put(#[cbor(n(0), with = "minicbor::bytes")] Vec<u8>, #[cbor(n(1), with = "minicbor::bytes")] Vec<u8>),
     /// Deletes a key.
-    Delete(Vec<u8>),
+    #[n(1)]
+    Delete(#[cbor(n(0), with = "minicbor::bytes")] Vec<u8>),
     /// Deletes a key that was written exactly once and will never be written again, which is cheaper for the
     /// store. If the key was written more than once, an older value may reappear.
-    DeleteOnce(Vec<u8>),
+    #[n(2)]
+    DeleteOnce(#[cbor(n(0), with = "minicbor::bytes")] Vec<u8>),
 }
 
 impl Write {
