@@ -18,14 +18,17 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "issuing",
         "bulk",
         "expiry",
+        "cluster_authority",
         "audit_retention",
         "renewal",
         "jwt_login",
         "lookups",
         "backup",
+        "segments",
         "recovery",
         "upgrades",
         "webhooks",
+        "archiving",
     ]
     .map(|f| format!("revoq/v1/{f}.proto"));
     let set = protox::compile(files, ["proto"])?;

@@ -1,11 +1,12 @@
 //! Failover from a preferred replica to the next one.
 use std::error::Error as _;
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::net::lookup_host;
+use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, ConnectError, Status};
@@ -26,21 +27,46 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 /// stream breaks, call [`ControlChannel::failed`] before reconnecting.
 #[derive(Clone)]
 pub struct ControlChannel {
-    replicas: Arc<[ReplicaChannel]>,
+    replicas: Arc<[Arc<ReplicaChannel>]>,
     preferred: Arc<AtomicUsize>,
 }
 
-#[derive(Clone)]
 struct ReplicaChannel {
     address: String,
-    endpoint: Endpoint,
-    channel: Channel,
+    /// Shared with the channels that were derived from this one.
+    endpoint: Arc<Mutex<Arc<Endpoint>>>,
+    frame_size: Option<u32>,
+    /// Runs the connections, whichever task uses the channel first.
+    runtime: Handle,
+    /// The channel, and the endpoint from which it was created.
+    open: Mutex<Option<(Arc<Endpoint>, Channel)>>,
 }
 
 impl ReplicaChannel {
-    fn new(address: &str, endpoint: Endpoint) -> ReplicaChannel {
-        ReplicaChannel { address: address.to_owned(), channel: endpoint.connect_lazy(), endpoint }
+    fn new(
+        address: &str,
+        endpoint: Arc<Mutex<Arc<Endpoint>>>,
+        frame_size: Option<u32>,
+    ) -> Arc<ReplicaChannel> {
+        let (address, runtime) = (address.to_owned(), Handle::current());
+        Arc::new(ReplicaChannel { address, endpoint, frame_size, runtime, open: Mutex::default() })
     }
+
+    fn channel(&self) -> Channel {
+        let mut open = lock(&self.open);
+        let endpoint = Arc::clone(&lock(&self.endpoint));
+        open.take_if(|(origin, _)| !Arc::ptr_eq(origin, &endpoint));
+        let (_, channel) = open.get_or_insert_with(|| {
+            let _runtime = self.runtime.enter();
+            let channel = Endpoint::clone(&endpoint).max_frame_size(self.frame_size).connect_lazy();
+            (endpoint, channel)
+        });
+        channel.clone()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The retry policy of [`ControlChannel::call`].
@@ -121,9 +147,10 @@ impl ControlChannel {
             .iter()
             .map(|address| {
                 let address = address.as_ref();
-                Ok(ReplicaChannel::new(address, endpoint(address, tls, options)?))
+                let endpoint = Arc::new(endpoint(address, tls, options)?);
+                Ok(ReplicaChannel::new(address, Arc::new(Mutex::new(endpoint)), None))
             })
-            .collect::<Result<Arc<[ReplicaChannel]>, Error>>()?;
+            .collect::<Result<Arc<[_]>, Error>>()?;
         if replicas.is_empty() {
             return Err(Error::NoEndpoint);
         }
@@ -134,10 +161,31 @@ impl ControlChannel {
     /// message log. Must be called within a tokio runtime.
     #[must_use]
     pub fn for_message_log(&self) -> ControlChannel {
-        let replicas = self.replicas.iter().map(|ReplicaChannel { address, endpoint, .. }| {
-            ReplicaChannel::new(address, endpoint.clone().max_frame_size(MESSAGE_LOG_FRAME_SIZE))
-        });
+        self.derive(Some(MESSAGE_LOG_FRAME_SIZE))
+    }
+
+    /// Returns channels to the same replicas, with separate connections that run on the current tokio runtime.
+    #[must_use]
+    pub fn separate(&self) -> ControlChannel {
+        self.derive(None)
+    }
+
+    fn derive(&self, frame_size: Option<u32>) -> ControlChannel {
+        let replicas =
+            self.replicas.iter().map(|r| ReplicaChannel::new(&r.address, r.endpoint.clone(), frame_size));
         ControlChannel { replicas: replicas.collect(), preferred: Arc::default() }
+    }
+
+    /// Makes later calls use new connections with this configuration, also in clones and derived channels.
+    /// Calls and streams in progress continue.
+    ///
+    /// # Errors
+    /// The errors of [`endpoint`].
+    pub fn reconfigure(&self, tls: &Tls, options: Options) -> Result<(), Error> {
+        for replica in &*self.replicas {
+            *lock(&replica.endpoint) = Arc::new(endpoint(&replica.address, tls, options)?);
+        }
+        Ok(())
     }
 
     /// Reorders the replicas according to `seed`, such as a node ID.
@@ -160,7 +208,7 @@ impl ControlChannel {
     #[must_use]
     pub fn current(&self) -> (&str, Channel) {
         let replica = &self.replicas[self.preferred.load(Ordering::Relaxed)];
-        (&replica.address, replica.channel.clone())
+        (&replica.address, replica.channel())
     }
 
     /// Makes the replica after `address` the preferred one, unless another caller has already failed over.

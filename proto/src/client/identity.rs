@@ -17,6 +17,25 @@ pub struct Identity {
     pub authority_pem: String,
 }
 
+impl Identity {
+    /// Returns the certificate that issued the leaf, in DER.
+    #[must_use]
+    pub fn issuer(&self) -> Option<Vec<u8>> {
+        pem::decode_all("certificate", pem::CERTIFICATE, &self.certificates_pem).ok()?.into_iter().nth(1)
+    }
+
+    /// Adds the [issuer](Identity::issuer) to the trust anchors. Replicas can then be verified after the
+    /// authority has expired, or was renewed without this client's knowledge.
+    #[must_use]
+    pub fn trusting_issuer(mut self) -> Identity {
+        if let Some(issuer) = self.issuer() {
+            self.authority_pem =
+                format!("{}\n{}", self.authority_pem, pem::encode(pem::CERTIFICATE, &issuer));
+        }
+        self
+    }
+}
+
 impl fmt::Debug for Identity {
     // Keep the key out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
