@@ -1,0 +1,162 @@
+//! The operations on an archive.
+
+use bytes::Bytes;
+use revoq_proto::backup::Summary;
+use revoq_proto::secret::Secret;
+use revoq_rows::{Digest, Entry};
+use zeroize::Zeroizing;
+
+use crate::catalog::{Base, Catalog, Segment};
+use crate::changes::ChangeReader;
+use crate::cipher::{Decryptor, read_line};
+use crate::error::Error;
+use crate::names::{BASE_SUFFIX, History, SEGMENT_SUFFIX, SegmentName};
+use crate::segment::{NOT_A_SEGMENT, SegmentHeader, seal_segment};
+use crate::storage::{Download, Location, Storage, Upload};
+
+/// The first line and the keyring of a file fit in this many bytes.
+const START_BYTES: u64 = 16 * 1024;
+
+/// A handle to an archive. Every request to its storage has a timeout.
+#[derive(Clone)]
+pub struct Archive {
+    storage: Storage,
+}
+
+impl Archive {
+    /// Configures the access, for S3 from the `AWS_*` environment variables. It does not contact the storage.
+    pub fn open(location: &Location) -> Result<Archive, Error> {
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        Archive::open_with(location, variables)
+    }
+
+    /// Like [`Archive::open`], with `variables` instead of the environment.
+    pub fn open_with(
+        location: &Location,
+        variables: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Result<Archive, Error> {
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        Ok(Archive { storage: Storage::open(location, variables)? })
+    }
+
+    /// Returns the location.
+    #[must_use]
+    pub fn location(&self) -> &Location {
+        &self.storage.location
+    }
+
+    /// Lists the archive, and reads the first line of each base backup. A missing directory is empty.
+    pub async fn catalog(&self) -> Result<Catalog, Error> {
+        let (mut bases, mut segments, mut damaged, mut renamed) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for (name, bytes) in self.storage.list().await? {
+            if let Some(name) = SegmentName::parse(&name) {
+                segments.push(Segment { name, bytes });
+            } else if name.ends_with(BASE_SUFFIX) {
+                let Some(start) = self.start(&name).await? else { continue };
+                match Summary::parse(&start) {
+                    Some(summary) => bases.push(Base { name, bytes, summary }),
+                    None => damaged.push(name),
+                }
+            } else if name.to_ascii_lowercase().contains(SEGMENT_SUFFIX) {
+                let header = self.start(&name).await?.and_then(|start| SegmentHeader::parse(&start));
+                // A compressed segment can be recognized only by its name.
+                let stem = name.split_inclusive(SEGMENT_SUFFIX).next().and_then(SegmentName::parse);
+                renamed.extend(header.map(|header| header.name).or(stem).map(|original| (name, original)));
+            }
+        }
+        bases.sort_by_key(|base| (base.revision(), base.summary.header.time));
+        segments.sort_unstable_by_key(|segment| segment.name);
+        Ok(Catalog { bases, segments, location: self.location().clone(), damaged, renamed })
+    }
+
+    /// Returns whether the file exists.
+    pub async fn contains(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.storage.size(name).await?.is_some())
+    }
+
+    /// Reads the first line of a segment, without authenticating it.
+    pub async fn header(&self, segment: &Segment) -> Result<SegmentHeader, Error> {
+        let name = segment.name.to_string();
+        let start = self.storage.read(&name, 0..segment.bytes.min(START_BYTES)).await?;
+        let unusable = |reason| Error::Unusable { path: self.location().path(&name), reason };
+        let header = SegmentHeader::parse(&start).ok_or_else(|| unusable(NOT_A_SEGMENT.to_owned()))?;
+        header.check_name(segment.name).map_err(unusable)?;
+        Ok(header)
+    }
+
+    /// Returns whether a base backup or segment exists, and `secret` decrypts its first chunk.
+    pub async fn can_open(&self, name: &str, secret: &Secret) -> Result<bool, Error> {
+        let start = self.start(name).await?.unwrap_or_default();
+        let mut source = &start[..];
+        let keyring = read_line(&mut source).and_then(|line| {
+            Decryptor::new("file", std::slice::from_ref(secret), line, source)?.next_chunk()
+        });
+        Ok(keyring.map(Zeroizing::new).is_ok())
+    }
+
+    /// Returns the first 16 KiB of a file, or `None` if it does not exist.
+    pub async fn start(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        let Some(bytes) = self.storage.size(name).await? else { return Ok(None) };
+        let start = self.storage.read(name, 0..bytes.min(START_BYTES)).await;
+        // A writer may be pruning the archive.
+        if start.is_err() && !self.contains(name).await? { Ok(None) } else { start.map(Some) }
+    }
+
+    /// Begins to write a file.
+    #[must_use]
+    pub fn upload(&self, name: &str) -> Upload {
+        Upload::new(self.storage.clone(), name)
+    }
+
+    /// Writes a segment durably, and returns its size. See [`seal_segment`] for the arguments.
+    pub async fn put_segment(
+        &self,
+        secret: &Secret,
+        header: &SegmentHeader,
+        keyring: &[u8],
+        entries: &[Entry],
+    ) -> Result<u64, Error> {
+        let mut upload = self.upload(&header.name.to_string());
+        for part in seal_segment(secret, header, keyring, entries)? {
+            upload.write(&part?).await?;
+        }
+        upload.finish().await
+    }
+
+    /// Streams a base backup, for [`open_backup`](crate::open_backup).
+    #[must_use]
+    pub fn download(&self, base: &Base) -> Download {
+        Download::new(self.storage.clone(), std::iter::once((base.name.clone(), base.bytes)))
+            .begin_file(base.bytes)
+    }
+
+    /// Streams the writes in `segments` that follow the revision `after`, whose digest is checked if it is given.
+    /// Each segment may use any of `secrets`.
+    #[must_use]
+    pub fn changes(
+        &self,
+        segments: &[Segment],
+        after: u64,
+        digest: Option<Digest>,
+        secrets: &[Secret],
+    ) -> ChangeReader {
+        ChangeReader::new(&self.storage, segments, (after, digest), secrets)
+    }
+
+    /// Deletes all but the newest `keep` of the backups that [`base_name`](crate::base_name) named, and then the
+    /// segments that no remaining backup needs. `history` is the caller's own.
+    ///
+    /// Later epochs are left alone. So are earlier ones while the archive is [forked](Error::Forked).
+    pub async fn prune(&self, history: History, keep: usize) -> Result<(), Error> {
+        let catalog = self.catalog().await?;
+        let (bases, segments) = catalog.expired(history, keep)?;
+        // Backups go first, so that an interruption leaves none without its segments.
+        let bases: Vec<String> = bases.into_iter().map(|base| base.name.clone()).collect();
+        self.storage.delete(&bases).await?;
+        let segments: Vec<String> = segments.iter().map(SegmentName::to_string).collect();
+        self.storage.delete(&segments).await?;
+        self.storage.delete_abandoned().await
+    }
+}

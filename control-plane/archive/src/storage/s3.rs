@@ -1,0 +1,169 @@
+//! Storage in an S3-compatible service.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
+use object_store::path::Path;
+use object_store::{ClientConfigKey, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, RetryConfig};
+
+use super::with_timeout;
+
+/// Retries end early, so that the operator sees the service's error instead of a timeout.
+const RETRIES_MAX: usize = 5;
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The sets of variables that each select a source of credentials. Without one, the client would query the
+/// instance metadata service unasked.
+const CREDENTIAL_SOURCES: [&[Key]; 5] = [
+    &[Key::AccessKeyId, Key::SecretAccessKey],
+    &[Key::WebIdentityTokenFile, Key::RoleArn],
+    &[Key::ContainerCredentialsRelativeUri],
+    &[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile],
+    &[Key::MetadataEndpoint],
+];
+
+#[derive(Clone)]
+pub(super) struct Bucket {
+    client: AmazonS3,
+    /// Empty, or ends with a slash.
+    prefix: Arc<str>,
+}
+
+impl Bucket {
+    pub(super) fn open(bucket: &str, prefix: &str, variables: Vec<(String, String)>) -> io::Result<Bucket> {
+        let retry =
+            RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+        let builder = configure(variables).map_err(io::Error::other)?;
+        let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
+        Ok(Bucket {
+            client: builder.with_bucket_name(bucket).with_retry(retry).build()?,
+            prefix: prefix.into(),
+        })
+    }
+
+    fn key(&self, name: &str) -> io::Result<Path> {
+        Path::parse(format!("{}{name}", self.prefix)).map_err(io::Error::other)
+    }
+
+    pub(super) async fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        let (mut files, mut page_token) = (Vec::new(), None);
+        let prefix = (!self.prefix.is_empty()).then_some(&*self.prefix);
+        loop {
+            let options =
+                PaginatedListOptions { delimiter: Some("/".into()), page_token, ..Default::default() };
+            let page = with_timeout(self.client.list_paginated(prefix, options)).await?;
+            for object in page.result.objects {
+                let name = object.location.as_ref().strip_prefix(&*self.prefix);
+                files.extend(name.map(|name| (name.to_owned(), object.size)));
+            }
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                return Ok(files);
+            }
+        }
+    }
+
+    pub(super) async fn size(&self, name: &str) -> io::Result<u64> {
+        Ok(with_timeout(self.client.head(&self.key(name)?)).await?.size)
+    }
+
+    pub(super) async fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
+        with_timeout(self.client.get_range(&self.key(name)?, range)).await
+    }
+
+    pub(super) async fn delete(&self, names: &[String]) -> io::Result<()> {
+        let keys = names.iter().map(|name| self.key(name)).collect::<io::Result<Vec<_>>>()?;
+        let deleted = self.client.delete_stream(stream::iter(keys).map(Ok).boxed());
+        with_timeout(deleted.try_collect::<Vec<_>>()).await.map(drop)
+    }
+}
+
+fn configure(variables: Vec<(String, String)>) -> Result<AmazonS3Builder, String> {
+    let mut builder = AmazonS3Builder::new();
+    for (name, value) in variables {
+        // Templates leave unused variables empty, and a Kubernetes secret often ends with a newline.
+        let value = value.trim();
+        let key = name.to_ascii_lowercase().parse::<Key>().ok();
+        let Some(key) = key.filter(|_| name.starts_with("AWS_") && !value.is_empty()) else { continue };
+        // These go into URLs and headers, where an invalid character would fail without naming its variable.
+        let is_valid = match key {
+            Key::Endpoint | Key::S3Endpoint | Key::AccessKeyId | Key::Token => {
+                value.chars().all(|c| c.is_ascii_graphic() && !"\"<>".contains(c))
+            }
+            Key::Region | Key::DefaultRegion => {
+                value.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+            }
+            _ => true,
+        };
+        if !is_valid {
+            return Err(format!("{name} contains a space, a quote or another invalid character"));
+        }
+        builder = builder.with_config(key, value);
+    }
+    let value = |key: &Key| builder.get_config_value(key);
+    if !CREDENTIAL_SOURCES.iter().any(|keys| keys.iter().all(|key| value(key).is_some())) {
+        return Err(
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_METADATA_ENDPOINT to use the role of \
+                    this instance"
+                .to_owned(),
+        );
+    }
+    let Some(endpoint) = value(&Key::S3Endpoint).or_else(|| value(&Key::Endpoint)) else {
+        return Ok(builder);
+    };
+    let allows_http = value(&Key::Client(ClientConfigKey::AllowHttp)).is_some_and(|value| value != "false");
+    match endpoint.to_ascii_lowercase().split_once("://") {
+        Some(("https", _)) => Ok(builder),
+        // Plain HTTP must also work on a system without CA certificates.
+        Some(("http", _)) if allows_http && value(&Key::AccessKeyId).is_some() => {
+            Ok(builder.with_config(Key::Client(ClientConfigKey::NoSystemCertificates), "true"))
+        }
+        Some(("http", _)) if allows_http => Ok(builder),
+        _ => {
+            Err("AWS_ENDPOINT_URL must start with https://, or with http:// if AWS_ALLOW_HTTP is true"
+                .to_owned())
+        }
+    }
+}
+
+/// An object that is being written. Dropping it aborts its multipart upload.
+pub(super) struct PartialObject {
+    bucket: Bucket,
+    upload: Option<Box<dyn MultipartUpload>>,
+}
+
+impl PartialObject {
+    pub(super) fn new(bucket: Bucket) -> PartialObject {
+        PartialObject { bucket, upload: None }
+    }
+
+    pub(super) async fn append(&mut self, name: &str, part: Vec<u8>, is_last: bool) -> io::Result<()> {
+        let (client, key) = (&self.bucket.client, self.bucket.key(name)?);
+        let upload = match self.upload.take() {
+            Some(upload) => upload,
+            None if is_last => return with_timeout(client.put(&key, part.into())).await.map(drop),
+            None => with_timeout(client.put_multipart(&key)).await?,
+        };
+        let upload = self.upload.insert(upload);
+        with_timeout(upload.put_part(part.into())).await?;
+        if is_last {
+            with_timeout(upload.complete()).await?;
+            self.upload = None;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for PartialObject {
+    fn drop(&mut self) {
+        if let (Some(mut upload), Ok(runtime)) = (self.upload.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn(async move { with_timeout(upload.abort()).await });
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Deleting old files.
+
+use std::fs::File;
+use std::time::SystemTime;
+
+use proptest::collection::vec;
+use proptest::proptest;
+
+use super::*;
+
+/// Checks that every remaining base keeps its segments, and that a writer deletes only its own past.
+fn check_expiry(before: &Catalog, history: History, keep: usize) {
+    let (bases, segments) = before.expired(history, keep).expect("one cluster");
+    let mut after = before.clone();
+    after.bases.retain(|base| !bases.contains(&base));
+    after.segments.retain(|segment| !segments.contains(&segment.name));
+    for base in &after.bases {
+        assert_eq!(after.segments_after(base), before.segments_after(base));
+    }
+    assert_eq!(after.plan(Some(history.epoch)), before.plan(Some(history.epoch)));
+    assert_eq!(after.plan(None), before.plan(None));
+
+    let is_forked = matches!(before.plan(None), Err(Error::Forked { .. }));
+    let is_own = |revision: &u64| {
+        let epoch = before.epoch_at(*revision);
+        epoch == history.epoch || (epoch < history.epoch && !is_forked)
+    };
+    assert!(
+        bases.iter().all(|base| is_own(&base.revision())) && segments.iter().all(|name| is_own(&name.last))
+    );
+    let kept: Vec<u64> = after.bases.iter().map(crate::Base::revision).filter(is_own).collect();
+    assert_eq!(kept.len(), keep.min(kept.len() + bases.len()));
+    assert!(
+        after.segments.iter().map(|segment| segment.name.last).filter(is_own).all(|last| last >= kept[0])
+    );
+}
+
+proptest! {
+    #![proptest_config(seeded())]
+
+    #[test]
+    fn kept_backups_keep_their_segments_across_gaps_recoveries_and_forks(
+        steps in vec((0..10_u8, 0..4_u64), 0..30),
+        keep in 1..5_usize,
+    ) {
+        let (test, mut log, mut revision) = (TestArchive::new(), Log::new(ORIGINAL, 100), 0);
+        let mut histories = vec![ORIGINAL];
+        for (step, count) in [(1, 1)].into_iter().chain(steps) {
+            if step == 0 {
+                let history = History { epoch: log.history.epoch + 1_000, kept: revision - count / 3, ..ORIGINAL };
+                (log, revision) = (Log::new(history, 100), history.epoch + 1);
+                histories.push(history);
+            }
+            revision += count;
+            if step < 4 {
+                test.base(revision);
+            }
+            test.segment(&log, if step < 2 { revision } else { revision - count }, revision);
+        }
+        for history in histories {
+            check_expiry(&test.catalog(), history, keep);
+        }
+    }
+}
+
+#[test]
+fn other_files_and_the_segments_of_a_manual_backup_stay() -> std::io::Result<()> {
+    let (test, log) = (TestArchive::new(), Log::new(ORIGINAL, 9));
+    let expired = [test.base(1), test.segment(&log, 1, 3), ".revoq-partial-old".to_owned()];
+    File::create(test.path(&expired[2]))?.set_modified(SystemTime::UNIX_EPOCH)?;
+    test.write("before-upgrade.backup", &test.take(&test.base(4)));
+    let mut kept = vec![test.segment(&log, 3, 6), test.segment(&log, 6, 9), test.base(9)];
+    kept.push("before-upgrade.backup".to_owned());
+    std::fs::create_dir(test.path("old.backup"))?;
+    let nested = format!("old.backup/{}", expired[1]);
+    for name in ["notes", "db.backup", "1.segment", "._x.backup", ".revoq-partial-new", nested.as_str()] {
+        test.write(name, b"other");
+        kept.push(name.to_owned());
+    }
+
+    let foreign = test.runtime.block_on(test.archive.prune(History { cluster: ClusterId(2), ..ORIGINAL }, 1));
+    assert!(matches!(foreign, Err(Error::Foreign { .. })) && test.path(&expired[0]).exists());
+    test.runtime.block_on(test.archive.prune(ORIGINAL, 1)).expect("prunes");
+    assert_eq!(expired.iter().find(|name| test.path(name).exists()), None);
+    assert_eq!(kept.iter().find(|name| !test.path(name).exists()), None);
+    assert_eq!(test.restore(None), Ok(log.expected(9, 9)));
+    Ok(())
+}
+
+#[test]
+fn a_base_without_a_segment_displaces_no_other() {
+    let test = TestArchive::new();
+    test.base(1);
+    test.segment(&Log::new(ORIGINAL, 3), 1, 3);
+    test.base(50);
+    assert_eq!(test.catalog().expired(ORIGINAL, 1), Ok((Vec::new(), Vec::new())));
+}
