@@ -24,12 +24,14 @@ const EDGES: &[(&str, &[&str])] = &[
     ("revoq-process", &["revoq-proto"]),
     ("revoq-proto", &["revoq-credentials"]),
     ("revoq-consensus", &["revoq-proto", "revoq-rows"]),
+    ("revoq-archive", &["revoq-credentials", "revoq-proto", "revoq-rows"]),
     ("revoq-pki", &["revoq-credentials", "revoq-proto", "revoq-rows", "revoq-state"]),
     ("revoq-api", &["revoq-credentials", "revoq-proto", "revoq-rows"]),
     (
         "revoq-replica",
         &[
             "revoq-api",
+            "revoq-archive",
             "revoq-consensus",
             "revoq-credentials",
             "revoq-lease",
@@ -45,6 +47,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "revoq-operations",
         &[
             "revoq-api",
+            "revoq-archive",
             "revoq-consensus",
             "revoq-credentials",
             "revoq-lease",
@@ -62,6 +65,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "revoq-control",
         &[
             "revoq-api",
+            "revoq-archive",
             "revoq-consensus",
             "revoq-credentials",
             "revoq-operations",
@@ -74,7 +78,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "revoq-web",
         ],
     ),
-    ("revoq-admin", &["revoq-api", "revoq-credentials", "revoq-process", "revoq-proto"]),
+    ("revoq-admin", &["revoq-api", "revoq-archive", "revoq-credentials", "revoq-process", "revoq-proto"]),
     (
         "revoq-broker",
         &[
@@ -99,6 +103,7 @@ const OUTERMOST: &[&str] = &["revoq-benches", "revoq-simulation", "revoq-tests"]
 
 /// Libraries that only the listed crates, and those in [`OUTERMOST`], may use.
 const RESTRICTED_LIBRARIES: &[(&str, &[&str])] = &[
+    ("object_store", &["revoq-archive"]),
     ("openraft", &["revoq-consensus"]),
     ("reqwest", &["revoq-replica"]),
     ("rocksdb", &["revoq-consensus"]),

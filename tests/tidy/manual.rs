@@ -54,7 +54,8 @@ fn every_metric_is_documented() {
     let manual = manual();
     let sources = ["broker-node/broker/src/metrics.rs", "control-plane/control/src/metrics.rs"];
     let counters = ["control-plane/operations/src/metrics.rs", "control-plane/replica/src/counts/mod.rs"];
-    for source in sources.into_iter().chain(counters) {
+    for source in sources.into_iter().chain(counters).chain(["control-plane/control/src/archive_metrics.rs"])
+    {
         let text = read(&root().join(source));
         let text = text.split_once("#[cfg(test)]").map_or(text.as_str(), |(code, _)| code);
         let is_name =

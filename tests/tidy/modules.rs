@@ -17,7 +17,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("error", &[]),
     ("scram", &[]),
     ("config", &["error", "scram"]),
-    ("identity", &["config", "error"]),
+    ("identity", &["clock", "config", "error"]),
     ("access", &["batcher", "cache", "clock", "config"]),
     ("metrics", &["access"]),
     ("overload", &["clock", "metrics"]),

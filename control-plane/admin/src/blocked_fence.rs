@@ -27,10 +27,12 @@ pub(crate) fn explain(update: &FenceUpdate, now: SystemTime) -> Option<String> {
     let Some(example) = waiting.iter().map(|line| line.node).find(|node| *node != UNKNOWN_BROKERS.0) else {
         return (!waiting.is_empty()).then(|| text + "The change is committed.");
     };
+    let closed = recovery_advice(update)
+        .map_or("", |_| "- if the cluster is still closed, run `revoqctl cluster open`\n  ");
     let _ = write!(
         text,
         "The change is committed. To end the wait sooner:\n  \
-         - if the node is unreachable, restore its connection to the replicas\n  \
+         {closed}- if the node is unreachable, restore its connection to the replicas\n  \
          - if it crashed, restart it with its runtime_directory\n  \
          - if you know that it is not running, a cluster administrator can run `revoqctl node declare-dead {example}`"
     );

@@ -82,7 +82,7 @@ impl ContextsFile {
                 place: format!("context {name:?}"),
                 reason: format!("no such context or bundle file; known contexts: {known}"),
                 remedy: "add it with `revoqctl context add NAME BUNDLE`, or use a bundle directly with \
-                         `--context path/to/administrator.toml`"
+                         `--context path/to/administrator.toml`, or a data directory with `--context ./DIRECTORY`"
                     .to_owned(),
             }
         })
@@ -139,6 +139,13 @@ struct ReplicaNodeFile {
 /// has full access.
 fn read_data_directory(directory: &Path) -> Result<Bundle, Error> {
     let read = |name: &str| files::read_text(&directory.join(name));
+    if matches!(directory.join("node.toml").try_exists(), Ok(false)) && directory.join("founding").exists() {
+        return Err(Error::Context {
+            place: directory.display().to_string(),
+            reason: "this replica has not finished its bootstrap or restore".to_owned(),
+            remedy: "check the replica's log for its progress or an error".to_owned(),
+        });
+    }
     let member: ReplicaNodeFile = input::toml(&read("node.toml")?).map_err(|reason| Error::Context {
         place: directory.join("node.toml").display().to_string(),
         reason,
@@ -152,7 +159,8 @@ fn read_data_directory(directory: &Path) -> Result<Bundle, Error> {
         key: read("key.pem")?,
     };
     bundle.check().map_err(|error| invalid_bundle(directory.display().to_string(), &error))?;
-    Ok(bundle)
+    // This context must work after the cluster authority has expired.
+    Ok(Bundle { authority: bundle.identity().trusting_issuer().authority_pem, ..bundle })
 }
 
 fn checked(name: String, bundle: Bundle) -> Result<(String, Bundle), Error> {

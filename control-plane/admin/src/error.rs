@@ -41,7 +41,7 @@ Exit codes:
   4  refused: an illegal state transition, a name conflict or a limit
   5  permission denied: insufficient role, or an expired or removed certificate
   6  unavailable: no replica responded or there is no quorum; nothing was changed
-  7  unconfirmed: the change is committed, but not confirmed on every broker node
+  7  unconfirmed: the change is committed, but not confirmed on every broker node or in the archive
   8  unknown: the change may have been made; check before you retry
   9  the audit log failed verification";
 
@@ -72,6 +72,9 @@ pub enum Error {
         /// The underlying error.
         source: std::io::Error,
     },
+    /// A segment in a backup directory cannot be read or written.
+    #[error(transparent)]
+    Segments(#[from] revoq_archive::Error),
     /// An invalid policy file.
     #[error("{}: {problem}", path.display())]
     Policy {
@@ -162,6 +165,14 @@ pub enum Error {
         /// The error from following the fence.
         status: Box<Status>,
     },
+    /// The change is committed, but `--archived` got no confirmation.
+    #[error("revision {revision} is committed, but not confirmed as archived: {obstacle}")]
+    NotArchived {
+        /// The revision of the change.
+        revision: u64,
+        /// The last known cause.
+        obstacle: String,
+    },
     /// A drained node still had sessions when `--wait` timed out.
     #[error("{node} is drained, but still has sessions")]
     DrainTimeout {
@@ -216,9 +227,10 @@ impl Error {
             Error::Unconfirmed { .. } | Error::FenceUnavailable { .. } | Error::DrainTimeout { .. } => {
                 exit::UNCONFIRMED
             }
+            Error::NotArchived { .. } => exit::UNCONFIRMED,
             Error::Audit(_) => exit::AUDIT,
             Error::Declined | Error::ImportRefused(_) => exit::REFUSED,
-            Error::Output(_) => exit::FAILURE,
+            Error::Output(_) | Error::Segments(_) => exit::FAILURE,
         }
     }
 
@@ -233,6 +245,12 @@ impl Error {
                 return Some(format!(
                     "keep waiting with `revoqctl cluster fence {revision}`, or find unreachable nodes with \
                      `revoqctl cluster nodes`"
+                ));
+            }
+            Error::NotArchived { revision, .. } => {
+                return Some(format!(
+                    "a cluster administrator sees the state of the archive in `revoqctl cluster status`; wait again \
+                     with `revoqctl cluster fence {revision} --archived`"
                 ));
             }
             Error::Import { .. } | Error::BulkInterrupted { .. } => {
@@ -280,6 +298,11 @@ fn refusal_remedy(status: &Status) -> Option<String> {
         Code::Unavailable if status.message().contains("invalid peer certificate: BadSignature") => Some(
             "nothing was changed; check that the context belongs to this cluster or, if you use \
              REVOQ_CONTROL_SECRET, that it is the replicas' current secret",
+        ),
+        Code::Unavailable if status.message().contains("invalid peer certificate") => Some(
+            "nothing was changed; check this machine's clock, and that the context belongs to this cluster. If the \
+             cluster authority was renewed, ask for a new bundle: `revoqctl administrator reissue NAME`. If it has \
+             expired, use a replica's data directory as the context",
         ),
         code => status_remedy(code),
     };

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use crate::api::{ControlPlaneClient, is_transient};
+use crate::archived::{self, ArchiveTarget};
 use crate::blocked_fence;
 use crate::error::Error;
 use crate::output::rows_with;
@@ -29,6 +30,9 @@ pub struct WaitArgs {
     /// with code 7
     #[arg(long)]
     pub wait: bool,
+    /// Also wait until the change is in the continuous archive, without a limit unless --wait-timeout is given
+    #[arg(long, requires = "wait")]
+    pub archived: bool,
     /// Wait at most this long [default: until each node's lease and grace period have expired]
     #[arg(long, value_name = "DURATION", requires = "wait", value_parser = parse::duration)]
     pub wait_timeout: Option<Duration>,
@@ -43,11 +47,32 @@ impl WaitArgs {
         if !self.wait {
             return Ok(None);
         }
-        match wait(api, revision, self.wait_timeout).await {
+        match self.confirm(api, revision, ArchiveTarget::Command).await {
             Ok(fence) => Ok(Some(fence)),
             Err(Error::Status(status)) => Err(Error::FenceUnavailable { revision, status }),
             Err(error) => Err(error),
         }
+    }
+
+    /// Waits for the fence, and then for the archive if `--archived` is given.
+    pub(crate) async fn confirm(
+        &self,
+        api: &ControlPlaneClient,
+        revision: u64,
+        target: ArchiveTarget,
+    ) -> Result<Fence, Error> {
+        let started = Instant::now();
+        let mut fence = wait(api, revision, self.wait_timeout).await?;
+        if self.archived {
+            let left = self.wait_timeout.map(|limit| limit.saturating_sub(started.elapsed()));
+            fence.archive = Some(Box::pin(archived::wait(api, revision, target, left)).await);
+            if !fence.effective && archived::require(fence.archive.as_ref()).is_err() {
+                // The command's error will name only the broker nodes.
+                let text = "The archive has not confirmed the change: add --archived when you wait again.";
+                ProgressIndicator::spinner("").note(text);
+            }
+        }
+        Ok(fence)
     }
 }
 
@@ -147,10 +172,10 @@ pub(crate) fn rows_of_batches(fence: &Fence) -> String {
     rows_with(&fence.nodes, &["node", "name", "state", "revision", "confirmed_micros", "until"])
 }
 
-/// Fails with exit code 7 if the fence shows that the change is not effective everywhere.
+/// Fails with exit code 7 if the fence shows that the change is not effective everywhere, or not archived.
 ///
 /// # Errors
-/// [`Error::Unconfirmed`].
+/// [`Error::Unconfirmed`], [`Error::NotArchived`].
 pub fn require_effective(fence: Option<&Fence>) -> Result<(), Error> {
     match fence {
         Some(fence) if !fence.effective => Err(Error::Unconfirmed {
@@ -158,6 +183,6 @@ pub fn require_effective(fence: Option<&Fence>) -> Result<(), Error> {
             unconfirmed: fence.unsettled(),
             nodes: fence.nodes.len(),
         }),
-        _ => Ok(()),
+        _ => archived::require(fence.and_then(|fence| fence.archive.as_ref())),
     }
 }

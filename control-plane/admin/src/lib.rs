@@ -6,6 +6,7 @@
 
 pub mod api;
 pub mod app;
+mod archived;
 mod blocked_fence;
 pub mod bulk_list;
 pub mod cli;

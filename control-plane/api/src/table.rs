@@ -37,6 +37,10 @@ macro_rules! for_each_operation {
                 rpc RecoverMessages as RecoverMessages(RecoverMessagesRequest) -> RecoverMessagesResponse
                     [Administrator, Cluster] dry_run;
             }
+            Restores {
+                rpc Open as OpenCluster(OpenClusterRequest) -> OpenClusterResponse
+                    [Administrator, Cluster] dry_run;
+            }
             Upgrades {
                 rpc Finalize as FinalizeUpgrade(FinalizeUpgradeRequest) -> ChangeResponse
                     [Administrator, Cluster];
@@ -46,6 +50,20 @@ macro_rules! for_each_operation {
                     [Auditor, Cluster, GET "/keys"];
                 rpc Rotate as RotateKey(RotateKeyRequest) -> ChangeResponse
                     [Administrator, Cluster, POST "/keys/rotate"];
+            }
+            ClusterAuthority {
+                rpc Show as ShowClusterAuthority(ShowClusterAuthorityRequest) -> ClusterAuthorityStatus
+                    [Auditor, Cluster, GET "/cluster-authority"];
+                rpc Renew as RenewClusterAuthority(RenewClusterAuthorityRequest) -> ClusterAuthorityStatus
+                    [Administrator, Cluster, POST "/cluster-authority/renew"];
+                rpc Retire as RetireClusterAuthority(RetireClusterAuthorityRequest) -> ClusterAuthorityStatus
+                    [Administrator, Cluster, POST "/cluster-authority/retire"];
+            }
+            Archiving {
+                rpc Show as ShowArchive(ShowArchiveRequest) -> ArchiveStatus
+                    [Auditor, Cluster, GET "/status"];
+                rpc Wait as WaitArchived(WaitArchivedRequest) -> WaitArchivedResponse
+                    [Auditor, Visible, GET "/archived/{revision}"];
             }
             Nodes {
                 rpc Drain as DrainNode(DrainNodeRequest) -> DrainNodeResponse
@@ -296,6 +314,10 @@ macro_rules! for_each_operation {
                 rpc ReissueAdministrator as ReissueAdministrator(ReissueAdministratorRequest)
                     -> IssueAdministratorResponse
                     [Administrator, Visible, POST "/administrators/{name}/reissue"];
+            }
+            Segments {
+                stream Take as TakeSegments(TakeSegmentsRequest) -> SegmentPart
+                    [Administrator, Cluster];
             }
             Backups {
                 rpc Replay as Replay(ReplayRequest) -> ReplayResponse

@@ -64,6 +64,9 @@ pub struct Config {
     ///
     /// For a lagging follower, the leader retains up to half the size of the state instead.
     pub log_bytes_max: Option<u64>,
+    /// The size limit of the [journal](crate::Group::journal) in bytes. `None` derives it from the size of the
+    /// disk.
+    pub journal_bytes_max: Option<u64>,
     /// The size of the largest command that the group accepts, in bytes. At most [`COMMAND_SIZE_MAX`].
     pub command_size_max: usize,
     /// The number of recent indexes whose changes [`crate::Group::changes`] can return.
@@ -86,6 +89,7 @@ impl Config {
             compare: Duration::from_secs(1),
             snapshot_logs: 20_000,
             log_bytes_max: None,
+            journal_bytes_max: None,
             command_size_max: COMMAND_SIZE_PORTABLE,
             changes_kept: 100_000,
             features: Arc::default(),

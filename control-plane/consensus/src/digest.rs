@@ -1,57 +1,12 @@
 //! The state digest: a hash chain over every write to the state.
 use std::collections::VecDeque;
 
-use aws_lc_rs::digest::{Context, SHA256};
-use revoq_rows::Write;
-
-/// Replicas with the same digest at the same index have the same state.
-pub(crate) type Digest = [u8; 32];
+pub(crate) use revoq_rows::Digest;
+use revoq_rows::{EntryHasher, Write};
 
 /// Returns the digest after the entry at `index` has written `writes` and its change row.
 pub(crate) fn advance(previous: &Digest, index: u64, writes: &[Write], change: Option<&[u8]>) -> Digest {
-    let mut hash =
-        FieldHasher { context: Context::new(&SHA256), staged: Vec::with_capacity(STAGED_BYTES_MAX) };
-    hash.staged.extend_from_slice(previous);
-    hash.staged.extend_from_slice(&index.to_be_bytes());
-    for write in writes {
-        match write {
-            Write::Put(key, value) => {
-                hash.field(b'p', key);
-                hash.field(b'v', value);
-            }
-            Write::Delete(key) | Write::DeleteOnce(key) => hash.field(b'd', key),
-        }
-    }
-    if let Some(change) = change {
-        hash.field(b'c', change);
-    }
-    hash.context.update(&hash.staged);
-    hash.context.finish().as_ref().try_into().expect("a SHA-256 digest has 32 bytes")
-}
-
-const STAGED_BYTES_MAX: usize = 4096;
-/// The size of a field's kind and length.
-const HEADER_BYTES: usize = 9;
-
-/// Collects small fields, because SHA-256 is faster on many blocks at a time.
-struct FieldHasher {
-    context: Context,
-    /// The bytes that `context` has not seen yet. There is always room for another header.
-    staged: Vec<u8>,
-}
-
-impl FieldHasher {
-    fn field(&mut self, kind: u8, bytes: &[u8]) {
-        self.staged.push(kind);
-        self.staged.extend_from_slice(&(bytes.len() as u64).to_be_bytes());
-        if self.staged.len() + bytes.len() + HEADER_BYTES <= STAGED_BYTES_MAX {
-            self.staged.extend_from_slice(bytes);
-        } else {
-            self.context.update(&self.staged);
-            self.context.update(bytes);
-            self.staged.clear();
-        }
-    }
+    EntryHasher::new(previous, index).finish_with(writes, change)
 }
 
 /// Formats the first 8 bytes of a digest as hex, for messages.

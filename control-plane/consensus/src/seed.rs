@@ -7,7 +7,6 @@ use revoq_rows::Write;
 use rocksdb::WriteBatch;
 
 use crate::Error;
-use crate::config::BATCH_BYTES_MAX;
 use crate::digest;
 use crate::log::LogStore;
 use crate::reader::StateReader;
@@ -18,6 +17,8 @@ use crate::types::{LogId, Membership, Vote, io_error, single_member};
 
 /// The term of the initial state. The first leader is elected in a later term.
 const TERM: u64 = 1;
+/// Rows are written in batches of this size, which fit in a write buffer.
+const BATCH_BYTES: usize = 1024 * 1024;
 
 /// The initial parameters of a seeded group.
 #[derive(Debug)]
@@ -46,39 +47,76 @@ impl Store {
         rows: impl IntoIterator<Item = Result<(Vec<u8>, Vec<u8>), E>>,
         begin: impl FnOnce(&StateReader) -> Result<Beginning, E>,
     ) -> Result<(), E> {
-        let store = Arc::new(self.group(group)?);
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        for row in rows {
-            let (key, value) = row?;
-            bytes += key.len() + value.len();
-            batch.push(Write::Put(key, value));
-            if bytes > BATCH_BYTES_MAX {
-                put(&store, std::mem::take(&mut batch), None).map_err(Error::from)?;
+        let seed = self.begin_seed(group)?;
+        seed.write(rows.into_iter().map(|row| row.map(|(key, value)| Write::Put(key, value)))).await?;
+        let beginning = begin(&seed.reader()?)?;
+        Ok(seed.finish(beginning).await?)
+    }
+
+    /// Like [`Store::seed`], in steps.
+    ///
+    /// # Errors
+    /// This and every method of [`Seed`] fail if the store cannot be read or written. It must then be deleted.
+    pub fn begin_seed(&self, group: u32) -> Result<Seed, Error> {
+        Ok(Seed { store: Arc::new(self.group(group)?) })
+    }
+}
+
+/// The state of a group whose log is about to begin.
+pub struct Seed {
+    pub(crate) store: Arc<GroupStore>,
+}
+
+impl Seed {
+    /// Applies `writes` in order, up to the first error.
+    pub async fn write<E: From<Error>>(
+        &self,
+        writes: impl Iterator<Item = Result<Write, E>>,
+    ) -> Result<(), E> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for write in writes {
+            let write = write?;
+            bytes += match &write {
+                Write::Put(key, value) => key.len() + value.len(),
+                Write::Delete(key) | Write::DeleteOnce(key) => key.len(),
+            };
+            batch.push(write);
+            if bytes > BATCH_BYTES {
+                put(&self.store, std::mem::take(&mut batch), None).map_err(Error::from)?;
                 bytes = 0;
                 // Seeding gigabytes takes minutes, so give the caller a chance to cancel.
                 tokio::task::yield_now().await;
             }
         }
-        put(&store, batch, None).map_err(Error::from)?;
-        let beginning = begin(&StateReader::new(&store).map_err(Error::from)?)?;
-        Ok(finish(store, beginning).await?)
+        Ok(put(&self.store, batch, None).map_err(Error::from)?)
     }
-}
 
-/// Writes the final changes and the state's metadata, and an empty log that ends at the same index.
-async fn finish(store: Arc<GroupStore>, beginning: Beginning) -> Result<(), Error> {
-    let Beginning { index, node, address, writes } = beginning;
-    let log_id = LogId::new_term_index(TERM, index);
-    let membership = Membership::new(Some(log_id), single_member(node, &address));
-    // Other replicas receive this digest in the snapshot.
-    let digest = digest::advance(&digest::Digest::default(), index, &writes, None);
-    let state_meta = StateMachineMetadata { applied: Some(log_id), digest, changes_floor: index };
-    put(&store, writes, Some((&state_meta, &membership)))?;
-    let mut log = LogStore::open(store)?;
-    log.save_vote(&Vote::new(TERM, node)).await?;
-    log.purge(log_id).await?;
-    Ok(())
+    /// Records the index and digest that these rows had in the group from which they were copied.
+    pub fn set_origin(&self, index: u64, digest: digest::Digest) -> Result<(), Error> {
+        let applied = Some(LogId::new_term_index(TERM, index));
+        let state_meta = StateMachineMetadata { applied, digest, changes_floor: index };
+        Ok(put(&self.store, Vec::new(), Some((&state_meta, &Membership::default())))?)
+    }
+
+    /// Returns the rows written so far.
+    pub fn reader(&self) -> Result<StateReader, Error> {
+        Ok(StateReader::new(&self.store)?)
+    }
+
+    /// Writes the final changes and the state's metadata, and an empty log that ends at the same index.
+    pub async fn finish(self, beginning: Beginning) -> Result<(), Error> {
+        let Beginning { index, node, address, writes } = beginning;
+        let log_id = LogId::new_term_index(TERM, index);
+        let membership = Membership::new(Some(log_id), single_member(node, &address));
+        // Other replicas receive this digest in the snapshot.
+        let digest = digest::advance(&digest::Digest::default(), index, &writes, None);
+        let state_meta = StateMachineMetadata { applied: Some(log_id), digest, changes_floor: index };
+        put(&self.store, writes, Some((&state_meta, &membership)))?;
+        let mut log = LogStore::open(self.store)?;
+        log.save_vote(&Vote::new(TERM, node)).await?;
+        log.purge(log_id).await?;
+        Ok(())
+    }
 }
 
 fn put(

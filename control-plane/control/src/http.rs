@@ -133,6 +133,7 @@ async fn metrics(State(pages): State<HttpState>) -> impl IntoResponse {
     let status = pages.plane.state.group.status();
     pages.metrics.storage.update(&pages.plane);
     let gauges = &pages.metrics.gauges;
+    gauges.archive.update(&pages.plane);
     gauges.keys.update(&pages.plane.cluster);
     let count = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     gauges.leader.set(i64::from(status.leader == Some(status.node)));

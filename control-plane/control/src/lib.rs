@@ -7,6 +7,7 @@
 //!
 //! [`Replica`] is the composition root.
 
+mod archive_metrics;
 mod catch_up;
 mod config;
 mod discovery;
@@ -20,19 +21,24 @@ mod metrics;
 #[cfg(test)]
 mod released_api_test;
 mod replica;
+mod restore;
 mod revocation;
 mod storage_metrics;
 mod tls;
 mod web;
 
-pub use config::{Args, Config, ENVIRONMENT_PREFIX, Limits, ServerFiles, Timings};
+pub use config::{
+    Args, Config, ENVIRONMENT_PREFIX, ExtendedArgs, ExtendedConfig, Limits, ServerFiles, Timings,
+};
 pub use replica::Replica;
+pub use restore::verify_archive;
 pub use revoq_consensus::Status;
 pub use revoq_credentials::NodeKind;
 pub use revoq_pki::Error as SealError;
 pub use revoq_pki::{KEY_ENCRYPTION_KEY_LEN, KeyEncryptionKey, Seal, fresh_ticket_keys, open_ticket_keys};
 pub use revoq_replica::Error;
 pub use revoq_replica::clock::Clock;
+pub use revoq_replica::cluster::backup::Verification;
 pub use revoq_replica::cluster::bootstrap::Roster;
 pub use revoq_replica::cluster::join::Join;
 pub use revoq_replica::message_log::MessageLog;

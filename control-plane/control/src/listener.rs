@@ -12,6 +12,7 @@ use revoq_pki::PeerCertificate;
 use revoq_proto::open_files;
 use revoq_proto::open_files::Peer;
 use revoq_replica::counts::LimitKind;
+use revoq_replica::peers::ReplicaIdentity;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -199,6 +200,15 @@ impl TlsConnection {
             abort.run_until_cancelled(event).await;
             drop(guard);
         });
+    }
+
+    /// Aborts the connection once the authority of its client certificate is retired.
+    pub(crate) fn abort_when_distrusted(&self, identity: &ReplicaIdentity) {
+        if let Some(chain) = self.stream.get_ref().1.peer_certificates() {
+            self.abort_after(
+                identity.clone().until_distrusted(chain.iter().map(|der| der.to_vec()).collect()),
+            );
+        }
     }
 
     /// Registers the socket with the current runtime, and gives it a read buffer. Call it at most once. The

@@ -1,11 +1,12 @@
 //! `revoq-control`: one replica of the control plane.
 
+use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use revoq_control::{Args, Config, Replica};
+use revoq_control::{ExtendedArgs, ExtendedConfig, Replica, verify_archive};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -17,7 +18,7 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let args = Args::try_parse()
+    let args = ExtendedArgs::try_parse()
         .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
     match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
@@ -29,7 +30,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(args: &Args) -> Result<()> {
+fn run(args: &ExtendedArgs) -> Result<()> {
     let runtime = Runtime::new()?;
     let ended = runtime.block_on(serve(args));
     // A pending DNS lookup cannot be cancelled.
@@ -37,14 +38,24 @@ fn run(args: &Args) -> Result<()> {
     ended
 }
 
-async fn serve(args: &Args) -> Result<()> {
-    revoq_process::logging::init(&args.log_filter()).context("--log")?;
-    let config = Config::load(args)?;
-    let broker_wait = config.timings.broker_wait;
+async fn serve(args: &ExtendedArgs) -> Result<()> {
+    revoq_process::logging::init(&args.base.log_filter()).context("--log")?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    if let Some(location) = &args.verify_archive {
+        let config = ExtendedConfig::load_partial(args)?;
+        // Cancelling it deletes the temporary directory.
+        let verified = tokio::select! {
+            verified = verify_archive(location, &config) => Some(verified?),
+            _ = terminate.recv() => None,
+            _ = interrupt.recv() => None,
+        };
+        return Ok(writeln!(std::io::stdout(), "{}", verified.context("the verification was interrupted")?)?);
+    }
+    let config = ExtendedConfig::load(args)?;
+    let broker_wait = config.timings.broker_wait;
     let replica = tokio::select! {
-        started = Replica::start(config) => started?,
+        started = Replica::start_extended(config) => started?,
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };

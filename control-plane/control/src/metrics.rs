@@ -14,6 +14,7 @@ use revoq_operations::OperationMetrics;
 use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey};
 use revoq_replica::counts::ReplicaCounters;
 
+use crate::archive_metrics::ArchiveMetrics;
 use crate::expiry_metrics::ExpiryMetrics;
 use crate::key_metrics::KeyMetrics;
 use crate::storage_metrics::StorageMetrics;
@@ -67,6 +68,7 @@ pub(crate) struct ReplicaGauges {
     pub(crate) clock_skew: Gauge<f64, AtomicU64>,
     pub(crate) audit_entries: Gauge<i64, AtomicI64>,
     pub(crate) expiry: ExpiryMetrics,
+    pub(crate) archive: ArchiveMetrics,
     pub(crate) keys: KeyMetrics,
 }
 
@@ -96,6 +98,7 @@ impl Metrics {
         counts.register(&mut registry);
         let gauges = ReplicaGauges::default();
         gauges.expiry.register(&mut registry);
+        gauges.archive.register(&mut registry);
         gauges.keys.register(&mut registry);
         for (name, help, gauge) in [
             ("leader", "1 on the leader", &gauges.leader),

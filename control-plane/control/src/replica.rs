@@ -34,7 +34,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::{Config, ExtendedConfig};
 use crate::discovery::{DiscoveryOutcome, DiscoveryService, MembershipState, discover};
 use crate::grpc::{self, GrpcAccess, GrpcServices};
 use crate::health::ReplicaHealth;
@@ -86,6 +86,11 @@ impl Replica {
     /// If the directory is empty, this bootstraps a cluster or joins the configured one before it returns. A
     /// replica of an existing cluster may find its leader later.
     pub async fn start(config: Config) -> Result<Replica, Error> {
+        Replica::start_extended(config.into()).await
+    }
+
+    /// Like [`Replica::start`], with the complete configuration.
+    pub async fn start_extended(config: ExtendedConfig) -> Result<Replica, Error> {
         config.check()?;
         let open_files_max = revoq_proto::open_files::raise_limit();
         let data = DataDirectory::open(&config.data)?;
@@ -105,8 +110,7 @@ impl Replica {
         }
         let is_forced_recovery = data.is_forced_recovery_pending();
         if is_forced_recovery {
-            let group = group(&config, &startup.member);
-            Box::pin(recovery::force(&data, &group, &startup.member.address, clock.now())).await?;
+            force_recovery(&config, &data, &startup.member, &clock).await?;
         }
         let replica = Replica::run(&config, data, startup.member.clone(), clock, listener, address).await?;
         match startup.initialize {
@@ -140,7 +144,7 @@ impl Replica {
     }
 
     async fn run(
-        config: &Config,
+        config: &ExtendedConfig,
         data: DataDirectory,
         member: ReplicaMetadata,
         clock: ClusterClock,
@@ -265,7 +269,7 @@ impl Replica {
                 .await??;
         }
         self.data.end_forced_recovery()?;
-        warn!("forced recovery finished: changes that this replica never received are lost");
+        warn!("forced recovery finished: changes that neither this replica nor an archive had are lost");
         Ok(())
     }
 
@@ -327,8 +331,8 @@ impl Replica {
         self.health.unready().is_none()
     }
 
-    /// Whether the cluster was restored from a backup, and accepts no device until `revoqctl audit replay`
-    /// finishes.
+    /// Whether the cluster was restored from a backup, and accepts no device until `revoqctl cluster open` or
+    /// `revoqctl audit replay --finish`.
     pub fn awaits_replay(&self) -> bool {
         self.plane.state.stale_read().is_ok_and(|state| matches!(query::restored(&state), Ok(Some(_))))
     }
@@ -431,7 +435,7 @@ impl Replica {
 
 /// Opens the credential store, and starts the Raft groups.
 async fn start_plane(
-    config: &Config,
+    config: &ExtendedConfig,
     (data, member): (&DataDirectory, &ReplicaMetadata),
     (identity, key): (ReplicaIdentity, Arc<Keyring>),
     clock: ClusterClock,
@@ -446,6 +450,7 @@ async fn start_plane(
         data: data.clone(),
         dial: MutualTlsDialer::new(identity),
         seal: key,
+        archive: config.archive_settings()?,
         secrets: config.secret_digests(),
         upgrade_hold: crate::config::upgrade_hold(|name| std::env::var_os(name))?,
         clock,
@@ -472,7 +477,7 @@ async fn bind(config: &Config, data: &DataDirectory) -> Result<(TcpListener, Soc
 
 /// Loads the membership from the data directory, or else bootstraps or joins a cluster.
 async fn begin(
-    config: &Config,
+    config: &ExtendedConfig,
     data: &DataDirectory,
     (listener, listen): (&TcpListener, SocketAddr),
     clock: &Clock,
@@ -480,8 +485,8 @@ async fn begin(
     let address = config.advertised().map_or_else(|| listen.to_string(), str::to_owned);
     if let Some(member) = data.member()? {
         check(config, &member, &address)?;
-        if let Some(backup) = &config.restore {
-            info!(backup = %backup.display(), "`restore` is ignored, because the data directory already belongs to a cluster");
+        if let Some(backup) = crate::restore::source(config).filter(|_| !data.is_forced_recovery_pending()) {
+            info!(%backup, "`restore` is ignored, because the data directory already belongs to a cluster");
         }
         return Ok(StartupState { member, initialize: None, joined: false, is_restored: false });
     }
@@ -527,21 +532,21 @@ async fn begin(
 }
 
 async fn bootstrap_cluster(
-    config: &Config,
+    config: &ExtendedConfig,
     data: &DataDirectory,
     member: impl FnOnce(u64, String) -> ReplicaMetadata,
     clock: &Clock,
 ) -> Result<StartupState, Error> {
-    if let (Some(backup), Some(secret)) = (&config.restore, config.backup_secret()) {
+    if let Some(source) = crate::restore::source(config) {
         let member = member(0, String::new());
         let restoring = Box::pin(restore(
             (config.replicas.as_ref(), MemoryBudget::of(config.limits.memory)),
-            (backup, secret),
+            &source,
             data,
             member,
             clock.now(),
         ));
-        let member = with_health_page(config, format!("restoring {}", backup.display()), restoring).await?;
+        let member = with_health_page(config, format!("restoring {source}"), restoring).await?;
         return Ok(StartupState { member, initialize: None, joined: false, is_restored: true });
     }
     let new_cluster = bootstrap::create_cluster(
@@ -552,6 +557,18 @@ async fn bootstrap_cluster(
     )?;
     let (member, initialize) = (new_cluster.member, Some(new_cluster.initialize));
     Ok(StartupState { member, initialize, joined: false, is_restored: false })
+}
+
+async fn force_recovery(
+    config: &ExtendedConfig,
+    data: &DataDirectory,
+    member: &ReplicaMetadata,
+    clock: &ClusterClock,
+) -> Result<(), Error> {
+    let (group, archives) = (group(config, member), crate::restore::recovery_archives(config));
+    let archives = (archives.as_slice(), MemoryBudget::of(config.limits.memory));
+    let recovering = Box::pin(recovery::force(data, &group, &member.address, clock.now(), archives));
+    with_health_page(config, "recovering from the loss of a majority".to_owned(), recovering).await
 }
 
 /// Runs `work` while `/healthz` responds, so that a liveness probe does not kill a replica that takes
@@ -617,7 +634,7 @@ fn check(config: &Config, member: &ReplicaMetadata, address: &str) -> Result<(),
     Ok(())
 }
 
-fn group(config: &Config, member: &ReplicaMetadata) -> revoq_consensus::Config {
+fn group(config: &ExtendedConfig, member: &ReplicaMetadata) -> revoq_consensus::Config {
     revoq_consensus::Config {
         heartbeat: config.timings.heartbeat,
         election_min: config.timings.election_min,
@@ -625,6 +642,7 @@ fn group(config: &Config, member: &ReplicaMetadata) -> revoq_consensus::Config {
         compare: config.timings.compare,
         snapshot_logs: config.limits.snapshot_logs,
         log_bytes_max: config.limits.log_bytes,
+        journal_bytes_max: config.journal_bytes,
         changes_kept: config.limits.changes_kept,
         features: Arc::new(Features::new(features::known())),
         ..revoq_consensus::Config::new(member.node, GROUP)

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::x509;
-use revoq_pki::SecretServerKey;
+use revoq_pki::signer::ClusterRole;
+use revoq_pki::{PeerCertificate, SecretServerKey};
 use revoq_proto::pem;
 use revoq_proto::secret::Sharers;
 use revoq_replica::Error;
 use revoq_replica::peers::ReplicaIdentity;
 use revoq_replica::state::cluster_clock::ClusterClock;
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
@@ -32,7 +33,7 @@ pub(crate) fn server(
 ) -> Result<ServerConfig, Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let identity = replica.current();
-    let verifier = PeerVerifier::new(&identity.authority_pem, &provider)?;
+    let verifier = PeerVerifier { replica: replica.clone(), provider: provider.clone() };
     let chain = certificates("certificate.pem", &identity.certificates_pem)?;
     let own = CertifiedKey::from_der(chain, key(&identity.key_pem)?, &provider).map_err(tls)?;
     let shared = shared.into_iter().map(|(sharers, key)| Ok((sharers.name(), certified(key)?)));
@@ -100,7 +101,7 @@ impl ResolvesServerCert for SniCertificateResolver {
         let shared = self.shared.iter().find(|(name, _)| hello.server_name() == Some(name));
         shared.map(|(_, key)| key.clone()).or_else(|| {
             let (identity, key) = self.own.as_ref()?;
-            let chain = identity.chain().ok()?.into_iter().map(CertificateDer::from).collect();
+            let chain = identity.server_chain().ok()?.into_iter().map(CertificateDer::from).collect();
             Some(Arc::new(CertifiedKey::new(chain, key.clone())))
         })
     }
@@ -125,24 +126,23 @@ fn key(text: &str) -> Result<PrivateKeyDer<'static>, Error> {
 
 /// Accepts certificates of the cluster authority, including expired ones. Calls with an expired certificate
 /// are rejected later, so that the caller gets an error message instead of a failed handshake.
+///
+/// A replica's certificate may also be from the future, if it was issued while the clocks were ahead.
 #[derive(Debug)]
 struct PeerVerifier {
-    inner: Arc<dyn ClientCertVerifier>,
+    replica: ReplicaIdentity,
+    provider: Arc<CryptoProvider>,
 }
 
 impl PeerVerifier {
-    fn new(authority_pem: &str, provider: &Arc<CryptoProvider>) -> Result<PeerVerifier, Error> {
+    /// Returns a verifier for the replica's current trust anchors.
+    fn current(&self) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
         let mut roots = RootCertStore::empty();
-        for certificate in certificates("authority.pem", authority_pem)? {
-            roots.add(certificate).map_err(tls)?;
+        for issuer in self.replica.issuers() {
+            roots.add(issuer.into())?;
         }
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
-        let inner = builder
-            .allow_unauthenticated()
-            .clear_root_hint_subjects()
-            .build()
-            .map_err(|error| Error::Tls(error.to_string()))?;
-        Ok(PeerVerifier { inner })
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), self.provider.clone());
+        builder.build().map_err(|error| rustls::Error::General(error.to_string()))
     }
 }
 
@@ -161,14 +161,23 @@ impl ClientCertVerifier for PeerVerifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verdict = self.inner.verify_client_cert(leaf, chain, now);
+        let inner = self.current()?;
+        let verdict = inner.verify_client_cert(leaf, chain, now);
         match verdict {
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
             )) => {
                 let parsed = x509::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;
                 let end = UnixTime::since_unix_epoch(Duration::from_millis(parsed.not_after.0));
-                self.inner.verify_client_cert(leaf, chain, end)
+                inner.verify_client_cert(leaf, chain, end)
+            }
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+            )) if let Some(peer) = PeerCertificate::read(leaf)
+                && peer.role == Some(ClusterRole::Replica) =>
+            {
+                let start = UnixTime::since_unix_epoch(Duration::from_millis(peer.not_before.0));
+                inner.verify_client_cert(leaf, chain, start)
             }
             verdict => verdict,
         }
@@ -180,7 +189,12 @@ impl ClientCertVerifier for PeerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, certificate, signature)
+        verify_tls12_signature(
+            message,
+            certificate,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -189,11 +203,16 @@ impl ClientCertVerifier for PeerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, certificate, signature)
+        verify_tls13_signature(
+            message,
+            certificate,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }
 

@@ -6,6 +6,8 @@ use crate::x509;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// The longest advance warning of an expiry, in milliseconds.
 pub const WARNING_MS: u64 = 30 * DAY_MS;
+/// The advance warning for the cluster authority, in milliseconds. Its successor must reach every device.
+pub const CLUSTER_AUTHORITY_WARNING_MS: u64 = 365 * DAY_MS;
 /// How long a stored certificate is reported after its expiry, in milliseconds. It then counts as abandoned.
 pub const REPORTED_AFTER_EXPIRY_MS: u64 = 7 * DAY_MS;
 
@@ -50,4 +52,11 @@ impl Validity {
     fn lifetime_ms(self) -> u64 {
         self.not_after.0.saturating_sub(self.not_before.0)
     }
+}
+
+/// Whether a broker node should replace its certificate: `issuer` has not signed it, or it has reached its
+/// renewal time and `issuer` outlives it. Both certificates are DER.
+pub fn is_broker_renewal_due(leaf: &[u8], issuer: &[u8], now: Millis) -> bool {
+    let (Some(own), Some(limit)) = (Validity::of(leaf), Validity::of(issuer)) else { return false };
+    !x509::is_signed_by(leaf, issuer) || (now >= own.renewal_time() && own.not_after < limit.not_after)
 }

@@ -116,6 +116,8 @@ features! {
     /// The message log matches shared subscriptions for a broker node without a lease, and keeps a retained
     /// message whose replacement it rejects.
     CompleteDelivery = "complete-delivery",
+    /// The cluster authority and the certificates of broker nodes can be renewed.
+    AuthorityRenewal = "authority-renewal",
 }
 
 /// A release that has added features.

@@ -8,6 +8,7 @@
 //! | [`fence`] | `Fencing` | Watch streams, leases and fences |
 //! | [`brokers`] | `BrokerNodes` | Queries and orders to broker nodes |
 //! | [`cluster`] | `Cluster` | Proposals, features, membership, bootstrap and backups |
+//! | [`archiver`] | `Archiver` | The continuous archive |
 //! | [`expiry`] | `ExpiryMonitor` | Certificate expiry, and the renewal of the replica's own certificate |
 //! | [`crl_sources`] | `CrlLoader` | Downloads CRLs with the [`outbound`] client, and verifies them |
 //! | [`jwks`] | `JwksFetcher` | Fetches the keys of JWT issuers |
@@ -17,6 +18,7 @@
 
 #![expect(missing_docs, reason = "internal to the control plane, so self-explanatory items have no comment")]
 
+pub mod archiver;
 pub mod blocking;
 pub mod brokers;
 pub mod clock;
@@ -33,6 +35,8 @@ pub mod outbound;
 pub mod peer_service;
 pub mod peers;
 pub mod plane;
+#[cfg(test)]
+mod recovery_test;
 pub mod state;
 pub mod tasks;
 pub mod webhooks;

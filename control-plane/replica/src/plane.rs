@@ -9,6 +9,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use crate::archiver::{ArchiveSettings, Archiver};
 use crate::brokers::BrokerNodes;
 use crate::cluster::upgrade::UpgradeGate;
 use crate::cluster::{Cluster, keys, maintenance, membership, mesh, node_fencing, removal, stored_fences};
@@ -42,6 +43,7 @@ pub struct ControlPlaneDependencies {
     pub clock: ClusterClock,
     pub counts: ReplicaCounters,
     pub feed: EventFeed,
+    pub archive: Option<ArchiveSettings>,
     pub upgrade_hold: bool,
     pub memory: MemoryBudget,
 }
@@ -52,6 +54,7 @@ pub struct ControlPlane {
     pub fencing: Arc<Fencing>,
     pub brokers: Arc<BrokerNodes>,
     pub cluster: Arc<Cluster>,
+    pub archiver: Arc<Archiver>,
     pub crls: CrlLoader,
     pub jwks: JwksFetcher,
     pub messages: Arc<MessageLogHost>,
@@ -81,6 +84,7 @@ impl ControlPlane {
             feed,
             memory,
             upgrade_hold,
+            archive,
         } = dependencies;
         let feed = Arc::new(feed);
         let to_messages = Arc::new(dial.to_host(message_log::HOST));
@@ -115,9 +119,10 @@ impl ControlPlane {
         });
         let (removed, ended) = (CancellationToken::new(), CancellationToken::new());
         let plane = Arc::new(ControlPlane {
+            archiver: Arc::new(Archiver::new(state.clone(), cluster.seal.clone(), archive)),
             crls: CrlLoader::new(cluster.clone(), tasks.clone()),
             jwks: JwksFetcher::new(cluster.clone(), tasks.clone()),
-            expiry: Arc::new(ExpiryMonitor::new(state.clone(), identity)),
+            expiry: Arc::new(ExpiryMonitor::new(cluster.clone(), identity)),
             state,
             fencing,
             brokers,
@@ -151,9 +156,10 @@ impl ControlPlane {
         tasks.spawn(keys::run(cluster.clone(), stop()));
         tasks.spawn(node_fencing::run(cluster.clone(), stop()));
         tasks.spawn(mesh::run(cluster.clone(), stop()));
-        self.expiry.spawn_drivers(cluster.clone(), &self.tasks);
+        self.expiry.spawn_drivers(&self.tasks);
         tasks.spawn(stored_fences::run(cluster.clone(), stop()));
         tasks.spawn(cluster.clone().record_usage(stop()));
+        self.tasks.spawn(self.archiver.clone().run());
         self.tasks.spawn(self.jwks.clone().run());
         self.tasks.spawn(crl_sources::poller::run(self.crls.clone()));
         self.tasks.spawn(crl_sources::discovery::run(cluster.clone()));

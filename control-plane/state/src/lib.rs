@@ -16,6 +16,10 @@
 //! A dry run calls [`apply()`] on the current state and discards the writes, so it reports the same counts as
 //! the real command.
 
+// The tests of `revoq-replica` include some files of the model.
+#[cfg(test)]
+extern crate self as revoq_state;
+
 pub mod apply;
 mod audit;
 pub mod authorities;

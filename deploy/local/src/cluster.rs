@@ -3,13 +3,13 @@
 use std::io::Write as _;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use revoq_broker::{Broker, Listener};
-use revoq_control::{NodeKind, Replica};
+use revoq_control::{ExtendedConfig, NodeKind, Replica, Verification};
 use revoq_proto::secret::Secret;
 
 use crate::config::ConfigFiles;
@@ -48,13 +48,29 @@ pub struct Options {
     pub config_files: ConfigFiles,
 }
 
+impl Options {
+    /// Restores a backup or archive into a temporary directory, with this cluster's secrets, and checks its
+    /// digests. The cluster may be running.
+    pub async fn verify_archive(&self, location: &Path) -> Result<Verification> {
+        let mut config = ExtendedConfig::from(revoq_control::Config::new("", ""));
+        if let Some(file) = &self.config_files.control {
+            config.read(file)?;
+        }
+        if config.secret.is_none() {
+            config.secret = Some(secret::load(&self.data, true)?);
+        }
+        Ok(revoq_control::verify_archive(location, &config).await?)
+    }
+}
+
 /// A running cluster: stop it with [`Cluster::shutdown`].
 pub struct Cluster {
     options: Options,
     layout: Layout,
     secret: Secret,
-    /// The backup from which the first replica bootstraps the cluster.
+    /// The backup or archive from which the first replica bootstraps the cluster.
     backup: Option<PathBuf>,
+    archive: Option<String>,
     serves_est: bool,
     replicas: Vec<Option<Replica>>,
     brokers: Vec<Option<Broker>>,
@@ -69,8 +85,18 @@ impl Cluster {
     }
 
     /// Starts only the replicas; call [`Cluster::start_brokers`] next. With `backup`, restores the cluster
-    /// from that file. The data directory must then hold the old secret, but no cluster.
+    /// from that file or archive. The data directory must then hold the old secret, but no cluster.
     pub async fn start_control_plane(options: Options, backup: Option<PathBuf>) -> Result<Cluster> {
+        Cluster::start_control_plane_with_archive(options, backup, None).await
+    }
+
+    /// Like [`Cluster::start_control_plane`]. `archive` is a directory or `s3://BUCKET/PREFIX`, and takes
+    /// precedence over that key of the replicas' configuration file.
+    pub async fn start_control_plane_with_archive(
+        options: Options,
+        backup: Option<PathBuf>,
+        archive: Option<String>,
+    ) -> Result<Cluster> {
         ensure!([1, 3, 5].contains(&options.replicas), "replicas: {} is not 1, 3 or 5", options.replicas);
         let layout = Layout::load_or_draw(
             &options.data,
@@ -80,7 +106,7 @@ impl Cluster {
             options.tcp,
         )?;
         options.config_files.check(&layout)?;
-        let configured = options.config_files.replica(0, layout.replicas[0])?;
+        let configured = options.config_files.replica(0, layout.replicas[0])?.base;
         let secret = match configured.secret {
             Some(secret) => secret,
             None => secret::load(&options.data, backup.is_some() || configured.restore.is_some())?,
@@ -92,6 +118,7 @@ impl Cluster {
             layout,
             secret,
             backup,
+            archive,
             serves_est: false,
         };
         ensure!(
@@ -119,8 +146,7 @@ impl Cluster {
         self.wait_ready().await
     }
 
-    /// Whether the cluster was restored, and `revoqctl audit replay` has yet to finish, so that devices are
-    /// still rejected.
+    /// Whether the cluster was restored, and has yet to be opened, so that devices are still rejected.
     #[must_use]
     pub fn awaits_replay(&self) -> bool {
         self.replicas.iter().flatten().any(Replica::awaits_replay)
@@ -136,7 +162,7 @@ impl Cluster {
         let text = std::fs::read_to_string(first).with_context(|| format!("reading {}", first.display()))?;
         let mut bundle: toml::Table = text.parse().with_context(|| format!("reading {}", first.display()))?;
         let endpoints = (0..self.options.replicas).map(|n| {
-            let advertised = self.replica_config(n)?.advertise;
+            let advertised = self.replica_config(n)?.base.advertise;
             Ok(advertised.unwrap_or_else(|| self.layout.replicas[n].grpc.to_string()).into())
         });
         bundle.insert("endpoints".to_owned(), toml::Value::Array(endpoints.collect::<Result<_>>()?));
@@ -161,7 +187,7 @@ impl Cluster {
         let mut starting = tokio::task::JoinSet::new();
         for n in known {
             let config = self.replica_config(n)?;
-            starting.spawn(async move { (n, Box::pin(Replica::start(config)).await) });
+            starting.spawn(async move { (n, Box::pin(Replica::start_extended(config)).await) });
         }
         while let Some(started) = starting.join_next().await {
             let (n, replica) = started.context("starting a replica")?;
@@ -183,8 +209,9 @@ impl Cluster {
                 Some(revoq_control::Join { token: self.token(NodeKind::Replica).await?, endpoints });
         }
         // Boxed here and below, because the futures are large.
-        let replica =
-            Box::pin(Replica::start(config)).await.with_context(|| format!("starting replica {}", n + 1))?;
+        let replica = Box::pin(Replica::start_extended(config))
+            .await
+            .with_context(|| format!("starting replica {}", n + 1))?;
         self.register_replica(n, replica);
         Ok(())
     }
@@ -326,12 +353,13 @@ impl Cluster {
         self.options.data.join(format!("replica-{}", n + 1))
     }
 
-    fn replica_config(&self, n: usize) -> Result<revoq_control::Config> {
+    fn replica_config(&self, n: usize) -> Result<ExtendedConfig> {
         let mut config = self.options.config_files.replica(n, self.layout.replicas[n])?;
         config.name = format!("replica-{}", n + 1);
         config.data = self.replica_folder(n);
         config.secret = Some(self.secret.clone());
-        config.restore = self.backup.clone().or(config.restore).filter(|_| n == 0);
+        config.restore = self.backup.clone().or(config.base.restore.take()).filter(|_| n == 0);
+        config.archive = self.archive.clone().or(config.archive);
         Ok(config)
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
+use revoq_control::ExtendedConfig;
 
 use crate::layout::{BrokerAddresses, Layout, ReplicaAddresses};
 
@@ -43,8 +44,8 @@ impl ConfigFiles {
 
     /// Like [`ConfigFiles::broker`], but for replica `n`. The port of `revocation_listen` is incremented for
     /// each replica.
-    pub(crate) fn replica(&self, n: usize, addresses: ReplicaAddresses) -> Result<revoq_control::Config> {
-        let mut config = revoq_control::Config::new("", "");
+    pub(crate) fn replica(&self, n: usize, addresses: ReplicaAddresses) -> Result<ExtendedConfig> {
+        let mut config = ExtendedConfig::from(revoq_control::Config::new("", ""));
         config.listen = addresses.grpc;
         config.http_listen = Some(addresses.http);
         config.web_listen = addresses.console;

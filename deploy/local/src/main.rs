@@ -10,8 +10,8 @@ use revoq_broker::{Broker, ListenerKind};
 use revoq_local::{Cluster, ConfigFiles, Options, Ports};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// How often a restored cluster is checked for the end of the replay.
-const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a restored cluster is checked for having been opened.
+const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Run a Revoq cluster of replicas and broker nodes in one process, on loopback.
 #[derive(Parser)]
@@ -44,9 +44,16 @@ struct LocalClusterArguments {
     /// serve CRLs and OCSP on consecutive ports.
     #[arg(long, value_name = "FILE")]
     control_config: Option<PathBuf>,
-    /// Restore the cluster from this backup. The data directory must hold the old `secret`, but no cluster.
-    #[arg(long, value_name = "FILE")]
+    /// Archive every change to this directory, or to `s3://BUCKET/PREFIX`. Pass it at every start.
+    #[arg(long, value_name = "LOCATION")]
+    archive: Option<String>,
+    /// Restore the cluster from this archive or backup. The data directory must hold the old `secret`, but no
+    /// cluster.
+    #[arg(long, value_name = "LOCATION")]
     restore: Option<PathBuf>,
+    /// Restore this archive or backup into a temporary directory, check its digests, and exit.
+    #[arg(long, value_name = "LOCATION", conflicts_with_all = ["archive", "restore"])]
+    verify_archive: Option<PathBuf>,
     /// Write the addresses to this file when the cluster is ready.
     #[arg(long)]
     ready_file: Option<PathBuf>,
@@ -74,7 +81,16 @@ async fn main() -> Result<()> {
         listeners: Vec::new(),
         config_files: ConfigFiles { broker: arguments.broker_config, control: arguments.control_config },
     };
-    let mut cluster = Box::pin(Cluster::start_control_plane(options, arguments.restore)).await?;
+    if let Some(location) = &arguments.verify_archive {
+        let verified = tokio::select! {
+            verified = options.verify_archive(location) => Some(verified?),
+            () = signalled => None,
+        };
+        println!("{}", verified.context("the verification was interrupted")?);
+        return Ok(());
+    }
+    let starting = Cluster::start_control_plane_with_archive(options, arguments.restore, arguments.archive);
+    let mut cluster = Box::pin(starting).await?;
     if arguments.est {
         cluster.enable_est();
     }
@@ -92,7 +108,7 @@ async fn serve(
     let mut stop = std::pin::pin!(stop);
     tokio::select! {
         () = &mut stop => return Ok(()),
-        () = wait_for_replay(cluster) => {}
+        () = wait_until_open(cluster) => {}
     }
     cluster.start_brokers().await?;
     let summary = summary(cluster)?;
@@ -117,16 +133,18 @@ async fn serve(
     }
 }
 
-async fn wait_for_replay(cluster: &Cluster) {
+async fn wait_until_open(cluster: &Cluster) {
     if cluster.awaits_replay() {
         eprintln!(
-            "The cluster is restored. To open it, replay the changes made after the backup, in another terminal:\n  \
-             revoqctl --context {} audit replay BACKUP_DIRECTORY --finish",
+            "The cluster is restored. Open it in another terminal:\n  \
+             revoqctl --context {0} cluster open\n\
+             If you restored a single backup file, replay the later changes instead:\n  \
+             revoqctl --context {0} audit replay BACKUP_DIRECTORY --finish",
             cluster.replica_folder(0).display()
         );
     }
     while cluster.awaits_replay() {
-        tokio::time::sleep(REPLAY_POLL_INTERVAL).await;
+        tokio::time::sleep(OPEN_POLL_INTERVAL).await;
     }
 }
 

@@ -5,6 +5,7 @@ pub mod authorities;
 pub mod certificates;
 mod changed;
 pub mod cluster;
+mod compat;
 pub mod completion;
 pub mod context;
 pub mod logins;

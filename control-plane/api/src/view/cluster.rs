@@ -8,8 +8,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    AdministratorCredential, CertificateExpiry, NodeState, Reported, Tabular, Timestamp, fields, from_wire,
-    hex, non_empty,
+    AdministratorCredential, ArchiveStatus, CertificateExpiry, NodeState, Reported, Tabular, Timestamp,
+    fields, from_wire, hex, non_empty,
 };
 
 /// The maximum number of node names in a table cell.
@@ -43,6 +43,9 @@ pub struct ClusterStatusView {
     /// One summary per kind of certificate. Replicas before 0.3.0 report none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expiry: Vec<CertificateExpiry>,
+    /// The continuous archive, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveStatus>,
 }
 
 /// A Raft group: `credentials` or `messages`.
@@ -138,6 +141,7 @@ impl From<v1::ClusterStatusResponse> for ClusterStatusView {
             unsafe_to_stop_because;
             leader: (wire.leader != 0).then_some(wire.leader),
             digest: hex(&wire.digest),
+            archive: None,
             nodes: wire.nodes.into_iter().map(|node| ClusterNodeView::new(node, &names)).collect(),
             safe_to_stop: (!wire.groups.is_empty()).then_some(wire.safe_to_stop),
             groups: wire.groups.into_iter().map(RaftGroup::from).collect(),
@@ -168,6 +172,7 @@ impl Tabular for ClusterStatusView {
         if !behind.is_empty() {
             fields.push(("needs upgrade", behind.join("; ")));
         }
+        fields.extend(self.archive.as_ref().map(|archive| ("archive", archive.summary())));
         fields.extend(self.safe_to_stop_text().map(|text| ("safe to stop a replica", text)));
         fields.extend(self.outages().map(|outage| ("outage", outage.to_owned())));
         fields.extend(self.warnings.iter().map(|warning| ("warning", warning.clone())));

@@ -9,7 +9,7 @@ use super::{Tabular, Timestamp, fields, non_empty};
 /// The expiry of one kind of certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct CertificateExpiry {
-    /// `device`, `authority`, `server`, `node` or `administrator`.
+    /// `device`, `authority`, `server`, `node`, `administrator` or `cluster-authority`.
     pub kind: String,
     /// The number of certificates in use that expire soon.
     pub expiring: u64,

@@ -4,7 +4,7 @@ use revoq_proto::v1::FenceState;
 use serde::{Serialize, Serializer};
 use utoipa::ToSchema;
 
-use super::{Tabular, Timestamp, fields, from_wire, non_empty};
+use super::{ArchivedRevision, Tabular, Timestamp, fields, from_wire, non_empty};
 
 /// The progress of a revision on each broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -15,6 +15,9 @@ pub struct Fence {
     pub effective: bool,
     /// Each known broker node.
     pub nodes: Vec<FenceNodeProgress>,
+    /// Present only in the output of `revoqctl` with `--archived`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchivedRevision>,
 }
 
 /// One broker node.
@@ -52,7 +55,7 @@ impl From<v1::FenceUpdate> for Fence {
         let node = |node| FenceNodeProgress::new(wire.revision, node);
         let nodes: Vec<FenceNodeProgress> = wire.nodes.into_iter().map(node).collect();
         let effective = wire.complete && nodes.iter().all(FenceNodeProgress::is_settled);
-        Fence { revision: wire.revision, effective, nodes }
+        Fence { revision: wire.revision, effective, nodes, archive: None }
     }
 }
 

@@ -3,9 +3,11 @@
 //! Field names and formats in JSON and YAML change only with a note in the changelog. Times are RFC 3339 in
 //! UTC with milliseconds, fingerprints and ids are lower-case hexadecimal, and absent values are null or
 //! omitted.
+mod archive;
 mod bulk;
 mod changes;
 mod cluster;
+mod cluster_authority;
 mod credentials;
 mod crls;
 mod events;
@@ -31,12 +33,14 @@ mod tokens;
 mod topic_maps;
 mod webhooks;
 
+pub use archive::{ArchiveStatus, ArchivedRevision};
 pub use bulk::{BulkRevocationResult, CertificatesImported};
 pub use changes::{CommittedChange, IssuedCertificateView, TransitionResult, plural};
 pub use cluster::{
     Administrator, ApiTokenCreated, ClusterNodeView, ClusterStatusView, MeshPeerView, RaftGroup, RaftMember,
     Setting,
 };
+pub use cluster_authority::ClusterAuthority;
 pub use credentials::{
     Authority, AuthorityCreated, Certificate, CredentialCheck, CredentialExplanation, Device, DeviceCreated,
     DeviceDetails, Tenant,

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use crate::Error;
 use crate::config::{Config, DISK_STALL_MARGIN};
 use crate::digest::Digest;
+use crate::journal::{Journal, JournalPage};
 use crate::log::LogStore;
 use crate::log::size::LogSize;
 use crate::machine::Machine;
@@ -198,7 +199,7 @@ impl<M: Machine> Group<M> {
         machine: Arc<M>,
         dial: Arc<dyn Dial>,
     ) -> Result<Self, Error> {
-        let rows = Arc::new(store.group(config.group)?);
+        let rows = Arc::new(store.group(config.group)?.with_journal(config.journal_bytes_max)?);
         check_not_diverged(&rows)?;
         let fault = rows.shared.database.fault();
         let shared_state = SharedMachineState::open(Arc::clone(&rows), config.changes_kept)?;
@@ -322,6 +323,28 @@ impl<M: Machine> Group<M> {
             return Err(Error::Compacted { oldest: floor + 1 });
         }
         Ok(reader.changes(after, limit)?)
+    }
+
+    /// Returns the row changes of the entries after index `after`: about `bytes_max` of them, but at least one
+    /// entry unless `after` is the last. Blocks.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] if the journal lacks the next entry, and [`Error::Late`] if `after` is not applied.
+    pub fn journal(&self, after: u64, bytes_max: usize) -> Result<JournalPage, Error> {
+        let state = self.shared_state().state_meta();
+        let (applied, digest) = (state.index(), state.digest);
+        match &self.shared_state().store.journal {
+            _ if after > applied => Err(Error::Late { index: after, applied }),
+            _ if after == applied => Ok(JournalPage { before: digest, after: digest, entries: Vec::new() }),
+            Some(journal) => journal.read(after, applied, bytes_max),
+            None => Err(Error::Compacted { oldest: applied + 1 }),
+        }
+    }
+
+    /// Returns the size of the journal's files in bytes.
+    #[must_use]
+    pub fn journal_bytes(&self) -> u64 {
+        self.shared_state().store.journal.as_ref().map_or(0, Journal::bytes)
     }
 
     /// Waits until the local state has reached `index`.

@@ -66,6 +66,7 @@ impl<M: Machine> Group<M> {
         // This spares the next start a replay. After a fault, the disk is left alone.
         if matches!(reason, Error::Stopped(_)) {
             self.shared_state().flush_buffer().await;
+            self.shared_state().flush_journal().await;
         }
         if let Err(error) = self.persist_divergence(&reason).await {
             tracing::warn!(%error, group, "cannot record the divergence; a restart will check it again");

@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use crate::blocking::blocking_if_heavy;
 use crate::config::BATCH_BYTES_MAX;
 use crate::digest::{self, Digest, RecentDigests};
+use crate::journal::{Journal, RecordHeader};
 use crate::log::LogStore;
 use crate::machine::{Applied, Machine};
 use crate::reader::StateReader;
@@ -98,6 +99,14 @@ impl SharedMachineState {
             && let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.write_back().flush()).await
         {
             self.store.shared.database.report(format!("buffered rows cannot be written: {error}"));
+        }
+    }
+
+    pub(crate) async fn flush_journal(&self) {
+        if self.store.journal.is_some() {
+            let store = Arc::clone(&self.store);
+            // This fails only if the runtime is shutting down.
+            let _ = tokio::task::spawn_blocking(move || store.flush_journal()).await;
         }
     }
 
@@ -273,8 +282,12 @@ impl<M: Machine> StateMachine<M> {
             EntryPayload::Blank => {}
         }
         self.state_meta.applied = Some(entry.log_id);
-        self.state_meta.digest =
-            digest::advance(&self.state_meta.digest, index, &applied.writes, applied.change.as_deref());
+        let (before, change) = (self.state_meta.digest, applied.change.as_deref());
+        let after = digest::advance(&before, index, &applied.writes, change);
+        self.state_meta.digest = after;
+        if let Some(journal) = &self.shared_state.store.journal {
+            journal.push(&RecordHeader { index, before, after }, &applied.writes, change);
+        }
         let written = applied.writes.iter().map(|write| match write {
             Write::Put(key, value) => key.len() + value.len(),
             Write::Delete(key) | Write::DeleteOnce(key) => key.len(),
@@ -301,6 +314,9 @@ impl<M: Machine> StateMachine<M> {
     async fn commit_and_pace(&mut self, work: &mut ApplyBatch<M::Event>) -> io::Result<()> {
         self.unchecked_bytes += work.bytes;
         self.commit(work)?;
+        if self.shared_state.store.journal.as_ref().is_some_and(Journal::is_queue_full) {
+            self.shared_state.flush_journal().await;
+        }
         if self.unchecked_bytes >= CONGESTION_CHECK_BYTES {
             self.unchecked_bytes = 0;
             let store = &self.shared_state.store;

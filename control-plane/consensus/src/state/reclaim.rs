@@ -26,6 +26,7 @@ pub(crate) async fn run_reclaim(state: Weak<SharedMachineState>, mut applied: wa
     while applied.changed().await.is_ok() {
         sleep(INTERVAL).await;
         let Some(state) = state.upgrade() else { return };
+        state.flush_journal().await;
         // If nothing was applied meanwhile, this may be the last check.
         checks = if applied.has_changed().unwrap_or(false) { (checks + 1) % CHECKS_PER_FLUSH } else { 0 };
         if checks == 0 {

@@ -16,6 +16,7 @@ use super::write_back::WriteBackBuffer;
 use super::{ColumnFamilyHandle, Db, StoreResources};
 use crate::Error;
 use crate::digest::Digest;
+use crate::journal::Journal;
 use crate::types::{LogId, Membership, SnapshotMeta, decode, encode, io_error};
 
 /// Key prefixes in the state family.
@@ -51,6 +52,7 @@ pub(crate) struct GroupStore {
     /// The current generation, and the name of its family.
     generation: RwLock<(u64, String)>,
     pub(super) buffer: WriteBackBuffer,
+    pub(crate) journal: Option<Journal>,
     /// The index up to which the state has been flushed and survives a crash.
     flushed: AtomicU64,
     /// The defaults, which would otherwise be allocated for each read.
@@ -70,6 +72,7 @@ impl GroupStore {
             group,
             generation,
             buffer,
+            journal: None,
             flushed: AtomicU64::new(0),
             read_options: ReadOptions::default(),
         };
@@ -82,6 +85,23 @@ impl GroupStore {
         let index = store.with_state(state_meta)?.index();
         store.flushed.store(index, Ordering::Release);
         Ok(store)
+    }
+
+    /// Opens the journal. A store with a write-back buffer has none, because most of its rows are short-lived.
+    pub(crate) fn with_journal(mut self, bytes_max: Option<u64>) -> io::Result<Self> {
+        if !self.shared.tuning.budget.write_back {
+            let directory = self.shared.database.dir.join(format!("journal.{}", self.group));
+            let by_disk = self.shared.disk()?.reserve() / 16;
+            self.journal = Some(Journal::open(directory, bytes_max.unwrap_or(by_disk)));
+        }
+        Ok(self)
+    }
+
+    /// Writes the journal's queue to its files. Blocks.
+    pub(crate) fn flush_journal(&self) {
+        if let Some(journal) = &self.journal {
+            journal.flush();
+        }
     }
 
     pub(crate) fn db(&self) -> &Db {
@@ -144,6 +164,8 @@ impl GroupStore {
         self.with_state(|db, family| {
             let reached = state_meta(db, family)?.index();
             db.flush_cf(family).map_err(io_error)?;
+            // A restart no longer replays these entries.
+            self.flush_journal();
             self.flushed.fetch_max(reached, Ordering::AcqRel);
             Ok(())
         })

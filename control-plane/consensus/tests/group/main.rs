@@ -4,6 +4,7 @@ mod common;
 mod disk;
 mod divergence;
 mod groups;
+mod journal;
 mod membership;
 mod replicas;
 mod retention;

@@ -54,8 +54,9 @@ pub struct Args {
     /// All replicas of the cluster, identical on each; needs `secret` in the file or the environment.
     #[arg(long, value_name = "NAME=HOST:PORT,…")]
     pub replicas: Option<String>,
-    /// Bootstrap the cluster from this backup; needs the `secret` of the cluster that was backed up.
-    #[arg(long, value_name = "FILE")]
+    /// Bootstrap the cluster from a backup file, or from an archive: a directory or `s3://BUCKET/PREFIX`, with
+    /// `@REVISION` to stop early; needs the `secret` of the lost cluster.
+    #[arg(long, value_name = "LOCATION")]
     pub restore: Option<String>,
     /// Join token, from `revoqctl cluster join`.
     #[arg(long, value_name = "TOKEN")]
@@ -68,6 +69,38 @@ pub struct Args {
     pub log: Option<String>,
 }
 
+/// The complete command line: [`Args`], and the flags that were added after 0.3.0.
+#[derive(clap::Parser, Clone, Debug, Default)]
+#[command(name = "revoq-control", version)]
+#[command(about = <Args as clap::CommandFactory>::command().get_about().cloned().unwrap_or_default())]
+#[command(long_about = <Args as clap::CommandFactory>::command().get_long_about().cloned().unwrap_or_default())]
+#[non_exhaustive]
+pub struct ExtendedArgs {
+    /// The flags of release 0.3.0.
+    #[command(flatten)]
+    pub base: Args,
+    /// Archive every change to this directory, which all replicas share, or to `s3://BUCKET/PREFIX`; needs
+    /// `secret`.
+    #[arg(long, value_name = "LOCATION")]
+    pub archive: Option<String>,
+    /// Restore a backup or archive into a temporary directory, check its digests, and exit; needs only `secret`.
+    #[arg(long, value_name = "LOCATION")]
+    pub verify_archive: Option<PathBuf>,
+}
+
+impl ExtendedArgs {
+    /// Returns the value of the flag for a configuration key.
+    pub(super) fn flag(&self, key: &str) -> Option<&String> {
+        if key == "archive" { self.archive.as_ref() } else { self.base.flag(key) }
+    }
+}
+
+impl From<Args> for ExtendedArgs {
+    fn from(base: Args) -> ExtendedArgs {
+        ExtendedArgs { base, ..ExtendedArgs::default() }
+    }
+}
+
 impl Args {
     /// Returns the log filter from the flag, else from the environment, else the default.
     pub fn log_filter(&self) -> String {
@@ -78,8 +111,7 @@ impl Args {
             .unwrap_or_else(|| revoq_process::logging::DEFAULT_FILTER.to_owned())
     }
 
-    /// Returns the value of the flag for a configuration key.
-    pub(super) fn flag(&self, key: &str) -> Option<&String> {
+    fn flag(&self, key: &str) -> Option<&String> {
         match key {
             "name" => self.name.as_ref(),
             "data" => self.data.as_ref(),

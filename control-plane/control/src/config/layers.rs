@@ -8,14 +8,15 @@ use revoq_proto::secret::Secret;
 
 use super::secrets::temporary;
 use super::values::{
-    cluster, count, directory, endpoints, file, host_port, hosts, node_name, size, socket, time, token,
+    archive, cluster, count, directory, endpoints, file, host_port, hosts, interval, node_name, size, socket,
+    time, token,
 };
-use super::{Args, Config, ENVIRONMENT_PREFIX, Error, Roster};
+use super::{Config, ENVIRONMENT_PREFIX, Error, ExtendedArgs, ExtendedConfig, Roster};
 
-const LOADER: Loader<Config> =
+const LOADER: Loader<ExtendedConfig> =
     Loader { prefix: ENVIRONMENT_PREFIX, keys: &[KEYS], table_array: None, plain_values_only: false };
 
-const KEYS: &[Key<Config>] = &[
+const KEYS: &[Key<ExtendedConfig>] = &[
     key("name", |c, text| node_name(text).map(|()| c.name = text.to_owned())),
     key("data", |c, text| directory(text).map(|path| c.data = path)),
     key("listen", |c, text| socket(text).map(|address| c.listen = address)),
@@ -36,6 +37,10 @@ const KEYS: &[Key<Config>] = &[
     }),
     secret("restore_secret", |c, text| temporary(text).map(|secret| c.restore_secret = secret)),
     key("restore", |c, text| file(text).map(|path| c.restore = Some(path))),
+    // An invalid URL may contain a password.
+    secret("archive", |c, text| archive(text).map(|location| c.archive = location)),
+    key("archive_keep", |c, text| count(text).map(|n| c.archive_keep = n)),
+    key("archive_every", |c, text| interval(text).map(|time| c.archive_every = time)),
     secret("join.token", |c, text| token(text).map(|()| c.join_mut().token = text.trim().to_owned())),
     key("join.endpoints", |c, text| endpoints(text).map(|list| c.join_mut().endpoints = list)),
     key("timings.heartbeat", |c, text| time(text).map(|time| c.timings.heartbeat = time)),
@@ -50,6 +55,7 @@ const KEYS: &[Key<Config>] = &[
     key("limits.revocation_requests", |c, text| count(text).map(|n| c.limits.revocation_requests = n)),
     key("limits.memory", |c, text| size(text, 128).map(|n| c.limits.memory = Some(n))),
     key("limits.log_bytes", |c, text| size(text, 1).map(|n| c.limits.log_bytes = Some(n as u64))),
+    key("limits.journal_bytes", |c, text| size(text, 1).map(|n| c.journal_bytes = Some(n as u64))),
     key("limits.snapshot_logs", |c, text| count(text).map(|n| c.limits.snapshot_logs = n as u64)),
     key("limits.changes_kept", |c, text| count(text).map(|n| c.limits.changes_kept = n as u64)),
     key("limits.changes_in_memory", |c, text| count(text).map(|n| c.limits.changes_in_memory = n)),
@@ -58,7 +64,7 @@ const KEYS: &[Key<Config>] = &[
 /// This key is read only from the environment. After a rollback, the previous release ignores an unknown
 /// variable, but would not start with an unknown flag or key in its file.
 const UPGRADE_HOLD: &str = "upgrade_hold";
-const KEYS_WITH_HOLD: &[&[Key<Config>]] = &[KEYS, &[key(UPGRADE_HOLD, |_, _| Ok(()))]];
+const KEYS_WITH_HOLD: &[&[Key<ExtendedConfig>]] = &[KEYS, &[key(UPGRADE_HOLD, |_, _| Ok(()))]];
 
 /// Returns whether the features of a new release wait until an administrator finalizes the upgrade.
 pub(crate) fn upgrade_hold(environment: impl Fn(&str) -> Option<OsString>) -> Result<bool, Error> {
@@ -73,26 +79,23 @@ pub(crate) fn upgrade_hold(environment: impl Fn(&str) -> Option<OsString>) -> Re
     })
 }
 
-const fn key(name: &'static str, set: Setter<Config>) -> Key<Config> {
+const fn key(name: &'static str, set: Setter<ExtendedConfig>) -> Key<ExtendedConfig> {
     Key { name, help: "", secret: false, set }
 }
 
-const fn secret(name: &'static str, set: Setter<Config>) -> Key<Config> {
+const fn secret(name: &'static str, set: Setter<ExtendedConfig>) -> Key<ExtendedConfig> {
     Key { secret: true, ..key(name, set) }
 }
 
 /// Applies the file, environment and flags to the defaults, and validates the result.
-pub(super) fn load(args: &Args, environment: impl Fn(&str) -> Option<OsString>) -> Result<Config, Error> {
-    Loader { keys: KEYS_WITH_HOLD, ..LOADER }.warn_of_unknown_variables();
-    upgrade_hold(&environment)?;
-    let mut config = Config::new(String::new(), PathBuf::new());
-    if let Some(path) = &args.config {
-        read_file(&mut config, path)?;
-    }
-    LOADER.apply_overrides(&mut config, |key| args.flag(key), environment).map_err(convert)?;
+pub(super) fn load(
+    args: &ExtendedArgs,
+    environment: impl Fn(&str) -> Option<OsString>,
+) -> Result<ExtendedConfig, Error> {
+    let config = merge(args, environment)?;
     let missing = |key: &str, remedy: &str| {
         let origin =
-            args.config.as_ref().map_or("configuration".to_owned(), |path| path.display().to_string());
+            args.base.config.as_ref().map_or("configuration".to_owned(), |path| path.display().to_string());
         let (key, remedy) = (key.to_owned(), remedy.to_owned());
         Err(Error::Config { origin, key, value: String::new(), remedy })
     };
@@ -109,7 +112,22 @@ pub(super) fn load(args: &Args, environment: impl Fn(&str) -> Option<OsString>) 
     Ok(config)
 }
 
-pub(super) fn read_file(config: &mut Config, path: &Path) -> Result<(), Error> {
+/// Like [`load`], but requires no key.
+pub(super) fn merge(
+    args: &ExtendedArgs,
+    environment: impl Fn(&str) -> Option<OsString>,
+) -> Result<ExtendedConfig, Error> {
+    Loader { keys: KEYS_WITH_HOLD, ..LOADER }.warn_of_unknown_variables();
+    upgrade_hold(&environment)?;
+    let mut config = ExtendedConfig::from(Config::new(String::new(), PathBuf::new()));
+    if let Some(path) = &args.base.config {
+        read_file(&mut config, path)?;
+    }
+    LOADER.apply_overrides(&mut config, |key| args.flag(key), environment).map_err(convert)?;
+    Ok(config)
+}
+
+pub(super) fn read_file(config: &mut ExtendedConfig, path: &Path) -> Result<(), Error> {
     config::read(path).and_then(|table| LOADER.apply_file(config, path, &table)).map_err(convert)
 }
 

@@ -1,6 +1,7 @@
 //! The configuration of a replica: defaults, then a TOML file, then environment variables, then flags.
 
 mod args;
+mod extended;
 mod layers;
 mod secrets;
 mod values;
@@ -16,7 +17,8 @@ use revoq_replica::Error;
 use revoq_replica::cluster::bootstrap::Roster;
 use revoq_replica::cluster::join::Join;
 
-pub use args::{Args, ENVIRONMENT_PREFIX};
+pub use args::{Args, ENVIRONMENT_PREFIX, ExtendedArgs};
+pub use extended::ExtendedConfig;
 pub(crate) use layers::upgrade_hold;
 
 /// The default gRPC port.
@@ -63,7 +65,7 @@ pub struct Config {
     pub previous_broker_secret: Option<Secret>,
     /// The secret that opens the backup `restore`, if that is not `secret`. It is used for nothing else.
     pub restore_secret: Option<Secret>,
-    /// The backup to restore if this replica bootstraps the cluster.
+    /// The backup or archive to restore if this replica bootstraps the cluster.
     pub restore: Option<PathBuf>,
     /// How to join an existing cluster; read only at the first start. `None` bootstraps a new cluster.
     pub join: Option<Join>,
@@ -188,12 +190,15 @@ impl Config {
 
     /// Reads file, environment and flags.
     pub fn load(args: &Args) -> Result<Config, Error> {
-        layers::load(args, |name| std::env::var_os(name))
+        ExtendedConfig::load(&args.clone().into())?.into_base()
     }
 
     /// Applies a file, which may be partial. Call [`Config::check`] afterwards to validate the result.
     pub fn read(&mut self, file: &Path) -> Result<(), Error> {
-        layers::read_file(self, file)
+        let mut extended = ExtendedConfig::from(self.clone());
+        extended.read(file)?;
+        *self = extended.into_base()?;
+        Ok(())
     }
 
     /// Checks the constraints between values.

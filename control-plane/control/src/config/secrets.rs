@@ -16,9 +16,9 @@ impl Config {
         Some(AcceptedSecrets { current: current.clone()?, previous: previous.clone() })
     }
 
-    /// Returns the secret that opens the backup to restore.
-    pub(crate) fn backup_secret(&self) -> Option<&Secret> {
-        self.restore_secret.as_ref().or(self.secret.as_ref())
+    /// Returns the secrets that may open backups and segments.
+    pub(crate) fn backup_secrets(&self) -> Vec<Secret> {
+        [&self.restore_secret, &self.previous_secret, &self.secret].into_iter().flatten().cloned().collect()
     }
 
     pub(crate) fn secret_digests(&self) -> v1::SecretDigests {
@@ -27,7 +27,7 @@ impl Config {
     }
 
     pub(super) fn check_secrets(&self) -> Result<(), Error> {
-        if self.restore.is_some() && self.backup_secret().is_none() {
+        if self.restore.is_some() && self.backup_secrets().is_empty() {
             return wrong("secret", "", "required with restore; use the secret of the backed-up cluster");
         }
         if self.previous_secret.is_some() && self.secret.is_none() {

@@ -19,13 +19,13 @@ fn args() -> Args {
     }
 }
 
-fn load(file: impl AsRef<[u8]>, environment: &[(&str, &str)], args: Args) -> Result<Config, String> {
+fn load(file: impl AsRef<[u8]>, environment: &[(&str, &str)], args: Args) -> Result<ExtendedConfig, String> {
     let mut path = tempfile::NamedTempFile::new().expect("a temporary file");
     path.write_all(file.as_ref()).expect("written");
     let args = Args { config: Some(path.path().to_owned()), ..args };
     let variable = |name: &str| environment.iter().find(|(n, _)| *n == name).map(|(_, v)| OsString::from(v));
     let shown = path.path().display().to_string();
-    layers::load(&args, variable).map_err(|error| error.to_string().replace(&shown, "FILE"))
+    layers::load(&args.into(), variable).map_err(|error| error.to_string().replace(&shown, "FILE"))
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn layers_override_each_other() {
     assert_eq!(config.timings.heartbeat, Duration::from_millis(100));
     assert_eq!(config.limits.connections, 5);
     assert_eq!((config.limits.memory, config.limits.log_bytes), (Some(1 << 30), Some(2_000_000)));
-    assert_eq!(config.join.expect("join").endpoints, ["a:1", "b:2"]);
+    assert_eq!(config.base.join.expect("join").endpoints, ["a:1", "b:2"]);
 }
 
 #[test]
@@ -74,6 +74,16 @@ fn errors_name_origin_key_and_value() {
         ("join.token = 'secret'", "FILE: join.token = \"…\": "),
         ("join.endpoints = 'a:1, b'", "FILE: join.endpoints = \"a:1, b\": expected host:port"),
         ("x = 1\nname = ", "FILE: line 2: "),
+        ("archive = '/archive'", "configuration: secret = \"\": required with archive"),
+        ("archive = 's3:/bucket'", "FILE: archive = \"…\": expected a directory or s3://"),
+        ("archive = '~/a'", "FILE: archive = \"…\": `~` is not expanded"),
+        ("archive = '/a@47'", "FILE: archive = \"…\": remove `@REVISION`"),
+        (
+            &format!("archive = '/d/a'\nsecret = '{SECRET}'"),
+            "configuration: archive = \"/d/a\": must be outside",
+        ),
+        ("archive_keep = 0", "FILE: archive_keep = \"0\": expected a whole number above 0"),
+        ("archive_every = '1ms'", "FILE: archive_every = \"1ms\": expected a duration from 1s"),
         ("replicas = 'a'", "FILE: replicas = \"a\": expected NAME=HOST:PORT"),
         ("replicas = 'a=h:1'", "configuration: secret = \"\": required with replicas"),
         ("previous_secret = 'short'", "FILE: previous_secret = \"…\": expected at least 32 random"),
@@ -112,7 +122,7 @@ fn errors_name_origins_other_than_the_file() {
     let error = load("", &[], Args { listen: Some("0.0.0.0:1".into()), ..args() }).expect_err("advertise");
     assert!(error.contains("listen = \"0.0.0.0:1\": set advertise"), "{error}");
     let missing = Args { config: Some("/does/not/exist".into()), ..args() };
-    let error = layers::load(&missing, |_| None).expect_err("no file").to_string();
+    let error = layers::load(&missing.into(), |_| None).expect_err("no file").to_string();
     assert!(error.starts_with("/does/not/exist: "), "{error}");
 }
 
@@ -143,6 +153,11 @@ fn encodings_and_line_endings_do_not_change_the_result() {
 }
 
 #[test]
+fn the_archive_can_be_switched_off() {
+    assert_eq!(load("archive = 'off'", &[], args()).expect("a configuration").archive, None);
+}
+
+#[test]
 fn a_misspelled_key_does_not_reveal_its_value() {
     let error = load(format!("[join]\ntokn = '{SECRET}'"), &[], args()).expect_err("an unknown key");
     assert!(error.contains("unknown key join.tokn") && !error.contains(SECRET), "{error}");
@@ -151,7 +166,7 @@ fn a_misspelled_key_does_not_reveal_its_value() {
 #[test]
 fn a_variable_that_is_not_utf_8_is_an_error() {
     let environment = |name: &str| (name == "REVOQ_CONTROL_RESTORE").then(|| OsString::from_vec(vec![0xe4]));
-    let error = layers::load(&args(), environment).expect_err("not UTF-8").to_string();
+    let error = layers::load(&args().into(), environment).expect_err("not UTF-8").to_string();
     assert!(error.contains("REVOQ_CONTROL_RESTORE") && error.contains("expected UTF-8"), "{error}");
 }
 

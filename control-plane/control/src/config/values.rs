@@ -70,6 +70,25 @@ pub(super) fn time(value: &str) -> Result<Duration, String> {
     if range.contains(&time) { Ok(time) } else { Err("expected a duration from 1ms to 1h".to_owned()) }
 }
 
+pub(super) fn interval(value: &str) -> Result<Duration, String> {
+    let time = duration::parse(value)?;
+    let range = Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
+    if range.contains(&time) { Ok(time) } else { Err("expected a duration from 1s to 365d".to_owned()) }
+}
+
+/// Parses the location of an archive. Empty text or `off` unsets it.
+pub(super) fn archive(value: &str) -> Result<Option<String>, String> {
+    let is_revision = |(_, end): (&str, &str)| end.parse::<u64>().is_ok();
+    match value.trim() {
+        "" | "off" => Ok(None),
+        value if value.starts_with('~') => Err("`~` is not expanded; give the full path".to_owned()),
+        value if value.rsplit_once('@').is_some_and(is_revision) => {
+            Err("remove `@REVISION`, which belongs only in `restore`".to_owned())
+        }
+        value => revoq_archive::Location::parse(value).map(|_| Some(value.to_owned())),
+    }
+}
+
 /// Parses a size of at least `mebibytes_min` MiB.
 pub(super) fn size(value: &str, mebibytes_min: usize) -> Result<usize, String> {
     let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];

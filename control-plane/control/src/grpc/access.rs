@@ -49,6 +49,8 @@ const SERVED_WHILE_CLOSED: &[&str] = &[
     "/revoq.v1.Node/Leave",
     "/revoq.v1.Node/ReportExit",
     "/revoq.v1.Node/Watch",
+    "/revoq.v1.NodeRenewal/Issuers",
+    RECOVERY_REPORT,
 ];
 
 impl GrpcAccess {
@@ -82,7 +84,7 @@ impl GrpcAccess {
         let (applied, checked) = (self.state.group.applied(), AtomicU64::new(u64::MAX));
         CallerCheck(Arc::new(move || {
             let revision = *applied.borrow();
-            if revision != checked.load(Ordering::Relaxed) || peer.not_after < self.state.clock.now() {
+            if revision != checked.load(Ordering::Relaxed) {
                 self.identify(RAFT_APPEND, CallerRequirement::Replica, Some(&peer))
                     .inspect_err(|refused| self.refused(RAFT_APPEND, Some(&peer), refused))?;
                 checked.store(revision, Ordering::Relaxed);
@@ -98,8 +100,9 @@ impl GrpcAccess {
         peer: Option<&PeerCertificate>,
     ) -> Result<AuthenticatedCaller, Status> {
         let Some(peer) = peer else { return Ok(AuthenticatedCaller::Anonymous) };
-        let now = self.state.clock.now();
-        if peer.not_after < now {
+        // A replica keeps its key when it renews, so only its removal ends its access. After a long outage, it
+        // needs a quorum before it can renew.
+        if peer.role != Some(ClusterRole::Replica) && peer.not_after < self.state.clock.now() {
             return Err(Status::unauthenticated(format!(
                 "the client certificate of \"{}\" (fingerprint {}) expired at {}; {}",
                 peer.name,
@@ -109,6 +112,15 @@ impl GrpcAccess {
             )));
         }
         let reader = self.state.stale_read()?;
+        // Such a certificate would pass for that of a replica that has just joined, even after its removal.
+        if peer.role == Some(ClusterRole::Replica)
+            && self.state.clock.now() < peer.not_before
+            && node(&reader, peer, NodeKind::Replica).map_err(Error::from)?.is_none()
+        {
+            return Err(Status::unauthenticated(
+                "the replica's certificate is not valid yet; check the clocks",
+            ));
+        }
         let caller = match peer.role {
             Some(ClusterRole::Administrator(_)) => administrator(&reader, peer),
             Some(ClusterRole::Broker) => match node(&reader, peer, NodeKind::Broker) {
@@ -179,7 +191,7 @@ fn remedy(role: Option<ClusterRole>) -> &'static str {
     }
 }
 
-/// Rejects administrators of a restored cluster until the replay has finished, because some administrators
+/// Rejects administrators of a restored cluster until it is open, because some administrators
 /// may have been removed after the backup. Until then, only a caller with a replica's data directory can make
 /// changes.
 fn check_restored(
@@ -190,7 +202,8 @@ fn check_restored(
     let is_checked = matches!(caller, AuthenticatedCaller::Administrator { .. })
         && !matches!(
             requirement,
-            CallerRequirement::Anyone | CallerRequirement::May(AdminAction::ShowCluster)
+            CallerRequirement::Anyone
+                | CallerRequirement::May(AdminAction::ShowCluster | AdminAction::ShowArchive)
         );
     if is_checked && query::restored(reader).map_err(Error::from)?.is_some() {
         return Err(Status::failed_precondition(AWAITS_REPLAY));

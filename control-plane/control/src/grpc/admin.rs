@@ -28,6 +28,7 @@ pub(super) fn stream<T: 'static>(items: ResponseStream<T>) -> Response<GrpcStrea
 macro_rules! service {
     // `BackupService` also has methods for callers that know the replicas' secret.
     (Backups $methods:tt) => {};
+    (Segments $methods:tt) => {};
     ($Service:ident {
         $(rpc $Method:ident as $Action:ident($Request:ident) -> $Response:ident $access:tt $(dry_run)?;)*
         $(stream $Stream:ident as $StreamAction:ident($StreamRequest:ident) -> $Item:ident $stream_access:tt;)*
@@ -56,6 +57,9 @@ macro_rules! service {
 /// Adds one service to the routes.
 macro_rules! add_service {
     ($routes:ident, $api:ident, Backups) => {
+        $routes
+    };
+    ($routes:ident, $api:ident, Segments) => {
         $routes
     };
     ($routes:ident, $api:ident, CrlFiles) => {

@@ -1,10 +1,11 @@
-//! The `Backups` service, for administrators and for callers that know the replicas' secret.
+//! The `Backups` and `Segments` services, for administrators and for callers that know the replicas' secret.
 
 use revoq_api::{Api, AuthenticatedCaller};
 use revoq_operations::check_proof;
 use revoq_pki::AcceptedSecrets;
 use revoq_proto::v1;
 use revoq_proto::v1::backups_server::Backups;
+use revoq_proto::v1::segments_server::Segments;
 use revoq_replica::peers::caller;
 use tonic::{Request, Response, Status};
 
@@ -14,6 +15,7 @@ use super::admin::{GrpcStream, stream};
 const AUDIT_PAGE_SIZE: u32 = 1_000;
 
 type BackupStream = GrpcStream<v1::BackupPart>;
+type SegmentStream = GrpcStream<v1::SegmentPart>;
 
 pub(super) struct BackupService {
     pub(super) api: Api,
@@ -52,5 +54,26 @@ impl Backups for BackupService {
         request: Request<v1::ReplayRequest>,
     ) -> Result<Response<v1::ReplayResponse>, Status> {
         Ok(Response::new(self.api.replay(caller(&request), request.into_inner()).await?))
+    }
+}
+
+#[tonic::async_trait]
+impl Segments for BackupService {
+    type TakeStream = SegmentStream;
+    type TakeBySecretStream = SegmentStream;
+
+    async fn take(
+        &self,
+        request: Request<v1::TakeSegmentsRequest>,
+    ) -> Result<Response<SegmentStream>, Status> {
+        Ok(stream(self.api.take_segments(caller(&request), request.into_inner()).await?))
+    }
+
+    async fn take_by_secret(
+        &self,
+        request: Request<v1::TakeSegmentsRequest>,
+    ) -> Result<Response<SegmentStream>, Status> {
+        check_proof(self.secret.as_ref(), &request.get_ref().proof, "replicas")?;
+        Ok(stream(self.api.take_segments(AuthenticatedCaller::Local, request.into_inner()).await?))
     }
 }

@@ -60,12 +60,15 @@ pub(super) fn replica(
     Ok(may_be_new.then(|| AuthenticatedCaller::Replica { name: peer.name.clone(), requested: None }))
 }
 
-/// Identifies a broker node that joined in the history that an unfinished forced recovery lost.
+/// Identifies a broker node that joined in the history that an unfinished recovery lost.
 pub(super) fn lost_broker(
     reader: &dyn Reader,
     peer: &PeerCertificate,
 ) -> Result<Option<AuthenticatedCaller>, ReadError> {
-    let Some(epoch) = epoch::current(reader)?.filter(|epoch| epoch.lost_log.is_some()) else {
+    let is_awaited = epoch::awaits_unknown_brokers(reader)?;
+    let Some(epoch) = epoch::current(reader)?
+        .filter(|epoch| epoch.lost_log.is_some() || (epoch.archive.is_some() && is_awaited))
+    else {
         return Ok(None);
     };
     let issued = peer.not_before.plus(revoq_pki::signer::BACKDATED_MS);

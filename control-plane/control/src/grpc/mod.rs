@@ -32,16 +32,20 @@ use revoq_proto::v1::joining_server::JoiningServer;
 use revoq_proto::v1::jwt_login_server::JwtLoginServer;
 use revoq_proto::v1::load_reports_server::LoadReportsServer;
 use revoq_proto::v1::lookups_server::LookupsServer;
+use revoq_proto::v1::node_renewal_server::NodeRenewalServer;
 use revoq_proto::v1::node_server::NodeServer;
+use revoq_proto::v1::peer_archive_server::PeerArchiveServer;
 use revoq_proto::v1::peer_jwks_server::PeerJwksServer;
 use revoq_proto::v1::peer_keys_server::PeerKeysServer;
 use revoq_proto::v1::peer_server::PeerServer;
 use revoq_proto::v1::recovery_server::RecoveryServer;
+use revoq_proto::v1::segments_server::SegmentsServer;
 use revoq_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_MAX};
 use revoq_replica::Error;
 use revoq_replica::cluster::keys::PeerKeysService;
 use revoq_replica::message_log::{MessageLogHost, MessagesService, RaftRouter};
 use revoq_replica::peer_service::PeerService;
+use revoq_replica::peers::ReplicaIdentity;
 use revoq_replica::plane::ControlPlane;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -106,7 +110,8 @@ pub(crate) fn serve(
         .max_decoding_message_size(GRPC_MESSAGE_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_MAX);
     let (log, log_reads) = MessagesService::servers(messages, &state.counts);
-    let routes = admin::routes(&services.api)
+    let backups = Arc::new(BackupService { api: services.api, secret: services.secret });
+    let routes = admin::routes(&backups.api)
         .add_service(node)
         .add_service(EnrolmentServer::new(EnrolmentService(services.nodes.clone())))
         .add_service(JwtLoginServer::new(jwt_login::JwtLoginService(services.nodes.clone())))
@@ -115,12 +120,15 @@ pub(crate) fn serve(
         .add_service(RecoveryServer::new(recovery::RecoveryService(services.nodes.clone())))
         .add_service(PeerJwksServer::new(services.plane.jwks.clone()))
         .add_service(ExpiryReportsServer::from_arc(services.plane.expiry.reports.clone()))
+        .add_service(NodeRenewalServer::new(services.plane.expiry.renewal_service()))
         .add_service(LoadReportsServer::from_arc(services.plane.brokers.load.clone()))
         .add_service(PeerKeysServer::new(PeerKeysService(services.plane.cluster.clone())))
+        .add_service(PeerArchiveServer::from_arc(services.plane.archiver.clone()))
         .add_service(log)
         .add_service(log_reads)
         .add_service(RaftRouter::new(messages))
-        .add_service(BackupsServer::new(BackupService { api: services.api, secret: services.secret }))
+        .add_service(BackupsServer::from_arc(backups.clone()))
+        .add_service(SegmentsServer::from_arc(backups))
         .add_service(health)
         .add_service(current)
         .add_service(older);
@@ -134,12 +142,21 @@ pub(crate) fn serve(
         }
         None => routes,
     };
-    Ok(tokio::spawn(serve_routes(routes, services.access, Arc::clone(messages), listener, shutdown)))
+    let identity = services.plane.expiry.identity.clone();
+    Ok(tokio::spawn(serve_routes(
+        routes,
+        services.access,
+        identity,
+        Arc::clone(messages),
+        listener,
+        shutdown,
+    )))
 }
 
 async fn serve_routes(
     routes: Routes,
     access: Arc<GrpcAccess>,
+    identity: ReplicaIdentity,
     messages: Arc<MessageLogHost>,
     listener: TlsListener,
     shutdown: CancellationToken,
@@ -161,6 +178,7 @@ async fn serve_routes(
     };
     let incoming = listener
         .incoming(shutdown.clone())
+        .inspect_ok(move |connection| connection.abort_when_distrusted(&identity))
         .map_ok(move |connection| placement::place(connection, Arc::clone(&messages), serve_one.clone()))
         // The listener limits the number of connections.
         .try_buffer_unordered(usize::MAX)

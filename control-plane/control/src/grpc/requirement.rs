@@ -20,6 +20,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Node", Anyone, &["Join"]),
     ("revoq.v1.Node", Broker, &["Watch", "FirstUse", "IssueServerCertificate", "Leave", "ReportExit"]),
     ("revoq.v1.Node", Broker, &["LookUp", "LookUpPassword", "LookUpUser", "LookUpDetails"]),
+    ("revoq.v1.NodeRenewal", Broker, &["Issuers", "Renew", "Confirm"]),
     ("revoq.v1.Lookups", Broker, &["Find", "Register", "VerifyJwts", "RecordUsage"]),
     ("revoq.v1.JwtLogin", Broker, &["Verify"]),
     ("revoq.v1.Enrolment", Broker, &["Enrol", "Issuers"]),
@@ -30,6 +31,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.Founding", Anyone, &["Meet", "Admit", "Resize"]),
     ("revoq.v1.Joining", Anyone, &["Invite"]),
     ("revoq.v1.Backups", Anyone, &["TakeBySecret", "AuditBySecret"]),
+    ("revoq.v1.Segments", Anyone, &["TakeBySecret"]),
     ("revoq.v1.Raft", Replica, &["Call", "Append", "Snapshot"]),
     ("revoq.v1.Peer", Replica, &["Liaise", "Fence", "Sessions", "RecoverMessages", "Tap", "Publish"]),
     ("revoq.v1.Peer", Replica, &["Progress", "Brokers", "Features", "Clock", "Disk"]),
@@ -38,6 +40,7 @@ const TABLE: &[(&str, CallerRequirement, &[&str])] = &[
     ("revoq.v1.ExpiryReports", Replica, &["Collect"]),
     ("revoq.v1.LoadReports", Broker, &["Report"]),
     ("revoq.v1.LoadReports", Replica, &["Collect"]),
+    ("revoq.v1.PeerArchive", Replica, &["Progress", "Find"]),
     ("revoq.v1.PeerJwks", Replica, &["ReportUnknownKey"]),
     ("grpc.health.v1.Health", Anyone, &["Check", "List", "Watch"]),
     ("grpc.reflection.v1.ServerReflection", Anyone, &["ServerReflectionInfo"]),
@@ -119,7 +122,8 @@ mod tests {
                 "revoq.v1.Founding/Resize",
                 "revoq.v1.Joining/Invite",
                 "revoq.v1.Backups/TakeBySecret",
-                "revoq.v1.Backups/AuditBySecret"
+                "revoq.v1.Backups/AuditBySecret",
+                "revoq.v1.Segments/TakeBySecret"
             ]
         );
     }

@@ -31,10 +31,11 @@ use revoq_consensus::StateReader;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::{Millis, Outcome, Refusal, Revision, TenantName};
 use revoq_pki::Keyring;
-use revoq_pki::signer::{ClusterAuthority, SealedKeySigner};
+use revoq_pki::signer::SealedKeySigner;
 use revoq_proto::secret::Secret;
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_replica::archiver::Archiver;
 use revoq_replica::brokers::BrokerNodes;
 use revoq_replica::cluster::Cluster;
 use revoq_replica::crl_sources::CrlLoader;
@@ -68,6 +69,7 @@ pub struct AdminOperations {
     pub(crate) fencing: Arc<Fencing>,
     pub(crate) cluster: Arc<Cluster>,
     brokers: Arc<BrokerNodes>,
+    archiver: Arc<Archiver>,
     crls: CrlLoader,
     pub(crate) jwks: JwksFetcher,
     messages: Arc<MessageLogHost>,
@@ -106,6 +108,7 @@ impl AdminOperations {
             fencing: plane.fencing.clone(),
             cluster: plane.cluster.clone(),
             brokers: plane.brokers.clone(),
+            archiver: plane.archiver.clone(),
             crls: plane.crls.clone(),
             jwks: plane.jwks.clone(),
             messages: plane.messages.clone(),
@@ -204,14 +207,6 @@ impl AdminOperations {
         tenant: &TenantName,
     ) -> Result<StateReader, Error> {
         self.read(self.access.permit_in(caller, action, tenant)?).await
-    }
-
-    /// Loads the cluster authority from its replicated row.
-    pub(crate) fn cluster_authority(&self, reader: &StateReader) -> Result<ClusterAuthority, Error> {
-        let cluster = revoq_state::query::cluster(reader)?.ok_or_else(|| {
-            Error::Unavailable("this replica has not caught up with the cluster yet".to_owned())
-        })?;
-        Ok(ClusterAuthority::open(self.signer.clone(), &cluster)?)
     }
 }
 

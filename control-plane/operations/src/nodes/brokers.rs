@@ -75,7 +75,7 @@ impl NodeOperations {
         let public_key = VerifiedCsr::parse(&request.csr)?.public_key;
         let names = server_names(&request.names)?;
         let operations = &self.operations;
-        let authority = operations.cluster_authority(&operations.state.read().await?)?;
+        let authority = operations.cluster.authority(&operations.state.read().await?)?;
         let chain = authority.issue_server(name.as_str(), public_key, names, operations.now())?;
         Ok(v1::IssueServerCertificateResponse { certificates: chain.into_iter().map(Into::into).collect() })
     }

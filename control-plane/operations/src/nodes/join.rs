@@ -66,8 +66,7 @@ impl NodeOperations {
             );
             return Err(Error::Precondition(text));
         }
-        let root = operations.cluster_authority(&reader)?.root().to_vec();
-        if root != parsed.token.authority_der {
+        if !operations.cluster.authority(&reader)?.has_root(&parsed.token.authority_der) {
             return Err(Error::invalid("token", "…", "it is for another cluster; use one from this cluster"));
         }
         let certificates = if request.offer.is_empty() {
@@ -84,7 +83,7 @@ impl NodeOperations {
         let reader = operations.state.read().await.map_err(|error| {
             Error::Consensus(revoq_consensus::Error::Unknown(format!("node {node} has joined, but: {error}")))
         })?;
-        let cluster_authority = root.into();
+        let cluster_authority = parsed.token.authority_der.into();
         let response =
             v1::JoinResponse { node: node.0, certificates, cluster_authority, ..Default::default() };
         self.complete_join_response(&reader, kind, response)
@@ -100,7 +99,7 @@ impl NodeOperations {
         self.operations
             .dry_run_operation(reader, AuthorizationProof::node(&parsed.caller), operation)?
             .result?;
-        let chain = self.operations.cluster_authority(reader)?.issue(ClusterCertificateRequest {
+        let chain = self.operations.cluster.authority(reader)?.issue(ClusterCertificateRequest {
             role: parsed.kind.into(),
             name: parsed.name.as_str(),
             public_key: parsed.public_key.clone(),

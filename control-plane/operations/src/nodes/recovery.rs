@@ -10,7 +10,7 @@ use revoq_state::query;
 use super::NodeOperations;
 
 impl NodeOperations {
-    /// Repeats the denials that a forced recovery lost. Only a node that joined before it can know any.
+    /// Repeats the denials that a recovery lost. Only a node that joined before it can know any.
     pub async fn report_denials(
         &self,
         caller: &AuthenticatedCaller,
@@ -21,8 +21,11 @@ impl NodeOperations {
         let state = self.operations.state.read().await?;
         let joined = query::node(&state, *node)?.and_then(|node| node.revision).unwrap_or_default();
         let lost = epoch::lost_by(&state, Revision(request.revision))?;
-        let lost = lost.filter(|epoch| epoch.is_forced && joined < epoch.first);
-        self.operations.cluster.fencing.record_return(*node, lost.is_some());
+        let lost = lost.filter(|epoch| epoch.has_unknown_tail() && joined < epoch.first);
+        // Only a node whose join was lost reports to a closed cluster. The time for the others begins later.
+        if query::restored(&state)?.is_none() {
+            self.operations.cluster.fencing.record_return(*node, lost.is_some());
+        }
         let Some(epoch) = lost else { return Ok(response) };
         response.wants_denials = true;
         if request.denials.is_empty() {

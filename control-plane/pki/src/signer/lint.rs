@@ -11,7 +11,7 @@ use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
 
 use super::asn1::subject_key_identifier;
-use super::{LeafProfile, SubjectAltName};
+use super::{LeafKeyUsage, LeafProfile, SubjectAltName};
 use crate::error::Error;
 
 /// Compares `der` with its profile and with the authority that should have signed it.
@@ -51,7 +51,12 @@ fn validity(
     ensure(millis(validity.not_before) == Some(leaf.not_before), "start of validity")?;
     ensure(millis(validity.not_after) == Some(leaf.not_after), "end of validity")?;
     ensure(validity.not_before < validity.not_after, "validity of at least a second")?;
-    ensure(validity.not_after <= authority.validity().not_after, "end of validity within the authority's")
+    // Replicas use the issuer as their trust anchor, and an anchor does not expire.
+    let is_replica = leaf.usage == LeafKeyUsage::Both;
+    ensure(
+        is_replica || validity.not_after <= authority.validity().not_after,
+        "end of validity within the authority's",
+    )
 }
 
 fn millis(time: ASN1Time) -> Option<Millis> {

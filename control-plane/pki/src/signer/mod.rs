@@ -27,7 +27,9 @@ use revoq_credentials::Authority;
 use crate::error::Error;
 use crate::seal::Seal;
 pub use authority_request::AuthoritySubject;
-pub use cluster::{ClusterAuthority, ClusterCertificateRequest, ClusterRole, new_cluster_authority};
+pub use cluster::{
+    ClusterAuthority, ClusterCertificateRequest, ClusterRole, ListenerIssuer, new_cluster_authority,
+};
 pub use csr::VerifiedCsr;
 pub use key::{GeneratedKey, PublicKey};
 pub(crate) use key::{random_id, random_serial};

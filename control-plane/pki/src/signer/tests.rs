@@ -8,6 +8,7 @@ use rcgen::{
 };
 use revoq_credentials::{Millis, x509};
 use revoq_proto::pem;
+use revoq_state::cluster::authority::AuthorityRenewals;
 use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::prelude::FromDer;
@@ -311,5 +312,33 @@ fn serial_numbers_are_positive_and_have_no_leading_zero() -> Result<(), Error> {
         let serial = random_serial()?;
         assert!((0x40..0x80).contains(&serial[0]), "{serial:?}");
     }
+    Ok(())
+}
+
+#[test]
+fn the_new_root_vouches_for_the_previous_keys_for_only_a_week() -> Result<(), Box<dyn std::error::Error>> {
+    let signer = signer()?;
+    let old = ClusterAuthority::open(signer.clone(), &new_cluster_authority(&signer, "north", NOW)?.cluster)?;
+    let renewed = old.renew("north", NOW)?;
+    let renewals = AuthorityRenewals { count: 1, previous: Some(renewed.previous), ..Default::default() };
+    let new = ClusterAuthority::open(signer, &renewed.cluster)?.with_renewals(renewals);
+    let (role, public_key) = (ClusterRole::Replica, GeneratedKey::new()?.public());
+    let request = ClusterCertificateRequest { role, name: "one", public_key, now: NOW, ttl_ms: None };
+    let first = old.issue(request)?.remove(0);
+
+    let second = new.renew_node(revoq_credentials::NodeKind::Replica, &first, NOW)?;
+    for anchor in [new.root(), new.issuing(), old.issuing()] {
+        verify(&second[0], &second[1..], anchor, NOW)?;
+    }
+    let listener = new.issue_replica_server(&first, NOW, ListenerIssuer::Previous)?;
+    for anchor in [new.root(), old.root(), old.issuing()] {
+        verify(&listener[0], &listener[1..], anchor, NOW)?;
+    }
+    verify(&first, &listener[1..], new.root(), NOW.plus(6 * DAY_MS))?;
+    assert!(verify(&first, &listener[1..], new.root(), NOW.plus(8 * DAY_MS)).is_err());
+    assert!(
+        verify(&first, &listener[1..], new.issuing(), NOW).is_err(),
+        "nodes ignore the cross-certificate"
+    );
     Ok(())
 }

@@ -94,8 +94,10 @@ impl Cluster {
 
     /// Rejects the first use of a feature while a node may not support it, or the upgrade is on hold.
     pub async fn require_feature(&self, feature: Feature) -> Result<(), Error> {
-        // Registration on first use needs batches while a node is down. They predate derived denials.
-        let is_implied = feature == Feature::Batches && self.state.is_in_use(Feature::DerivedDenials);
+        // Registration on first use and the renewal of replicas must work while a node is down. Their features
+        // predate derived denials.
+        let is_implied = matches!(feature, Feature::Batches | Feature::CertificateReissue)
+            && self.state.is_in_use(Feature::DerivedDenials);
         if is_implied || self.state.is_in_use(feature) {
             return Ok(());
         }

@@ -1,6 +1,7 @@
 //! Changes to the cluster: proposals, features, membership, bootstrap and backups.
 
 mod absent_brokers;
+mod authority;
 pub mod backup;
 pub mod bootstrap;
 mod crl_import;

@@ -4,17 +4,19 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use revoq_api::{AuthenticatedCaller, is_broker_node};
-use revoq_consensus::{Config, StateReader, Store, force_single_member, restart_as_single_member};
+use revoq_consensus::{Config, StateReader, Store, Survivor, force_single_member};
 use revoq_credentials::{Change, Feature, Millis, Revision};
 use revoq_state::cluster::epoch::{self, ChangesSinceRecovery, RecoveryStep, STEPS_PER_DENIAL_MAX};
 use revoq_state::{Command, Operation};
 use tracing::{error, warn};
 
+use super::backup::{RestoreSource, catch_up, mark_recent_certificates};
 use super::{ACTOR, Cluster};
 use crate::blocking::run_blocking;
 use crate::clock::moment;
 use crate::error::Error;
 use crate::fence::lease::LeaseBackend as _;
+use crate::memory::MemoryBudget;
 use crate::state::MESSAGES_GROUP;
 use crate::state::data::DataDirectory;
 use crate::state::feed::EventFeed;
@@ -24,17 +26,31 @@ use crate::state::machine::CredentialStateMachine;
 const CONCURRENT_DENIALS: usize = 64;
 
 /// Makes a stopped replica the only member of its groups, in a new epoch. `config` is the credentials group's.
-pub async fn force(data: &DataDirectory, config: &Config, address: &str, now: Millis) -> Result<(), Error> {
+/// The replica first catches up from `archives`.
+pub async fn force(
+    data: &DataDirectory,
+    config: &Config,
+    address: &str,
+    now: Millis,
+    (archives, memory): (&[RestoreSource], MemoryBudget),
+) -> Result<(), Error> {
     let key = Arc::new(data.keyring()?);
-    let machine = CredentialStateMachine::new(Arc::new(EventFeed::new(0, 0)), key, Arc::default());
+    let machine = CredentialStateMachine::new(Arc::new(EventFeed::new(0, 0)), key.clone(), Arc::default());
     let begin = |state: &StateReader, committed| {
         let step = RecoveryStep::Force { kept: Revision(committed) };
         let command = Command::new(AuthenticatedCaller::Local.to_string(), now, step.into());
         let first = epoch::first_revision(state, Revision(state.applied()), now)?;
         Ok::<_, Error>((first.0, Some(command.encode())))
     };
-    let store = Store::open(data.state())?;
-    let restarted = restart_as_single_member(&store, config, Arc::new(machine), (address, 0), begin).await;
+    let store = Store::open_with(data.state(), memory.credential_store())?;
+    let restart = async {
+        let mut survivor = Survivor::open(&store, config, Arc::new(machine)).await?;
+        catch_up(&mut survivor, (data, &key), (archives, memory)).await?;
+        let rows = survivor.rows();
+        mark_recent_certificates(&rows, now).await?;
+        survivor.restart((address, 0), begin).await
+    };
+    let restarted = restart.await;
     store.close().await;
     restarted?;
     if Store::is_in(data.messages()) {
@@ -102,18 +118,15 @@ impl Cluster {
             let Some(operation) = next else { return Ok(result) };
             let (action, subject) = (operation.action().to_owned(), operation.subject());
             if steps == STEPS_PER_DENIAL_MAX || !operation.features().all(|one| self.state.is_in_use(one)) {
-                error!(
-                    action,
-                    subject, "cannot repeat a denial that the forced recovery lost; repeat it manually"
-                );
+                error!(action, subject, "cannot repeat a denial that the recovery lost; repeat it manually");
                 let (code, detail) =
-                    ("failed_precondition".to_owned(), "lost in a forced recovery: repeat it".to_owned());
+                    ("failed_precondition".to_owned(), "lost in a recovery: repeat it".to_owned());
                 self.propose(actor, Operation::RecordRefusal { action, subject, code, detail }).await??;
                 return Ok(Repetition::Failed);
             }
             // A refusal usually means that another node's report came first.
             if self.propose(actor, operation).await?.is_ok() {
-                warn!(action, subject, "repeated a denial that the forced recovery lost");
+                warn!(action, subject, "repeated a denial that the recovery lost");
                 result = Repetition::Done;
             }
             steps += 1;

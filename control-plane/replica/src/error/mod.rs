@@ -80,6 +80,9 @@ pub enum Error {
         /// The names of the features.
         features: String,
     },
+    /// The archive cannot be read or written.
+    #[error(transparent)]
+    Archive(#[from] revoq_archive::Error),
     /// The backup to restore cannot be used.
     #[error("{}: {reason}", path.display())]
     Backup {
@@ -190,6 +193,7 @@ impl Error {
             Error::Config { .. }
             | Error::ConfigFile { .. }
             | Error::Outdated { .. }
+            | Error::Archive(_)
             | Error::Backup { .. } => 2,
             Error::Consensus(revoq_consensus::Error::Disk { .. }) => 3,
             Error::File { cause, .. } if is_disk_error(cause) => 3,

@@ -63,6 +63,7 @@ fn code(error: &Error) -> Code {
         | Error::Outdated { .. }
         | Error::Removed
         | Error::Survivor
+        | Error::Archive(_)
         | Error::Backup { .. }
         | Error::Listen { .. }
         | Error::Join(_)

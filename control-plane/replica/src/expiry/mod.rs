@@ -1,7 +1,10 @@
 //! Driver: tracks the expiry of all kinds of certificate, for `cluster status` and the metrics.
 
+mod authority;
+mod brokers;
 mod renewal;
 mod reports;
+mod trust;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +22,8 @@ use crate::error::Error;
 use crate::peers::ReplicaIdentity;
 use crate::state::CredentialState;
 use crate::tasks::Tasks;
+pub use authority::{CLUSTER_AUTHORITY, cluster_authority_warning};
+pub use brokers::NodeRenewalService;
 pub use reports::NodeCertificateReports;
 
 const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -39,6 +44,8 @@ pub enum CertificateKind {
     /// Authenticates a replica or a broker node to the cluster.
     Node,
     Administrator,
+    /// Only the cluster authority, with a longer advance warning.
+    ClusterAuthority,
 }
 
 impl CertificateKind {
@@ -50,6 +57,7 @@ impl CertificateKind {
             CertificateKind::Server => "server",
             CertificateKind::Node => "node",
             CertificateKind::Administrator => "administrator",
+            CertificateKind::ClusterAuthority => "cluster-authority",
         }
     }
 }
@@ -61,21 +69,36 @@ pub type ExpirySummaries = Vec<(CertificateKind, ExpirySummary)>;
 pub struct ExpiryMonitor {
     pub reports: Arc<NodeCertificateReports>,
     state: Arc<CredentialState>,
-    identity: ReplicaIdentity,
+    cluster: Arc<Cluster>,
+    pub identity: ReplicaIdentity,
     devices: Mutex<Option<ExpirySummary>>,
     latest: Mutex<ExpirySummaries>,
 }
 
 impl ExpiryMonitor {
-    pub(crate) fn new(state: Arc<CredentialState>, identity: ReplicaIdentity) -> ExpiryMonitor {
+    pub(crate) fn new(cluster: Arc<Cluster>, identity: ReplicaIdentity) -> ExpiryMonitor {
+        let state = cluster.state.clone();
         let reports = Arc::new(NodeCertificateReports::new(state.clone(), identity.clone()));
-        ExpiryMonitor { reports, state, identity, devices: Mutex::default(), latest: Mutex::default() }
+        ExpiryMonitor {
+            reports,
+            state,
+            cluster,
+            identity,
+            devices: Mutex::default(),
+            latest: Mutex::default(),
+        }
     }
 
-    pub(crate) fn spawn_drivers(self: &Arc<Self>, cluster: Arc<Cluster>, tasks: &Tasks) {
+    pub(crate) fn spawn_drivers(self: &Arc<Self>, tasks: &Tasks) {
         tasks.spawn(self.clone().keep_refreshing());
         tasks.spawn(self.clone().keep_scanning());
-        tasks.spawn(renewal::run(cluster, self.identity.clone()));
+        tasks.spawn(renewal::run(self.cluster.clone(), self.identity.clone()));
+        tasks.spawn(trust::TrustUpdater::new(self.cluster.clone(), self.identity.clone()).run());
+        tasks.spawn(authority::keep_warning(self.cluster.clone()));
+    }
+
+    pub fn renewal_service(&self) -> NodeRenewalService {
+        NodeRenewalService { cluster: self.cluster.clone(), identity: self.identity.clone() }
     }
 
     /// Returns the result of the last [`ExpiryMonitor::refresh`].
@@ -87,12 +110,13 @@ impl ExpiryMonitor {
     pub async fn refresh(&self) -> Result<ExpirySummaries, Error> {
         let reports = self.reports.of_cluster().await;
         let (reader, now) = (self.state.stale_read()?, self.state.clock.now());
-        let cluster_authority = Validity::earliest(&self.identity.chain()?[1..]);
+        let own = self.cluster.authority(&reader).ok();
         let others = run_blocking(move || {
             let mut authorities = query::expiry::authorities(&reader, now)?;
-            if let Some(validity) = cluster_authority {
-                authorities.add(validity, now, || "the cluster authority".to_owned());
+            if let Some(validity) = own.as_ref().and_then(|own| Validity::of(own.issuing())) {
+                authorities.add(validity, now, || CLUSTER_AUTHORITY.to_owned());
             }
+            let cluster_authority = own.map(|own| authority::summary(&own, now)).unwrap_or_default();
             let (mut servers, mut nodes) = (ExpirySummary::default(), ExpirySummary::default());
             for node in query::nodes(&reader)? {
                 let Some(report) = reports.get(&node.id.0) else { continue };
@@ -107,6 +131,7 @@ impl ExpiryMonitor {
                 (CertificateKind::Server, servers),
                 (CertificateKind::Node, nodes),
                 (CertificateKind::Administrator, query::expiry::administrators(&reader, now)?),
+                (CertificateKind::ClusterAuthority, cluster_authority),
             ])
         });
         let others = others.await?;

@@ -1,4 +1,4 @@
-//! Driver: renews this replica's certificate, for the same key.
+//! Driver: renews this replica's certificate, for the same key, and takes its steps in an overlap.
 //!
 //! The fingerprint is committed before the certificate is stored or presented, and the previous certificate
 //! stays valid, so a crash at any step only causes another renewal.
@@ -7,21 +7,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::expiry::Validity;
-use revoq_credentials::{Fingerprint, Millis, NodeId};
-use revoq_pki::signer::{ClusterAuthority, SealedKeySigner};
+use revoq_credentials::{Fingerprint, Millis, NodeId, NodeKind};
+use revoq_pki::signer::ClusterAuthority;
 use revoq_proto::pem;
 use revoq_state::certificates::ExpiryCommand;
+use revoq_state::cluster::authority::AuthorityStep;
 use revoq_state::{Operation, query};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::trust::known_authority;
 use crate::blocking::run_blocking;
 use crate::cluster::{ACTOR, Cluster};
 use crate::error::Error;
 use crate::peers::ReplicaIdentity;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(3_600);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// A lagging replica accepts an unknown certificate only if its own log ends within a minute of the time of
 /// issue, so a certificate that took longer to commit must not be used.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -50,10 +52,9 @@ async fn step(cluster: &Cluster, identity: &ReplicaIdentity) -> Result<(), Error
         return Ok(());
     }
     let now = cluster.state.clock.verified().filter(|now| now.0.abs_diff(wall.0) <= SKEW_MAX_MS);
-    let Some(now) = now.filter(|now| *now >= leaf.renewal_time()) else { return Ok(()) };
-    // A certificate cannot outlive the cluster authority.
-    if Validity::earliest(&chain[1..]).is_some_and(|issuer| issuer.not_after <= leaf.not_after.max(now)) {
-        return Ok(());
+    let (Some(now), Some(authority)) = (now, known_authority(cluster, identity)) else { return Ok(()) };
+    if now < leaf.renewal_time() && chain.get(1).is_some_and(|issuer| issuer == authority.issuing()) {
+        return advance_overlap(cluster, &authority, now).await;
     }
     let renewed = timeout(COMMIT_TIMEOUT, issue(cluster, &chain[0], now)).await;
     let renewed = renewed.map_err(|_| Error::Unavailable("the commit timed out".to_owned()))??;
@@ -62,12 +63,27 @@ async fn step(cluster: &Cluster, identity: &ReplicaIdentity) -> Result<(), Error
     Ok(())
 }
 
+/// Confirms that this replica has moved to the new authority, and retires the previous one once it has expired.
+async fn advance_overlap(cluster: &Cluster, authority: &ClusterAuthority, now: Millis) -> Result<(), Error> {
+    let Some(previous) = authority.previous_validity() else { return Ok(()) };
+    let (node, generation) = (NodeId(cluster.state.group.status().node), authority.renewals().generation());
+    let (mut replicas, _) = query::previous_authority_users(&cluster.state.stale_read()?, now)?;
+    replicas.retain(|pending| pending.kind == NodeKind::Replica);
+    let step = if replicas.iter().any(|pending| pending.id == node) {
+        AuthorityStep::Confirm { node, generation }
+    } else if replicas.is_empty() && previous.not_after < now {
+        AuthorityStep::Retire { generation, force: true }
+    } else {
+        return Ok(());
+    };
+    cluster.propose(ACTOR, Operation::ClusterAuthority(step)).await??;
+    Ok(())
+}
+
 /// Returns the new chain in PEM, once its fingerprint is committed.
 async fn issue(cluster: &Cluster, leaf: &[u8], now: Millis) -> Result<String, Error> {
-    let row = query::cluster(&cluster.state.read().await?)?;
-    let row = row.ok_or_else(|| Error::Unavailable("the cluster is not initialized".to_owned()))?;
-    let chain =
-        ClusterAuthority::open(SealedKeySigner::new(cluster.seal.clone()), &row)?.renew_replica(leaf, now)?;
+    let authority = cluster.authority(&cluster.state.read().await?)?;
+    let chain = authority.renew_node(NodeKind::Replica, leaf, now)?;
     let command = ExpiryCommand::RenewReplica {
         node: NodeId(cluster.state.group.status().node),
         fingerprint: Fingerprint::of(&chain[0]),
@@ -86,7 +102,9 @@ async fn switch_to_previous(
 ) -> Result<bool, Error> {
     let Some(previous) = cluster.state.data.previous_certificate()? else { return Ok(false) };
     let chain = pem::decode_all("the previous certificate", pem::CERTIFICATE, &previous)?;
-    if !is_valid(validity(&chain[0])?, wall) {
+    let has_same_issuer =
+        chain.get(1).is_some_and(|issuer| identity.chain().is_ok_and(|own| own.get(1) == Some(issuer)));
+    if !has_same_issuer || !is_valid(validity(&chain[0])?, wall) {
         return Ok(false);
     }
     install(cluster, identity, previous).await?;

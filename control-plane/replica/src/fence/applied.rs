@@ -14,7 +14,7 @@ use crate::state::AWAITS_REPLAY;
 use crate::state::feed::FeedEvent;
 use crate::state::machine::CredentialStateMachine;
 
-/// How long after a forced recovery broker nodes may have to wait for the reports of others, in milliseconds.
+/// How long after a recovery broker nodes may have to wait for the reports of others, in milliseconds.
 const REPORTING_PERIOD_MS: u64 = 10 * 60 * 1_000;
 
 /// The credentials group, and the state machine that encodes its events.
@@ -63,9 +63,11 @@ impl AppliedState for AppliedCredentialState {
 
     fn expected_reporters(&self, now: Millis) -> Result<Option<Vec<NodeId>>, Error> {
         let reader = self.group.reader()?;
-        let recent =
-            epoch::current(&reader)?.filter(|epoch| now.0.abs_diff(epoch.time.0) < REPORTING_PERIOD_MS);
-        let Some(epoch) = recent.filter(|epoch| epoch.lost_log.is_some()) else { return Ok(None) };
+        let recent = epoch::current(&reader)?
+            .filter(|epoch| now.0.abs_diff(epoch.opened.unwrap_or(epoch.time).0) < REPORTING_PERIOD_MS);
+        let Some(epoch) = recent.filter(|epoch| epoch.lost_log.is_some() || epoch.archive.is_some()) else {
+            return Ok(None);
+        };
         let mut nodes = query::nodes(&reader)?;
         nodes.retain(|node| node.kind == NodeKind::Broker && node.revision < Some(epoch.first));
         Ok(Some(nodes.iter().map(|node| node.id).collect()))

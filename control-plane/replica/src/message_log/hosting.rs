@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use revoq_consensus::{Error as Fault, Group, Store, restart_as_single_member, service};
+use revoq_consensus::{Error as Fault, Group, Store, Survivor, service};
 use revoq_credentials::{NodeId, SessionStorageMode};
 use revoq_state::cluster::epoch::INDEXES_PER_MS;
 use revoq_state::{Operation, query};
@@ -185,14 +185,8 @@ impl MessageLogHost {
             let address = self.data.member()?.map(|member| member.address).unwrap_or_default();
             let (store, config) = (store.clone(), self.config.clone());
             let restarted = workers.handle().spawn(async move {
-                restart_as_single_member(
-                    &store,
-                    &config,
-                    Arc::new(MessageLog::default()),
-                    (&address, term),
-                    |_, _| Ok::<_, Fault>((index, None)),
-                )
-                .await
+                let survivor = Survivor::open(&store, &config, Arc::new(MessageLog::default())).await?;
+                survivor.restart((&address, term), |_, _| Ok::<_, Fault>((index, None))).await
             });
             restarted.await.map_err(|error| Error::Unavailable(error.to_string()))??;
             warn!(

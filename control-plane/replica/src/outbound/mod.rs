@@ -103,6 +103,7 @@ impl HttpClient {
         let host = url.host_str().unwrap_or_default();
         let builder = Client::builder()
             .resolve_to_addrs(host, &self.resolve(host).await?)
+            .http1_only()
             .no_proxy()
             .redirect(redirect::Policy::none())
             .user_agent(concat!("revoq/", env!("CARGO_PKG_VERSION")))

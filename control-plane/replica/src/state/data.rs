@@ -3,7 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `node.toml` | cluster, node id, name and address; written last, so it marks the directory complete |
-//! | `authority.pem`, `certificate.pem`, `key.pem` | the replica's trust anchor and identity |
+//! | `authority.pem`, `certificate.pem`, `key.pem` | the cluster's current root, and the replica's identity |
 //! | `certificate.previous.pem` | the certificate from before the last renewal |
 //! | `key-encryption-key` | the [`Keyring`], which seals signing keys; the same on every replica |
 //! | `state/` | `RocksDB`: log and state machine |
@@ -199,6 +199,11 @@ impl DataDirectory {
         self.path.join(AWAITING_MAJORITY_MARKER).exists()
     }
 
+    /// Whether a bootstrap or restore is past the point at which it could start again with other keys.
+    pub(crate) fn is_established(&self) -> bool {
+        !self.path.join(BOOTSTRAP_MARKER).exists() && !self.is_awaiting_majority()
+    }
+
     /// Records that a majority of the replicas are voters.
     pub(crate) fn end_awaiting_majority(&self) -> Result<(), Error> {
         self.remove(AWAITING_MAJORITY_MARKER)
@@ -240,6 +245,14 @@ impl DataDirectory {
     pub(crate) fn replace_certificate(&self, chain_pem: &str) -> Result<(), Error> {
         self.write(PREVIOUS_CERTIFICATE, PRIVATE, self.read(CERTIFICATE)?.as_bytes())?;
         self.write(CERTIFICATE, PRIVATE, chain_pem.as_bytes())
+    }
+
+    /// Stores the current root certificate, unless it is stored already.
+    pub(crate) fn update_root(&self, root_pem: &str) -> Result<(), Error> {
+        if self.read(AUTHORITY)? == root_pem {
+            return Ok(());
+        }
+        self.write(AUTHORITY, PUBLIC, root_pem.as_bytes())
     }
 
     pub(crate) fn previous_certificate(&self) -> Result<Option<String>, Error> {

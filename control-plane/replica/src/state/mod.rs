@@ -28,8 +28,9 @@ pub const GROUP: u32 = 0;
 pub const MESSAGES_GROUP: u32 = 1;
 
 /// Why a restored cluster is closed, and how to open it.
-pub const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and accepts no device until the later changes are \
-     replayed: run `revoqctl audit replay` with a replica's data directory as the context";
+pub const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and accepts no device until it is opened: \
+     with a replica's data directory as the context, run `revoqctl cluster open`, or `revoqctl audit replay` if \
+     the backup had no segments";
 
 /// Reads the credential state and cluster time.
 pub struct CredentialState {
@@ -60,7 +61,7 @@ impl CredentialState {
     }
 
     /// Returns whether the cluster may serve devices and contact other systems. A restored cluster is closed
-    /// until its replay has finished.
+    /// until an operator opens it.
     pub fn is_open(&self) -> bool {
         self.stale_read().is_ok_and(|state| matches!(query::restored(&state), Ok(None)))
     }

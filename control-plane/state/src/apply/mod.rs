@@ -21,10 +21,11 @@ use revoq_rows::{ReadError, Reader, Write};
 
 use crate::audit::apply::entries::record_refusal;
 use crate::authorities::apply::{first_use, links, subordinates};
+pub use crate::certificates::apply::lost_certificates::GapMarker;
 use crate::certificates::apply::{expiry, lost_certificates, renewals, usage};
 use crate::cluster::apply::{
-    administrators, drain, idempotency, kept_fences, key_rotation, node_fences, nodes, recovery, restore,
-    settings, sign_ins,
+    administrators, authority, drain, idempotency, kept_fences, key_rotation, node_fences, nodes, recovery,
+    restore, settings, sign_ins,
 };
 use crate::command::{COMMAND_VERSION, Command, Operation};
 use crate::compat::apply::{format_4, recall, repair};
@@ -150,6 +151,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         RemoveAdministratorWithin { tenant, name } => administrators::remove_in(txn, tenant.as_ref(), name),
         RotateTicketKeys { keys, replaces } => settings::replace_ticket_keys(txn, keys, *replaces),
         RotateKey { step } => key_rotation::step(txn, step),
+        ClusterAuthority(step) => authority::step(txn, step),
         RecordRefusal { subject, code, detail, .. } => Ok(record_refusal(txn, subject, code, detail)),
         SetPassword { password } => passwords::set(txn, password),
         LinkCertificates { tenant, authority, certificates: ids } => links::link(txn, tenant, authority, ids),
@@ -212,11 +214,11 @@ fn dispatch_restore(
 ) -> Result<OperationResult, Error> {
     use Operation::*;
     match operation {
-        Restore { node, replicas, ticket_keys, revision, time } => {
-            restore::restore(txn, node, replicas, ticket_keys, (*revision, *time))
+        Restore { node, replicas, ticket_keys, revision, time, archive } => {
+            restore::restore(txn, node, replicas, ticket_keys, (*revision, *time, *archive))
         }
         Recall { certificate } => recall::certificate(txn, certificate),
-        RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),
+        RestoreCertificate { certificate, issued } => recall::from_record(txn, certificate, *issued),
         NoteReplay { until, is_complete, progress } => restore::advance(txn, *until, *is_complete, *progress),
         _ => unreachable!("`dispatch` passes only the operations above"),
     }

@@ -3,6 +3,7 @@
 //! | table | key | row |
 //! |---|---|---|
 //! | `cl` | | [`Cluster`](crate::Cluster) |
+//! | `cg` | | [`AuthorityRenewals`](crate::cluster::authority::AuthorityRenewals) |
 //! | `se` | key | value |
 //! | `sh` | revision, key | the value of `lease` or `stale_grace` that the revision replaced |
 //! | `so` | key | the value of a [`ControlSetting`](revoq_credentials::settings::control::ControlSetting) |
@@ -11,6 +12,7 @@
 //! | `fe` | feature | the revision since which the feature is in use |
 //! | `no` | node | [`Node`](revoq_credentials::Node) |
 //! | `nf` | fingerprint | node |
+//! | `ng` | node | the authority that it confirmed, and its renewed certificates |
 //! | `nx` | node | [`NodeFence`](revoq_credentials::NodeFence) |
 //! | `dr` | name of broker nodes | [`Drained`](revoq_credentials::Drained) |
 //! | `ad` | administrator, and its tenant if the name is shared | [`Administrator`](revoq_credentials::Administrator) |
@@ -40,6 +42,10 @@ use crate::keys::{RowKeyBuilder, table};
 
 pub(crate) fn cluster() -> Vec<u8> {
     table(*b"cl")
+}
+
+pub(crate) fn authority_renewals() -> Vec<u8> {
+    table(*b"cg")
 }
 
 pub(crate) fn sealing_keys() -> Vec<u8> {
@@ -80,6 +86,10 @@ pub(crate) fn node(id: NodeId) -> Vec<u8> {
 
 pub(crate) fn node_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {
     RowKeyBuilder::of(b"nf").bytes(&fingerprint.0).end()
+}
+
+pub(crate) fn node_renewals(id: NodeId) -> Vec<u8> {
+    RowKeyBuilder::of(b"ng").number(id.0).end()
 }
 
 pub(crate) const NODE_FENCES: [u8; 2] = *b"nx";

@@ -1,6 +1,7 @@
 //! The cluster itself: nodes, administrators, settings, keys, fences, time and recovery.
 
 pub(crate) mod apply;
+pub mod authority;
 mod command;
 pub mod epoch;
 mod idempotency;
@@ -16,7 +17,7 @@ pub mod time;
 pub use command::{ControlSettingChange, EventSettingChange, NewNode};
 pub use idempotency::IdempotentRequest;
 pub use kept_fence::{FenceEnd, KeptFence, KeptFenceNode, StoredFenceRange};
-pub use restored::{RecalledCertificate, ReplayProgress, RestoreState};
+pub use restored::{RecalledCertificate, ReplayProgress, RestoreState, RestoredArchive};
 pub(crate) use rows::audit_credential_label;
 pub use rows::{Cluster, ClusterRowCounts, JoinToken, Seat};
 pub use sign_in::SignInStep;

@@ -24,6 +24,20 @@ pub struct RestoreState {
     pub progress: Option<ReplayProgress>,
 }
 
+/// Describes a restore from an archive that has segments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct RestoredArchive {
+    /// The lost cluster's state digest. It is unknown if no segment follows the newest base backup.
+    #[n(0)]
+    pub digest: Option<Fingerprint>,
+    /// Whether later changes are known or likely to exist, for example because the operator chose a revision.
+    #[n(1)]
+    pub is_partial: bool,
+    /// The last audit entry that is saved beside the segments, if they end before it.
+    #[n(2)]
+    pub later_entry: Option<u64>,
+}
+
 /// The progress of a replay. Later requests use it to decide whether the replay can safely finish.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReplayProgress {

@@ -15,6 +15,7 @@ use crate::authorities::SubordinateOperation;
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
 use crate::certificates::{ExpiryCommand, NewCertificate, RENEW_REPLICA_ACTION, certificate_subject};
 use crate::cluster::SignInStep;
+use crate::cluster::authority::{self, AuthorityStep};
 use crate::cluster::epoch::RecoveryStep;
 use crate::cluster::key_rotation::{self, KeyRotationStep};
 use crate::revocation::crl;
@@ -233,6 +234,12 @@ declare! {
     // An earlier backup brings back the retired key, so the restored cluster rotates it again.
     Self::RotateKey { .. } =>
         "key.rotate", key_rotation::SUBJECT, [KeyRotation], As(Self::RotateKey { step: KeyRotationStep::Begin });
+    Self::ClusterAuthority(AuthorityStep::Renew(_)) =>
+        "cluster.renew-authority", authority::SUBJECT, [AuthorityRenewal], Never;
+    Self::ClusterAuthority(AuthorityStep::RenewBroker { node, .. } | AuthorityStep::Confirm { node, .. }) =>
+        "node.renew", format!("node {node}"), [AuthorityRenewal], Never;
+    Self::ClusterAuthority(AuthorityStep::Retire { .. }) =>
+        "cluster.retire-authority", authority::SUBJECT, [AuthorityRenewal], Never;
 
     // Cluster: recovery
     Self::Restore { .. } => "restore", "cluster", [Restore], Never;

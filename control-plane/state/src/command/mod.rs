@@ -16,6 +16,7 @@ use revoq_credentials::{
 use crate::authorities::SubordinateOperation;
 use crate::certificates::renewal::RenewalCommand;
 use crate::certificates::{ExpiryCommand, NewCertificate};
+use crate::cluster::authority::AuthorityStep;
 use crate::cluster::epoch::RecoveryStep;
 use crate::cluster::key_rotation::KeyRotationStep;
 use crate::cluster::{
@@ -602,6 +603,9 @@ pub enum Operation {
         #[n(0)]
         step: KeyRotationStep,
     },
+    /// Takes a step in the renewal of the cluster authority.
+    #[n(360)]
+    ClusterAuthority(#[n(0)] AuthorityStep),
 
     // Cluster: recovery
     /// Turns a backup into the initial state of a single-replica cluster. It is never logged: the log starts
@@ -623,6 +627,9 @@ pub enum Operation {
         /// When the backup was made.
         #[n(4)]
         time: Millis,
+        /// `None` for a backup without segments.
+        #[n(5)]
+        archive: Option<crate::cluster::RestoredArchive>,
     },
     /// Records how much of the lost cluster's audit log has been replayed.
     #[n(30)]

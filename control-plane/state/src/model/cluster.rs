@@ -3,6 +3,7 @@
 use revoq_rows::MemoryStore;
 
 use super::DisabledBugFix;
+use super::fixtures::replica;
 use super::pki::START;
 use super::stability::Transcript;
 use crate::cluster::epoch::{self, RecoveryStep};
@@ -29,18 +30,6 @@ pub(super) struct ModelCluster {
     pub(super) may_use_format_4: bool,
     pub(super) reverted: Option<DisabledBugFix>,
     pub(super) transcript: Transcript,
-}
-
-pub(super) fn replica(number: u8) -> Node {
-    Node {
-        id: NodeId(1),
-        name: "replica".parse().expect("a name"),
-        kind: NodeKind::Replica,
-        address: Some("127.0.0.1:7000".to_owned()),
-        fingerprint: Fingerprint([number; 32]),
-        joined: Millis(0),
-        revision: None,
-    }
 }
 
 pub(super) fn snapshot_changes(store: &MemoryStore) -> impl Iterator<Item = Change> {
@@ -293,8 +282,15 @@ impl ModelCluster {
         self.rewind(backup);
         let (revision, time) = (backup.revision, backup.time);
         let (node, ticket_keys) = (replica(9), SealedTicketKeys(vec![4]));
-        self.commit(Operation::Restore { node, replicas: Vec::new(), ticket_keys, revision, time })
-            .expect("the restore succeeds");
+        self.commit(Operation::Restore {
+            node,
+            replicas: Vec::new(),
+            ticket_keys,
+            revision,
+            time,
+            archive: None,
+        })
+        .expect("the restore succeeds");
         self.migrate();
         let mut until =
             query::restored(&self.store).expect(READ_SUCCEEDS).expect("the cluster was restored").replayed;

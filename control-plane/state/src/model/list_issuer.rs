@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use super::fixtures::entry;
 use super::pki::PKI;
 use super::reference_lifecycle::{HOLD, ModelSourceId, ReferenceEntries};
-use crate::revocation::crl::{CrlEntry, CrlHeader, CrlNumber, CrlSourceConfig, ListedSerial, RevocationList};
-use revoq_credentials::{Fingerprint, Millis, RevocationReason, Serial};
+use crate::revocation::crl::{CrlHeader, CrlNumber, RevocationList};
+use revoq_credentials::{Fingerprint, Millis};
 
 /// The CA's database for one partition, and the lists that it has published.
 #[derive(Default)]
@@ -69,21 +70,5 @@ pub(super) fn header(id: ModelSourceId, number: usize, base: Option<usize>, now:
         base: base.and_then(crl_number),
         this_update: now,
         next_update: None,
-    }
-}
-
-pub(super) fn entry(serial: &Serial, reason: Option<RevocationReason>) -> CrlEntry {
-    CrlEntry { serial: ListedSerial::new(serial.as_bytes(), false).expect("a serial number fits"), reason }
-}
-
-/// The settings of a source that locks out as soon as its list is stale.
-pub(super) fn config(ca: usize) -> CrlSourceConfig {
-    CrlSourceConfig {
-        issuer: PKI.cas[ca].der.clone(),
-        url: None,
-        delta_url: None,
-        interval_ms: 0,
-        lockout_after_ms: Some(0),
-        is_discovered: false,
     }
 }

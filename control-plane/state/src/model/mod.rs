@@ -11,6 +11,7 @@
 mod broker;
 mod clocks;
 mod cluster;
+mod fixtures;
 mod history;
 mod list_issuer;
 mod pki;

@@ -6,9 +6,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber, date_time_ymd,
 };
 
-use crate::NewCertificate;
 use revoq_credentials::x509::{self, ParsedCertificate};
 use revoq_credentials::{Authority, AuthorityName, CertificateId, DeviceName, Millis, Status, TenantName};
+use revoq_state::NewCertificate;
 
 pub(super) const DAY: u64 = 86_400_000;
 /// 2026-01-01.

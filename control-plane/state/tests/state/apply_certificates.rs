@@ -204,3 +204,22 @@ fn pruning_produces_an_event_even_if_nothing_else_changed() {
     assert_eq!((outcome.changed, outcome.unchanged), (0, 2));
     assert_eq!(plane.changes(), [Change::Allowed(new.fingerprint)]);
 }
+
+#[test]
+fn pruned_denials_are_listed_in_pages() {
+    let mut plane = TestControlPlane::new();
+    plane.run_unchecked(Operation::Repair {}).expect("migrates");
+    let revoked = [1, 2, 3].map(|serial| plane.add("d1", serial, Some("ca")));
+    for new in &revoked {
+        plane.transition(Selector::Id(new.id), REVOKE).expect("revokes");
+    }
+    plane.add("d2", 4, Some("ca"));
+    plane.time = revoked[0].not_after.plus(DENIED_AFTER_EXPIRY_MS + 1);
+    let before =
+        Selector::IssuedBefore { tenant: revoked[0].tenant.clone(), authority: None, time: plane.time };
+    plane.transition(before, Transition::Reactivate).expect("only prunes");
+    let pruned = query::pruned_denials(&plane.store, None).expect("reads");
+    assert_eq!(pruned.len(), 3);
+    assert_eq!(query::pruned_denials(&plane.store, pruned.first()).expect("reads"), pruned[1..]);
+    assert!(pruned.iter().all(|denial| query::still_ends_sessions(&plane.store, denial) == Ok(true)));
+}

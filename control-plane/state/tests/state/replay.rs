@@ -28,7 +28,9 @@ pub(crate) fn restore(backup: &TestControlPlane) -> TestControlPlane {
     };
     let (replicas, ticket_keys) = (Vec::new(), SealedTicketKeys(vec![4]));
     let (revision, time) = (backup.revision, backup.time);
-    plane.run(Operation::Restore { node, replicas, ticket_keys, revision, time }).expect("restores");
+    plane
+        .run(Operation::Restore { node, replicas, ticket_keys, revision, time, archive: None })
+        .expect("restores");
     plane
 }
 
@@ -194,4 +196,23 @@ fn timestamps_round_trip_through_text() {
     {
         assert_eq!(Millis::parse(wrong), None, "{wrong}");
     }
+}
+
+#[test]
+fn marks_that_are_written_ahead_give_the_same_restored_rows() {
+    let mut plane = TestControlPlane::new();
+    plane.run_unchecked(Operation::Repair {}).expect("repairs");
+    while !query::has_format_4(&plane.store).expect("reads") {
+        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+    }
+    plane.add("d1", 1, Some("ca"));
+    plane.add("d2", 2, Some("ca"));
+    let direct = restore(&plane);
+    let mut marker = apply::GapMarker::new(&plane.store, Revision(REVISION), plane.time).expect("reads");
+    while let Some(writes) = marker.next_writes(&plane.store).expect("reads") {
+        plane.store.commit(&writes);
+    }
+    let prepared = restore(&plane);
+    assert!(prepared.store.rows().eq(direct.store.rows()));
+    assert_eq!(prepared.changes().len() + 2, direct.changes().len());
 }

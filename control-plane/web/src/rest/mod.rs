@@ -7,10 +7,12 @@
 mod administrators;
 mod api_client;
 mod api_tokens;
+mod archive;
 mod audit_retention;
 mod authorities;
 mod backups;
 mod bulk;
+mod cluster_authority;
 mod create;
 mod credentials;
 mod crls;
@@ -90,6 +92,7 @@ fn routes() -> OpenApiRouter<RestState> {
         states: put_device_state, put_certificate_state, put_password_state, put_token_state;
         transitions: transition;
         fences: fence;
+        archive: archived;
         create: create_tenant, create_device, set_password, create_token;
         labels: set_labels;
         jwts: jwt_issuers, put_jwt_issuer, refresh_jwt_issuer, put_jwt_issuer_state, remove_jwt_key,
@@ -118,6 +121,7 @@ fn routes() -> OpenApiRouter<RestState> {
         membership: create_join_token, remove_node, resize;
         events: events;
         keys: keys, rotate_key;
+        cluster_authority: cluster_authority, renew_cluster_authority, retire_cluster_authority;
         backups: backup;
         webhooks: webhooks, webhook, create_webhook, update_webhook, delete_webhook, webhook_backlog,
             skip_webhook_messages;

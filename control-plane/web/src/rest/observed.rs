@@ -2,7 +2,9 @@
 
 use axum::Json;
 use revoq_api::AdminAction;
-use revoq_api::view::{Administrator, AuditEntry, ClusterStatusView, List, Refusal, SessionList};
+use revoq_api::view::{
+    Administrator, ArchiveStatus, AuditEntry, ClusterStatusView, List, Refusal, SessionList,
+};
 use revoq_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -14,8 +16,12 @@ use super::response::{BoundedU32, LogPosition, Page, RestQueryExtractor};
 /// Get the status of the cluster and its nodes.
 #[utoipa::path(get, path = AdminAction::ShowCluster.path(), responses((status = 200, body = ClusterStatusView)))]
 pub(super) async fn status(ApiClient { api, caller, .. }: ApiClient) -> JsonResult<ClusterStatusView> {
-    let answer = api.show_cluster(caller, v1::ClusterStatusRequest {}).await?;
-    Ok(Json(answer.into()))
+    let answer = api.show_cluster(caller.clone(), v1::ClusterStatusRequest {}).await?;
+    let mut status = ClusterStatusView::from(answer);
+    if caller.scope().is_none() {
+        status.archive = ArchiveStatus::new(api.show_archive(caller, v1::ShowArchiveRequest {}).await?);
+    }
+    Ok(Json(status))
 }
 
 #[derive(Deserialize, IntoParams)]

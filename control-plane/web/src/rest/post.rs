@@ -36,6 +36,7 @@ pub(super) fn is_idempotent(path: &str) -> bool {
             AdminAction::ReissueAdministrator,
             AdminAction::PruneAudit,
         ])
+        .chain(&[AdminAction::RenewClusterAuthority, AdminAction::RetireClusterAuthority])
         .chain(&[AdminAction::RefreshCrlSource, AdminAction::ResetCrlSource])
         .chain(&[
             AdminAction::RefreshJwtIssuer,

@@ -4,12 +4,14 @@ use revoq_api::AdminAction;
 
 use super::*;
 
-const WITHOUT_ROUTE: [(AdminAction, &str); 6] = [
+const WITHOUT_ROUTE: &[(AdminAction, &str)] = &[
     (AdminAction::FinalizeUpgrade, "ends the possibility of a rollback, so `revoqctl` confirms it"),
     (AdminAction::AcceptClock, "acts on one replica, and a load balancer may select any"),
     (AdminAction::Restore, "acts on one replica, and a load balancer may select any"),
     (AdminAction::RecoverMessages, "discards data, so `revoqctl` first shows the loss and confirms it"),
+    (AdminAction::TakeSegments, "continues a directory that `revoqctl` maintains"),
     (AdminAction::SignIn, "a console session must belong to a certificate, not to an API token"),
+    (AdminAction::OpenCluster, "a restored cluster rejects API tokens until it is open"),
     (AdminAction::Replay, "a restored cluster rejects API tokens until the replay has finished"),
 ];
 

@@ -1,7 +1,6 @@
 //! `revoqctl audit`: lists, verifies and replays the audit log.
 
 pub mod archive;
-mod replay;
 #[cfg(test)]
 mod tests;
 use std::path::PathBuf;
@@ -15,6 +14,7 @@ use revoq_proto::v1::audit_client::AuditClient;
 use serde::Serialize;
 
 use super::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, exports, read_export};
+use super::compat::replay::{self, ReplayAuditArgs};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;
@@ -22,7 +22,6 @@ use crate::parse;
 use crate::progress::ProgressIndicator;
 use crate::view::{AuditEntry, List, hex};
 use archive::PruneAuditArgs;
-use replay::ReplayAuditArgs;
 
 const PAGE_SIZE: u32 = 1_000;
 
@@ -40,7 +39,7 @@ pub enum AuditCommand {
     },
     /// Append the new entries to an archive, then delete the old ones from the cluster
     Prune(PruneAuditArgs),
-    /// Replay the changes made after a backup on a restored cluster, and open it to devices
+    /// Replay the changes made after a backup that has no segments, and open the restored cluster
     Replay(ReplayAuditArgs),
 }
 

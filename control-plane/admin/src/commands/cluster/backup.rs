@@ -1,7 +1,7 @@
 //! `revoqctl cluster backup`: writes a backup to a file, or maintains a directory of backups.
 //!
-//! A directory also receives the new audit entries on each run (`audit-FIRST-LAST.json`), which are replayed
-//! after a restore. Exports that no remaining backup needs are deleted.
+//! On each run, a directory also receives segments with the new row changes, and the new audit entries
+//! (`audit-FIRST-LAST.json`). Files that no remaining backup needs are deleted.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -17,9 +17,11 @@ use revoq_proto::secret::Secret;
 use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use revoq_proto::v1::backups_client::BackupsClient;
+use revoq_proto::v1::segments_client::SegmentsClient;
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Status, Streaming};
 
+use super::segments::SegmentDirectory;
 use crate::api::channel_with_secret;
 use crate::app::CommandContext;
 use crate::error::Error;
@@ -44,10 +46,10 @@ pub struct BackupArgs {
     /// Include persistent sessions, their subscriptions and queued messages, and retained messages
     #[arg(long)]
     messages: bool,
-    /// Write a backup and the new audit entries to a directory, and keep this many backups there
+    /// Write a backup, later changes and audit entries to a directory, and keep this many backups there
     #[arg(long, value_name = "COUNT", value_parser = parse::number(1_u64, None))]
     keep: Option<u64>,
-    /// Write only the audit entries until the newest backup in the directory is this old
+    /// Write only changes and audit entries until the newest backup in the directory is this old
     #[arg(long, value_name = "DURATION", requires = "keep", value_parser = parse::duration)]
     every: Option<Duration>,
     /// Authenticate with the replicas' secret instead of an administrator's certificate; needs --endpoint
@@ -61,6 +63,13 @@ pub struct BackupArgs {
 /// [`Error::Status`], [`Error::File`].
 pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: BackupArgs) -> Result<(), Error> {
     let BackupArgs { target, messages, keep, every, secret } = arguments;
+    if target.to_string_lossy().to_lowercase().starts_with("s3://") {
+        let text = "this command writes only to files and directories: for S3, set `archive` on the replicas";
+        return Err(Error::Usage(text.to_owned()));
+    }
+    if keep.is_some() && target == Path::new("-") {
+        return Err(Error::Usage("--keep needs a directory, not standard output".to_owned()));
+    }
     // Not an error, because the variable is often set in a shell that also has a context.
     if secret.is_some() && app.global().endpoint.is_empty() {
         app.note(
@@ -83,7 +92,7 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: BackupArgs) -> 
 }
 
 /// The cluster to back up.
-struct BackupSource {
+pub(super) struct BackupSource {
     channel: ControlChannel,
     /// Proof of the replicas' secret. Without it, the administrator's certificate is used.
     proof: Option<Vec<u8>>,
@@ -148,6 +157,21 @@ impl BackupSource {
         Ok(self.channel.call(Persistence::READ.with_patience(self.timeout), call).await?.into_inner())
     }
 
+    pub(super) async fn segments(
+        &self,
+        mut request: v1::TakeSegmentsRequest,
+    ) -> Result<Streaming<v1::SegmentPart>, Status> {
+        request.proof = self.proof.clone().unwrap_or_default().into();
+        let call = |channel| {
+            let (request, is_by_secret) = (request.clone(), self.proof.is_some());
+            async move {
+                let mut client = SegmentsClient::new(channel);
+                if is_by_secret { client.take_by_secret(request).await } else { client.take(request).await }
+            }
+        };
+        Ok(self.channel.call(Persistence::READ.with_patience(self.timeout), call).await?.into_inner())
+    }
+
     /// Writes asynchronously: if a slow disk or pipe blocked this thread, the connection would miss its
     /// keep-alive pings and be closed.
     async fn write(&self, out: &mut tokio::fs::File) -> Result<(), BackupTransferError> {
@@ -172,6 +196,10 @@ impl BackupSource {
 
     /// Writes to a temporary file and renames it, so that `path` never holds a partial backup.
     async fn save(&self, path: &Path) -> Result<(), Error> {
+        if path.is_dir() {
+            let text = "this is a directory: name a file, or add --keep COUNT";
+            return Err(Error::file("write", path)(io::Error::other(text)));
+        }
         if path.exists() {
             return Err(Error::file("write", path)(io::ErrorKind::AlreadyExists.into()));
         }
@@ -230,40 +258,78 @@ impl BackupDirectory<'_> {
         every: Option<Duration>,
     ) -> Result<(), Error> {
         files::create_private_directory(self.path)?;
-        let (backups, exports) = (self.backups()?, exports(self.path, AUDIT_PREFIX)?);
-        let newest = backups.last().map(|(summary, _)| summary);
-        let exported = exports.last().map(|export| export.last);
-        // The first backup contains all earlier entries.
-        if let Some(after) = exported.or(newest.map(|summary| summary.header.audit)) {
-            let next = self.source.audit(after).await?.entries.first().map_or(0, |entry| entry.number);
-            if next > after + 1 {
-                app.warn(&[format!(
-                    "audit entries {} to {} were pruned before they were saved here: to restore an earlier backup, \
-                     replay the archive of `audit prune` too",
-                    after + 1,
-                    next - 1
-                )]);
-                self.add_backup(app).await?;
-                self.export(app, after, None).await?;
-                return self.prune(keep);
-            }
-            self.export(app, after, exports.last()).await?;
+        let mut segments = SegmentDirectory::open(self.path, self.source).await?;
+        let newest = self.backups()?.pop();
+        // Without exports, only the segments can show that the directory belongs to another cluster.
+        if let Some((_, backup)) = &newest
+            && exports(self.path, AUDIT_PREFIX)?.is_empty()
+        {
+            segments.extend(backup).await?;
         }
-        let is_due = |newest: &Summary| {
+        let summary = newest.as_ref().map(|(summary, _)| summary);
+        // Segments follow the exports, so that the audit log of a restored cluster continues the exports.
+        let pruned_after = self.update_exports(app, summary).await?;
+        let is_outdated = |newest: &Summary| {
             (self.source.includes_messages && newest.messages.is_none())
                 || every.is_none_or(|every| parse::clock().0 >= newest.header.time.0 + millis(every))
         };
-        if newest.is_none_or(is_due) {
-            self.add_backup(app).await?;
+        let is_due = pruned_after.is_some() || summary.is_none_or(is_outdated);
+        let mut continued = newest.map(|(_, path)| path);
+        if let Some(backup) = &continued
+            && let Some(gap) = segments.extend(backup).await?
+        {
+            if !is_due {
+                app.note(&format!("taking a backup early: {gap}"));
+            }
+            continued = None;
         }
-        self.prune(keep)
+        if is_due || continued.is_none() {
+            let added = self.add_backup(app).await?;
+            if let Some(after) = pruned_after {
+                self.export(app, after, None).await?;
+            }
+            // An unbroken chain lets the previous backup stand in for this one.
+            if let Some(previous) = continued {
+                segments.extend(&previous).await?;
+            }
+            if let Some(gap) = segments.extend(&added).await? {
+                app.warn(&[format!("the next run will take another backup: {gap}")]);
+            }
+        }
+        self.prune(keep)?;
+        segments.prune().await
     }
 
-    async fn add_backup(&self, app: &mut CommandContext<'_>) -> Result<(), Error> {
+    /// Exports the new audit entries. If some of them were pruned, a backup must come first: it then exports
+    /// nothing, and returns the number of the last saved entry.
+    async fn update_exports(
+        &self,
+        app: &mut CommandContext<'_>,
+        newest: Option<&Summary>,
+    ) -> Result<Option<u64>, Error> {
+        let exports = exports(self.path, AUDIT_PREFIX)?;
+        let exported = exports.last().map(|export| export.last);
+        // The first backup contains all earlier entries.
+        let Some(after) = exported.or(newest.map(|summary| summary.header.audit)) else { return Ok(None) };
+        let next = self.source.audit(after).await?.entries.first().map_or(0, |entry| entry.number);
+        if next > after + 1 {
+            app.warn(&[format!(
+                "audit entries {} to {} were pruned before they were saved here: to restore an earlier backup, \
+                 replay the archive of `audit prune` too",
+                after + 1,
+                next - 1
+            )]);
+            return Ok(Some(after));
+        }
+        self.export(app, after, exports.last()).await?;
+        Ok(None)
+    }
+
+    async fn add_backup(&self, app: &mut CommandContext<'_>) -> Result<PathBuf, Error> {
         let path = self.path.join(format!("{}{BACKUP_SUFFIX}", parse::clock().to_string().replace(':', "-")));
         self.source.save(&path).await?;
         app.note(&format!("written to {}", path.display()));
-        Ok(())
+        Ok(path)
     }
 
     /// Exports the audit entries after `after`, one file per page.

@@ -1,13 +1,17 @@
 //! `revoqctl cluster`: nodes and replicas.
 
+mod authority;
 pub(super) mod backup;
 mod keys;
 pub mod node;
+mod open;
 mod resize;
+mod segments;
 pub mod setting;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use revoq_proto::v1::archiving_client::ArchivingClient;
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::upgrades_client::UpgradesClient;
 use revoq_proto::{pem, v1};
@@ -16,12 +20,14 @@ use serde::Serialize;
 use super::revocation::transition::{confirm_irreversible, is_interactive};
 use crate::api::rpc;
 use crate::app::CommandContext;
+use crate::archived::ArchiveTarget;
 use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
 use crate::output::{details, rows};
-use crate::view::{ClusterStatusView, CommittedChange, List, Timestamp};
+use crate::view::{ArchiveStatus, ClusterStatusView, CommittedChange, List, Timestamp};
 use crate::{fence, parse};
 use backup::BackupArgs;
+use open::OpenClusterArgs;
 use resize::ResizeClusterArgs;
 
 /// Inspect the cluster, manage its membership, and back it up or recover it
@@ -57,6 +63,8 @@ pub enum ClusterCommand {
         #[arg(long, required = true)]
         others_are_lost: bool,
     },
+    /// Open a restored cluster, or confirm a forced recovery; changes after its last revision are lost
+    Open(OpenClusterArgs),
     /// Restart a message log that has permanently lost its quorum, from the most complete surviving copy
     RecoverMessages(RecoverMessagesArgs),
     /// Confirm that a jump of the only replica's clock is correct; whatever is due by the new time expires
@@ -77,12 +85,18 @@ pub enum ClusterCommand {
     Keys,
     /// Replace the key that encrypts the stored signing keys; all credentials keep their state
     RotateKey,
+    /// Show or renew the authority that certifies nodes, administrators and MQTT listeners
+    #[command(subcommand)]
+    Authority(authority::ClusterAuthorityCommand),
     /// Print the cluster authority's certificate as PEM
     Root,
     /// Wait until every broker node has confirmed a revision or is fenced
     Fence {
         /// The revision of a change
         revision: u64,
+        /// Also wait until the revision is in the continuous archive
+        #[arg(long)]
+        archived: bool,
         /// Wait at most this long
         #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
         wait_timeout: Option<Duration>,
@@ -178,7 +192,7 @@ struct RootCertificate {
 pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Result<(), Error> {
     match command {
         ClusterCommand::Status => {
-            let status = status(app).await?;
+            let status = status_with_archive(app).await?;
             let groups =
                 if status.groups.is_empty() { String::new() } else { rows(&status.members()) + "\n" };
             let expiry = if status.expiry.is_empty() { String::new() } else { rows(&status.expiry) + "\n" };
@@ -186,6 +200,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
                 format!("{}\n{expiry}{groups}{}", details(&status), rows(&status.nodes))
             })
         }
+        ClusterCommand::Authority(command) => authority::run(app, command).await,
         ClusterCommand::Keys => keys::show(app).await,
         ClusterCommand::RotateKey => keys::rotate(app).await,
         ClusterCommand::Nodes => {
@@ -201,6 +216,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
         }
         ClusterCommand::Resize(resize) => resize::run(app, resize).await,
         ClusterCommand::Restore { .. } => restore(app).await,
+        ClusterCommand::Open(arguments) => open::run(app, arguments).await,
         ClusterCommand::RecoverMessages(arguments) => recover_messages(app, arguments).await,
         ClusterCommand::AcceptClock { dry_run } => accept_clock(app, dry_run).await,
         ClusterCommand::FinalizeUpgrade { yes } => finalize_upgrade(app, yes).await,
@@ -210,12 +226,24 @@ pub async fn run(app: &mut CommandContext<'_>, command: ClusterCommand) -> Resul
             let root = RootCertificate { pem: pem::encode(pem::CERTIFICATE, &response.certificate) };
             app.output.document_or_text(&root, || root.pem.clone())
         }
-        ClusterCommand::Fence { revision, wait_timeout } => {
-            let fence = fence::wait(&app.api()?, revision, wait_timeout).await?;
+        ClusterCommand::Fence { revision, archived, wait_timeout } => {
+            let wait = fence::WaitArgs { wait: true, archived, wait_timeout };
+            let fence = wait.confirm(&app.api()?, revision, ArchiveTarget::Revision).await?;
             app.output.document_or_text(&fence, || rows(&fence.nodes))?;
             fence::require_effective(Some(&fence))
         }
     }
+}
+
+async fn status_with_archive(app: &CommandContext<'_>) -> Result<ClusterStatusView, Error> {
+    let api = app.api()?;
+    let status = api.read(v1::ClusterStatusRequest {}, rpc!(ClusterClient::status)).await?;
+    let archive = match api.read(v1::ShowArchiveRequest {}, rpc!(ArchivingClient::show)).await {
+        // Earlier releases have no archive.
+        Err(Error::Status(status)) if status.code() == tonic::Code::Unimplemented => None,
+        archive => ArchiveStatus::new(archive?),
+    };
+    Ok(ClusterStatusView { archive, ..status.into() })
 }
 
 async fn status(app: &CommandContext<'_>) -> Result<ClusterStatusView, Error> {
@@ -227,8 +255,8 @@ async fn restore(app: &mut CommandContext<'_>) -> Result<(), Error> {
     let response = app.api()?.change(v1::RestoreRequest {}, rpc!(ClusterClient::restore)).await?;
     let restored = ForceRecoverResult { replica: response.replica, revision: response.revision };
     app.warn(&[format!(
-        "revocations and other changes after revision {} are lost. Keep the broker nodes running, so that they \
-         report the denials that they know, and pass any saved audit log to `revoqctl audit replay`",
+        "revocations and other changes after revision {} are lost, unless the archive has them. Keep the broker \
+         nodes running, so that they report the denials that they know",
         restored.revision
     )]);
     app.output.document_or_text(&restored, || {

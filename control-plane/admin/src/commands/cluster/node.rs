@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
+use crate::archived::{self, ArchiveTarget};
 use crate::commands::arguments::ttl_ms;
 use crate::commands::revocation::transition::{is_interactive, prompt_yes};
 use crate::error::Error;
@@ -37,6 +38,9 @@ pub enum NodeCommand {
         /// Wait until the node has no sessions; exit with code 7 if some remain
         #[arg(long)]
         wait: bool,
+        /// Also wait, for up to a minute, until the drain is in the continuous archive
+        #[arg(long, requires = "wait")]
+        archived: bool,
     },
     /// Return a drained broker node to service
     Undrain {
@@ -74,7 +78,9 @@ pub enum NodeCommand {
 /// [`Error::Status`], [`Error::DrainTimeout`].
 pub async fn run(app: &mut CommandContext<'_>, command: NodeCommand) -> Result<(), Error> {
     match command {
-        NodeCommand::Drain { node, duration, wait } => drain(app, node, duration, wait).await,
+        NodeCommand::Drain { node, duration, wait, archived } => {
+            drain(app, node, duration, (wait, archived)).await
+        }
         NodeCommand::DeclareDead { node, yes } => declare_dead(app, node, yes).await,
         NodeCommand::Undrain { node } => {
             let call = rpc!(NodesClient::undrain);
@@ -124,7 +130,7 @@ async fn drain(
     app: &mut CommandContext<'_>,
     node: String,
     duration: Duration,
-    wait: bool,
+    (wait, awaits_archive): (bool, bool),
 ) -> Result<(), Error> {
     let api = app.api()?.quiet();
     let request = v1::DrainNodeRequest { node, duration_ms: ttl_ms(Some(duration)) };
@@ -135,7 +141,15 @@ async fn drain(
         Some(true) => format!("{} is drained and has no sessions left\n", drained.name),
         _ => format!("{} is draining: it rejects new clients and disconnects its own\n", drained.name),
     })?;
-    if is_empty == Some(false) { Err(Error::DrainTimeout { node: drained.name }) } else { Ok(()) }
+    if is_empty == Some(false) {
+        return Err(Error::DrainTimeout { node: drained.name });
+    }
+    if awaits_archive {
+        archived::require(Some(
+            &archived::wait(&api, revision, ArchiveTarget::Revision, Some(DRAIN_GRACE)).await,
+        ))?;
+    }
+    Ok(())
 }
 
 /// Waits until the broker nodes with this name have no sessions. Returns `false` on timeout.

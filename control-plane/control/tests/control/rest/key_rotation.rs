@@ -138,3 +138,25 @@ async fn a_replica_with_only_the_old_key_suspends_but_cannot_sign() -> Result<()
     replicas.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_administrators_renew_and_retire_the_cluster_authority() -> Result<()> {
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
+    let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
+    let operator = RestClient::create(&replicas, "olga", v1::Role::Operator, "").await?;
+    for (action, body) in [("renew", json!({})), ("retire", json!({"force": true}))] {
+        until("the replica has moved", async || {
+            Ok((client.get(0, "/api/v1/cluster-authority").await?.1["pending_nodes"] == json!([]))
+                .then_some(()))
+        })
+        .await?;
+        let path = format!("/api/v1/cluster-authority/{action}");
+        ensure!(operator.request(0, "POST", &path, Some(body.clone())).await?.0 == 403);
+        for is_first in [true, false] {
+            let (_, status) = client.request(0, "POST", &path, Some(body.clone())).await?;
+            ensure!(status["generation"] == 2 && status["changed"] == is_first, "{status}");
+        }
+    }
+    replicas.stop().await;
+    Ok(())
+}

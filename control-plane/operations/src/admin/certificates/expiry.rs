@@ -4,7 +4,7 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_replica::expiry::CertificateKind;
+use revoq_replica::expiry::{CLUSTER_AUTHORITY, CertificateKind};
 use revoq_state::query::expiry::{ExpirySummary, RenewalCheck, reported_period};
 use revoq_state::query::{self, CertificateFilter, Page};
 
@@ -55,6 +55,7 @@ pub(crate) fn warning((kind, summary): &(CertificateKind, ExpirySummary)) -> Opt
     let (not_after, holder) = summary.first.as_ref()?;
     let more = match summary.expiring + summary.expired {
         0 => return None,
+        1 if holder == CLUSTER_AUTHORITY => return None,
         1 => String::new(),
         all => format!(", the first of {all} that need renewal"),
     };
@@ -63,14 +64,19 @@ pub(crate) fn warning((kind, summary): &(CertificateKind, ExpirySummary)) -> Opt
             let tenant = holder.split('/').next().unwrap_or_default();
             &format!("see `revoqctl certificate list --needs-renewal --tenant {tenant}`")
         }
+        CertificateKind::Authority if holder == CLUSTER_AUTHORITY => {
+            "renew it, and see `revoqctl authority list` for the others"
+        }
         CertificateKind::Authority => "move its devices to a new authority",
         CertificateKind::Server => {
             "replace the certificate files, or see the node's log if the cluster issues it"
         }
         CertificateKind::Node => {
-            "let a broker node join again, or see a replica's log for why it does not renew"
+            "see the node's log for why it does not renew, or replace its identity files"
         }
         CertificateKind::Administrator => "run `revoqctl administrator reissue NAME`",
+        // It has its own warning, which also covers an overlap.
+        CertificateKind::ClusterAuthority => return None,
     };
     let verb = if summary.expired > 0 { "expired" } else { "expires" };
     Some(format!("the {} certificate of {holder} {verb} at {not_after}{more}: {remedy}", kind.name()))

@@ -1,15 +1,18 @@
 //! Cluster status, join tokens and node removal.
 
+mod archiving;
+mod authority;
 mod backup;
 mod clock;
 mod control_settings;
 mod keys;
 mod nodes;
+pub(super) mod open;
 mod overload;
 mod resize;
 mod restore;
 mod settings;
-mod upgrade;
+pub(super) mod upgrade;
 pub(super) mod warnings;
 
 use aws_lc_rs::rand;
@@ -39,11 +42,12 @@ impl AdminOperations {
         _: v1::ClusterStatusRequest,
     ) -> Result<v1::ClusterStatusResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::ShowCluster)?;
-        let (survey, brokers, known, shed, summaries) = tokio::join!(
+        let (survey, brokers, known, shed, archive, summaries) = tokio::join!(
             self.cluster.survey(),
             self.fencing.broker_status(),
             self.cluster.node_features(),
             self.brokers.load.of_cluster(),
+            Box::pin(self.archiver.warnings()),
             self.expiry.refresh()
         );
         let summaries = if caller.scope().is_none() { summaries? } else { Vec::new() };
@@ -56,6 +60,8 @@ impl AdminOperations {
         if permit.tenant().is_none() {
             warnings.extend(self.upgrade_warnings(&known).await?);
             warnings.extend(restore::status_warning(&reader)?);
+            warnings.extend(self.authority_warning(&reader));
+            warnings.extend(archive?);
             warnings.extend(warnings::of_tenants(&reader, has_policies)?);
         }
         warnings.extend(super::policies::imported::warning(&reader, caller.scope())?);
@@ -127,7 +133,7 @@ impl AdminOperations {
         }
         let mut secret = [0; 32];
         rand::fill(&mut secret).map_err(|_| Error::Randomness)?;
-        let root = self.cluster_authority(&self.read(permit).await?)?.root().to_vec();
+        let root = self.cluster.authority(&self.read(permit).await?)?.root().to_vec();
         let token = revoq_proto::token::JoinToken { authority_der: root, secret };
         let expires = self.now().plus(ttl_ms);
         let row = JoinToken { hash: Fingerprint::of(&secret).0, kind, uses_left: uses, expires };
@@ -184,7 +190,7 @@ impl AdminOperations {
         _: &AuthenticatedCaller,
         _: v1::ClusterRootRequest,
     ) -> Result<v1::ClusterRootResponse, Error> {
-        let authority = self.cluster_authority(&self.state.stale_read()?)?;
+        let authority = self.cluster.authority(&self.state.stale_read()?)?;
         Ok(v1::ClusterRootResponse { certificate: authority.root().to_vec().into() })
     }
 }

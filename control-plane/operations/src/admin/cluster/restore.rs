@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
-use revoq_credentials::records::node_fence::{UNKNOWN_BROKERS, UNKNOWN_BROKERS_ADVICE};
-use revoq_credentials::{NodeFencing, NodeId};
+use revoq_credentials::NodeId;
+use revoq_credentials::records::node_fence::UNKNOWN_BROKERS_ADVICE;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::survey::{ClusterSurvey, RaftGroupSurvey, RaftProgressReport, SurveyedReplica};
@@ -14,6 +14,9 @@ use revoq_state::{Operation, query};
 use tokio::time::timeout;
 
 use crate::admin::AdminOperations;
+
+const RECONNECT_FIRST: &str = "Stop none before the cluster is open and the nodes have had a minute to reconnect, \
+    because they report lost denials";
 
 /// How long to wait for a quorum before it is considered lost.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -97,12 +100,29 @@ impl AdminOperations {
 
 /// Returns the steps that remain after a recovery.
 pub(crate) fn status_warning(reader: &StateReader) -> Result<Vec<String>, Error> {
-    let unknown = query::node_fence(reader, UNKNOWN_BROKERS)?.filter(|row| row.state == NodeFencing::Pending);
-    let advice = unknown.map(|_| UNKNOWN_BROKERS_ADVICE.to_owned());
-    Ok(lost_changes_warning(reader)?.into_iter().chain(advice).collect())
+    let warnings =
+        [lost_changes_warning(reader)?, lost_tail_warning(reader)?, unknown_brokers_warning(reader)?];
+    Ok(warnings.into_iter().flatten().collect())
 }
 
-/// Warns of a forced recovery, until an administrator has finished its replay.
+pub(super) fn unknown_brokers_warning(reader: &StateReader) -> Result<Option<String>, Error> {
+    Ok(epoch::awaits_unknown_brokers(reader)?.then(|| format!("{UNKNOWN_BROKERS_ADVICE}. {RECONNECT_FIRST}")))
+}
+
+/// Warns that the archive lacked denials, until the operator has accounted for all broker nodes.
+fn lost_tail_warning(reader: &StateReader) -> Result<Option<String>, Error> {
+    let Some(Epoch { last_entry, repeated, failed, archive: Some(_), .. }) = epoch::current(reader)? else {
+        return Ok(None);
+    };
+    Ok((repeated + failed > 0 && epoch::awaits_unknown_brokers(reader)?).then(|| {
+        format!(
+            "broker nodes reported denials that the archive lacked: {repeated} in force again, {failed} failed. \
+             Review `revoqctl audit list --after {last_entry}`"
+        )
+    }))
+}
+
+/// Warns of a forced recovery, until an administrator has confirmed it.
 fn lost_changes_warning(reader: &StateReader) -> Result<Option<String>, Error> {
     let Some(Epoch { time, last_entry, repeated, failed, lost_log: Some(lost), .. }) =
         epoch::current(reader)?
@@ -116,7 +136,7 @@ fn lost_changes_warning(reader: &StateReader) -> Result<Option<String>, Error> {
     Ok(Some(format!(
         "the forced recovery at {time} may have lost revocations and other changes after revision {}.{reported} \
          Review `revoqctl audit list --after {last_entry}`, pass any saved audit log to `revoqctl audit replay`, \
-         and then run `revoqctl audit replay --finish`",
+         and then run `revoqctl cluster open`",
         lost.revision
     )))
 }

@@ -11,7 +11,7 @@ use revoq_state::query;
 use crate::admin::AdminOperations;
 
 /// The action of a finalization in the audit log.
-pub(super) const FINALIZE_ACTION: &str = "cluster.finalize-upgrade";
+pub(crate) const FINALIZE_ACTION: &str = "cluster.finalize-upgrade";
 
 /// The features without which a denial can be missed, each with the fault that it fixes.
 const CREDENTIAL_FIXES: &[(Feature, &str)] = &[

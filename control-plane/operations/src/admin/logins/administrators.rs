@@ -84,7 +84,7 @@ impl AdminOperations {
                 (key.public(), Some(key))
             }
         };
-        let authority = self.cluster_authority(&self.read(permit).await?)?;
+        let authority = self.cluster.authority(&self.read(permit).await?)?;
         let certificates = authority.issue(ClusterCertificateRequest {
             role: ClusterRole::Administrator(role),
             name: name.as_str(),

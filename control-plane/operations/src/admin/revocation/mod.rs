@@ -5,7 +5,6 @@ mod discarded_sessions;
 pub(super) mod effective_state;
 mod explain;
 pub(super) mod lost_certificates;
-pub(super) mod precautions;
 pub(super) mod repeats;
 pub(super) mod successors;
 pub(super) mod transitions;

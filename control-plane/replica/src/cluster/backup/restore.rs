@@ -1,105 +1,86 @@
-//! Bootstrapping a cluster from a backup.
+//! Bootstrapping a cluster from a backup or an archive.
 
-use std::fs::File;
-use std::io::BufReader;
-use std::path::Path;
 use std::sync::Arc;
 
 use revoq_api::AuthenticatedCaller;
-use revoq_consensus::{Beginning, StateReader, Store};
-use revoq_credentials::{Millis, NodeId, Outcome, Revision, features};
+use revoq_consensus::{Beginning, Seed, StateReader, Store};
+use revoq_credentials::{Millis, NodeId, Outcome, Revision};
 use revoq_pki::signer::{ClusterAuthority, ClusterRole, SealedKeySigner};
 use revoq_pki::{Keyring, fresh_ticket_keys};
 use revoq_proto::backup::Summary;
-use revoq_proto::secret::Secret;
 use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
-use revoq_state::cluster::epoch;
+use revoq_state::apply::GapMarker;
+use revoq_state::cluster::{RestoredArchive, epoch};
 use revoq_state::{Command, Operation, apply, query};
 use tracing::info;
-use zeroize::Zeroizing;
 
-use super::BackupRow;
-use super::seal::BackupDecryptor;
+use super::rebuild::{RebuiltState, RestorePoint, rebuild};
+use super::source::RestoreSource;
 use crate::cluster::bootstrap::{IssuedIdentity, Roster};
 use crate::error::Error;
 use crate::memory::MemoryBudget;
 use crate::state::data::{DataDirectory, ReplicaMetadata};
-use crate::state::{AWAITS_REPLAY, GROUP};
+use crate::state::{AWAITS_REPLAY, MESSAGES_GROUP};
 
 /// Fills the data directory of the first replica. Returns `member` with its node number and cluster name.
 pub async fn restore(
     (roster, memory): (Option<&Roster>, MemoryBudget),
-    (path, secret): (&Path, &Secret),
+    source: &RestoreSource,
     data: &DataDirectory,
     mut member: ReplicaMetadata,
     now: Millis,
 ) -> Result<ReplicaMetadata, Error> {
-    let file = File::open(path).map_err(Error::file(path))?;
-    let (summary, mut chunks) = BackupDecryptor::new(secret, BufReader::new(file)).map_err(unusable(path))?;
-    let key = Zeroizing::new(chunks.next().map_err(unusable(path))?.unwrap_or_default());
-    let key = Arc::new(Keyring::decode(&key)?);
-    info!(backup = %path.display(), time = %summary.header.time, messages = summary.messages.is_some(), "restoring");
+    info!(backup = %source, "restoring");
     data.begin_bootstrap()?;
-    data.write_keyring(&key.encode())?;
-
     let store = Store::open_with(data.state(), memory.credential_store())?;
-    let begin = |reader: &StateReader| {
-        RestoreBootstrapper { roster, data, key, now }.begin(reader, &summary, &mut member)
+    let credentials = async {
+        let RebuiltState { point, keyring: key, archive, seed, base } =
+            rebuild(source, &store).await?.extend(source).await?;
+        data.write_keyring(&key.encode())?;
+        mark_recent_certificates(&seed, now).await?;
+        let bootstrapper = RestoreBootstrapper { roster, data, key, now };
+        let beginning = bootstrapper.begin(&seed.reader()?, (point, archive, &base.summary), &mut member)?;
+        seed.finish(beginning).await?;
+        Ok::<_, Error>((point, base))
     };
-    store.seed(GROUP, BackupSectionReader::new(&mut chunks, path), begin).await?;
+    let restored = credentials.await;
     store.close().await;
+    let (point, base) = restored?;
 
-    if let Some(applied) = summary.messages {
-        // Sessions still name their broker processes, which the leader declares lost, as after any crash.
+    if let Some(applied) = base.summary.messages {
+        // Sessions still name their broker processes, which the leader declares lost, as after any crash. In the
+        // new epoch, it also evaluates the credentials of all sessions, which the segments may have revoked.
         // Like a recovered log, the restored message log starts above the last index of the lost log, however
         // old the backup is.
-        let index = epoch::first_index((applied, summary.header.time), now);
+        let time = base.summary.header.time;
+        let index = epoch::first_index((applied, time), now);
         let beginning =
             Beginning { index, node: member.node, address: member.address.clone(), writes: Vec::new() };
         let store = Store::open_with(data.messages(), memory.message_store())?;
-        store
-            .seed(crate::state::MESSAGES_GROUP, BackupSectionReader::new(&mut chunks, path), |_| {
-                Ok(beginning)
-            })
-            .await?;
+        let messages = async {
+            let seed = store.begin_seed(MESSAGES_GROUP)?;
+            seed.write(base).await?;
+            Ok::<_, Error>(seed.finish(beginning).await?)
+        };
+        let restored = messages.await;
         store.close().await;
+        restored?;
+        info!("restored the sessions and messages of {time}");
     }
-    info!(revision = summary.header.revision, "{AWAITS_REPLAY}");
+    info!("restored up to {point}");
+    info!("{AWAITS_REPLAY}");
     Ok(member)
 }
 
-fn unusable(path: &Path) -> impl Fn(String) -> Error {
-    move |reason| Error::Backup { path: path.to_owned(), reason }
-}
-
-/// The rows of one state. They end at an empty chunk or at the end of the file.
-struct BackupSectionReader<'a> {
-    chunks: &'a mut BackupDecryptor<BufReader<File>>,
-    path: &'a Path,
-    rows: std::vec::IntoIter<BackupRow>,
-}
-
-impl<'a> BackupSectionReader<'a> {
-    fn new(chunks: &'a mut BackupDecryptor<BufReader<File>>, path: &'a Path) -> BackupSectionReader<'a> {
-        BackupSectionReader { chunks, path, rows: Vec::new().into_iter() }
-    }
-
-    fn next_row(&mut self) -> Result<Option<BackupRow>, String> {
-        while self.rows.as_slice().is_empty() {
-            let Some(chunk) = self.chunks.next()?.filter(|chunk| !chunk.is_empty()) else { return Ok(None) };
-            let rows = revoq_rows::decode::<Vec<BackupRow>>(&chunk);
-            self.rows = rows.map_err(|error| format!("cannot decode its rows: {error}"))?.into_iter();
-        }
-        Ok(self.rows.next())
-    }
-}
-
-impl Iterator for BackupSectionReader<'_> {
-    type Item = Result<(Vec<u8>, Vec<u8>), Error>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let row = self.next_row().transpose()?;
-        Some(row.map(|(key, value)| (key.into(), value.into())).map_err(unusable(self.path)))
+/// Does the part of beginning an epoch that grows with the fleet, in bounded memory.
+pub(crate) async fn mark_recent_certificates(seed: &Seed, now: Millis) -> Result<(), Error> {
+    info!("preparing the new epoch");
+    let reader = seed.reader()?;
+    let mut marker = GapMarker::new(&reader, Revision(reader.applied() + 1), now)?;
+    loop {
+        let Some(writes) = marker.next_writes(&reader)? else { return Ok(()) };
+        seed.write(writes.into_iter().map(Ok::<_, Error>)).await?;
+        tokio::task::yield_now().await;
     }
 }
 
@@ -116,30 +97,25 @@ impl RestoreBootstrapper<'_> {
     fn begin(
         self,
         reader: &StateReader,
-        summary: &Summary,
+        (point, archive, summary): (RestorePoint, Option<RestoredArchive>, &Summary),
         member: &mut ReplicaMetadata,
     ) -> Result<Beginning, Error> {
         let RestoreBootstrapper { roster, data, key, now } = self;
-        let known = features::known();
-        let unknown: Vec<_> =
-            query::features(reader)?.into_iter().filter(|name| !known.contains(name)).collect();
-        if !unknown.is_empty() {
-            return Err(Error::Outdated { features: unknown.join(", ") });
-        }
         let cluster =
             query::cluster(reader)?.ok_or_else(|| Error::corrupt("the backup", "it has no cluster"))?;
-        key.activate(query::sealing_keys(reader)?.current);
         let ticket_keys = fresh_ticket_keys(key.as_ref(), None)?;
-        let authority = ClusterAuthority::open(SealedKeySigner::new(key), &cluster)?;
+        let authority = ClusterAuthority::open(SealedKeySigner::new(key), &cluster)?
+            .with_renewals(query::authority_renewals(reader)?);
         let replica = IssuedIdentity::new(&authority, ClusterRole::Replica, &member.name, None, now)?;
         data.write_identity(&replica.identity(&authority))?;
         // `Restore` assigns the node number.
         let node = replica.node(NodeId::default(), member, now)?;
         let replicas = roster.map(Roster::seats).unwrap_or_default();
-        let (revision, time) = (Revision(summary.header.revision), summary.header.time);
+        let (revision, time) = (Revision(point.revision), point.time);
         let index = epoch::first_index((revision.0, time), now);
         let mut state = RestoredState { backup: reader, changes: WriteBuffer::default(), index, now };
-        let restored = state.apply(Operation::Restore { node, replicas, ticket_keys, revision, time })?;
+        let restored =
+            state.apply(Operation::Restore { node, replicas, ticket_keys, revision, time, archive })?;
         let node = restored.node.unwrap_or_default();
         if summary.messages.is_some() {
             // Otherwise whichever replica leads first would bootstrap a second, empty message log.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use revoq_archive::Encryptor;
 use revoq_consensus::StateReader;
 use revoq_credentials::Millis;
 use revoq_pki::Keyring;
@@ -14,7 +15,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::seal::BackupEncryptor;
 use super::{BackupRow, CHUNK_BYTES};
 use crate::error::Error;
 
@@ -60,7 +60,7 @@ fn write(
         time,
     };
     let summary = Summary { header, messages: messages.as_ref().map(StateReader::applied) };
-    let (sealer, start) = BackupEncryptor::new(secret, &summary)?;
+    let (sealer, start) = Encryptor::new(secret, &summary)?;
     let mut writer = BackupWriter { sealer, parts };
     writer.send(start.into(), false)?;
     writer.chunk(keyring.to_vec(), false)?;
@@ -74,7 +74,7 @@ fn write(
 
 /// Seals chunks and queues them for the caller. In each method, `is_last` ends the file.
 struct BackupWriter<'a> {
-    sealer: BackupEncryptor,
+    sealer: Encryptor,
     parts: &'a mpsc::Sender<Result<BackupPart, Status>>,
 }
 

@@ -24,7 +24,7 @@ impl Cluster {
         let key = SealingKey { id, key: KeyEncryptionKey::generate()?.into() };
         let holders = self.distribute_key(&key).await?;
         let mut warnings = self.check_key_holders(&holders)?;
-        let cluster = query::cluster(&self.state.stale_read()?)?;
+        let cluster = query::cluster(&self.state.read().await?)?;
         let cluster = cluster.ok_or_else(|| Error::corrupt("the state", "it has no cluster"))?;
         let activate = KeyRotationStep::Activate {
             ticket_keys: fresh_ticket_keys(&key, None)?,

@@ -1,4 +1,4 @@
-//! After a forced recovery, keeps broker nodes that may lack a lost denial waiting while the others report.
+//! After a recovery, keeps broker nodes that may lack a lost denial waiting while the others report.
 use std::collections::HashMap;
 use std::time::Duration;
 

@@ -243,7 +243,29 @@ fn find_purges(context: &LeaderContext, mut scope: ScanScope) -> Result<Vec<Purg
             }
         }
     }
+    if scope.is_everything {
+        purges.extend(
+            pruned_with_sessions(&state, &sessions)?.into_iter().map(|of| purge(of, state.applied())),
+        );
+    }
     Ok(purges)
+}
+
+/// Returns the credentials that have sessions, although their permanent denial has been pruned. Restored messages
+/// can be that much older than the credential state.
+fn pruned_with_sessions(state: &dyn Reader, sessions: &dyn Reader) -> Result<Vec<Fingerprint>, ReadError> {
+    let (mut found, mut page) = (Vec::new(), query::pruned_denials(state, None)?);
+    while !page.is_empty() {
+        for denial in &page {
+            if log::has_sessions(sessions, &revoq_message_log::Fingerprint(denial.fingerprint.0))?
+                && query::still_ends_sessions(state, denial)?
+            {
+                found.push(denial.fingerprint);
+            }
+        }
+        page = query::pruned_denials(state, page.last())?;
+    }
+    Ok(found)
 }
 
 /// Returns the `candidates` that have sessions. `None` stands for all credentials of the tenant.

@@ -13,8 +13,8 @@ use crate::certificates::command::NewCertificate;
 use crate::certificates::renewal::{
     EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, policy_text,
 };
-use crate::cluster::apply::restore;
 use crate::compat::apply::format_3_successors;
+use crate::compat::apply::recall;
 use crate::error::Error;
 use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, DENIED_AFTER_EXPIRY_MS, PRUNE_MAX, UNUSED_SUCCESSORS_MAX};
 use crate::query::renewals::{self, is_denied};
@@ -39,7 +39,7 @@ pub(crate) fn apply(
         RenewalCommand::Issue { certificate, proof } => issue(transaction, certificate, proof),
         RenewalCommand::Restore { certificate, proof, issued } => {
             prune(transaction, certificate, *issued)?;
-            let done = restore::certificate(transaction, certificate, *issued)?;
+            let done = recall::from_record(transaction, certificate, *issued)?;
             record_proof(transaction, certificate, done.certificate.unwrap_or(certificate.id), proof)?;
             Ok(done)
         }

@@ -1,6 +1,7 @@
 //! Applies the commands about the cluster.
 
 pub(crate) mod administrators;
+pub(crate) mod authority;
 pub(crate) mod drain;
 pub(crate) mod idempotency;
 pub(crate) mod kept_fences;

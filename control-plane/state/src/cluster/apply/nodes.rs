@@ -5,7 +5,7 @@ use revoq_credentials::{
 };
 use revoq_rows::ReadError;
 
-use super::{administrators, settings};
+use super::{administrators, authority, settings};
 use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length, check_limit};
 use crate::cluster::command::NewNode;
@@ -207,6 +207,7 @@ pub(crate) fn remove(transaction: &mut CommandTransaction<'_>, id: NodeId) -> Re
         transaction.delete(keys::node_fence(id));
     }
     transaction.delete(keys::node_fingerprint(&node.fingerprint));
+    authority::forget_node(transaction, id)?;
     transaction.count(|counts| counts.nodes -= 1)?;
     transaction.changes.push(Change::NodeRemoved(id));
     transaction.audit(format!("node {id}")).before(format!("{} {}", node.kind, node.name));

@@ -12,7 +12,7 @@ use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::{enrolment_tokens, lost_certificates};
 use crate::cluster::epoch::{self, Epoch, RecoveryStep};
-use crate::cluster::restored::RestoreState;
+use crate::cluster::restored::{RestoreState, RestoredArchive};
 use crate::command::Operation;
 use crate::error::Error;
 use crate::logins::apply::jwt;
@@ -57,17 +57,30 @@ pub(crate) fn step(txn: &mut CommandTransaction<'_>, step: &RecoveryStep) -> Res
     Ok(OperationResult::one())
 }
 
-/// Begins an epoch at the transaction's revision. Every recovery calls this; a forced one has a `lost_log`.
+/// Begins an epoch at the transaction's revision. Every recovery calls this; a forced one has a `lost_log`,
+/// and a restore with segments has an `archive`.
 pub(super) fn begin_epoch(
     transaction: &mut CommandTransaction<'_>,
     kept: Revision,
     lost_log: Option<RestoreState>,
+    archive: Option<RestoredArchive>,
 ) -> Result<(), Error> {
     let (first, time, is_forced) = (transaction.revision, transaction.time, lost_log.is_some());
     let last_entry = query::audit_head(transaction)?.map_or(0, |head| head.number);
     let lease_settings = epoch::lease_settings(transaction)?;
-    let epoch =
-        Epoch { first, kept, time, last_entry, is_forced, lost_log, repeated: 0, failed: 0, lease_settings };
+    let epoch = Epoch {
+        first,
+        kept,
+        time,
+        last_entry,
+        is_forced,
+        lost_log,
+        repeated: 0,
+        failed: 0,
+        lease_settings,
+        archive,
+        opened: None,
+    };
     transaction.put(keys::epoch(first), &epoch);
     lost_certificates::begin_gap(transaction)?;
     // These may have been used up, deleted or ended in the lost history.
@@ -78,14 +91,14 @@ pub(super) fn begin_epoch(
     for sign_in in query::sign_ins(transaction)? {
         transaction.delete(keys::sign_in(&sign_in.fingerprint));
     }
-    Ok(await_lost_leases(transaction, kept, is_forced)?)
+    Ok(await_lost_leases(transaction, kept, epoch.has_unknown_tail())?)
 }
 
 /// Makes fences wait for the nodes that may have joined or returned in the lost history.
 fn await_lost_leases(
     transaction: &mut CommandTransaction<'_>,
     kept: Revision,
-    is_forced: bool,
+    has_unknown_tail: bool,
 ) -> Result<(), ReadError> {
     let revision = transaction.revision;
     let earlier = query::node_fence(transaction, UNKNOWN_BROKERS)?;
@@ -98,7 +111,7 @@ fn await_lost_leases(
         is_removed: true,
     });
     // Only the replay after a restore repeats the lost settings. See `NodeFence::has_unknown_terms`.
-    let unknown = NodeFence { joined: unknown.joined.filter(|_| !is_forced), ..unknown };
+    let unknown = NodeFence { joined: unknown.joined.filter(|_| !has_unknown_tail), ..unknown };
     let members = query::node_fences(transaction)?.into_iter().filter(|row| !row.is_removed);
     for row in members.chain([unknown]) {
         let pending = NodeFence { state: NodeFencing::Pending, revision, ..row };
@@ -122,7 +135,7 @@ fn force(transaction: &mut CommandTransaction<'_>, kept: Revision) -> Result<Ope
     let interrupted = epoch::current(transaction)?.and_then(|epoch| epoch.lost_log).filter(|_| is_repeated);
     let lost_log = RestoreState { revision: kept, time: transaction.time, replayed, progress: None };
     transaction.audit("cluster".to_owned()).detail(format!("changes after revision {kept} may be lost"));
-    begin_epoch(transaction, kept, interrupted.or(Some(lost_log)))?;
+    begin_epoch(transaction, kept, interrupted.or(Some(lost_log)), None)?;
     Ok(OperationResult::one())
 }
 

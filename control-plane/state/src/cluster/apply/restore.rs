@@ -1,14 +1,15 @@
-//! Restores a cluster from a backup, and replays later changes.
+//! Restores a cluster from a backup or an archive, and opens it.
 
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{Millis, Node, NodeId, NodeKind, Refusal, Revision, SealedTicketKeys, audit};
+use revoq_credentials::{
+    Feature, Millis, Node, NodeId, NodeKind, Refusal, Revision, SealedTicketKeys, audit,
+};
 
 use super::{nodes, recovery, settings};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
-use crate::authorities::apply::first_use;
-use crate::certificates::{self, NewCertificate};
-use crate::cluster::restored::{ReplayProgress, RestoreState};
+use crate::cluster::epoch::{self, Epoch};
+use crate::cluster::restored::{ReplayProgress, RestoreState, RestoredArchive};
 use crate::cluster::rows::Seat;
 use crate::error::Error;
 use crate::revocation::apply::crls;
@@ -17,50 +18,47 @@ use crate::{keys, query};
 /// The lost cluster may have assigned node ids after the backup. Skipping this many avoids reusing them.
 const NODE_IDS_SKIPPED: u64 = 1_000_000;
 
-/// Replaces the lost replicas with a single replica. Also deletes all join tokens, and replaces the ticket keys,
-/// which may have been retired.
+/// Replaces the lost replicas with a single replica. Also replaces the ticket keys, which may have been retired.
 pub(crate) fn restore(
     transaction: &mut CommandTransaction<'_>,
     node: &Node,
     seats: &Vec<Seat>,
     ticket_keys: &SealedTicketKeys,
-    (revision, time): (Revision, Millis),
+    (revision, time, archive): (Revision, Millis, Option<RestoredArchive>),
 ) -> Result<OperationResult, Error> {
-    recovery::begin_epoch(transaction, revision, None)?;
+    recovery::begin_epoch(transaction, revision, None, archive)?;
     for lost in query::nodes(transaction)?.iter().filter(|node| node.kind == NodeKind::Replica) {
         transaction.delete(keys::node(lost.id));
         transaction.delete(keys::node_fingerprint(&lost.fingerprint));
+        super::authority::forget_node(transaction, lost.id)?;
         transaction.count(|counts| counts.nodes -= 1)?;
     }
-    for token in query::join_tokens(transaction)? {
-        nodes::remove_token(transaction, &token)?;
+    // Such a state may be of any age.
+    if archive.is_none_or(|archive| archive.is_partial) {
+        for token in query::join_tokens(transaction)? {
+            nodes::remove_token(transaction, &token)?;
+        }
+        crls::await_reload(transaction)?;
     }
-    crls::await_reload(transaction)?;
     let id = NodeId(query::counts(transaction)?.last_node.0 + NODE_IDS_SKIPPED);
     nodes::add_node(transaction, &Node { id, ..node.clone() })?;
     transaction.put(keys::desired_replicas(), seats);
     transaction.delete(keys::message_log_bootstrap_replica());
     let replayed = query::audit_head(transaction)?.unwrap_or(AuditHead { number: 0, hash: audit::GENESIS });
     transaction.put(keys::restored(), &RestoreState { revision, time, replayed, progress: None });
-    transaction
-        .audit("cluster".to_owned())
-        .detail(format!("from the backup of {time}, revision {revision}; replica {id} ({})", node.name));
+    let digest = archive
+        .and_then(|archive| archive.digest)
+        .map(|digest| format!(", digest {digest}"))
+        .unwrap_or_default();
+    transaction.audit("cluster".to_owned()).detail(format!(
+        "from the backup of {time}, revision {revision}{digest}; replica {id} ({})",
+        node.name
+    ));
     settings::rotate_ticket_keys(transaction, ticket_keys)?;
     Ok(OperationResult { node: Some(id), ..OperationResult::one() })
 }
 
-/// Adds a certificate that was issued or registered after the backup, from the record of its audit entry.
-pub(crate) fn certificate(
-    transaction: &mut CommandTransaction<'_>,
-    new: &NewCertificate,
-    issued: Millis,
-) -> Result<OperationResult, Error> {
-    expect_restored(transaction)?;
-    certificates::apply::check_fields(new)?;
-    certificates::apply::restore(transaction, new, first_use::status(new), issued)
-}
-
-/// Records the progress of the audit log replay. Devices are accepted once it is complete.
+/// Records the last entry of the lost audit log that is in force, and opens the cluster if `is_complete`.
 pub(crate) fn advance(
     transaction: &mut CommandTransaction<'_>,
     until: AuditHead,
@@ -73,6 +71,12 @@ pub(crate) fn advance(
         return Ok(OperationResult { changed: 1, ..OperationResult::default() });
     }
     transaction.delete(keys::restored());
+    if let Some(epoch) = epoch::current(transaction)?.filter(|epoch| epoch.archive.is_some())
+        && transaction.uses(Feature::DerivedDenials)?
+    {
+        let opened = Epoch { opened: Some(transaction.time), ..epoch };
+        transaction.put(keys::epoch(opened.first), &opened);
+    }
     transaction.audit("cluster".to_owned()).detail(format!(
         "devices are let in; the lost cluster's log is in force up to entry {}",
         until.number

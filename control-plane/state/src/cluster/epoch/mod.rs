@@ -8,9 +8,9 @@
 //!                   └────────── recovery ─────┘
 //! ```
 //!
-//! A restored cluster is closed until its audit log is replayed. After a forced recovery the cluster is open,
-//! and takes the lost denials back from the views of broker nodes ([`repeat_denial`]) and from the saved audit
-//! log ([`only_denial`](crate::compat::replay::only_denial)).
+//! A restored cluster is closed until an operator opens it. After a forced recovery the cluster is open. Both take
+//! the denials that the archive lacked back from the views of broker nodes ([`repeat_denial`]). A backup without
+//! segments relies on the [replay](crate::compat::replay) of the audit log instead.
 
 pub(super) mod lease_settings;
 mod registrations;
@@ -18,10 +18,11 @@ mod reported;
 mod step;
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::{AuditEntry, Millis, Revision};
+use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
+use revoq_credentials::{AuditEntry, Millis, NodeFencing, Revision};
 use revoq_rows::{ReadError, Reader};
 
-use super::restored::RestoreState;
+use super::restored::{RestoreState, RestoredArchive};
 use crate::{keys, query};
 pub(crate) use lease_settings::ReplacedSetting;
 pub use lease_settings::{PastSetting, lease_settings};
@@ -64,6 +65,19 @@ pub struct Epoch {
     /// of them, and the events that announced them do not survive a recovery. Needed only before format 4.
     #[n(8)]
     pub lease_settings: Vec<PastSetting>,
+    /// Present after a restore from an archive with segments.
+    #[n(9)]
+    pub archive: Option<RestoredArchive>,
+    /// When the cluster was opened after such a restore. It is not recorded before format 4.
+    #[n(10)]
+    pub opened: Option<Millis>,
+}
+
+impl Epoch {
+    /// Whether no replay must account for the changes after `kept`, so that only broker nodes may know them.
+    pub fn has_unknown_tail(&self) -> bool {
+        self.is_forced || self.archive.is_some()
+    }
 }
 
 /// The index at which a log continues that had reached `last` at the time `then`.
@@ -101,7 +115,12 @@ pub fn lost_by(reader: &dyn Reader, revision: Revision) -> Result<Option<Epoch>,
     Ok(all(reader)?.into_iter().find(|epoch| epoch.kept < revision && revision < epoch.first))
 }
 
-/// Whether a view at this revision may have denials that a forced recovery lost.
+/// Whether a view at this revision may have denials that a recovery lost.
 pub fn awaits_report(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {
-    Ok(lost_by(reader, revision)?.is_some_and(|epoch| epoch.is_forced))
+    Ok(lost_by(reader, revision)?.is_some_and(|epoch| epoch.has_unknown_tail()))
+}
+
+/// Whether broker nodes that joined in a lost history may still be running.
+pub fn awaits_unknown_brokers(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(query::node_fence(reader, UNKNOWN_BROKERS)?.is_some_and(|row| row.state == NodeFencing::Pending))
 }

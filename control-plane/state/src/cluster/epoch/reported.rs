@@ -19,7 +19,7 @@ use crate::logins::JwtStep;
 use crate::{keys, query};
 
 /// The comment of repeated denials in the audit log.
-const COMMENT: &str = "lost in a forced recovery";
+const COMMENT: &str = "lost in a recovery";
 
 /// The most operations that one denial takes: two, and one that a concurrent report has made unnecessary.
 pub const STEPS_PER_DENIAL_MAX: usize = 3;

@@ -1,6 +1,7 @@
 //! Queries about the cluster.
 
 mod administrators;
+mod authority;
 mod kept_fences;
 mod nodes;
 mod sealing_keys;
@@ -20,6 +21,7 @@ pub use administrators::{
     administrator_by_fingerprint, administrator_within, administrators, administrators_named, sign_in,
     sign_ins,
 };
+pub use authority::{authority_renewals, awaits_confirmation, previous_authority_users};
 pub(crate) use kept_fences::oldest_kept_fences;
 pub use kept_fences::{kept_fence, kept_fences};
 pub use nodes::{

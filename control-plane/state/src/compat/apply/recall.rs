@@ -1,9 +1,10 @@
-//! Replays the certificates of audit entries from before format 3, which have no record.
+//! Replays the certificates of audit entries. Those from before format 3 have no record.
 
-use revoq_credentials::{Status, x509};
+use revoq_credentials::{Millis, Status, x509};
 
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
+use crate::authorities::apply::first_use;
 use crate::certificates::{self, NewCertificate};
 use crate::cluster::RecalledCertificate;
 use crate::cluster::apply::restore::expect_restored;
@@ -44,4 +45,15 @@ pub(crate) fn certificate(
     };
     let status = if recalled.is_suspended { Status::SUSPENDED_UNUSED } else { Status::INACTIVE };
     certificates::apply::restore(transaction, &new, status, recalled.issued)
+}
+
+/// Adds a certificate that was issued or registered after the backup, from the record of its audit entry.
+pub(crate) fn from_record(
+    transaction: &mut CommandTransaction<'_>,
+    new: &NewCertificate,
+    issued: Millis,
+) -> Result<OperationResult, Error> {
+    expect_restored(transaction)?;
+    certificates::apply::check_fields(new)?;
+    certificates::apply::restore(transaction, new, first_use::status(new), issued)
 }

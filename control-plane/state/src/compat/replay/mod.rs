@@ -31,6 +31,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "authority.link",
     "cluster.accept-clock",
     "cluster.finalize-upgrade",
+    "cluster.open",
     "cluster.resize",
     "console.link",
     "console.sign-in",

@@ -7,7 +7,7 @@ use super::clients::Held;
 use super::{DEVICES, History, tenant};
 use crate::logins::JwtStep;
 use crate::model::cluster::READ_SUCCEEDS;
-use crate::model::list_issuer;
+use crate::model::fixtures;
 use crate::model::promises::{Ban, Basis};
 use crate::model::steps::name;
 use crate::revocation::crl::{CrlHeader, CrlNumber, CrlSourceConfig, CrlStep, RevocationList};
@@ -250,7 +250,7 @@ impl History {
     fn run_import(&mut self, ca: usize) -> Result<(), Error> {
         let (source, now) = (name("l", ca), self.cluster.time);
         self.cluster.finish_migration();
-        let config = CrlSourceConfig { issuer: CAS[ca].der.clone(), ..list_issuer::config(0) };
+        let config = CrlSourceConfig { issuer: CAS[ca].der.clone(), ..fixtures::config(0) };
         self.cluster.commit(CrlStep::Configure { config }.on(&tenant(), &source))?;
         let header = CrlHeader {
             digest: Fingerprint::of(&now.0.to_be_bytes()),
@@ -262,7 +262,7 @@ impl History {
             next_update: None,
         };
         let entry = |(basis, ban): (&Basis, &Ban)| {
-            list_issuer::entry(&self.issuer_and_serial(*basis).1, Some(reason(*ban)))
+            fixtures::entry(&self.issuer_and_serial(*basis).1, Some(reason(*ban)))
         };
         let list = RevocationList::new(header, self.lists[&ca].iter().map(entry).collect());
         let mut import = CrlImport::new(&tenant(), &source, Arc::new(list));

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use super::cluster::{ModelCluster, READ_SUCCEEDS};
 use super::history::Script;
 use super::steps::ModelTestRun;
-use super::{STEPS, run_steps};
+use super::{STEPS, fixtures, pki, run_steps};
 use crate::command::declarations::Replay;
 use crate::{AppliedCommand, Command, IdempotentRequest, apply};
 use revoq_credentials::{Event, Revision};

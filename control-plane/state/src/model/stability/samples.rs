@@ -1,21 +1,24 @@
 //! Every kind of operation, in an order in which most succeed. The model's runs add the remaining steps of
 //! revocation lists, renewals and JWTs.
+//!
+//! The recovery test of `revoq-replica` includes this file, so it can use only the public API.
 
-use crate::authorities::{AuthorityRequest, SignedChain, SubordinateOperation};
-use crate::certificates::ExpiryCommand;
-use crate::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
-use crate::cluster::epoch::RecoveryStep;
-use crate::cluster::key_rotation::{KeyRotationStep, SealedTable, SealedValue, SealingKeyId};
-use crate::logins::JwtStep;
-use crate::model::pki::{DAY, FIRST_OWN_CA, PKI, START};
-use crate::model::{cluster, list_issuer};
-use crate::revocation::NewCrlEdition;
-use crate::revocation::crl::{CrlBatch, CrlStep, CrlVersion};
-use crate::webhooks::{WebhookOperation, WebhookOptions, WebhookStep};
-use crate::*;
+use super::fixtures;
+use super::pki::{DAY, FIRST_OWN_CA, PKI, START};
 use revoq_credentials::records::AuditHead;
 use revoq_credentials::subordinate::IssuerChain;
 use revoq_credentials::*;
+use revoq_state::authorities::{AuthorityRequest, SignedChain, SubordinateOperation};
+use revoq_state::certificates::ExpiryCommand;
+use revoq_state::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
+use revoq_state::cluster::authority::{AuthorityStep, PreviousAuthority, RenewedAuthority};
+use revoq_state::cluster::epoch::RecoveryStep;
+use revoq_state::cluster::key_rotation::{KeyRotationStep, SealedTable, SealedValue, SealingKeyId};
+use revoq_state::logins::JwtStep;
+use revoq_state::revocation::NewCrlEdition;
+use revoq_state::revocation::crl::{CrlBatch, CrlStep, CrlVersion};
+use revoq_state::webhooks::{WebhookOperation, WebhookOptions, WebhookStep};
+use revoq_state::*;
 
 const END: Millis = Millis(START.0 + DAY);
 const REASON: RevocationReason = RevocationReason::KeyCompromise;
@@ -31,15 +34,16 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
         issuance(),
         formats(),
         recovery(800),
+        cluster_authority(SealingKeyId(800)),
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
 }
 
-fn name<T: std::str::FromStr<Err = NameError>>(text: &str) -> T {
+pub(super) fn name<T: std::str::FromStr<Err = NameError>>(text: &str) -> T {
     text.parse().expect("a valid name")
 }
 
-fn t() -> TenantName {
+pub(super) fn t() -> TenantName {
     name("t")
 }
 
@@ -47,7 +51,7 @@ fn hash(number: u8) -> Fingerprint {
     Fingerprint([number; 32])
 }
 
-fn leaf(index: u8, device: &str) -> NewCertificate {
+pub(super) fn leaf(index: u8, device: &str) -> NewCertificate {
     let new = PKI.leaves[usize::from(index)].new_certificate(CertificateId([index; 16]), t(), name(device));
     NewCertificate { authority: PKI.is_issued_here(index.into()).then(|| name("own")), ..new }
 }
@@ -241,7 +245,7 @@ fn formats() -> Vec<Operation> {
         RevokedSerial { tenant, issuer, serial, issuer_key: PKI.cas[0].parsed.spki.clone(), reason: REASON }
     };
     let crl = |step: CrlStep| step.on(&t(), &name("list"));
-    let entries = vec![list_issuer::entry(&serial(0).serial, Some(REASON))];
+    let entries = vec![fixtures::entry(&serial(0).serial, Some(REASON))];
     vec![
         Operation::RevokeUnseenSerial { serial: serial(18), comment: "c".into() },
         Operation::Repair {},
@@ -249,7 +253,7 @@ fn formats() -> Vec<Operation> {
         Operation::RevokeSerial { serial: serial(0), comment: "c".into() },
         Operation::PruneAudit { until: 2 },
         JwtStep::FetchFailed { problem: "p".into(), expected: None }.on(&t(), &name("absent")),
-        crl(CrlStep::Configure { config: list_issuer::config(0) }),
+        crl(CrlStep::Configure { config: fixtures::config(0) }),
         crl(CrlStep::RecordFailure { problem: Some("p".into()) }),
         crl(CrlStep::UpdateLockout {}),
         crl(CrlStep::Sweep { id: Revision(1) }),
@@ -279,14 +283,21 @@ fn recovery(first: u64) -> Vec<Operation> {
         is_suspended,
     };
     let denial = Denial { fingerprint: hash(20), state: State::Revoked, reason: Some(REASON), not_after };
-    let node = cluster::replica(9);
+    let node = fixtures::replica(9);
     let progress = Some(ReplayProgress { submitted: 1, unfinished: 0 });
     vec![
         rotate(KeyRotationStep::Begin),
         rotate(KeyRotationStep::Activate { ticket_keys: sealed(), cluster_authority: sealed().0 }),
         rotate(KeyRotationStep::Reseal(vec![(value, sealed().0.into())])),
         rotate(KeyRotationStep::Finish(key)),
-        Operation::Restore { node, replicas: Vec::new(), ticket_keys: sealed(), revision, time: START },
+        Operation::Restore {
+            node,
+            replicas: Vec::new(),
+            ticket_keys: sealed(),
+            revision,
+            time: START,
+            archive: None,
+        },
         Operation::Recall { certificate: recalled.into() },
         Operation::RestoreCertificate { certificate: leaf(5, "e").into(), issued },
         Operation::NoteReplay {
@@ -303,5 +314,25 @@ fn recovery(first: u64) -> Vec<Operation> {
         RecoveryStep::NoteReplay(None).into(),
         Operation::MigrateToFormat4 {},
         Operation::RecordCertificate { certificate: leaf(15, "e").into() },
+    ]
+}
+
+fn cluster_authority(sealed_with: SealingKeyId) -> Vec<Operation> {
+    // The restore has skipped a million node ids.
+    let (replica, node, generation) = (NodeId(1_000_003), NodeId(1_000_004), 2);
+    let token = JoinToken { hash: [2; 32], kind: NodeKind::Broker, uses_left: None, expires: END };
+    let broker = NewNode { name: name("d"), kind: NodeKind::Broker, address: None, fingerprint: hash(30) };
+    let cluster = Cluster { name: "model".into(), authority_der: vec![3], sealed_authority_key: vec![4] };
+    let [root, issuing, sealed_issuing_key, sealed_cross_signing_key] = [1, 5, 6, 7].map(|byte| vec![byte]);
+    let previous = PreviousAuthority { root, issuing, sealed_issuing_key, sealed_cross_signing_key };
+    let step = Operation::ClusterAuthority;
+    vec![
+        Operation::CreateJoinToken { token },
+        Operation::JoinNode { token: [2; 32], node: broker },
+        step(AuthorityStep::Renew(RenewedAuthority { generation, cluster, sealed_with, previous }.into())),
+        step(AuthorityStep::RenewBroker { node, current: hash(30), renewed: hash(31), not_after: END }),
+        step(AuthorityStep::Confirm { node: replica, generation }),
+        step(AuthorityStep::Retire { generation, force: true }),
+        Operation::RemoveNode { node },
     ]
 }

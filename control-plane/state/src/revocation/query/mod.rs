@@ -37,6 +37,21 @@ pub fn denied(reader: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<D
     row(reader, &keys::denied(fingerprint))
 }
 
+/// A page of the denials that were pruned, which continues `after` the last of the previous page.
+pub fn pruned_denials(reader: &dyn Reader, after: Option<&Denial>) -> Result<Vec<Denial>, ReadError> {
+    let (first, end) = revoq_rows::prefix(keys::table(keys::PRUNED));
+    let from =
+        after.map_or(first, |last| [keys::pruned(last.not_after, &last.fingerprint), vec![0]].concat());
+    let rows = reader.scan(&from, &end, crate::limits::PAGE_SIZE_MAX)?;
+    rows.iter().map(|(key, bytes)| revoq_rows::decode_row(key, bytes)).collect()
+}
+
+/// Whether a pruned denial still ends sessions. A deleted token may have been added again.
+pub fn still_ends_sessions(reader: &dyn Reader, pruned: &Denial) -> Result<bool, ReadError> {
+    Ok(pruned.state.ends_sessions(pruned.reason)
+        && token(reader, &pruned.fingerprint)?.is_none_or(|token| token.status.state >= State::Revoked))
+}
+
 /// The tenants that follow the CRL distribution points in their certificates, unless they are revoked or deleted.
 pub fn crl_discovery_tenants(reader: &dyn Reader) -> Result<Vec<TenantName>, ReadError> {
     let (from, to) = revoq_rows::prefix(keys::table(keys::CRL_DISCOVERY));

@@ -111,7 +111,7 @@ pub(super) async fn revoke(
 
 /// A base64url ID can start with a hyphen. If a script's variable is empty, the next flag must not be revoked.
 fn jti(text: &str) -> Result<String, String> {
-    let is_flag = ["--wait", "--dry-run", "--yes", "-y"].contains(&text)
+    let is_flag = ["--wait", "--archived", "--dry-run", "--yes", "-y"].contains(&text)
         || (text.starts_with("--") && text.trim_end_matches('=').contains('='));
     if is_flag { Err("the value is missing".to_owned()) } else { Ok(text.to_owned()) }
 }

@@ -3,6 +3,7 @@
 //! Broker nodes reject such a certificate until it is marked as recorded. When a device presents one that has
 //! no row, it gets one, with the denials that it would have received if the row had never been lost.
 
+mod marker;
 pub(crate) mod pending;
 mod predecessors;
 
@@ -22,25 +23,16 @@ use crate::keys;
 use crate::query::lineages::gaps;
 use crate::query::{self, expect_found};
 use crate::revocation::apply::{compromised, denials, device_denials, transitions};
+pub use marker::GapMarker;
 use predecessors::Origin;
 pub(super) use predecessors::link_uncertain_successors;
 
 /// Records that a recovery may have lost everything since the last audit entry.
 pub(crate) fn begin_gap(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
-    let last = query::audit_head(transaction)?.map_or(0, |head| head.number);
-    let from = entry_time(transaction, last)?;
-    let gap = HistoryGap { revision: transaction.revision, from, until: transaction.time };
-    add_gap(transaction, gap)?;
-    if !query::derives_denials(transaction)? {
-        return Ok(());
-    }
-    for (key, _) in transaction.scan_prefix(keys::table(keys::TENANTS), usize::MAX)? {
-        let (prefix, end) = revoq_rows::prefix(keys::of_tenant(&keys::tenant_of(&key)?));
-        for (key, _) in transaction.scan(&keys::issued(prefix, gap.start()), &end, usize::MAX)? {
-            mark_if_needed(transaction, &query::row_by_id(transaction, &query::id_from_index_key(&key)?)?)?;
-        }
-    }
-    announce_gaps(transaction)
+    let mut marker = GapMarker::new(transaction, transaction.revision, transaction.time)?;
+    add_gap(transaction, marker.gap)?;
+    while marker.mark_page(transaction)? {}
+    if query::derives_denials(transaction)? { announce_gaps(transaction) } else { Ok(()) }
 }
 
 /// The time of an audit entry; zero if it was pruned.

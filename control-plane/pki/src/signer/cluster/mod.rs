@@ -4,9 +4,13 @@
 //! bootstrapped, and can then be moved offline. The issuing authority below it signs the certificates of
 //! nodes and administrators. Its key is sealed and replicated.
 
+mod renewal;
+
+use revoq_credentials::expiry::Validity;
 use revoq_credentials::{Millis, NodeKind, Role};
 use revoq_proto::SERVER_NAME;
 use revoq_state::Cluster;
+use revoq_state::cluster::authority::AuthorityRenewals;
 use zeroize::Zeroizing;
 
 use super::profile::{not_before, seconds};
@@ -21,7 +25,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const ROOT_TTL_MS: u64 = 20 * 365 * DAY_MS;
 /// The issuing certificate expires before the root.
 const ISSUING_TTL_MS: u64 = ROOT_TTL_MS - DAY_MS;
-/// A replica renews its certificate after two thirds of this. A broker node gets a new one when it joins.
+/// A node renews its certificate after two thirds of this.
 const NODE_TTL_MS: u64 = 10 * 365 * DAY_MS;
 /// The lifetime of listener certificates. A broker node renews its certificate after two thirds of it.
 const SERVER_TTL_MS: u64 = 90 * DAY_MS;
@@ -79,6 +83,7 @@ pub struct ClusterAuthority {
     root: Vec<u8>,
     issuing: Vec<u8>,
     sealed_key: Vec<u8>,
+    renewals: AuthorityRenewals,
 }
 
 impl ClusterAuthority {
@@ -87,7 +92,8 @@ impl ClusterAuthority {
         let (issuing, sealed_key) = unpack(&cluster.sealed_authority_key)
             .ok_or_else(|| Error::corrupt("the cluster authority", "the issuing certificate is truncated"))?;
         let (issuing, sealed_key) = (issuing.to_vec(), sealed_key.to_vec());
-        Ok(ClusterAuthority { signer, root: cluster.authority_der.clone(), issuing, sealed_key })
+        let (root, renewals) = (cluster.authority_der.clone(), AuthorityRenewals::default());
+        Ok(ClusterAuthority { signer, root, issuing, sealed_key, renewals })
     }
 
     /// Returns the row's `sealed_authority_key` under another key.
@@ -101,14 +107,21 @@ impl ClusterAuthority {
         &self.root
     }
 
+    /// Returns the issuing certificate, in DER.
+    pub fn issuing(&self) -> &[u8] {
+        &self.issuing
+    }
+
     /// Issues a certificate. Returns the leaf, followed by the issuing authority's certificate.
+    ///
+    /// Only a replica's certificate can outlive the authority, because renewing the authority needs a quorum.
     pub fn issue(&self, request: ClusterCertificateRequest<'_>) -> Result<Vec<Vec<u8>>, Error> {
         let (usage, names) = match request.role {
             ClusterRole::Replica => (LeafKeyUsage::Both, vec![SubjectAltName::Dns(SERVER_NAME.to_owned())]),
             _ => (LeafKeyUsage::Client, Vec::new()),
         };
         let ttl = request.ttl_ms.unwrap_or(NODE_TTL_MS);
-        self.sign(LeafProfile {
+        let leaf = LeafProfile {
             serial: random_serial()?,
             subject: CertificateSubject {
                 organization: Some(request.role.organization().to_owned()),
@@ -120,19 +133,16 @@ impl ClusterAuthority {
             status_urls: None,
             not_before: not_before(request.now),
             not_after: seconds(Millis(request.now.0.saturating_add(ttl))),
-        })
+        };
+        self.sign(leaf, request.now)
     }
 
-    /// Issues a replica's next certificate, with the name and key of its current one (DER).
-    pub fn renew_replica(&self, current: &[u8], now: Millis) -> Result<Vec<Vec<u8>>, Error> {
-        let malformed = || Error::corrupt("the replica's certificate", "it is malformed");
-        let (_, current) = x509_parser::parse_x509_certificate(current).map_err(|_| malformed())?;
-        let name = current.subject().iter_common_name().next();
-        let name = name.and_then(|name| name.as_str().ok()).ok_or_else(malformed)?;
-        let public_key = PublicKey::accept("certificate", current.public_key())?;
+    /// Issues a node's next certificate, with the name and key of its current one (DER).
+    pub fn renew_node(&self, kind: NodeKind, current: &[u8], now: Millis) -> Result<Vec<Vec<u8>>, Error> {
+        let (name, public_key) = name_and_key(current)?;
         self.issue(ClusterCertificateRequest {
-            role: ClusterRole::Replica,
-            name,
+            role: kind.into(),
+            name: &name,
             public_key,
             now,
             ttl_ms: None,
@@ -147,7 +157,7 @@ impl ClusterAuthority {
         names: Vec<SubjectAltName>,
         now: Millis,
     ) -> Result<Vec<Vec<u8>>, Error> {
-        self.sign(LeafProfile {
+        let leaf = LeafProfile {
             serial: random_serial()?,
             subject: CertificateSubject { organization: None, common_name: Some(name.to_owned()) },
             public_key,
@@ -156,14 +166,62 @@ impl ClusterAuthority {
             status_urls: None,
             not_before: not_before(now),
             not_after: seconds(Millis(now.0 + SERVER_TTL_MS)),
-        })
+        };
+        match self.serving_previous(now) {
+            Some(previous) => self.sign_with_previous(previous, leaf, now),
+            None => self.sign(leaf, now),
+        }
     }
 
-    fn sign(&self, mut leaf: LeafProfile) -> Result<Vec<Vec<u8>>, Error> {
-        leaf.not_after = leaf.not_after.min(expiry_of(&self.issuing)?);
-        let issuing = IssuingAuthority { certificate: &self.issuing, sealed_key: &self.sealed_key };
-        Ok(vec![self.signer.sign(issuing, &leaf)?, self.issuing.clone()])
+    /// Issues a certificate for a replica's listener, for the key of its `own` certificate. It has no role, so
+    /// it needs no commit. It is backdated to the start of the authority, because the clocks may disagree.
+    pub fn issue_replica_server(
+        &self,
+        own: &[u8],
+        now: Millis,
+        by: ListenerIssuer,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        let (name, public_key) = name_and_key(own)?;
+        let leaf = LeafProfile {
+            serial: random_serial()?,
+            subject: CertificateSubject { organization: None, common_name: Some(name) },
+            public_key,
+            names: vec![SubjectAltName::Dns(SERVER_NAME.to_owned())],
+            usage: LeafKeyUsage::Both,
+            status_urls: None,
+            not_before: validity(&self.issuing)?.not_before,
+            not_after: seconds(now.plus(SERVER_TTL_MS)),
+        };
+        match self.serving_previous(now).filter(|_| by == ListenerIssuer::Previous) {
+            Some(previous) => self.sign_with_previous(previous, leaf, now),
+            None => self.sign(leaf, now),
+        }
     }
+
+    fn sign(&self, mut leaf: LeafProfile, now: Millis) -> Result<Vec<Vec<u8>>, Error> {
+        let (end, is_replica) = (validity(&self.issuing)?.not_after, leaf.usage == LeafKeyUsage::Both);
+        if !is_replica {
+            if end <= now {
+                return Err(Error::Precondition(format!(
+                    "the cluster authority expired at {end}; run `revoqctl cluster authority renew`"
+                )));
+            }
+            leaf.not_after = leaf.not_after.min(end);
+        }
+        let issuing = IssuingAuthority { certificate: &self.issuing, sealed_key: &self.sealed_key };
+        let mut chain = vec![self.signer.sign(issuing, &leaf)?, self.issuing.clone()];
+        if let Some(previous) = self.renewals.previous.as_ref().filter(|_| leaf.usage.is_client()) {
+            chain.push(self.new_with_old(previous)?);
+        }
+        Ok(chain)
+    }
+}
+
+/// The authority that certifies a replica's listener during an overlap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListenerIssuer {
+    Previous,
+    Current,
 }
 
 /// A bootstrapped cluster: its replicated row, and the root key (PKCS#8) for the operator to store offline.
@@ -178,17 +236,29 @@ pub fn new_cluster_authority(
     name: &str,
     now: Millis,
 ) -> Result<BootstrappedCluster, Error> {
+    generate(signer, name, 1, not_before(now), now)
+}
+
+fn generate(
+    signer: &SealedKeySigner,
+    name: &str,
+    generation: u32,
+    start: Millis,
+    now: Millis,
+) -> Result<BootstrappedCluster, Error> {
+    // Some TLS clients select an issuer by name alone. A later root also has the previous root below it.
+    let (suffix, depth) = if generation == 1 { (String::new(), 1) } else { (format!(" {generation}"), 2) };
     let profile = |common_name: String, ttl, path_length| AuthorityProfile {
         common_name,
-        not_before: not_before(now),
+        not_before: start,
         not_after: seconds(Millis(now.0 + ttl)),
         path_length,
     };
     let key = GeneratedKey::new()?;
-    let root_params = profile(format!("{name} cluster root"), ROOT_TTL_MS, 1).params()?;
+    let root_params = profile(format!("{name} cluster root{suffix}"), ROOT_TTL_MS, depth).params()?;
     let root = root_params.self_signed(key.pair()).map_err(signing_error)?.der().to_vec();
     let parent = key.issuer(&root)?;
-    let below = profile(format!("{name} nodes and administrators"), ISSUING_TTL_MS, 0);
+    let below = profile(format!("{name} nodes and administrators{suffix}"), ISSUING_TTL_MS, 0);
     let issuing = signer.new_authority(&below, Some(&parent))?;
     let sealed_authority_key = pack(&issuing.certificate, &issuing.sealed_key);
     Ok(BootstrappedCluster {
@@ -197,9 +267,19 @@ pub fn new_cluster_authority(
     })
 }
 
-fn expiry_of(certificate: &[u8]) -> Result<Millis, Error> {
-    let parsed = revoq_credentials::x509::parse(certificate);
-    Ok(parsed.map_err(|error| Error::corrupt("the cluster authority", error))?.not_after)
+fn validity(certificate: &[u8]) -> Result<Validity, Error> {
+    Validity::of(certificate).ok_or_else(malformed)
+}
+
+fn name_and_key(certificate: &[u8]) -> Result<(String, PublicKey), Error> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|_| malformed())?;
+    let name = parsed.subject().iter_common_name().next();
+    let name = name.and_then(|name| name.as_str().ok()).ok_or_else(malformed)?;
+    Ok((name.to_owned(), PublicKey::accept("certificate", parsed.public_key())?))
+}
+
+fn malformed() -> Error {
+    Error::corrupt("a certificate of the cluster authority", "it is malformed")
 }
 
 /// Stores the issuing certificate together with its sealed key: certificate length, certificate, key.

@@ -1,0 +1,3 @@
+//! Commands for the backups of earlier releases.
+
+pub(super) mod replay;

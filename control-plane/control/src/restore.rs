@@ -1,0 +1,47 @@
+//! Selects the backups and archives that a replica reads.
+
+use std::path::Path;
+
+use revoq_replica::Error;
+use revoq_replica::cluster::backup::{RestoreSource, Verification, verify};
+use revoq_replica::memory::MemoryBudget;
+use tracing::warn;
+
+use crate::config::{Config, ExtendedConfig};
+
+/// Returns the backup or archive from which to bootstrap.
+pub(crate) fn source(config: &ExtendedConfig) -> Option<RestoreSource> {
+    let mut source = RestoreSource::new(config.restore.as_ref()?, config.backup_secrets());
+    source.own_archive = config.archive.as_ref().map(Into::into);
+    Some(source)
+}
+
+/// Returns the archives from which a forced recovery can catch up.
+pub(crate) fn recovery_archives(config: &ExtendedConfig) -> Vec<RestoreSource> {
+    let own = config
+        .archive
+        .iter()
+        .map(|location| RestoreSource::whole(Path::new(location), config.backup_secrets()));
+    let mut archives: Vec<_> = own.collect();
+    match source(config) {
+        Some(restore) if !restore.is_archive() => {
+            warn!(%restore, "`restore` is ignored: it is not an archive");
+        }
+        restore => archives.extend(restore),
+    }
+    archives
+}
+
+/// Restores a backup or archive into a temporary directory, with the secrets of `config`. It uses no data
+/// directory, and contacts no replica.
+pub async fn verify_archive(location: &Path, config: &Config) -> Result<Verification, Error> {
+    let secrets = config.backup_secrets();
+    if secrets.is_empty() {
+        let remedy = "required with --verify-archive; set REVOQ_CONTROL_SECRET, or pass --config".to_owned();
+        let (origin, key) = ("configuration".to_owned(), "secret".to_owned());
+        return Err(Error::Config { origin, key, value: String::new(), remedy });
+    }
+    revoq_proto::open_files::raise_limit();
+    let memory = MemoryBudget::of(config.limits.memory);
+    Box::pin(verify(&RestoreSource::new(location, secrets), &std::env::temp_dir(), memory)).await
+}

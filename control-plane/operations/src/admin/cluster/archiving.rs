@@ -1,0 +1,45 @@
+//! The progress of the continuous archive.
+
+use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::Revision;
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_state::cluster::epoch::{self, Epoch};
+
+use crate::admin::AdminOperations;
+
+impl AdminOperations {
+    /// Works without a quorum.
+    pub(crate) async fn show_archive(
+        &self,
+        caller: &AuthenticatedCaller,
+        _: v1::ShowArchiveRequest,
+    ) -> Result<v1::ArchiveStatus, Error> {
+        self.access.permit(caller, AdminAction::ShowArchive)?;
+        Ok(self.archiver.status().await)
+    }
+
+    /// Waits a few seconds until a restore would reach a revision. A scoped call can wait for any revision.
+    pub(crate) async fn wait_archived(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::WaitArchivedRequest,
+    ) -> Result<v1::WaitArchivedResponse, Error> {
+        let reader = self.read(self.access.permit(caller, AdminAction::WaitArchived)?).await?;
+        // A command that changed nothing may have no revision, and relies on all earlier changes.
+        let revision = if request.revision == 0 { reader.applied() } else { request.revision };
+        if revision > reader.applied() {
+            return Err(Error::NotFound { what: "committed revision", value: revision.to_string() });
+        }
+        if let Some(Epoch { time, kept, .. }) = epoch::lost_by(&reader, Revision(revision))? {
+            return Err(Error::Precondition(format!(
+                "revision {revision} was lost when the cluster was recovered from revision {kept} at {time}; \
+                 repeat the change"
+            )));
+        }
+        drop(reader);
+        let obstacle = self.archiver.confirm(revision).await?;
+        let (archived, obstacle) = (obstacle.is_none(), obstacle.unwrap_or_default().to_owned());
+        Ok(v1::WaitArchivedResponse { revision, archived, obstacle })
+    }
+}

@@ -1,0 +1,7 @@
+//! Support for the nodes, backups and audit logs of earlier releases.
+
+mod links;
+mod precautions;
+mod replay;
+
+pub(super) use links::tenant_of_issuer_denial;
