@@ -10,13 +10,13 @@ use revoq_proto::listen::again;
 use revoq_proto::v1;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use crate::config::{Config, Drain, ListenerKind};
 use crate::error::Error;
-use crate::identity::{self, ClusterMembership};
+use crate::identity::{self, ClusterMembership, IdentityRenewal};
 use crate::listeners::{ListenerSockets, quic};
 use crate::mesh::{self, MeshGateway};
 use crate::node::{NodeComponents, NodeDependencies, drain, http, sys_stats};
@@ -75,7 +75,7 @@ impl Broker {
         let source =
             sockets.needs_certificate().then(|| ServerCertificateSource::open(&config)).transpose()?;
         let mut member = join(&config, sockets.http.as_ref()).await?;
-        let tls = Tls::from(Identity::clone(&member.identity));
+        let tls = Tls::from(member.identity.clone().trusting_issuer());
         let channel = ControlChannel::new(&config.control_plane, &tls, Options::default())?;
         let channel = channel.in_order_of(member.node.0);
         let node = Arc::new(NodeComponents::new(NodeDependencies {
@@ -106,17 +106,13 @@ impl Broker {
         let secret = quic::StatelessResetSecret::new(&config.name, &stable_secret(&config, &member));
         let gateway = sockets.mesh.take().map(|socket| broker.open_mesh(&config, socket, &member.identity));
         let gateway = gateway.transpose()?.map(Arc::new);
-        broker.start_reports(channel.clone(), member.identity);
-        if let Some(source) = source {
-            let stop = broker.stop.clone();
-            tokio::spawn(async move { stop.run_until_cancelled(source.keep_current(channel)).await });
-        }
+        broker.start_upkeep(&channel, member, source);
         let listeners = ListenerDirectory::new(&config, sockets.bound(), broker.node.certificate.clone());
         broker.serve(&config, sockets, secret)?;
         let driver = WatchDriver {
             context: Arc::new(broker.watch_context(gateway, listeners)),
             addresses: config.control_plane,
-            tls,
+            channel,
             incarnation: rand::random(),
             workers: Handle::current(),
             farewell: broker.farewell.clone(),
@@ -133,11 +129,29 @@ impl Broker {
         Ok(broker)
     }
 
-    fn start_reports(&self, channel: ControlChannel, identity: Identity) {
+    /// Starts the tasks that report to the control plane and renew the certificates.
+    fn start_upkeep(
+        &self,
+        channel: &ControlChannel,
+        member: ClusterMembership,
+        source: Option<ServerCertificateSource>,
+    ) {
+        let renewal = IdentityRenewal {
+            channel: channel.clone(),
+            identity: watch::Sender::new(member.identity),
+            issuers: watch::Sender::new(None),
+            may_renew: member.joined,
+        };
         let load = crate::overload::report(channel.clone(), self.node.metrics.clone());
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(load));
-        let reports = crate::node::expiry::report(channel, identity, self.node.certificate.clone());
+        let (identity, server) = (renewal.identity.subscribe(), self.node.certificate.clone());
+        let reports = crate::node::expiry::report(channel.clone(), identity, server);
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(reports));
+        if let Some(source) = source {
+            let renewing = source.keep_current(channel.clone(), renewal.issuers.subscribe());
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(renewing));
+        }
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(renewal.run()));
     }
 
     /// Starts the tasks of the listeners.

@@ -2,7 +2,7 @@
 
 mod cluster_epoch;
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 pub(crate) use revoq_lease::ClockReading;
 use revoq_message::MonotonicMillis;
@@ -19,7 +19,8 @@ pub(crate) fn now() -> ClockReading {
     }
     ClockReading {
         boot: millis(clock_gettime(ClockId::Boottime)),
-        wall: millis(clock_gettime(ClockId::Realtime)),
+        // Read through libc, like the clock of rustls, so that libfaketime moves both.
+        wall: UNIX_EPOCH.elapsed().map_or(0, duration_millis),
     }
 }
 

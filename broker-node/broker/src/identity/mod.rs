@@ -2,6 +2,7 @@
 //! never leaves memory.
 
 mod predecessors;
+mod renewal;
 mod runtime_directory;
 
 use std::path::Path;
@@ -20,6 +21,7 @@ use tonic::{Code, Response, Status};
 use crate::config::{Config, IdentityFiles};
 use crate::error::Error;
 pub(crate) use predecessors::report_exits;
+pub(crate) use renewal::IdentityRenewal;
 use runtime_directory::RuntimeDirectory;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(200);

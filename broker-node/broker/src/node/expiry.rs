@@ -7,11 +7,12 @@ use revoq_credentials::expiry::Validity;
 use revoq_proto::client::{ControlChannel, Identity, Persistence};
 use revoq_proto::v1::expiry_reports_client::ExpiryReportsClient;
 use revoq_proto::{pem, v1};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::transport::tls::ServerCertificate;
 
-/// How often the server certificates are checked for a change.
+/// How often the certificates are checked for a change.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How often an unchanged report is repeated, because replicas keep reports only in memory.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
@@ -19,14 +20,15 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// Never returns.
 pub(crate) async fn report(
     channel: ControlChannel,
-    identity: Identity,
+    identity: watch::Receiver<Identity>,
     server: Option<Arc<ServerCertificate>>,
 ) {
-    let chain = pem::decode_all("node certificate", pem::CERTIFICATE, &identity.certificates_pem);
-    let node = chain.ok().and_then(Validity::earliest).map(Into::into);
     let (mut sent, mut sent_at) = (None, Instant::now());
     loop {
         sleep(POLL_INTERVAL).await;
+        let chain =
+            pem::decode_all("node certificate", pem::CERTIFICATE, &identity.borrow().certificates_pem);
+        let node = chain.ok().and_then(Validity::earliest).map(Into::into);
         let server = server.as_ref().and_then(|server| server.earliest_validity()).map(Into::into);
         let report = v1::NodeCertificates { node, server };
         if sent == Some(report) && sent_at.elapsed() < REPEAT_INTERVAL {

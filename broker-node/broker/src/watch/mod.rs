@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt as _;
 use revoq_credentials::NodeId;
 use revoq_lease::PauseDetector;
-use revoq_proto::client::{ControlChannel, Options, Tls};
+use revoq_proto::client::ControlChannel;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
@@ -74,7 +74,7 @@ pub(crate) struct WatchContext {
 pub(crate) struct WatchDriver {
     pub(crate) context: Arc<WatchContext>,
     pub(crate) addresses: Vec<String>,
-    pub(crate) tls: Tls,
+    pub(crate) channel: ControlChannel,
     /// Generated randomly at each process start.
     pub(crate) incarnation: [u8; 16],
     /// The runtime for work that is not urgent, such as listing sessions.
@@ -126,14 +126,7 @@ impl WatchDriver {
     /// Reopens the watch stream until the node stops or is removed.
     async fn keep_watching(&self) {
         // The channels' tasks run on this thread too.
-        let channel = ControlChannel::new(&self.addresses, &self.tls, Options::default());
-        let channel = match channel {
-            Ok(channel) => channel.in_order_of(self.context.node.0),
-            Err(error) => {
-                tracing::error!(%error, "cannot create a channel to the control plane");
-                return std::future::pending().await;
-            }
-        };
+        let channel = self.channel.separate();
         let (mut pause, mut unknown_since) = (BACKOFF_MIN, None);
         let (mut sequence, mut pauses, mut epoch) = (0, PauseDetector::default(), epoch::EpochId::default());
         loop {

@@ -8,6 +8,7 @@ use arc_swap::ArcSwapOption;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, SanType};
 use revoq_credentials::Millis;
 use revoq_credentials::expiry::Validity;
+use revoq_proto::v1;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -54,6 +55,14 @@ impl ServerCertificate {
     /// Returns the first DNS name of the default certificate that is not a wildcard.
     pub(crate) fn host_name(&self) -> Option<String> {
         dns_names(&self.current.load().as_ref()?.first).into_iter().find(|name| !name.starts_with('*'))
+    }
+
+    /// Whether the default certificate has the expected issuer and, during an overlap, the cross-certificate.
+    pub(super) fn has_chain_for(&self, issuers: &v1::ClusterIssuers) -> bool {
+        let length = if issuers.of_listeners == issuers.current { 2 } else { 3 };
+        self.current.load().as_ref().is_some_and(|current| {
+            current.first.cert.len() == length && *current.first.cert[1] == *issuers.of_listeners
+        })
     }
 
     pub(crate) fn is_set(&self) -> bool {

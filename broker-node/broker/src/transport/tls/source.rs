@@ -6,6 +6,7 @@ use std::time::Duration;
 use revoq_credentials::Millis;
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1;
+use tokio::sync::watch;
 
 use super::files::CertificateFiles;
 use super::{ServerCertificate, from_issued, new_request};
@@ -58,25 +59,40 @@ impl ServerCertificateSource {
         self.certificate.clone()
     }
 
-    /// Keeps the certificates current. Never returns.
-    pub(crate) async fn keep_current(self, channel: ControlChannel) {
+    /// Keeps the certificates current. An issued one is also replaced when an overlap of two cluster
+    /// authorities begins or ends. Never returns.
+    pub(crate) async fn keep_current(
+        self,
+        channel: ControlChannel,
+        issuers: watch::Receiver<Option<v1::ClusterIssuers>>,
+    ) {
         match self.origin {
             CertificateOrigin::Files(files) => files.watch(self.certificate).await,
             CertificateOrigin::Issued(names) => {
-                renew_from_control_plane(&channel, &names, &self.certificate).await;
+                renew_from_control_plane(&channel, &names, &self.certificate, issuers).await;
             }
         }
     }
 }
 
-async fn renew_from_control_plane(channel: &ControlChannel, names: &[String], current: &ServerCertificate) {
+async fn renew_from_control_plane(
+    channel: &ControlChannel,
+    names: &[String],
+    current: &ServerCertificate,
+    mut issuers: watch::Receiver<Option<v1::ClusterIssuers>>,
+) {
     let mut retry_delay = RETRY_DELAY_MIN;
     let mut renew = Millis(0);
     loop {
         let left = Duration::from_millis(renew.0.saturating_sub(clock::now().wall));
         if !left.is_zero() {
-            tokio::time::sleep(left.min(SLEEP_MAX)).await;
-            continue;
+            tokio::select! {
+                () = tokio::time::sleep(left.min(SLEEP_MAX)) => {}
+                Ok(()) = issuers.changed() => {}
+            }
+            if issuers.borrow().as_ref().is_none_or(|issuers| current.has_chain_for(issuers)) {
+                continue;
+            }
         }
         match issue(channel, names, current).await {
             Ok(next) => {
