@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # Debian leaves sbin out of a non-root user's PATH.
-export PATH=$PWD/target/nextest/bin:$PATH:/usr/sbin:/sbin:$PWD/target/vault/bin
+export PATH=$PWD/target/nextest/bin:$PATH:/usr/sbin:/sbin:$PWD/target/vault/bin:$PWD/target/seaweedfs/bin
 
 # The commit of each release, oldest first.
 # shellcheck disable=SC2034
@@ -46,6 +46,10 @@ conda_tool() {
   PATH=$directory/bin:$PATH
   command -v "$1" >/dev/null || die "$1 is missing: install version $2, or micromamba so that this script can"
 }
+
+# Installs SeaweedFS, the S3 server of the tests, unless `weed` is in PATH. Fails if micromamba is missing.
+# 4.18 delays writes for its first 15 seconds, and leaves sockets in /tmp.
+install_seaweedfs() { command -v weed >/dev/null || conda_package seaweedfs seaweedfs=4.09; }
 
 # Installs the earlier releases, and returns whether they are available. A failed build is an error.
 has_releases() {

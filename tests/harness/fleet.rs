@@ -399,7 +399,11 @@ impl ProcessFleet {
         .await?;
         for n in running {
             let ready = || async { Ok(self.replica_ready(n).await.then_some(())) };
-            until(&format!("{} is ready", TestClusterHost::Replica(n)), START_TIMEOUT, ready).await?;
+            if let Err(error) =
+                until(&format!("{} is ready", TestClusterHost::Replica(n)), START_TIMEOUT, ready).await
+            {
+                return Err(error.context(format!("/readyz: {:?}", self.replica_page(n, "/readyz").await)));
+            }
         }
         for n in 0..self.brokers.len() {
             if self.brokers[n].daemon.is_running().await? {

@@ -21,6 +21,7 @@ pub mod packets;
 pub mod process;
 pub mod raw;
 pub mod released;
+pub mod s3;
 pub mod scram;
 pub mod transports;
 pub mod wait;
