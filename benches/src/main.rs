@@ -25,7 +25,7 @@ use clap::{Parser, Subcommand};
 
 use credentials::{admission, lifecycle, revoke, start, successors};
 use messaging::{mesh, messages, persistent, scale, sessions, webhooks};
-use recovery::{failover, fleet, partition, storm};
+use recovery::{archive, failover, fleet, partition, storm};
 use servers::{node, replica};
 use watch::watchers;
 
@@ -74,6 +74,8 @@ enum BenchCommand {
     Fleet(Box<fleet::FleetArguments>),
     /// Measure the outage after the leader crashes, compared with another release, and after its disk hangs.
     Failover(failover::FailoverArguments),
+    /// Measure the lag of the archive, its cost for fences, or the time to restore it.
+    Archive(archive::ArchiveArguments),
     /// Interrupt the link between two broker nodes, and measure the time until buffered messages arrive.
     Partition(partition::PartitionArguments),
     /// Kill a broker node, and measure the time until its clients are served again and suspensions meanwhile.
@@ -131,6 +133,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Scale(arguments) => Box::pin(scale::run(&arguments)).await,
         BenchCommand::Fleet(arguments) => Box::pin(fleet::run(&arguments)).await,
         BenchCommand::Failover(arguments) => Box::pin(failover::run(&arguments)).await,
+        BenchCommand::Archive(arguments) => Box::pin(archive::run(&arguments)).await,
         BenchCommand::Partition(arguments) => Box::pin(partition::run(&arguments)).await,
         BenchCommand::Storm(arguments) => Box::pin(storm::run(&arguments)).await,
         BenchCommand::Connections(arguments) => Box::pin(connections::run(&arguments)).await,

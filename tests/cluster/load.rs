@@ -72,6 +72,20 @@ async fn the_crl_benchmark_writes_only_the_difference() -> Result<()> {
 }
 
 /// Whether no watcher missed or repeated an event, failed or needed a snapshot.
+#[tokio::test]
+async fn the_archive_benchmark_measures_fences_and_restores_every_change() -> Result<()> {
+    let runs = bench("archive", &words("--scenario fence --replicas 1 --seconds 1")).await?;
+    ensure!(runs[0]["ratio.p50"].as_f64() > Some(0.0), "{runs:?}");
+    bench("archive", &words("--scenario restore --certificates 200 --changes 40")).await.map(drop)
+}
+
+#[tokio::test]
+async fn the_archive_benchmark_measures_the_lag_of_every_change_with_s3() -> Result<()> {
+    let runs = bench("archive", &words("--storage s3 --replicas 1 --seconds 1 --rate 20")).await?;
+    ensure!(runs[0]["lag.samples"] == 20.0, "{runs:?}");
+    Ok(())
+}
+
 fn is_complete(reach: &Value) -> bool {
     ["missed", "repeated", "failed", "snapshots"].into_iter().all(|figure| reach[figure] == 0)
 }

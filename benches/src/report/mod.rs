@@ -1,5 +1,6 @@
 //! The output of a benchmark: progress, tables, plots, JSON and thresholds.
 
+mod figures;
 pub(crate) mod plot;
 pub(crate) mod progress;
 pub(crate) mod statistics;
@@ -9,6 +10,7 @@ use anyhow::Result;
 use serde::Serialize;
 
 use crate::system::machine::MachineInfo;
+pub(crate) use figures::{Figures, repeat};
 use statistics::MedianAndRange;
 pub(crate) use thresholds::{CPU_RATIO_MAX, Thresholds};
 

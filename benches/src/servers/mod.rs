@@ -12,6 +12,7 @@ pub(crate) mod replica;
 mod revoq;
 mod roles;
 mod rumqttd;
+pub(crate) mod s3;
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -72,7 +72,7 @@ impl ReleaseCluster {
         worker_threads: Option<usize>,
     ) -> Result<ReleaseCluster> {
         let threads = worker_threads.map(|threads| format!("--worker-threads={threads}"));
-        ReleaseCluster::launch(broker, size, None, |_, command| _ = command.args(&threads)).await
+        ReleaseCluster::launch(broker, size, None, &[], |_, command| _ = command.args(&threads)).await
     }
 
     /// Like [`ReleaseCluster::start`]. `configure` receives the index and the command of each broker node.
@@ -80,10 +80,15 @@ impl ReleaseCluster {
         broker: &Path,
         size: ClusterSize,
         logs: Option<&Path>,
+        replica_environment: &[(&str, String)],
         configure: impl Fn(usize, &mut Command),
     ) -> Result<ReleaseCluster> {
         let log = |role: &str, n: usize| logs.map(|logs| logs.join(format!("{role}-{n}.log")));
-        let control = |n| logged(&broker.with_file_name("revoq-control"), log("replica", n).as_deref());
+        let control = |n| {
+            let mut command = logged(&broker.with_file_name("revoq-control"), log("replica", n).as_deref())?;
+            command.envs(replica_environment.iter().cloned());
+            anyhow::Ok(command)
+        };
         let directory = TempDir::new()?;
         let mut replicas = vec![ReleaseReplica::start(control(0)?, &directory, 0).await?];
         let mut bundle = Bundle::parse(&std::fs::read_to_string(directory.path().join(BUNDLE))?)?;
@@ -135,7 +140,7 @@ impl ReleaseCluster {
         logs: Option<&Path>,
     ) -> Result<ReleaseCluster> {
         within(START_TIMEOUT, "starting the cluster", async {
-            let cluster = ReleaseCluster::launch(broker, size, logs, |_, _| {}).await?;
+            let cluster = ReleaseCluster::launch(broker, size, logs, &[], |_, _| {}).await?;
             for replica in &cluster.replicas {
                 until_metric(replica.http, "revoq_control_messages_applied", 1.0).await?;
             }

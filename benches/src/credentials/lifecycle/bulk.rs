@@ -4,8 +4,9 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
+use super::CommonArguments;
 use super::fixture::{ExternalFleet, LifecycleCluster};
-use super::{CommonArguments, Figures, report};
+use crate::report::{Figures, repeat};
 
 /// Options of `revoq-bench bulk`.
 #[derive(Args, Debug, Serialize)]
@@ -20,7 +21,8 @@ pub(crate) struct BulkArguments {
 
 pub(crate) async fn run(arguments: &BulkArguments) -> Result<()> {
     let fleet = ExternalFleet::generate(arguments.certificates)?;
-    report("bulk", arguments, arguments.common.runs, async || measure(arguments, &fleet).await).await
+    repeat("bulk", arguments, arguments.common.runs, async || measure(arguments, &fleet).await).await?;
+    Ok(())
 }
 
 async fn measure(arguments: &BulkArguments, fleet: &ExternalFleet) -> Result<Figures> {

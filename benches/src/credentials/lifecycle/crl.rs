@@ -17,8 +17,9 @@ use serde::Serialize;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::CommonArguments;
 use super::fixture::{ExternalFleet, LifecycleCluster, serial};
-use super::{CommonArguments, Figures, report};
+use crate::report::{Figures, repeat};
 use crate::servers::admin::{TENANT, fence, set};
 use crate::system::clock::now_ns;
 
@@ -44,8 +45,9 @@ pub(crate) async fn run(arguments: &CrlArguments) -> Result<()> {
     let listed = (0..certificates / 10).chain(certificates..).take(entries);
     let crls = [sign(&fleet, 1, listed.clone())?, sign(&fleet, 2, listed.chain([certificates - 1]))?];
     let server = CrlServer::start().await?;
-    report("crl", arguments, common.runs, async || measure(arguments, &fleet, &server, crls.clone()).await)
-        .await
+    repeat("crl", arguments, common.runs, async || measure(arguments, &fleet, &server, crls.clone()).await)
+        .await?;
+    Ok(())
 }
 
 fn sign(fleet: &ExternalFleet, number: u8, listed: impl Iterator<Item = usize>) -> Result<Bytes> {

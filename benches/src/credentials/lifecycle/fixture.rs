@@ -11,10 +11,11 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
+use super::CommonArguments;
 use super::suspensions::SuspensionLoad;
-use super::{CommonArguments, Figures};
 use crate::client::tls::ClientCertificate;
 use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
+use crate::report::Figures;
 use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
 use crate::system::clock::within;
 use crate::system::usage::{UsageMeter, peak_memory};

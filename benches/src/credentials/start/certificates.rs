@@ -21,12 +21,12 @@ static AUTHORITY_NAME: LazyLock<AuthorityName> = LazyLock::new(|| AUTHORITY.pars
 
 /// The size of the fleet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FleetSize {
-    pub(super) certificates: usize,
+pub(crate) struct FleetSize {
+    pub(crate) certificates: usize,
     /// At most `certificates`.
-    pub(super) denied: usize,
+    pub(crate) denied: usize,
     /// Whether the denied certificates are revoked instead of suspended.
-    pub(super) revoke: bool,
+    pub(crate) revoke: bool,
 }
 
 impl FleetSize {
@@ -71,7 +71,7 @@ pub(super) fn device(n: usize) -> String {
     format!("device-{n:08}")
 }
 
-pub(super) fn fingerprint(n: usize) -> Fingerprint {
+pub(crate) fn fingerprint(n: usize) -> Fingerprint {
     Fingerprint::of(&der(n))
 }
 

@@ -13,7 +13,7 @@ use crate::servers::replica::{ChangeRetention, ReplicaCluster};
 const MANIFEST: &str = "filled.json";
 
 /// Creates a cluster with a fleet in an empty directory, or checks that the directory already has that fleet.
-pub(super) async fn prepare(directory: &Path, size: FleetSize) -> Result<FillTimings> {
+pub(crate) async fn prepare(directory: &Path, size: FleetSize) -> Result<FillTimings> {
     let manifest = directory.join(MANIFEST);
     if manifest.exists() {
         let (found, timings): (FleetSize, FillTimings) = serde_json::from_slice(&std::fs::read(manifest)?)?;

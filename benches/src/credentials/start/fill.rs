@@ -29,7 +29,7 @@ const ACTOR: &str = "revoq-bench";
 
 /// How long it took to generate the state.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct FillTimings {
+pub(crate) struct FillTimings {
     /// Applying the additions, and writing all rows.
     pub(super) added_s: f64,
     /// Applying the denials.

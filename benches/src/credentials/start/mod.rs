@@ -18,7 +18,8 @@ use serde_json::json;
 use crate::report::{Thresholds, print_runs, row};
 use crate::servers::replica::{ChangeRetention, ReplicaCluster};
 use crate::system::machine::MachineInfo;
-use certificates::FleetSize;
+pub(crate) use certificates::{FleetSize, fingerprint};
+pub(crate) use directory::prepare;
 use run::{BrokerStart, StartRun};
 
 const READY_MS_MAX: f64 = 5_000.0;
@@ -74,7 +75,7 @@ pub(crate) async fn run(arguments: &StartArguments) -> Result<()> {
     );
     let temporary = tempfile::tempdir()?;
     let directory = arguments.data.as_deref().unwrap_or(temporary.path());
-    let filled = Box::pin(directory::prepare(directory, arguments.size())).await;
+    let filled = Box::pin(prepare(directory, arguments.size())).await;
     let filled = filled.with_context(|| format!("preparing the directory {}", directory.display()))?;
     println!("filled in {:.1} s: {}", filled.added_s + filled.denied_s, fill::METHOD);
     let baseline = Box::pin(run::baseline()).await?;
