@@ -122,10 +122,10 @@ async fn replicas_outlive_their_first_certificates_without_a_restart() -> Result
 
     clock.set(11 * YEAR_S)?;
     for n in 0..3 {
-        // The first authority has then expired, and the first certificates with it.
+        // The device authority has then expired, and the first certificates with it.
         until("the replica has noticed the jump", TIMEOUT, || async {
             let status = as_replica(&fleet, &clock, n, "cluster status").await?;
-            Ok(status.filter(|status| status.contains("the cluster authority")))
+            Ok(status.filter(|status| !status.contains("default/factory")))
         })
         .await?;
     }

@@ -2,6 +2,7 @@
 
 mod audit_retention;
 mod bulk;
+mod cluster_authority;
 pub(crate) mod crls;
 mod expiry;
 mod jwts;
