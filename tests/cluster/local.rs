@@ -14,8 +14,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::backup::{expect_message, resume, retain, subscribe_offline};
-use crate::revoqctl::succeed;
+use crate::backup::{NO_UNKNOWN_BROKERS, expect_message, resume, retain, subscribe_offline};
+use crate::revoqctl::{json, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The default data directory, relative to the working directory.
@@ -147,5 +147,43 @@ async fn one_replica_is_restored_as_three_with_only_the_secret() -> Result<()> {
     succeed(&cluster, &format!("{context} audit replay --finish")).await?;
     local.wait_for("ready", "context revoq-data/replica-1\n").await?;
     succeed(&cluster, &format!("{context} device show pump")).await?;
+    local.stop().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_archive_is_written_verified_and_restored() -> Result<()> {
+    let directory = TempDir::new()?;
+    let (directory, verify) = (directory.path(), ["--verify-archive", "archive"]);
+    let (data, lost) = (directory.join(DATA), directory.join("lost"));
+    expect_refusal(directory, &verify, "`secret` file").await?;
+    expect_refusal(directory, &["--brokers", "0", "--archive", "gs://bucket"], "s3://").await?;
+    let local = RevoqLocalProcess::start(directory, &["--brokers", "0", "--archive", "archive"])?;
+    let cluster = local.ready().await?;
+    succeed(&cluster, "token create meter").await?;
+    succeed(&cluster, "token suspend --device meter --wait --archived").await?;
+    let tokens = json(&cluster, "token list").await?;
+    let verified = run_with(&mut command(directory, &verify)?).await?;
+    ensure!(verified.code == 0 && verified.out.contains("digest"), "{verified:?}");
+    local.stop().await?;
+
+    std::fs::rename(&data, &lost)?;
+    std::fs::create_dir(&data)?;
+    for file in ["secret", "administrator.toml"] {
+        std::fs::copy(lost.join(file), data.join(file))?;
+    }
+    std::fs::write(directory.join("control.toml"), "archive = 'archive'")?;
+    let arguments = ["--brokers", "0", "--restore", "archive", "--control-config", "control.toml"];
+    let local = RevoqLocalProcess::start(directory, &arguments)?;
+    let instruction = "--context revoq-data/replica-1 cluster open";
+    local.wait_for("log", instruction).await?;
+    succeed(&cluster, &format!("{instruction} --yes")).await?;
+    let cluster = local.ready().await?;
+    let restored = json(&cluster, "token list").await?;
+    ensure!(
+        restored["items"][0]["state"] == "suspended" && restored["items"] == tokens["items"],
+        "{restored}"
+    );
+    succeed(&cluster, NO_UNKNOWN_BROKERS).await?;
+    succeed(&cluster, "device revoke meter --yes --wait --archived").await?;
     local.stop().await.map(drop)
 }

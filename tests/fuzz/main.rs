@@ -119,6 +119,11 @@ fn keyring() {
 }
 
 #[test]
+fn segment() {
+    fuzz(&targets::SEGMENT);
+}
+
+#[test]
 fn decode() {
     fuzz(&targets::DECODE);
 }
@@ -157,6 +162,7 @@ fn each_corpus_is_within_its_size_limit() {
         targets::WIRE,
         targets::BULK_LIST,
         targets::CRL,
+        targets::SEGMENT,
         targets::SESSION,
     ];
     for target in all {

@@ -71,6 +71,7 @@ fn reads(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
     let all = [
         ("GET /openapi.json", Harmless, ""),
         ("GET /status", Harmless, ""),
+        ("GET /archived/{revision}", Harmless, &revision),
         ("GET /fences/{revision}", Harmless, &revision),
         ("GET /sessions", OwnOnly, ""),
         ("GET /refusals", OwnOnly, ""),
@@ -149,6 +150,9 @@ fn cluster_wide() -> Vec<RouteTableRow> {
     let all = [
         ("GET /events", "", Value::Null),
         ("GET /backup", "", Value::Null),
+        ("GET /cluster-authority", "", Value::Null),
+        ("POST /cluster-authority/renew", "", json!({})),
+        ("POST /cluster-authority/retire", "", json!({})),
         ("GET /keys", "", Value::Null),
         ("POST /keys/rotate", "", json!({})),
         ("POST /join-tokens", "", json!({"kind": "broker"})),

@@ -23,6 +23,7 @@ type RpcCase = IsolationCase<Vec<u8>>;
 const INTERNAL: &[&str] = &[
     "Backups.AuditBySecret",
     "Backups.TakeBySecret",
+    "Segments.TakeBySecret",
     "Enrolment.Enrol",
     "Enrolment.Issuers",
     "JwtLogin.Verify",
@@ -32,6 +33,9 @@ const INTERNAL: &[&str] = &[
     "Founding.Meet",
     "Founding.Resize",
     "Joining.Invite",
+    "NodeRenewal.Confirm",
+    "NodeRenewal.Issuers",
+    "NodeRenewal.Renew",
     "Lookups.Find",
     "Lookups.RecordUsage",
     "Lookups.Register",
@@ -67,6 +71,8 @@ const INTERNAL: &[&str] = &[
     "Peer.RecoverMessages",
     "Peer.Sessions",
     "Peer.Tap",
+    "PeerArchive.Find",
+    "PeerArchive.Progress",
     "PeerJwks.ReportUnknownKey",
     "PeerKeys.Fetch",
     "PeerKeys.Inventory",
@@ -203,10 +209,17 @@ fn cluster() -> Vec<RpcCase> {
         rpc("Nodes.DeclareDead", Refused, message!(DeclareDeadRequest, node: 2_u64)),
         rpc("Nodes.Undrain", Refused, message!(UndrainNodeRequest, node: "2")),
         rpc("Nodes.Rebalance", Refused, ()),
+        rpc("ClusterAuthority.Show", Refused, ()),
+        rpc("ClusterAuthority.Renew", Refused, ()),
+        rpc("ClusterAuthority.Retire", Refused, ()),
+        rpc("Archiving.Show", Refused, ()),
+        rpc("Archiving.Wait", Harmless, ()),
         rpc("Keys.Show", Refused, ()),
         rpc("Keys.Rotate", Refused, ()),
+        rpc("Restores.Open", Refused, ()),
         rpc("Upgrades.Finalize", Refused, ()),
         rpc("Backups.Take", Refused, ()),
+        rpc("Segments.Take", Refused, ()),
         rpc("Backups.Replay", Refused, ()),
         rpc(
             "AuditRetention.Prune",
@@ -553,6 +566,8 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
     dry.insert("Settings.Rehearse".to_owned());
     // A healthy cluster rejects these calls. `chaos::replacement` and `chaos::dead_nodes` cover their dry runs.
     dry.remove("Cluster.RecoverMessages");
+    // This one needs a restored cluster. `archive::restore` checks that its dry run opens nothing.
+    dry.remove("Restores.Open");
     dry.remove("Nodes.DeclareDead");
     // These need a web server, so `lifecycle::crls` and `lifecycle::jwts` cover them.
     dry.remove("Jwts.Refresh");

@@ -85,6 +85,7 @@ async fn upgrade_with_hold(fleet: &ProcessFleet, count: &watch::Sender<u64>) -> 
         expect_traffic(count).await?;
     }
     fails(fleet, FINALIZE, "broker-1").await?;
+    fails(fleet, "cluster authority renew", "authority-renewal").await?;
     fleet.upgrade_broker(0).await?;
     expect_traffic(count).await?;
     expect_postponed(fleet, "on hold").await

@@ -10,6 +10,7 @@ mod input;
 mod keyring;
 mod matching;
 mod round_trip;
+mod segment;
 mod session;
 mod wire;
 
@@ -39,3 +40,5 @@ pub(crate) const SESSION: FuzzTarget = FuzzTarget { name: "session", run: sessio
 pub(crate) const CRL: FuzzTarget = FuzzTarget { name: "crl", run: crl::run };
 /// Reads arbitrary bytes as a keyring.
 pub(crate) const KEYRING: FuzzTarget = FuzzTarget { name: "keyring", run: keyring::run };
+/// Reads arbitrary bytes as a segment of an archive.
+pub(crate) const SEGMENT: FuzzTarget = FuzzTarget { name: "segment", run: segment::run };
