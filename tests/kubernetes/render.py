@@ -18,6 +18,7 @@ import yaml
 
 CHART = Path(__file__).resolve().parents[2] / "deploy/helm/revoq"
 BACKUP = {"schedule": "@daily", "claim": "backups"}
+ARCHIVE = {"location": "s3://bucket/revoq"}
 COMPONENT = "app.kubernetes.io/component"
 
 Object = dict[str, Any]
@@ -58,7 +59,8 @@ def pods(values: Object, chart: Path = CHART) -> dict[str, Object]:
             if isinstance(child, dict):
                 yield from find(child)
 
-    return {pod["metadata"]["labels"][COMPONENT]: pod for pod in find(render({"backup": BACKUP, **values}, chart))}
+    manifests = render({"backup": BACKUP, "archive": ARCHIVE, **values}, chart)
+    return {pod["metadata"]["labels"][COMPONENT]: pod for pod in find(manifests)}
 
 
 def container(pod: Object) -> Object:
@@ -67,6 +69,18 @@ def container(pod: Object) -> Object:
 
 def variables(pod: Object, name: str) -> list[Object]:
     return [variable for variable in container(pod)["env"] if variable["name"] == name]
+
+
+def environment(pod: Object) -> Object:
+    """Returns each variable's value or source, by name."""
+    return {each["name"]: each.get("value", each.get("valueFrom")) for each in container(pod)["env"]}
+
+
+def mounted(pod: Object, path: str) -> Object:
+    """Returns the fields of the mount at `path` and of its volume."""
+    [mount] = [each for each in container(pod)["volumeMounts"] if each["mountPath"] == path]
+    [volume] = [each for each in pod["spec"]["volumes"] if each["name"] == mount["name"]]
+    return {**mount, **volume}
 
 
 class Chart(unittest.TestCase):
@@ -81,7 +95,7 @@ class Chart(unittest.TestCase):
         self.assertIn(message, result.stderr)
 
     def test_lint_passes(self) -> None:
-        result = helm("lint", {"backup": BACKUP, "podMonitor": {"enabled": True}})
+        result = helm("lint", {"backup": BACKUP, "archive": ARCHIVE, "podMonitor": {"enabled": True}})
         self.assertEqual(result.returncode, 0, result.stdout)
 
     def test_names_stay_strings(self) -> None:
@@ -90,6 +104,7 @@ class Chart(unittest.TestCase):
                 "existingSecret": name,
                 "image": {"pullSecrets": [name]},
                 "backup": {**BACKUP, "claim": name},
+                "archive": {"location": name, "claim": name, "s3": {"secret": name, "region": name, "caConfigMap": name}},
                 "control": {"storage": {"class": name}},
                 "broker": {"tlsSecret": name},
             }
@@ -128,7 +143,7 @@ class Chart(unittest.TestCase):
 
     def test_every_container_has_resources(self) -> None:
         found = pods({})
-        self.assertEqual(set(found), {"control", "broker", "resize", "backup", "test"})
+        self.assertEqual(set(found), {"control", "broker", "resize", "backup", "verify", "test"})
         for component, pod in found.items():
             resources = container(pod)["resources"]
             self.assertEqual(set(resources["requests"]), {"cpu", "memory"}, component)
@@ -214,10 +229,12 @@ class Chart(unittest.TestCase):
         chart = shutil.copytree(CHART, self.directory() / "revoq")
         values = yaml.safe_load((chart / "values.yaml").read_text())
         del values["jobs"], values["podMonitor"], values["backup"]["messages"], values["control"]["readinessIgnoresMessages"]
+        del values["archive"]
         for component in ["control", "broker"]:
             del values[component]["podLabels"], values[component]["podAnnotations"]
         (chart / "values.yaml").write_text(yaml.safe_dump(values))
         self.assertEqual(set(pods({}, chart)), set(pods({})))
+        self.assertEqual(set(render({}, chart)), set(render({})))
 
     def test_pod_monitors_use_the_job_names_that_the_alerts_expect(self) -> None:
         self.assertNotIn("PodMonitor/revoq-control", render({}))
@@ -244,9 +261,7 @@ class Chart(unittest.TestCase):
     def test_broker_nodes_have_a_runtime_directory_in_memory(self) -> None:
         pod = pods({"broker": {"tlsSecret": "server"}})["broker"]
         [variable] = variables(pod, "REVOQ_BROKER_RUNTIME_DIRECTORY")
-        [mount] = [each for each in container(pod)["volumeMounts"] if each["mountPath"] == variable["value"]]
-        [volume] = [each for each in pod["spec"]["volumes"] if each["name"] == mount["name"]]
-        self.assertEqual(volume["emptyDir"]["medium"], "Memory")
+        self.assertEqual(mounted(pod, variable["value"])["emptyDir"]["medium"], "Memory")
 
     def test_est_is_served_only_if_it_has_a_port(self) -> None:
         self.assertEqual(variables(pods({})["broker"], "REVOQ_BROKER_EST_LISTEN"), [])
@@ -260,6 +275,74 @@ class Chart(unittest.TestCase):
     def test_backups_include_messages_on_request(self) -> None:
         self.assertNotIn("--messages", container(pods({})["backup"])["command"])
         self.assertIn("--messages", container(pods({"backup": {**BACKUP, "messages": True}})["backup"])["command"])
+
+    def test_there_is_no_archive_by_default(self) -> None:
+        found = pods({"archive": {}})
+        self.assertNotIn("verify", found)
+        self.assertNotIn("volumes", found["control"]["spec"])
+        self.assertEqual([name for name in environment(found["control"]) if "ARCHIVE" in name or "AWS" in name], [])
+
+    def test_only_replicas_and_the_verify_job_have_access_to_s3(self) -> None:
+        s3 = {"secret": "keys", "region": "r", "endpoint": "https://s3", "caConfigMap": "ca", "env": {"AWS_OTHER": "true"}}
+        for component, pod in pods({"archive": {**ARCHIVE, "s3": s3}}).items():
+            found = {name: value for name, value in environment(pod).items() if name.startswith("AWS_")}
+            if component not in {"control", "verify"}:
+                self.assertEqual(found, {}, component)
+                continue
+            for key in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]:
+                self.assertEqual(found.pop(key), {"secretKeyRef": {"name": "keys", "key": key}})
+            self.assertEqual(found, {"AWS_REGION": "r", "AWS_ENDPOINT_URL": "https://s3", "AWS_OTHER": "true"})
+            public, private = environment(pod)["SSL_CERT_DIR"].split(":")
+            self.assertEqual((public, mounted(pod, private)["configMap"]), ("/etc/ssl/certs", {"name": "ca"}))
+
+    def test_an_http_endpoint_is_allowed(self) -> None:
+        pod = pods({"archive": {**ARCHIVE, "s3": {"endpoint": "http://s3"}}})["control"]
+        self.assertEqual(environment(pod)["AWS_ALLOW_HTTP"], "true")
+
+    def test_network_policies_leave_the_archive_reachable(self) -> None:
+        manifests = render({"archive": ARCHIVE, "networkPolicy": {"enabled": True}})
+        types = [each["spec"]["policyTypes"] for each in manifests.values() if each["kind"] == "NetworkPolicy"]
+        self.assertEqual(types, [["Ingress"], ["Ingress"]])
+
+    def test_only_replicas_write_to_an_archive_directory(self) -> None:
+        found = pods({"archive": {"location": "revoq", "claim": "shared", "keep": 3, "every": "1h"}})
+        for component, is_read_only in [("control", False), ("verify", True)]:
+            volume = mounted(found[component], "/archive")
+            self.assertEqual((volume["persistentVolumeClaim"]["claimName"], volume["readOnly"]), ("shared", is_read_only))
+        settings = [environment(found["control"])[f"REVOQ_CONTROL_ARCHIVE{key}"] for key in ["", "_KEEP", "_EVERY"]]
+        self.assertEqual(settings, ["/archive/revoq", "3", "1h"])
+        self.assertEqual(container(found["verify"])["command"][-1], "/archive/revoq")
+
+    def test_a_restore_does_not_turn_archiving_on(self) -> None:
+        for values, expected in [
+            ({"archive": {"restoreFrom": "s3://bucket/revoq@7"}}, "s3://bucket/revoq@7"),
+            ({"archive": {"restoreFrom": "revoq", "claim": "shared"}}, "/archive/revoq"),
+            ({"archive": {}, "control": {"restore": "revoq/old.backup"}}, "/backup/revoq/old.backup"),
+        ]:
+            found = environment(pods(values)["control"])
+            self.assertEqual(found["REVOQ_CONTROL_RESTORE"], expected)
+            self.assertNotIn("REVOQ_CONTROL_ARCHIVE", found)
+
+    def test_verification_is_scheduled_on_request(self) -> None:
+        self.assertTrue(render({"archive": ARCHIVE})["CronJob/revoq-verify"]["spec"]["suspend"])
+        spec = render({"archive": {**ARCHIVE, "verifySchedule": "0 3 * * *"}})["CronJob/revoq-verify"]["spec"]
+        self.assertEqual((spec["suspend"], spec["schedule"]), (False, "0 3 * * *"))
+
+    def test_invalid_archives_are_rejected(self) -> None:
+        for archive, message in [
+            ({"location": "revoq"}, "set archive.claim"),
+            ({"restoreFrom": "revoq"}, "set archive.claim"),
+            ({"location": "gs://bucket", "claim": "shared"}, "location"),
+            ({"location": "../revoq", "claim": "shared"}, "location"),
+            ({"location": "s3://"}, "location"),
+            ({"verifySchedule": "@daily"}, "archive.location is needed"),
+            ({**ARCHIVE, "keep": 0}, "keep"),
+            ({**ARCHIVE, "s3": {"endpoint": "s3.example.com"}}, "endpoint"),
+            ({**ARCHIVE, "s3": {"env": {"AWS_SECRET_ACCESS_KEY": "plain"}}}, "AWS_SECRET_ACCESS_KEY"),
+        ]:
+            self.assert_rejected({"archive": archive}, message)
+        both = {"archive": {"restoreFrom": "s3://bucket"}, "control": {"restore": "revoq"}, "backup": BACKUP}
+        self.assert_rejected(both, "set only one of")
 
 
 if __name__ == "__main__":

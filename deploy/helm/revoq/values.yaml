@@ -27,8 +27,8 @@ control:
     size: 10Gi
     # Default: the cluster's default class.
     class: ""
-  # A backup file on `backup.claim`, such as revoq/2026-01-01T00-00-00.000Z.backup. Replicas without data bootstrap the
-  # cluster from it.
+  # A directory of scheduled backups on `backup.claim`, such as revoq, or one backup file in it. Replicas without data
+  # bootstrap the cluster from it. See also `archive.restoreFrom`.
   restore: ""
   # The Service RELEASE-admin, for revoqctl and other gRPC clients. It is created if it has a type, such as LoadBalancer.
   adminService:
@@ -105,14 +105,38 @@ broker:
   # As `control.podSpec`.
   podSpec: {}
 
+# The continuous archive of the credential store, from which a lost cluster is restored exactly.
+archive:
+  # s3://BUCKET/PREFIX, or a directory on `claim`, such as revoq. Default: no archive.
+  location: ""
+  # Your own PersistentVolumeClaim. All replicas mount it, so several replicas need the access mode ReadWriteMany.
+  claim: ""
+  s3:
+    # A Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    secret: ""
+    region: ""
+    # The URL of storage other than Amazon S3, such as https://s3.example.com.
+    endpoint: ""
+    # A ConfigMap with the PEM certificates of a private CA. The replicas trust them in addition to the public CAs.
+    caConfigMap: ""
+    # Other AWS_ variables, such as {AWS_VIRTUAL_HOSTED_STYLE_REQUEST: "true"}.
+    env: {}
+  # How often a base backup is written, and how many of those are kept.
+  every: 24h
+  keep: 7
+  # When the CronJob RELEASE-verify checks that the archive can be restored, such as "0 3 * * *". Default: only on request.
+  verifySchedule: ""
+  # An archive, in the format of `location`. Replicas without data restore the cluster from it.
+  restoreFrom: ""
+
 # Scheduled backups to a volume.
 backup:
-  # When to save the audit log, such as "*/10 * * * *". If all replicas are lost, so are the changes since the last run.
+  # When to save the changes, such as "*/10 * * * *". If all replicas are lost, so are the changes since the last run.
   # Default: never.
   schedule: ""
   # Your own PersistentVolumeClaim.
   claim: ""
-  # The directory on that volume. Choose a new one after a restore.
+  # The directory on that volume. Choose a new one after you restore a single file.
   folder: revoq
   # How often a run also writes a full backup, and how many of those are kept.
   every: 24h
@@ -120,8 +144,9 @@ backup:
   # Includes persistent sessions, queued messages and retained messages in full backups.
   messages: false
 
-# The pods of the resize hook, the backup CronJob and `helm test`.
+# The pods of the resize hook, the CronJobs and `helm test`.
 jobs:
+  # The verify job uses `control.resources` instead.
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 512Mi}

@@ -33,8 +33,10 @@ containers:
       {{- if .Values.control.restore }}
       - {name: backup, mountPath: /backup, readOnly: true}
       {{- end }}
-{{- if or .Values.control.web.tlsSecret .Values.control.restore }}
+      {{- include "revoq.archive-mounts" (list . false) | nindent 6 }}
+{{- if or .Values.control.web.tlsSecret .Values.control.restore (include "revoq.archive-volumes" .) }}
 volumes:
+  {{- include "revoq.archive-volumes" . | nindent 2 }}
   {{- with .Values.control.web.tlsSecret }}
   - {name: web, secret: {secretName: {{ . | quote }}}}
   {{- end }}
@@ -51,17 +53,11 @@ volumes:
 - {name: REVOQ_CONTROL_DATA, value: /var/lib/revoq}
 - {name: REVOQ_CONTROL_HTTP_LISTEN, value: "[::]:9441"}
 - {name: REVOQ_CONTROL_REPLICAS, value: {{ include "revoq.replicas" (list . "named") | quote }}}
-- name: REVOQ_CONTROL_SECRET
-  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: replicas}}
+{{ include "revoq.secrets-env" . }}
 - name: REVOQ_CONTROL_BROKER_SECRET
   valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: brokers}}
-# See docs/operations/rotation.md.
-- name: REVOQ_CONTROL_PREVIOUS_SECRET
-  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: previous-replicas, optional: true}}
 - name: REVOQ_CONTROL_PREVIOUS_BROKER_SECRET
   valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: previous-brokers, optional: true}}
-- name: REVOQ_CONTROL_RESTORE_SECRET
-  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . | quote }}, key: restore, optional: true}}
 # When all pods stop at once, the broker nodes need the replicas in order to leave the cluster.
 - {name: REVOQ_CONTROL_TIMINGS_BROKER_WAIT, value: {{ min 3600 (add .Values.broker.drainSeconds 30) }}s}
 # Lets revoqctl use the replica's credentials.
@@ -72,6 +68,21 @@ volumes:
 {{- with .Values.control.restore }}
 - {name: REVOQ_CONTROL_RESTORE, value: /backup/{{ . }}}
 {{- end }}
+{{- $archive := .Values.archive | default dict }}
+{{- if $archive.restoreFrom }}
+{{- if .Values.control.restore }}{{ fail "set only one of control.restore and archive.restoreFrom" }}{{ end }}
+- {name: REVOQ_CONTROL_RESTORE, value: {{ include "revoq.archive-location" (list . "restoreFrom") }}}
+{{- end }}
+{{- if $archive.location }}
+- {name: REVOQ_CONTROL_ARCHIVE, value: {{ include "revoq.archive-location" (list . "location") }}}
+{{- with $archive.every }}
+- {name: REVOQ_CONTROL_ARCHIVE_EVERY, value: {{ . | quote }}}
+{{- end }}
+{{- with $archive.keep }}
+- {name: REVOQ_CONTROL_ARCHIVE_KEEP, value: {{ int . | quote }}}
+{{- end }}
+{{- end }}
+{{- include "revoq.s3-env" . }}
 {{- if .Values.control.web.tlsSecret }}
 - {name: REVOQ_CONTROL_WEB_LISTEN, value: "[::]:9443"}
 - {name: REVOQ_CONTROL_WEB_CERTIFICATE, value: /etc/revoq/tls.crt}
