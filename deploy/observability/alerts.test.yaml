@@ -321,3 +321,59 @@ tests:
         exp_samples:
           - {labels: '{alertname="RevoqDiskIsNearlyFull", severity="warning", instance="a"}', value: 1}
           - {labels: '{alertname="RevoqDiskIsFull", severity="critical", instance="a"}', value: 1}
+
+  - name: the cluster authority nears its expiry, and is renewed
+    interval: 1m
+    input_series:
+      - *ready
+      - {series: 'revoq_control_certificates_expiring{kind="cluster-authority"}', values: 1x39 0x10}
+      - {series: 'revoq_control_certificates_expired{kind="cluster-authority"}', values: 0x50}
+      # 30 days and 20 minutes.
+      - {series: 'revoq_control_certificate_expiry_timestamp_seconds{kind="cluster-authority"}', values: 2593200x39 315360000x10}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - expr: *firing
+        eval_time: 29m
+        exp_samples:
+          - &authority {labels: '{alertname="RevoqClusterAuthorityExpires", severity="warning"}', value: 1}
+      - expr: *firing
+        eval_time: 31m
+        exp_samples:
+          - *authority
+          - {labels: '{alertname="RevoqClusterAuthorityExpiryIsImminent", severity="critical"}', value: 1}
+      - {expr: *firing, eval_time: 41m}
+
+  - name: the archive is unreachable across an election, and recovers
+    interval: 15s
+    input_series:
+      - *ready
+      - {series: 'revoq_control_archive_lag_seconds{instance="a"}', values: 0+15x8 0x50}
+      - {series: 'revoq_control_archive_failing{instance="a"}', values: 1x8 0x50}
+      - {series: 'revoq_control_archive_lag_seconds{instance="b"}', values: 0x9 150+15x20 0x28}
+      - {series: 'revoq_control_archive_failing{instance="b"}', values: 0x9 1x20 0x28}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 3m}
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - &behind {labels: '{alertname="RevoqArchiveIsBehind", severity="critical"}', value: 1}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - *behind
+          - {labels: '{alertname="RevoqArchiveIsFailing", severity="warning"}', value: 1}
+      - {expr: *firing, eval_time: 9m}
+
+  - name: a cluster without an archive gets one, except on one replica
+    interval: 1m
+    input_series:
+      - *ready
+      - {series: 'revoq_control_archive_configured{instance="a"}', values: 0x19 1x20}
+      - {series: 'revoq_control_archive_configured{instance="b"}', values: 0x24 1x15}
+      - {series: 'revoq_control_archive_configured{instance="c"}', values: 0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 34m}
+      - expr: *firing
+        eval_time: 36m
+        exp_samples:
+          - {labels: '{alertname="RevoqArchiveIsNotConfiguredEverywhere", severity="warning", instance="c"}', value: 1}

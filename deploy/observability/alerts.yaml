@@ -204,7 +204,7 @@ groups:
           runbook: docs/operations/monitoring.md#revoqrejectsmessages
 
       - alert: RevoqCertificatesExpireSoon
-        expr: max by (kind) (revoq_control_certificates_expiring + revoq_control_certificates_expired) > 0
+        expr: max by (kind) (revoq_control_certificates_expiring{kind!="cluster-authority"} + revoq_control_certificates_expired) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -222,6 +222,24 @@ groups:
           summary: "A certificate of kind {{ $labels.kind }} expires within 3 days or has expired."
           description: "`revoqctl cluster status` names it. Many clients may be unable to connect after its expiry."
           runbook: docs/operations/monitoring.md#revoqcertificateexpiryisimminent
+
+      - alert: RevoqClusterAuthorityExpires
+        expr: max(revoq_control_certificates_expiring{kind="cluster-authority"} + revoq_control_certificates_expired) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster authority expires within a year, or its rollover must be finished."
+          description: "Run `revoqctl cluster authority renew`, and distribute the new root to the devices."
+          runbook: docs/operations/monitoring.md#revoqclusterauthorityexpires
+
+      - alert: RevoqClusterAuthorityExpiryIsImminent
+        expr: min(revoq_control_certificate_expiry_timestamp_seconds{kind="cluster-authority"}) - time() < 30 * 86400
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "A root certificate of the cluster expires within 30 days or has expired."
+          description: "Nodes, administrators and devices that trust only this root cannot connect after its expiry."
+          runbook: docs/operations/monitoring.md#revoqclusterauthorityexpiryisimminent
 
       - alert: RevoqCannotPublishRevocations
         expr: sum by (instance) (rate(revoq_control_revocation_requests_total{outcome="unavailable"}[10m])) > 0
@@ -304,6 +322,34 @@ groups:
           summary: "Most certificate renewals have failed for two hours."
           description: "`revoqctl session refused` lists the devices and the causes."
           runbook: docs/operations/monitoring.md#revoqrenewalsfail
+
+      # Only the leader reports these metrics. Aggregating over a minute keeps an election from resetting the alerts.
+      - alert: RevoqArchiveIsBehind
+        expr: max(max_over_time(revoq_control_archive_lag_seconds[1m])) > 60
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Changes have waited more than a minute to be archived. A restore would lose them."
+          description: "`revoqctl cluster status` shows the archive's lag and its last error."
+          runbook: docs/operations/monitoring.md#revoqarchiveisbehind
+
+      - alert: RevoqArchiveIsFailing
+        expr: max(max_over_time(revoq_control_archive_failing[1m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader cannot read or write the archive."
+          description: "`revoqctl cluster status` shows the error."
+          runbook: docs/operations/monitoring.md#revoqarchiveisfailing
+
+      - alert: RevoqArchiveIsNotConfiguredEverywhere
+        expr: revoq_control_archive_configured == 0 and on () max(revoq_control_archive_configured) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.instance }} has no archive. Nothing is archived while it is the leader."
+          description: "Give it the same `archive` and credentials as the other replicas."
+          runbook: docs/operations/monitoring.md#revoqarchiveisnotconfiguredeverywhere
 
       - alert: RevoqDiskIsStalled
         expr: max by (instance, path) (max_over_time(revoq_control_disk_stalled[1m])) > 0
