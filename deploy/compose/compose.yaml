@@ -17,17 +17,34 @@ x-replica: &replica
   # Whether this replica answers.
   healthcheck: {test: [CMD, revoqctl, cluster, status], interval: 10s, start_period: 60s}
 
+x-archive-access: &archive-access
+  REVOQ_CONTROL_SECRET: ${REVOQ_REPLICA_SECRET:?docs/operations/compose.md says how to make it}
+  # See docs/operations/rotation.md.
+  REVOQ_CONTROL_PREVIOUS_SECRET: ${REVOQ_PREVIOUS_REPLICA_SECRET:-}
+  REVOQ_CONTROL_RESTORE_SECRET: ${REVOQ_RESTORE_SECRET:-}
+  # The names differ, because the operator's own AWS_ variables would override those in `.env`.
+  AWS_ACCESS_KEY_ID: ${REVOQ_S3_ACCESS_KEY_ID:-}
+  AWS_SECRET_ACCESS_KEY: ${REVOQ_S3_SECRET_ACCESS_KEY:-}
+  AWS_REGION: ${REVOQ_S3_REGION:-}
+  AWS_ENDPOINT_URL: ${REVOQ_S3_ENDPOINT_URL:-}
+  AWS_ALLOW_HTTP: ${REVOQ_S3_ALLOW_HTTP:-false}
+  SSL_CERT_DIR: /etc/ssl/certs:/etc/archive-ca
+
+x-archive-volumes:
+  - &archive ${REVOQ_ARCHIVE_DIRECTORY:-empty}:/archive
+  - &archive-ca ${REVOQ_S3_CA_DIRECTORY:-empty}:/etc/archive-ca:ro
+
 x-replica-settings: &replica-settings
+  <<: *archive-access
   REVOQ_CONTROL_DATA: /var/lib/revoq
   REVOQ_CONTROL_LISTEN: 0.0.0.0:9440
   REVOQ_CONTROL_HTTP_LISTEN: 0.0.0.0:9441
   REVOQ_CONTROL_REPLICAS: control-1=control-1:9440,control-2=control-2:9440,control-3=control-3:9440
-  REVOQ_CONTROL_SECRET: ${REVOQ_REPLICA_SECRET:?docs/operations/compose.md says how to make it}
   REVOQ_CONTROL_BROKER_SECRET: ${REVOQ_BROKER_SECRET:?docs/operations/compose.md says how to make it}
-  # See docs/operations/rotation.md.
-  REVOQ_CONTROL_PREVIOUS_SECRET: ${REVOQ_PREVIOUS_REPLICA_SECRET:-}
   REVOQ_CONTROL_PREVIOUS_BROKER_SECRET: ${REVOQ_PREVIOUS_BROKER_SECRET:-}
-  REVOQ_CONTROL_RESTORE_SECRET: ${REVOQ_RESTORE_SECRET:-}
+  REVOQ_CONTROL_ARCHIVE: ${REVOQ_ARCHIVE:-}
+  # Without a value, it is set only if `.env` or the shell has it.
+  REVOQ_CONTROL_RESTORE:
   # For revoqctl, with the rights of the replica.
   REVOQ_CONTEXT: /var/lib/revoq
 
@@ -50,15 +67,15 @@ services:
   control-1:
     <<: *replica
     environment: {<<: *replica-settings, REVOQ_CONTROL_NAME: control-1}
-    volumes: ["control-1:/var/lib/revoq"]
+    volumes: ["control-1:/var/lib/revoq", *archive, *archive-ca]
   control-2:
     <<: *replica
     environment: {<<: *replica-settings, REVOQ_CONTROL_NAME: control-2}
-    volumes: ["control-2:/var/lib/revoq"]
+    volumes: ["control-2:/var/lib/revoq", *archive, *archive-ca]
   control-3:
     <<: *replica
     environment: {<<: *replica-settings, REVOQ_CONTROL_NAME: control-3}
-    volumes: ["control-3:/var/lib/revoq"]
+    volumes: ["control-3:/var/lib/revoq", *archive, *archive-ca]
 
   broker-1:
     <<: *broker
@@ -70,6 +87,15 @@ services:
     hostname: broker-2
     volumes: ["broker-2:/var/lib/revoq"]
     ports: ["${REVOQ_ADDRESS:-127.0.0.1}:8884:8883"]
+
+  # With `docker compose run --rm verify`.
+  verify:
+    <<: *program
+    profiles: [verify]
+    restart: "no"
+    command: [revoq-control, --verify-archive, "${REVOQ_ARCHIVE:-}"]
+    environment: {<<: *archive-access, TMPDIR: /var/lib/revoq}
+    volumes: [/var/lib/revoq, "${REVOQ_ARCHIVE_DIRECTORY:-empty}:/archive:ro", *archive-ca]
 
   # With `--profile monitoring`.
   prometheus:
@@ -103,3 +129,5 @@ volumes:
   broker-1:
   broker-2:
   prometheus:
+  # Replaces the directories that `.env` does not name. It belongs to root, so the replicas cannot write to it.
+  empty:
