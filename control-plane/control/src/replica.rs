@@ -446,6 +446,7 @@ async fn start_plane(
     data.mark_state_created()?;
     let dependencies = ControlPlaneDependencies {
         config: group(config, member),
+        address: member.address.clone(),
         store: store.clone(),
         data: data.clone(),
         dial: MutualTlsDialer::new(identity),

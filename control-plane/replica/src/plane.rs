@@ -34,6 +34,8 @@ use crate::tasks::Tasks;
 pub struct ControlPlaneDependencies {
     /// The configuration of the credentials group.
     pub config: Config,
+    /// The advertised address. The data directory records it only once a restore has completed.
+    pub address: String,
     /// The store of the credentials group.
     pub store: Store,
     pub data: DataDirectory,
@@ -74,6 +76,7 @@ impl ControlPlane {
     pub async fn start(dependencies: ControlPlaneDependencies) -> Result<Arc<ControlPlane>, Error> {
         let ControlPlaneDependencies {
             config,
+            address,
             store,
             data,
             dial,
@@ -91,11 +94,7 @@ impl ControlPlane {
         let identity = dial.identity.clone();
         let dial: Arc<dyn Dial> = Arc::new(dial);
         let features = Arc::clone(&config.features);
-        let machine = Arc::new(CredentialStateMachine::new(
-            Arc::clone(&feed),
-            Arc::clone(&seal),
-            Arc::clone(&features),
-        ));
+        let machine = Arc::new(CredentialStateMachine::new(feed.clone(), seal.clone(), features.clone()));
         let marks = machine.marks();
         let group = Group::start(config.clone(), &store, Arc::clone(&machine), Arc::clone(&dial)).await?;
         let unknown = features.missing(features.known());
@@ -104,7 +103,7 @@ impl ControlPlane {
             return Err(Error::Outdated { features: unknown.join(", ") });
         }
         let messages =
-            Arc::new(MessageLogHost::new(config, data.clone(), memory, to_messages, group.clone()));
+            Arc::new(MessageLogHost::new(config, address, data.clone(), memory, to_messages, group.clone()));
         let (peers, tasks) = (Arc::new(PeerClients::new(dial)), Tasks::default());
         let state = Arc::new(CredentialState { group, clock, features, data, peers, counts });
         let fencing = Arc::new(Fencing::new(&state, machine, feed, tasks.clone()));

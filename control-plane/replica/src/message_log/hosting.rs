@@ -182,8 +182,7 @@ impl MessageLogHost {
         });
         let store = opened.await.map_err(|error| Error::Unavailable(error.to_string()))??;
         if let Some((term, index)) = recovery {
-            let address = self.data.member()?.map(|member| member.address).unwrap_or_default();
-            let (store, config) = (store.clone(), self.config.clone());
+            let (store, config, address) = (store.clone(), self.config.clone(), self.address.clone());
             let restarted = workers.handle().spawn(async move {
                 let survivor = Survivor::open(&store, &config, Arc::new(MessageLog::default())).await?;
                 survivor.restart((&address, term), |_, _| Ok::<_, Fault>((index, None))).await

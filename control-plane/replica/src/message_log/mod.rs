@@ -57,6 +57,7 @@ const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(25);
 /// Hosts the message log's Raft group on this replica.
 pub struct MessageLogHost {
     config: Config,
+    address: String,
     data: DataDirectory,
     memory: MemoryBudget,
     dial: Arc<dyn Dial>,
@@ -94,6 +95,7 @@ impl MessageLogHost {
     /// message log.
     pub fn new(
         config: Config,
+        address: String,
         data: DataDirectory,
         memory: MemoryBudget,
         dial: Arc<dyn Dial>,
@@ -110,6 +112,7 @@ impl MessageLogHost {
                 .0;
         MessageLogHost {
             config,
+            address,
             data,
             memory,
             dial,
