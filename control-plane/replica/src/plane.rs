@@ -116,7 +116,6 @@ impl ControlPlane {
             secrets,
             upgrade: UpgradeGate::new(upgrade_hold),
         });
-        let (removed, ended) = (CancellationToken::new(), CancellationToken::new());
         let plane = Arc::new(ControlPlane {
             archiver: Arc::new(Archiver::new(state.clone(), cluster.seal.clone(), archive)),
             crls: CrlLoader::new(cluster.clone(), tasks.clone()),
@@ -129,8 +128,8 @@ impl ControlPlane {
             messages,
             tasks,
             memory,
-            removed,
-            ended,
+            removed: CancellationToken::new(),
+            ended: CancellationToken::new(),
         });
         // Reads all stored changes now, so that no request has to wait for that.
         let keeper = Arc::clone(&plane.fencing.leases);

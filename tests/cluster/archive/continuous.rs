@@ -291,7 +291,13 @@ async fn an_archive_that_is_ahead_of_the_cluster_is_preserved_and_reported() -> 
     assert_eq!(files(archive.path(), ".backup")?, before);
 
     destroy_all_replicas(&fleet).await?;
-    restore_and_open(&fleet, early).await?;
+    // With its archive, the restore would catch up instead of forking it.
+    let early = early.display().to_string();
+    fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &early), (ARCHIVE, "")]).await?;
+    let open = format!("--context {} cluster open --yes", fleet.data(0).display());
+    until("the cluster opens", TIMEOUT, || async { Ok((run(&fleet, &open).await?.code == 0).then_some(())) })
+        .await?;
+    restart(&fleet, 0, &[]).await?;
     expect_status(&fleet, 0, "holds two histories").await
 }
 
