@@ -87,10 +87,10 @@ impl Directory {
         self.run(move |_| Ok(File::open(path)?.metadata()?.len())).await
     }
 
-    pub(super) async fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
+    pub(super) async fn read(&self, name: &str, range: Range<u64>, mut data: Vec<u8>) -> io::Result<Bytes> {
         let path = self.path.join(name);
         self.run(move |_| {
-            let mut data = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
+            data.resize(usize::try_from(range.end - range.start).map_err(io::Error::other)?, 0);
             File::open(path)?.read_exact_at(&mut data, range.start)?;
             Ok(data.into())
         })

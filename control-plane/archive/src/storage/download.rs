@@ -61,8 +61,13 @@ impl Download {
         while self.requests.len() < AHEAD_REQUESTS_MAX && self.ahead_bytes < AHEAD_BYTES_MAX {
             let Some((name, range)) = self.unrequested.next() else { break };
             self.ahead_bytes += range.end - range.start;
+            // The thread that frees a buffer also allocates it. Otherwise mimalloc retains up to 100 freed buffers
+            // for each thread that reads.
+            let buffer =
+                Vec::with_capacity(usize::try_from(range.end - range.start).map_err(io::Error::other)?);
             let backend = self.backend.clone();
-            self.requests.push_back(self.runtime.spawn(async move { backend.read(&name, range).await }));
+            self.requests
+                .push_back(self.runtime.spawn(async move { backend.read(&name, range, buffer).await }));
         }
         let request = self.requests.pop_front().ok_or(io::ErrorKind::UnexpectedEof)?;
         let data = block_in_place(|| self.runtime.block_on(request))??;

@@ -71,7 +71,7 @@ impl Storage {
 
     pub(crate) async fn read(&self, name: &str, range: Range<u64>) -> Result<Bytes, Error> {
         self.backend
-            .read(name, range)
+            .read(name, range, Vec::new())
             .await
             .map_err(|error| failure("read", self.location.path(name), &error))
     }
@@ -97,13 +97,13 @@ impl Storage {
 }
 
 impl Backend {
-    /// Returns exactly the bytes in `range`.
-    async fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
+    /// Returns exactly the bytes in `range`, in `buffer`, which must be empty.
+    async fn read(&self, name: &str, range: Range<u64>, buffer: Vec<u8>) -> io::Result<Bytes> {
         let length = range.end - range.start;
         let data = match self {
             _ if length == 0 => Bytes::new(),
-            Backend::Directory(directory) => directory.read(name, range).await?,
-            Backend::S3(bucket) => bucket.read(name, range).await?,
+            Backend::Directory(directory) => directory.read(name, range, buffer).await?,
+            Backend::S3(bucket) => bucket.read(name, range, buffer).await?,
         };
         if data.len() as u64 == length { Ok(data) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }

@@ -10,7 +10,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
-use object_store::{ClientConfigKey, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, RetryConfig};
+use object_store::{
+    ClientConfigKey, GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
+};
 
 use super::with_timeout;
 
@@ -73,8 +75,16 @@ impl Bucket {
         Ok(with_timeout(self.client.head(&self.key(name)?)).await?.size)
     }
 
-    pub(super) async fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
-        with_timeout(self.client.get_range(&self.key(name)?, range)).await
+    pub(super) async fn read(&self, name: &str, range: Range<u64>, mut data: Vec<u8>) -> io::Result<Bytes> {
+        let (key, options) = (self.key(name)?, GetOptions::new().with_range(Some(range)));
+        with_timeout(async move {
+            let mut parts = self.client.get_opts(&key, options).await?.into_stream();
+            while let Some(part) = parts.try_next().await? {
+                data.extend_from_slice(&part);
+            }
+            Ok::<_, object_store::Error>(Bytes::from(data))
+        })
+        .await
     }
 
     pub(super) async fn delete(&self, names: &[String]) -> io::Result<()> {
