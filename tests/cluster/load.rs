@@ -71,7 +71,6 @@ async fn the_crl_benchmark_writes_only_the_difference() -> Result<()> {
     Ok(())
 }
 
-/// Whether no watcher missed or repeated an event, failed or needed a snapshot.
 #[tokio::test]
 async fn the_archive_benchmark_measures_fences_and_restores_every_change() -> Result<()> {
     let runs = bench("archive", &words("--scenario fence --replicas 1 --seconds 1")).await?;
@@ -86,6 +85,7 @@ async fn the_archive_benchmark_measures_the_lag_of_every_change_with_s3() -> Res
     Ok(())
 }
 
+/// Whether no watcher missed or repeated an event, failed or needed a snapshot.
 fn is_complete(reach: &Value) -> bool {
     ["missed", "repeated", "failed", "snapshots"].into_iter().all(|figure| reach[figure] == 0)
 }
