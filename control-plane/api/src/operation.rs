@@ -180,6 +180,7 @@ mod tests {
                 "Test",
                 "Status",
                 "Fence",
+                "Wait",
                 "Watch",
                 "Refused",
                 "SignIn",
