@@ -11,8 +11,9 @@ pub const DEFAULT_FILTER: &str = "info";
 /// Prepended to every filter. It silences openraft, which logs routine events (such as a request during
 /// shutdown) as errors; `revoq-consensus` logs the faults that need attention. A filter that names the
 /// `openraft` target overrides this default. Other errors are logged unless the filter sets a level, because a
-/// misspelled level is a valid target.
-const BASE_FILTER: &str = "error,openraft=off";
+/// misspelled level is a valid target. `object_store` is silenced too: it logs each retry of a request whose
+/// failure the archiver reports.
+const BASE_FILTER: &str = "error,openraft=off,object_store=off";
 
 /// The target of the control plane's process, and those of the crates that it consists of.
 const CONTROL_TARGET: &str = "revoq_control";
