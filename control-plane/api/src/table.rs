@@ -215,6 +215,12 @@ macro_rules! for_each_operation {
                 rpc Check as CheckJwt(CheckJwtRequest) -> CheckJwtResponse
                     [Auditor, Tenant(tenant), POST "/jwt-check"];
             }
+            JwtIssuers {
+                rpc Set as SetJwtIssuer(SetJwtIssuerRequest) -> JwtChangeResponse
+                    [Administrator, Tenant(issuer), PUT "/jwt-issuers/{name}"] dry_run;
+                rpc List as DescribeJwtIssuers(ListJwtIssuersRequest) -> DescribeJwtIssuersResponse
+                    [Auditor, Tenant(tenant), GET "/jwt-issuers"];
+            }
             Policies {
                 rpc Apply as ApplyPolicy(ApplyPolicyRequest) -> ChangeResponse
                     [Administrator, Tenant(policy), POST "/policies"];

@@ -118,6 +118,8 @@ features! {
     CompleteDelivery = "complete-delivery",
     /// The cluster authority and the certificates of broker nodes can be renewed.
     AuthorityRenewal = "authority-renewal",
+    /// A JWT issuer can have an audience claim and a device format.
+    JwtVariants = "jwt-variants",
 }
 
 /// A release that has added features.

@@ -136,6 +136,7 @@ fn renewals(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
 fn jwts(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     vec![
         rpc("Jwts.List", OwnOnly, message!(ListJwtIssuersRequest, tenant: tenant)),
+        rpc("JwtIssuers.List", OwnOnly, message!(ListJwtIssuersRequest, tenant: tenant)),
         rpc("Jwts.ListRevoked", OwnOnly, message!(ListRevokedJwtsRequest, tenant: tenant, name: "sso")),
         rpc("Jwts.Refresh", Harmless, message!(RefreshJwtIssuerRequest, tenant: tenant, name: "sso")),
         rpc("Jwts.Check", OwnOnly, message!(CheckJwtRequest, tenant: tenant, jwt: "e30.e30.")),
@@ -151,6 +152,11 @@ fn jwt_changes(&RequestTarget { tenant, .. }: &RequestTarget<'_>, dry: bool) -> 
     let suspend =
         message!(TransitionJwtIssuerRequest, tenant: tenant, name: name, transition: Suspend, dry_run: dry);
     vec![
+        rpc(
+            "JwtIssuers.Set",
+            OwnOnly,
+            message!(SetJwtIssuerRequest, issuer: configure.clone(), audience_claim: "azp".to_owned()),
+        ),
         rpc("Jwts.Configure", OwnOnly, configure),
         rpc("Jwts.Revoke", OwnOnly, revoke),
         rpc("Jwts.RemoveKey", OwnOnly, remove),

@@ -1,4 +1,5 @@
 //! JWT issuers, their keys and their revocations.
+use revoq_credentials::login::jwt::JwtVariant;
 use revoq_credentials::{RevocationReason, State};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
@@ -23,12 +24,16 @@ pub struct JwtIssuer {
     pub error: Option<String>,
     /// The value of the `iss` claim.
     pub issuer: String,
-    /// The `aud` claim must contain one of these.
+    /// The claim that names the audience.
+    pub audience_claim: String,
+    /// The audience claim must contain one of these.
     pub audiences: Vec<String>,
     /// The accepted signature algorithms.
     pub algorithms: Vec<String>,
     /// The claim that names the device.
     pub device_claim: String,
+    /// `string`, `integer`, or the SPIFFE ID that the device claim must be within.
+    pub device_format: String,
     /// Whether a valid JWT creates its device.
     pub create_devices: bool,
     /// The URL from which the keys are fetched.
@@ -45,12 +50,25 @@ pub struct JwtIssuer {
     pub revision: u64,
 }
 
+impl From<v1::JwtIssuerDescription> for JwtIssuer {
+    fn from(wire: v1::JwtIssuerDescription) -> JwtIssuer {
+        JwtIssuer {
+            audience_claim: wire.audience_claim,
+            device_format: wire.device_format,
+            ..JwtIssuer::from(wire.issuer.unwrap_or_default())
+        }
+    }
+}
+
 impl From<v1::JwtIssuer> for JwtIssuer {
     fn from(wire: v1::JwtIssuer) -> JwtIssuer {
         let key = |key: v1::JwtSigningKey| from_wire!(key => JwtSigningKey { thumbprint, algorithms; id: non_empty(key.id), });
+        let variant = JwtVariant::default();
         from_wire!(wire => JwtIssuer {
             tenant, name, problems, issuer, audiences, algorithms, device_claim, create_devices, removed_keys,
             revision;
+            audience_claim: variant.audience_claim,
+            device_format: variant.device_format.to_string(),
             state: state(wire.state),
             error: non_empty(wire.error),
             jwks_url: non_empty(wire.jwks_url),
@@ -66,9 +84,9 @@ impl Tabular for JwtIssuer {
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         let status = if self.problems.is_empty() { "current".to_owned() } else { self.problems.join(",") };
-        fields!(self: name, tenant, state, "status" => status, [error], issuer,
+        fields!(self: name, tenant, state, "status" => status, [error], issuer, audience_claim,
             "audiences" => self.audiences.join(", "), "algorithms" => self.algorithms.join(", "),
-            device_claim, create_devices, [jwks_url],
+            device_claim, device_format, create_devices, [jwks_url],
             "interval" => self.interval_ms.map(time_span).unwrap_or_default(), "keys" => self.keys.len(),
             "removed_keys" => self.removed_keys.len(), keys_changed, revision)
     }

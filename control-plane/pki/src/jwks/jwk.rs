@@ -12,12 +12,14 @@ use super::{KeyError, checked, rsa, seal_secret};
 use crate::Keyring;
 
 /// Without a keyring, symmetric keys are rejected.
-pub(super) fn parse(jwk: &Value, keyring: Option<&Keyring>) -> Result<JwtKey, KeyError> {
+pub(super) fn parse(jwk: &Value, keyring: Option<&Keyring>, is_spiffe: bool) -> Result<JwtKey, KeyError> {
     if ["d", "p", "q", "dp", "dq", "qi", "oth"].into_iter().any(|member| !jwk[member].is_null()) {
         return Err(KeyError::Private);
     }
-    if !may_verify(jwk)? || text(jwk, "use")?.is_some_and(|usage| usage != "sig") {
-        return Err(KeyError::Usage);
+    match (may_verify(jwk)?, text(jwk, "use")?) {
+        (true, Some("jwt-svid")) if !is_spiffe => return Err(KeyError::Spiffe),
+        (true, None | Some("sig" | "jwt-svid")) => {}
+        _ => return Err(KeyError::Usage),
     }
     let material = match (text(jwk, "kty")?, text(jwk, "crv")?) {
         (Some("RSA"), _) => rsa(&bytes(jwk, "n")?, &bytes(jwk, "e")?),

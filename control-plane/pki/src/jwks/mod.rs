@@ -39,6 +39,8 @@ pub enum KeyError {
     Type,
     #[error("the key is not for signatures")]
     Usage,
+    #[error("the key is for JWT-SVIDs: set the issuer's device format to spiffe://TRUST_DOMAIN")]
+    Spiffe,
     #[error("the member `{0}` is missing, invalid or not supported")]
     Member(&'static str),
     #[error("a secret is not accepted from a URL")]
@@ -63,19 +65,19 @@ pub struct KeySet {
     pub skipped: Vec<String>,
 }
 
-/// Parses the JWKS that a provider publishes. It may be empty.
-pub fn parse_published(content: &[u8]) -> Result<KeySet, KeyError> {
-    parse_set(&json(content)?, None)
+/// Parses the JWKS that a provider publishes. It may be empty. `is_spiffe` admits keys with `use: jwt-svid`.
+pub fn parse_published(content: &[u8], is_spiffe: bool) -> Result<KeySet, KeyError> {
+    parse_set(&json(content)?, None, is_spiffe)
 }
 
 /// Parses a key file in any supported format. Symmetric JWKs are sealed with `keyring`.
-pub fn parse_file(content: &[u8], keyring: &Keyring) -> Result<KeySet, KeyError> {
+pub fn parse_file(content: &[u8], keyring: &Keyring, is_spiffe: bool) -> Result<KeySet, KeyError> {
     let keys = if input::loose_text(content).trim_start().starts_with('{') {
         let document = json(content)?;
         if document.get("kty").is_none() {
-            return parse_set(&document, Some(keyring));
+            return parse_set(&document, Some(keyring), is_spiffe);
         }
-        vec![jwk::parse(&document, Some(keyring))?]
+        vec![jwk::parse(&document, Some(keyring), is_spiffe)?]
     } else {
         public_key::parse_all(content)?.into_iter().map(unnamed).collect::<Result<_, _>>()?
     };
@@ -101,7 +103,7 @@ fn json(content: &[u8]) -> Result<Value, KeyError> {
         .map_err(|error| KeyError::Json { line: error.line(), column: error.column() })
 }
 
-fn parse_set(document: &Value, keyring: Option<&Keyring>) -> Result<KeySet, KeyError> {
+fn parse_set(document: &Value, keyring: Option<&Keyring>, is_spiffe: bool) -> Result<KeySet, KeyError> {
     let Some(entries) = document["keys"].as_array().filter(|entries| entries.iter().all(Value::is_object))
     else {
         return Err(if document["jwks_uri"].is_string() { KeyError::Discovery } else { KeyError::NotASet });
@@ -111,7 +113,7 @@ fn parse_set(document: &Value, keyring: Option<&Keyring>) -> Result<KeySet, KeyE
     }
     let mut set = KeySet::default();
     for (number, entry) in (1..).zip(entries) {
-        match jwk::parse(entry, keyring) {
+        match jwk::parse(entry, keyring, is_spiffe) {
             Ok(key) if set.keys.contains(&key) => {}
             Ok(key) => set.keys.push(key),
             Err(error) => set.skipped.push(format!("entry {number} of the JWKS was skipped: {error}")),

@@ -19,7 +19,7 @@ fn with(member: &str, value: impl Into<Value>) -> Value {
 }
 
 fn published(entries: &[Value]) -> Result<KeySet, KeyError> {
-    parse_published(json!({"keys": entries}).to_string().as_bytes())
+    parse_published(json!({"keys": entries}).to_string().as_bytes(), false)
 }
 
 /// One key in every format and text encoding.
@@ -44,7 +44,7 @@ fn every_format_gives_the_same_key() -> TestResult {
     let (pair, keyring) = (KeyPair::generate()?, Keyring::generate()?);
     for file in files(&pair)? {
         assert_eq!(
-            parse_file(&file, &keyring)?.keys,
+            parse_file(&file, &keyring, false)?.keys,
             [unnamed(JwtKeyMaterial::P256(pair.public_key_raw().to_vec()))?]
         );
     }
@@ -58,7 +58,11 @@ fn damage_at_any_byte_gives_an_error_or_well_formed_keys() -> TestResult {
         for at in 0..file.len() {
             let flipped = |mask: u8| [&file[..at], &[file[at] ^ mask], &file[at + 1..]].concat();
             for damaged in [file[..at].to_vec(), flipped(1), flipped(0x80)] {
-                parse_file(&damaged, &keyring).unwrap_or_default().keys.iter().try_for_each(JwtKey::check)?;
+                parse_file(&damaged, &keyring, false)
+                    .unwrap_or_default()
+                    .keys
+                    .iter()
+                    .try_for_each(JwtKey::check)?;
             }
         }
     }
@@ -79,6 +83,7 @@ fn another_spelling_does_not_make_a_removed_key_new() -> TestResult {
 fn unusable_entries_are_skipped_and_reported() -> TestResult {
     for (entry, cause) in [
         (with("use", "enc"), "not for signatures"),
+        (with("use", "jwt-svid"), "device format"),
         (with("key_ops", vec!["encrypt"]), "not for signatures"),
         (with("key_ops", "encrypt"), "`key_ops`"),
         (with("key_ops", vec!["verify", "verify"]), "`key_ops`"),
@@ -100,9 +105,18 @@ fn unusable_entries_are_skipped_and_reported() -> TestResult {
 }
 
 #[test]
+fn a_spiffe_bundle_gives_only_its_jwt_keys() -> TestResult {
+    for (usage, count) in [("jwt-svid", 1), ("sig", 1), ("x509-svid", 0)] {
+        let bundle = json!({"keys": [with("use", usage)], "spiffe_sequence": 1}).to_string();
+        assert_eq!(parse_published(bundle.as_bytes(), true)?.keys.len(), count);
+    }
+    Ok(())
+}
+
+#[test]
 fn a_broken_response_is_never_an_empty_set() {
     for body in ["", "{}", "null", "[]", r#"{"keys":null}"#, r#"{"keys":["a"]}"#, r#"{"keys":["#] {
-        parse_published(body.as_bytes()).expect_err(body);
+        parse_published(body.as_bytes(), false).expect_err(body);
     }
     assert_eq!(published(&[]), Ok(KeySet::default()));
 }
@@ -123,9 +137,9 @@ fn sets_and_secrets_are_limited() -> TestResult {
 #[test]
 fn private_keys_chains_and_public_secrets_are_rejected() -> TestResult {
     let (pair, keyring) = (KeyPair::generate()?, Keyring::generate()?);
-    assert_eq!(parse_file(pair.serialize_pem().as_bytes(), &keyring), Err(KeyError::Private));
+    assert_eq!(parse_file(pair.serialize_pem().as_bytes(), &keyring, false), Err(KeyError::Private));
     let chain = CertificateParams::default().self_signed(&pair)?.pem().repeat(2);
-    parse_file(chain.as_bytes(), &keyring).expect_err("a chain");
+    parse_file(chain.as_bytes(), &keyring, false).expect_err("a chain");
     seal_secret(pair.public_key_pem().as_bytes(), &keyring).expect_err("a public key");
     Ok(())
 }

@@ -40,7 +40,7 @@ impl JwksFetcher {
         let body = self.http_client(config).await?.get(url).await;
         counts.limit(LimitKind::JwksBytes, usize::from(matches!(body, Err(HttpError::TooLarge(_)))));
         let set = match body {
-            Ok(body) => parse_published(&body).map_err(|error| error.to_string()),
+            Ok(body) => parse_published(&body, config.is_spiffe()).map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
         counts.jwks.fetches.inc();

@@ -74,6 +74,7 @@ fn jwt_steps() -> Vec<Operation> {
         jwks_url: None,
         refresh_ms: None,
         ca_certificates: None,
+        variant: None,
     };
     let steps = [
         JwtStep::Create { config: config("a"), keys: vec![key(1)] },

@@ -139,6 +139,10 @@ impl JwtStep {
         Fingerprint::of(&revoq_rows::encode(&self.for_replay()))
     }
 
+    pub(crate) fn has_variant(&self) -> bool {
+        matches!(self, JwtStep::Create { config, .. } | JwtStep::Update { config, .. } if config.variant.is_some())
+    }
+
     pub(crate) fn has_secret(&self) -> bool {
         let (JwtStep::Create { keys, .. } | JwtStep::Update { keys: Some(keys), .. }) = self else {
             return false;

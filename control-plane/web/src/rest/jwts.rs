@@ -17,9 +17,9 @@ use super::states::{DesiredStateBody, RevocationReasonParameter, wire};
 use super::texts::NameText;
 
 /// List a tenant's JWT issuers, with their keys.
-#[utoipa::path(get, path = AdminAction::ListJwtIssuers.path(), params(TenantParameter), responses((status = 200, body = Page<JwtIssuer>)))]
+#[utoipa::path(get, path = AdminAction::DescribeJwtIssuers.path(), params(TenantParameter), responses((status = 200, body = Page<JwtIssuer>)))]
 pub(super) async fn jwt_issuers(ApiClient { api, caller, tenant }: ApiClient) -> JsonResult<Page<JwtIssuer>> {
-    let found = api.list_jwt_issuers(caller, v1::ListJwtIssuersRequest { tenant }).await?;
+    let found = api.describe_jwt_issuers(caller, v1::ListJwtIssuersRequest { tenant }).await?;
     Ok(Json(Page::new(found.revision, found.issuers, String::new())))
 }
 
@@ -29,7 +29,9 @@ pub(super) async fn jwt_issuers(ApiClient { api, caller, tenant }: ApiClient) ->
 pub(super) struct JwtIssuerOptions {
     /// The exact value of the `iss` claim.
     issuer: Option<String>,
-    /// The `aud` claim must contain one of these.
+    /// The claim that names the audience, such as `client_id`. `aud` in a new issuer.
+    audience_claim: Option<String>,
+    /// The audience claim must contain one of these.
     #[serde(default)]
     audiences: Vec<String>,
     /// Names such as `RS256`. A new issuer defaults to those of its keys.
@@ -37,6 +39,8 @@ pub(super) struct JwtIssuerOptions {
     algorithms: Vec<String>,
     /// The claim that names the device, or a JSON Pointer to it. `sub` in a new issuer.
     device_claim: Option<String>,
+    /// `string`, `integer`, or the SPIFFE ID that the device claim must be within. `string` in a new issuer.
+    device_format: Option<String>,
     /// Whether a valid JWT creates its device.
     create_devices: Option<bool>,
     /// The URL from which the keys are fetched.
@@ -54,14 +58,14 @@ pub(super) struct JwtIssuerOptions {
 }
 
 /// Create or change a JWT issuer. Omitted fields keep their values.
-#[utoipa::path(put, path = AdminAction::ConfigureJwtIssuer.path(), params(("name" = inline(NameText), Path), TenantParameter, DryRun), request_body = JwtIssuerOptions, responses((status = 200, body = JwtChange)))]
+#[utoipa::path(put, path = AdminAction::SetJwtIssuer.path(), params(("name" = inline(NameText), Path), TenantParameter, DryRun), request_body = JwtIssuerOptions, responses((status = 200, body = JwtChange)))]
 pub(super) async fn put_jwt_issuer(
     ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
     DryRun { dry_run }: DryRun,
     JsonBodyExtractor(options): JsonBodyExtractor<JwtIssuerOptions>,
 ) -> JsonResult<JwtChange> {
-    let message = v1::ConfigureJwtIssuerRequest {
+    let issuer = v1::ConfigureJwtIssuerRequest {
         tenant,
         name,
         issuer: options.issuer,
@@ -77,7 +81,12 @@ pub(super) async fn put_jwt_issuer(
         create_only: false,
         dry_run,
     };
-    Ok(Json(JwtChange::new(dry_run, api.configure_jwt_issuer(caller, message).await?)))
+    let message = v1::SetJwtIssuerRequest {
+        issuer: Some(issuer),
+        audience_claim: options.audience_claim,
+        device_format: options.device_format,
+    };
+    Ok(Json(JwtChange::new(dry_run, api.set_jwt_issuer(caller, message).await?)))
 }
 
 /// Fetch an issuer's JWKS now.

@@ -37,7 +37,7 @@ pub struct JwtBasis {
     pub id_fingerprint: Fingerprint,
     /// Denied once the signing key is removed.
     pub key_fingerprint: Fingerprint,
-    /// Denied once the issuer stops accepting this `iss`, audience, algorithm or device claim.
+    /// Denied once the issuer stops accepting this `iss`, audience, algorithm, device claim or variant.
     pub rule_fingerprint: Fingerprint,
 }
 

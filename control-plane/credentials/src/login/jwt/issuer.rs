@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
 
-use super::{JwtAlgorithm, JwtKey, fingerprint};
+use super::{DeviceFormat, JwtAlgorithm, JwtKey, JwtVariant, fingerprint};
 use crate::ids::{Fingerprint, Millis, Revision};
 use crate::names::{JwtIssuerName, TenantName};
 use crate::state::Status;
@@ -15,7 +15,7 @@ pub struct JwtIssuerConfig {
     /// The exact value of `iss`. It is unique in the tenant, so no JWT can fall back to a second issuer.
     #[n(0)]
     pub issuer: String,
-    /// `aud` must contain one of these.
+    /// The audience claim must contain one of these.
     #[n(1)]
     pub audiences: Vec<String>,
     /// The accepted signature algorithms.
@@ -36,6 +36,16 @@ pub struct JwtIssuerConfig {
     /// The PEM certificates that verify the server at `jwks_url`.
     #[n(7)]
     pub ca_certificates: Option<String>,
+    /// `None` stands for the default, which needs no feature.
+    #[n(8)]
+    pub variant: Option<JwtVariant>,
+}
+
+impl JwtIssuerConfig {
+    /// Whether the issuer signs JWT-SVIDs, which need no `iss`, and whose keys may have `use: jwt-svid`.
+    pub fn is_spiffe(&self) -> bool {
+        matches!(self.variant, Some(JwtVariant { device_format: DeviceFormat::Spiffe(_), .. }))
+    }
 }
 
 /// An issuer with its committed keys. A deleted issuer has no row.
@@ -114,8 +124,9 @@ impl JwtIssuer {
     }
 
     pub(super) fn rule_fingerprint(&self, audience: &str, algorithm: JwtAlgorithm) -> Fingerprint {
-        let JwtIssuerConfig { issuer, device_claim, .. } = &self.config;
-        fingerprint("rule", (self.fingerprint(), issuer, device_claim, audience, algorithm))
+        let JwtIssuerConfig { issuer, device_claim, variant, .. } = &self.config;
+        let rule = fingerprint("rule", (self.fingerprint(), issuer, device_claim, audience, algorithm));
+        variant.as_ref().map_or(rule, |variant| fingerprint("variant", (rule, variant)))
     }
 
     fn key_fingerprints(&self, keys: &[JwtKey]) -> BTreeSet<Fingerprint> {

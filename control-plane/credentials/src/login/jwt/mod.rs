@@ -10,6 +10,7 @@ mod identity;
 mod issuer;
 mod key;
 mod token;
+mod variant;
 
 use crate::ids::Fingerprint;
 pub use basis::{JwtBasis, VerifiedJwt, expiry_marker, marked_expiry};
@@ -17,6 +18,7 @@ pub use identity::JwtIdentity;
 pub use issuer::{JwtIssuer, JwtIssuerConfig};
 pub use key::{JwtAlgorithm, JwtKey, JwtKeyMaterial};
 pub use token::{InvalidJwt, JwtClaims, UnverifiedJwt};
+pub use variant::{DeviceFormat, JwtVariant};
 
 /// Hashes `parts`. The result is stored, so the encoding is frozen.
 fn fingerprint(purpose: &str, parts: impl minicbor::Encode<()>) -> Fingerprint {

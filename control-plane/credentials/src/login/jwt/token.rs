@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
+use super::variant::trust_domain_id;
 use super::{JwtAlgorithm, JwtBasis, JwtIssuer, JwtKey};
 use crate::ids::{Fingerprint, Millis};
 use crate::limits::{JWT_BYTES_MAX, JWT_CLOCK_SKEW_MS, JWT_TEXT_BYTES_MAX};
@@ -35,10 +36,14 @@ pub enum InvalidJwt {
     Signature,
     #[error("the JWT's claim `{0}` is missing or invalid")]
     Claim(String),
+    #[error("the JWT's claim `{0}` is missing or invalid: the issuer's device format requires {1}")]
+    Device(String, String),
     #[error("the JWT's claim `{0}` must be in Unicode NFC, without white space around it")]
     NotNormalized(String),
     #[error("the JWT's audience is not accepted")]
     Audience,
+    #[error("the JWT's audience is not accepted: the issuer's audience claim `{0}` is missing")]
+    NoAudience(String),
     #[error("the JWT is not valid yet: its `nbf` or `iat` is in the future")]
     NotYetValid,
 }
@@ -87,9 +92,12 @@ impl<'a> UnverifiedJwt<'a> {
         Some(UnverifiedJwt { signed, signature, header: object(header)?, claims: object(claims)? })
     }
 
-    /// The claim `iss`.
+    /// The claim `iss`. In a JWT-SVID without one, the SPIFFE ID of the trust domain stands for it.
     pub fn issuer(&self) -> Option<&str> {
-        self.claims["iss"].as_str()
+        match self.claims.get("iss") {
+            Some(issuer) => issuer.as_str(),
+            None => trust_domain_id(self.claims["sub"].as_str()?),
+        }
     }
 
     /// The ID by which the JWT is revoked: its `jti`, or else `sha256:` and a hash of its header and claims.
@@ -110,20 +118,17 @@ impl<'a> UnverifiedJwt<'a> {
     ) -> Result<JwtClaims, InvalidJwt> {
         let (algorithm, key) = self.signer(issuer, open)?;
         let config = &issuer.config;
-        let named = &self.claims["aud"];
-        let named = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
-        if !named.iter().all(Value::is_string) {
-            return Err(InvalidJwt::Audience);
+        if self.claims["iss"].is_null() && !config.is_spiffe() {
+            return Err(invalid_claim("iss"));
         }
-        let audience =
-            config.audiences.iter().find(|own| named.iter().any(|one| one.as_str() == Some(own.as_str())));
-        let audience = audience.ok_or(InvalidJwt::Audience)?;
+        let variant = config.variant.clone().unwrap_or_default();
+        let audience = self.audience(&variant.audience_claim, &config.audiences)?;
         let issued = self.time("iat")?;
         if issued.max(self.time("nbf")?) > Some(now.plus(JWT_CLOCK_SKEW_MS)) {
             return Err(InvalidJwt::NotYetValid);
         }
         let not_after = self.time("exp")?.ok_or_else(|| invalid_claim("exp"))?.minus(1);
-        let device = self.device(&config.device_claim)?;
+        let device = variant.device_format.device(&config.device_claim, self.claim(&config.device_claim))?;
         // A `jti` that no revocation could name must not be accepted.
         let id = self.id();
         if id.len() > JWT_TEXT_BYTES_MAX || self.claims.get("jti").is_some_and(|id| !id.is_string()) {
@@ -182,15 +187,22 @@ impl<'a> UnverifiedJwt<'a> {
             .map_or(Ok(()), |(name, _)| Err(InvalidJwt::Header(name)))
     }
 
-    /// Claims are compared code point by code point (RFC 7519 section 7.3), so normalizing one would merge
-    /// subjects that the issuer keeps apart.
-    fn device(&self, claim: &str) -> Result<DeviceName, InvalidJwt> {
-        let text = self.claims.get(claim).or_else(|| self.claims.pointer(claim)).and_then(Value::as_str);
-        match text.and_then(|text| text.parse::<DeviceName>().ok()) {
-            Some(device) if Some(device.as_str()) == text => Ok(device),
-            Some(_) => Err(InvalidJwt::NotNormalized(claim.to_owned())),
-            None => Err(invalid_claim(claim)),
+    /// Finds the accepted audience that `claim` contains. A JWT whose `aud` lacks it is for another recipient
+    /// (RFC 7519 section 4.1.3), whichever claim is configured.
+    fn audience<'c>(&self, claim: &str, accepted: &'c [String]) -> Result<&'c str, InvalidJwt> {
+        let (named, standard) = (self.claim(claim), self.claims.get("aud"));
+        if named.is_null() {
+            return Err(InvalidJwt::NoAudience(claim.to_owned()));
         }
+        let mut accepted = accepted.iter().map(String::as_str);
+        let found =
+            accepted.find(|own| contains(named, own) && standard.is_none_or(|all| contains(all, own)));
+        found.ok_or(InvalidJwt::Audience)
+    }
+
+    /// Looks up a claim by its name or a JSON Pointer. A missing claim is null.
+    fn claim(&self, name: &str) -> &Value {
+        self.claims.get(name).or_else(|| self.claims.pointer(name)).unwrap_or(&Value::Null)
     }
 
     /// Reads an optional `NumericDate`, which is in seconds and may have a fraction.
@@ -200,6 +212,12 @@ impl<'a> UnverifiedJwt<'a> {
         let time = time.ok_or_else(|| invalid_claim(claim))?;
         Ok(Some(Millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))))
     }
+}
+
+/// Whether a claim is `text`, or an array of strings that includes it.
+fn contains(claim: &Value, text: &str) -> bool {
+    let all = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
+    all.iter().all(Value::is_string) && all.iter().any(|one| one.as_str() == Some(text))
 }
 
 fn invalid_claim(name: &str) -> InvalidJwt {

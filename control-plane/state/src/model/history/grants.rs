@@ -189,6 +189,7 @@ impl History {
             jwks_url: Some("https://provider.example/keys".to_owned()),
             refresh_ms: None,
             ca_certificates: None,
+            variant: None,
         };
         let keys = |first| (first..JWT_KEYS).map(|key| public_key((key, key))).collect();
         let key = self.random.below(JWT_KEYS);

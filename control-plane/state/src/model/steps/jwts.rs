@@ -117,6 +117,7 @@ impl ModelTestRun {
             jwks_url: Some("https://provider.example/keys".to_owned()),
             refresh_ms: None,
             ca_certificates: None,
+            variant: None,
         };
         let step = match self.jwts.issuers.get_mut(&tenant) {
             Some(issuer) => {

@@ -33,6 +33,7 @@ fn config() -> JwtIssuerConfig {
         jwks_url: None,
         refresh_ms: None,
         ca_certificates: None,
+        variant: None,
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use revoq_proto::v1::jwt_issuers_client::JwtIssuersClient;
 use revoq_proto::v1::jwts_client::JwtsClient;
 use revoq_proto::{pem, v1};
 
@@ -17,18 +18,24 @@ use crate::{files, parse};
 /// The arguments of `jwt trust` and `jwt set`.
 #[derive(Debug, Args)]
 pub struct ConfigureIssuerArgs {
-    /// The exact value of the `iss` claim
+    /// The exact value of the `iss` claim; for JWT-SVIDs without one, `spiffe://TRUST_DOMAIN`
     #[arg(long, value_name = "ISS")]
     issuer: Option<String>,
-    /// A value that the `aud` claim must contain; repeat it to accept any of several
+    /// A value that the audience claim must contain; repeat it to accept any of several
     #[arg(long = "audience", value_name = "AUD")]
     audiences: Vec<String>,
+    /// The claim that names the audience, such as `client_id` for Amazon Cognito [default for a new issuer: aud]
+    #[arg(long, value_name = "CLAIM")]
+    audience_claim: Option<String>,
     /// The accepted signature algorithms, such as RS256,ES256 [default for a new issuer: those of its keys]
     #[arg(long, alias = "algorithm", value_name = "NAMES", value_delimiter = ',')]
     algorithms: Vec<String>,
     /// The claim that names the device, or a JSON Pointer to it [default for a new issuer: sub]
     #[arg(long, value_name = "CLAIM")]
     device_claim: Option<String>,
+    /// The form of the device claim: string, integer or `spiffe://TRUST_DOMAIN[/PATH]` [default for a new issuer: string]
+    #[arg(long, value_name = "FORMAT")]
+    device_format: Option<String>,
     /// Create a device when its first valid JWT arrives
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     create_devices: Option<bool>,
@@ -81,13 +88,20 @@ pub(super) async fn run(
         create_only: is_new,
         dry_run: false,
     };
+    let options = v1::SetJwtIssuerRequest {
+        issuer: None,
+        audience_claim: arguments.audience_claim,
+        device_format: arguments.device_format,
+    };
     let api = app.api()?;
     let send = async |dry_run| {
-        api.long_change(
-            v1::ConfigureJwtIssuerRequest { dry_run, ..request.clone() },
-            rpc!(JwtsClient::configure),
-        )
-        .await
+        let request = v1::ConfigureJwtIssuerRequest { dry_run, ..request.clone() };
+        // Replicas of release 0.3.0 have only this method.
+        if options == v1::SetJwtIssuerRequest::default() {
+            return api.long_change(request, rpc!(JwtsClient::configure)).await;
+        }
+        let request = v1::SetJwtIssuerRequest { issuer: Some(request), ..options.clone() };
+        api.long_change(request, rpc!(JwtIssuersClient::set)).await
     };
     arguments.target.run(app, if is_new { "trust" } else { "change" }, false, send).await
 }

@@ -3,8 +3,8 @@
 use std::ops::RangeInclusive;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::login::jwt::{JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey};
-use revoq_credentials::{Refusal, x509};
+use revoq_credentials::login::jwt::{JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtVariant};
+use revoq_credentials::{Feature, Refusal, x509};
 use revoq_pki::jwks::{self, KeyError, KeySet};
 use revoq_pki::{Keyring, Seal as _};
 use revoq_proto::{pem, v1};
@@ -25,13 +25,35 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ConfigureJwtIssuerRequest,
     ) -> Result<v1::JwtChangeResponse, Error> {
-        let target =
-            self.jwt_target(caller, AdminAction::ConfigureJwtIssuer, &request.tenant, &request.name).await?;
+        let options = v1::SetJwtIssuerRequest { issuer: Some(request), ..Default::default() };
+        self.set_jwt_issuer_as(caller, AdminAction::ConfigureJwtIssuer, options).await
+    }
+
+    pub(crate) async fn set_jwt_issuer(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::SetJwtIssuerRequest,
+    ) -> Result<v1::JwtChangeResponse, Error> {
+        self.set_jwt_issuer_as(caller, AdminAction::SetJwtIssuer, request).await
+    }
+
+    async fn set_jwt_issuer_as(
+        &self,
+        caller: &AuthenticatedCaller,
+        action: AdminAction,
+        mut options: v1::SetJwtIssuerRequest,
+    ) -> Result<v1::JwtChangeResponse, Error> {
+        let request = options.issuer.take().unwrap_or_default();
+        let target = self.jwt_target(caller, action, &request.tenant, &request.name).await?;
         let is_new = request.create_only || (target.stored.is_none() && request.issuer.is_some());
         let stored = if is_new { None } else { Some(target.issuer()?) };
         let mut config = stored.map_or_else(default_config, |issuer| issuer.config.clone());
         set_rules(&mut config, &request)?;
+        set_variant(&mut config, &options)?;
         set_key_source(&mut config, &request)?;
+        if request.dry_run && config.variant.is_some() {
+            self.cluster.require_feature_for_change(Feature::JwtVariants, true).await?;
+        }
         if stored.is_none_or(|old| config.create_devices && !old.config.create_devices) {
             self.require_jwt_history(request.dry_run).await?;
         }
@@ -86,10 +108,12 @@ impl AdminOperations {
         stored: Option<&JwtIssuer>,
     ) -> Result<Option<KeySet>, Error> {
         if has_static_keys(request) {
-            return self.parse_jwt_keys(request).map(Some);
+            return self.parse_jwt_keys(request, config.is_spiffe()).map(Some);
         }
         let old = stored.map(|issuer| (&issuer.config.jwks_url, &issuer.config.ca_certificates));
-        if old == Some((&config.jwks_url, &config.ca_certificates)) {
+        let selects_other_keys = config.jwks_url.is_some()
+            && stored.is_some_and(|issuer| issuer.config.is_spiffe() != config.is_spiffe());
+        if old == Some((&config.jwks_url, &config.ca_certificates)) && !selects_other_keys {
             return Ok(None);
         }
         if config.jwks_url.is_none() {
@@ -99,13 +123,17 @@ impl AdminOperations {
         self.jwks.fetch(config).await.map(Some)
     }
 
-    fn parse_jwt_keys(&self, request: &v1::ConfigureJwtIssuerRequest) -> Result<KeySet, Error> {
+    fn parse_jwt_keys(
+        &self,
+        request: &v1::ConfigureJwtIssuerRequest,
+        is_spiffe: bool,
+    ) -> Result<KeySet, Error> {
         let invalid = |field, number: u32| {
             move |error: KeyError| Error::invalid(field, format!("number {number}"), error.to_string())
         };
         let (mut all, keyring) = (KeySet::default(), &self.key_encryption_key);
         for (number, file) in (1..).zip(&request.keys) {
-            let set = jwks::parse_file(file, keyring).map_err(invalid("key", number))?;
+            let set = jwks::parse_file(file, keyring, is_spiffe).map_err(invalid("key", number))?;
             all.keys.extend(set.keys);
             all.skipped.extend(set.skipped);
         }
@@ -139,6 +167,7 @@ fn default_config() -> JwtIssuerConfig {
         jwks_url: None,
         refresh_ms: None,
         ca_certificates: None,
+        variant: None,
     }
 }
 
@@ -163,6 +192,18 @@ fn set_rules(config: &mut JwtIssuerConfig, request: &v1::ConfigureJwtIssuerReque
         config.device_claim = claim.trim().to_owned();
     }
     config.create_devices = request.create_devices.unwrap_or(config.create_devices);
+    Ok(())
+}
+
+fn set_variant(config: &mut JwtIssuerConfig, request: &v1::SetJwtIssuerRequest) -> Result<(), Error> {
+    let mut variant = config.variant.take().unwrap_or_default();
+    if let Some(claim) = &request.audience_claim {
+        claim.trim().clone_into(&mut variant.audience_claim);
+    }
+    if let Some(format) = &request.device_format {
+        variant.device_format = format.trim().parse()?;
+    }
+    config.variant = (variant != JwtVariant::default()).then_some(variant);
     Ok(())
 }
 

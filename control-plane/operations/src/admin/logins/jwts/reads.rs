@@ -17,11 +17,30 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ListJwtIssuersRequest,
     ) -> Result<v1::ListJwtIssuersResponse, Error> {
-        let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_in(caller, AdminAction::ListJwtIssuers, &tenant).await?;
+        let found = self.read_jwt_issuers(caller, AdminAction::ListJwtIssuers, &request.tenant).await?;
+        let issuers = found.issuers.into_iter().filter_map(|described| described.issuer).collect();
+        Ok(v1::ListJwtIssuersResponse { issuers, revision: found.revision })
+    }
+
+    pub(crate) async fn describe_jwt_issuers(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListJwtIssuersRequest,
+    ) -> Result<v1::DescribeJwtIssuersResponse, Error> {
+        self.read_jwt_issuers(caller, AdminAction::DescribeJwtIssuers, &request.tenant).await
+    }
+
+    async fn read_jwt_issuers(
+        &self,
+        caller: &AuthenticatedCaller,
+        action: AdminAction,
+        tenant: &str,
+    ) -> Result<v1::DescribeJwtIssuersResponse, Error> {
+        let tenant = parse("tenant", tenant)?;
+        let reader = self.read_in(caller, action, &tenant).await?;
         ensure_tenant_exists(&reader, &tenant)?;
-        let issuers = query::jwt::issuers(&reader, &tenant)?.into_iter().map(to_issuer).collect();
-        Ok(v1::ListJwtIssuersResponse { issuers, revision: reader.applied() })
+        let issuers = query::jwt::issuers(&reader, &tenant)?.into_iter().map(to_description).collect();
+        Ok(v1::DescribeJwtIssuersResponse { issuers, revision: reader.applied() })
     }
 
     pub(crate) async fn list_revoked_jwts(
@@ -68,6 +87,15 @@ impl AdminOperations {
             },
             Err(rejection) => v1::CheckJwtResponse { reason: rejection.to_string(), ..Default::default() },
         })
+    }
+}
+
+fn to_description(issuer: JwtIssuer) -> v1::JwtIssuerDescription {
+    let variant = issuer.config.variant.clone().unwrap_or_default();
+    v1::JwtIssuerDescription {
+        audience_claim: variant.audience_claim,
+        device_format: variant.device_format.to_string(),
+        issuer: Some(to_issuer(issuer)),
     }
 }
 

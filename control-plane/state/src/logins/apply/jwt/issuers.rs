@@ -287,6 +287,7 @@ fn check_unchanged(issuer: &JwtIssuer, expected: Option<Revision>) -> Result<(),
 fn check_config(config: &JwtIssuerConfig) -> Result<(), Refusal> {
     check_text("issuer", &config.issuer)?;
     check_text("device claim", &config.device_claim)?;
+    config.variant.iter().try_for_each(|variant| check_text("audience claim", &variant.audience_claim))?;
     config.jwks_url.iter().try_for_each(|url| check_text("JWKS URL", url))?;
     config.audiences.iter().try_for_each(|audience| check_text("audience", audience))?;
     for (field, count, most) in [
@@ -306,8 +307,11 @@ fn check_config(config: &JwtIssuerConfig) -> Result<(), Refusal> {
 
 fn describe_config(config: &JwtIssuerConfig) -> String {
     let algorithms: Vec<_> = config.algorithms.iter().map(ToString::to_string).collect();
+    let variant = config.variant.as_ref().map_or_else(String::new, |variant| {
+        format!("; device format {}; audience claim {}", variant.device_format, variant.audience_claim)
+    });
     format!(
-        "iss {}; audiences {}; algorithms {}; device claim {}{}",
+        "iss {}; audiences {}; algorithms {}; device claim {}{variant}{}",
         config.issuer,
         config.audiences.join(", "),
         algorithms.join(", "),
