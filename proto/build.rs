@@ -28,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "recovery",
         "upgrades",
         "webhooks",
+        "bridges",
         "archiving",
     ]
     .map(|f| format!("revoq/v1/{f}.proto"));

@@ -123,7 +123,7 @@ pub fn tenant(entry: &AuditEntry) -> Option<TenantName> {
         | ["serial", _, "of", "tenant", name] => name,
         ["device" | "authority" | "password" | "policy" | "administrator", name, ..]
         | ["topic", "map", name, ..]
-        | ["webhook", name]
+        | ["webhook" | "bridge", name]
         | ["revocation", "list", name, ..]
         | ["certificates", "of", "authority", name, ..]
         | ["jwt-issuer", name]

@@ -120,6 +120,8 @@ features! {
     AuthorityRenewal = "authority-renewal",
     /// A JWT issuer can have an audience claim and a device format.
     JwtVariants = "jwt-variants",
+    /// Bridges exchange messages with other MQTT brokers.
+    Bridges = "bridges",
 }
 
 /// A release that has added features.

@@ -7,6 +7,7 @@
 pub mod admission;
 pub mod audit;
 pub mod authority_path;
+pub mod bridge;
 mod codec;
 pub mod event;
 pub mod expiry;

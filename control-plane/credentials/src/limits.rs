@@ -179,3 +179,14 @@ pub const WEBHOOKS_PER_TENANT_MAX: u64 = 16;
 pub const WEBHOOK_FILTER_BYTES_MAX: usize = 1024;
 /// The maximum number of messages in one request.
 pub const WEBHOOK_BATCH_MAX: u32 = 1000;
+
+/// The maximum number of bridges in a cluster.
+pub const BRIDGES_MAX: u64 = 64;
+/// The maximum number of bridges in a tenant.
+pub const BRIDGES_PER_TENANT_MAX: u64 = 8;
+/// The maximum number of rules of a bridge.
+pub const BRIDGE_RULES_MAX: usize = 64;
+/// The maximum total length of a rule's filter and prefixes.
+pub const BRIDGE_RULE_BYTES_MAX: usize = 512;
+/// The maximum size of a bridge's username, password, certificate chain or CA certificates.
+pub const BRIDGE_CREDENTIAL_BYTES_MAX: usize = 32_768;

@@ -13,6 +13,7 @@ use revoq_rows::ReadError;
 
 pub(crate) use crate::audit::keys::*;
 pub(crate) use crate::authorities::keys::*;
+pub(crate) use crate::bridges::keys::*;
 pub(crate) use crate::certificates::keys::*;
 pub(crate) use crate::cluster::keys::*;
 pub(crate) use crate::compat::keys::*;

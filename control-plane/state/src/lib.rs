@@ -23,6 +23,7 @@ extern crate self as revoq_state;
 pub mod apply;
 mod audit;
 pub mod authorities;
+pub mod bridges;
 pub mod certificates;
 pub mod cluster;
 pub mod command;

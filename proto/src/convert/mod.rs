@@ -9,6 +9,7 @@
 //! [`event_for_administrator`] omits them. On a broker,
 //! [`Change::TicketKeys`](revoq_credentials::Change::TicketKeys) holds the encoded
 //! [`v1::TicketKeys`](crate::v1::TicketKeys).
+mod bridge;
 mod error;
 mod event;
 mod expiry;

@@ -4,6 +4,7 @@
 //! UTC with milliseconds, fingerprints and ids are lower-case hexadecimal, and absent values are null or
 //! omitted.
 mod archive;
+mod bridges;
 mod bulk;
 mod changes;
 mod cluster;
@@ -34,6 +35,7 @@ mod topic_maps;
 mod webhooks;
 
 pub use archive::{ArchiveStatus, ArchivedRevision};
+pub use bridges::{Bridge, BridgeRule};
 pub use bulk::{BulkRevocationResult, CertificatesImported};
 pub use changes::{CommittedChange, IssuedCertificateView, TransitionResult, plural};
 pub use cluster::{

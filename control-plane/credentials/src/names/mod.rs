@@ -188,6 +188,11 @@ name!(
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
+    /// The name of a bridge within its tenant.
+    BridgeName, "bridge", 1..=64, lower_or_digit, lower_name,
+    "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
+);
+name!(
     /// The name of a JWT issuer within its tenant.
     JwtIssuerName, "JWT issuer", 1..=64, lower_or_digit, lower_name,
     "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"

@@ -34,7 +34,7 @@ use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::logins::apply::{jwt, passwords, tokens};
 use crate::revocation::apply::{crl_discovery, crls, denials, publication, serials, transitions};
 use crate::tenants::apply::labels;
-use crate::{audit, authorities, certificates, keys, policies, query, tenants, webhooks};
+use crate::{audit, authorities, bridges, certificates, keys, policies, query, tenants, webhooks};
 pub use batch::BatchDryRun;
 use transaction::{AuditEntryDraft, CommandTransaction};
 
@@ -178,6 +178,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         Jwt { tenant, issuer, step } => jwt::step(txn, tenant, issuer, step),
         Subordinate(step) => subordinates::apply(txn, step),
         Webhook(operation) => webhooks::apply::apply(txn, operation),
+        Bridge(operation) => bridges::apply::apply(txn, operation),
         PublishCrl(new) => publication::add_edition(txn, new),
         Renewal { command } => renewals::apply(txn, command),
         Expiry(command) => expiry::apply(txn, command),

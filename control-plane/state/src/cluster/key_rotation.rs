@@ -141,4 +141,7 @@ pub enum SealedTable {
     /// The secrets of webhooks, whose names follow the same rule as those of authorities.
     #[n(220)]
     Webhooks,
+    /// The passwords and private keys of bridges, which are named likewise.
+    #[n(420)]
+    Bridges,
 }

@@ -12,6 +12,7 @@ use revoq_credentials::{
 
 use super::Operation;
 use crate::authorities::SubordinateOperation;
+use crate::bridges::{BridgeOperation, BridgeStep};
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
 use crate::certificates::{ExpiryCommand, NewCertificate, RENEW_REPLICA_ACTION, certificate_subject};
 use crate::cluster::SignInStep;
@@ -181,6 +182,14 @@ declare! {
         "webhook.update", change.subject(), [Webhooks], Never;
     Self::Webhook(change @ WebhookOperation { step: WebhookStep::Delete, .. }) =>
         "webhook.delete", change.subject(), [Webhooks], Itself;
+
+    // Bridges
+    Self::Bridge(change @ BridgeOperation { step: BridgeStep::Create(..), .. }) =>
+        "bridge.create", change.subject(), [Webhooks, Bridges], Never;
+    Self::Bridge(change @ BridgeOperation { step: BridgeStep::Update(..), .. }) =>
+        "bridge.update", change.subject(), [Bridges], Never;
+    Self::Bridge(change @ BridgeOperation { step: BridgeStep::Delete, .. }) =>
+        "bridge.delete", change.subject(), [Bridges], Itself;
 
     // Cluster: nodes
     Self::Initialize { cluster, .. } => "initialize", format!("cluster {}", cluster.name), [], Never;

@@ -14,6 +14,7 @@ use revoq_credentials::{
 };
 
 use crate::authorities::SubordinateOperation;
+use crate::bridges::BridgeOperation;
 use crate::certificates::renewal::RenewalCommand;
 use crate::certificates::{ExpiryCommand, NewCertificate};
 use crate::cluster::authority::AuthorityStep;
@@ -385,6 +386,11 @@ pub enum Operation {
     /// Creates, updates or deletes a webhook.
     #[n(220)]
     Webhook(#[n(0)] WebhookOperation),
+
+    // Bridges
+    /// Creates, updates or deletes a bridge.
+    #[n(420)]
+    Bridge(#[n(0)] BridgeOperation),
 
     // Cluster: nodes
     /// The first command of a cluster. Creates the tenant `default`.

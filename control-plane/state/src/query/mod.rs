@@ -11,6 +11,7 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 pub use crate::audit::query::*;
 pub use crate::authorities::query::*;
+pub use crate::bridges::query::*;
 pub use crate::certificates::query::*;
 pub use crate::cluster::query::*;
 pub use crate::compat::query::*;

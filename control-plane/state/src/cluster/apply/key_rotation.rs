@@ -12,7 +12,7 @@ use crate::cluster::rows::Cluster;
 use crate::error::Error;
 use crate::limits::SEALED_BYTES_MAX;
 use crate::logins::apply::jwt;
-use crate::{keys, query, webhooks};
+use crate::{bridges, keys, query, webhooks};
 
 pub(crate) fn step(
     transaction: &mut CommandTransaction<'_>,
@@ -84,6 +84,7 @@ fn reseal(transaction: &mut CommandTransaction<'_>, value: &SealedValue, new: &[
                 transaction.put(key, &AuthorityRequest { sealed_key: new.to_vec(), ..row });
             }
         }
+        SealedTable::Bridges => bridges::apply::reseal(transaction, value, new)?,
         SealedTable::Webhooks => webhooks::apply::reseal(transaction, value, new)?,
         SealedTable::JwtIssuers => jwt::reseal(transaction, tenant, name.as_str(), sealed, new)?,
         SealedTable::Authorities => {

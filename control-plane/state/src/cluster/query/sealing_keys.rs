@@ -9,7 +9,7 @@ use crate::authorities::AuthorityRequest;
 use crate::cluster::key_rotation::{SealedTable, SealedValue, SealingKeyId, SealingKeys};
 use crate::keys;
 use crate::limits::PAGE_SIZE_MAX;
-use crate::query::{jwt, page, row};
+use crate::query::{bridges, jwt, page, row};
 use crate::webhooks::Webhook;
 
 /// The key-encryption keys in use.
@@ -38,6 +38,7 @@ pub fn values_to_reseal(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadErr
             Some(SealedValue { table: SealedTable::Webhooks, tenant, name, sealed: sealed_secret })
         },
     )?);
+    values.extend(outdated_bridge_secrets(reader)?);
     values.extend(outdated_jwt_secrets(reader)?);
     Ok(values)
 }
@@ -58,6 +59,20 @@ fn outdated_jwt_secrets(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadErr
                 });
             }
         }
+    }
+    Ok(values)
+}
+
+fn outdated_bridge_secrets(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadError> {
+    let (current, mut values) = (sealing_keys(reader)?.current, Vec::new());
+    for bridge in bridges(reader, None)? {
+        let outdated = bridge.config.secrets().filter(|sealed| SealingKeyId::of(sealed) != current);
+        values.extend(outdated.map(|sealed| SealedValue {
+            table: SealedTable::Bridges,
+            tenant: bridge.tenant.clone(),
+            name: bridge.name.as_str().parse().expect("bridges are named like authorities"),
+            sealed: sealed.to_vec(),
+        }));
     }
     Ok(values)
 }

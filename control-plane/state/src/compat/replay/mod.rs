@@ -63,6 +63,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "ticket-keys.rotate",
     "token.create",
     "webhook.skip",
+    "bridge.skip",
     "cluster.backup",
 ];
 

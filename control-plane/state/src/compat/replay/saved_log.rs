@@ -23,6 +23,7 @@ const DENYING_ACTIONS: &[&str] = &[
     "revoke",
     "suspend",
     "webhook.delete",
+    "bridge.delete",
 ];
 
 /// Limits the replay of an entry to what it denies. The cluster has been open since the recovery, so a repeated

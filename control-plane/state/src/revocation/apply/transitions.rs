@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::limits::COMMENT_BYTES_MAX;
 use crate::logins::apply::{jwt, passwords, tokens};
 use crate::query::{self, SelectorMatches, select};
-use crate::{certificates, keys, policies, tenants, webhooks};
+use crate::{bridges, certificates, keys, policies, tenants, webhooks};
 
 pub(crate) fn change(
     transaction: &mut CommandTransaction<'_>,
@@ -161,6 +161,7 @@ fn change_tenant(
         policies::apply::remove_all_of_tenant(transaction, &name)?;
         jwt::remove_all_of_tenant(transaction, &name)?;
         crls::remove_all_of_tenant(transaction, &name)?;
+        bridges::apply::remove_all_of_tenant(transaction, &name)?;
         webhooks::apply::remove_all_of_tenant(transaction, &name)?;
         subordinates::remove_requests_of_tenant(transaction, &name)?;
     }

@@ -1,0 +1,10 @@
+//! The configuration of bridges. Their queues and their progress are in the message log.
+
+pub(crate) mod apply;
+mod command;
+pub(crate) mod keys;
+pub(crate) mod query;
+mod rows;
+
+pub use command::{BridgeOperation, BridgeStep};
+pub use rows::{Bridge, BridgeAddress, BridgeConfig, BridgeProtocol};
