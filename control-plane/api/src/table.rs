@@ -292,6 +292,14 @@ macro_rules! for_each_operation {
                 rpc Delete as DeleteWebhook(WebhookName) -> ChangeResponse
                     [Administrator, Tenant(tenant), DELETE "/webhooks/{name}"];
             }
+            AuthorizedWebhooks {
+                rpc Create as CreateAuthorizedWebhook(CreateAuthorizedWebhookRequest) -> WebhookChange
+                    [Administrator, Tenant(webhook), POST "/webhooks"];
+                rpc Update as UpdateAuthorizedWebhook(UpdateAuthorizedWebhookRequest) -> WebhookChange
+                    [Administrator, Tenant(webhook), POST "/webhooks/{name}"];
+                rpc List as ListAuthorizedWebhooks(ListWebhooksRequest) -> ListAuthorizedWebhooksResponse
+                    [Auditor, Tenant(tenant), GET "/webhooks"];
+            }
             WebhookBacklogs {
                 rpc List as ListWebhookBacklog(WebhookName) -> WebhookBacklog
                     [Administrator, Tenant(tenant), GET "/webhooks/{name}/backlog"];

@@ -118,6 +118,8 @@ features! {
     CompleteDelivery = "complete-delivery",
     /// The cluster authority and the certificates of broker nodes can be renewed.
     AuthorityRenewal = "authority-renewal",
+    /// Requests to webhooks and JWKS URLs can carry a stored `Authorization` header.
+    OutboundAuthorization = "outbound-authorization",
     /// A JWT issuer can have an audience claim and a device format.
     JwtVariants = "jwt-variants",
     /// Bridges exchange messages with other MQTT brokers.

@@ -34,6 +34,7 @@ mod limits;
 pub mod logins;
 #[cfg(test)]
 mod model;
+pub mod origin;
 pub mod plan;
 mod policies;
 pub mod query;

@@ -181,7 +181,18 @@ fn crls(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
 fn webhooks(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
     let (name, url) = ("hook", super::fixture::WEBHOOK_URL);
     let create = message!(CreateWebhookRequest, tenant: tenant, name: "new", filter: "unused", url: url);
+    let authorized = v1::CreateAuthorizedWebhookRequest {
+        webhook: Some(v1::CreateWebhookRequest { name: "authorized".to_owned(), ..create.clone() }),
+        authorization: Some("Bearer a".to_owned()),
+    };
+    let update = v1::UpdateAuthorizedWebhookRequest {
+        webhook: Some(message!(UpdateWebhookRequest, tenant: tenant, name: name, batch_size: 8_u32)),
+        authorization: Some("Bearer b".to_owned()),
+    };
     vec![
+        rpc("AuthorizedWebhooks.Create", OwnOnly, authorized),
+        rpc("AuthorizedWebhooks.Update", OwnOnly, update),
+        rpc("AuthorizedWebhooks.List", OwnOnly, message!(ListWebhooksRequest, tenant: tenant)),
         rpc("Webhooks.Create", OwnOnly, create),
         rpc(
             "Webhooks.Update",

@@ -2,6 +2,7 @@
 pub mod arguments;
 pub mod audit;
 pub mod authorities;
+mod authorization;
 pub mod certificates;
 mod changed;
 pub mod cluster;

@@ -5,12 +5,14 @@ use clap::{Args, Subcommand, value_parser};
 use revoq_credentials::limits::WEBHOOK_BATCH_MAX;
 use revoq_credentials::names::WebhookName;
 use revoq_proto::v1;
+use revoq_proto::v1::authorized_webhooks_client::AuthorizedWebhooksClient;
 use revoq_proto::v1::webhook_backlogs_client::WebhookBacklogsClient;
 use revoq_proto::v1::webhooks_client::WebhooksClient;
 
+use super::authorization::AuthorizationArgs;
 use super::changed;
 use super::revocation::transition::{is_interactive, prompt_yes};
-use crate::api::rpc;
+use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::fence::WaitArgs;
@@ -90,6 +92,8 @@ struct WebhookArgs {
     /// Read the signing secret from this file, or - for standard input
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    authorization: AuthorizationArgs,
     /// The maximum number of messages in one request [default for a new webhook: 500]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(WEBHOOK_BATCH_MAX)))]
     batch_size: Option<u32>,
@@ -105,23 +109,29 @@ pub async fn run(app: &mut CommandContext<'_>, command: WebhookCommand) -> Resul
         WebhookCommand::Create(CreateWebhookArgs { filter, url, common }) => {
             let (name, secret, batch_size) = (common.name.to_string(), common.secret()?, common.batch_size);
             let request = v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size };
-            let change = api.long_change(request, rpc!(WebhooksClient::create)).await?;
+            let change = create(&api, request, common.authorization.read()?).await?;
             show_change(app, &change.into(), &format!("created webhook {}", common.name))
         }
         WebhookCommand::Update(UpdateWebhookArgs { url, rotate_secret, common }) => {
             let (name, secret, batch_size) = (common.name.to_string(), common.secret()?, common.batch_size);
             let request = v1::UpdateWebhookRequest { tenant, name, url, secret, rotate_secret, batch_size };
-            let change = api.change(request, rpc!(WebhooksClient::update)).await?;
+            let change = update(&api, request, common.authorization.read()?).await?;
             show_change(app, &change.into(), &format!("updated webhook {}", common.name))
         }
         WebhookCommand::List => {
-            let found = api.read(v1::ListWebhooksRequest { tenant }, rpc!(WebhooksClient::list)).await?;
-            app.output.list(&List::<Webhook>::new(found.revision, found.webhooks))
+            let found = api
+                .read(v1::ListWebhooksRequest { tenant: tenant.clone() }, rpc!(WebhooksClient::list))
+                .await?;
+            let authorized = authorized_names(&api, tenant).await?;
+            let items: Vec<_> =
+                found.webhooks.into_iter().map(|one| Webhook::new(one, &authorized)).collect();
+            app.output.list(&List::<Webhook>::new(found.revision, items))
         }
         WebhookCommand::Show { name } => {
             let request = v1::WebhookName { tenant, name: name.to_string() };
             let found = api.read(request, rpc!(WebhooksClient::show)).await?;
-            app.output.one(&Webhook::from(found))
+            let authorized = authorized_names(&api, found.tenant.clone()).await?;
+            app.output.one(&Webhook::new(found, &authorized))
         }
         WebhookCommand::Backlog { name } => {
             let request = v1::WebhookName { tenant, name: name.to_string() };
@@ -147,6 +157,40 @@ pub async fn run(app: &mut CommandContext<'_>, command: WebhookCommand) -> Resul
             let text = format!("deleted webhook {name}; revision {}\n", response.revision);
             changed::show(app, &api, response.into(), WaitArgs::default(), text).await
         }
+    }
+}
+
+/// Without a header, calls the service that replicas of 0.3.0 have too.
+async fn create(
+    api: &ControlPlaneClient,
+    webhook: v1::CreateWebhookRequest,
+    authorization: Option<String>,
+) -> Result<v1::WebhookChange, Error> {
+    if authorization.is_none() {
+        return api.long_change(webhook, rpc!(WebhooksClient::create)).await;
+    }
+    let request = v1::CreateAuthorizedWebhookRequest { webhook: Some(webhook), authorization };
+    api.long_change(request, rpc!(AuthorizedWebhooksClient::create)).await
+}
+
+/// Without a header, calls the service that replicas of 0.3.0 have too.
+async fn update(
+    api: &ControlPlaneClient,
+    webhook: v1::UpdateWebhookRequest,
+    authorization: Option<String>,
+) -> Result<v1::WebhookChange, Error> {
+    if authorization.is_none() {
+        return api.change(webhook, rpc!(WebhooksClient::update)).await;
+    }
+    let request = v1::UpdateAuthorizedWebhookRequest { webhook: Some(webhook), authorization };
+    api.change(request, rpc!(AuthorizedWebhooksClient::update)).await
+}
+
+async fn authorized_names(api: &ControlPlaneClient, tenant: String) -> Result<Vec<String>, Error> {
+    match api.read(v1::ListWebhooksRequest { tenant }, rpc!(AuthorizedWebhooksClient::list)).await {
+        // No webhook has a header while a replica runs 0.3.0.
+        Err(Error::Status(status)) if status.code() == tonic::Code::Unimplemented => Ok(Vec::new()),
+        response => Ok(response?.names),
     }
 }
 

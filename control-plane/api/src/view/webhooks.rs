@@ -17,6 +17,8 @@ pub struct Webhook {
     pub filter: String,
     /// Only administrators receive the path and the query, which may contain a token.
     pub url: String,
+    /// Whether requests carry an `Authorization` header.
+    pub has_authorization: bool,
     /// The maximum number of messages in one request.
     pub batch_size: u32,
     /// `active`, `failing`, `paused`, `pending` or `inactive`.
@@ -49,11 +51,15 @@ pub struct Webhook {
     pub next_attempt: Timestamp,
 }
 
-impl From<v1::Webhook> for Webhook {
-    fn from(wire: v1::Webhook) -> Webhook {
+impl Webhook {
+    /// Converts a response. `authorized` names the webhooks that have an `Authorization` header.
+    #[must_use]
+    pub fn new(wire: v1::Webhook, authorized: &[String]) -> Webhook {
+        let has_authorization = authorized.contains(&wire.name);
         from_wire!(wire => Webhook {
             tenant, name, filter, url, batch_size, state, backlog, backlog_bytes, delivered, skipped, dropped,
             rejected;
+            has_authorization,
             reason: non_empty(wire.reason),
             oldest: wire.oldest_ms.into(),
             last_delivery: wire.last_delivery_ms.into(),
@@ -79,9 +85,9 @@ impl Tabular for Webhook {
     ];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        fields!(self: name, tenant, filter, url, batch_size, state, [reason], backlog, backlog_bytes, oldest,
-            delivered, skipped, dropped, rejected, last_delivery, [last_error], last_error_time, failing_since,
-            next_attempt)
+        fields!(self: name, tenant, filter, url, has_authorization, batch_size, state, [reason], backlog,
+            backlog_bytes, oldest, delivered, skipped, dropped, rejected, last_delivery, [last_error],
+            last_error_time, failing_since, next_attempt)
     }
 }
 

@@ -13,7 +13,7 @@ use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_replica::outbound::{HttpClient, HttpError, parse_url};
+use revoq_replica::outbound::{Authorization, HttpClient, HttpError, parse_url};
 use revoq_replica::webhooks::{WebhookSecret, WebhookStatus, http_client, message_id, pause_reason};
 use revoq_rows::Reader;
 use revoq_state::webhooks::{Webhook, WebhookOperation, WebhookOptions, WebhookStep};
@@ -86,12 +86,22 @@ impl BacklogPage {
 }
 
 impl AdminOperations {
-    /// Succeeds only once every broker node queues the matching messages.
     pub(super) async fn create_webhook(
         &self,
         caller: &AuthenticatedCaller,
         request: v1::CreateWebhookRequest,
     ) -> Result<v1::WebhookChange, Error> {
+        let request = v1::CreateAuthorizedWebhookRequest { webhook: Some(request), authorization: None };
+        self.create_authorized_webhook(caller, request).await
+    }
+
+    /// Succeeds only once every broker node queues the matching messages.
+    pub(super) async fn create_authorized_webhook(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::CreateAuthorizedWebhookRequest,
+    ) -> Result<v1::WebhookChange, Error> {
+        let (authorization, request) = (request.authorization, request.webhook.unwrap_or_default());
         let v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size } = request;
         let target = self.webhook_target(caller, AdminAction::CreateWebhook, &tenant, &name)?;
         check_filter(&filter)?;
@@ -102,8 +112,9 @@ impl AdminOperations {
         let (rotate_secret, batch_size) = (secret.is_none(), batch_size.or(Some(BATCH_SIZE_DEFAULT)));
         let fields =
             v1::UpdateWebhookRequest { tenant, name, url: Some(url), secret, rotate_secret, batch_size };
-        let change =
-            self.store_webhook(&target, fields, |options| WebhookStep::Create(filter, options)).await?;
+        let change = self
+            .store_webhook(&target, fields, authorization, |options| WebhookStep::Create(filter, options))
+            .await?;
         let deadline = Instant::now() + settings.lease + SUBSCRIBE_TIMEOUT;
         while let Err(cause) = self.check_subscribed(&target, change.revision) {
             if Instant::now() >= deadline {
@@ -120,9 +131,19 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::UpdateWebhookRequest,
     ) -> Result<v1::WebhookChange, Error> {
+        let request = v1::UpdateAuthorizedWebhookRequest { webhook: Some(request), authorization: None };
+        self.update_authorized_webhook(caller, request).await
+    }
+
+    pub(super) async fn update_authorized_webhook(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::UpdateAuthorizedWebhookRequest,
+    ) -> Result<v1::WebhookChange, Error> {
+        let (authorization, request) = (request.authorization, request.webhook.unwrap_or_default());
         let target =
             self.webhook_target(caller, AdminAction::UpdateWebhook, &request.tenant, &request.name)?;
-        self.store_webhook(&target, request, WebhookStep::Update).await
+        self.store_webhook(&target, request, authorization, WebhookStep::Update).await
     }
 
     pub(super) async fn delete_webhook(
@@ -158,6 +179,21 @@ impl AdminOperations {
         let webhooks =
             if stored.is_empty() { Vec::new() } else { self.describe_webhooks(permit, stored).await? };
         Ok(v1::ListWebhooksResponse { webhooks, revision: reader.applied() })
+    }
+
+    pub(super) async fn list_authorized_webhooks(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListWebhooksRequest,
+    ) -> Result<v1::ListAuthorizedWebhooksResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let reader = self.read_in(caller, AdminAction::ListAuthorizedWebhooks, &tenant).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let all = query::webhooks(&reader, Some(&tenant))?;
+        let authorized = all.iter().filter(|webhook| webhook.sealed_authorization.is_some());
+        Ok(v1::ListAuthorizedWebhooksResponse {
+            names: authorized.map(|webhook| webhook.name.to_string()).collect(),
+        })
     }
 
     pub(super) async fn list_webhook_backlog(
@@ -227,6 +263,7 @@ impl AdminOperations {
         &self,
         target: &WebhookTarget<'_>,
         request: v1::UpdateWebhookRequest,
+        authorization: Option<String>,
         step: impl FnOnce(WebhookOptions) -> WebhookStep,
     ) -> Result<v1::WebhookChange, Error> {
         let v1::UpdateWebhookRequest { url, secret, rotate_secret, batch_size, .. } = request;
@@ -244,7 +281,19 @@ impl AdminOperations {
             warnings.extend(self.check_destination(target, url).await?);
         }
         let text = secret.as_ref().filter(|_| rotate_secret).map(WebhookSecret::text).unwrap_or_default();
-        let mut options = WebhookOptions { url, sealed_secret: None, batch_size };
+        let mut options = WebhookOptions { url, batch_size, ..WebhookOptions::default() };
+        options.sealed_authorization = match authorization.as_deref() {
+            None => None,
+            Some("") => Some(Vec::new().into()),
+            Some(header) => {
+                let url = match &options.url {
+                    Some(url) => url.clone(),
+                    None => target.read(&self.read(target.permit).await?)?.url,
+                };
+                warnings.extend(Authorization::plaintext_warning(&url));
+                Some(Authorization::seal(self.key_encryption_key.as_ref(), header)?.into())
+            }
+        };
         if let Some(secret) = secret {
             options.sealed_secret = Some(self.seal_webhook_secret(target, secret).await?.into());
         }

@@ -5,6 +5,7 @@
 //! no proxy, because a proxy would resolve the name again.
 
 mod allow_list;
+mod authorization;
 mod post;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 pub use allow_list::AllowList;
+pub use authorization::Authorization;
 pub use post::{HttpEndpoint, PostResponse};
 
 const REDIRECTS_MAX: usize = 5;
@@ -40,6 +42,11 @@ pub enum HttpError {
     NotAllowed(String),
     #[error("the server responded with {0}")]
     Status(StatusCode),
+    #[error(
+        "the server redirected to a URL that responded with {0}; a redirect drops the Authorization \
+         header, so use the final URL"
+    )]
+    UnauthorizedRedirect(StatusCode),
     #[error("the server redirected more than {REDIRECTS_MAX} times")]
     Redirects,
     #[error("the server redirected from https to http")]
@@ -81,17 +88,37 @@ pub struct HttpClient {
 impl HttpClient {
     /// Downloads a resource. Only status 200 is a success.
     pub async fn get(&self, url: &str) -> Result<Vec<u8>, HttpError> {
-        let download = timeout(self.timeout, self.follow_redirects(parse_url(url)?));
+        self.get_authorized(url, Authorization::default()).await
+    }
+
+    /// Like [`HttpClient::get`]. The header is sent to `url`, but not to the target of a redirect.
+    pub async fn get_authorized(
+        &self,
+        url: &str,
+        authorization: Authorization,
+    ) -> Result<Vec<u8>, HttpError> {
+        let download = timeout(self.timeout, self.follow_redirects(parse_url(url)?, authorization));
         download.await.map_err(|_| HttpError::Timeout(self.timeout))?
     }
 
-    async fn follow_redirects(&self, mut url: Url) -> Result<Vec<u8>, HttpError> {
-        for _ in 0..=REDIRECTS_MAX {
-            let response = self.client_for(&url).await?.get(url.clone()).send().await?;
+    async fn follow_redirects(
+        &self,
+        mut url: Url,
+        Authorization(mut headers): Authorization,
+    ) -> Result<Vec<u8>, HttpError> {
+        let has_header = !headers.is_empty();
+        for redirects in 0..=REDIRECTS_MAX {
+            let request = self.client_for(&url).await?.get(url.clone());
+            let response = request.headers(std::mem::take(&mut headers)).send().await?;
             let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
             url = match (response.status(), location) {
                 (StatusCode::OK, _) => return self.read(response).await,
                 (status, Some(location)) if status.is_redirection() => redirect_target(&url, location)?,
+                (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _)
+                    if has_header && redirects > 0 =>
+                {
+                    return Err(HttpError::UnauthorizedRedirect(status));
+                }
                 (status, _) => return Err(HttpError::Status(status)),
             };
         }

@@ -6,13 +6,14 @@ use reqwest::header::{CONTENT_TYPE, DATE, HeaderMap, HeaderName, RETRY_AFTER};
 use reqwest::{Client, StatusCode, Url};
 use tokio::time::{Instant, timeout_at};
 
-use super::{HttpClient, HttpError, parse_url};
+use super::{Authorization, HttpClient, HttpError, parse_url};
 
 /// A URL with its allowed addresses, as they were resolved at its creation. It reuses its connection.
 pub struct HttpEndpoint {
     limits: HttpClient,
     client: Client,
     url: Url,
+    authorization: Authorization,
 }
 
 /// The parts of a response that the sender may act on.
@@ -28,14 +29,25 @@ impl HttpClient {
         let url = parse_url(url)?;
         let client = timeout_at(Instant::now() + self.timeout, self.client_for(&url)).await;
         let client = client.map_err(|_| HttpError::Timeout(self.timeout))??;
-        Ok(HttpEndpoint { limits: HttpClient { roots: Vec::new(), ..self }, client, url })
+        Ok(HttpEndpoint {
+            limits: HttpClient { roots: Vec::new(), ..self },
+            client,
+            url,
+            authorization: Authorization::default(),
+        })
     }
 }
 
 impl HttpEndpoint {
+    /// Sends a header with every request.
+    pub(crate) fn with_authorization(self, authorization: Authorization) -> HttpEndpoint {
+        HttpEndpoint { authorization, ..self }
+    }
+
     /// Posts JSON. Redirects are not followed.
     pub async fn post(&self, headers: &[(&str, String)], body: Vec<u8>) -> Result<PostResponse, HttpError> {
         let request = self.client.post(self.url.clone()).header(CONTENT_TYPE, "application/json").body(body);
+        let request = request.headers(self.authorization.0.clone());
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
         let deadline = Instant::now() + self.limits.timeout;
         let response = timeout_at(deadline, request.send()).await;

@@ -176,10 +176,12 @@ declare! {
         [Policies], Never;
 
     // Webhooks
-    Self::Webhook(change @ WebhookOperation { step: WebhookStep::Create(..), .. }) =>
-        "webhook.create", change.subject(), [Webhooks], Never;
-    Self::Webhook(change @ WebhookOperation { step: WebhookStep::Update(_), .. }) =>
-        "webhook.update", change.subject(), [Webhooks], Never;
+    Self::Webhook(change @ WebhookOperation { step: WebhookStep::Create(_, options), .. }) =>
+        "webhook.create", change.subject(),
+        [Webhooks, options.sealed_authorization.as_ref().and(Some(OutboundAuthorization))], Never;
+    Self::Webhook(change @ WebhookOperation { step: WebhookStep::Update(options), .. }) =>
+        "webhook.update", change.subject(),
+        [Webhooks, options.sealed_authorization.as_ref().and(Some(OutboundAuthorization))], Never;
     Self::Webhook(change @ WebhookOperation { step: WebhookStep::Delete, .. }) =>
         "webhook.delete", change.subject(), [Webhooks], Itself;
 

@@ -15,7 +15,7 @@ use crate::limits::{
     WEBHOOKS_PER_TENANT_MAX,
 };
 use crate::query::{self, expect_found};
-use crate::{keys, tenants};
+use crate::{keys, origin, tenants};
 
 pub(crate) fn apply(
     transaction: &mut CommandTransaction<'_>,
@@ -64,6 +64,7 @@ fn create(
         sealed_secret: Vec::new(),
         batch_size: 0,
         changed: transaction.time,
+        sealed_authorization: None,
     })
 }
 
@@ -73,6 +74,7 @@ fn store(
     mut webhook: Webhook,
     options: &WebhookOptions,
 ) -> Result<String, Error> {
+    let header_note = set_authorization(transaction, &mut webhook, options)?;
     if let Some(url) = &options.url {
         check_length("url", url.len(), URL_BYTES_MAX)?;
         webhook.url.clone_from(url);
@@ -89,23 +91,47 @@ fn store(
     }
     webhook.changed = transaction.time;
     transaction.put(keys::webhook(&webhook.tenant, webhook.name.as_str()), &webhook);
-    Ok(describe(&webhook) + if options.sealed_secret.is_some() { ", new secret" } else { "" })
+    Ok(describe(&webhook) + header_note + if options.sealed_secret.is_some() { ", new secret" } else { "" })
+}
+
+/// Must be called before the URL changes. Returns a note for the audit entry.
+fn set_authorization(
+    transaction: &CommandTransaction<'_>,
+    webhook: &mut Webhook,
+    options: &WebhookOptions,
+) -> Result<&'static str, Error> {
+    let Some(sealed) = &options.sealed_authorization else {
+        if let (Some(_), Some(url)) = (&webhook.sealed_authorization, &options.url) {
+            origin::check_same(&webhook.url, url)?;
+        }
+        return Ok("");
+    };
+    if sealed.is_empty() {
+        webhook.sealed_authorization = None;
+        return Ok(", no Authorization header");
+    }
+    check_length("sealed header", sealed.len(), SEALED_BYTES_MAX)?;
+    key_rotation::check_sealed(transaction, sealed)?;
+    webhook.sealed_authorization = Some(sealed.clone());
+    Ok(", new Authorization header")
 }
 
 fn describe(webhook: &Webhook) -> String {
     format!("to {}, batches of {}, filter {}", webhook.origin(), webhook.batch_size, webhook.filter)
 }
 
-/// Replaces a sealed secret, unless it has changed.
+/// Replaces a sealed secret or header, unless it has changed.
 pub(crate) fn reseal(
     transaction: &mut CommandTransaction<'_>,
     value: &SealedValue,
     new: &[u8],
 ) -> Result<(), ReadError> {
     let key = keys::webhook(&value.tenant, value.name.as_str());
-    let row = query::row::<Webhook>(transaction, &key)?;
-    if let Some(row) = row.filter(|row| row.sealed_secret == value.sealed) {
+    let Some(row) = query::row::<Webhook>(transaction, &key)? else { return Ok(()) };
+    if row.sealed_secret == value.sealed {
         transaction.put(key, &Webhook { sealed_secret: new.to_vec(), ..row });
+    } else if row.sealed_authorization.as_deref() == Some(&value.sealed) {
+        transaction.put(key, &Webhook { sealed_authorization: Some(new.to_vec().into()), ..row });
     }
     Ok(())
 }

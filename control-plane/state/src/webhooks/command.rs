@@ -21,7 +21,7 @@ pub struct WebhookOperation {
 /// See [`WebhookOperation`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum WebhookStep {
-    /// Creates a webhook for a topic filter. Every option must be present.
+    /// Creates a webhook for a topic filter. Only the `Authorization` header may be absent.
     #[n(0)]
     Create(#[n(0)] String, #[n(1)] WebhookOptions),
     /// Replaces the options that are present.
@@ -44,6 +44,9 @@ pub struct WebhookOptions {
     /// See [`Webhook::batch_size`](crate::webhooks::Webhook::batch_size).
     #[n(2)]
     pub batch_size: Option<u32>,
+    /// See [`Webhook::sealed_authorization`](crate::webhooks::Webhook::sealed_authorization). Empty to remove it.
+    #[n(3)]
+    pub sealed_authorization: Option<minicbor::bytes::ByteVec>,
 }
 
 impl WebhookOperation {

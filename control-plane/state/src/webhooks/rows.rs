@@ -1,5 +1,6 @@
 //! Stored rows for webhooks.
 
+use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use revoq_credentials::names::WebhookName;
 use revoq_credentials::{Millis, Revision, TenantName};
@@ -31,11 +32,14 @@ pub struct Webhook {
     /// When the webhook was created or last updated.
     #[n(7)]
     pub changed: Millis,
+    /// The `Authorization` header for the URL's [origin](crate::origin), sealed with the key-encryption key.
+    #[n(8)]
+    pub sealed_authorization: Option<ByteVec>,
 }
 
 impl Webhook {
     /// The scheme, host and port of the URL. Its path and query may contain a token.
     pub fn origin(&self) -> &str {
-        self.url.match_indices('/').nth(2).map_or(self.url.as_str(), |(path, _)| &self.url[..path])
+        crate::origin::of(&self.url)
     }
 }

@@ -16,7 +16,7 @@ fn create(filter_bytes: usize, batch_size: u32) -> WebhookStep {
     let (url, sealed_secret) = (Some("https://hooks.example/a".to_owned()), Some(vec![1].into()));
     WebhookStep::Create(
         "f".repeat(filter_bytes),
-        WebhookOptions { url, sealed_secret, batch_size: Some(batch_size) },
+        WebhookOptions { url, sealed_secret, batch_size: Some(batch_size), sealed_authorization: None },
     )
 }
 
@@ -50,4 +50,29 @@ fn a_restore_repeats_the_deletion_of_a_webhook_and_reports_a_new_one() {
     lost.run(operation("default", "new", create(1, 1))).expect("creates");
     assert_eq!(replay(&mut restored, &lost), ["webhook default/new"]);
     assert_eq!(query::webhooks(&restored.store, None), Ok(Vec::new()));
+}
+
+#[test]
+fn an_authorization_header_stays_with_its_origin() {
+    let mut plane = TestControlPlane::new();
+    plane.run(operation("default", "a", create(1, 1))).expect("creates");
+    for (url, given, is_accepted, expected) in [
+        ("https://hooks.example/a", Some(vec![7]), true, Some(vec![7])),
+        ("https://hooks.example/b?c=/", None, true, Some(vec![7])),
+        ("http://hooks.example/a", None, false, Some(vec![7])),
+        ("https://hooks.example:444/a", None, false, Some(vec![7])),
+        ("https://hooks.example.test/a", None, false, Some(vec![7])),
+        ("https://second.example/", Some(vec![8]), true, Some(vec![8])),
+        ("https://third.example/", Some(Vec::new()), true, None),
+        ("https://hooks.example/a", None, true, None),
+    ] {
+        let (needs_feature, sealed_authorization) = (given.is_some(), given.map(Into::into));
+        let options =
+            WebhookOptions { url: Some(url.to_owned()), sealed_authorization, ..Default::default() };
+        let update = operation("default", "a", WebhookStep::Update(options));
+        assert_eq!(update.features().any(|one| one == Feature::OutboundAuthorization), needs_feature);
+        assert_eq!(plane.run(update).is_ok(), is_accepted, "{url}");
+        let stored = query::webhooks(&plane.store, None).expect("reads").remove(0);
+        assert_eq!(stored.sealed_authorization.as_deref(), expected.as_ref(), "{url}");
+    }
 }

@@ -19,8 +19,11 @@ use super::{JsonResult, Problem};
 /// List a tenant's webhooks, with their status.
 #[utoipa::path(get, path = AdminAction::ListWebhooks.path(), params(TenantParameter), responses((status = 200, body = List<Webhook>)))]
 pub(super) async fn webhooks(ApiClient { api, caller, tenant }: ApiClient) -> JsonResult<List<Webhook>> {
-    let found = api.list_webhooks(caller, v1::ListWebhooksRequest { tenant }).await?;
-    Ok(Json(List::new(found.revision, found.webhooks)))
+    let request = v1::ListWebhooksRequest { tenant };
+    let found = api.list_webhooks(caller.clone(), request.clone()).await?;
+    let authorized = api.list_authorized_webhooks(caller, request).await?.names;
+    let items: Vec<_> = found.webhooks.into_iter().map(|one| Webhook::new(one, &authorized)).collect();
+    Ok(Json(List::new(found.revision, items)))
 }
 
 /// Show a webhook, with its backlog and its last error.
@@ -29,7 +32,9 @@ pub(super) async fn webhook(
     ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
 ) -> JsonResult<Webhook> {
-    Ok(Json(api.show_webhook(caller, v1::WebhookName { tenant, name }).await?.into()))
+    let found = api.show_webhook(caller.clone(), v1::WebhookName { tenant: tenant.clone(), name }).await?;
+    let authorized = api.list_authorized_webhooks(caller, v1::ListWebhooksRequest { tenant }).await?;
+    Ok(Json(Webhook::new(found, &authorized.names)))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -42,6 +47,8 @@ pub(super) struct NewWebhook {
     url: String,
     /// `whsec_` and 24 to 64 bytes in base64. By default, a secret is generated and returned.
     secret: Option<String>,
+    /// The `Authorization` header of each request, such as `Bearer TOKEN`. It is never returned.
+    authorization: Option<String>,
     /// The maximum number of messages in one request. Defaults to 500.
     #[schema(minimum = 1, maximum = 1000)]
     batch_size: Option<u32>,
@@ -52,10 +59,11 @@ pub(super) struct NewWebhook {
 pub(super) async fn create_webhook(
     IdempotentPost(client, new): IdempotentPost<NewWebhook>,
 ) -> Result<Made<WebhookChange>, Problem> {
-    let NewWebhook { name: NameText(name), filter, url, secret, batch_size } = new;
+    let NewWebhook { name: NameText(name), filter, url, secret, authorization, batch_size } = new;
     let message =
         v1::CreateWebhookRequest { tenant: client.tenant.clone(), name, filter, url, secret, batch_size };
-    Ok(client.call(Operations::create_webhook, message, recall).await?.map(Into::into))
+    let message = v1::CreateAuthorizedWebhookRequest { webhook: Some(message), authorization };
+    Ok(client.call(Operations::create_authorized_webhook, message, recall).await?.map(Into::into))
 }
 
 /// Absent fields keep their values.
@@ -65,6 +73,9 @@ pub(super) struct WebhookUpdate {
     url: Option<String>,
     /// `whsec_` and 24 to 64 bytes in base64.
     secret: Option<String>,
+    /// The new `Authorization` header. An empty string removes it. If the webhook has one, a URL with another
+    /// scheme, host or port needs this field.
+    authorization: Option<String>,
     /// Generate and return a new secret.
     #[serde(default)]
     rotate_secret: bool,
@@ -78,9 +89,11 @@ pub(super) async fn update_webhook(
     RestPathExtractor(name): RestPathExtractor<String>,
     IdempotentPost(client, update): IdempotentPost<WebhookUpdate>,
 ) -> JsonResult<Made<WebhookChange>> {
-    let (WebhookUpdate { url, secret, rotate_secret, batch_size }, tenant) = (update, client.tenant.clone());
+    let (WebhookUpdate { url, secret, rotate_secret, authorization, batch_size }, tenant) =
+        (update, client.tenant.clone());
     let message = v1::UpdateWebhookRequest { tenant, name, url, secret, rotate_secret, batch_size };
-    Ok(Json(client.call(Operations::update_webhook, message, recall).await?.map(Into::into)))
+    let message = v1::UpdateAuthorizedWebhookRequest { webhook: Some(message), authorization };
+    Ok(Json(client.call(Operations::update_authorized_webhook, message, recall).await?.map(Into::into)))
 }
 
 /// Delete a webhook and discard its backlog.

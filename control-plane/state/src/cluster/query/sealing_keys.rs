@@ -39,6 +39,10 @@ pub fn values_to_reseal(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadErr
         },
     )?);
     values.extend(outdated_bridge_secrets(reader)?);
+    values.extend(outdated_values(reader, keys::WEBHOOKS, |webhook: Webhook| {
+        let (name, sealed) = (webhook.name.as_str().parse().ok()?, webhook.sealed_authorization?.into());
+        Some(SealedValue { table: SealedTable::Webhooks, tenant: webhook.tenant, name, sealed })
+    })?);
     values.extend(outdated_jwt_secrets(reader)?);
     Ok(values)
 }

@@ -119,7 +119,7 @@ fn configuration() -> Vec<Operation> {
     let map = TopicMap::new("a/#", "b/${device}/#").expect("a topic map");
     let webhook = |step| Operation::Webhook(WebhookOperation { tenant: t(), name: name("w"), step });
     let (url, sealed_secret) = (Some("https://hooks.example/a".to_owned()), Some(vec![1].into()));
-    let options = WebhookOptions { url, sealed_secret, batch_size: Some(1) };
+    let options = WebhookOptions { url, sealed_secret, batch_size: Some(1), sealed_authorization: None };
     vec![
         set("message_access", "withhold"),
         set("events", "on"),

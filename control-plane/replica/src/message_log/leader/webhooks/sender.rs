@@ -16,7 +16,7 @@ use super::large_requests::LargeRequestPermit;
 use super::{LeaderContext, WebhookSenders};
 use crate::blocking::run_blocking;
 use crate::error::Error;
-use crate::outbound::{HttpEndpoint, PostResponse};
+use crate::outbound::{Authorization, HttpEndpoint, PostResponse};
 use crate::webhooks::delivery::{Delivery, RequestOutcome, SentBatch};
 use crate::webhooks::request::{SignedRequest, message_id};
 use crate::webhooks::{WebhookSecret, http_client, pause_reason, subscription_id};
@@ -195,7 +195,9 @@ impl WebhookSender {
         let (state, tenant) = (Arc::clone(&self.context.cluster.state), self.webhook.tenant.clone());
         let client = run_blocking(move || http_client(&state.stale_read()?, &tenant)).await;
         let endpoint = client.map_err(|error| error.to_string())?.endpoint(&self.webhook.url).await;
-        endpoint.map_err(|error| error.to_string())
+        let sealed = self.webhook.sealed_authorization.as_deref();
+        let authorization = Authorization::open(self.context.cluster.seal.as_ref(), sealed)?;
+        Ok(endpoint.map_err(|error| error.to_string())?.with_authorization(authorization))
     }
 
     fn record(&mut self, batch: &SentBatch, response: Result<PostResponse, String>) {
