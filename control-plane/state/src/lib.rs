@@ -50,5 +50,5 @@ pub use cluster::{
 };
 pub use command::{Command, Operation};
 pub use error::Error;
-pub use logins::{NewPassword, NewToken};
+pub use logins::{BridgeDevice, NewPassword, NewToken};
 pub use revocation::query::SELECTOR_MATCH_MAX;

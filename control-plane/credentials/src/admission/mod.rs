@@ -121,7 +121,7 @@ impl View {
     /// Decides whether a principal may have a session now. The checks run in this order, and the first
     /// failure is the cause: tenant, secret, authority path, certificate, validity period, key, device,
     /// lineage. A client without a certificate is checked against the settings `client_certificate` and
-    /// `anonymous`.
+    /// `anonymous`, unless it is a bridge.
     pub fn verdict(&self, principal: &Principal, now: Millis) -> AdmissionVerdict {
         // A credential whose denial was pruned counts as expired, even if the local clock is behind.
         self.check(principal, now.max(self.horizon()))
@@ -140,6 +140,7 @@ impl View {
         }
         let TransportCredential::Certificate { chain, not_before, .. } = &principal.credential else {
             return match (self.settings().client_certificate, self.settings().anonymous) {
+                _ if principal.is_bridge() => Ok(()),
                 (ClientCertificateMode::Required, _) => Err(RejectionCause::CertificateRequired),
                 (_, AnonymousClientPolicy::Refuse) if principal.secret.is_none() => {
                     Err(RejectionCause::CredentialRequired)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::authority_path::CertificateChain;
 use crate::ids::{Fingerprint, Millis};
+use crate::login::Token;
 use crate::login::jwt::{self, JwtBasis, VerifiedJwt};
 use crate::names::{AuthorityName, DeviceName, TenantName};
 
@@ -56,6 +57,12 @@ impl Principal {
     /// The fingerprints that the message log stores with a session, to purge it and to authorize its will.
     pub fn session_fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
         self.fingerprints().chain(self.jwt().and(self.not_after()).map(jwt::expiry_marker))
+    }
+
+    /// Whether the principal is a bridge, which the control plane connects instead of a listener.
+    pub fn is_bridge(&self) -> bool {
+        let token = self.secret.as_ref().filter(|secret| secret.kind == SecretKind::Token);
+        token.is_some_and(|token| Token::is_for_bridge(&token.fingerprint))
     }
 
     /// The JWT that the client sent.

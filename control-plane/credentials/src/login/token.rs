@@ -82,6 +82,21 @@ pub struct Token {
 }
 
 impl Token {
+    /// Ends the fingerprint of a bridge's token. No text has such a hash, so no client can present the token.
+    const BRIDGE_MARKER: &[u8; 16] = b"revoq:for bridge";
+
+    /// Derives the fingerprint of a token without a text, with which a bridge publishes.
+    pub fn bridge_fingerprint(unique: &[u8]) -> Fingerprint {
+        let mut fingerprint = Fingerprint::of(unique);
+        fingerprint.0[16..].copy_from_slice(Token::BRIDGE_MARKER);
+        fingerprint
+    }
+
+    /// Whether this is a [bridge's fingerprint](Token::bridge_fingerprint).
+    pub fn is_for_bridge(fingerprint: &Fingerprint) -> bool {
+        fingerprint.0.ends_with(Token::BRIDGE_MARKER)
+    }
+
     /// The token's public identifier.
     pub fn id(&self) -> TokenId {
         TokenId::of(&self.fingerprint)

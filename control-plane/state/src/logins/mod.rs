@@ -13,4 +13,4 @@ pub use command::{NewPassword, NewToken};
 pub use jwt_step::{JwtStep, subject};
 pub use key_history::JwtKeyHistory;
 use revocation_filter::FilterEntry;
-pub use rows::RevokedJwt;
+pub use rows::{BridgeDevice, RevokedJwt};

@@ -1,7 +1,7 @@
 //! Stored rows for passwords, tokens and JWTs.
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::{Millis, RevocationReason};
+use revoq_credentials::{DeviceName, Fingerprint, Millis, RevocationReason};
 
 /// A revoked JWT ID. It belongs to the tenant and the value of `iss`, so it outlives the issuer's row.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -15,4 +15,15 @@ pub struct RevokedJwt {
     /// The time of the revocation.
     #[n(2)]
     pub time: Millis,
+}
+
+/// The device as which a bridge publishes its inbound messages.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct BridgeDevice {
+    /// The device, in the bridge's tenant.
+    #[n(0)]
+    pub name: DeviceName,
+    /// A token of the device that has no text. An administrator may have deleted it.
+    #[n(1)]
+    pub token: Fingerprint,
 }

@@ -16,6 +16,16 @@ pub(crate) fn add(
     transaction: &mut CommandTransaction<'_>,
     new: &NewToken,
 ) -> Result<OperationResult, Error> {
+    let token = insert(transaction, new)?;
+    transaction
+        .audit(new.to_string())
+        .after(token.status.state.to_string())
+        .detail(new.not_after.map(|not_after| format!("until {not_after}")).unwrap_or_default());
+    Ok(OperationResult { token: Some(token.id()), ..OperationResult::one() })
+}
+
+/// Writes a new token, and its device if that does not exist.
+pub(super) fn insert(transaction: &mut CommandTransaction<'_>, new: &NewToken) -> Result<Token, Error> {
     let NewToken { fingerprint, tenant, device, not_after } = new;
     tenants::apply::expect_usable(transaction, tenant)?;
     if let Some(not_after) = not_after.filter(|not_after| *not_after < transaction.time) {
@@ -55,11 +65,7 @@ pub(crate) fn add(
     transaction.put_index_entry(keys::token_of_device(tenant, device, fingerprint));
     deny(transaction, &token, owner.status)?;
     transaction.changes.push(Change::Registered(*fingerprint));
-    transaction
-        .audit(new.to_string())
-        .after(token.status.state.to_string())
-        .detail(not_after.map(|not_after| format!("until {not_after}")).unwrap_or_default());
-    Ok(OperationResult { token: Some(token.id()), ..OperationResult::one() })
+    Ok(token)
 }
 
 /// Updates the denied set from the statuses of a token and its device.
