@@ -9,6 +9,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "mesh",
         "messages",
         "overload",
+        "tunnels",
         "replica",
         "admin",
         "nodes",

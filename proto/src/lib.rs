@@ -40,6 +40,9 @@ pub mod scram;
 #[cfg(feature = "grpc")]
 pub mod secret;
 pub mod token;
+#[cfg(feature = "grpc")]
+#[doc(hidden)]
+pub mod tunnel;
 
 pub use error::Error;
 

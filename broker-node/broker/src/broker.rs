@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::identity::{self, ClusterMembership, IdentityRenewal};
 use crate::listeners::{ListenerSockets, quic};
 use crate::mesh::{self, MeshGateway};
-use crate::node::{NodeComponents, NodeDependencies, drain, http, sys_stats};
+use crate::node::{NodeComponents, NodeDependencies, drain, http, sys_stats, tunnels};
 use crate::transport::EstOptions;
 use crate::transport::directory::ListenerDirectory;
 use crate::transport::tls::{ServerCertificateSource, provider};
@@ -167,6 +167,8 @@ impl Broker {
         tokio::spawn(async move { stop.run_until_cancelled(drain::run_commands(&access)).await });
         let (log_client, stop) = (self.node.log_client.clone(), self.stop.clone());
         tokio::spawn(async move { stop.run_until_cancelled(log_client.run()).await });
+        let offers = tunnels::run(self.node.server.clone(), self.node.log_client.clone());
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(offers));
         let sampler = crate::router::traffic::run(self.node.router.clone());
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(sampler));
         if let Some(interval) = config.sys_interval {

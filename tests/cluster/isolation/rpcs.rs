@@ -60,6 +60,7 @@ const INTERNAL: &[&str] = &[
     "Node.ReportExit",
     "Node.Watch",
     "Recovery.Report",
+    "Tunnels.Offer",
     "Peer.Brokers",
     "Peer.Clock",
     "Peer.Disk",

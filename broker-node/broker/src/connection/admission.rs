@@ -383,7 +383,9 @@ pub(super) async fn principal(
         HandshakeIdentity::Invalid(_) => {
             return Err(ConnectRejection::new(ReasonCode::NotAuthorized, "certificate not valid"));
         }
-        HandshakeIdentity::Issued(principal) => return Ok(principal.clone()),
+        HandshakeIdentity::Issued(principal) | HandshakeIdentity::Bridge(principal) => {
+            return Ok(principal.clone());
+        }
         HandshakeIdentity::Unrecorded(principal, certificate) => {
             return Box::pin(record(access, principal, certificate)).await.map(|()| principal.clone());
         }

@@ -18,6 +18,7 @@ use revoq_message_log::{
 };
 use revoq_mqtt::PACKET_SIZE_MAX;
 use revoq_proto::client::ControlChannel;
+use revoq_proto::tunnel;
 use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::messages_client::MessagesClient;
 use revoq_routing::InterestNotice;
@@ -105,13 +106,6 @@ fn prefer(replicas: &ControlChannel, wanted: &str) -> bool {
     false
 }
 
-/// Returns a channel with a new connection to the current replica.
-fn second_connection(leader: &ControlChannel) -> Channel {
-    let replicas = leader.for_message_log();
-    prefer(&replicas, leader.current().0);
-    replicas.current().1
-}
-
 /// Repeats a renewal on a second connection, where it does not wait behind commands. The frame names no
 /// process, so a replica of an earlier release rejects it instead of replacing the main stream.
 fn renew_urgently(replica: Channel, incarnation: &[u8], sequence: u64) {
@@ -175,6 +169,13 @@ impl LogClient {
         tokio::join!(self.follow_leader(), self.serve_offline_groups());
     }
 
+    /// Returns a channel with a new connection to the presumed leader.
+    pub(crate) fn connect_to_leader(&self) -> Channel {
+        let replicas = self.leader.for_message_log();
+        prefer(&replicas, self.leader.current().0);
+        replicas.current().1
+    }
+
     /// Keeps a stream open to the current leader. Never returns.
     async fn follow_leader(self: &Arc<LogClient>) {
         let (mut backoff, mut sequence, mut resumption) = (BACKOFF_MIN, 0, StreamResumption::default());
@@ -185,6 +186,7 @@ impl LogClient {
             let status = reader.read_stream(replica).await;
             let served = reader.is_announced;
             self.state.lock().end_stream();
+            self.wants_tunnels.send_replace(false);
             if served {
                 tracing::info!(
                     replica = address,
@@ -277,6 +279,7 @@ impl<'a> LogStreamReader<'a> {
             opened.map_err(|_| Status::unavailable("the replica did not open the stream in time"))??;
         let advertised_max =
             opened.metadata().get("command-bytes-max").and_then(|max| max.to_str().ok()?.parse().ok());
+        self.log_client.wants_tunnels.send_replace(opened.metadata().contains_key(tunnel::OFFER_WANTED));
         let mut frames = opened.into_inner();
         self.log_client.state.lock().open(advertised_max.unwrap_or(COMMAND_BYTES_PORTABLE));
         self.last_frame_at = Instant::now();
@@ -306,7 +309,7 @@ impl<'a> LogStreamReader<'a> {
             let is_overdue = self.is_announced && !self.renewals.is_empty();
             self.renew();
             if is_overdue && let Some(incarnation) = incarnation.get() {
-                let replica = urgent.get_or_insert_with(|| second_connection(&self.log_client.leader));
+                let replica = urgent.get_or_insert_with(|| self.log_client.connect_to_leader());
                 renew_urgently(replica.clone(), incarnation, *self.sequence);
             }
             renewal.as_mut().reset(Instant::now() + self.lease() / RENEWALS_PER_LEASE);

@@ -49,7 +49,7 @@ use revoq_message_log::{LogCommand, Outcome, Position};
 use revoq_mqtt::QoS;
 use revoq_proto::client::ControlChannel;
 use revoq_session::QueuedMemoryTracker;
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
@@ -93,6 +93,8 @@ pub(crate) struct LogClient {
     replicas: ControlChannel,
     /// The same replicas, preferring the presumed leader.
     leader: ControlChannel,
+    /// Whether a stream is open to a leader that asks for tunnels. Each new stream counts as a change.
+    pub(crate) wants_tunnels: watch::Sender<bool>,
     /// Lock order: `queues` before `state`.
     queues: Mutex<QueueReaderIndex>,
     state: Mutex<LogClientState>,
@@ -162,6 +164,7 @@ impl LogClient {
             leader: channel.for_message_log().in_order_of(node),
             batches: BatchedReads::new(&channel),
             replicas: channel,
+            wants_tunnels: watch::Sender::new(false),
             queues: Mutex::default(),
             state: Mutex::default(),
             is_full: AtomicBool::new(false),

@@ -4,6 +4,7 @@ pub(crate) mod drain;
 pub(crate) mod expiry;
 pub(crate) mod http;
 pub(crate) mod sys_stats;
+pub(crate) mod tunnels;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};

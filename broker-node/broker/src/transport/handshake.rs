@@ -161,6 +161,9 @@ impl<'a> HandshakeAttempt<'a> {
             IncomingConnection::Quic(incoming, multi_stream, listener) => {
                 self.accept_quic(*incoming, multi_stream, listener).await
             }
+            IncomingConnection::Tunnel(stream, peer_info) => {
+                Ok((TransportStream::Tunnel(stream), *peer_info))
+            }
         }
     }
 

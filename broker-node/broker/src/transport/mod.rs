@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use revoq_credentials::{Fingerprint, Millis, Principal, UnregisteredCertificate};
 use rustls::CertificateError;
+use tokio::io::DuplexStream;
 use tokio::net::TcpStream;
 
 pub(crate) use handshake::ClientHandshakeContext;
@@ -36,6 +37,8 @@ pub(crate) enum IncomingConnection {
     Socket(TcpStream, SocketAddr, Arc<TransportLayers>),
     /// An incoming QUIC connection, whether it may have data streams, and its listener's rules.
     Quic(Box<quinn::Incoming>, bool, ListenerRules),
+    /// A tunnel from the control plane, which has identified the bridge.
+    Tunnel(Box<DuplexStream>, Box<PeerInfo>),
 }
 
 impl IncomingConnection {
@@ -44,6 +47,7 @@ impl IncomingConnection {
         match self {
             IncomingConnection::Socket(_, address, _) => *address,
             IncomingConnection::Quic(incoming, ..) => canonical(incoming.remote_address()),
+            IncomingConnection::Tunnel(_, peer_info) => peer_info.address,
         }
     }
     /// Returns the listener's `topic_token` and `topic_token_required` options.
@@ -52,7 +56,7 @@ impl IncomingConnection {
             IncomingConnection::Socket(_, _, layers) => {
                 Some((layers.topic_token.clone()?, layers.topic_token_required))
             }
-            IncomingConnection::Quic(..) => None,
+            IncomingConnection::Quic(..) | IncomingConnection::Tunnel(..) => None,
         }
     }
 }
@@ -108,6 +112,8 @@ pub(crate) enum HandshakeIdentity {
         /// Used if the certificate is not registered.
         candidate: Option<Box<FirstUseCandidate>>,
     },
+    /// The client is a bridge of the control plane.
+    Bridge(Principal),
     /// A resumed handshake restored a certificate that would no longer be accepted.
     Invalid(CertificateError),
 }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
@@ -21,6 +21,7 @@ pub(crate) enum TransportStream {
     WebSocket(Box<WebSocket<TcpStream>>),
     SecureWebSocket(Box<WebSocket<TlsStream<TlsSocket>>>),
     Quic(Box<QuicConnection>),
+    Tunnel(Box<DuplexStream>),
 }
 
 impl TransportStream {
@@ -30,6 +31,7 @@ impl TransportStream {
         let read = match self {
             TransportStream::Plain(socket) => poll_read(socket, cx, buffer),
             TransportStream::Tls(stream) => poll_read(&mut **stream, cx, buffer),
+            TransportStream::Tunnel(stream) => poll_read(&mut **stream, cx, buffer),
             TransportStream::WebSocket(stream) => stream.poll_read(cx, buffer),
             TransportStream::SecureWebSocket(stream) => stream.poll_read(cx, buffer),
             TransportStream::Quic(stream) => stream.poll_read(cx, buffer),
@@ -45,6 +47,7 @@ impl TransportStream {
         match self {
             TransportStream::Plain(socket) => Pin::new(socket).poll_write(cx, bytes),
             TransportStream::Tls(stream) => Pin::new(stream).poll_write(cx, bytes),
+            TransportStream::Tunnel(stream) => Pin::new(stream).poll_write(cx, bytes),
             TransportStream::WebSocket(stream) => stream.poll_write(cx, bytes),
             TransportStream::SecureWebSocket(stream) => stream.poll_write(cx, bytes),
             TransportStream::Quic(stream) => stream.poll_write(cx, bytes),
@@ -55,6 +58,7 @@ impl TransportStream {
         match self {
             TransportStream::Plain(socket) => Pin::new(socket).poll_flush(cx),
             TransportStream::Tls(stream) => Pin::new(stream).poll_flush(cx),
+            TransportStream::Tunnel(stream) => Pin::new(stream).poll_flush(cx),
             TransportStream::WebSocket(stream) => stream.poll_flush(cx),
             TransportStream::SecureWebSocket(stream) => stream.poll_flush(cx),
             // quinn sends without a flush.
@@ -95,7 +99,7 @@ impl TransportStream {
             TransportStream::Tls(stream) => Some(stream.get_ref().0.tcp()),
             TransportStream::WebSocket(stream) => Some(stream.get_ref()),
             TransportStream::SecureWebSocket(stream) => Some(stream.get_ref().get_ref().0.tcp()),
-            TransportStream::Quic(_) => None,
+            TransportStream::Quic(_) | TransportStream::Tunnel(_) => None,
         }
     }
 
@@ -105,6 +109,7 @@ impl TransportStream {
         match self {
             TransportStream::Plain(socket) => Pin::new(socket).poll_shutdown(cx),
             TransportStream::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
+            TransportStream::Tunnel(stream) => Pin::new(stream).poll_shutdown(cx),
             TransportStream::WebSocket(stream) => stream.poll_shutdown(cx),
             TransportStream::SecureWebSocket(stream) => stream.poll_shutdown(cx),
             TransportStream::Quic(stream) => stream.poll_shutdown(cx),
@@ -115,7 +120,10 @@ impl TransportStream {
     /// complete.
     pub(crate) fn is_mid_frame(&self) -> bool {
         match self {
-            TransportStream::Plain(_) | TransportStream::Tls(_) | TransportStream::Quic(_) => false,
+            TransportStream::Plain(_)
+            | TransportStream::Tls(_)
+            | TransportStream::Quic(_)
+            | TransportStream::Tunnel(_) => false,
             TransportStream::WebSocket(stream) => stream.is_mid_frame(),
             TransportStream::SecureWebSocket(stream) => stream.is_mid_frame(),
         }
@@ -124,7 +132,10 @@ impl TransportStream {
     /// Returns whether the transport has its own data to write, such as a pong. Flushing writes it.
     pub(crate) fn has_pending_control(&self) -> bool {
         match self {
-            TransportStream::Plain(_) | TransportStream::Tls(_) | TransportStream::Quic(_) => false,
+            TransportStream::Plain(_)
+            | TransportStream::Tls(_)
+            | TransportStream::Quic(_)
+            | TransportStream::Tunnel(_) => false,
             TransportStream::WebSocket(stream) => stream.has_pending_control(),
             TransportStream::SecureWebSocket(stream) => stream.has_pending_control(),
         }
@@ -141,7 +152,8 @@ impl TransportStream {
             TransportStream::Plain(_)
             | TransportStream::Tls(_)
             | TransportStream::WebSocket(_)
-            | TransportStream::SecureWebSocket(_) => None,
+            | TransportStream::SecureWebSocket(_)
+            | TransportStream::Tunnel(_) => None,
         }
     }
 

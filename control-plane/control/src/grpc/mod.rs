@@ -40,6 +40,7 @@ use revoq_proto::v1::peer_keys_server::PeerKeysServer;
 use revoq_proto::v1::peer_server::PeerServer;
 use revoq_proto::v1::recovery_server::RecoveryServer;
 use revoq_proto::v1::segments_server::SegmentsServer;
+use revoq_proto::v1::tunnels_server::TunnelsServer;
 use revoq_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_MAX};
 use revoq_replica::Error;
 use revoq_replica::cluster::keys::PeerKeysService;
@@ -126,6 +127,7 @@ pub(crate) fn serve(
         .add_service(PeerArchiveServer::from_arc(services.plane.archiver.clone()))
         .add_service(log)
         .add_service(log_reads)
+        .add_service(TunnelsServer::from_arc(Arc::clone(messages)))
         .add_service(RaftRouter::new(messages))
         .add_service(BackupsServer::from_arc(backups.clone()))
         .add_service(SegmentsServer::from_arc(backups))

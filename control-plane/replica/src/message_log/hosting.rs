@@ -74,8 +74,12 @@ async fn host(
         }
     };
     let RunningMessageLog { group, machine, workers, .. } = &*hosted;
-    let context =
-        LeaderContext { group: group.clone(), machine: Arc::clone(machine), cluster: Arc::clone(cluster) };
+    let context = LeaderContext {
+        group: group.clone(),
+        machine: Arc::clone(machine),
+        cluster: Arc::clone(cluster),
+        tunnels: Arc::clone(&log.tunnels),
+    };
     let leads = workers.handle().spawn(leader::run(Arc::new(context), stream_events, stop.clone()));
     // The task must be aborted explicitly: it holds the `Cluster`, which keeps the task's own runtime
     // alive.

@@ -16,6 +16,7 @@ mod machine;
 mod pinned;
 mod service;
 mod snapshots;
+mod tunnels;
 mod workers;
 
 use std::future::pending;
@@ -47,6 +48,7 @@ use leader::StreamAcceptor;
 pub use machine::MessageLog;
 pub use service::MessagesService;
 use snapshots::RetainedSnapshots;
+use tunnels::TunnelPool;
 use workers::MessageLogRuntime;
 
 /// How long shutdown waits for the last call to release the store.
@@ -62,6 +64,7 @@ pub struct MessageLogHost {
     memory: MemoryBudget,
     dial: Arc<dyn Dial>,
     credentials: Group<CredentialStateMachine>,
+    tunnels: Arc<TunnelPool>,
     hosting: watch::Sender<MessageLogHostingState>,
     /// Sending a Raft term on this channel requests a forced recovery, which restarts the log in a later
     /// term. Also set at startup after `cluster force-recover`.
@@ -116,6 +119,7 @@ impl MessageLogHost {
             data,
             memory,
             dial,
+            tunnels: TunnelPool::new(credentials.clone()),
             credentials,
             recovery,
             hosting: watch::channel(MessageLogHostingState::Absent).0,

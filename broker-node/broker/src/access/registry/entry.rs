@@ -20,6 +20,7 @@ pub(crate) enum ClientTransportKind {
     SecureWebSocket12,
     SecureWebSocket13,
     Quic,
+    Bridge,
 }
 
 impl ClientTransportKind {
@@ -33,6 +34,7 @@ impl ClientTransportKind {
             ClientTransportKind::SecureWebSocket12 => "WebSocket TLS 1.2",
             ClientTransportKind::SecureWebSocket13 => "WebSocket TLS 1.3",
             ClientTransportKind::Quic => "QUIC",
+            ClientTransportKind::Bridge => "bridge",
         }
     }
 }

@@ -42,6 +42,7 @@ use tonic::Status;
 use tracing::{debug, info};
 
 use super::machine::{AppliedEffects, MessageLog};
+use super::tunnels::TunnelPool;
 use crate::cluster::Cluster;
 use crate::error::Error;
 use driver::LeaderDriver;
@@ -66,6 +67,7 @@ pub(super) struct LeaderContext {
     pub(super) machine: Arc<MessageLog>,
     /// Credentials, nodes and settings.
     pub(super) cluster: Arc<Cluster>,
+    pub(super) tunnels: Arc<TunnelPool>,
 }
 
 impl LeaderContext {

@@ -15,7 +15,7 @@ use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::message_reads_server::{MessageReads, MessageReadsServer};
 use revoq_proto::v1::messages_server::{Messages as Service, MessagesServer};
 use revoq_proto::v1::small_read::Read;
-use revoq_proto::{GRPC_PAGE_MAX, v1};
+use revoq_proto::{GRPC_PAGE_MAX, tunnel, v1};
 use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::metadata::MetadataValue;
@@ -87,6 +87,7 @@ impl Service for MessagesService {
         let frames: Self::ServeStream = Box::pin(self.messages.acceptor()?.serve(node, request.into_inner()));
         let mut response = Response::new(frames);
         response.metadata_mut().insert("command-bytes-max", MetadataValue::from(COMMAND_BYTES_MAX as u64));
+        response.metadata_mut().insert(tunnel::OFFER_WANTED, MetadataValue::from_static("1"));
         Ok(response)
     }
 
