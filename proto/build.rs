@@ -25,6 +25,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "jwt_login",
         "lookups",
         "backup",
+        "sso",
         "segments",
         "recovery",
         "upgrades",

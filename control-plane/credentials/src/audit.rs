@@ -119,6 +119,7 @@ pub fn tenant(entry: &AuditEntry) -> Option<TenantName> {
     let words: Vec<&str> = subject.split(' ').take(5).collect();
     let name = match words.as_slice() {
         ["tenant", name, ..]
+        | ["sso", "in", "tenant", name, ..]
         | ["certificates", "of", "tenant", name, ..]
         | ["serial", _, "of", "tenant", name] => name,
         ["device" | "authority" | "password" | "policy" | "administrator", name, ..]

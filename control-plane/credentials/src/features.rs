@@ -118,6 +118,8 @@ features! {
     CompleteDelivery = "complete-delivery",
     /// The cluster authority and the certificates of broker nodes can be renewed.
     AuthorityRenewal = "authority-renewal",
+    /// People can sign in to the console through an identity provider.
+    SingleSignOn = "single-sign-on",
     /// Requests to webhooks and JWKS URLs can carry a stored `Authorization` header.
     OutboundAuthorization = "outbound-authorization",
     /// A JWT issuer can have an audience claim and a device format.

@@ -20,6 +20,7 @@ pub(crate) use crate::compat::keys::*;
 pub(crate) use crate::logins::keys::*;
 pub(crate) use crate::policies::keys::*;
 pub(crate) use crate::revocation::keys::*;
+pub(crate) use crate::sso::keys::*;
 pub(crate) use crate::tenants::keys::*;
 pub(crate) use crate::webhooks::keys::*;
 

@@ -39,6 +39,7 @@ pub mod plan;
 mod policies;
 pub mod query;
 pub mod revocation;
+pub mod sso;
 pub mod tenants;
 pub mod webhooks;
 

@@ -31,6 +31,7 @@ impl KindCoverage {
             Operation::Renewal { command } => self.record_variant(command),
             Operation::RotateKey { step } => self.record_variant(step),
             Operation::SignIn { step } => self.record_variant(step),
+            Operation::Sso(step) => self.record_variant(step),
             Operation::Subordinate(step) => self.record_variant(step),
             Operation::Transition { transition, .. } => self.record_variant(transition),
             Operation::Webhook(change) => self.record_variant(&change.step),

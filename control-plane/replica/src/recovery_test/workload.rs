@@ -14,6 +14,7 @@ use revoq_state::cluster::authority::AuthorityStep;
 use revoq_state::cluster::key_rotation::KeyRotationStep;
 use revoq_state::logins::JwtStep;
 use revoq_state::revocation::crl::{CrlBatch, CrlHeader, CrlSource, CrlStep};
+use revoq_state::sso::SsoStep;
 use revoq_state::{Command, Operation, SignInStep, query};
 
 use super::pki::{PKI, START};
@@ -158,6 +159,9 @@ impl Workload {
                 replicas[0].address = query::nodes(rows)?.swap_remove(0).address.unwrap_or_default();
             }
             Operation::RotateKey { step } => adapt_rotation_step(step, rows, cluster)?,
+            Operation::Sso(SsoStep::Configure(provider)) => {
+                provider.sealed_secret = query::sealing_keys(rows)?.current.label(vec![1]);
+            }
             Operation::SignIn { step: SignInStep::Offer { certificate, .. } } => {
                 *certificate = query::administrators(rows)?[0].fingerprint;
             }

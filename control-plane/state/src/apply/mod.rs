@@ -34,7 +34,7 @@ use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::logins::apply::{jwt, passwords, tokens};
 use crate::revocation::apply::{crl_discovery, crls, denials, publication, serials, transitions};
 use crate::tenants::apply::labels;
-use crate::{audit, authorities, bridges, certificates, keys, policies, query, tenants, webhooks};
+use crate::{audit, authorities, bridges, certificates, keys, policies, query, sso, tenants, webhooks};
 pub use batch::BatchDryRun;
 use transaction::{AuditEntryDraft, CommandTransaction};
 
@@ -171,6 +171,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         RecordCertificate { certificate } => lost_certificates::record(txn, certificate),
         Recovery(step) => recovery::step(txn, step),
         SignIn { step } => sign_ins::step(txn, step),
+        Sso(step) => sso::apply::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),
         MigrateToFormat4 {} => format_4::step(txn),

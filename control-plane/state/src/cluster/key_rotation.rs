@@ -135,6 +135,9 @@ pub enum SealedTable {
     /// Authorities that await their certificate.
     #[n(1)]
     AuthorityRequests,
+    /// The client secret for single sign-on. Its tenant and name have no meaning.
+    #[n(460)]
+    SsoProvider,
     /// The HMAC secrets of JWT issuers.
     #[n(230)]
     JwtIssuers,

@@ -20,6 +20,7 @@ use crate::cluster::authority::{self, AuthorityStep};
 use crate::cluster::epoch::RecoveryStep;
 use crate::cluster::key_rotation::{self, KeyRotationStep};
 use crate::revocation::crl;
+use crate::sso::SsoStep;
 use crate::webhooks::{WebhookOperation, WebhookStep};
 
 /// The operation that an audit entry stores, so that a recovered cluster can [replay](crate::compat::replay) it.
@@ -272,6 +273,16 @@ declare! {
     Self::Recovery(RecoveryStep::Announce(ca)) =>
         "recovery.deny", format!("intermediate {} of tenant {}", Fingerprint::of(&ca.der), ca.tenant),
         [DerivedDenials], Itself;
+
+    // Single sign-on. The console shows the stored fences of `Access`.
+    Self::Sso(step @ SsoStep::Configure(_)) => "sso.configure", step.subject(), [SingleSignOn], Never;
+    Self::Sso(step @ SsoStep::Remove) => "sso.remove", step.subject(), [SingleSignOn], Itself;
+    Self::Sso(step @ SsoStep::Map(_)) => "sso.map", step.subject(), [SingleSignOn], Never;
+    Self::Sso(step @ SsoStep::Unmap(..)) => "sso.unmap", step.subject(), [SingleSignOn], Itself;
+    Self::Sso(step @ SsoStep::SignIn(..)) => "console.sign-in", step.subject(), [SingleSignOn, Access], Never;
+    Self::Sso(step @ SsoStep::Use(_)) => "console.use", step.subject(), [SingleSignOn], Never;
+    Self::Sso(step @ SsoStep::SignOut(_)) => "console.sign-out", step.subject(), [SingleSignOn], Never;
+    Self::Sso(step @ SsoStep::EndSessions(..)) => "sso.sign-out", step.subject(), [SingleSignOn], Never;
 
     // Audit
     Self::RecordRefusal { action, subject, .. } => action, subject, [], Never;

@@ -27,6 +27,7 @@ use crate::cluster::{
 use crate::logins::{JwtStep, NewPassword, NewToken};
 use crate::revocation::NewCrlEdition;
 use crate::revocation::crl::CrlStep;
+use crate::sso::SsoStep;
 use crate::webhooks::WebhookOperation;
 
 /// The version of commands that this build proposes, and the highest that it applies.
@@ -670,6 +671,11 @@ pub enum Operation {
     /// A step of a forced recovery.
     #[n(330)]
     Recovery(#[n(0)] RecoveryStep),
+
+    // Single sign-on
+    /// Changes the identity provider, a mapping or sessions.
+    #[n(460)]
+    Sso(#[n(0)] SsoStep),
 
     // Audit
     /// Audits a request that was rejected before it became a command, for example because of the caller's

@@ -18,6 +18,7 @@ pub use crate::compat::query::*;
 pub use crate::logins::query::*;
 pub use crate::policies::query::*;
 pub use crate::revocation::query::*;
+pub use crate::sso::query::*;
 pub use crate::tenants::query::*;
 pub use crate::webhooks::query::*;
 pub use page::Page;

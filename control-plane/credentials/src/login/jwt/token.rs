@@ -116,7 +116,7 @@ impl<'a> UnverifiedJwt<'a> {
         now: Millis,
         open: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
     ) -> Result<JwtClaims, InvalidJwt> {
-        let (algorithm, key) = self.signer(issuer, open)?;
+        let (algorithm, key) = self.signer(&issuer.keys, &issuer.config.algorithms, open)?;
         let config = &issuer.config;
         if self.claims["iss"].is_null() && !config.is_spiffe() {
             return Err(invalid_claim("iss"));
@@ -145,19 +145,28 @@ impl<'a> UnverifiedJwt<'a> {
         Ok(JwtClaims { device, issued, not_after, basis })
     }
 
+    /// Verifies only the signature, with public keys. The caller must check the returned claims.
+    pub fn signed_claims(self, keys: &[JwtKey]) -> Result<Value, InvalidJwt> {
+        let algorithms =
+            Vec::from_iter(JwtAlgorithm::ALL.into_iter().filter(|one| one.secret_bytes_min() == 0));
+        self.signer(keys, &algorithms, &|_| None)?;
+        Ok(self.claims)
+    }
+
     /// Finds the committed key that made the signature. Keys and URLs in the header are never used.
     fn signer<'k>(
         &self,
-        issuer: &'k JwtIssuer,
+        keys: &'k [JwtKey],
+        algorithms: &[JwtAlgorithm],
         open: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
     ) -> Result<(JwtAlgorithm, &'k JwtKey), InvalidJwt> {
         self.check_header()?;
         let name = self.header["alg"].as_str().unwrap_or_default();
-        let algorithm = name.parse().ok().filter(|algorithm| issuer.config.algorithms.contains(algorithm));
+        let algorithm = name.parse().ok().filter(|algorithm| algorithms.contains(algorithm));
         let algorithm = algorithm.ok_or_else(|| InvalidJwt::Algorithm(shorten(name)))?;
         let id = self.header["kid"].as_str();
         let has_id = |key: &JwtKey| id.zip(key.id.as_deref()).is_none_or(|(named, own)| named == own);
-        let mut keys = issuer.keys.iter().filter(|key| has_id(key) && key.supports(algorithm)).peekable();
+        let mut keys = keys.iter().filter(|key| has_id(key) && key.supports(algorithm)).peekable();
         keys.peek().ok_or(InvalidJwt::UnknownKey)?;
         let key = keys.find(|key| key.verifies(algorithm, self.signed, self.signature, open) == Some(true));
         let key = key.ok_or(InvalidJwt::Signature)?;

@@ -90,6 +90,9 @@ impl Cluster {
                         value.tenant, value.name
                     ))
                 }
+                revoq_pki::Error::Sealed if value.table == SealedTable::SsoProvider => Error::Precondition(
+                    "the client secret cannot be decrypted; repeat `revoqctl sso configure`".to_owned(),
+                ),
                 revoq_pki::Error::Sealed => Error::Precondition(format!(
                     "the key of authority {}/{} cannot be decrypted; replace and delete that authority",
                     value.tenant, value.name

@@ -12,7 +12,7 @@ use crate::cluster::rows::Cluster;
 use crate::error::Error;
 use crate::limits::SEALED_BYTES_MAX;
 use crate::logins::apply::jwt;
-use crate::{bridges, keys, query, webhooks};
+use crate::{bridges, keys, query, sso, webhooks};
 
 pub(crate) fn step(
     transaction: &mut CommandTransaction<'_>,
@@ -87,6 +87,7 @@ fn reseal(transaction: &mut CommandTransaction<'_>, value: &SealedValue, new: &[
         SealedTable::Bridges => bridges::apply::reseal(transaction, value, new)?,
         SealedTable::Webhooks => webhooks::apply::reseal(transaction, value, new)?,
         SealedTable::JwtIssuers => jwt::reseal(transaction, tenant, name.as_str(), sealed, new)?,
+        SealedTable::SsoProvider => sso::apply::reseal(transaction, sealed, new)?,
         SealedTable::Authorities => {
             let key = keys::authority(tenant, name);
             let row = query::row::<Authority>(transaction, &key)?;

@@ -17,7 +17,7 @@ use crate::command::Operation;
 use crate::error::Error;
 use crate::logins::apply::jwt;
 use crate::revocation::apply::{crls, denials};
-use crate::{keys, query};
+use crate::{keys, query, sso};
 
 pub(crate) fn step(txn: &mut CommandTransaction<'_>, step: &RecoveryStep) -> Result<OperationResult, Error> {
     let detail = match step {
@@ -91,6 +91,7 @@ pub(super) fn begin_epoch(
     for sign_in in query::sign_ins(transaction)? {
         transaction.delete(keys::sign_in(&sign_in.fingerprint));
     }
+    sso::apply::end_sessions(transaction, None, |_| true)?;
     Ok(await_lost_leases(transaction, kept, epoch.has_unknown_tail())?)
 }
 

@@ -10,6 +10,7 @@ use crate::cluster::key_rotation::{SealedTable, SealedValue, SealingKeyId, Seali
 use crate::keys;
 use crate::limits::PAGE_SIZE_MAX;
 use crate::query::{bridges, jwt, page, row};
+use crate::sso::SsoProvider;
 use crate::webhooks::Webhook;
 
 /// The key-encryption keys in use.
@@ -42,6 +43,10 @@ pub fn values_to_reseal(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadErr
     values.extend(outdated_values(reader, keys::WEBHOOKS, |webhook: Webhook| {
         let (name, sealed) = (webhook.name.as_str().parse().ok()?, webhook.sealed_authorization?.into());
         Some(SealedValue { table: SealedTable::Webhooks, tenant: webhook.tenant, name, sealed })
+    })?);
+    values.extend(outdated_values(reader, keys::SSO_PROVIDER, |provider: SsoProvider| {
+        let (tenant, name) = (Default::default(), "sso".parse().ok()?);
+        Some(SealedValue { table: SealedTable::SsoProvider, tenant, name, sealed: provider.sealed_secret })
     })?);
     values.extend(outdated_jwt_secrets(reader)?);
     Ok(values)

@@ -60,6 +60,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "retained.delete",
     "session.disconnect",
     "session.purge",
+    "sso.sign-out",
     "ticket-keys.rotate",
     "token.create",
     "webhook.skip",

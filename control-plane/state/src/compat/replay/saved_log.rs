@@ -21,6 +21,8 @@ const DENYING_ACTIONS: &[&str] = &[
     "recovery.deny",
     "renewal.disable",
     "revoke",
+    "sso.remove",
+    "sso.unmap",
     "suspend",
     "webhook.delete",
     "bridge.delete",

@@ -17,6 +17,7 @@ use revoq_state::cluster::key_rotation::{KeyRotationStep, SealedTable, SealedVal
 use revoq_state::logins::JwtStep;
 use revoq_state::revocation::NewCrlEdition;
 use revoq_state::revocation::crl::{CrlBatch, CrlStep, CrlVersion};
+use revoq_state::sso::{SsoMapping, SsoPerson, SsoProvider, SsoSession, SsoStep};
 use revoq_state::webhooks::{WebhookOperation, WebhookOptions, WebhookStep};
 use revoq_state::*;
 
@@ -35,6 +36,7 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
         formats(),
         recovery(800),
         cluster_authority(SealingKeyId(800)),
+        single_sign_on(SealingKeyId(800)),
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
 }
@@ -207,6 +209,28 @@ fn access() -> Vec<Operation> {
         Operation::SignIn { step: SignInStep::End { cookie } },
         Operation::RecordRefusal { action, subject, code, detail },
     ]
+}
+
+fn single_sign_on(key: SealingKeyId) -> Vec<Operation> {
+    let provider = SsoProvider { sealed_secret: key.label(vec![1]), ..SsoProvider::default() };
+    let mapping = SsoMapping { tenant: None, group: "g".into(), role: Role::Operator };
+    let sign_in = |number| {
+        let (cookie, person) = (hash(number), SsoPerson { subject: "1".into(), name: "p".into() });
+        let session = SsoSession { cookie, person, mapping: mapping.clone(), used: END, not_after: END };
+        SsoStep::SignIn(session.into(), provider.fingerprint())
+    };
+    let steps = [
+        SsoStep::Configure(provider.clone().into()),
+        SsoStep::Map(mapping.clone()),
+        sign_in(1),
+        sign_in(2),
+        SsoStep::Use(hash(1)),
+        SsoStep::SignOut(hash(1)),
+        SsoStep::EndSessions(None, "p".into()),
+        SsoStep::Unmap(None, "g".into()),
+        SsoStep::Remove,
+    ];
+    steps.map(Operation::Sso).into()
 }
 
 fn issuance() -> Vec<Operation> {

@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::limits::COMMENT_BYTES_MAX;
 use crate::logins::apply::{jwt, passwords, tokens};
 use crate::query::{self, SelectorMatches, select};
-use crate::{bridges, certificates, keys, policies, tenants, webhooks};
+use crate::{bridges, certificates, keys, policies, sso, tenants, webhooks};
 
 pub(crate) fn change(
     transaction: &mut CommandTransaction<'_>,
@@ -163,6 +163,7 @@ fn change_tenant(
         crls::remove_all_of_tenant(transaction, &name)?;
         bridges::apply::remove_all_of_tenant(transaction, &name)?;
         webhooks::apply::remove_all_of_tenant(transaction, &name)?;
+        sso::apply::remove_mappings(transaction, Some(&name))?;
         subordinates::remove_requests_of_tenant(transaction, &name)?;
     }
     transaction.put(keys::tenant(&name), &tenant);

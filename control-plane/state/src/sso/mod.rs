@@ -1,0 +1,23 @@
+//! Single sign-on for the console: the identity provider, the roles of its groups, and the sessions.
+//!
+//! A session never outlives its mapping or its provider, because the command that removes either deletes it.
+
+pub(crate) mod apply;
+mod command;
+pub(crate) mod keys;
+pub(crate) mod query;
+mod rows;
+
+pub use command::SsoStep;
+pub use rows::{SsoEndpoints, SsoMapping, SsoPerson, SsoProvider, SsoSession};
+
+/// The maximum number of mappings in a cluster.
+pub const SSO_MAPPINGS_MAX: u64 = 4_096;
+/// The maximum number of sessions in a cluster. Sign-in links have their own limit.
+pub const SSO_SESSIONS_MAX: u64 = 1_000;
+/// The maximum number of sessions of one person. A further sign-in ends the least recently used one.
+pub const SSO_SESSIONS_PER_PERSON_MAX: usize = 8;
+/// The maximum length of a group, a subject, a client ID, a claim's name, or all scopes together.
+pub const SSO_TEXT_BYTES_MAX: usize = 512;
+/// The maximum length of a person's name, which must fit in the actor of an audit entry.
+pub const SSO_NAME_BYTES_MAX: usize = 250;
