@@ -9,6 +9,7 @@
 
 mod delivery;
 mod message;
+mod publisher;
 mod snapshot;
 mod stream;
 mod tick;
@@ -16,6 +17,7 @@ mod wire;
 
 pub use delivery::{Delivery, DeliveryGuard, SubscriptionParameters};
 pub use message::{ExpiryState, Message};
+pub use publisher::{Publisher, PublisherStamp};
 pub use snapshot::{InFlightExchange, InFlightStage, SessionSnapshot};
 pub use stream::StreamId;
 pub use tick::{ClockEpoch, MonotonicMillis};

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use revoq_mqtt::{EncodedPublish, Forwarded, Publish, PublishProperties, QoS, Topic, Version};
 
 use crate::MonotonicMillis;
+use crate::publisher::remove_reserved;
 
 /// A message smaller than this many bytes is copied before it is queued. As a slice, it would keep its whole
 /// read buffer alive.
@@ -25,6 +26,8 @@ pub struct Message {
     pub(crate) received: MonotonicMillis,
     /// How long before tick 0 the message was received, in milliseconds.
     pub(crate) waited_ms: u64,
+    /// Whether a [`PublisherStamp`](crate::PublisherStamp) has added its properties.
+    pub(crate) has_publisher: bool,
     /// Whether the message owns its memory and references no read buffer.
     is_detached: bool,
     /// Encoded packets, indexed by [`packet_index`]. `None` means that the message is too large for that
@@ -62,10 +65,18 @@ impl Eq for Message {}
 
 impl Message {
     /// Creates a message that arrived at `received`. Clears the fields that concern only the publisher:
-    /// packet identifier, DUP, topic alias and subscription identifiers.
+    /// packet identifier, DUP, topic alias and subscription identifiers. Removes
+    /// [reserved](crate::Publisher::is_reserved) user properties.
     #[must_use]
     #[inline]
-    pub fn new(publish: Publish, received: MonotonicMillis) -> Message {
+    pub fn new(mut publish: Publish, received: MonotonicMillis) -> Message {
+        remove_reserved(&mut publish.properties.forwarded);
+        Message::verbatim(publish, received, false)
+    }
+
+    /// Like [`Message::new`], but keeps all user properties.
+    #[inline]
+    pub(crate) fn verbatim(publish: Publish, received: MonotonicMillis, has_publisher: bool) -> Message {
         let properties =
             PublishProperties { topic_alias: None, subscription_ids: Vec::new(), ..publish.properties };
         let publish = Publish { dup: false, packet_id: None, properties, ..publish };
@@ -73,6 +84,7 @@ impl Message {
             publish,
             received,
             waited_ms: 0,
+            has_publisher,
             is_detached: false,
             packets: [const { OnceLock::new() }; 6],
             detached: OnceLock::new(),
@@ -137,7 +149,10 @@ impl Message {
     /// Returns a copy whose expiry interval starts at `now`, as if it had been received then.
     #[must_use]
     pub fn received_at(&self, now: MonotonicMillis) -> Message {
-        Message { is_detached: self.is_detached, ..Message::new(self.publish.clone(), now) }
+        Message {
+            is_detached: self.is_detached,
+            ..Message::verbatim(self.publish.clone(), now, self.has_publisher)
+        }
     }
 
     /// Returns a copy with a different topic and forwarded properties.
@@ -145,7 +160,14 @@ impl Message {
     pub fn with_topic(&self, topic: Topic, forwarded: Forwarded) -> Message {
         let properties = PublishProperties { forwarded, ..self.publish.properties.clone() };
         let publish = Publish { topic, properties, ..self.publish.clone() };
-        Message { waited_ms: self.waited_ms, ..Message::new(publish, self.received) }
+        Message { waited_ms: self.waited_ms, ..Message::verbatim(publish, self.received, self.has_publisher) }
+    }
+
+    /// Returns a copy without the publisher's identity, or `None` if the message has none.
+    #[must_use]
+    pub fn without_publisher(&self) -> Option<Message> {
+        let copy = self.has_publisher.then(|| Message::new(self.publish.clone(), self.received))?;
+        Some(Message { waited_ms: self.waited_ms, ..copy })
     }
 
     /// Limits the receive time to `now`. A message from a machine whose clock is ahead appears to come from
@@ -163,7 +185,11 @@ impl Message {
         publish.topic = publish.topic.detached();
         publish.payload = Bytes::copy_from_slice(&publish.payload);
         publish.properties.forwarded = publish.properties.forwarded.detached();
-        Message { waited_ms: self.waited_ms, is_detached: true, ..Message::new(publish, self.received) }
+        Message {
+            waited_ms: self.waited_ms,
+            is_detached: true,
+            ..Message::verbatim(publish, self.received, self.has_publisher)
+        }
     }
 
     /// Returns the message for queueing. A small one is detached from its read buffer, and all queues share

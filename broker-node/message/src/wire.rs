@@ -3,8 +3,9 @@
 //!
 //! The first byte is the [`VERSION`]. These fields follow, in order:
 //!
-//! - **Message**: flags (QoS, RETAIN, whether it expires); the receive time in Unix milliseconds (8 bytes);
-//!   the expiry interval in seconds, if it expires; topic; forwarded properties, as in PUBLISH; payload.
+//! - **Message**: flags (QoS, RETAIN, whether it expires, whether its publisher is recorded); the receive time
+//!   in Unix milliseconds (8 bytes); the expiry interval in seconds, if it expires; topic; forwarded properties, as
+//!   in PUBLISH; payload. The last flag needs the feature `publisher-identity`.
 //!
 //! - **Delivery**: flags (QoS, RETAIN, whether it is shared, whether its topic is mapped); the group (8
 //!   bytes), if it is shared; stream; subscription identifiers; message.
@@ -17,7 +18,8 @@
 //!   packet identifier followed by either 1 and the delivery, or 0; queued deliveries.
 //!
 //! Numbers are Variable Byte Integers (MQTT 1.5.5) of up to five bytes. Byte strings are prefixed with their
-//! length, and lists with their count. The encoding is canonical: a decoded value encodes to the same bytes.
+//! length, and lists with their count. The encoding is canonical: a decoded value encodes to the same bytes,
+//! except that a message without a recorded publisher loses its reserved user properties.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +31,7 @@ use revoq_mqtt::{
 };
 
 use crate::delivery::DeliveryExtras;
+use crate::publisher::remove_reserved;
 use crate::{
     ClockEpoch, Delivery, InFlightExchange, InFlightStage, Message, MonotonicMillis, SessionSnapshot,
     StreamId, SubscriptionParameters,
@@ -99,13 +102,23 @@ impl Message {
     /// Returns the first error found. The rest of `from` is then unusable.
     pub fn decode(from: &mut Bytes, epoch: ClockEpoch) -> Result<Message, WireError> {
         check_version(from)?;
-        Message::take(from, epoch)
+        Message::take(from, epoch, remove_reserved)
+    }
+
+    /// Like [`Message::decode`], but keeps forged publisher properties, as earlier releases do. It is for state
+    /// machines that must write the same bytes as those releases.
+    ///
+    /// # Errors
+    /// Returns the first error found.
+    pub fn decode_verbatim(from: &mut Bytes, epoch: ClockEpoch) -> Result<Message, WireError> {
+        check_version(from)?;
+        Message::take(from, epoch, |_| {})
     }
 
     fn put(&self, epoch: ClockEpoch, out: &mut impl BufMut) {
         let properties = self.properties();
         let received_ms = epoch.0.saturating_add(self.received.0).saturating_sub(self.waited_ms);
-        put_flags(self.qos(), self.retain(), [properties.expiry_s.is_some(), false], out);
+        put_flags(self.qos(), self.retain(), [properties.expiry_s.is_some(), self.has_publisher], out);
         out.put_u64(received_ms);
         if let Some(expiry_s) = properties.expiry_s {
             put_number(expiry_s.into(), out);
@@ -115,19 +128,25 @@ impl Message {
         put_bytes(self.payload(), out);
     }
 
-    fn take(from: &mut Bytes, epoch: ClockEpoch) -> Result<Message, WireError> {
-        let (qos, retain, [expires, unknown]) = take_flags(from)?;
-        if unknown {
-            return Err(WireError::Flags);
-        }
+    /// Calls `sanitize` unless the publisher is recorded.
+    fn take(
+        from: &mut Bytes,
+        epoch: ClockEpoch,
+        sanitize: impl FnOnce(&mut Forwarded),
+    ) -> Result<Message, WireError> {
+        let (qos, retain, [expires, has_publisher]) = take_flags(from)?;
         let received_ms = from.try_get_u64()?;
         let expiry_s = if expires { Some(take_number(from)?) } else { None };
         let topic = Topic::try_from(take_bytes(from)?)?;
-        let forwarded = Forwarded::parse(take_bytes(from)?).map_err(|error| error.fault)?;
+        let mut forwarded = Forwarded::parse(take_bytes(from)?).map_err(|error| error.fault)?;
+        if !has_publisher {
+            sanitize(&mut forwarded);
+        }
         let payload = take_bytes(from)?;
         let properties = PublishProperties { expiry_s, forwarded, ..PublishProperties::default() };
         let publish = Publish { dup: false, qos, retain, topic, packet_id: None, properties, payload };
-        let mut message = Message::new(publish, MonotonicMillis(received_ms.saturating_sub(epoch.0)));
+        let received = MonotonicMillis(received_ms.saturating_sub(epoch.0));
+        let mut message = Message::verbatim(publish, received, has_publisher);
         message.waited_ms = epoch.0.saturating_sub(received_ms);
         Ok(message)
     }
@@ -170,7 +189,7 @@ impl Delivery {
         for _ in 0..take_number(from)? {
             subscription_ids.push(SubscriptionId::new(take_number(from)?).ok_or(Fault::PropertyValue)?);
         }
-        let message = Arc::new(Message::take(from, epoch)?);
+        let message = Arc::new(Message::take(from, epoch, remove_reserved)?);
         let extras = DeliveryExtras { group, subscription_ids, ..DeliveryExtras::default() }.boxed();
         Ok(Delivery { message, extras, stream, qos, retain, is_mapped })
     }

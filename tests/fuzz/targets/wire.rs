@@ -35,7 +35,7 @@ pub(super) fn run(data: &[u8]) -> EventPairCoverage {
 
 fn message(bytes: &Bytes, outcome: &mut EventPairCoverage) -> Result<(), WireError> {
     let mut rest = bytes.clone();
-    let message = Message::decode(&mut rest, EPOCH)?;
+    let message = Message::decode_verbatim(&mut rest, EPOCH)?;
     note(&message, outcome);
     assert_eq!(message.encoded_len(), bytes.len() - rest.len());
     check_form(bytes, &rest, |out| message.encode(EPOCH, out));

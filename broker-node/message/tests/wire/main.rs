@@ -150,7 +150,7 @@ fn no_payload_is_copied() {
 fn each_invalid_encoding_returns_its_error() {
     let table: &[(&[u8], WireError)] = &[
         (b"\x02", WireError::Version(2)),
-        (b"\x01\x10", WireError::Flags),
+        (b"\x01\x20", WireError::Flags),
         (b"\x01\x03", WireError::Field(Fault::Qos)),
         (b"\x01\x08\0\0\0\0\0\0\0\0\x80\0", WireError::Number),
         (b"\x01\x08\0\0\0\0\0\0\0\0\xff\xff\xff\xff\x1f", WireError::Number),

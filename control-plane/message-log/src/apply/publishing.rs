@@ -167,7 +167,7 @@ fn member_rejects(
 
 /// Decodes a message without copying it. Returns `None` if it is invalid.
 pub(super) fn parse(message: &Bytes) -> Option<Message> {
-    Message::decode(&mut message.clone(), ClockEpoch(0)).ok()
+    Message::decode_verbatim(&mut message.clone(), ClockEpoch(0)).ok()
 }
 
 /// See [`LogCommand::PublishShared`](crate::LogCommand::PublishShared).
@@ -535,7 +535,7 @@ pub(super) fn recover_position(
     resent: Position,
     publish: &PublishCommand<'_>,
 ) -> Result<Position, ReadError> {
-    let parsed = Message::decode(&mut entry.slice_ref(publish.message), ClockEpoch(0));
+    let parsed = Message::decode_verbatim(&mut entry.slice_ref(publish.message), ClockEpoch(0));
     let Ok(parsed) = parsed else { return Ok(resent) };
     let key = keys::retained(publish.tenant, parsed.topic().as_bytes());
     let Some(bytes) = transaction.get(&key)? else { return Ok(resent) };

@@ -142,5 +142,5 @@ pub(super) fn confirm(
 }
 
 fn decode(will: &[u8]) -> Option<Message> {
-    Message::decode(&mut Bytes::copy_from_slice(will), ClockEpoch(0)).ok()
+    Message::decode_verbatim(&mut Bytes::copy_from_slice(will), ClockEpoch(0)).ok()
 }
