@@ -126,6 +126,8 @@ features! {
     JwtVariants = "jwt-variants",
     /// Bridges exchange messages with other MQTT brokers.
     Bridges = "bridges",
+    /// Messages can name their publisher, and presence events can omit addresses.
+    PublisherIdentity = "publisher-identity",
 }
 
 /// A release that has added features.

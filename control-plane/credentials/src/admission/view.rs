@@ -23,7 +23,7 @@ use crate::lineage::{HistoryGap, LineageChange, LineageId, TenantLineages};
 use crate::names::{DeviceName, NodeName, TenantName};
 use crate::policy::TenantPolicies;
 use crate::records::{AuthorityView, Drained, SealedTicketKeys};
-use crate::settings::Settings;
+use crate::settings::{Settings, Switch, events};
 use crate::state::{State, Status};
 
 /// The principals whose verdict may have changed. Their sessions must be reevaluated and their cached lookups
@@ -79,6 +79,8 @@ pub struct View {
     /// Credentials that expired before this time may be missing from `denied`.
     horizon: Millis,
     settings: Settings,
+    /// The values that are set, by [`Switch::scoped_key`].
+    switches: OrdMap<String, bool>,
     ticket_keys: Option<SealedTicketKeys>,
     peers: OrdMap<NodeId, Peer>,
     /// Keyed by broker node name.
@@ -160,6 +162,7 @@ impl View {
                 self.change_hierarchy(&ca.tenant, |all| all.add_intermediate(&ca.der))
             }
             Change::Horizon(time) => affects_no_principal(std::mem::replace(&mut self.horizon, *time)),
+            Change::Setting { key, value } if Switch::is_scoped_key(key) => self.change_switch(key, value),
             Change::Setting { key, value } => {
                 // Ignore a key or value that only a newer control plane supports.
                 let before = self.settings.clone();
@@ -177,10 +180,8 @@ impl View {
                 affects_no_principal(self.drained.insert(drained.name.clone(), drained.clone()))
             }
             Change::Undrained(name) => affects_no_principal(self.drained.remove(name)),
-            // A one-time request that changes no state.
-            Change::Rebalance(_) => None,
-            // The view holds no labels.
-            Change::Labels(_) => None,
+            // A rebalance is a one-time request, and the view holds no labels.
+            Change::Rebalance(_) | Change::Labels(_) => None,
             Change::Policy(tenant, policy) => {
                 self.change_policies(tenant, |policies| policies.set(policy.clone()))
             }
@@ -196,6 +197,13 @@ impl View {
                 self.change_policies(tenant, |policies| policies.detach(name, attachment))
             }
         }
+    }
+
+    fn change_switch(&mut self, key: &str, value: &str) -> Option<AffectedPrincipals> {
+        affects_no_principal(match value {
+            "" => self.switches.remove(key),
+            value => self.switches.insert(key.to_owned(), value == events::ON),
+        })
     }
 
     fn remove_tenant(&mut self, name: &TenantName) -> AffectedPrincipals {
@@ -340,6 +348,17 @@ impl View {
     /// changed since.
     pub fn shares_policies(&self, other: &View) -> bool {
         self.policies.ptr_eq(&other.policies)
+    }
+
+    /// Like [`View::shares_policies`], for the switches.
+    pub fn shares_switches(&self, other: &View) -> bool {
+        self.switches.ptr_eq(&other.switches)
+    }
+
+    /// The effective value of a switch in a tenant.
+    pub fn is_on(&self, switch: Switch, tenant: &TenantName) -> bool {
+        let own = self.switches.get(&switch.scoped_key(Some(tenant)));
+        own.or_else(|| self.switches.get(switch.key())).copied().unwrap_or(switch.is_on_by_default())
     }
 
     /// The effective settings.

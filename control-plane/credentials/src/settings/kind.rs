@@ -1,7 +1,7 @@
 //! The types of setting values, from which the console derives its controls.
 
 use super::values::{self, KeywordSetting};
-use super::{definitions, events, quota};
+use super::{Switch, definitions, events, quota};
 
 /// The form of a setting's values.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl ValueKind {
     pub fn of(key: &str) -> ValueKind {
         match definitions().iter().find(|definition| definition.key == key) {
             Some(definition) => (definition.kind)(),
-            None if key == events::KEY => {
+            None if key == events::KEY || Switch::find(key).is_some() => {
                 ValueKind::Keywords([events::OFF, events::ON].map(str::to_owned).into())
             }
             None => quota::definition(key).map_or(ValueKind::Text, quota::QuotaDefinition::kind),

@@ -5,6 +5,7 @@ pub mod duration;
 pub mod events;
 mod kind;
 pub mod quota;
+mod switch;
 mod values;
 
 use std::fmt;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use crate::features::Feature;
 use crate::outcome::Refusal;
 pub use kind::ValueKind;
+pub use switch::Switch;
 pub use values::format_duration;
 use values::{boolean, keywords, range};
 
@@ -314,12 +316,12 @@ pub fn definitions() -> &'static [SettingDefinition] {
 
 /// Whether a tenant can have its own value of a setting.
 pub fn is_per_tenant(key: &str) -> bool {
-    key == events::KEY || quota::definition(key).is_some_and(quota::QuotaDefinition::is_per_tenant)
+    is_chosen_by_tenant(key) || quota::definition(key).is_some_and(quota::QuotaDefinition::is_per_tenant)
 }
 
 /// Whether a tenant's own administrators may change its value. They cannot change its limits.
 pub fn is_chosen_by_tenant(key: &str) -> bool {
-    [events::KEY, quota::OVERFLOW].contains(&key)
+    [events::KEY, quota::OVERFLOW].contains(&key) || Switch::find(key).is_some()
 }
 
 /// The feature that a setting needs; `None` if every release supports it or the key is unknown.

@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::settings::events::KEY;
-use revoq_credentials::settings::quota;
+use revoq_credentials::settings::{Switch, quota};
 use revoq_credentials::{Fingerprint, NodeKind, NodeName, TenantName};
 
 /// A node to add. `apply` assigns its id.
@@ -57,5 +57,25 @@ pub struct EventSettingChange {
 impl EventSettingChange {
     pub(crate) fn subject(&self) -> String {
         quota::subject(self.tenant.as_ref(), KEY)
+    }
+}
+
+/// A change of a switch.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[expect(missing_docs, reason = "as in `EventSettingChange`")]
+pub struct SwitchChange {
+    #[n(0)]
+    pub switch: Switch,
+    #[n(1)]
+    pub tenant: Option<TenantName>,
+    #[n(2)]
+    pub value: Option<String>,
+    #[n(3)]
+    pub before: Option<String>,
+}
+
+impl SwitchChange {
+    pub(crate) fn subject(&self) -> String {
+        quota::subject(self.tenant.as_ref(), self.switch.key())
     }
 }

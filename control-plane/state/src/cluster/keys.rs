@@ -8,6 +8,7 @@
 //! | `sh` | revision, key | the value of `lease` or `stale_grace` that the revision replaced |
 //! | `so` | key | the value of a [`ControlSetting`](revoq_credentials::settings::control::ControlSetting) |
 //! | `sv` | tenant (empty: the cluster) | the `events` setting |
+//! | `sw` | scoped key | that key, and the value of a [`Switch`](revoq_credentials::settings::Switch) |
 //! | `qu` | tenant (empty: the cluster) | [`QuotaSettings`](revoq_credentials::settings::quota::QuotaSettings) |
 //! | `fe` | feature | the revision since which the feature is in use |
 //! | `no` | node | [`Node`](revoq_credentials::Node) |
@@ -64,6 +65,12 @@ pub(crate) const EVENT_SETTINGS: [u8; 2] = *b"sv";
 
 pub(crate) fn event_setting(tenant: Option<&TenantName>) -> Vec<u8> {
     RowKeyBuilder::of(&EVENT_SETTINGS).text(tenant.map_or("", TenantName::as_str)).end()
+}
+
+pub(crate) const SWITCHES: [u8; 2] = *b"sw";
+
+pub(crate) fn switch(scoped_key: &str) -> Vec<u8> {
+    RowKeyBuilder::of(&SWITCHES).text(scoped_key).end()
 }
 
 pub(crate) const QUOTAS: [u8; 2] = *b"qu";

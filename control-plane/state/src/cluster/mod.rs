@@ -14,7 +14,7 @@ mod rows;
 mod sign_in;
 pub mod time;
 
-pub use command::{ControlSettingChange, EventSettingChange, NewNode};
+pub use command::{ControlSettingChange, EventSettingChange, NewNode, SwitchChange};
 pub use idempotency::IdempotentRequest;
 pub use kept_fence::{FenceEnd, KeptFence, KeptFenceNode, StoredFenceRange};
 pub use restored::{RecalledCertificate, ReplayProgress, RestoreState, RestoredArchive};

@@ -240,6 +240,7 @@ declare! {
         "setting.set", change.subject(), [control::definition(&change.key).map(|of| of.feature)], Itself;
     // Fence events need the stored fences of `Access`.
     Self::SetEvents(change) => "setting.set", change.subject(), [Events, Access], Itself;
+    Self::SetSwitch(change) => "setting.set", change.subject(), [PublisherIdentity], Itself;
     Self::UseFeature { name } =>
         "feature.use", format!("feature {name}"), [Feature::ALL.into_iter().find(|of| of.name() == name)], Never;
     Self::RotateTicketKeys { .. } => "ticket-keys.rotate", "ticket keys", [], Never;

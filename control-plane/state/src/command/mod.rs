@@ -5,7 +5,7 @@ pub(crate) mod declarations;
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::settings::{MESSAGE_ACCESS, control, events, quota};
+use revoq_credentials::settings::{MESSAGE_ACCESS, Switch, control, events, quota};
 use revoq_credentials::{
     Administrator, AdministratorName, Attachment, Authority, AuthorityName, CertificateId, CrlSourceName,
     DeviceName, Feature, Fingerprint, FirstUse, JwtIssuerName, LabelKey, Labels, MessageAccess, Millis, Node,
@@ -22,7 +22,7 @@ use crate::cluster::epoch::RecoveryStep;
 use crate::cluster::key_rotation::KeyRotationStep;
 use crate::cluster::{
     Cluster, ControlSettingChange, EventSettingChange, IdempotentRequest, JoinToken, KeptFence, NewNode,
-    RecalledCertificate, ReplayProgress, Seat, SignInStep,
+    RecalledCertificate, ReplayProgress, Seat, SignInStep, SwitchChange,
 };
 use crate::logins::{JwtStep, NewPassword, NewToken};
 use crate::revocation::NewCrlEdition;
@@ -585,6 +585,9 @@ pub enum Operation {
     /// Changes the `events` setting.
     #[n(210)]
     SetEvents(#[n(0)] EventSettingChange),
+    /// Changes a [`Switch`].
+    #[n(211)]
+    SetSwitch(#[n(0)] SwitchChange),
     /// Marks a feature as in use and does nothing else. Needed for features that no other command in this log
     /// requires.
     #[n(46)]
@@ -720,6 +723,9 @@ impl Operation {
         }
         if key == events::KEY {
             return Operation::SetEvents(EventSettingChange { tenant: None, value, before });
+        }
+        if let Some(switch) = Switch::find(&key) {
+            return Operation::SetSwitch(SwitchChange { switch, tenant: None, value, before });
         }
         if control::definition(&key).is_some() {
             return Operation::SetControlSetting(ControlSettingChange { key, value, before });

@@ -21,7 +21,8 @@ pub enum SettingCommand {
     },
     /// Change a setting
     ///
-    /// With --tenant, `events` or a `quota_` setting changes for that tenant only.
+    /// With --tenant, `events`, `presence_address`, `publisher_identity` or a `quota_` setting changes for that
+    /// tenant only.
     Set(SetSettingArgs),
 }
 

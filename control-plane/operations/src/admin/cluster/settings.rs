@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::settings::{
-    SettingError, control, definitions, events, is_chosen_by_tenant, is_per_tenant, quota,
+    SettingError, Switch, control, definitions, events, is_chosen_by_tenant, is_per_tenant, quota,
 };
 use revoq_credentials::{Change, ClientCertificateMode, Refusal, SessionStorageMode, Settings, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
-use revoq_state::cluster::EventSettingChange;
+use revoq_state::cluster::{EventSettingChange, SwitchChange};
 use revoq_state::{AppliedCommand, Operation, query};
 
 use super::{control_settings, warnings};
@@ -43,7 +43,10 @@ fn newly_rejected_sessions(current: &Settings, proposed: &Settings) -> Option<Se
 /// only those that every release supports.
 fn with_all_valid_values(error: Error, key: &str, value: Option<&str>) -> Error {
     let quotas = quota::DEFINITIONS.iter().map(|definition| definition.key).chain([events::KEY]);
-    let keys: Vec<_> = quotas.chain(control::DEFINITIONS.iter().map(|definition| definition.key)).collect();
+    let keys: Vec<_> = quotas
+        .chain(Switch::ALL.map(Switch::key))
+        .chain(control::DEFINITIONS.iter().map(|definition| definition.key))
+        .collect();
     match (error, Settings::default().set(key, value)) {
         (Error::Refused(Refusal::Invalid { .. }), Err(mut invalid)) if !keys.contains(&key) => {
             if Settings::default().show(key).is_none() {
@@ -70,6 +73,10 @@ fn change_of<'a>(
     if key == events::KEY {
         let change = EventSettingChange { tenant: Some(tenant.clone()), value, before };
         return (AccessTarget::Tenant(tenant), Operation::SetEvents(change));
+    }
+    if let Some(switch) = Switch::find(key) {
+        let change = SwitchChange { switch, tenant: Some(tenant.clone()), value, before };
+        return (AccessTarget::Tenant(tenant), Operation::SetSwitch(change));
     }
     // A tenant chooses its overflow policy, but not its limits.
     let reach = if is_chosen_by_tenant(key) {
@@ -104,6 +111,15 @@ impl AdminOperations {
         }
         let has_events = query::events_since(&reader, permit.tenant())?.is_some();
         add(events::KEY, events::show(has_events).to_owned(), events::OFF, events::DESCRIPTION);
+        for switch in Switch::ALL {
+            let value = events::show(query::is_switch_on(&reader, switch, permit.tenant())?);
+            add(
+                switch.key(),
+                value.to_owned(),
+                events::show(switch.is_on_by_default()),
+                switch.description(),
+            );
+        }
         // These describe the cluster's infrastructure, which a tenant must not see.
         for definition in control::DEFINITIONS.iter().filter(|_| caller.bound_to().is_none()) {
             let value = query::control_setting(&reader, definition)?;
@@ -136,7 +152,9 @@ impl AdminOperations {
         drop(reader);
         let mut proposed = current.clone();
         for change in event.iter().flat_map(|event| &event.changes) {
-            if let Change::Setting { key, value } = change {
+            if let Change::Setting { key, value } = change
+                && !Switch::is_scoped_key(key)
+            {
                 proposed.set(key, Some(value)).map_err(|error| Error::corrupt("a setting", error))?;
             }
         }

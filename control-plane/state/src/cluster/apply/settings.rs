@@ -1,7 +1,7 @@
 //! Settings and ticket keys.
 
 use revoq_credentials::settings::quota::{self, QuotaSettings};
-use revoq_credentials::settings::{MESSAGE_ACCESS, SettingError, control, definitions, events};
+use revoq_credentials::settings::{MESSAGE_ACCESS, SettingError, Switch, control, definitions, events};
 use revoq_credentials::{
     Change, Feature, Fingerprint, MessageAccess, Refusal, SealedTicketKeys, SessionStorageMode, TenantName,
 };
@@ -9,7 +9,7 @@ use revoq_credentials::{
 use super::{key_rotation, node_fences};
 use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length};
-use crate::cluster::command::{ControlSettingChange, EventSettingChange};
+use crate::cluster::command::{ControlSettingChange, EventSettingChange, SwitchChange};
 use crate::cluster::epoch::ReplacedSetting;
 use crate::cluster::rows::EventSettingRow;
 use crate::error::Error;
@@ -168,6 +168,61 @@ pub(crate) fn set_events(
     let after = events::show(query::events_since(transaction, tenant)?.is_some());
     transaction.audit(subject).before(before.to_owned()).after(after.to_owned());
     Ok(OperationResult::one_if(before != after))
+}
+
+/// Changes a switch of a tenant or of the cluster.
+pub(crate) fn set_switch(
+    transaction: &mut CommandTransaction<'_>,
+    change: &SwitchChange,
+) -> Result<OperationResult, Error> {
+    let (tenant, value, subject) = (change.tenant.as_ref(), change.value.as_deref(), change.subject());
+    check_length("setting", value.map_or(0, str::len), SETTING_BYTES_MAX)?;
+    if let Some(tenant) = tenant {
+        query::expect_found(query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
+    }
+    if let Some(other) = value.filter(|value| ![events::ON, events::OFF].contains(value)) {
+        return Err(Refusal::invalid(&subject, other, "give on or off").into());
+    }
+    let before = events::show(query::is_switch_on(transaction, change.switch, tenant)?);
+    if change.before.as_ref().is_some_and(|expected| expected != before) {
+        return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
+    }
+    let changed = write_switch(transaction, change.switch.scoped_key(tenant), value)?;
+    let after = events::show(query::is_switch_on(transaction, change.switch, tenant)?);
+    transaction.audit(subject).before(before.to_owned()).after(after.to_owned());
+    Ok(OperationResult::one_if(changed))
+}
+
+/// Removes the `events` setting and the switches of a deleted tenant.
+pub(crate) fn remove_all_of_tenant(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+) -> Result<(), Error> {
+    if transaction.uses(Feature::Events)? {
+        transaction.delete(keys::event_setting(Some(tenant)));
+    }
+    for switch in Switch::ALL {
+        write_switch(transaction, switch.scoped_key(Some(tenant)), None)?;
+    }
+    Ok(())
+}
+
+/// Returns `false`, and writes nothing, if the stored value is the same.
+fn write_switch(
+    transaction: &mut CommandTransaction<'_>,
+    key: String,
+    value: Option<&str>,
+) -> Result<bool, Error> {
+    let stored: Option<(String, String)> = query::row(transaction, &keys::switch(&key))?;
+    if stored.map(|(_, stored)| stored).as_deref() == value {
+        return Ok(false);
+    }
+    match value {
+        Some(value) => transaction.put(keys::switch(&key), &(key.as_str(), value)),
+        None => transaction.delete(keys::switch(&key)),
+    }
+    transaction.changes.push(Change::Setting { key, value: value.unwrap_or_default().to_owned() });
+    Ok(true)
 }
 
 fn is_default_unset(key: &str) -> bool {

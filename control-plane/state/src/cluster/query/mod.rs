@@ -30,7 +30,8 @@ pub use nodes::{
 };
 pub use sealing_keys::{sealing_keys, values_to_reseal};
 pub use settings::{
-    control_setting, event_settings, events_since, quota_settings, setting, settings, tenant_quota_settings,
+    control_setting, event_settings, events_since, is_switch_on, quota_settings, setting, settings,
+    tenant_quota_settings,
 };
 pub use snapshot::{SnapshotCursor, snapshot};
 

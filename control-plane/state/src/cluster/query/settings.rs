@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use revoq_credentials::settings::Switch;
 use revoq_credentials::settings::control::ControlSetting;
 use revoq_credentials::settings::events::EventSettings;
 use revoq_credentials::settings::quota::QuotaSettings;
@@ -52,6 +53,19 @@ pub fn event_settings(reader: &dyn Reader) -> Result<EventSettings, ReadError> {
     let all: Vec<EventSettingRow> = rows(reader, keys::table(keys::EVENT_SETTINGS), usize::MAX)?;
     let name = |tenant: Option<TenantName>| tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
     Ok(all.into_iter().map(|row| (name(row.tenant), row.since)).collect())
+}
+
+/// The effective value of a switch for a tenant, or for the cluster.
+pub fn is_switch_on(
+    reader: &dyn Reader,
+    switch: Switch,
+    tenant: Option<&TenantName>,
+) -> Result<bool, ReadError> {
+    match row::<(String, String)>(reader, &keys::switch(&switch.scoped_key(tenant)))? {
+        Some((_, value)) => Ok(value == settings::events::ON),
+        None if tenant.is_some() => is_switch_on(reader, switch, None),
+        None => Ok(switch.is_on_by_default()),
+    }
 }
 
 /// Returns the values that are set for a tenant, or for the cluster.

@@ -29,6 +29,7 @@ enum SnapshotTable {
     Policies,
     Attachments,
     TopicMaps,
+    Switches,
 }
 
 impl SnapshotCursor {
@@ -51,6 +52,7 @@ impl SnapshotTable {
             SnapshotTable::Policies => keys::POLICIES,
             SnapshotTable::Attachments => keys::ATTACHMENTS,
             SnapshotTable::TopicMaps => keys::TOPIC_MAPS,
+            SnapshotTable::Switches => keys::SWITCHES,
         }
     }
 
@@ -66,7 +68,8 @@ impl SnapshotTable {
             SnapshotTable::Lineages => Some(SnapshotTable::Policies),
             SnapshotTable::Policies => Some(SnapshotTable::Attachments),
             SnapshotTable::Attachments => Some(SnapshotTable::TopicMaps),
-            SnapshotTable::TopicMaps => None,
+            SnapshotTable::TopicMaps => Some(SnapshotTable::Switches),
+            SnapshotTable::Switches => None,
         }
     }
 
@@ -90,6 +93,10 @@ impl SnapshotTable {
             SnapshotTable::Policies => Some(Change::Policy(keys::tenant_of(key)?, decode_row(key, bytes)?)),
             SnapshotTable::TopicMaps => {
                 Some(Change::TopicMap(keys::tenant_of(key)?, decode_row(key, bytes)?))
+            }
+            SnapshotTable::Switches => {
+                let (key, value) = decode_row(key, bytes)?;
+                Some(Change::Setting { key, value })
             }
             SnapshotTable::Attachments => {
                 let (attachment, policy) = decode_row(key, bytes)?;

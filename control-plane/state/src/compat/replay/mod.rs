@@ -13,7 +13,7 @@ use revoq_rows::{ReadError, Reader};
 
 use crate::authorities::SubordinateOperation;
 use crate::certificates::ExpiryCommand;
-use crate::cluster::{ControlSettingChange, EventSettingChange};
+use crate::cluster::{ControlSettingChange, EventSettingChange, SwitchChange};
 use crate::command::Operation;
 use crate::command::declarations::Replay;
 use crate::{limits, query};
@@ -152,6 +152,7 @@ fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {
             Operation::SetQuota { tenant, key, value, before: None }
         }
         Operation::WithholdPayloads { .. } => Operation::WithholdPayloads { before: None },
+        Operation::SetSwitch(change) => Operation::SetSwitch(SwitchChange { before: None, ..change }),
         Operation::SetEvents(change) => Operation::SetEvents(EventSettingChange { before: None, ..change }),
         Operation::SetControlSetting(change) => {
             Operation::SetControlSetting(ControlSettingChange { before: None, ..change })

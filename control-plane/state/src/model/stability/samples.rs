@@ -125,6 +125,7 @@ fn configuration() -> Vec<Operation> {
     vec![
         set("message_access", "withhold"),
         set("events", "on"),
+        set("publisher_identity", "on"),
         set("revocation_url", "http://pki.example"),
         set("quota_sessions", "7"),
         Operation::set_setting("client_certificate".into(), None, Some("optional".into())),

@@ -15,6 +15,7 @@ use crate::apply::{OperationResult, check_length};
 use crate::authorities::apply::subordinates;
 use crate::certificates::apply::lost_certificates::pending;
 use crate::certificates::apply::{ancestry, enrolment_tokens};
+use crate::cluster::apply::settings;
 use crate::compat::apply::format_2_links;
 use crate::compat::format_3;
 use crate::error::Error;
@@ -155,9 +156,7 @@ fn change_tenant(
             return Err(Refusal::precondition(subject, problem, "delete those first").into());
         }
         transaction.count(|counts| counts.tenants -= 1)?;
-        if transaction.uses(Feature::Events)? {
-            transaction.delete(keys::event_setting(Some(&name)));
-        }
+        settings::remove_all_of_tenant(transaction, &name)?;
         policies::apply::remove_all_of_tenant(transaction, &name)?;
         jwt::remove_all_of_tenant(transaction, &name)?;
         crls::remove_all_of_tenant(transaction, &name)?;
