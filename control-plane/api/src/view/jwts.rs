@@ -38,6 +38,8 @@ pub struct JwtIssuer {
     pub create_devices: bool,
     /// The URL from which the keys are fetched.
     pub jwks_url: Option<String>,
+    /// Whether fetches carry an `Authorization` header.
+    pub has_authorization: bool,
     /// The time between fetches.
     pub interval_ms: Option<u64>,
     /// The keys in force.
@@ -55,6 +57,7 @@ impl From<v1::JwtIssuerDescription> for JwtIssuer {
         JwtIssuer {
             audience_claim: wire.audience_claim,
             device_format: wire.device_format,
+            has_authorization: wire.has_authorization,
             ..JwtIssuer::from(wire.issuer.unwrap_or_default())
         }
     }
@@ -69,6 +72,7 @@ impl From<v1::JwtIssuer> for JwtIssuer {
             revision;
             audience_claim: variant.audience_claim,
             device_format: variant.device_format.to_string(),
+            has_authorization: false,
             state: state(wire.state),
             error: non_empty(wire.error),
             jwks_url: non_empty(wire.jwks_url),
@@ -86,7 +90,7 @@ impl Tabular for JwtIssuer {
         let status = if self.problems.is_empty() { "current".to_owned() } else { self.problems.join(",") };
         fields!(self: name, tenant, state, "status" => status, [error], issuer, audience_claim,
             "audiences" => self.audiences.join(", "), "algorithms" => self.algorithms.join(", "),
-            device_claim, device_format, create_devices, [jwks_url],
+            device_claim, device_format, create_devices, [jwks_url], has_authorization,
             "interval" => self.interval_ms.map(time_span).unwrap_or_default(), "keys" => self.keys.len(),
             "removed_keys" => self.removed_keys.len(), keys_changed, revision)
     }

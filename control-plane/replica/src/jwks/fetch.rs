@@ -16,7 +16,7 @@ use super::JwksFetcher;
 use crate::cluster::ACTOR;
 use crate::counts::LimitKind;
 use crate::error::Error;
-use crate::outbound::{HttpClient, HttpError};
+use crate::outbound::{Authorization, HttpClient, HttpError};
 
 const JWKS_BYTES_MAX: usize = 256 * 1_024;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +37,9 @@ impl JwksFetcher {
         let no_url =
             || Error::Precondition("the JWT issuer has no JWKS URL; replace its keys instead".to_owned());
         let (url, counts) = (config.jwks_url.as_ref().ok_or_else(no_url)?, &self.cluster.state.counts);
-        let body = self.http_client(config).await?.get(url).await;
+        let header = Authorization::open(self.cluster.seal.as_ref(), config.sealed_authorization.as_deref())
+            .map_err(Error::Precondition)?;
+        let body = self.http_client(config).await?.get_authorized(url, header).await;
         counts.limit(LimitKind::JwksBytes, usize::from(matches!(body, Err(HttpError::TooLarge(_)))));
         let set = match body {
             Ok(body) => parse_published(&body, config.is_spiffe()).map_err(|error| error.to_string()),

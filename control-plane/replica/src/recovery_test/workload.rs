@@ -76,6 +76,7 @@ fn jwt_steps() -> Vec<Operation> {
         refresh_ms: None,
         ca_certificates: None,
         variant: None,
+        sealed_authorization: None,
     };
     let steps = [
         JwtStep::Create { config: config("a"), keys: vec![key(1)] },

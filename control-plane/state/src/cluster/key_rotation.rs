@@ -138,10 +138,10 @@ pub enum SealedTable {
     /// The client secret for single sign-on. Its tenant and name have no meaning.
     #[n(460)]
     SsoProvider,
-    /// The HMAC secrets of JWT issuers.
+    /// The HMAC secrets and headers of JWT issuers.
     #[n(230)]
     JwtIssuers,
-    /// The secrets of webhooks, whose names follow the same rule as those of authorities.
+    /// The secrets and headers of webhooks, whose names follow the same rule as those of authorities.
     #[n(220)]
     Webhooks,
     /// The passwords and private keys of bridges, which are named likewise.

@@ -141,7 +141,11 @@ declare! {
         ));
     Self::AddToken { token } => "token.add", token, [Login, token.device.feature()], Never;
     Self::Jwt { tenant, issuer, step } =>
-        step.action(), step.subject(tenant, issuer), [Jwt, step.has_variant().then_some(JwtVariants), DurableRevocation],
+        step.action(), step.subject(tenant, issuer),
+        [
+            Jwt, step.has_variant().then_some(JwtVariants), step.has_authorization().then_some(OutboundAuthorization),
+            DurableRevocation
+        ],
         As(step.for_replay().on(tenant, issuer));
 
     // Revocation

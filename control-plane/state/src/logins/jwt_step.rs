@@ -131,6 +131,11 @@ impl JwtStep {
         {
             keys.iter_mut().filter_map(JwtKey::sealed_mut).for_each(Vec::clear);
         }
+        if let JwtStep::Create { config, .. } | JwtStep::Update { config, .. } = &mut step
+            && let Some(sealed) = &mut config.sealed_authorization
+        {
+            sealed.clear();
+        }
         step
     }
 
@@ -143,7 +148,15 @@ impl JwtStep {
         matches!(self, JwtStep::Create { config, .. } | JwtStep::Update { config, .. } if config.variant.is_some())
     }
 
+    pub(crate) fn has_authorization(&self) -> bool {
+        let (JwtStep::Create { config, .. } | JwtStep::Update { config, .. }) = self else { return false };
+        config.sealed_authorization.is_some()
+    }
+
     pub(crate) fn has_secret(&self) -> bool {
+        if self.has_authorization() {
+            return true;
+        }
         let (JwtStep::Create { keys, .. } | JwtStep::Update { keys: Some(keys), .. }) = self else {
             return false;
         };

@@ -49,6 +49,9 @@ pub(super) struct JwtIssuerOptions {
     interval: Option<Ttl>,
     /// Further CA certificates in PEM that are trusted for `jwks_url`. An empty string removes them.
     jwks_ca: Option<String>,
+    /// The `Authorization` header for `jwks_url`, such as `Bearer TOKEN`. An empty string removes it. If the issuer
+    /// has one, a URL with another scheme, host or port needs this field.
+    authorization: Option<String>,
     /// The text of key files: a JWKS, a JWK, or PEM. With `secrets`, they replace all keys and the URL.
     #[serde(default)]
     keys: Vec<String>,
@@ -85,6 +88,7 @@ pub(super) async fn put_jwt_issuer(
         issuer: Some(issuer),
         audience_claim: options.audience_claim,
         device_format: options.device_format,
+        authorization: options.authorization,
     };
     Ok(Json(JwtChange::new(dry_run, api.set_jwt_issuer(caller, message).await?)))
 }

@@ -39,6 +39,9 @@ pub struct JwtIssuerConfig {
     /// `None` stands for the default, which needs no feature.
     #[n(8)]
     pub variant: Option<JwtVariant>,
+    /// The `Authorization` header for `jwks_url`, sealed with the key-encryption key. Empty in an audit record.
+    #[n(9)]
+    pub sealed_authorization: Option<minicbor::bytes::ByteVec>,
 }
 
 impl JwtIssuerConfig {
@@ -87,6 +90,14 @@ pub struct JwtIssuer {
 }
 
 impl JwtIssuer {
+    /// The values that the key-encryption key seals: HMAC secrets, and the `Authorization` header.
+    pub fn sealed_mut(&mut self) -> impl Iterator<Item = &mut Vec<u8>> {
+        self.keys
+            .iter_mut()
+            .filter_map(JwtKey::sealed_mut)
+            .chain(self.config.sealed_authorization.as_deref_mut())
+    }
+
     /// The fingerprint that all sessions of this issuer carry.
     pub fn fingerprint(&self) -> Fingerprint {
         fingerprint("issuer", (&self.tenant, &self.name, self.number))

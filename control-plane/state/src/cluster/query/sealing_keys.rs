@@ -2,7 +2,6 @@
 
 use minicbor::Decode;
 use revoq_credentials::Authority;
-use revoq_credentials::login::jwt::JwtKeyMaterial;
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use crate::authorities::AuthorityRequest;
@@ -54,19 +53,13 @@ pub fn values_to_reseal(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadErr
 
 fn outdated_jwt_secrets(reader: &dyn Reader) -> Result<Vec<SealedValue>, ReadError> {
     let (current, mut values) = (sealing_keys(reader)?.current, Vec::new());
-    for issuer in jwt::all_issuers(reader)? {
-        for key in issuer.keys {
-            if let JwtKeyMaterial::Secret { sealed, .. } = key.material
-                && SealingKeyId::of(&sealed) != current
-            {
-                let name = issuer.name.as_str().parse().expect("issuers are named like authorities");
-                values.push(SealedValue {
-                    table: SealedTable::JwtIssuers,
-                    tenant: issuer.tenant.clone(),
-                    name,
-                    sealed,
-                });
-            }
+    for mut issuer in jwt::all_issuers(reader)? {
+        let (tenant, name) = (issuer.tenant.clone(), issuer.name.clone());
+        for sealed in
+            issuer.sealed_mut().map(std::mem::take).filter(|sealed| SealingKeyId::of(sealed) != current)
+        {
+            let name = name.as_str().parse().expect("issuers are named like authorities");
+            values.push(SealedValue { table: SealedTable::JwtIssuers, tenant: tenant.clone(), name, sealed });
         }
     }
     Ok(values)

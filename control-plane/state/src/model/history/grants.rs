@@ -190,6 +190,7 @@ impl History {
             refresh_ms: None,
             ca_certificates: None,
             variant: None,
+            sealed_authorization: None,
         };
         let keys = |first| (first..JWT_KEYS).map(|key| public_key((key, key))).collect();
         let key = self.random.below(JWT_KEYS);

@@ -118,6 +118,7 @@ impl ModelTestRun {
             refresh_ms: None,
             ca_certificates: None,
             variant: None,
+            sealed_authorization: None,
         };
         let step = match self.jwts.issuers.get_mut(&tenant) {
             Some(issuer) => {

@@ -34,6 +34,7 @@ fn config() -> JwtIssuerConfig {
         refresh_ms: None,
         ca_certificates: None,
         variant: None,
+        sealed_authorization: None,
     }
 }
 

@@ -34,3 +34,23 @@ fn reported_denials_outlast_a_key_fetch_and_a_reactivation_of_the_device() {
         assert!(evaluate(&survivor, &token).is_err(), "denial {number} was lifted");
     }
 }
+
+#[test]
+fn an_audit_replay_has_no_header_and_keeps_the_stored_one_only_for_its_origin() {
+    let set = |url: &str, header: u8| {
+        let (jwks_url, sealed_authorization) = (Some(url.to_owned()), Some(vec![header].into()));
+        configure(JwtIssuerConfig { jwks_url, sealed_authorization, ..config() })
+    };
+    for (url, expected) in
+        [("https://first.example/moved", Some(vec![7])), ("https://second.example/keys", None)]
+    {
+        let mut lost = migrated(plane());
+        run(&mut lost, set("https://first.example/keys", 7)).expect("changes");
+        let mut restored = crate::replay::restore(&crate::replay::copy(&lost));
+        run(&mut lost, set(url, 8)).expect("changes");
+        assert_eq!(crate::replay::replay(&mut restored, &lost), ["jwt-issuer default/idp"]);
+        let config = query::jwt::all_issuers(&restored.store).expect("reads").remove(0).config;
+        assert_eq!(config.jwks_url.as_deref(), Some(url));
+        assert_eq!(config.sealed_authorization.as_deref(), expected.as_ref());
+    }
+}

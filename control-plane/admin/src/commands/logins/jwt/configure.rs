@@ -12,6 +12,7 @@ use revoq_proto::{pem, v1};
 use super::change::IssuerChangeArgs;
 use crate::api::rpc;
 use crate::app::CommandContext;
+use crate::commands::authorization::AuthorizationArgs;
 use crate::error::Error;
 use crate::{files, parse};
 
@@ -48,6 +49,8 @@ pub struct ConfigureIssuerArgs {
     /// CA certificates to trust for the URL, besides those of the system; '' removes them
     #[arg(long, value_name = "FILE")]
     jwks_ca: Option<String>,
+    #[command(flatten)]
+    authorization: AuthorizationArgs,
     /// A JWKS, a JWK, a public key or a certificate. Repeatable; replaces all keys and the URL
     #[arg(long = "key", value_name = "FILE")]
     keys: Vec<PathBuf>,
@@ -92,6 +95,7 @@ pub(super) async fn run(
         issuer: None,
         audience_claim: arguments.audience_claim,
         device_format: arguments.device_format,
+        authorization: arguments.authorization.read()?,
     };
     let api = app.api()?;
     let send = async |dry_run| {

@@ -9,7 +9,9 @@ use revoq_pki::jwks::{self, KeyError, KeySet};
 use revoq_pki::{Keyring, Seal as _};
 use revoq_proto::{pem, v1};
 use revoq_replica::Error;
+use revoq_replica::outbound::Authorization;
 use revoq_state::logins::JwtStep;
+use revoq_state::origin;
 
 use crate::admin::authorities::crls::{url, within};
 use crate::admin::cluster::warnings::first_few;
@@ -51,6 +53,10 @@ impl AdminOperations {
         set_rules(&mut config, &request)?;
         set_variant(&mut config, &options)?;
         set_key_source(&mut config, &request)?;
+        let exposure = self.set_authorization(&mut config, stored, options.authorization.as_deref())?;
+        if request.dry_run && config.sealed_authorization.is_some() {
+            self.cluster.require_feature_for_change(Feature::OutboundAuthorization, true).await?;
+        }
         if request.dry_run && config.variant.is_some() {
             self.cluster.require_feature_for_change(Feature::JwtVariants, true).await?;
         }
@@ -78,7 +84,7 @@ impl AdminOperations {
             Some(step) => self.change_jwt_issuer(&target, step, request.dry_run).await?,
             None => self.unchanged_jwt_issuer(&target, request.dry_run).await?,
         };
-        response.warnings.extend(warnings);
+        response.warnings.extend(warnings.into_iter().chain(exposure));
         Ok(response)
     }
 
@@ -100,6 +106,32 @@ impl AdminOperations {
         Ok(response)
     }
 
+    /// Must precede the fetch, which would send a stored header to the new URL. Returns a warning.
+    fn set_authorization(
+        &self,
+        config: &mut JwtIssuerConfig,
+        stored: Option<&JwtIssuer>,
+        header: Option<&str>,
+    ) -> Result<Option<String>, Error> {
+        match (header, &config.jwks_url) {
+            (Some(""), _) | (None, None) => config.sealed_authorization = None,
+            (Some(_), None) => {
+                return Err(Error::invalid("jwks_url", "", "an Authorization header needs a JWKS URL"));
+            }
+            (Some(header), Some(url)) => {
+                config.sealed_authorization =
+                    Some(Authorization::seal(self.key_encryption_key.as_ref(), header)?.into());
+                return Ok(Authorization::plaintext_warning(url));
+            }
+            (None, Some(url)) if config.sealed_authorization.is_some() => {
+                let old = stored.and_then(|issuer| issuer.config.jwks_url.as_deref());
+                origin::check_same(old.unwrap_or_default(), url)?;
+            }
+            (None, Some(_)) => {}
+        }
+        Ok(None)
+    }
+
     /// Returns the keys that replace the stored ones. Rules can be changed while the provider is unreachable.
     async fn new_jwt_keys(
         &self,
@@ -113,7 +145,11 @@ impl AdminOperations {
         let old = stored.map(|issuer| (&issuer.config.jwks_url, &issuer.config.ca_certificates));
         let selects_other_keys = config.jwks_url.is_some()
             && stored.is_some_and(|issuer| issuer.config.is_spiffe() != config.is_spiffe());
-        if old == Some((&config.jwks_url, &config.ca_certificates)) && !selects_other_keys {
+        // A header can be removed even if the provider needs it.
+        let has_new_header = config.sealed_authorization.is_some()
+            && stored.is_some_and(|issuer| issuer.config.sealed_authorization != config.sealed_authorization);
+        if old == Some((&config.jwks_url, &config.ca_certificates)) && !selects_other_keys && !has_new_header
+        {
             return Ok(None);
         }
         if config.jwks_url.is_none() {
@@ -168,6 +204,7 @@ fn default_config() -> JwtIssuerConfig {
         refresh_ms: None,
         ca_certificates: None,
         variant: None,
+        sealed_authorization: None,
     }
 }
 

@@ -95,6 +95,7 @@ fn to_description(issuer: JwtIssuer) -> v1::JwtIssuerDescription {
     v1::JwtIssuerDescription {
         audience_claim: variant.audience_claim,
         device_format: variant.device_format.to_string(),
+        has_authorization: issuer.config.sealed_authorization.is_some(),
         issuer: Some(to_issuer(issuer)),
     }
 }

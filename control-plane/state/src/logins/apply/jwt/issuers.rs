@@ -1,5 +1,6 @@
 //! Changes JWT issuers, and denies the keys and rules that a change withdraws.
 
+use minicbor::bytes::ByteVec;
 use revoq_credentials::login::jwt::{JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtKeyMaterial};
 use revoq_credentials::{
     Change, Feature, Fingerprint, JwtIssuerName, Refusal, Revision, State, Status, TenantName, Transition,
@@ -13,10 +14,10 @@ use crate::cluster::apply::key_rotation;
 use crate::error::Error;
 use crate::limits::{
     CERTIFICATE_BYTES_MAX, COMMENT_BYTES_MAX, JWT_AUDIENCES_MAX, JWT_ISSUERS_PER_TENANT_MAX, JWT_KEYS_MAX,
-    JWT_REMOVED_KEYS_MAX, JWT_TEXT_BYTES_MAX,
+    JWT_REMOVED_KEYS_MAX, JWT_TEXT_BYTES_MAX, SEALED_BYTES_MAX,
 };
 use crate::revocation::apply::{denials, transitions};
-use crate::{keys, logins, query, tenants};
+use crate::{keys, logins, origin, query, tenants};
 
 pub(super) fn create(
     transaction: &mut CommandTransaction<'_>,
@@ -38,7 +39,7 @@ pub(super) fn create(
     let issuer = JwtIssuer {
         tenant: tenant.clone(),
         name: name.clone(),
-        config: config.clone(),
+        config: JwtIssuerConfig { sealed_authorization: None, ..config.clone() },
         keys: Vec::new(),
         removed_keys: Vec::new(),
         status: Status::ACTIVE,
@@ -68,6 +69,7 @@ pub(super) fn update(
         return Err(Refusal::exists("a JWT issuer for", &config.issuer, remedy).into());
     }
     let mut new = JwtIssuer { config: config.clone(), ..old.clone() };
+    new.config.sealed_authorization = usable_authorization(transaction, &old.config, config)?;
     inherit_removals(transaction, &mut new)?;
     if config.issuer != old.config.issuer && new.removed_keys.len() > old.removed_keys.len() {
         let (existing, remedy) = (new.removed_keys.len() as u64 - 1, "trust the new `iss` as another issuer");
@@ -90,7 +92,12 @@ pub(super) fn update(
             transaction.delete(keys::lost_denial(added));
         }
     }
-    let detail = format!("{}; {}", describe_config(config), describe_keys(&new));
+    let header_note = match &new.config.sealed_authorization {
+        header if *header == old.config.sealed_authorization => "",
+        Some(_) => "new Authorization header; ",
+        None => "no Authorization header; ",
+    };
+    let detail = format!("{header_note}{}; {}", describe_config(config), describe_keys(&new));
     replace(transaction, old, new)?;
     Ok(described(detail))
 }
@@ -274,6 +281,23 @@ fn usable_keys(
         usable.push(key.clone());
     }
     Ok(usable)
+}
+
+/// A header without its bytes refers to the stored one, which never follows the URL to another origin.
+fn usable_authorization(
+    transaction: &CommandTransaction<'_>,
+    old: &JwtIssuerConfig,
+    new: &JwtIssuerConfig,
+) -> Result<Option<ByteVec>, Error> {
+    let Some(sealed) = &new.sealed_authorization else { return Ok(None) };
+    if sealed.is_empty() || new.sealed_authorization == old.sealed_authorization {
+        let is_same_origin =
+            old.jwks_url.as_deref().map(origin::of) == new.jwks_url.as_deref().map(origin::of);
+        return Ok(old.sealed_authorization.clone().filter(|_| is_same_origin));
+    }
+    check_length("sealed header", sealed.len(), SEALED_BYTES_MAX)?;
+    key_rotation::check_sealed(transaction, sealed)?;
+    Ok(Some(sealed.clone()))
 }
 
 fn check_unchanged(issuer: &JwtIssuer, expected: Option<Revision>) -> Result<(), Refusal> {

@@ -4,7 +4,7 @@ pub(crate) mod identities;
 pub(crate) mod issuers;
 pub(crate) mod removal;
 
-use revoq_credentials::login::jwt::{JwtIssuer, JwtKey};
+use revoq_credentials::login::jwt::JwtIssuer;
 use revoq_credentials::{
     Denial, Feature, Fingerprint, JwtIssuerName, Refusal, RevocationReason, State, TenantName, Transition,
 };
@@ -122,9 +122,7 @@ pub(crate) fn reseal(
 ) -> Result<(), ReadError> {
     let key = keys::jwt_issuer(tenant, name);
     if let Some(mut issuer) = query::row::<JwtIssuer>(transaction, &key)? {
-        for sealed in
-            issuer.keys.iter_mut().filter_map(JwtKey::sealed_mut).filter(|sealed| sealed.as_slice() == old)
-        {
+        for sealed in issuer.sealed_mut().filter(|sealed| sealed.as_slice() == old) {
             *sealed = new.to_vec();
         }
         transaction.put(key, &issuer);
