@@ -13,6 +13,8 @@ use crate::error::Error;
 
 /// The number of values in one command, which is small enough not to delay a revocation.
 const RESEAL_BATCH: usize = 256;
+/// The size of the values in one command, which contains each of them twice.
+const RESEAL_BATCH_BYTES: usize = 256 * 1024;
 
 impl Cluster {
     /// Replaces the key-encryption key. If this is interrupted after the activation, the leader finishes it.
@@ -75,7 +77,8 @@ impl Cluster {
                     .await
                     .map(drop);
             }
-            for batch in values.chunks(RESEAL_BATCH) {
+            let largest = values.iter().map(|value| value.sealed.len()).fold(1, usize::max);
+            for batch in values.chunks((RESEAL_BATCH_BYTES / largest).clamp(1, RESEAL_BATCH)) {
                 self.propose_rotation_step(ACTOR, self.reseal(batch)?).await?;
             }
         }
@@ -86,13 +89,19 @@ impl Cluster {
             let plain = self.seal.open(&value.sealed).map_err(|error| match error {
                 revoq_pki::Error::Sealed if value.table == SealedTable::Webhooks => {
                     Error::Precondition(format!(
-                        "the secret of webhook {}/{} cannot be decrypted; replace that secret",
+                        "the secret or header of webhook {}/{} cannot be decrypted; replace both",
                         value.tenant, value.name
                     ))
                 }
                 revoq_pki::Error::Sealed if value.table == SealedTable::SsoProvider => Error::Precondition(
                     "the client secret cannot be decrypted; repeat `revoqctl sso configure`".to_owned(),
                 ),
+                revoq_pki::Error::Sealed if value.table == SealedTable::JwtIssuers => {
+                    Error::Precondition(format!(
+                        "a secret or header of JWT issuer {}/{} cannot be decrypted; replace it",
+                        value.tenant, value.name
+                    ))
+                }
                 revoq_pki::Error::Sealed => Error::Precondition(format!(
                     "the key of authority {}/{} cannot be decrypted; replace and delete that authority",
                     value.tenant, value.name
