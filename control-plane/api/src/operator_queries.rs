@@ -23,6 +23,8 @@ pub struct InspectedClients {
 pub struct Traffic {
     /// The sums over all nodes, newest first.
     pub samples: Vec<v1::TrafficSample>,
+    /// The messages that quotas evicted or rejected in each interval, newest first, without trailing zeros.
+    pub quota_drops: Vec<u64>,
     /// The broker nodes that did not respond.
     pub missing: Vec<String>,
 }
@@ -82,6 +84,9 @@ pub trait OperatorQueries {
 
     /// Returns the recent traffic.
     async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, ApiError>;
+
+    /// Returns the IDs of the broker nodes that have shed connections in the last 30 s.
+    async fn shedding_nodes(&self, caller: &AuthenticatedCaller) -> Result<Vec<u64>, ApiError>;
 
     /// Returns the newest audit entries, without routine ones such as sign-ins and key rotations.
     async fn notable_changes(

@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use revoq_consensus::{Applied, Machine};
-use revoq_message_log::{ChangeHistory, Effect};
+use revoq_message_log::{ChangeHistory, Effect, MessageLogEntry};
 use revoq_rows::{ReadError, Reader};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use super::drop_history::DropHistory;
 
 /// The applied index, and the effects of the newly applied entries that have any.
 #[derive(Debug)]
@@ -20,6 +22,7 @@ pub struct MessageLog {
     subscriber: Mutex<Option<UnboundedSender<AppliedEffects>>>,
     /// Followers keep it too, because broker nodes resume from it after an election.
     pub(super) history: Mutex<ChangeHistory>,
+    pub(super) drops: Mutex<DropHistory>,
 }
 
 impl MessageLog {
@@ -47,6 +50,13 @@ impl Machine for MessageLog {
         let revoq_message_log::AppliedEntry { writes, effects } =
             revoq_message_log::apply(reader, index, command)?;
         self.history.lock().record(index, command, &effects);
+        for effect in &effects {
+            if let Effect::Dropped { tenant, evicted, rejected } = effect
+                && let Ok(entry) = minicbor::decode::<MessageLogEntry<'_>>(command)
+            {
+                self.drops.lock().record(entry.time, tenant, evicted + rejected);
+            }
+        }
         let event = (!effects.is_empty()).then_some(effects);
         Ok(Applied { writes, change: None, response: Vec::new(), event })
     }
@@ -69,7 +79,7 @@ impl Machine for MessageLog {
 
 #[cfg(test)]
 mod tests {
-    use revoq_message_log::{CommandBatch, LogCommand, MessageLogEntry, Outcome, Process, TenantLimits};
+    use revoq_message_log::{CommandBatch, LogCommand, Outcome, Process, TenantLimits};
     use revoq_rows::MemoryStore;
     use tokio::sync::mpsc::error::TryRecvError;
 

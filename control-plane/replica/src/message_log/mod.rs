@@ -10,6 +10,7 @@
 //! message log never delays credential changes. However, a replica exits when a fault stops either group.
 
 mod calls;
+mod drop_history;
 mod hosting;
 mod leader;
 mod machine;
@@ -138,6 +139,11 @@ impl MessageLogHost {
         let mut hosting = self.hosting.subscribe();
         let runtime = self.hosted().map(|hosted| hosted.workers.handle().clone());
         (runtime, async move { hosting.changed().await.unwrap_or_default() })
+    }
+
+    /// The messages of one tenant or of all that quotas dropped in each recent traffic interval, newest first.
+    pub fn recent_drops(&self, now_ms: u64, tenant: Option<&str>) -> Vec<u64> {
+        self.hosted().map(|hosted| hosted.machine.drops.lock().samples(now_ms, tenant)).unwrap_or_default()
     }
 
     /// The group, whether or not it may serve.

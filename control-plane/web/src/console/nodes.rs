@@ -1,8 +1,8 @@
 //! Replicas and broker nodes.
 
-use maud::html;
+use maud::{Markup, html};
 use revoq_api::AdminAction;
-use revoq_api::view::{ClusterNodeView, ClusterStatusView};
+use revoq_api::view::{ArchiveStatus, ClusterNodeView, ClusterStatusView, time_span};
 use revoq_credentials::NodeKind;
 use revoq_proto::v1;
 
@@ -10,17 +10,20 @@ use super::badge::Tone;
 use super::layout::MenuItem;
 use super::response::HtmlResult;
 use super::signed_in::ConsoleSession;
-use super::{badge, parts};
+use super::{Problem, badge, parts};
 
 pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
-    let status = browser.api().show_cluster(browser.caller(), v1::ClusterStatusRequest {});
-    let status = ClusterStatusView::from(status.await?);
+    let (status, shedding) = status(&browser).await?;
     let of_kind = |kind: NodeKind| status.nodes.iter().filter(|node| node.kind == kind).collect::<Vec<_>>();
     let (brokers, replicas) = (of_kind(NodeKind::Broker), of_kind(NodeKind::Replica));
     let state = |node: &ClusterNodeView| {
         let (tone, drain) =
             if node.sessions == 0 { (Tone::Plain, "drained") } else { (Tone::Open, "draining") };
-        html! { (badge::state(&node.status)) @if node.drained.0.is_some() { " " (badge::word(tone, drain)) } }
+        html! {
+            (badge::state(&node.status))
+            @if node.drained.0.is_some() { " " (badge::word(tone, drain)) }
+            @if shedding.contains(&node.node) { " " (badge::word(Tone::Bad, "shedding load")) }
+        }
     };
     let serving = brokers.iter().map(|node| {
         let others = node.no_link_to.iter().map(|peer| peer.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -61,6 +64,35 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
             p { "To take a broker node out of service without a reconnect storm:" }
             (parts::command("revoqctl node drain NAME"))
         }
+        section #backup { h2 { "Continuous backup" } (backup(status.archive.as_ref())) }
     };
     browser.page(MenuItem::Nodes, "Nodes", content)
+}
+
+/// Returns the cluster's status with its archive, and the IDs of the broker nodes that shed load.
+pub(super) async fn status(browser: &ConsoleSession) -> Result<(ClusterStatusView, Vec<u64>), Problem> {
+    let (api, caller) = (browser.api(), browser.caller());
+    let (status, archive, shedding) = tokio::try_join!(
+        api.show_cluster(browser.caller(), v1::ClusterStatusRequest {}),
+        api.show_archive(browser.caller(), v1::ShowArchiveRequest {}),
+        api.shedding_nodes(&caller),
+    )?;
+    Ok((ClusterStatusView { archive: ArchiveStatus::new(archive), ..status.into() }, shedding))
+}
+
+fn backup(archive: Option<&ArchiveStatus>) -> Markup {
+    let Some(archive) = archive else {
+        let text = "The replicas write no archive. Set `archive` in their configuration, or run \
+                    `revoqctl cluster backup` regularly. Such backups are not shown here.";
+        return html! { p .empty { (parts::prose(text)) } };
+    };
+    html! {
+        @if let Some(error) = &archive.error { p .warning { "Archiving is failing: " (error) } }
+        (parts::facts(&[
+            ("Archive", parts::cell(&archive.location)),
+            ("Restorable revision", archive.revision.map_or_else(|| parts::cell("unknown"), parts::cell)),
+            ("Lag", parts::optional(archive.revision.map(|_| time_span(archive.lag_ms)))),
+            ("Base backup", parts::time(archive.base_time)),
+        ]))
+    }
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use axum::response::Response;
 use maud::{Markup, html};
 use revoq_api::AdminAction;
-use revoq_api::view::{AuditEntry, ClusterStatusView, NodeState, Refusal, plural};
+use revoq_api::view::{ArchiveStatus, AuditEntry, NodeState, Refusal, plural, time_span};
 use revoq_credentials::{Event, Millis, NodeKind};
 use revoq_proto::v1;
 
 use super::layout::MenuItem;
 use super::response::HtmlResult;
 use super::signed_in::ConsoleSession;
-use super::{Problem, audit, live, parts, traffic};
+use super::{Problem, audit, live, nodes, parts, traffic};
 
 /// The number of refusals fetched per broker node.
 const REFUSALS_FETCHED: u32 = 100;
@@ -90,8 +90,7 @@ async fn own_sessions(browser: &ConsoleSession) -> Result<Markup, Problem> {
 }
 
 async fn cluster(browser: &ConsoleSession) -> Result<Markup, Problem> {
-    let status = browser.api().show_cluster(browser.caller(), v1::ClusterStatusRequest {});
-    let status = ClusterStatusView::from(status.await?);
+    let (status, shedding) = nodes::status(browser).await?;
     let brokers = status.nodes.iter().filter(|node| node.kind == NodeKind::Broker);
     let serving = brokers.clone().filter(|node| node.status == NodeState::Fresh).count();
     let sessions = brokers.clone().map(|node| node.sessions).sum();
@@ -103,6 +102,8 @@ async fn cluster(browser: &ConsoleSession) -> Result<Markup, Problem> {
             (figure("/clients", sessions, "connected client"))
             (figure("/devices", status.devices, "device"))
             li { a href="/nodes" { strong { (serving) " of " (brokers.count()) } " broker nodes serving" } }
+            li { a href="/nodes" { strong .bad[!shedding.is_empty()] { (plural(shedding.len() as u64, "node")) } " shedding load" } }
+            li { a href="/nodes#backup" { (backup_lag(status.archive.as_ref())) } }
             (figure("/credentials", status.denied, "denied credential"))
             @if let Some(devices) = status.expiry.iter().find(|of| of.kind == "device") {
                 (figure("/expiring", devices.expiring, "expiring certificate"))
@@ -113,6 +114,14 @@ async fn cluster(browser: &ConsoleSession) -> Result<Markup, Problem> {
         }
         @if !running.is_empty() { (fences(&running)) }
     })
+}
+
+fn backup_lag(archive: Option<&ArchiveStatus>) -> Markup {
+    let Some(archive) = archive else { return html! { strong { "Off" } " continuous backup" } };
+    // Without a revision, a lag of 0 means that the leader has not reported.
+    let lag = archive.revision.map_or_else(|| "Unknown".to_owned(), |_| time_span(archive.lag_ms));
+    let is_failing = archive.error.is_some();
+    html! { strong .bad[is_failing] { (lag) } " backup lag" @if is_failing { ", failing" } }
 }
 
 fn figure(address: &str, count: u64, noun: &str) -> Markup {
@@ -158,5 +167,25 @@ fn causes(refusals: &[Refusal], now: Millis) -> Markup {
     match causes.is_empty() {
         true => parts::empty("No clients were refused recently.", ""),
         false => parts::table("Refused clients", ["Cause", "Clients", "Latest client", "When"], rows),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_that_is_absent_unknown_or_failing_does_not_look_current() {
+        for (location, revision, lag_ms, error, expected) in [
+            ("", 0, 0, "", ">Off<"),
+            ("/backup", 0, 0, "", ">Unknown<"),
+            ("/backup", 7, 90_000, "full", ">1m 30s</strong> backup lag, failing"),
+        ] {
+            let (location, error) = (location.to_owned(), error.to_owned());
+            let archive =
+                ArchiveStatus::new(v1::ArchiveStatus { location, revision, lag_ms, error, base_time_ms: 0 });
+            let shown = backup_lag(archive.as_ref()).into_string();
+            assert!(shown.contains(expected), "{shown}");
+        }
     }
 }

@@ -96,6 +96,16 @@ pub(super) fn cell(content: impl Render) -> Markup {
     html! { (content) }
 }
 
+/// Renders a value, or nothing if it is absent.
+pub(super) fn optional(content: Option<impl Render>) -> Markup {
+    content.map(cell).unwrap_or_default()
+}
+
+/// Renders a number with thousands separators.
+pub(super) fn number(count: u64) -> Markup {
+    cell(grouped(count))
+}
+
 /// Renders an empty state, with an optional command to run.
 pub(super) fn empty(text: &str, command: &str) -> Markup {
     html! { div .empty { p { (text) } @if !command.is_empty() { (self::command(command)) } } }
@@ -145,9 +155,10 @@ pub(super) fn device(tenant: &str, name: &str) -> Markup {
     html! { a href=(link::device(tenant, name)) { (name) } }
 }
 
-/// Renders a description list of names and values.
+/// Renders a description list of names and values, without those that are empty.
 pub(super) fn facts(facts: &[(&str, Markup)]) -> Markup {
-    html! { dl { @for (name, value) in facts { div { dt { (name) } dd { (value) } } } } }
+    let known = facts.iter().filter(|(_, value)| !value.0.is_empty());
+    html! { dl { @for (name, value) in known { div { dt { (name) } dd { (value) } } } } }
 }
 
 /// Renders the link to the next page of a list, if there is one.

@@ -10,29 +10,31 @@ use super::parts;
 /// The time axis grows in steps of this many seconds, so that its labels are whole minutes.
 const SPAN_STEP_S: u64 = 180;
 
-/// A line's name, and its value in a sample.
-type Series = (&'static str, fn(&TrafficSample) -> u64);
+/// A line's name, and its values, newest first.
+type Series = (&'static str, Vec<u64>);
 
-pub(super) fn charts(Traffic { samples, missing }: &Traffic) -> Markup {
-    let samples = &samples[..samples.len().min(TRAFFIC_SAMPLES)];
+pub(super) fn charts(Traffic { samples, quota_drops, missing }: &Traffic) -> Markup {
+    let length = samples.len().max(quota_drops.len()).min(TRAFFIC_SAMPLES);
+    let line = |value: fn(&TrafficSample) -> u64| samples.iter().take(length).map(value).collect::<Vec<_>>();
+    let mut quota_drops = quota_drops.clone();
+    quota_drops.resize(length, 0);
+    let span_s = (length.saturating_sub(1) as u64 * TRAFFIC_INTERVAL_S).max(1).next_multiple_of(SPAN_STEP_S);
     let rate = ("messages/s", TRAFFIC_INTERVAL_S);
     html! {
         (parts::missing_nodes(missing))
         div .charts {
-            (chart("Connections", ("clients", 1), &[("Connected", |of| of.connections)], samples))
-            (chart("Message rate", rate, &[("Received", |of| of.received), ("Sent", |of| of.sent)], samples))
-            (chart("Drops", rate, &[("Dropped for slow clients", |of| of.dropped)], samples))
+            (chart("Connections", ("clients", 1), &[("Connected", line(|of| of.connections))], span_s))
+            (chart("Message rate", rate, &[("Received", line(|of| of.received)), ("Sent", line(|of| of.sent))], span_s))
+            (chart("Drops", rate, &[("Slow clients", line(|of| of.dropped)), ("Quotas", quota_drops)], span_s))
         }
-        p .hint { "Messages that exceed a quota are counted " a href="/clients#queues" { "per queue" } "." }
+        p .hint { "The Clients page shows " a href="/clients#queues" { "which queues" } " exceed a quota." }
     }
 }
 
-/// Renders samples, newest first. Their values are divided by `divisor` to get `unit`.
-fn chart(title: &str, (unit, divisor): (&str, u64), series: &[Series], samples: &[TrafficSample]) -> Markup {
-    let highest = series.iter().flat_map(|(_, value)| samples.iter().map(value)).max().unwrap_or(0);
+/// The values are divided by `divisor` to get `unit`.
+fn chart(title: &str, (unit, divisor): (&str, u64), series: &[Series], span_s: u64) -> Markup {
+    let highest = series.iter().flat_map(|(_, values)| values).copied().max().unwrap_or(0);
     let top = axis_top(highest.div_ceil(divisor));
-    let span_s =
-        (samples.len().saturating_sub(1) as u64 * TRAFFIC_INTERVAL_S).max(1).next_multiple_of(SPAN_STEP_S);
     let point = |(age, value): (u64, u64)| {
         format!(
             "{},{:.1} ",
@@ -48,14 +50,14 @@ fn chart(title: &str, (unit, divisor): (&str, u64), series: &[Series], samples: 
             div .chart role="img" aria-label=(description) {
                 div .y-axis { @for value in [top, top / 2, 0] { span { (parts::grouped(value)) } } }
                 svg viewBox={ "0 0 " (span_s) " 100" } preserveAspectRatio="none" {
-                    @for (_, value) in series {
-                        polyline points=((0..).zip(samples.iter().map(value)).map(point).collect::<String>()) {}
+                    @for (_, values) in series {
+                        polyline points=((0..).zip(values.iter().copied()).map(point).collect::<String>()) {}
                     }
                 }
                 div .x-axis { @for third in [3, 2, 1] { span { "−" (span_s * third / 3 / 60) " min" } } span { "now" } }
             }
             ul .legend {
-                @for (name, value) in series { li { (name) ": " (quotient(samples.first().map_or(0, value), divisor)) } }
+                @for (name, values) in series { li { (name) ": " (quotient(values.first().copied().unwrap_or(0), divisor)) } }
             }
         }
     }
@@ -83,8 +85,9 @@ mod tests {
     fn rates_are_per_second_on_a_round_axis() {
         assert_eq!([0, 2, 3, 11, 100_001].map(axis_top), [2, 2, 4, 20, 200_000]);
         let samples = [5_001, 10_000].map(|received| TrafficSample { received, ..Default::default() }).into();
-        let page = charts(&Traffic { samples, missing: Vec::new() }).into_string();
-        for expected in ["Received: 1,000.2", "<span>2,000</span>", "180,50.0 175,0.0", "−3 min"] {
+        let page = charts(&Traffic { samples, quota_drops: vec![35], missing: Vec::new() }).into_string();
+        for expected in ["Received: 1,000.2", "Quotas: 7", "<span>2,000</span>", "180,50.0 175,0.0", "−3 min"]
+        {
             assert!(page.contains(expected), "{expected} in {page}");
         }
     }

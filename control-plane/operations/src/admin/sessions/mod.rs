@@ -91,8 +91,10 @@ impl AdminOperations {
 
     pub(super) async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, Error> {
         let permit = self.access.permit(caller, AdminAction::ListSessions)?;
-        let traffic = self.brokers.traffic(self.existing_scope(permit).await?).await;
-        Ok(Traffic { samples: traffic.items, missing: traffic.missing })
+        let scope = self.existing_scope(permit).await?;
+        let traffic = self.brokers.traffic(scope).await;
+        let quota_drops = self.messages.recent_drops(self.now().0, scope.map(TenantName::as_str));
+        Ok(Traffic { samples: traffic.items, quota_drops, missing: traffic.missing })
     }
 
     /// Ends sessions without denying their credentials.

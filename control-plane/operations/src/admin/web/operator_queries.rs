@@ -2,7 +2,8 @@
 
 use async_trait::async_trait;
 use revoq_api::{
-    ApiError, AuthenticatedCaller, InspectedClients, OperatorQueries, PolicyChange, PolicyPreview, Traffic,
+    AdminAction, ApiError, AuthenticatedCaller, InspectedClients, OperatorQueries, PolicyChange,
+    PolicyPreview, Traffic,
 };
 use revoq_proto::v1;
 
@@ -20,6 +21,11 @@ impl OperatorQueries for AdminOperations {
 
     async fn traffic(&self, caller: &AuthenticatedCaller) -> Result<Traffic, ApiError> {
         Ok(self.traffic(caller).await?)
+    }
+
+    async fn shedding_nodes(&self, caller: &AuthenticatedCaller) -> Result<Vec<u64>, ApiError> {
+        self.access.permit(caller, AdminAction::ShowCluster)?;
+        Ok(self.brokers.load.of_cluster().await.into_keys().collect())
     }
 
     async fn notable_changes(
