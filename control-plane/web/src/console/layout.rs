@@ -17,6 +17,9 @@ pub(super) enum MenuItem {
     Retained,
     Credentials,
     Authorities,
+    JwtIssuers,
+    Webhooks,
+    Bridges,
     Nodes,
     Audit,
     Policies,
@@ -24,13 +27,16 @@ pub(super) enum MenuItem {
     ApiTokens,
 }
 
-const MENU: [(MenuItem, &str, &str); 11] = [
+const MENU: [(MenuItem, &str, &str); 14] = [
     (MenuItem::Overview, "/", "Overview"),
     (MenuItem::Devices, "/devices", "Devices"),
     (MenuItem::Clients, "/clients", "Clients"),
     (MenuItem::Retained, "/retained", "Retained"),
     (MenuItem::Credentials, "/credentials", "Credentials"),
     (MenuItem::Authorities, "/authorities", "Authorities"),
+    (MenuItem::JwtIssuers, "/jwt-issuers", "JWT issuers"),
+    (MenuItem::Webhooks, "/webhooks", "Webhooks"),
+    (MenuItem::Bridges, "/bridges", "Bridges"),
     (MenuItem::Nodes, "/nodes", "Nodes"),
     (MenuItem::Audit, "/audit", "Audit"),
     (MenuItem::Policies, "/policies", "Policies"),
@@ -67,8 +73,8 @@ impl ConsoleSession {
 
     /// Keeps the selected tenant, for callers who can switch tenants.
     fn menu_link(&self, to: MenuItem, address: &str) -> String {
-        use MenuItem::{Authorities, Clients, Credentials, Devices, Policies, Retained};
-        let has_selector = matches!(to, Devices | Clients | Retained | Credentials | Authorities | Policies);
+        use MenuItem::{ApiTokens, Audit, Nodes, Overview, Settings};
+        let has_selector = !matches!(to, Overview | Nodes | Audit | Settings | ApiTokens);
         let selected = self.selected_tenant.as_ref().filter(|tenant| **tenant != TenantName::default());
         let kept = selected.filter(|_| has_selector && self.may(AdminAction::ShowCluster));
         link::with(address, &[("tenant", kept.map_or("", TenantName::as_str))])

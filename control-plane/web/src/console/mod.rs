@@ -22,6 +22,7 @@ mod devices;
 mod expiring;
 mod fence;
 mod guard;
+mod integrations;
 mod issue;
 mod labels;
 mod layout;
@@ -113,6 +114,7 @@ pub(crate) fn router(console: WebConsoleState) -> Router {
         .route("/console.css", get(async || asset("text/css", include_str!("style.css"))))
         .route("/console.js", get(async || asset("text/javascript", include_str!("script.js"))))
         .merge(device_routes::router())
+        .merge(integrations::router())
         .fallback(async || Problem::new(StatusCode::NOT_FOUND, "Page not found."))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state(console.clone(), guard::guard))
