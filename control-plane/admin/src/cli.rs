@@ -11,7 +11,7 @@ use crate::commands::messages::{self, retained};
 use crate::commands::policies::{self, topic_map};
 use crate::commands::revocation::watch;
 use crate::commands::tenants::{self, device};
-use crate::commands::{audit, completion, context, migrate, sessions, webhooks};
+use crate::commands::{audit, bridges, completion, context, migrate, sessions, webhooks};
 use crate::error::{EXIT_CODES, Error};
 
 /// Administer a Revoq cluster: devices, certificates, passwords, tokens, policies, sessions, retained
@@ -74,6 +74,8 @@ pub enum TopLevelCommand {
     #[command(subcommand)]
     Webhook(webhooks::WebhookCommand),
     #[command(subcommand)]
+    Bridge(Box<bridges::BridgeCommand>),
+    #[command(subcommand)]
     Setting(setting::SettingCommand),
     #[command(subcommand)]
     Audit(audit::AuditCommand),
@@ -129,6 +131,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: TopLevelCommand) -> Resu
         TopLevelCommand::Message(command) => messages::run(app, command).await,
         TopLevelCommand::Retained(command) => retained::run(app, command).await,
         TopLevelCommand::Webhook(command) => webhooks::run(app, command).await,
+        TopLevelCommand::Bridge(command) => bridges::run(app, *command).await,
         TopLevelCommand::Session(command) => sessions::run(app, *command).await,
         TopLevelCommand::Setting(command) => setting::run(app, command).await,
         TopLevelCommand::Audit(command) => audit::run(app, command).await,

@@ -193,7 +193,7 @@ mod tests {
             ]
             .contains(&method);
             // Like followed messages, a backlog has payloads that auditors may not see.
-            let is_restricted = action.name() == "WebhookBacklogs.List";
+            let is_restricted = action.name().ends_with("Backlogs.List");
             assert_eq!(action.role() == Role::Auditor, reads && !is_restricted, "{action}");
         }
     }

@@ -306,6 +306,24 @@ macro_rules! for_each_operation {
                 rpc Skip as SkipWebhookMessages(SkipWebhookMessagesRequest) -> SkippedWebhookMessages
                     [Administrator, Tenant(tenant), DELETE "/webhooks/{name}/backlog"];
             }
+            Bridges {
+                rpc Create as CreateBridge(ConfigureBridgeRequest) -> ChangeResponse
+                    [Administrator, Tenant(tenant), POST "/bridges"];
+                rpc Update as UpdateBridge(ConfigureBridgeRequest) -> ChangeResponse
+                    [Administrator, Tenant(tenant), POST "/bridges/{name}"];
+                rpc List as ListBridges(ListBridgesRequest) -> ListBridgesResponse
+                    [Auditor, Tenant(tenant), GET "/bridges"];
+                rpc Show as ShowBridge(BridgeName) -> Bridge
+                    [Auditor, Tenant(tenant), GET "/bridges/{name}"];
+                rpc Delete as DeleteBridge(DeleteBridgeRequest) -> ChangeResponse
+                    [Administrator, Tenant(tenant), DELETE "/bridges/{name}"];
+            }
+            BridgeBacklogs {
+                rpc List as ListBridgeBacklog(BridgeName) -> WebhookBacklog
+                    [Administrator, Tenant(tenant), GET "/bridges/{name}/backlog"];
+                rpc Skip as SkipBridgeMessages(SkipWebhookMessagesRequest) -> SkippedWebhookMessages
+                    [Administrator, Tenant(tenant), DELETE "/bridges/{name}/backlog"];
+            }
             Settings {
                 rpc List as ListSettings(ListSettingsRequest) -> ListSettingsResponse
                     [Auditor, Visible, GET "/settings"];

@@ -3,6 +3,7 @@ pub mod arguments;
 pub mod audit;
 pub mod authorities;
 mod authorization;
+pub mod bridges;
 pub mod certificates;
 mod changed;
 pub mod cluster;

@@ -32,7 +32,7 @@ pub struct Bridge {
     pub certificate_expires: Timestamp,
     /// The number of CA certificates that were given to verify the peer.
     pub ca_certificates: u64,
-    /// `active`, `connecting`, `failing`, `paused`, `pending` or `inactive`.
+    /// `active`, `failing`, `paused`, `pending` or `inactive`.
     pub state: String,
     /// Why the bridge is not active.
     pub reason: Option<String>,
@@ -68,8 +68,6 @@ pub struct Bridge {
     pub last_receipt: Timestamp,
     /// The number of inbound messages that the bridge could not forward.
     pub inbound_skipped: u64,
-    /// The number of messages that were not forwarded because they had crossed this bridge before.
-    pub looped: u64,
     /// The number of retained messages that were sent without the flag, because the peer does not support it.
     pub unretained: u64,
 }
@@ -78,7 +76,7 @@ impl From<v1::Bridge> for Bridge {
     fn from(wire: v1::Bridge) -> Bridge {
         from_wire!(wire => Bridge {
             tenant, name, url, protocol, client_id, has_password, ca_certificates, state, backlog, backlog_bytes,
-            delivered, received, skipped, dropped, rejected, inbound_skipped, looped, unretained;
+            delivered, received, skipped, dropped, rejected, inbound_skipped, unretained;
             connected_since: wire.connected_since_ms.into(),
             last_receipt: wire.last_receipt_ms.into(),
             rules: wire.rules.into_iter().map(Into::into).collect(),
@@ -105,7 +103,7 @@ impl Tabular for Bridge {
         fields!(self: name, tenant, url, "rules" => rules.join(", "), [device], protocol, client_id, [username],
             has_password, certificate_expires, ca_certificates, state, [reason], connected_since, backlog,
             backlog_bytes, oldest, delivered, last_delivery, skipped, dropped, rejected, unretained, received,
-            last_receipt, inbound_skipped, looped, [last_error], last_error_time, failing_since, next_attempt)
+            last_receipt, inbound_skipped, [last_error], last_error_time, failing_since, next_attempt)
     }
 }
 

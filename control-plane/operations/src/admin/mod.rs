@@ -6,6 +6,7 @@
 
 mod audit;
 mod authorities;
+mod bridges;
 mod certificates;
 mod cluster;
 mod compat;
@@ -13,6 +14,7 @@ mod dispatch;
 mod idempotency;
 mod logins;
 mod messages;
+mod outbound_queues;
 mod pages;
 mod policies;
 mod proposed_state;

@@ -1,37 +1,24 @@
 //! Webhooks, which send messages and events to HTTP endpoints.
 
-use std::time::Duration;
-
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::names::WebhookName;
 use revoq_credentials::{Role, SessionStorageMode, TenantName};
-use revoq_message_log::query::webhooks as log;
-use revoq_message_log::webhook::{WebhookCommand, WebhookSubscription};
-use revoq_message_log::{LogCommand, Position};
 use revoq_mqtt::TopicFilter;
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_replica::outbound::{Authorization, HttpClient, HttpError, parse_url};
-use revoq_replica::webhooks::{WebhookSecret, WebhookStatus, http_client, message_id, pause_reason};
+use revoq_replica::outbound::{Authorization, HttpError, parse_url};
+use revoq_replica::webhooks::{WebhookSecret, WebhookStatus};
 use revoq_rows::Reader;
 use revoq_state::webhooks::{Webhook, WebhookOperation, WebhookOptions, WebhookStep};
 use revoq_state::{Operation, query};
-use tokio::time::{Instant, sleep};
 
+use super::outbound_queues::{BacklogPage, check_not_paused, until_subscribed};
 use super::{AdminOperations, changed, ensure_tenant_exists};
 use crate::access::AuthorizationProof;
 
 const BATCH_SIZE_DEFAULT: u32 = 500;
-/// How long a new subscription may take to come into force, beyond the lease of a silent broker node.
-const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
-const SUBSCRIBE_POLL: Duration = Duration::from_millis(25);
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The limits of a listed backlog. The last message may exceed the limit in bytes.
-const LISTED_MESSAGES_MAX: usize = 500;
-const LISTED_BYTES_MAX: usize = 2 * 1024 * 1024;
-const LISTED_PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
 const NEEDS_LOG: &str = "webhooks need the message log; run `revoqctl setting set sessions replicated`";
 
 /// A webhook that the caller is authorized to act on.
@@ -49,39 +36,6 @@ impl WebhookTarget<'_> {
     fn read(&self, reader: &dyn Reader) -> Result<Webhook, Error> {
         let missing = || Error::NotFound { what: "webhook", value: format!("{}/{}", self.tenant, self.name) };
         query::webhook(reader, &self.tenant, &self.name)?.ok_or_else(missing)
-    }
-}
-
-/// The oldest messages of a webhook.
-struct BacklogPage {
-    subscription: WebhookSubscription,
-    listed: v1::WebhookBacklog,
-    /// The position of each listed message.
-    positions: Vec<Position>,
-}
-
-impl BacklogPage {
-    fn read(reader: &dyn Reader, subscription: WebhookSubscription) -> Result<BacklogPage, Error> {
-        let (queue, mut after) =
-            ((subscription.id.tenant.as_str(), subscription.queue), subscription.progress.until);
-        let (mut listed, mut positions, mut bytes) = (v1::WebhookBacklog::default(), Vec::new(), 0);
-        while let Some(queued) = log::messages(reader, queue, after, (1, 0))?.pop() {
-            if positions.len() == LISTED_MESSAGES_MAX || bytes >= LISTED_BYTES_MAX {
-                listed.has_more = true;
-                break;
-            }
-            let payload = queued.message.payload();
-            listed.messages.push(v1::WebhookMessage {
-                id: message_id(&queued),
-                published_ms: queued.received,
-                topic: queued.message.topic().to_string(),
-                size: payload.len() as u64,
-                payload: payload.slice(..payload.len().min(LISTED_PAYLOAD_BYTES_MAX)),
-            });
-            positions.push(queued.position);
-            (after, bytes) = (queued.position, bytes + queued.message.size());
-        }
-        Ok(BacklogPage { subscription, listed, positions })
     }
 }
 
@@ -115,13 +69,10 @@ impl AdminOperations {
         let change = self
             .store_webhook(&target, fields, authorization, |options| WebhookStep::Create(filter, options))
             .await?;
-        let deadline = Instant::now() + settings.lease + SUBSCRIBE_TIMEOUT;
-        while let Err(cause) = self.check_subscribed(&target, change.revision) {
-            if Instant::now() >= deadline {
-                self.change(target.permit, target.operation(WebhookStep::Delete)).await?;
-                return Err(Error::Precondition(format!("the webhook was not created: {cause}")));
-            }
-            sleep(SUBSCRIBE_POLL).await;
+        let check = || self.check_subscribed(&target, change.revision);
+        if let Err(cause) = until_subscribed(settings.lease, check).await {
+            self.change(target.permit, target.operation(WebhookStep::Delete)).await?;
+            return Err(Error::Precondition(format!("the webhook was not created: {cause}")));
         }
         Ok(change)
     }
@@ -206,38 +157,25 @@ impl AdminOperations {
         Ok(self.read_backlog(&target).await?.listed)
     }
 
-    /// The request names a message, so repeating it discards no others.
     pub(super) async fn skip_webhook_messages(
         &self,
         caller: &AuthenticatedCaller,
         request: v1::SkipWebhookMessagesRequest,
     ) -> Result<v1::SkippedWebhookMessages, Error> {
-        let v1::SkipWebhookMessagesRequest { tenant, name, through } = request;
-        let target = self.webhook_target(caller, AdminAction::SkipWebhookMessages, &tenant, &name)?;
-        let BacklogPage { subscription, listed, positions } = self.read_backlog(&target).await?;
-        let Some(last) = listed.messages.iter().position(|message| message.id == through) else {
-            return Err(Error::Precondition(format!(
-                "message {} is not among the oldest in the backlog; see `revoqctl webhook backlog {name}`",
-                revoq_api::shortened(&through)
-            )));
-        };
-        let count = last as u64 + 1;
-        let detail = format!("{count} messages, through {through}");
-        self.audit(target.permit, "webhook.skip", format!("webhook {tenant}/{name}"), detail).await?;
-        self.propose_to_log(&LogCommand::Webhook(WebhookCommand::discard(subscription.id, positions[last])))
-            .await?;
+        let target =
+            self.webhook_target(caller, AdminAction::SkipWebhookMessages, &request.tenant, &request.name)?;
+        let page = self.read_backlog(&target).await?;
+        let skipped = self.skip_messages(target.permit, "webhook", page, &request).await?;
         // An update ends the sender's retry delay.
         self.change(target.permit, target.operation(WebhookStep::Update(WebhookOptions::default()))).await?;
-        Ok(v1::SkippedWebhookMessages { count })
+        Ok(skipped)
     }
 
     async fn read_backlog(&self, target: &WebhookTarget<'_>) -> Result<BacklogPage, Error> {
         let webhook = target.read(&self.read(target.permit).await?)?;
         let states = self.read_messages(target.permit, NEEDS_LOG).await?;
         run_blocking(move || {
-            if let Some(reason) = pause_reason(&states.credentials, &webhook.tenant)? {
-                return Err(Error::Precondition(reason.to_owned()));
-            }
+            check_not_paused(&states.credentials, &webhook.tenant)?;
             let WebhookStatus { subscription, reason, .. } =
                 WebhookStatus::read(&states.credentials, &states.messages, &webhook)?;
             BacklogPage::read(
@@ -320,13 +258,7 @@ impl AdminOperations {
         target: &WebhookTarget<'_>,
         url: &str,
     ) -> Result<Option<String>, Error> {
-        let (reader, tenant) = (self.read(target.permit).await?, target.tenant.clone());
-        ensure_tenant_exists(&reader, &tenant)?;
-        if let Some(reason) = pause_reason(&reader, &tenant)? {
-            return Err(Error::Precondition(reason.to_owned()));
-        }
-        let client = run_blocking(move || http_client(&reader, &tenant)).await?;
-        let client = HttpClient { timeout: RESOLVE_TIMEOUT, ..client };
+        let client = self.resolving_client(target.permit, &target.tenant).await?;
         match client.endpoint(url).await {
             Ok(_) => Ok(None),
             Err(error @ HttpError::NotAllowed(_)) => Err(Error::Precondition(error.to_string())),

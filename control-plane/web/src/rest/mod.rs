@@ -11,6 +11,7 @@ mod archive;
 mod audit_retention;
 mod authorities;
 mod backups;
+mod bridges;
 mod bulk;
 mod cluster_authority;
 mod create;
@@ -123,6 +124,8 @@ fn routes() -> OpenApiRouter<RestState> {
         keys: keys, rotate_key;
         cluster_authority: cluster_authority, renew_cluster_authority, retire_cluster_authority;
         backups: backup;
+        bridges: bridges, bridge, create_bridge, update_bridge, delete_bridge, bridge_backlog,
+            skip_bridge_messages;
         webhooks: webhooks, webhook, create_webhook, update_webhook, delete_webhook, webhook_backlog,
             skip_webhook_messages;
     }

@@ -118,7 +118,7 @@ pub(super) async fn webhook_backlog(
 #[into_params(parameter_in = Query)]
 pub(super) struct SkipParameters {
     /// The ID of the last message to discard.
-    through: String,
+    pub(super) through: String,
 }
 
 /// Discard the oldest messages of a webhook, and repeat a failed request at once.

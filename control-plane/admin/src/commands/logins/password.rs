@@ -146,7 +146,7 @@ async fn set(app: &mut CommandContext<'_>, arguments: &SetPasswordArgs) -> Resul
 }
 
 /// Reads the password from a one-line file, without the line ending, or prompts for it.
-fn read(file: Option<&Path>) -> Result<String, Error> {
+pub(crate) fn read(file: Option<&Path>) -> Result<String, Error> {
     let stdin = Path::new("-");
     if file.is_none() && std::io::stdin().is_terminal() {
         return prompt_password();

@@ -102,6 +102,12 @@ impl Cluster {
                         value.tenant, value.name
                     ))
                 }
+                revoq_pki::Error::Sealed if value.table == SealedTable::Bridges => {
+                    Error::Precondition(format!(
+                        "a secret of bridge {}/{} cannot be decrypted; replace its password and key",
+                        value.tenant, value.name
+                    ))
+                }
                 revoq_pki::Error::Sealed => Error::Precondition(format!(
                     "the key of authority {}/{} cannot be decrypted; replace and delete that authority",
                     value.tenant, value.name

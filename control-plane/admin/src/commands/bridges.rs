@@ -1,0 +1,280 @@
+//! `revoqctl bridge`: exchanges messages with other MQTT brokers.
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use revoq_credentials::bridge::{BridgeDirection, BridgeRule};
+use revoq_credentials::names::BridgeName;
+use revoq_credentials::{DeviceName, x509};
+use revoq_proto::v1::bridge_backlogs_client::BridgeBacklogsClient;
+use revoq_proto::v1::bridges_client::BridgesClient;
+use revoq_proto::{input, pem, v1};
+
+use super::changed;
+use super::logins::password;
+use crate::api::rpc;
+use crate::app::CommandContext;
+use crate::error::Error;
+use crate::fence::WaitArgs;
+use crate::files;
+use crate::output::rows;
+use crate::view::{Bridge, List, SkippedWebhookMessages, WebhookBacklog};
+
+/// Exchange messages with other MQTT brokers
+#[derive(Debug, Subcommand)]
+pub enum BridgeCommand {
+    /// Forward messages to and from another broker, the peer
+    Create(CreateBridgeArgs),
+    /// Change a bridge and reconnect at once; the backlog is kept. --in, --out and --topic replace all rules
+    #[command(alias = "set")]
+    Update(UpdateBridgeArgs),
+    /// List bridges, with their backlogs and last errors
+    #[command(visible_alias = "status")]
+    List,
+    /// Show a bridge and its status
+    Show {
+        /// The name of the bridge
+        name: BridgeName,
+    },
+    /// List the oldest outbound messages that a bridge has not delivered
+    Backlog {
+        /// The name of the bridge
+        name: BridgeName,
+    },
+    /// Discard the oldest outbound messages of a bridge, and reconnect at once
+    Skip {
+        /// The name of the bridge
+        name: BridgeName,
+        /// The ID of the last message to discard, from `bridge backlog`
+        #[arg(long, value_name = "ID")]
+        through: String,
+    },
+    /// Delete a bridge; its device remains
+    Delete {
+        /// The name of the bridge
+        name: BridgeName,
+        /// Discard the backlog, instead of failing
+        #[arg(long)]
+        force: bool,
+        /// Whether to wait for the fence
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+}
+
+/// The arguments of `bridge create`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("rules").args(["inbound", "outbound", "topic"]).required(true).multiple(true))]
+pub struct CreateBridgeArgs {
+    /// The peer: `mqtt://HOST[:PORT]`, or `mqtts://HOST[:PORT]` for TLS. The setting `outbound_allow` must allow it
+    #[arg(long)]
+    url: String,
+    #[command(flatten)]
+    common: BridgeArgs,
+}
+
+/// The arguments of `bridge update`.
+#[derive(Debug, Args)]
+pub struct UpdateBridgeArgs {
+    /// The new URL of the peer. A stored password must be given again
+    #[arg(long)]
+    url: Option<String>,
+    #[command(flatten)]
+    common: BridgeArgs,
+    /// Remove these stored values
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "VALUE")]
+    remove: Vec<StoredValue>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum StoredValue {
+    Username,
+    Password,
+    Certificate,
+    Ca,
+}
+
+#[derive(Debug, Args)]
+struct BridgeArgs {
+    /// The name of the bridge
+    name: BridgeName,
+    /// Send the messages that match this filter to the peer; can be repeated
+    #[arg(long = "out", value_name = "FILTER")]
+    outbound: Vec<String>,
+    /// Receive the messages that match this filter from the peer; can be repeated
+    #[arg(long = "in", value_name = "FILTER")]
+    inbound: Vec<String>,
+    /// The prefix of every filter in this cluster, such as site/
+    #[arg(long, value_name = "PREFIX")]
+    local_prefix: Option<String>,
+    /// The prefix of every filter at the peer
+    #[arg(long, value_name = "PREFIX")]
+    remote_prefix: Option<String>,
+    /// A rule in the syntax of mosquitto's topic option, such as 'data/# both 1 here/ there/'; can be repeated
+    #[arg(long, value_name = "RULE", conflicts_with_all = ["local_prefix", "remote_prefix"])]
+    topic: Vec<BridgeRule>,
+    /// The device that publishes inbound messages, which is created if necessary [default: bridge-NAME]
+    #[arg(long, value_name = "ID")]
+    device: Option<DeviceName>,
+    /// The MQTT version: 3.1.1 or 5 [default for a new bridge: 5]
+    #[arg(long, value_name = "VERSION")]
+    protocol: Option<String>,
+    /// The client ID at the peer [default: revoq-NAME- and 8 characters]
+    #[arg(long, value_name = "ID")]
+    client_id: Option<String>,
+    /// The username at the peer
+    #[arg(long)]
+    username: Option<String>,
+    /// Read the password from this file, or - for standard input
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// The client certificate, followed by its intermediates
+    #[arg(long, alias = "cert", value_name = "FILE")]
+    certificate: Option<PathBuf>,
+    /// The unencrypted private key of the client certificate, in PEM
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Trust only these CA certificates [default: those of the system, and the tenant's external authorities]
+    #[arg(long, alias = "cafile", value_name = "FILE")]
+    ca: Option<PathBuf>,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Error::Status`], [`Error::File`], [`Error::Input`], [`Error::Unconfirmed`].
+pub async fn run(app: &mut CommandContext<'_>, command: BridgeCommand) -> Result<(), Error> {
+    let (tenant, api) = (app.tenant().await?.to_string(), app.api()?);
+    let named = |name: &BridgeName| v1::BridgeName { tenant: tenant.clone(), name: name.to_string() };
+    let (response, summary, wait) = match command {
+        BridgeCommand::Create(CreateBridgeArgs { url, common }) => {
+            let request = common.request(tenant, Some(url), common.rules())?;
+            let response = api.long_change(request, rpc!(BridgesClient::create)).await?;
+            app.note(&format!(
+                "the bridge connects in the background; see `revoqctl bridge show {}`",
+                common.name
+            ));
+            (response, format!("created bridge {}", common.name), WaitArgs::default())
+        }
+        BridgeCommand::Update(UpdateBridgeArgs { url, common, remove, wait }) => {
+            let mut rules = common.rules();
+            if rules.is_empty() && (common.local_prefix.is_some() || common.remote_prefix.is_some()) {
+                rules = api.read(named(&common.name), rpc!(BridgesClient::show)).await?.rules;
+            }
+            let mut request = common.request(tenant, url, rules)?;
+            remove.iter().try_for_each(|value| value.remove_from(&mut request))?;
+            let response = api.long_change(request, rpc!(BridgesClient::update)).await?;
+            (response, format!("updated bridge {}", common.name), wait)
+        }
+        BridgeCommand::Delete { name, force, wait } => {
+            let request = v1::DeleteBridgeRequest { tenant, name: name.to_string(), force };
+            (api.change(request, rpc!(BridgesClient::delete)).await?, format!("deleted bridge {name}"), wait)
+        }
+        BridgeCommand::List => {
+            let found = api.read(v1::ListBridgesRequest { tenant }, rpc!(BridgesClient::list)).await?;
+            return app.output.list(&List::<Bridge>::new(found.revision, found.bridges));
+        }
+        BridgeCommand::Show { name } => {
+            let found = api.read(named(&name), rpc!(BridgesClient::show)).await?;
+            return app.output.one(&Bridge::from(found));
+        }
+        BridgeCommand::Backlog { name } => {
+            let backlog =
+                WebhookBacklog::from(api.read(named(&name), rpc!(BridgeBacklogsClient::list)).await?);
+            if backlog.has_more {
+                app.note("only the oldest messages are listed; `bridge show` has the total");
+            }
+            return app.output.document_or_text(&backlog, || rows(&backlog.items));
+        }
+        BridgeCommand::Skip { name, through } => {
+            let request = v1::SkipWebhookMessagesRequest { tenant, name: name.to_string(), through };
+            let count = api.change(request, rpc!(BridgeBacklogsClient::skip)).await?.count;
+            let text = || format!("messages discarded: {count}\n");
+            return app.output.document_or_text(&SkippedWebhookMessages { count }, text);
+        }
+    };
+    let text = format!("{summary}; revision {}\n", response.revision);
+    changed::show(app, &api, response.into(), wait, text).await
+}
+
+impl BridgeArgs {
+    fn rules(&self) -> Vec<v1::BridgeRule> {
+        let mut rules: Vec<v1::BridgeRule> = self.topic.iter().cloned().map(Into::into).collect();
+        for (direction, filters) in
+            [(BridgeDirection::Out, &self.outbound), (BridgeDirection::In, &self.inbound)]
+        {
+            rules.extend(filters.iter().map(|filter| v1::BridgeRule {
+                direction: direction.to_string(),
+                filter: filter.clone(),
+                qos: 1,
+                ..Default::default()
+            }));
+        }
+        rules
+    }
+
+    /// Reads the files, and gives the prefixes to `rules`.
+    fn request(
+        &self,
+        tenant: String,
+        url: Option<String>,
+        rules: Vec<v1::BridgeRule>,
+    ) -> Result<v1::ConfigureBridgeRequest, Error> {
+        let with_prefixes = |rule: v1::BridgeRule| v1::BridgeRule {
+            local_prefix: self.local_prefix.clone().unwrap_or(rule.local_prefix),
+            remote_prefix: self.remote_prefix.clone().unwrap_or(rule.remote_prefix),
+            ..rule
+        };
+        Ok(v1::ConfigureBridgeRequest {
+            tenant,
+            name: self.name.to_string(),
+            url,
+            rules: rules.into_iter().map(with_prefixes).collect(),
+            device: self.device.as_ref().map(ToString::to_string),
+            protocol: self.protocol.clone(),
+            client_id: self.client_id.clone(),
+            username: self.username.clone(),
+            password: self.password_file.as_deref().map(read_password).transpose()?,
+            certificate: self.certificate.as_deref().map(read_certificates).transpose()?,
+            key: self.key.as_deref().map(read_key).transpose()?,
+            ca: self.ca.as_deref().map(read_certificates).transpose()?,
+        })
+    }
+}
+
+impl StoredValue {
+    fn remove_from(self, request: &mut v1::ConfigureBridgeRequest) -> Result<(), Error> {
+        let field = match self {
+            StoredValue::Username => &mut request.username,
+            StoredValue::Password => &mut request.password,
+            StoredValue::Certificate => &mut request.certificate,
+            StoredValue::Ca => &mut request.ca,
+        };
+        if field.replace(String::new()).is_some_and(|given| !given.is_empty()) {
+            return Err(Error::Usage(
+                "--remove names a value that is also given; omit one of them".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// An empty password would remove the stored one.
+fn read_password(path: &Path) -> Result<String, Error> {
+    let text = Some(password::read(Some(path))?).filter(|text| !text.is_empty());
+    text.ok_or_else(|| Error::Usage(format!("{}: the password is empty", path.display())))
+}
+
+fn read_certificates(path: &Path) -> Result<String, Error> {
+    let all = files::read_certificates(path)?;
+    for der in &all {
+        x509::parse(der).map_err(|error| Error::Usage(format!("{}: {error}", path.display())))?;
+    }
+    Ok(pem::encode_certificates(&all))
+}
+
+fn read_key(path: &Path) -> Result<String, Error> {
+    let key = pem::private_key(&path.display().to_string(), &input::loose_text(&files::read(path)?))?;
+    Ok(pem::encode(&key.label, &key.der))
+}

@@ -1,0 +1,300 @@
+//! Bridges, which exchange messages with other MQTT brokers.
+
+use revoq_api::view::hex;
+use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
+use revoq_credentials::names::BridgeName;
+use revoq_credentials::{DeviceName, Millis, Revision, Role, SessionStorageMode, TenantName, x509};
+use revoq_proto::convert::parse;
+use revoq_proto::v1;
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_replica::bridges::{BridgeStatus, configure};
+use revoq_replica::outbound::HttpError;
+use revoq_rows::Reader;
+use revoq_state::bridges::{Bridge, BridgeConfig, BridgeOperation, BridgeStep};
+use revoq_state::{Operation, query};
+use tokio::time::timeout;
+
+use super::outbound_queues::{BacklogPage, check_not_paused, until_subscribed};
+use super::{AdminOperations, changed, ensure_tenant_exists};
+use crate::access::AuthorizationProof;
+
+const NEEDS_LOG: &str = "bridges need the message log; run `revoqctl setting set sessions replicated`";
+
+/// A bridge that the caller is authorized to act on.
+struct BridgeTarget<'a> {
+    permit: AuthorizationProof<'a>,
+    tenant: TenantName,
+    name: BridgeName,
+}
+
+impl BridgeTarget<'_> {
+    fn operation(&self, step: BridgeStep) -> Operation {
+        Operation::Bridge(BridgeOperation { tenant: self.tenant.clone(), name: self.name.clone(), step })
+    }
+
+    fn read(&self, reader: &dyn Reader) -> Result<Bridge, Error> {
+        let missing = || Error::NotFound { what: "bridge", value: format!("{}/{}", self.tenant, self.name) };
+        query::bridge(reader, &self.tenant, &self.name)?.ok_or_else(missing)
+    }
+}
+
+impl AdminOperations {
+    /// Succeeds only once every broker node queues the outbound messages. The peer need not be reachable.
+    pub(super) async fn create_bridge(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ConfigureBridgeRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let target = self.bridge_target(caller, AdminAction::CreateBridge, &request.tenant, &request.name)?;
+        let settings = query::settings(&self.read(target.permit).await?)?;
+        if settings.sessions != SessionStorageMode::Replicated {
+            return Err(Error::Precondition(NEEDS_LOG.to_owned()));
+        }
+        let change = self.store_bridge(&target, &request, None).await?;
+        let check = || self.check_bridge_subscribed(&target, Revision(change.revision));
+        if let Err(cause) = until_subscribed(settings.lease, check).await {
+            self.change(target.permit, target.operation(BridgeStep::Delete)).await?;
+            return Err(Error::Precondition(format!("the bridge was not created: {cause}")));
+        }
+        Ok(change)
+    }
+
+    pub(super) async fn update_bridge(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ConfigureBridgeRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let target = self.bridge_target(caller, AdminAction::UpdateBridge, &request.tenant, &request.name)?;
+        let reader = self.read(target.permit).await?;
+        let (stored, settings) = (target.read(&reader)?, query::settings(&reader)?);
+        drop(reader);
+        let change = self.store_bridge(&target, &request, Some(stored)).await?;
+        if !request.rules.is_empty() && settings.sessions == SessionStorageMode::Replicated {
+            let check = || self.check_bridge_subscribed(&target, Revision(change.revision));
+            until_subscribed(settings.lease, check).await.map_err(|cause| {
+                Error::Precondition(format!(
+                    "the bridge was updated, but its rules are not yet in force: {cause}"
+                ))
+            })?;
+        }
+        Ok(change)
+    }
+
+    /// A forced deletion does not depend on the message log.
+    pub(super) async fn delete_bridge(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::DeleteBridgeRequest,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let target = self.bridge_target(caller, AdminAction::DeleteBridge, &request.tenant, &request.name)?;
+        let backlog = if request.force { 0 } else { self.describe_bridge(&target).await?.backlog };
+        if backlog > 0 {
+            return Err(Error::Precondition(format!(
+                "bridge {} has a backlog of {backlog}; wait until it is delivered, or discard it with --force",
+                target.name
+            )));
+        }
+        self.change(target.permit, target.operation(BridgeStep::Delete)).await.map(changed)
+    }
+
+    pub(super) async fn show_bridge(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::BridgeName,
+    ) -> Result<v1::Bridge, Error> {
+        let target = self.bridge_target(caller, AdminAction::ShowBridge, &request.tenant, &request.name)?;
+        self.describe_bridge(&target).await
+    }
+
+    pub(super) async fn list_bridges(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListBridgesRequest,
+    ) -> Result<v1::ListBridgesResponse, Error> {
+        let tenant = parse("tenant", &request.tenant)?;
+        let permit = self.access.permit_in(caller, AdminAction::ListBridges, &tenant)?;
+        let reader = self.read(permit).await?;
+        ensure_tenant_exists(&reader, &tenant)?;
+        let stored = query::bridges(&reader, Some(&tenant))?;
+        let bridges =
+            if stored.is_empty() { Vec::new() } else { self.describe_bridges(permit, stored).await? };
+        Ok(v1::ListBridgesResponse { bridges, revision: reader.applied() })
+    }
+
+    pub(super) async fn list_bridge_backlog(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::BridgeName,
+    ) -> Result<v1::WebhookBacklog, Error> {
+        let target =
+            self.bridge_target(caller, AdminAction::ListBridgeBacklog, &request.tenant, &request.name)?;
+        Ok(self.read_bridge_backlog(&target).await?.listed)
+    }
+
+    pub(super) async fn skip_bridge_messages(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::SkipWebhookMessagesRequest,
+    ) -> Result<v1::SkippedWebhookMessages, Error> {
+        let target =
+            self.bridge_target(caller, AdminAction::SkipBridgeMessages, &request.tenant, &request.name)?;
+        let page = self.read_bridge_backlog(&target).await?;
+        let skipped = self.skip_messages(target.permit, "bridge", page, &request).await?;
+        // An update makes the bridge reconnect, and read its queue again.
+        let Bridge { config, revision, .. } = target.read(&self.read(target.permit).await?)?;
+        self.change(target.permit, target.operation(BridgeStep::Update(config.into(), None, revision)))
+            .await?;
+        Ok(skipped)
+    }
+
+    async fn read_bridge_backlog(&self, target: &BridgeTarget<'_>) -> Result<BacklogPage, Error> {
+        let bridge = target.read(&self.read(target.permit).await?)?;
+        let states = self.read_messages(target.permit, NEEDS_LOG).await?;
+        run_blocking(move || {
+            check_not_paused(&states.credentials, &bridge.tenant)?;
+            let status = BridgeStatus::read(&states.credentials, &states.messages, &bridge)?;
+            BacklogPage::read(
+                &states.messages,
+                status.subscription.ok_or(Error::Precondition(status.reason))?,
+            )
+        })
+        .await
+    }
+
+    fn bridge_target<'a>(
+        &self,
+        caller: &'a AuthenticatedCaller,
+        action: AdminAction,
+        tenant: &str,
+        name: &str,
+    ) -> Result<BridgeTarget<'a>, Error> {
+        let (tenant, name) = (parse("tenant", tenant)?, parse("name", name)?);
+        Ok(BridgeTarget { permit: self.access.permit_in(caller, action, &tenant)?, tenant, name })
+    }
+
+    async fn store_bridge(
+        &self,
+        target: &BridgeTarget<'_>,
+        request: &v1::ConfigureBridgeRequest,
+        stored: Option<Bridge>,
+    ) -> Result<v1::ChangeResponse, Error> {
+        let device: Option<DeviceName> =
+            request.device.as_deref().map(|name| parse("device", name)).transpose()?;
+        let read_at = stored.as_ref().map(|stored| stored.revision);
+        let mut config = Box::new(stored.map(|stored| stored.config).unwrap_or_default());
+        configure(&mut config, request, self.key_encryption_key.as_ref())?;
+        if config.client_id.is_empty() {
+            // Bridges of other tenants and clusters may have the same name and the same peer.
+            let hash =
+                self.key_encryption_key.keyed_hash(b"revoq: bridges", target.tenant.as_str().as_bytes());
+            config.client_id = format!("revoq-{}-{}", target.name, hex(&hash[..4]));
+        }
+        let mut warnings = credential_warnings(&config, self.now());
+        if request.url.is_some() {
+            warnings.extend(self.check_peer(target, &config.address.host).await?);
+        }
+        let step = match read_at {
+            None => BridgeStep::Create(config, device),
+            Some(revision) => BridgeStep::Update(config, device, revision),
+        };
+        let outcome = self.change_idempotently(target.permit, target.operation(step)).await?;
+        Ok(v1::ChangeResponse { revision: outcome.revision.0, warnings })
+    }
+
+    /// Checks that the tenant's messages may be sent to a host. Returns a warning if the host is unknown.
+    async fn check_peer(&self, target: &BridgeTarget<'_>, host: &str) -> Result<Option<String>, Error> {
+        let client = self.resolving_client(target.permit, &target.tenant).await?;
+        let resolved = timeout(client.timeout, client.resolve(host)).await;
+        match resolved {
+            Ok(Ok(_)) => Ok(None),
+            Ok(Err(error @ HttpError::NotAllowed(_))) => Err(Error::Precondition(error.to_string())),
+            _ => {
+                Ok(Some(format!("the host name {host} cannot be resolved; messages are queued until it can")))
+            }
+        }
+    }
+
+    fn check_bridge_subscribed(&self, target: &BridgeTarget<'_>, revision: Revision) -> Result<(), Error> {
+        let (credentials, messages) = (self.state.stale_read()?, self.messages.serving()?.reader()?);
+        let bridge = target.read(&credentials)?;
+        let status = BridgeStatus::read(&credentials, &messages, &bridge)?;
+        // The local state may not have the change yet.
+        let is_subscribed = bridge.revision >= revision && status.is_confirmed;
+        if is_subscribed { Ok(()) } else { Err(Error::Precondition(status.reason)) }
+    }
+
+    async fn describe_bridge(&self, target: &BridgeTarget<'_>) -> Result<v1::Bridge, Error> {
+        let bridge = target.read(&self.read(target.permit).await?)?;
+        Ok(self.describe_bridges(target.permit, vec![bridge]).await?.remove(0))
+    }
+
+    async fn describe_bridges(
+        &self,
+        permit: AuthorizationProof<'_>,
+        bridges: Vec<Bridge>,
+    ) -> Result<Vec<v1::Bridge>, Error> {
+        let states = self.read_messages(permit, NEEDS_LOG).await?;
+        let shows_username = has_role(permit.caller(), Role::Administrator);
+        let describe = move |mut bridge: Bridge| -> Result<v1::Bridge, Error> {
+            let status = BridgeStatus::read(&states.credentials, &states.messages, &bridge)?;
+            bridge.config.username.take_if(|_| !shows_username);
+            Ok(to_wire(bridge, status))
+        };
+        run_blocking(move || bridges.into_iter().map(describe).collect()).await
+    }
+}
+
+fn certificate_expiry(config: &BridgeConfig) -> Option<Millis> {
+    Some(x509::parse(config.certificates.first()?).ok()?.not_after)
+}
+
+fn credential_warnings(config: &BridgeConfig, now: Millis) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if config.sealed_password.is_some() && !config.address.is_tls {
+        warnings.push("the password is sent unencrypted; use mqtts:// outside a trusted network".to_owned());
+    }
+    if let Some(expiry) = certificate_expiry(config).filter(|expiry| *expiry < now) {
+        warnings.push(format!("the client certificate expired at {expiry}"));
+    }
+    warnings
+}
+
+fn to_wire(Bridge { tenant, name, config, device, .. }: Bridge, status: BridgeStatus) -> v1::Bridge {
+    let BridgeStatus { state, reason, subscription, backlog, .. } = status;
+    let progress = subscription.map(|subscription| subscription.progress).unwrap_or_default();
+    let (last_error_ms, last_error) = progress.last_error.unwrap_or_default();
+    let link = progress.bridge.unwrap_or_default();
+    v1::Bridge {
+        tenant: tenant.to_string(),
+        name: name.to_string(),
+        url: config.address.to_string(),
+        certificate_expires_ms: certificate_expiry(&config).map_or(0, |expiry| expiry.0),
+        rules: config.rules.into_iter().map(Into::into).collect(),
+        device: device.map(|device| device.name.to_string()).unwrap_or_default(),
+        protocol: config.protocol.to_string(),
+        client_id: config.client_id,
+        username: config.username.unwrap_or_default(),
+        has_password: config.sealed_password.is_some(),
+        ca_certificates: config.roots.len() as u64,
+        state: state.name().to_owned(),
+        reason,
+        backlog: backlog.messages,
+        backlog_bytes: backlog.bytes,
+        oldest_ms: backlog.oldest.unwrap_or(0),
+        delivered: progress.delivered,
+        skipped: progress.skipped,
+        dropped: backlog.dropped,
+        rejected: backlog.rejected,
+        last_delivery_ms: progress.delivered_at.unwrap_or(0),
+        last_error,
+        last_error_ms,
+        failing_since_ms: progress.failing_since.unwrap_or(0),
+        next_attempt_ms: progress.retry_at.unwrap_or(0),
+        connected_since_ms: link.connected_since.unwrap_or(0),
+        received: link.received,
+        last_receipt_ms: link.received_at.unwrap_or(0),
+        inbound_skipped: link.inbound_skipped,
+        unretained: link.unretained,
+    }
+}
