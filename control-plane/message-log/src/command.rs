@@ -3,7 +3,7 @@
 use minicbor::{Decode, Encode};
 use revoq_credentials::settings::quota::QuotaSettings;
 
-use crate::events::EventBatch;
+use crate::events::{ConnectionOrigin, EventBatch};
 use crate::{ClusterQuotas, Position, Process};
 
 /// The maximum number of shared subscriptions in one command, until [`UpgradeRule::CompleteDelivery`].
@@ -345,7 +345,7 @@ pub enum UpgradeRule {
     #[n(4)]
     IncrementalMaintenance = 4,
     /// The log matches shared subscriptions for a broker node without a lease, and keeps a retained message
-    /// whose replacement it rejects.
+    /// whose replacement it rejects. Presence events have a [`ConnectionOrigin`].
     #[n(5)]
     CompleteDelivery = 5,
 }
@@ -359,6 +359,10 @@ pub struct WillDecision {
     /// Whether to publish the will.
     #[n(1)]
     pub is_authorized: bool,
+    /// Present if the will must name its publisher: how many of its author's first fingerprints are those of
+    /// presented credentials. Needs the feature `publisher-identity`.
+    #[n(2)]
+    pub presented: Option<usize>,
 }
 
 /// See [`LogCommand::Claim`].
@@ -394,6 +398,9 @@ pub struct ClaimCommand<'b> {
     /// has a connection whose claim is after this position.
     #[n(8)]
     pub yields_after: Option<Position>,
+    /// Stored for presence events, if they are enabled and [`UpgradeRule::CompleteDelivery`] applies.
+    #[n(9)]
+    pub origin: Option<ConnectionOrigin>,
 }
 
 /// Identifies a credential.

@@ -53,8 +53,10 @@ pub use command_queue::{
 pub use cursor::DeliveryCursor;
 pub use effect::{Effect, Outcome};
 pub use entry::{CommandBatch, MessageLogEntry, TenantLimits};
+pub use events::ConnectionOrigin;
 pub use position::{POSITIONS_PER_ENTRY, Position};
 pub use process::Process;
 pub use quota::{ClusterQuotas, TenantQuota};
 pub use resumption::{ChangeHistory, HISTORY_BYTES_MAX, StreamResumption};
+pub use revoq_message::Publisher;
 pub use wire::{FrameDecoder, LeaderToNode, NodeToLeader, ResumePoint};

@@ -4,6 +4,7 @@ use minicbor::{CborLen, Decode, Encode};
 use revoq_rows::{ReadError, decode_row};
 
 use crate::command::{ClientKey, Fingerprint, InFlightMessage};
+use crate::events::ConnectionOrigin;
 use crate::{Position, Process};
 
 /// A client ID and its session.
@@ -42,6 +43,9 @@ pub(crate) struct SessionRow {
     /// When the client went offline, in ms.
     #[n(10)]
     pub(crate) offline_since: Option<u64>,
+    /// As in [`ClaimCommand`](crate::ClaimCommand).
+    #[n(11)]
+    pub(crate) origin: Option<ConnectionOrigin>,
 }
 
 /// A will that has not fired yet.
@@ -387,6 +391,7 @@ mod tests {
             streams_opened: 5,
             command: 6,
             offline_since: None,
+            origin: None,
         };
         for (offline_since, fields) in [(None, 10), (Some(7), 11)] {
             session.offline_since = offline_since;

@@ -369,6 +369,7 @@ fn authorize_wills(engine: &SimulationEngine, rows: &MemoryStore, log_leader: &m
         WillDecision {
             will: will.position,
             is_authorized: !is_denied || engine.has_fault(InjectedFault::WillsUnchecked),
+            presented: None,
         }
     };
     if !pending.is_empty() {

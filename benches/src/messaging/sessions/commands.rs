@@ -28,6 +28,7 @@ pub(super) fn claim(id: &str) -> LogCommand<'_> {
         until: None,
         denied_will: None,
         yields_after: None,
+        origin: None,
     })
 }
 

@@ -6,6 +6,7 @@ mod guesses;
 mod hashing_budget;
 mod lookup;
 mod password_verifier;
+mod publisher;
 mod refusals;
 mod registry;
 mod replaced_passwords;
@@ -33,6 +34,7 @@ pub(crate) use lookup::{
     PasswordLookupResult, StoredPassword, StoredToken, UsernameLookupResult,
 };
 pub(crate) use password_verifier::PasswordVerifier;
+pub(crate) use publisher::publisher_stamp;
 pub(crate) use refusals::{RefusalLog, RefusedClient};
 pub(crate) use registry::{
     ClientTransportKind, ConnectionEntry, ConnectionRegistry, ConnectionSweepResult, EnqueueResult,
@@ -146,10 +148,11 @@ impl AccessControl {
     /// evaluated against the previous view.
     pub(crate) fn publish(&self, view: View) {
         self.freshness.set_grace(clock::now(), view.settings().stale_grace);
-        let has_new_policies = !view.shares_policies(&self.view.load());
+        let before = self.view.load_full();
+        let has_new_policies = !view.shares_policies(&before) || !view.shares_switches(&before);
         self.view.store(Arc::new(view));
         if has_new_policies {
-            // Nothing else is needed here: each client's rights are recomputed on its next action.
+            // Nothing else is needed here: each client's rights and stamp are recomputed on its next action.
             self.policy_changes.fetch_add(1, Ordering::SeqCst);
         }
     }

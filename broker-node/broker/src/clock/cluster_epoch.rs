@@ -36,6 +36,11 @@ impl ClusterEpoch {
         ClockEpoch(if self.skew_ms(now) <= SKEW_TOLERANCE_MS { local(now) } else { self.cluster(now) })
     }
 
+    /// Unix time in milliseconds, by that epoch.
+    pub(crate) fn time_ms(&self, now: ClockReading) -> u64 {
+        self.at(now).0.saturating_add(now.boot)
+    }
+
     /// The distance between the wall clock and cluster time.
     pub(crate) fn skew_ms(&self, now: ClockReading) -> u64 {
         local(now).abs_diff(self.cluster(now))

@@ -30,12 +30,15 @@ use std::sync::atomic::AtomicU64;
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use revoq_credentials::DeniedPublishPolicy;
+use revoq_message::PublisherStamp;
 use revoq_session::{AdmissionDecision, CloseReason, ConnectRequest, Session};
 use tokio::time::Sleep;
 use tokio_util::task::TaskTracker;
 
-use crate::access::{AccessControl, ClientDetails, ConnectionEntry, DisconnectCause, RegistrationGuard};
-use crate::clock;
+use crate::access::{
+    AccessControl, ClientDetails, ConnectionEntry, DisconnectCause, RegistrationGuard, publisher_stamp,
+};
+use crate::clock::{self, ClusterEpoch};
 use crate::metrics::Metrics;
 use crate::sessions::{ClientSubscriptions, SessionManager};
 use crate::transport::{
@@ -59,6 +62,7 @@ pub(crate) struct MqttServer {
     pub(crate) renewals: RenewalClient,
     pub(crate) sessions: Arc<SessionManager>,
     pub(crate) session_config: Arc<revoq_session::Config>,
+    pub(crate) epoch: ClusterEpoch,
     pub(crate) metrics: Arc<Metrics>,
     /// When the node last looked for slow clients to disconnect, in milliseconds on the boot clock.
     pub(crate) shed_at: AtomicU64,
@@ -160,6 +164,8 @@ struct AcceptedClient {
     effects: Effects,
     /// The policy change count at which the client's rights were evaluated.
     policy_version: u64,
+    /// Present while the tenant records publishers. It is updated with the rights.
+    stamp: Option<Box<PublisherStamp>>,
     /// A pending lookup of client details that new policies need.
     details_lookup: Option<BoxFuture<'static, Arc<ClientDetails>>>,
     /// Whether the client left while its client ID was claimed, so that it was never connected, or its
@@ -285,12 +291,14 @@ impl MqttConnection {
                 let is_will_void = request.will_delay_s == 0 && client.would_fire_will();
                 server.limiter.shedder.record_verdict(network(peer_info.address.ip()), false);
                 self.server.metrics.admitted.inc();
-                let effects = Effects::default();
+                let (effects, entry) = (Effects::default(), registered.entry());
+                let stamp = publisher_stamp(&server.access.view.load(), &entry.principal, &entry.client_id);
                 self.accepted = Some(AcceptedClient {
                     registered,
                     subscriptions,
                     effects,
                     policy_version,
+                    stamp,
                     details_lookup: None,
                     is_will_void,
                     abandon_at: None,

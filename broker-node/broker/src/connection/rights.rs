@@ -10,7 +10,7 @@ use revoq_credentials::Principal;
 use revoq_session::Delivery;
 
 use super::{AcceptedClient, MqttConnection, MqttServer};
-use crate::access::{ClientDetails, DisconnectCause, RightsUpdate};
+use crate::access::{ClientDetails, DisconnectCause, RightsUpdate, publisher_stamp};
 use crate::clock::{self, ClockReading};
 
 /// The delay between lookup retries. If the control plane stays unavailable, the lease and grace period
@@ -47,12 +47,13 @@ impl MqttConnection {
     fn reevaluate_rights(&mut self, now: ClockReading) -> bool {
         let access = &self.server.access;
         let changes = access.policy_changes();
-        let Some(AcceptedClient { registered, subscriptions, policy_version, details_lookup, .. }) =
+        let Some(AcceptedClient { registered, subscriptions, policy_version, stamp, details_lookup, .. }) =
             &mut self.accepted
         else {
             return true;
         };
         let entry = registered.entry();
+        *stamp = publisher_stamp(&access.view.load(), &entry.principal, &entry.client_id);
         match subscriptions.renew(&access.view.load(), &entry.principal, &entry.client_id) {
             RightsUpdate::Same => *policy_version = changes,
             RightsUpdate::Changed => {

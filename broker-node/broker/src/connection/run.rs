@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -291,7 +292,11 @@ impl MqttConnection {
             SessionOutput::Connect(request) => return Some(ConnectionEvent::Connect(request)),
             SessionOutput::FirstTopic(topic) => return Some(ConnectionEvent::FirstTopic(topic)),
             SessionOutput::Closed(reason) => return Some(ConnectionEvent::Closed(reason)),
-            SessionOutput::Publish { message, token } => {
+            SessionOutput::Publish { mut message, token } => {
+                if let Some(stamp) = self.accepted.as_mut().and_then(|client| client.stamp.as_mut()) {
+                    let message = Arc::get_mut(&mut message).expect("the session keeps no published message");
+                    stamp.apply(message, self.server.epoch.time_ms(now));
+                }
                 return self.submit(now, ClientRequest::Publish(message, token));
             }
             SessionOutput::Subscribe { stream, packet_id, filters } => {

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use revoq_credentials::DeviceName;
+use revoq_credentials::settings::Switch;
 use revoq_message::Message;
 use revoq_message_log::{
-    ClaimCommand, Client, DeliveryCursor, DetachCommand, Fingerprint, LogCommand, Outcome, Position, Session,
-    Will, WillAuthorization,
+    ClaimCommand, Client, ConnectionOrigin, DeliveryCursor, DetachCommand, Fingerprint, LogCommand, Outcome,
+    Position, Session, Will, WillAuthorization,
 };
 use revoq_session::SessionState;
 use tokio::sync::{SemaphorePermit, oneshot};
@@ -232,6 +233,8 @@ impl LogClient {
         let will = will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s });
         let fingerprints =
             entry.principal.session_fingerprints().map(|fingerprint| Fingerprint(fingerprint.0));
+        let has_address = self.view.load().is_on(Switch::PresenceAddress, &entry.principal.tenant);
+        let address = has_address.then(|| entry.address.to_string());
         let command = LogCommand::Claim(ClaimCommand {
             client: client(entry),
             clean_start: request.clean_start,
@@ -242,6 +245,7 @@ impl LogClient {
             denied_will: will.filter(|_| !request.is_will_allowed),
             until: left.and_then(|left| self.state.lock().time_after(left)),
             yields_after: request.yields_after,
+            origin: Some(ConnectionOrigin { node: self.name.clone(), address }),
         });
         let (sender, receiver) = oneshot::channel();
         (

@@ -120,7 +120,9 @@ pub(crate) struct LogClient {
     pub(crate) deferred: TaskTracker,
     /// How long the interest table remains valid.
     freshness: LeaseFreshness,
-    epoch: ClusterEpoch,
+    pub(crate) epoch: ClusterEpoch,
+    /// This node's name, for presence events.
+    name: String,
     pub(crate) mesh: Arc<Mesh>,
     router: Arc<NodeMessageRouter>,
     view: Arc<ArcSwap<View>>,
@@ -132,6 +134,7 @@ pub(crate) struct LogClientDependencies {
     pub(crate) channel: ControlChannel,
     /// This node's id.
     pub(crate) node: u64,
+    pub(crate) name: String,
     pub(crate) epoch: ClusterEpoch,
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) router: Arc<NodeMessageRouter>,
@@ -159,7 +162,8 @@ impl LogCommandResult {
 
 impl LogClient {
     pub(crate) fn new(parts: LogClientDependencies) -> LogClient {
-        let LogClientDependencies { channel, node, epoch, mesh, router, view, metrics, outbound } = parts;
+        let LogClientDependencies { channel, node, name, epoch, mesh, router, view, metrics, outbound } =
+            parts;
         LogClient {
             leader: channel.for_message_log().in_order_of(node),
             batches: BatchedReads::new(&channel),
@@ -181,6 +185,7 @@ impl LogClient {
             deferred: TaskTracker::new(),
             freshness: LeaseFreshness::default(),
             epoch,
+            name,
             mesh,
             router,
             view,

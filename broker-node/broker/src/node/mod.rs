@@ -86,6 +86,7 @@ impl NodeComponents {
         let log_client = Arc::new(LogClient::new(log_client::LogClientDependencies {
             channel: channel.clone(),
             node: id.0,
+            name: name.clone(),
             epoch: epoch.clone(),
             mesh: mesh.clone(),
             router: router.clone(),
@@ -108,6 +109,7 @@ impl NodeComponents {
             sessions: sessions.clone(),
             session_config,
             metrics: metrics.clone(),
+            epoch: epoch.clone(),
             shed_at: AtomicU64::new(0),
             pending_bytes: AtomicU64::new(0),
             tasks: TaskTracker::new(),

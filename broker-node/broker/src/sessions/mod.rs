@@ -56,7 +56,8 @@ impl SessionManager {
         metrics: Arc<Metrics>,
         log_client: Arc<LogClient>,
     ) -> SessionManager {
-        let (view, wills) = (access.view.clone(), WillDispatcher::new(access, metrics.clone()));
+        let view = access.view.clone();
+        let wills = WillDispatcher::new(access, log_client.epoch.clone(), metrics.clone());
         SessionManager { store, router, view, metrics, log_client, wills }
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use revoq_credentials::admission::will::{self, WillDenial};
+use revoq_credentials::settings::Switch;
 use revoq_credentials::{AdmissionVerdict, Principal, State, TenantName, View};
 use revoq_message_log::WillAuthorization;
 use revoq_mqtt::ClientId;
@@ -18,8 +19,10 @@ use revoq_session::Message;
 use tokio::sync::Notify;
 
 use super::ClientSubscriptions;
-use crate::access::{AccessControl, ClientDetails, ClientRights, ConnectionEntry, RightsUpdate};
-use crate::clock;
+use crate::access::{
+    AccessControl, ClientDetails, ClientRights, ConnectionEntry, RightsUpdate, publisher_stamp,
+};
+use crate::clock::{self, ClusterEpoch};
 use crate::log_client::{LogClient, WillReport};
 use crate::metrics::Metrics;
 use crate::router::{PublisherIdentity, TenantRouter};
@@ -35,6 +38,7 @@ type WillKey = (TenantName, ClientId);
 /// stores.
 pub(super) struct WillDispatcher {
     access: Arc<AccessControl>,
+    epoch: ClusterEpoch,
     metrics: Arc<Metrics>,
     /// Wills waiting for a lease or a lookup. Each client id has at most one postponed will. Clients that
     /// would add more wills cannot connect meanwhile, so the connection and session limits bound the size of
@@ -94,17 +98,26 @@ impl FiredWill {
     }
 
     /// Publishes the will. Its expiry interval starts now (MQTT 5.0 section 3.1.3.2.4).
-    fn publish(&self) {
-        let message = Arc::new(self.message.received_at(clock::tick(clock::now())));
+    fn publish(&self, view: &View, epoch: &ClusterEpoch) {
+        let now = clock::now();
+        let mut message = self.message.received_at(clock::tick(now));
+        if let Some(mut stamp) = publisher_stamp(view, &self.principal, &self.client_id) {
+            stamp.apply(&mut message, epoch.time_ms(now));
+        }
+        let message = Arc::new(message);
         self.tenant_router.copy_to_taps(&message, Some((&self.principal, &self.client_id)));
         self.tenant_router.publish(&message, self.publisher);
     }
 }
 
 impl WillDispatcher {
-    pub(super) fn new(access: Arc<AccessControl>, metrics: Arc<Metrics>) -> WillDispatcher {
+    pub(super) fn new(
+        access: Arc<AccessControl>,
+        epoch: ClusterEpoch,
+        metrics: Arc<Metrics>,
+    ) -> WillDispatcher {
         let (postponed, has_postponed, wake) = Default::default();
-        WillDispatcher { access, metrics, postponed, has_postponed, wake }
+        WillDispatcher { access, epoch, metrics, postponed, has_postponed, wake }
     }
 
     /// Publishes or drops a will, as soon as it can be decided.
@@ -123,13 +136,15 @@ impl WillDispatcher {
     }
 
     /// Builds the report on a will for the message log when its connection ends. The leader decides every
-    /// delayed will, and any will that this node cannot decide.
+    /// delayed will, every will that must name its publisher, and any will that this node cannot decide.
     pub(super) fn report(&self, mut will: FiredWill, is_delayed: bool, log: &LogClient) -> WillReport {
         let now = clock::now();
         let (is_lapsed, lease_left) = (self.access.is_lapsed(now), self.access.freshness.remaining_ms(now));
         let until = log.time_after(Duration::from_millis(lease_left)).filter(|_| !is_lapsed);
-        match will.authorize(&self.access.view.load()) {
+        let view = self.access.view.load();
+        match will.authorize(&view) {
             Ok(()) => {
+                let until = until.filter(|_| !view.is_on(Switch::PublisherIdentity, &will.principal.tenant));
                 let check = until.map_or(WillAuthorization::Deferred, WillAuthorization::AuthorizedUntil);
                 WillReport { is_void: false, check: Some(check) }
             }
@@ -177,8 +192,9 @@ impl WillDispatcher {
         if self.access.is_lapsed(clock::now()) {
             return Err(WillPostponeReason::Lease);
         }
-        match will.authorize(&self.access.view.load()) {
-            Ok(()) => will.publish(),
+        let view = self.access.view.load();
+        match will.authorize(&view) {
+            Ok(()) => will.publish(&view, &self.epoch),
             Err(WillDenial::Undecidable) => return Err(WillPostponeReason::Details),
             Err(denial) => _ = self.metrics.dropped_wills(denial).inc(),
         }

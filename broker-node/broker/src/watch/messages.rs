@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::TenantName;
+use revoq_credentials::settings::Switch;
+use revoq_message::PublisherStamp;
 use revoq_mqtt::{PublishProperties, QoS, ReasonCode, Topic};
 use revoq_proto::v1;
 use revoq_session::Message;
@@ -144,8 +146,12 @@ async fn try_publish(context: &WatchContext, wire: v1::PublishRequest) -> Result
         properties: PublishProperties::default(),
         payload: wire.payload,
     };
-    let message = Arc::new(Message::new(publish, clock::tick(clock::now())));
-    match context.log_client.publish(&tenant, message).await {
+    let now = clock::now();
+    let mut message = Message::new(publish, clock::tick(now));
+    if context.access.view.load().is_on(Switch::PublisherIdentity, &tenant) {
+        PublisherStamp::of_operator().apply(&mut message, context.epoch.time_ms(now));
+    }
+    match context.log_client.publish(&tenant, Arc::new(message)).await {
         Some(ReasonCode::Success) => Ok(true),
         Some(ReasonCode::NoMatchingSubscribers) => Ok(false),
         Some(reason) => Err(reason.to_string()),

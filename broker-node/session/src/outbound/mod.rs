@@ -466,7 +466,9 @@ impl OutboundState {
         let awaited = PacketIdWaitState::after(delivery.qos()).filter(|_| reserved.is_none());
         let packet_id = awaited.and_then(|awaited| self.window.send(awaited)).or(reserved);
         debug_assert!(awaited.is_none() || packet_id.is_some(), "QoS 1 and 2 need an open window");
-        if !self.write(now, &packet, packet_id, expiry_s, mapped) {
+        if !self.write(now, &packet, packet_id, expiry_s, mapped)
+            && !self.write_without_publisher(now, (packet_id, false), expiry_s, mapped)
+        {
             self.counters.dropped_too_large += 1;
             if let (Some(packet_id), Some(awaited)) = (packet_id, awaited) {
                 self.window.acknowledge(packet_id, awaited);
@@ -506,11 +508,31 @@ impl OutboundState {
         };
         let mapped = if delivery.is_mapped() { map_outbound(&self.topic_maps, &delivery) } else { delivery };
         let packet = mapped.message().retransmission_packet(self.version, mapped.qos(), mapped.retain());
-        if !packet.is_some_and(|packet| self.write(now, &packet, Some(packet_id), expiry_s, &mapped)) {
+        if !packet.is_some_and(|packet| self.write(now, &packet, Some(packet_id), expiry_s, &mapped))
+            && !self.write_without_publisher(now, (Some(packet_id), true), expiry_s, &mapped)
+        {
             self.counters.dropped_too_large += 1;
             let awaited = self.window.awaited(packet_id).expect("a retransmitted packet is in flight");
             self.end_exchange(packet_id, awaited);
         }
+    }
+
+    /// Retries a message that is too large for the client, so that recording its publisher never causes its loss.
+    #[cold]
+    fn write_without_publisher(
+        &mut self,
+        now: MonotonicMillis,
+        (packet_id, is_duplicate): (Option<PacketId>, bool),
+        expiry_s: Option<u32>,
+        delivery: &Delivery,
+    ) -> bool {
+        let Some(message) = delivery.message().without_publisher() else { return false };
+        let (qos, retain) = (delivery.qos(), delivery.retain());
+        let packet = match is_duplicate {
+            true => message.retransmission_packet(self.version, qos, retain).map(Cow::Owned),
+            false => message.packet(self.version, qos, retain),
+        };
+        packet.is_some_and(|packet| self.write(now, &packet, packet_id, expiry_s, delivery))
     }
 
     /// Returns false if the packet is too large for the client. The buffer is then unchanged.

@@ -122,6 +122,7 @@ impl MessageLogCluster {
             until: None,
             denied_will: None,
             yields_after: None,
+            origin: None,
         };
         self.propose(&[LogCommand::Claim(claim)]).await;
         let state = self.replica.messages().expect("a message log").reader().expect("readable");

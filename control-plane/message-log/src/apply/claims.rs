@@ -70,8 +70,9 @@ pub(super) fn claim(
         streams_opened,
         command,
         offline_since: None,
+        origin: events::origin(transaction, claim)?,
     };
-    events::connected(transaction, (&key, position), if is_present { "resumed" } else { "new_session" })?;
+    events::connected(transaction, (&key, &session), if is_present { "resumed" } else { "new_session" })?;
     transaction.put(key, &session);
     handovers::report(transaction, client, connected.is_some())?;
     Ok(Outcome::Claimed { session: number, claim: position, is_present })
@@ -126,7 +127,7 @@ fn take_over(
 ) -> Result<Option<SessionRow>, ReadError> {
     if let Some(holder) = session.holder {
         transaction.effects.push(Effect::TakenOver { from: holder, claim: session.claim });
-        events::disconnected(transaction, (key, session.claim), "taken_over")?;
+        events::disconnected(transaction, (key, &session), "taken_over")?;
     }
     let time = transaction.time;
     let has_passed = |due: Option<u64>| due.is_some_and(|due| due <= time);
@@ -264,7 +265,7 @@ pub(super) fn reattach(
         sessions::index_credentials(transaction, &key, &session.fingerprints, &session.fingerprints)?;
         let groups = progress::set_connected(transaction, (client.tenant, session.number), true)?;
         groups::go_online(transaction, client.tenant, &groups)?;
-        events::connected(transaction, (&key, claim), "node_recovered")?;
+        events::connected(transaction, (&key, &session), "node_recovered")?;
         transaction.put(key, &session);
     }
     Ok(Outcome::Done)
@@ -285,7 +286,7 @@ pub(super) fn detach(
         end_takeover(transaction, &key, detach.claim, disposition)?;
         return Ok(Outcome::TakenOver);
     };
-    events::disconnected(transaction, (&key, detach.claim), detach.reason.unwrap_or("aborted"))?;
+    events::disconnected(transaction, (&key, &session), detach.reason.unwrap_or("aborted"))?;
     session.expiry_s = detach.expiry_s;
     session.streams_opened = session.streams_opened.max(detach.streams_opened);
     match disposition {

@@ -88,7 +88,7 @@ fn end(
         if !disconnects {
             return Ok(Outcome::TakenOver);
         }
-        events::disconnected(transaction, (&key, session.claim), "ordered")?;
+        events::disconnected(transaction, (&key, &session), "ordered")?;
         transaction.effects.push(Effect::TakenOver { from, claim: session.claim });
     }
     sessions::end(transaction, &key, &session)?;

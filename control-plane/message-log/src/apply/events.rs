@@ -7,32 +7,44 @@
 
 use revoq_rows::ReadError;
 
-use super::wills;
-use crate::events::{AuditCursor, EVENTS_MAX, EventBatch, EventBody, Presence, TenantEvent};
+use super::{compat, wills};
+use crate::events::{
+    AuditCursor, ConnectionOrigin, EVENTS_MAX, EventBatch, EventBody, Presence, TenantEvent,
+};
+use crate::records::SessionRow;
 use crate::transaction::LogEntryTransaction;
-use crate::{Client, ClientKey, Effect, Outcome, Position, keys};
+use crate::{ClaimCommand, Client, ClientKey, Effect, Outcome, Position, keys};
+
+/// Returns the origin to store with a session.
+pub(super) fn origin(
+    transaction: &mut LogEntryTransaction<'_>,
+    claim: &ClaimCommand<'_>,
+) -> Result<Option<ConnectionOrigin>, ReadError> {
+    let is_needed = transaction.has_events(claim.client.tenant)? && !compat::omits_origins(transaction)?;
+    Ok(claim.origin.as_ref().filter(|_| is_needed).cloned())
+}
 
 /// Records the start of a connection. `client` is its session key, as in the functions below.
 pub(super) fn connected(
     transaction: &mut LogEntryTransaction<'_>,
-    (client, claim): (&[u8], Position),
+    (client, session): (&[u8], &SessionRow),
     reason: &str,
 ) -> Result<(), ReadError> {
-    record(transaction, (client, claim), reason, EventBody::Connected)
+    record(transaction, (client, session), reason, EventBody::Connected)
 }
 
 /// Records the end of a connection.
 pub(super) fn disconnected(
     transaction: &mut LogEntryTransaction<'_>,
-    (client, claim): (&[u8], Position),
+    (client, session): (&[u8], &SessionRow),
     reason: &str,
 ) -> Result<(), ReadError> {
-    record(transaction, (client, claim), reason, EventBody::Disconnected)
+    record(transaction, (client, session), reason, EventBody::Disconnected)
 }
 
 fn record(
     transaction: &mut LogEntryTransaction<'_>,
-    (client, Position(connection)): (&[u8], Position),
+    (client, session): (&[u8], &SessionRow),
     reason: &str,
     body: fn(Presence) -> EventBody,
 ) -> Result<(), ReadError> {
@@ -41,10 +53,17 @@ fn record(
     }
     let (key, Client { tenant, device, id }) = (keys::presence(client)?, keys::client(client)?);
     let mut waiting: Vec<TenantEvent> = transaction.row(&key)?.unwrap_or_default();
+    let (connection, origin) = (session.claim.0, session.origin.clone());
     let is_own_start = |last: &mut TenantEvent| matches!(&last.body, EventBody::Connected(of) if of.connection == connection);
     if waiting.pop_if(is_own_start).is_none() {
         let device = (!device.is_empty()).then(|| device.to_owned());
-        let body = body(Presence { device, client_id: id.to_owned(), connection, reason: reason.to_owned() });
+        let body = body(Presence {
+            device,
+            client_id: id.to_owned(),
+            connection,
+            reason: reason.to_owned(),
+            origin,
+        });
         waiting.push(TenantEvent { tenant: tenant.to_owned(), time: transaction.time, body });
     }
     transaction.put(key, &waiting);

@@ -129,7 +129,7 @@ fn handle_process_lost(
         transaction.delete(index.clone());
         let session = transaction.row::<SessionRow>(key)?;
         if let Some(session) = session.filter(|session| session.holder.as_ref() == Some(process)) {
-            events::disconnected(transaction, (key, session.claim), "node_lost")?;
+            events::disconnected(transaction, (key, &session), "node_lost")?;
             sessions::go_offline(transaction, key, session)?;
         }
     }
@@ -150,7 +150,7 @@ fn purge(
         transaction.delete(index.clone());
         if let Some(mut session) = transaction.row::<SessionRow>(key)? {
             if session.holder.is_some() {
-                events::disconnected(transaction, (key, session.claim), "denied")?;
+                events::disconnected(transaction, (key, &session), "denied")?;
             }
             if !purge.publishes_wills {
                 session.will = None;

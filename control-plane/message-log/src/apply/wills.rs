@@ -4,7 +4,7 @@
 //! will that fires therefore becomes *pending*, and the leader commits its decision as a command.
 
 use bytes::{Bytes, BytesMut};
-use revoq_message::{ClockEpoch, Message, MonotonicMillis};
+use revoq_message::{ClockEpoch, Message, MonotonicMillis, PublisherStamp};
 use revoq_rows::{ReadError, decode_row};
 
 use super::{QueueRejectionHandling, compat, handovers, publishing};
@@ -75,18 +75,32 @@ pub(super) fn decide(
         return Ok(Outcome::Unknown);
     }
 
-    for WillDecision { will, is_authorized } in decisions {
+    for WillDecision { will, is_authorized, presented } in decisions {
         let key = keys::pending_will(*will);
         let Some(row) = transaction.row::<PendingWillRow>(&key)? else { continue };
         transaction.delete(key);
         compat::wills::unindex(transaction, &row, *will)?;
         let client = row.author.as_ref().map(|author| session_key(&row.tenant, author));
-        if *is_authorized {
-            publish(transaction, &row.tenant, client.as_deref(), &row.message)?;
+        if *is_authorized && let Some(mut message) = decode(&row.message) {
+            if let Some(stamped) = presented.and_then(|count| with_publisher(&row, count, transaction.time)) {
+                message = stamped;
+            }
+            let position = transaction.advance();
+            publish_at(transaction, (&row.tenant, client.as_deref()), position, &message)?;
         }
         client.iter().try_for_each(|client| handovers::end_step(transaction, client, *will))?;
     }
     Ok(Outcome::Done)
+}
+
+/// Returns the will with its author's identity, if that is known. See [`WillDecision::presented`].
+fn with_publisher(will: &PendingWillRow, presented: usize, time: u64) -> Option<Message> {
+    let WillAuthor { device, client_id, fingerprints } = will.author.as_ref()?;
+    let device = Some(device.as_str()).filter(|name| !name.is_empty());
+    let credentials = fingerprints.iter().take(presented).map(|of| revoq_credentials::Fingerprint(of.0));
+    let mut message = Message::decode(&mut Bytes::copy_from_slice(&will.message), ClockEpoch(0)).ok()?;
+    PublisherStamp::of_client(device, client_id, credentials)?.apply(&mut message, time);
+    Some(message)
 }
 
 /// Publishes a will to persistent sessions, and has a broker node publish it to all other subscribers. Its

@@ -64,6 +64,21 @@ pub struct Presence {
     pub(crate) connection: u64,
     #[n(3)]
     pub(crate) reason: String,
+    #[n(4)]
+    #[serde(flatten)]
+    pub(crate) origin: Option<ConnectionOrigin>,
+}
+
+/// The two ends of a connection.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct ConnectionOrigin {
+    /// The name of the broker node.
+    #[n(0)]
+    pub node: String,
+    /// The client's IP address and port, unless the setting `presence_address` is off.
+    #[n(1)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
 }
 
 /// The fields of an audit entry, and the device in its subject.

@@ -72,7 +72,11 @@ fn losing_and_resuming_sessions_takes_linear_work_in_bounded_entries() {
     while let wills = query::pending_wills(&log.log.store, Position::START).expect("the read succeeds")
         && !wills.is_empty()
     {
-        let decisions = wills.iter().map(|will| WillDecision { will: will.position, is_authorized: true });
+        let decisions = wills.iter().map(|will| WillDecision {
+            will: will.position,
+            is_authorized: true,
+            presented: None,
+        });
         log.complete(&LogCommand::DecideWills(decisions.collect()));
     }
     let overdue = |before| query::overdue_wills(&log.log.store, before).expect("the read succeeds").len();

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use revoq_message_log::{
-    ClaimCommand, Client, DetachCommand, Effect, Fingerprint, LogCommand, Outcome, Position, Process,
-    PurgeCredentialCommand, Session, UpgradeRule, WillDecision, query,
+    ClaimCommand, Client, ConnectionOrigin, DetachCommand, Effect, Fingerprint, LogCommand, Outcome,
+    Position, Process, PurgeCredentialCommand, Session, UpgradeRule, WillDecision, query,
 };
 use revoq_mqtt::QoS;
 use serde_json::Value;
@@ -41,7 +41,8 @@ fn reasons(log: &mut TestLog) -> String {
 
 fn authorize_wills(log: &mut TestLog) {
     let pending = query::pending_wills(&log.store, Position::START).expect("the read succeeds");
-    let decisions = pending.iter().map(|will| WillDecision { will: will.position, is_authorized: true });
+    let decisions =
+        pending.iter().map(|will| WillDecision { will: will.position, is_authorized: true, presented: None });
     log.apply_as_leader(LogCommand::DecideWills(decisions.collect()));
 }
 
@@ -75,6 +76,24 @@ fn the_topic_and_payload_are_stable_for_any_names() {
     assert_eq!(payload(&named.message), expected);
     assert_eq!(decoded(&anonymous.message).topic().as_str(), "$revoq/events/presence//connected");
     assert!(payload(&anonymous.message).contains(r#""device":null"#));
+}
+
+#[test]
+fn each_event_has_the_origin_of_its_own_connection_once_every_replica_supports_that() {
+    let mut log = log_with_events("t");
+    let from = |node: &str| {
+        let origin = Some(ConnectionOrigin { node: node.to_owned(), address: Some(format!("{node}:1")) });
+        ClaimCommand { origin, ..claim("c") }
+    };
+    let early = log.claim(A, from("a"));
+    assert_eq!(confirm(&mut log)[0].get("node"), None);
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::CompleteDelivery));
+    log.claim(B, from("b"));
+    end(&mut log, A, &early, "taken_over");
+    let events = confirm(&mut log);
+    assert!(events[0].get("node").is_none() && events[1]["node"] == "b", "{events:?}");
+    log.apply_as_leader(LogCommand::ProcessLost(B));
+    assert_eq!(confirm(&mut log)[0]["address"], "b:1");
 }
 
 #[test]

@@ -163,7 +163,11 @@ fn a_claim_is_answered_after_the_will_of_a_silent_node_has_reached_every_node() 
     assert_eq!(leader.claim_response(), None, "the will is not authorized yet");
     let will =
         query::pending_wills(&leader.log.store, Position::START).expect("the read succeeds")[0].position;
-    leader.apply_leader_command(LogCommand::DecideWills(vec![WillDecision { will, is_authorized: true }]));
+    leader.apply_leader_command(LogCommand::DecideWills(vec![WillDecision {
+        will,
+        is_authorized: true,
+        presented: None,
+    }]));
     assert_eq!(leader.claim_response(), None, "the will is not confirmed yet");
     leader.apply_node_command(B, 2, LogCommand::ConfirmWill(leader.unconfirmed_will()));
     assert!(leader.claim_response().is_some());
@@ -237,7 +241,11 @@ fn a_claim_is_answered_after_the_pending_will_of_its_client_is_decided() {
         assert_eq!(leader.claim_response(), None, "a resent claim is held too");
         leader.apply_node_command(B, 2, LogCommand::Claim(claim("other")));
         assert!(leader.claim_response().is_some(), "other clients do not wait");
-        leader.apply_leader_command(LogCommand::DecideWills(vec![WillDecision { will, is_authorized }]));
+        leader.apply_leader_command(LogCommand::DecideWills(vec![WillDecision {
+            will,
+            is_authorized,
+            presented: None,
+        }]));
         assert!(leader.claim_response().is_some());
     }
 }

@@ -253,6 +253,7 @@ pub(crate) fn claim(id: &str) -> ClaimCommand<'_> {
         until: None,
         denied_will: None,
         yields_after: None,
+        origin: None,
     }
 }
 

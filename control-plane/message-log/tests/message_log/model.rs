@@ -109,6 +109,7 @@ impl ModelTest {
             until: None,
             denied_will: None,
             yields_after: None,
+            origin: None,
         };
         SentCommand { bytes: encoded(&[LogCommand::Claim(claim)]), client: Some(client) }
     }

@@ -38,7 +38,10 @@ fn pending(log: &TestLog) -> Vec<PendingWill> {
 
 fn decide(wills: &[PendingWill], is_authorized: bool) -> LogCommand<'static> {
     LogCommand::DecideWills(
-        wills.iter().map(|will| WillDecision { will: will.position, is_authorized }).collect(),
+        wills
+            .iter()
+            .map(|will| WillDecision { will: will.position, is_authorized, presented: None })
+            .collect(),
     )
 }
 

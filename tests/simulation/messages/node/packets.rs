@@ -76,6 +76,7 @@ impl SimulatedBroker {
             until: None,
             denied_will: None,
             yields_after,
+            origin: None,
         };
         self.command(&LogCommand::Claim(claim), PendingCommand::Claim { link, client, connect });
     }

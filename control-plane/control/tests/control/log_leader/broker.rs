@@ -262,6 +262,7 @@ pub(crate) fn claim<'b>(
         until: None,
         denied_will: None,
         yields_after: None,
+        origin: None,
     }
 }
 

@@ -39,6 +39,8 @@ earlier_behavior! {
     truncates_groups until CompleteDelivery;
     /// A retained message that exceeds the quota still deletes its predecessor.
     loses_replaced_retained until CompleteDelivery;
+    /// Presence events have no node or address.
+    omits_origins until CompleteDelivery;
 }
 
 /// Whether a command must be treated as unknown, because another replica may not know it.

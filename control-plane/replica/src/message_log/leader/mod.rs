@@ -229,6 +229,7 @@ mod tests {
             until: None,
             denied_will: None,
             yields_after: None,
+            origin: None,
         };
         apply(&mut rows, 1, None, &LogCommand::RegisterProcess(process));
         apply(&mut rows, 2, Some(process), &LogCommand::Claim(claim));

@@ -6,6 +6,7 @@ use std::collections::btree_map::Entry;
 use revoq_credentials::admission::will::{self, WillDenial};
 use revoq_credentials::login::jwt::{JwtIdentity, marked_expiry};
 use revoq_credentials::policy::Value;
+use revoq_credentials::settings::Switch;
 use revoq_credentials::{
     AdmissionVerdict, Certificate, CompiledPolicyRules, DeviceCredential, DeviceName, Fingerprint, Labels,
     Millis, Password, Principal, SecretCredential, Subject, TenantName, TenantPolicies, Token,
@@ -16,6 +17,9 @@ use revoq_rows::{ReadError, Reader};
 use revoq_state::query::{self, AdmissionEvaluator};
 
 use crate::state::client_attributes::ClientAttributes;
+
+/// The number of entries that a JWT adds to the end of [`Principal::session_fingerprints`].
+const JWT_FINGERPRINTS: usize = 5;
 
 /// Authorizes a batch of wills.
 pub(super) struct WillAuthorizer<'a> {
@@ -77,6 +81,29 @@ impl<'a> WillAuthorizer<'a> {
             Some(false) => Err(WillDenial::Policy),
             None => Err(WillDenial::Undecidable),
         })
+    }
+
+    /// See [`revoq_message_log::WillDecision::presented`].
+    pub(super) fn presented(&self, will: &PendingWill) -> Result<Option<usize>, ReadError> {
+        let (Ok(tenant), Some(author)) = (will.tenant.parse::<TenantName>(), &will.author) else {
+            return Ok(None);
+        };
+        if !query::is_switch_on(self.state, Switch::PublisherIdentity, Some(&tenant))? {
+            return Ok(None);
+        }
+        let all: Vec<_> = author.fingerprints.iter().map(|fingerprint| Fingerprint(fingerprint.0)).collect();
+        let count = match all.as_slice() {
+            [.., last] if marked_expiry(last).is_some() => all.len().saturating_sub(JWT_FINGERPRINTS),
+            // A certificate is followed by a secret or by its twin. A deleted secret leaves only its denial.
+            [_, second] => {
+                let is_secret = query::password_by_fingerprint(self.state, second)?.is_some()
+                    || query::token(self.state, second)?.is_some()
+                    || query::denied(self.state, second)?.is_some();
+                1 + usize::from(is_secret)
+            }
+            _ => all.len(),
+        };
+        Ok(Some(count.min(2)))
     }
 
     fn policies_of(

@@ -72,7 +72,8 @@ async fn decide(context: &LeaderContext, wills: Vec<PendingWill>) -> Result<Vec<
                 debug!(tenant = will.tenant, cause = denial.name(), "dropping an unauthorized will");
                 metrics.dropped_wills(denial).inc();
             }
-            decisions.push(WillDecision { will: will.position, is_authorized: verdict.is_ok() });
+            let presented = authorizer.presented(will)?;
+            decisions.push(WillDecision { will: will.position, is_authorized: verdict.is_ok(), presented });
         }
         Ok(decisions)
     })
