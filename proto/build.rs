@@ -30,6 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "recovery",
         "upgrades",
         "webhooks",
+        "publishers",
         "bridges",
         "archiving",
     ]

@@ -274,6 +274,13 @@ macro_rules! for_each_operation {
                 rpc Delete as DeleteRetained(DeleteRetainedRequest) -> DeleteRetainedResponse
                     [Operator, Tenant(tenant), DELETE "/retained"] dry_run;
             }
+            RetainedByPublisher {
+                rpc List as ListRetainedByPublisher(ListRetainedByPublisherRequest)
+                    -> ListRetainedByPublisherResponse [Auditor, Tenant(tenant), GET "/retained/by-publisher"];
+                rpc Delete as DeleteRetainedByPublisher(DeleteRetainedByPublisherRequest)
+                    -> DeleteRetainedByPublisherResponse
+                    [Operator, Tenant(tenant), DELETE "/retained/by-publisher"] dry_run;
+            }
             Topics {
                 rpc Publish as Publish(PublishRequest) -> PublishResponse
                     [Operator, Tenant(tenant), POST "/messages"];

@@ -63,7 +63,7 @@ pub use persistent_sessions::{PersistentSession, SessionPurgeResult, Subscriptio
 pub use policies::{Policy, PolicyClientSelector, PolicyStatement, PolicyTestResult};
 pub use queues::{MessageQueueStats, QueueList, TenantUsage};
 pub use renewals::{EnrolmentToken, EnrolmentTokenCreated, RenewalSettings};
-pub use retained::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
+pub use retained::{MessagePublisher, PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
 pub use sessions::{NodeSessionCount, Refusal, Session, SessionList, uncounted_nodes_warning};
 pub use states::{
     AdministratorCredential, AuthorityKind, ChangeKind, NodeState, QueueState, RegistrationMode, Reported,

@@ -4,7 +4,7 @@ use revoq_proto::v1;
 use serde::{Serialize, Serializer};
 use utoipa::ToSchema;
 
-use super::{Tabular, Timestamp, fields, from_wire, plural, time_span};
+use super::{Tabular, Timestamp, fields, from_wire, non_empty, plural, time_span};
 
 /// The maximum number of payload bytes that a table shows.
 pub const PAYLOAD_BYTES_SHOWN: u32 = 48;
@@ -32,6 +32,36 @@ pub struct RetainedMessage {
     /// The age of the message when it was read.
     #[serde(skip)]
     pub age_ms: u64,
+    /// Present in a selection by device or credential.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub publisher: Option<MessagePublisher>,
+}
+
+/// The recorded sender of a message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct MessagePublisher {
+    /// Null for an anonymous client or an operator.
+    pub device: Option<String>,
+    /// Null for an operator.
+    pub client_id: Option<String>,
+    /// The fingerprints of the presented credentials. A certificate comes first.
+    pub credentials: Vec<String>,
+    /// Whether an operator published the message through the control plane.
+    pub operator: bool,
+    /// When the message was received.
+    pub received: Timestamp,
+}
+
+impl From<v1::MessagePublisher> for MessagePublisher {
+    fn from(wire: v1::MessagePublisher) -> MessagePublisher {
+        MessagePublisher {
+            operator: wire.client_id.is_empty(),
+            device: non_empty(wire.device),
+            client_id: non_empty(wire.client_id),
+            credentials: wire.credentials,
+            received: wire.received_ms.into(),
+        }
+    }
 }
 
 pub(super) fn base64<S: Serializer>(payload: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
@@ -47,6 +77,7 @@ impl RetainedMessage {
             tenant,
             published: wire.published_ms.into(),
             payload: wire.payload.into(),
+            publisher: None,
             age_ms: time_ms.saturating_sub(wire.published_ms),
         })
     }
@@ -105,6 +136,30 @@ pub struct RetainedList {
     pub next: Option<String>,
     /// The messages.
     pub items: Vec<RetainedMessage>,
+    /// In a selection by publisher, the number of messages that were skipped because they have no recorded publisher.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unrecorded: Option<u64>,
+}
+
+impl RetainedList {
+    /// Converts a page.
+    #[must_use]
+    pub fn new(tenant: &str, wire: v1::ListRetainedResponse) -> RetainedList {
+        let v1::ListRetainedResponse { messages, next, time_ms } = wire;
+        let items =
+            messages.into_iter().map(|message| RetainedMessage::new(tenant.to_owned(), message, time_ms));
+        RetainedList { next: non_empty(next), items: items.collect(), unrecorded: None }
+    }
+
+    /// Converts a page of a selection by publisher.
+    #[must_use]
+    pub fn by_publisher(tenant: &str, wire: v1::ListRetainedByPublisherResponse) -> RetainedList {
+        let mut list = RetainedList::new(tenant, wire.page.unwrap_or_default());
+        for (message, publisher) in list.items.iter_mut().zip(wire.publishers) {
+            message.publisher = Some(publisher.into());
+        }
+        RetainedList { unrecorded: Some(wire.unrecorded), ..list }
+    }
 }
 
 /// The result of deleting retained messages, or of its dry run.
@@ -116,6 +171,9 @@ pub struct RetainedDeleted {
     pub messages: u64,
     /// The total payload size in bytes.
     pub bytes: u64,
+    /// In a selection by publisher, the number of messages that were skipped because they have no recorded publisher.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unrecorded: Option<u64>,
 }
 
 impl RetainedDeleted {

@@ -42,7 +42,7 @@ pub use quotas::{
     DropCounts, QueueInfo, drops, evictions, largest_queues, needs_eviction, quota, quota_settings, quotas,
 };
 pub use resume::{in_flight, in_flight_copy, resume_state, subscriptions};
-pub use retained::{MessageContent, StoredRetainedMessage, retained};
+pub use retained::{MessageContent, StoredRetainedMessage, retained, retained_matching};
 pub use rewind::rewind_audit_cursor;
 pub use sweeps::{SweepFinder, SweepableQueue, sweepable_queues};
 pub use wills::{PendingWill, pending_wills};

@@ -1,7 +1,7 @@
 //! Finds the retained messages that match a filter.
 
 use bytes::Bytes;
-use revoq_message::{ClockEpoch, Message};
+use revoq_message::{ClockEpoch, Message, Publisher};
 use revoq_mqtt::{Level, Topic, TopicFilter, matches};
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
@@ -39,6 +39,8 @@ pub struct MessageContent {
     pub qos: u8,
     /// The application message.
     pub payload: Bytes,
+    /// Its publisher, if one was recorded.
+    pub publisher: Option<Publisher>,
 }
 
 impl StoredRetainedMessage {
@@ -49,8 +51,8 @@ impl StoredRetainedMessage {
     pub fn content(&self) -> Result<MessageContent, ReadError> {
         let message = Message::decode(&mut Bytes::copy_from_slice(&self.message), ClockEpoch(0));
         let message = message.map_err(|error| ReadError(format!("invalid retained message: {error}")))?;
-        let payload = message.payload().clone();
-        Ok(MessageContent { received: received(&self.message), qos: message.qos() as u8, payload })
+        let (payload, publisher) = (message.payload().clone(), Publisher::of(&message));
+        Ok(MessageContent { received: received(&self.message), qos: message.qos() as u8, payload, publisher })
     }
 }
 
@@ -76,9 +78,24 @@ pub fn retained(
     after: Option<&Topic>,
     limit: usize,
 ) -> Result<(Vec<StoredRetainedMessage>, Option<Topic>), ReadError> {
+    retained_matching(reader, tenant, Some(filter), after, limit)
+}
+
+/// Like [`retained`]. Without a filter, it returns all topics, including those that `#` does not match.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn retained_matching(
+    reader: &dyn Reader,
+    tenant: &str,
+    filter: Option<&TopicFilter>,
+    after: Option<&Topic>,
+    limit: usize,
+) -> Result<(Vec<StoredRetainedMessage>, Option<Topic>), ReadError> {
     let limit = limit.max(1);
     let skip = keys::retained(tenant, b"").len();
-    let (mut from, to) = range(tenant, filter);
+    let (mut from, to) =
+        filter.map_or_else(|| prefix(keys::all_retained(tenant)), |filter| range(tenant, filter));
     if let Some(after) = after {
         from = from.max([&keys::retained(tenant, after.as_bytes())[..], &[0]].concat());
     }
@@ -94,7 +111,9 @@ pub fn retained(
         let Some((key, row)) = row else { return Ok((found, None)) };
         let topic = topic(&key[skip..])?;
         rows_per_scan = 1;
-        if matches(filter, &topic) {
+        if let Some(filter) = filter.filter(|filter| !matches(filter, &topic)) {
+            from = [&key[..skip], &next(filter, &key[skip..])].concat();
+        } else {
             let RetainedRow { position, message, .. } = decode_row(&key, &row)?;
             bytes += message.len();
             if bytes <= SMALL_BYTES * (found.len() + 1) {
@@ -102,8 +121,6 @@ pub fn retained(
             }
             found.push(StoredRetainedMessage { position, topic: topic.clone(), message: message.to_vec() });
             from = [&key[..], &[0]].concat();
-        } else {
-            from = [&key[..skip], &next(filter, &key[skip..])].concat();
         }
         last = Some(topic);
         if found.len() == limit || bytes >= PAGE_BYTES {

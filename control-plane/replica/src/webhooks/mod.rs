@@ -16,7 +16,7 @@ use revoq_state::query;
 
 use crate::error::Error;
 use crate::outbound::HttpClient;
-pub use request::message_id;
+pub use request::{message_id, publisher_to_wire};
 pub use secret::WebhookSecret;
 pub(crate) use status::subscription_id;
 pub use status::{WebhookState, WebhookStatus, pause_reason};

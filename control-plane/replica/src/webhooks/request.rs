@@ -4,9 +4,12 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use revoq_api::view::MessagePublisher;
 use revoq_credentials::Millis;
+use revoq_message_log::Publisher;
 use revoq_message_log::query::webhooks::WebhookMessage;
 use revoq_mqtt::ForwardedProperty;
+use revoq_proto::v1;
 use revoq_state::webhooks::Webhook;
 use serde::Serialize;
 
@@ -40,6 +43,8 @@ struct JsonMessage<'a> {
     retain: bool,
     encoding: &'static str,
     payload: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    publisher: Option<MessagePublisher>,
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,6 +89,13 @@ pub fn message_id(message: &WebhookMessage) -> String {
     format!("{:x}-{:x}", message.received, message.position.0)
 }
 
+/// Converts the publisher of a message to the form that webhooks and the API share.
+pub fn publisher_to_wire(publisher: Publisher) -> v1::MessagePublisher {
+    let Publisher { device, client_id, credentials, received_ms } = publisher;
+    let [device, client_id] = [device, client_id].map(Option::unwrap_or_default);
+    v1::MessagePublisher { device, client_id, credentials, received_ms }
+}
+
 fn to_json(queued: &WebhookMessage) -> JsonMessage<'_> {
     let message = &queued.message;
     let (encoding, payload) = encode_payload(message.payload());
@@ -95,6 +107,7 @@ fn to_json(queued: &WebhookMessage) -> JsonMessage<'_> {
         retain: message.retain(),
         encoding,
         payload,
+        publisher: Publisher::of(message).map(|publisher| publisher_to_wire(publisher).into()),
         ..JsonMessage::default()
     };
     for property in message.properties().forwarded.iter() {
@@ -103,6 +116,7 @@ fn to_json(queued: &WebhookMessage) -> JsonMessage<'_> {
             ForwardedProperty::ContentType(text) => json.content_type = Some(text.as_str().to_owned()),
             ForwardedProperty::ResponseTopic(topic) => json.response_topic = Some(topic.as_str().to_owned()),
             ForwardedProperty::CorrelationData(data) => json.correlation_data = Some(STANDARD.encode(data)),
+            ForwardedProperty::User(name, _) if Publisher::is_reserved(name.as_bytes()) => {}
             ForwardedProperty::User(name, value) => {
                 json.user_properties.push([name, value].map(|text| text.as_str().to_owned()));
             }

@@ -117,7 +117,7 @@ fn routes() -> OpenApiRouter<RestState> {
         policy_evaluation: test_policies, explain_policies;
         topic_maps: topic_maps, set_topic_map, delete_topic_map;
         sessions: disconnect, persistent_sessions, purge, queues;
-        retained: retained, delete_retained;
+        retained: retained, delete_retained, retained_by_publisher, delete_retained_by_publisher;
         nodes: drain, undrain, rebalance, declare_dead;
         membership: create_join_token, remove_node, resize;
         events: events;

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use revoq_api::AdminAction;
-use revoq_api::view::{RetainedDeleted, RetainedList, RetainedMessage, non_empty};
+use revoq_api::view::{RetainedDeleted, RetainedList, non_empty};
 use revoq_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -45,9 +45,7 @@ pub(super) async fn retained(
         page_size: limit.0,
         payload_bytes_max: 0,
     };
-    let v1::ListRetainedResponse { messages, next, time_ms } = api.list_retained(caller, message).await?;
-    let items = messages.into_iter().map(|message| RetainedMessage::new(tenant.clone(), message, time_ms));
-    Ok(Json(RetainedList { next: non_empty(next), items: items.collect() }))
+    Ok(Json(RetainedList::new(&tenant, api.list_retained(caller, message).await?)))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -58,6 +56,20 @@ pub(super) struct RetainedBatchDeleted {
     next: Option<String>,
 }
 
+impl RetainedBatchDeleted {
+    fn new(
+        dry_run: bool,
+        batch: v1::DeleteRetainedResponse,
+        unrecorded: Option<u64>,
+    ) -> RetainedBatchDeleted {
+        let v1::DeleteRetainedResponse { messages, bytes, next } = batch;
+        RetainedBatchDeleted {
+            deleted: RetainedDeleted { dry_run, messages, bytes, unrecorded },
+            next: non_empty(next),
+        }
+    }
+}
+
 /// Delete at most 10,000 retained messages. Repeat the request until `next` is null.
 #[utoipa::path(delete, path = AdminAction::DeleteRetained.path(), params(TenantParameter, RetainedQuery, DryRun), responses((status = 200, body = RetainedBatchDeleted)))]
 pub(super) async fn delete_retained(
@@ -66,7 +78,58 @@ pub(super) async fn delete_retained(
     RestQueryExtractor(RetainedQuery { filter, cursor }): RestQueryExtractor<RetainedQuery>,
 ) -> JsonResult<RetainedBatchDeleted> {
     let message = v1::DeleteRetainedRequest { tenant, filter, after: cursor, dry_run };
-    let v1::DeleteRetainedResponse { messages, bytes, next } = api.delete_retained(caller, message).await?;
-    let next = non_empty(next);
-    Ok(Json(RetainedBatchDeleted { deleted: RetainedDeleted { dry_run, messages, bytes }, next }))
+    Ok(Json(RetainedBatchDeleted::new(dry_run, api.delete_retained(caller, message).await?, None)))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct PublisherQuery {
+    /// Selects the messages of this device. Give exactly one of `device`, `fingerprint` and `unrecorded`.
+    #[serde(default)]
+    device: String,
+    /// Selects the messages of the credential with this fingerprint.
+    #[serde(default)]
+    fingerprint: String,
+    /// Selects the messages without a recorded publisher.
+    #[serde(default)]
+    unrecorded: bool,
+    /// A topic filter. The default is all topics, including those that start with `$`.
+    #[serde(default)]
+    filter: String,
+    /// The `next` value of the previous response.
+    #[serde(default)]
+    cursor: String,
+}
+
+/// List the retained messages of one device or credential. Pages before the last may be short or empty.
+#[utoipa::path(get, path = AdminAction::ListRetainedByPublisher.path(), params(TenantParameter, PublisherQuery, PageSize), responses((status = 200, body = RetainedList)))]
+pub(super) async fn retained_by_publisher(
+    ApiClient { api, caller, tenant }: ApiClient,
+    RestQueryExtractor(query): RestQueryExtractor<PublisherQuery>,
+    RestQueryExtractor(PageSize { limit }): RestQueryExtractor<PageSize>,
+) -> JsonResult<RetainedList> {
+    let PublisherQuery { device, fingerprint, unrecorded, filter, cursor } = query;
+    let message = v1::ListRetainedByPublisherRequest {
+        tenant: tenant.clone(),
+        filter,
+        after: cursor,
+        page_size: limit.0,
+        payload_bytes_max: 0,
+        publisher: Some(v1::PublisherSelector { device, fingerprint, unrecorded }),
+    };
+    Ok(Json(RetainedList::by_publisher(&tenant, api.list_retained_by_publisher(caller, message).await?)))
+}
+
+/// Delete at most 10,000 retained messages of one device or credential. Repeat the request until `next` is null.
+#[utoipa::path(delete, path = AdminAction::DeleteRetainedByPublisher.path(), params(TenantParameter, PublisherQuery, DryRun), responses((status = 200, body = RetainedBatchDeleted)))]
+pub(super) async fn delete_retained_by_publisher(
+    ApiClient { api, caller, tenant }: ApiClient,
+    DryRun { dry_run }: DryRun,
+    RestQueryExtractor(query): RestQueryExtractor<PublisherQuery>,
+) -> JsonResult<RetainedBatchDeleted> {
+    let PublisherQuery { device, fingerprint, unrecorded, filter, cursor } = query;
+    let publisher = Some(v1::PublisherSelector { device, fingerprint, unrecorded });
+    let message = v1::DeleteRetainedByPublisherRequest { tenant, filter, after: cursor, dry_run, publisher };
+    let deleted = api.delete_retained_by_publisher(caller, message).await?;
+    Ok(Json(RetainedBatchDeleted::new(dry_run, deleted.batch.unwrap_or_default(), Some(deleted.unrecorded))))
 }

@@ -1,5 +1,7 @@
 //! `revoqctl retained`: retained messages.
 use clap::{Args, Subcommand};
+use revoq_credentials::{DeviceName, Fingerprint};
+use revoq_proto::v1::retained_by_publisher_client::RetainedByPublisherClient;
 use revoq_proto::v1::retained_client::RetainedClient;
 use revoq_proto::{GRPC_PAGE_MAX, v1};
 
@@ -11,7 +13,7 @@ use crate::error::Error;
 use crate::output::{OutputFormat, rows};
 use crate::parse;
 use crate::progress::ProgressIndicator;
-use crate::view::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
+use crate::view::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, plural};
 
 /// List and delete retained messages
 #[derive(Debug, Subcommand)]
@@ -21,7 +23,7 @@ pub enum RetainedCommand {
     /// The table shows the start of each payload. JSON and YAML contain the full payload in base64. Payloads
     /// are omitted if the setting `message_access` is `withhold`.
     List(ListRetainedArgs),
-    /// Delete the retained messages that match a topic filter
+    /// Delete the retained messages that match a topic filter, or those of one publisher
     ///
     /// Subscribers are not notified.
     Delete(DeleteRetainedArgs),
@@ -31,8 +33,12 @@ pub enum RetainedCommand {
 #[derive(Debug, Args)]
 pub struct ListRetainedArgs {
     /// List only topics that match this topic filter, such as 'site/+/state'
-    #[arg(default_value = "#")]
-    pub filter: String,
+    ///
+    /// The default is '#'. With a publisher, it also includes the topics that start with '$'.
+    pub filter: Option<String>,
+    /// The publisher to select.
+    #[command(flatten)]
+    pub publisher: PublisherArgs,
     /// List at most this many
     #[arg(long, default_value_t = 1_000, value_name = "COUNT", value_parser = parse::number(1_u32, None))]
     pub limit: u32,
@@ -45,13 +51,43 @@ pub struct ListRetainedArgs {
 #[derive(Debug, Args)]
 pub struct DeleteRetainedArgs {
     /// A topic, or a topic filter such as 'site/+/state'
-    pub filter: String,
+    #[arg(required_unless_present_any = ["device", "fingerprint"])]
+    pub filter: Option<String>,
+    /// The publisher to select.
+    #[command(flatten)]
+    pub publisher: PublisherArgs,
     /// Count the messages, and change nothing
     #[arg(long)]
     pub dry_run: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
+}
+
+/// Selects messages by the publisher that the setting `publisher_identity` records.
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+pub struct PublisherArgs {
+    /// Only messages that this device published
+    #[arg(long)]
+    pub device: Option<DeviceName>,
+    /// Only messages that were published with this credential: 64 hexadecimal digits
+    #[arg(long)]
+    pub fingerprint: Option<Fingerprint>,
+    /// Only messages without a recorded publisher
+    #[arg(long)]
+    pub unrecorded: bool,
+}
+
+impl PublisherArgs {
+    fn selector(&self) -> Option<v1::PublisherSelector> {
+        let selector = v1::PublisherSelector {
+            device: self.device.as_ref().map(ToString::to_string).unwrap_or_default(),
+            fingerprint: self.fingerprint.as_ref().map(ToString::to_string).unwrap_or_default(),
+            unrecorded: self.unrecorded,
+        };
+        (selector != v1::PublisherSelector::default()).then_some(selector)
+    }
 }
 
 /// Runs the command.
@@ -68,9 +104,10 @@ pub async fn run(app: &mut CommandContext<'_>, command: RetainedCommand) -> Resu
 async fn list(app: &mut CommandContext<'_>, arguments: ListRetainedArgs) -> Result<(), Error> {
     let (api, tenant) = (app.api()?.quiet(), app.tenant().await?.to_string());
     let limit = usize::try_from(arguments.limit).unwrap_or(usize::MAX);
+    let all_topics = if arguments.publisher.selector().is_some() { "" } else { "#" };
     let mut request = v1::ListRetainedRequest {
-        tenant: tenant.clone(),
-        filter: arguments.filter,
+        tenant,
+        filter: arguments.filter.unwrap_or_else(|| all_topics.to_owned()),
         after: arguments.after,
         page_size: 0,
         payload_bytes_max: if app.output.format() == OutputFormat::Table { PAYLOAD_BYTES_SHOWN } else { 0 },
@@ -80,14 +117,11 @@ async fn list(app: &mut CommandContext<'_>, arguments: ListRetainedArgs) -> Resu
     loop {
         let left = (limit - list.items.len()).min(PAGE_SIZE_MAX);
         request.page_size = u32::try_from(left).expect("at most a thousand");
-        let call = |channel, request| async move {
-            RetainedClient::new(channel).max_decoding_message_size(GRPC_PAGE_MAX).list(request).await
-        };
-        let answer = api.read(request.clone(), call).await?;
-        let message = |message| RetainedMessage::new(tenant.clone(), message, answer.time_ms);
-        list.items.extend(answer.messages.into_iter().take(left).map(message));
+        let page = list_page(&api, request.clone(), arguments.publisher.selector()).await?;
+        list.items.extend(page.items.into_iter().take(left));
+        list.unrecorded = page.unrecorded.map(|count| count + list.unrecorded.unwrap_or(0));
         progress.set(list.items.len() as u64);
-        request.after = answer.next;
+        request.after = page.next.unwrap_or_default();
         if request.after.is_empty() || list.items.len() >= limit {
             break;
         }
@@ -98,17 +132,54 @@ async fn list(app: &mut CommandContext<'_>, arguments: ListRetainedArgs) -> Resu
     if let Some(next) = &list.next {
         app.note(&format!("there may be more: raise --limit, or continue with --after {next:?}"));
     }
+    note_unrecorded(app, list.unrecorded);
     Ok(())
 }
 
+async fn list_page(
+    api: &ControlPlaneClient,
+    request: v1::ListRetainedRequest,
+    publisher: Option<v1::PublisherSelector>,
+) -> Result<RetainedList, Error> {
+    if publisher.is_none() {
+        let call = |channel, request| async move {
+            RetainedClient::new(channel).max_decoding_message_size(GRPC_PAGE_MAX).list(request).await
+        };
+        return Ok(RetainedList::new(&request.tenant, api.read(request.clone(), call).await?));
+    }
+    let v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max } = request;
+    let request =
+        v1::ListRetainedByPublisherRequest { tenant, filter, after, page_size, payload_bytes_max, publisher };
+    let call = |channel, request| async move {
+        RetainedByPublisherClient::new(channel).max_decoding_message_size(GRPC_PAGE_MAX).list(request).await
+    };
+    Ok(RetainedList::by_publisher(&request.tenant, api.read(request.clone(), call).await?))
+}
+
+fn note_unrecorded(app: &mut CommandContext<'_>, unrecorded: Option<u64>) {
+    if let Some(count @ 1..) = unrecorded {
+        app.note(&format!(
+            "this result may be incomplete: it skips {} without a recorded publisher, published while \
+             `publisher_identity` was off; see `revoqctl retained list --unrecorded`",
+            plural(count, "retained message")
+        ));
+    }
+}
+
 async fn delete(app: &mut CommandContext<'_>, arguments: DeleteRetainedArgs) -> Result<(), Error> {
+    // An unset shell variable must not select all topics.
+    if arguments.filter.as_deref() == Some("") && arguments.publisher.selector().is_some() {
+        return Err(Error::value("filter", "", "expected a topic filter, such as site/+/state"));
+    }
     let api = app.api()?.quiet();
     if !arguments.dry_run && !arguments.yes && is_interactive() {
         let preview = delete_pages(app, &api, &arguments, true).await?;
         confirm_irreversible(app, &preview.summary())?;
     }
     let deleted = delete_pages(app, &api, &arguments, arguments.dry_run).await?;
-    app.output.document_or_text(&deleted, || deleted.summary() + "\n")
+    app.output.document_or_text(&deleted, || deleted.summary() + "\n")?;
+    note_unrecorded(app, deleted.unrecorded);
+    Ok(())
 }
 
 /// Deletes the matching messages page by page, or only counts them in a dry run.
@@ -122,17 +193,13 @@ async fn delete_pages(
     let mut deleted = RetainedDeleted { dry_run, ..RetainedDeleted::default() };
     let mut request = v1::DeleteRetainedRequest {
         tenant: app.tenant().await?.to_string(),
-        filter: arguments.filter.clone(),
+        filter: arguments.filter.clone().unwrap_or_default(),
         after: String::new(),
         dry_run,
     };
     loop {
-        let call = rpc!(RetainedClient::delete);
-        let answer = match dry_run {
-            true => api.read(request.clone(), call).await,
-            false => api.change(request.clone(), call).await,
-        };
-        let answer = answer.inspect_err(|_| {
+        let answer = delete_batch(api, request.clone(), arguments.publisher.selector()).await;
+        let (answer, unrecorded) = answer.inspect_err(|_| {
             if !dry_run && deleted.messages > 0 {
                 app.note(&format!(
                     "{} before the failure; repeat the command to delete the rest",
@@ -142,10 +209,30 @@ async fn delete_pages(
         })?;
         deleted.messages += answer.messages;
         deleted.bytes += answer.bytes;
+        deleted.unrecorded = unrecorded.map(|count| count + deleted.unrecorded.unwrap_or(0));
         progress.set(deleted.messages);
         request.after = answer.next;
         if request.after.is_empty() {
             return Ok(deleted);
         }
     }
+}
+
+/// Returns the batch, and its [`RetainedDeleted::unrecorded`].
+async fn delete_batch(
+    api: &ControlPlaneClient,
+    request: v1::DeleteRetainedRequest,
+    publisher: Option<v1::PublisherSelector>,
+) -> Result<(v1::DeleteRetainedResponse, Option<u64>), Error> {
+    if publisher.is_none() {
+        let call = rpc!(RetainedClient::delete);
+        let batch =
+            if request.dry_run { api.read(request, call).await } else { api.change(request, call).await };
+        return Ok((batch?, None));
+    }
+    let v1::DeleteRetainedRequest { tenant, filter, after, dry_run } = request;
+    let request = v1::DeleteRetainedByPublisherRequest { tenant, filter, after, dry_run, publisher };
+    let call = rpc!(RetainedByPublisherClient::delete);
+    let deleted = if dry_run { api.read(request, call).await? } else { api.change(request, call).await? };
+    Ok((deleted.batch.unwrap_or_default(), Some(deleted.unrecorded)))
 }

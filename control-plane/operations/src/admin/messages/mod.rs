@@ -1,5 +1,6 @@
 //! Following and publishing messages as an administrator.
 
+mod publishers;
 mod queues;
 mod retained;
 

@@ -8,15 +8,19 @@ use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
+use revoq_replica::webhooks::publisher_to_wire;
 use revoq_rows::Reader;
 use revoq_state::query;
 
+use super::publishers::PublisherSelector;
 use crate::admin::{AdminOperations, ensure_tenant_exists, pages};
 
 /// The maximum number of messages per read. The query also limits their bytes.
 const MESSAGES_PER_READ: usize = 64;
 /// The maximum number of reads per response, so that a filter with few matches still returns promptly.
 const READS_MAX: usize = 256;
+/// A response also ends once its reads total this many bytes.
+const READ_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// A page ends with the message that brings it to this size.
 const PAGE_BYTES: usize = 2 * 1024 * 1024;
 /// The maximum number of messages that one call deletes.
@@ -35,10 +39,19 @@ const RETAINED_NOT_IN_LOG: &str = "this cluster keeps retained messages in the m
 /// A request for a page of retained messages.
 struct RetainedPageRequest {
     tenant: TenantName,
-    /// A topic filter.
+    /// A topic filter. It may be empty if `publisher` is set.
     filter: String,
     /// The page starts after this topic. Empty for the first page.
     after: String,
+    publisher: Option<PublisherSelector>,
+}
+
+/// The result of [`walk`].
+struct WalkEnd {
+    /// The topic after which to resume, or an empty string at the end.
+    next: String,
+    /// The number of messages that were skipped because they have no recorded publisher.
+    unrecorded: u64,
 }
 
 impl AdminOperations {
@@ -48,37 +61,27 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::ListRetainedRequest,
     ) -> Result<v1::ListRetainedResponse, Error> {
-        let v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max } = request;
-        let page = RetainedPageRequest { tenant: parse("tenant", &tenant)?, filter, after };
-        let permit = self.access.permit_in(caller, AdminAction::ListRetained, &page.tenant)?;
-        let (states, rows) = (self.read_messages(permit, RETAINED_NOT_IN_LOG).await?, pages::rows(page_size));
-        ensure_tenant_exists(&states.credentials, &page.tenant)?;
-        let is_readable = query::settings(&states.credentials)?.message_access != MessageAccess::Withhold;
-        let shown_max = match (is_readable, payload_bytes_max) {
-            (false, _) => 0,
-            (true, 0) => usize::MAX,
-            (true, bytes) => bytes as usize,
-        };
-        let time_ms = self.now().0;
-        run_blocking(move || {
-            let (mut messages, mut bytes) = (Vec::new(), 0);
-            let next = walk(&states.messages, &page, |retained| {
-                let MessageContent { received, qos, payload } = retained.content()?;
-                let (topic, size) = (retained.topic.to_string(), payload.len());
-                bytes += size + topic.len();
-                messages.push(v1::RetainedMessage {
-                    topic,
-                    published_ms: received,
-                    qos: qos.into(),
-                    size: size as u64,
-                    payload: payload.slice(..size.min(shown_max)),
-                    payload_withheld: !is_readable,
-                });
-                Ok(messages.len() < rows && bytes < PAGE_BYTES)
-            })?;
-            Ok(v1::ListRetainedResponse { messages, next, time_ms })
-        })
-        .await
+        let listed = self.list_retained_page(caller, AdminAction::ListRetained, request, None).await?;
+        Ok(listed.page.unwrap_or_default())
+    }
+
+    /// Lists a page of the retained messages of one publisher.
+    pub(crate) async fn list_retained_by_publisher(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::ListRetainedByPublisherRequest,
+    ) -> Result<v1::ListRetainedByPublisherResponse, Error> {
+        let v1::ListRetainedByPublisherRequest {
+            tenant,
+            filter,
+            after,
+            page_size,
+            payload_bytes_max,
+            publisher,
+        } = request;
+        let request = v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max };
+        let publisher = Some(publisher.unwrap_or_default());
+        self.list_retained_page(caller, AdminAction::ListRetainedByPublisher, request, publisher).await
     }
 
     /// Deletes one batch of matching retained messages, or only counts them with `dry_run`. Messages
@@ -88,11 +91,75 @@ impl AdminOperations {
         caller: &AuthenticatedCaller,
         request: v1::DeleteRetainedRequest,
     ) -> Result<v1::DeleteRetainedResponse, Error> {
+        let deleted = self.delete_retained_batch(caller, AdminAction::DeleteRetained, request, None).await?;
+        Ok(deleted.batch.unwrap_or_default())
+    }
+
+    /// Like `delete_retained`, for one publisher.
+    pub(crate) async fn delete_retained_by_publisher(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::DeleteRetainedByPublisherRequest,
+    ) -> Result<v1::DeleteRetainedByPublisherResponse, Error> {
+        let v1::DeleteRetainedByPublisherRequest { tenant, filter, after, dry_run, publisher } = request;
+        let request = v1::DeleteRetainedRequest { tenant, filter, after, dry_run };
+        let publisher = Some(publisher.unwrap_or_default());
+        self.delete_retained_batch(caller, AdminAction::DeleteRetainedByPublisher, request, publisher).await
+    }
+
+    async fn list_retained_page(
+        &self,
+        caller: &AuthenticatedCaller,
+        action: AdminAction,
+        request: v1::ListRetainedRequest,
+        publisher: Option<v1::PublisherSelector>,
+    ) -> Result<v1::ListRetainedByPublisherResponse, Error> {
+        let v1::ListRetainedRequest { tenant, filter, after, page_size, payload_bytes_max } = request;
+        let tenant: TenantName = parse("tenant", &tenant)?;
+        let permit = self.access.permit_in(caller, action, &tenant)?;
+        let (states, rows) = (self.read_messages(permit, RETAINED_NOT_IN_LOG).await?, pages::rows(page_size));
+        let page = RetainedPageRequest::new(&states.credentials, tenant, (filter, after), publisher)?;
+        let is_readable = query::settings(&states.credentials)?.message_access != MessageAccess::Withhold;
+        let shown_max = match (is_readable, payload_bytes_max) {
+            (false, _) => 0,
+            (true, 0) => usize::MAX,
+            (true, bytes) => bytes as usize,
+        };
+        let time_ms = self.now().0;
+        run_blocking(move || {
+            let (mut messages, mut publishers, mut bytes) = (Vec::new(), Vec::new(), 0);
+            let WalkEnd { next, unrecorded } = walk(&states.messages, &page, |retained, content| {
+                let MessageContent { received, qos, payload, publisher } = content;
+                bytes += retained.message.len();
+                messages.push(v1::RetainedMessage {
+                    topic: retained.topic.to_string(),
+                    published_ms: received,
+                    qos: qos.into(),
+                    size: payload.len() as u64,
+                    payload: payload.slice(..payload.len().min(shown_max)),
+                    payload_withheld: !is_readable,
+                });
+                publishers.extend(publisher.map(publisher_to_wire));
+                messages.len() < rows && bytes < PAGE_BYTES
+            })?;
+            let page = Some(v1::ListRetainedResponse { messages, next, time_ms });
+            Ok(v1::ListRetainedByPublisherResponse { page, publishers, unrecorded })
+        })
+        .await
+    }
+
+    async fn delete_retained_batch(
+        &self,
+        caller: &AuthenticatedCaller,
+        action: AdminAction,
+        request: v1::DeleteRetainedRequest,
+        publisher: Option<v1::PublisherSelector>,
+    ) -> Result<v1::DeleteRetainedByPublisherResponse, Error> {
         let v1::DeleteRetainedRequest { tenant, filter, after, dry_run } = request;
-        let page = RetainedPageRequest { tenant: parse("tenant", &tenant)?, filter, after };
-        let permit = self.access.permit_in(caller, AdminAction::DeleteRetained, &page.tenant)?;
+        let tenant: TenantName = parse("tenant", &tenant)?;
+        let permit = self.access.permit_in(caller, action, &tenant)?;
         let states = self.read_messages(permit, RETAINED_NOT_IN_LOG).await?;
-        ensure_tenant_exists(&states.credentials, &page.tenant)?;
+        let page = RetainedPageRequest::new(&states.credentials, tenant, (filter, after), publisher)?;
         let until = states.end_position();
         let (deleted, topics, page) = run_blocking(move || {
             let (deleted, topics) = count(&states.messages, &page)?;
@@ -102,8 +169,9 @@ impl AdminOperations {
         if dry_run || topics.is_empty() {
             return Ok(deleted);
         }
-        let tenant = page.tenant.as_str();
-        let detail = format!("{} retained messages of {}", topics.len(), page.filter);
+        let (tenant, filter) = (page.tenant.as_str(), page.filter().unwrap_or("any topic"));
+        let publisher = page.publisher.as_ref().map(|of| format!(" {of}")).unwrap_or_default();
+        let detail = format!("{} retained messages{publisher} of {filter}", topics.len());
         self.audit(permit, "retained.delete", format!("tenant {tenant}"), detail).await?;
         for topics in entries(&topics) {
             self.discard(&DiscardTarget::Retained { tenant, topics, until }).await?;
@@ -112,48 +180,76 @@ impl AdminOperations {
     }
 }
 
-/// Calls `each` for the matching retained messages until it returns `false` or the read limit is reached.
-/// Returns the topic after which to resume, or an empty string at the end.
+impl RetainedPageRequest {
+    fn new(
+        credentials: &dyn Reader,
+        tenant: TenantName,
+        (filter, after): (String, String),
+        publisher: Option<v1::PublisherSelector>,
+    ) -> Result<RetainedPageRequest, Error> {
+        ensure_tenant_exists(credentials, &tenant)?;
+        let publisher = publisher.map(|wire| PublisherSelector::resolve(credentials, &wire)).transpose()?;
+        Ok(RetainedPageRequest { tenant, filter, after, publisher })
+    }
+
+    /// `None` selects all topics.
+    fn filter(&self) -> Option<&str> {
+        Some(self.filter.as_str()).filter(|filter| !filter.is_empty() || self.publisher.is_none())
+    }
+}
+
+/// Calls `each` for the matching retained messages until it returns `false` or a read limit is reached.
 fn walk(
     reader: &dyn Reader,
     page: &RetainedPageRequest,
-    mut each: impl FnMut(&StoredRetainedMessage) -> Result<bool, Error>,
-) -> Result<String, Error> {
-    let RetainedPageRequest { tenant, filter, after } = page;
+    mut each: impl FnMut(&StoredRetainedMessage, MessageContent) -> bool,
+) -> Result<WalkEnd, Error> {
+    let RetainedPageRequest { tenant, filter, after, publisher } = page;
     let no_filter = |_| Error::invalid("filter", filter, "expected a topic filter, such as site/+/state");
-    let parsed = filter.parse().map_err(no_filter)?;
+    let parsed = page.filter().map(str::parse).transpose().map_err(no_filter)?;
     let no_topic = |_| Error::invalid("after", after, "expected the topic returned with the previous page");
     let next = Some(after).filter(|after| !after.is_empty()).map(|after| after.parse()).transpose();
-    let mut next = next.map_err(no_topic)?;
+    let (mut next, mut unrecorded, mut bytes) = (next.map_err(no_topic)?, 0, 0);
     for _ in 0..READS_MAX {
-        let (found, end) = log::retained(reader, tenant.as_str(), &parsed, next.as_ref(), MESSAGES_PER_READ)?;
+        let (found, end) = log::retained_matching(
+            reader,
+            tenant.as_str(),
+            parsed.as_ref(),
+            next.as_ref(),
+            MESSAGES_PER_READ,
+        )?;
         for retained in found {
-            if !each(&retained)? {
-                return Ok(retained.topic.to_string());
+            let content = retained.content()?;
+            bytes += retained.message.len();
+            if publisher.as_ref().is_some_and(|wanted| !wanted.matches(content.publisher.as_ref())) {
+                unrecorded += u64::from(content.publisher.is_none());
+            } else if !each(&retained, content) {
+                return Ok(WalkEnd { next: retained.topic.to_string(), unrecorded });
             }
         }
         next = end;
-        if next.is_none() {
+        if next.is_none() || bytes >= READ_BYTES_MAX {
             break;
         }
     }
-    Ok(next.map(|topic| topic.to_string()).unwrap_or_default())
+    Ok(WalkEnd { next: next.map(|topic| topic.to_string()).unwrap_or_default(), unrecorded })
 }
 
 /// Counts the messages that one call deletes, and returns their topics.
 fn count(
     reader: &dyn Reader,
     page: &RetainedPageRequest,
-) -> Result<(v1::DeleteRetainedResponse, Vec<String>), Error> {
+) -> Result<(v1::DeleteRetainedByPublisherResponse, Vec<String>), Error> {
     let (mut deleted, mut topics, mut bytes) = (v1::DeleteRetainedResponse::default(), Vec::new(), 0);
-    let next = walk(reader, page, |retained| {
+    let WalkEnd { next, unrecorded } = walk(reader, page, |retained, content| {
         deleted.messages += 1;
-        deleted.bytes += retained.content()?.payload.len() as u64;
+        deleted.bytes += content.payload.len() as u64;
         bytes += retained.topic.len();
         topics.push(retained.topic.to_string());
-        Ok(topics.len() < DELETED_MAX && bytes < TOPIC_BYTES_MAX)
+        topics.len() < DELETED_MAX && bytes < TOPIC_BYTES_MAX
     })?;
-    Ok((v1::DeleteRetainedResponse { next, ..deleted }, topics))
+    let batch = Some(v1::DeleteRetainedResponse { next, ..deleted });
+    Ok((v1::DeleteRetainedByPublisherResponse { batch, unrecorded }, topics))
 }
 
 /// Splits topics into batches that each fit in a log entry.
