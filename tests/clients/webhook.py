@@ -5,6 +5,9 @@ Usage: webhook.py HOST:PORT [CERTIFICATE_AND_KEY]
 It reads its secret from webhook.secret, and appends each request to webhook.jsonl. While the file webhook.refuse exists,
 it responds with the status and Retry-After in that file. It rejects batches that contain the payload "poison", and all
 messages while the file webhook.broken exists. The payload "crash" causes a 500.
+
+While the file webhook.authorization exists, requests need its content as their Authorization header. GET returns the file
+jwks.json, and the path /moved redirects to /target.
 """
 
 import json
@@ -24,6 +27,9 @@ LOG = Lock()
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
+    def do_GET(self) -> None:
+        self.respond("200", [], body=Path("jwks.json").read_bytes())
+
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"]))
         retry_after, messages = "", []
@@ -37,7 +43,16 @@ class Handler(BaseHTTPRequestHandler):
             payloads = [message["payload"] for message in messages]
             is_rejected = "poison" in payloads or (payloads and Path("webhook.broken").exists())
             status = "500" if "crash" in payloads else "422" if is_rejected else "200"
+        self.respond(status, messages, retry_after)
+
+    def respond(self, status: str, messages: list[dict], retry_after: str = "", body: bytes = b"") -> None:
+        required = Path("webhook.authorization")
+        if required.exists() and self.headers["authorization"] != required.read_text().strip():
+            status = "401"
+        elif self.path == "/moved":
+            status = "307"
         record = {
+            "authorization": self.headers["authorization"],
             "id": self.headers["webhook-id"],
             "path": self.path,
             "port": self.client_address[1],
@@ -50,11 +65,17 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response_only(int(status))
         if retry_after:
             self.send_header("Retry-After", retry_after)
-        self.send_header("Content-Length", "0")
+        if status == "307":
+            self.send_header("Location", "/target")
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
+        if body:
+            self.wfile.write(body)
 
 
 class Server(ThreadingHTTPServer):
+    request_queue_size = 128
+
     def server_bind(self) -> None:
         # The base class would look up the address in the DNS.
         TCPServer.server_bind(self)

@@ -19,7 +19,7 @@ use crate::revoqctl::succeed;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A fleet whose replicas share a secret, and archive to `location`: a directory or an S3 URL.
-fn archiving(location: impl AsRef<Path>, replicas: usize, brokers: usize) -> FleetConfig {
+pub(crate) fn archiving(location: impl AsRef<Path>, replicas: usize, brokers: usize) -> FleetConfig {
     let location: &str = location.as_ref().display().to_string().leak();
     FleetConfig {
         has_static_peers: replicas > 1,
@@ -32,7 +32,7 @@ fn archiving(location: impl AsRef<Path>, replicas: usize, brokers: usize) -> Fle
 }
 
 /// Waits until the first replica's current revision is archived, and returns it.
-async fn wait_archived(fleet: &ProcessFleet) -> Result<u64> {
+pub(crate) async fn wait_archived(fleet: &ProcessFleet) -> Result<u64> {
     let revision = fleet.status(0).await?.revision;
     succeed(fleet, &format!("cluster fence {revision} --archived")).await?;
     Ok(revision)
@@ -40,7 +40,10 @@ async fn wait_archived(fleet: &ProcessFleet) -> Result<u64> {
 
 /// Starts the destroyed replicas from `location`, opens the cluster, and waits until it is ready. Returns the
 /// output of `cluster open`.
-async fn restore_and_open(fleet: &ProcessFleet, location: impl AsRef<Path>) -> Result<ProcessOutput> {
+pub(crate) async fn restore_and_open(
+    fleet: &ProcessFleet,
+    location: impl AsRef<Path>,
+) -> Result<ProcessOutput> {
     let context = crate::backup::restore(fleet, location.as_ref()).await?;
     let opened = succeed(fleet, &format!("{context} cluster open --yes")).await?;
     fleet.wait_ready().await?;

@@ -1,6 +1,7 @@
 //! Webhooks, with a receiver that verifies signatures with the `standardwebhooks` library.
 
 mod access;
+mod authorization;
 mod delivery;
 mod faults;
 
