@@ -3,10 +3,14 @@
 // Usage: node console-operations.js SCENARIO REVOQCTL TLS_PORT…. SCREENSHOTS names a directory for screenshots.
 
 const assert = require("node:assert/strict");
-const { execFileSync } = require("node:child_process");
+const { execFile, execFileSync, fork } = require("node:child_process");
+const { generateKeyPairSync } = require("node:crypto");
+const { once } = require("node:events");
 const { readFileSync, writeFileSync } = require("node:fs");
-const { join } = require("node:path");
+const { createServer } = require("node:http");
+const { dirname, join } = require("node:path");
 const { setTimeout: sleep } = require("node:timers/promises");
+const { promisify } = require("node:util");
 const mqtt = require("mqtt");
 const { faults, launch } = require("./chromium.js");
 
@@ -14,7 +18,7 @@ const TIMEOUT = 60_000;
 const MARKUP = "<img src=x>&\"'";
 
 const [scenario, revoqctlPath, ...ports] = process.argv.slice(2);
-const [clients, errors] = [[], []];
+const [clients, children, errors] = [[], [], []];
 let page;
 let ca;
 
@@ -75,19 +79,20 @@ async function inspect(name) {
   const size = page.viewportSize();
   await page.setViewportSize({ width: 390, height: 844 });
   await screenshot(`${name}-phone`);
-  assert.deepEqual(await faults(page), [], name);
+  const found = await faults(page);
   await page.setViewportSize(size);
+  assert.deepEqual(found, [], name);
 }
 
 // Opens one page of each kind that is linked from the overview, directly or not. Returns the targets of POST forms.
-async function crawl(name) {
+async function crawl(name, visit = screenshot) {
   const kindOf = ({ pathname, searchParams }) =>
     pathname.replace(/^(\/\w+)\/(\d+|.+\/.+)$/, "$1/one") + ["kind", "removal"].map((key) => searchParams.get(key) ?? "").join("");
   const [pages, forms] = [new Map([["/", "/"], ["/find", "/find?q=meter"]]), new Set()];
   for (const [kind, address] of pages) {
     assert.equal((await open(address)).status(), 200, `${name}: ${address}`);
     assert.deepEqual(await page.locator(".problem:not(#anonymous)").allInnerTexts(), [], `${name}: ${address}`);
-    await screenshot(name + kind.replaceAll("/", "-"));
+    await visit(name + kind.replaceAll("/", "-"));
     for (const link of await page.$$eval("a[href^='/']:not([download])", (all) => all.map((one) => one.href))) {
       if (!pages.has(kindOf(new URL(link)))) pages.set(kindOf(new URL(link)), link);
     }
@@ -97,7 +102,114 @@ async function crawl(name) {
   return [...forms].sort();
 }
 
+// Creates a working webhook, and a failing webhook, bridge and JWT issuer. Returns the paths that fail.
+async function integrate(publisher) {
+  const keys = [{ ...generateKeyPairSync("ed25519").publicKey.export({ format: "jwk" }), kid: MARKUP }];
+  const failing = new Set(["/hidden-path"]);
+  const server = createServer(({ url }, response) => response.writeHead(failing.has(url) ? 503 : 200).end(JSON.stringify({ keys })));
+  await once(server.on("connection", (socket) => socket.unref()).listen(0, "127.0.0.1").unref(), "listening");
+  const address = `127.0.0.1:${server.address().port}`;
+  writeFileSync("header.txt", "Bearer hidden-token");
+  for (const line of [
+    "setting set sessions replicated --wait",
+    "setting set message_access allow",
+    "setting set outbound_allow 127.0.0.1",
+    `webhook create billing --filter orders/# --url http://${address}/hidden-path --authorization-file header.txt`,
+    `webhook create telemetry --filter # --url http://${address}/`,
+    `bridge create old-site --url mqtt://${address} --out orders/# --in replies/# --remote-prefix north/ --device pump`,
+    `jwt trust sso --issuer https://sso.example --audience mqtt --jwks-url http://${address}/jwks --interval 2s`,
+  ]) {
+    // A synchronous call would block the server.
+    await promisify(execFile)(revoqctlPath, line.split(" "));
+  }
+  for (const n of [1, 2, 3]) await publisher.publishAsync(`orders/${n}`, "go", { qos: 1 });
+  return failing.add("/jwks");
+}
+
+// Overflows the queue of an offline session, and waits until the overview charts the drops.
+async function exceedQuota(publisher, credential) {
+  revoqctl("setting set quota_queue_messages 200");
+  const offline = await connect("archiver", { ...credential, clean: false });
+  await offline.subscribeAsync("logs", { qos: 1 });
+  await offline.endAsync();
+  await open("/");
+  await until(async () => {
+    await Promise.all(Array.from({ length: 40 }, () => publisher.publishAsync("logs", "line", { qos: 1 })));
+    return /Slow clients: 0\s+Quotas: (?!0\s)/.test(await text());
+  });
+}
+
 const scenarios = {
+  async integrations() {
+    const pump = issue("pump");
+    const publisher = await connect("pump", pump);
+    const failing = await integrate(publisher);
+    for (const [list, name, summary, details] of [
+      ["Webhooks", "billing", /failing\s+3\s+oldest.*503/s, /Backlog\s+3.*hidden-path\s+Authorization header\s+stored/s],
+      ["Bridges", "old-site", /failing\s+3\s+oldest.*ago.*ago/s, /Backlog\s+3.*Published as\s+pump.*north\/orders\/#/s],
+      ["JWT issuers", "sso", /active.*failing.*503/s, /503.*<img src=x>.*EdDSA/s],
+    ]) {
+      await follow(list);
+      await reloadUntil(async () => summary.test(await row(name).innerText()));
+      await inspect(list);
+      await follow(name);
+      assert.match(await text(), details);
+      assert.doesNotMatch(await page.content(), /hidden-token/);
+      await inspect(name);
+    }
+    failing.clear();
+    revoqctl("webhook update billing");
+    await follow("Webhooks");
+    await reloadUntil(async () => /active\s+0\s+3\s+0\s/.test(await row("billing").innerText()));
+    await exceedQuota(publisher, pump);
+    await until(async () => /0 nodes\s+shedding load\s+0s\s+backup lag/.test(await text()));
+
+    await signInAs("audrey", "--role auditor");
+    await open("/webhook?tenant=default&name=billing");
+    assert.doesNotMatch(await text(), /hidden-path|revoqctl/);
+    revoqctl("tenant create acme");
+    await signInAs("ada", "--role administrator --tenant acme");
+    await page.getByRole("img", { name: /^Drops.*at most 0 / }).waitFor();
+    assert.doesNotMatch(await text(), /backup|shedding/);
+    for (const [path, name] of [["webhook", "billing"], ["bridge", "old-site"], ["jwt-issuer", "sso"]]) {
+      await open(`/${path}s`);
+      assert.match(await text(".empty"), /^No /);
+      for (const address of [`/${path}s?tenant=default`, `/${path}?tenant=default&name=${name}`]) {
+        assert.equal((await page.request.get(new URL(address, page.url()).href)).status(), 403, address);
+      }
+    }
+  },
+
+  // Four broker nodes share the devices, so that no process needs more than 16,384 file descriptors.
+  async fleet() {
+    const devices = Number(process.env.DEVICES ?? 60_000);
+    await open("/settings");
+    for (const setting of ["anonymous refuse", "client_certificate optional", "stale_grace 10m"]) revoqctl(`setting set ${setting}`);
+    writeFileSync("fleet.secret", "the secret that signs the JWTs of the fleet");
+    revoqctl("jwt trust factory --issuer factory --audience mqtt --secret-file fleet.secret --create-devices");
+    revoqctl("policy apply services --all");
+    const pump = issue("pump");
+    const publisher = await connect("pump", pump);
+    await integrate(publisher);
+    writeFileSync("join.token", JSON.parse(revoqctl("cluster join --kind broker --uses 4 --output json")).token);
+    const { address } = JSON.parse(revoqctl("cluster status --output json")).nodes.find((node) => node.kind === "replica");
+    for (const number of [0, 1, 2, 3]) {
+      children.push(fork(join(__dirname, "console-fleet.js"), [join(dirname(revoqctlPath), "revoq-broker"), address, number, devices / 4]));
+    }
+    await Promise.all(children.map((child) => new Promise((resolve, reject) => child.on("message", resolve).on("exit", reject))));
+    const connected = new RegExp(`${(devices + 1).toLocaleString("en")}\\s+connected clients`);
+    await exceedQuota(publisher, pump);
+    await until(async () => connected.test(await text()));
+    await crawl("fleet", async (name) => {
+      await until(async () => !/(Loading|Querying) .*…/.test(await text()));
+      // Connecting the fleet takes minutes, so one run reports the faults of all pages.
+      if ((await text()).includes("nodes did not respond")) errors.push(`${name} is incomplete`);
+      await inspect(name).catch((error) => errors.push(error));
+    });
+    await open("/");
+    await until(async () => connected.test(await text()));
+  },
+
   async clients() {
     const pump = issue("pump");
     const [publisher, busy, stalled] = [await connect("publisher", pump), await connect(MARKUP, pump), await connect("stalled", pump)];
@@ -357,6 +469,7 @@ const scenarios = {
     process.exitCode = 1;
   } finally {
     clients.forEach((client) => client.end(true));
+    children.forEach((child) => child.connected && child.disconnect());
     await browser.close();
   }
 })();

@@ -8,6 +8,8 @@ use revoq_proto::v1;
 use revoq_proto::v1::devices_client::DevicesClient;
 use revoq_tests::InProcessTestCluster;
 use revoq_tests::process::{binary, node, run_with};
+use tempfile::TempDir;
+use tokio::process::Command;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/console-operations.js");
 
@@ -15,14 +17,26 @@ async fn run(scenario: &str, replicas: usize, brokers: usize) -> Result<()> {
     run_on(InProcessTestCluster::start(replicas, brokers).await?, scenario, brokers).await
 }
 
-async fn run_on(lab: InProcessTestCluster, scenario: &str, brokers: usize) -> Result<()> {
+async fn start_with_archive() -> Result<InProcessTestCluster> {
+    let directory = TempDir::with_prefix("revoq-")?;
+    let archive = directory.path().join("archive");
+    std::fs::create_dir(&archive)?;
+    InProcessTestCluster::open_with_control(directory, 1, 1, &format!("archive = '{}'\n", archive.display()))
+        .await
+}
+
+fn script(lab: &InProcessTestCluster, scenario: &str, brokers: usize) -> Result<Command> {
     let (revoqctl, mut command) = (lab.revoqctl_command(&[])?, node()?);
     command.envs(revoqctl.as_std().get_envs().filter_map(|(name, value)| Some((name, value?))));
     command.args([SCRIPT, scenario]).arg(binary("revoqctl")?).current_dir(lab.directory());
     for broker in 0..brokers {
         command.arg(lab.address(broker, ListenerKind::Tls)?.port().to_string());
     }
-    let done = run_with(&mut command).await;
+    Ok(command)
+}
+
+async fn run_on(lab: InProcessTestCluster, scenario: &str, brokers: usize) -> Result<()> {
+    let done = run_with(&mut script(&lab, scenario, brokers)?).await;
     lab.cluster.shutdown().await;
     let done = done?;
     ensure!(done.code == 0, "{scenario}: {}", done.err);
@@ -79,4 +93,19 @@ async fn every_page_works_with_a_large_fleet() -> Result<()> {
     };
     stream::iter(0..100_000).map(create).buffer_unordered(64).try_collect::<()>().await?;
     run_on(lab, "pages", 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backlogs_errors_quota_drops_and_backup_lag_are_shown() -> Result<()> {
+    run_on(start_with_archive().await?, "integrations", 1).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_page_works_with_a_large_fleet_connected() -> Result<()> {
+    let lab = start_with_archive().await?;
+    // This may exceed the time limit of `run_with`.
+    let status = script(&lab, "fleet", 1)?.kill_on_drop(true).status().await;
+    lab.cluster.shutdown().await;
+    ensure!(status?.success(), "the scenario failed");
+    Ok(())
 }
