@@ -203,7 +203,9 @@ fn matches(view: &View, filter: &Filter, principal: &Principal, client_id: &Clie
         Filter::TenantClient(wanted) => {
             principal.tenant.as_ref() == wanted.tenant && client_id.as_bytes() == wanted.client_id.as_bytes()
         }
-        Filter::WithoutCertificate(wanted) => *wanted && principal.certificate().is_none(),
+        Filter::WithoutCertificate(wanted) => {
+            *wanted && principal.certificate().is_none() && !principal.is_bridge()
+        }
         Filter::WithoutCredential(wanted) => *wanted && principal.presented_fingerprints().next().is_none(),
     }
 }
