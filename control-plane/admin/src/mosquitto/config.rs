@@ -1,9 +1,9 @@
-//! Parses `mosquitto.conf`, and assigns each directive to the broker or to a listener.
+//! Parses `mosquitto.conf`, and assigns each directive to the broker, a listener or a bridge.
 
 use std::path::{Path, PathBuf};
 
 use super::SourceFiles;
-use super::directives::{Scope, Treatment, treatment};
+use super::directives::{Scope, Treatment, is_bridge_option, treatment};
 use super::findings::{DEFAULT_LISTENER_ONLY, Finding, Findings, Place};
 
 /// The index of the default listener, which `port` and `bind_address` configure.
@@ -58,7 +58,7 @@ impl Directive {
     }
 }
 
-/// The directives of the broker or of one listener.
+/// The directives of the broker, one listener or one bridge.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Section(pub(super) Vec<Directive>);
 
@@ -84,14 +84,20 @@ pub(super) struct Configuration {
     pub(super) broker: Section,
     /// Never empty. A listener without an opening directive is the one of mosquitto's local-only mode.
     pub(super) listeners: Vec<Section>,
+    /// Each `connection` line with its options.
+    pub(super) bridges: Vec<(Directive, Section)>,
     /// How many directives of the default listener precede the first `listener` line.
     leading: usize,
 }
 
 impl Configuration {
     pub(super) fn read(files: &dyn SourceFiles, path: &Path, findings: &mut Findings) -> Configuration {
-        let mut config =
-            Configuration { broker: Section::default(), listeners: vec![Section::default()], leading: 0 };
+        let mut config = Configuration {
+            broker: Section::default(),
+            listeners: vec![Section::default()],
+            bridges: Vec::new(),
+            leading: 0,
+        };
         config.read_file(files, path, false, findings);
         if config.listeners.len() > 1 && config.listeners[DEFAULT_LISTENER].opening().is_none() {
             for (index, stray) in config.listeners.remove(DEFAULT_LISTENER).0.iter().enumerate() {
@@ -109,8 +115,8 @@ impl Configuration {
         findings: &mut Findings,
     ) {
         let Some(text) = findings.require(files.text(path)) else { return };
-        // As in mosquitto, a listener's section never continues in another file.
-        let mut current = DEFAULT_LISTENER;
+        // As in mosquitto, a section never continues in another file.
+        let (mut current, mut bridge) = (DEFAULT_LISTENER, None);
         for directive in Directive::lines(path, &text) {
             match directive.name.as_str() {
                 "include_dir" if is_included => {
@@ -129,6 +135,14 @@ impl Configuration {
                     self.listeners.push(Section::default());
                     self.add(directive, current, findings);
                 }
+                "connection" => {
+                    bridge = Some(self.bridges.len());
+                    self.bridges.push((directive, Section::default()));
+                }
+                name if is_bridge_option(name) => match bridge {
+                    Some(index) => self.bridges[index].1.0.push(directive),
+                    None => findings.skip(directive.finding("no `connection` precedes it in this file")),
+                },
                 "port" | "bind_address" => self.add(directive, DEFAULT_LISTENER, findings),
                 _ => self.add(directive, current, findings),
             }

@@ -86,19 +86,26 @@ fn reason_to_drop(name: &str) -> Option<&'static str> {
             "Revoq assigns a random identifier to a client that sends none",
         ),
         (
-            "connection address addresses topic bridge_* remote_* local_* notification* cleansession clientid \
-             username password idle_timeout keepalive_interval restart_timeout round_robin start_type \
-             threshold try_private",
-            "Revoq does not open bridges; configure the bridge on the other broker",
-        ),
-        (
             "allow_duplicate_messages check_retain_source disable_client_cert_date_checks enable_control_api \
              global_max_clients http_dir max_topic_alias_broker packet_buffer_size retain_expiry_interval \
              retry_interval set_tcp_nodelay upgrade_outgoing_qos websockets_headers_size",
             "Revoq has no such option",
         ),
     ];
-    let matches =
-        |known: &str| known.strip_suffix('*').map_or(known == name, |prefix| name.starts_with(prefix));
-    DROPPED.iter().find(|(names, _)| names.split(' ').any(matches)).map(|(_, reason)| *reason)
+    DROPPED.iter().find(|(names, _)| is_among(name, names)).map(|(_, reason)| *reason)
+}
+
+/// Whether a directive belongs to the `connection` above it.
+pub(super) fn is_bridge_option(name: &str) -> bool {
+    let names = "address addresses topic bridge_* remote_* local_* notification* cleansession clientid username \
+                 password idle_timeout keepalive_interval restart_timeout round_robin start_type threshold \
+                 try_private";
+    is_among(name, names)
+}
+
+/// `names` are separated by spaces, and may end in a wildcard.
+pub(super) fn is_among(name: &str, names: &str) -> bool {
+    names
+        .split(' ')
+        .any(|known| known.strip_suffix('*').map_or(known == name, |prefix| name.starts_with(prefix)))
 }

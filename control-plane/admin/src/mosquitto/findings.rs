@@ -64,10 +64,12 @@ pub(crate) struct Findings {
     pub(crate) differences: BTreeSet<Finding>,
     /// Reasons to import nothing.
     pub(crate) errors: BTreeSet<String>,
+    /// The ways in which the bridges will forward other messages than the files say.
+    pub(crate) bridge_warnings: BTreeSet<String>,
 }
 
 impl Findings {
-    /// Summarizes the omissions that lock clients out.
+    /// Summarizes the omissions that lock clients out or stop messages.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let kinds = [(&[PASSWORD_LINE][..], "password"), (&["listener", "port"], "listener")];
         let warning = |(names, noun): (&[&str], &str)| {
@@ -77,7 +79,14 @@ impl Findings {
             Some(format!("the clients of {count} cannot connect, starting with {}", omitted.first()?))
         };
         let strays = self.not_imported.iter().filter(|it| it.reason == DEFAULT_LISTENER_ONLY);
-        kinds.into_iter().filter_map(warning).chain(strays.map(ToString::to_string)).collect()
+        let others = strays.map(ToString::to_string).chain(self.bridge_warnings.iter().cloned());
+        kinds.into_iter().filter_map(warning).chain(others).collect()
+    }
+
+    /// Records that a bridge, or one of its topics, is not imported.
+    pub(super) fn skip_forwarding(&mut self, finding: Finding) {
+        self.bridge_warnings.insert(finding.to_string());
+        self.skip(finding);
     }
 
     pub(super) fn skip(&mut self, finding: Finding) {

@@ -5,6 +5,7 @@
 //! [`SourceFiles`].
 
 mod acl;
+pub(crate) mod bridges;
 mod broker_config;
 mod config;
 pub(crate) mod conflicts;
@@ -24,6 +25,7 @@ use std::path::{Path, PathBuf};
 use revoq_credentials::{DeviceName, TenantName};
 
 use acl::Acl;
+use bridges::ImportedBridge;
 use config::{Configuration, Directive};
 use findings::Findings;
 use listeners::Listeners;
@@ -47,6 +49,7 @@ pub(crate) struct Installation {
     users: BTreeMap<DeviceName, User>,
     policies: Policies,
     authorities: Vec<TrustedAuthority>,
+    bridges: Vec<ImportedBridge>,
     /// The configuration file for `revoq-broker`.
     pub(crate) broker_config: String,
 }
@@ -71,7 +74,8 @@ impl Installation {
         let mut users = users::read(files, &listeners, of_users.as_ref(), findings);
         let policies = Policies::translate(of_users.as_ref(), of_anonymous.as_ref(), &mut users, findings);
         let broker_config = broker_config::write(files, &config, &listeners, tenant, findings);
-        Installation { listeners, users, policies, authorities, broker_config }
+        let bridges = bridges::read(files, &config.bridges, findings);
+        Installation { listeners, users, policies, authorities, bridges, broker_config }
     }
 
     /// Describes each imported listener.

@@ -18,6 +18,8 @@ pub(super) const DEFAULT: &str = "mosquitto-default";
 pub(super) const ANONYMOUS: &str = "mosquitto-anonymous-";
 pub(super) const PATTERNS: &str = "mosquitto-patterns-";
 pub(super) const BLOCK: &str = "mosquitto-user-";
+/// The policy of a bridge has the name of its device, which starts with this.
+pub(super) const BRIDGE: &str = "bridge-mosquitto-";
 
 const DEVICE: &str = "${device}";
 /// Denies every topic to a device with a wildcard in its name, to which mosquitto applies no pattern.
@@ -84,8 +86,18 @@ pub(super) fn attachment_of(name: &str) -> Option<Attachment> {
         let value = rest.split_once('-')?.0.parse().ok()?;
         return Some(Attachment::Label(ACL_LABEL.parse().ok()?, Some(value)));
     }
+    if name.starts_with(BRIDGE) {
+        return name.parse().ok().map(Attachment::Device);
+    }
     let of_all = (name == DEFAULT || name.starts_with(ANONYMOUS)).then_some(Attachment::Tenant);
     of_all.or_else(|| name.starts_with(PATTERNS).then(|| label(USER_LABEL, PLAIN)))
+}
+
+/// Lets the device of a bridge publish to these filters. mosquitto applies no ACL to its own bridges.
+pub(super) fn of_bridge(device: &str, filters: impl Iterator<Item = String>) -> Option<AttachedPolicy> {
+    let rules = ordered(filters.map(|filter| Rule { access: Access::Write, filter }));
+    let policy = Policy::parse(device.parse().ok()?, &statements(&rules).join("\n")).ok()?;
+    Some(AttachedPolicy { policy, clients: attachment_of(device)? })
 }
 
 fn translate_blocks(

@@ -34,6 +34,8 @@ pub(crate) struct ClusterState {
     /// The text and the attachments of each policy.
     pub(crate) policies: BTreeMap<String, (String, Vec<v1::PolicyClients>)>,
     pub(crate) authorities: BTreeMap<String, v1::Authority>,
+    /// The names of the bridges. `None` if the cluster's release has none.
+    pub(crate) bridges: Option<BTreeSet<String>>,
     /// `None` for a tenant's administrator, who cannot see them or change cluster settings.
     pub(crate) surroundings: Option<Surroundings>,
 }
@@ -65,7 +67,7 @@ impl ClusterState {
         self.devices.get(device).is_some_and(|it| it.state() == v1::State::Revoked)
     }
 
-    fn has(&self, wanted: &AttachedPolicy) -> bool {
+    pub(super) fn has(&self, wanted: &AttachedPolicy) -> bool {
         let found = self.policies.get(wanted.policy.name.as_str());
         found.is_some_and(|(text, clients)| !clients.is_empty() && *text == wanted.policy.to_string())
     }
@@ -135,6 +137,14 @@ pub(crate) enum Step {
         before: String,
         value: &'static str,
     },
+    ConfigureBridge {
+        name: String,
+        url: String,
+        topics: Vec<String>,
+        is_new: bool,
+        #[serde(skip)]
+        request: Box<v1::ConfigureBridgeRequest>,
+    },
     /// Waits until the earlier steps are in force on every broker node.
     Fence,
 }
@@ -169,11 +179,11 @@ pub(crate) fn plan(source: &Installation, cluster: &ClusterState) -> Vec<Vec<Ste
     batches
 }
 
-fn one_by_one(steps: impl IntoIterator<Item = Step>) -> Vec<Vec<Step>> {
+pub(super) fn one_by_one(steps: impl IntoIterator<Item = Step>) -> Vec<Vec<Step>> {
     steps.into_iter().map(|step| vec![step]).collect()
 }
 
-fn apply(AttachedPolicy { policy, clients }: &AttachedPolicy) -> Step {
+pub(super) fn apply(AttachedPolicy { policy, clients }: &AttachedPolicy) -> Step {
     Step::ApplyPolicy { name: policy.name.to_string(), text: policy.to_string(), clients: clients.into() }
 }
 

@@ -29,7 +29,7 @@ impl SourceFiles for MemoryFiles<'_> {
     }
 }
 
-fn read(config: &str, others: &[(&str, &str)]) -> (Installation, Findings) {
+pub(super) fn read(config: &str, others: &[(&str, &str)]) -> (Installation, Findings) {
     let (mut findings, files) = (Findings::default(), [&[("main", config)], others].concat());
     (
         Installation::read(&MemoryFiles(&files), Path::new("main"), &TenantName::default(), &mut findings),
@@ -37,7 +37,7 @@ fn read(config: &str, others: &[(&str, &str)]) -> (Installation, Findings) {
     )
 }
 
-fn passwords(names: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
+pub(super) fn passwords(names: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
     names
         .into_iter()
         .map(|name| format!("{name}:$6$c2FsdA==${}==", "A".repeat(86)))
@@ -45,7 +45,7 @@ fn passwords(names: impl IntoIterator<Item = impl std::fmt::Display>) -> String 
         .join("\n")
 }
 
-fn lists(findings: &Findings, start: &str) -> bool {
+pub(super) fn lists(findings: &Findings, start: &str) -> bool {
     findings.not_imported.iter().any(|finding| finding.to_string().starts_with(start))
 }
 
@@ -163,7 +163,7 @@ proptest! {
 
     #[test]
     fn arbitrary_files_cause_no_panic(
-        config in "((listener|port|include_dir|max_qos|max_connections|persistent_client_expiration|cafile) (-?[0-9]{1,19}y?|\\PC{0,5})\n){0,4}",
+        config in "((listener|port|include_dir|max_qos|max_connections|persistent_client_expiration|cafile|connection|address|topic) (-?[0-9]{1,19}y?|\\PC{0,5})\n){0,4}",
         name in "[a$/{}%u#\" ä]{1,5}",
         acl in "((topic|pattern|user) (deny |read )?[a$/{}%uc#+\" \tä]{0,7}\n){0,6}",
     ) {

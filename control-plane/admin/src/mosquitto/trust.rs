@@ -12,7 +12,7 @@ use super::config::Directive;
 use super::findings::{Finding, Findings, Place};
 use super::users::{PLAIN, USER_LABEL, digest};
 
-/// The name prefix of imported authorities and CRL sources.
+/// The name prefix of imported authorities, CRL sources and bridges.
 pub(super) const PREFIX: &str = "mosquitto-";
 
 /// A CA to trust.
@@ -85,7 +85,7 @@ fn first_use(direct_only: bool) -> v1::FirstUse {
     }
 }
 
-fn blocks(
+pub(super) fn blocks(
     files: &dyn SourceFiles,
     directive: &Directive,
     findings: &mut Findings,
@@ -105,7 +105,7 @@ fn blocks(
 
 fn paths(files: &dyn SourceFiles, directive: &Directive) -> Result<Vec<PathBuf>, String> {
     let path = files.locate(&directive.value);
-    if directive.name != "capath" {
+    if !directive.name.ends_with("capath") {
         return Ok(vec![path]);
     }
     // OpenSSL finds only the names that `openssl rehash` creates, such as 5ad8a5d6.0 and 5ad8a5d6.r0.

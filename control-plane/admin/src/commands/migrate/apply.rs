@@ -5,6 +5,7 @@ use revoq_credentials::Verifier;
 use revoq_credentials::login::IMPORT_REMOVAL_COMMENT;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
+use revoq_proto::v1::bridges_client::BridgesClient;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::v1::crl_files_client::CrlFilesClient;
 use revoq_proto::v1::crls_client::CrlsClient;
@@ -13,10 +14,13 @@ use revoq_proto::v1::passwords_client::PasswordsClient;
 use revoq_proto::v1::policies_client::PoliciesClient;
 use revoq_proto::v1::settings_client::SettingsClient;
 use revoq_proto::v1::tenants_client::TenantsClient;
+use tonic::Code;
 
 use crate::api::{ControlPlaneClient, rpc};
 use crate::error::Error;
 use crate::fence;
+use crate::mosquitto::bridges::BridgePlan;
+use crate::mosquitto::findings::Findings;
 use crate::mosquitto::steps::{LabelTexts, Step};
 use crate::progress::ProgressIndicator;
 
@@ -46,6 +50,30 @@ pub(super) async fn run(
             })?);
             done += 1;
             progress.set(done as u64);
+        }
+    }
+    Ok(revision)
+}
+
+/// Runs the steps of each bridge. A bridge that the cluster refuses is left out.
+pub(super) async fn run_bridges(
+    api: &ControlPlaneClient,
+    tenant: &str,
+    plans: &[BridgePlan],
+    findings: &mut Findings,
+) -> Result<Option<u64>, Error> {
+    let refusals =
+        [Code::InvalidArgument, Code::FailedPrecondition, Code::PermissionDenied, Code::ResourceExhausted];
+    let mut revision = None;
+    for plan in plans {
+        let result = run(api, tenant, &plan.batches).await;
+        if let Err(Error::BulkInterrupted { source, .. }) = &result
+            && let Error::Status(status) = &**source
+            && refusals.contains(&status.code())
+        {
+            plan.leave_out(status.message(), findings);
+        } else {
+            revision = revision.max(result?);
         }
     }
     Ok(revision)
@@ -104,6 +132,13 @@ async fn send(api: &ControlPlaneClient, tenant: String, step: Step) -> Result<Op
             let request =
                 v1::SetSettingRequest { key: key.into(), value: value.into(), before: Some(before) };
             api.change(request, rpc!(SettingsClient::set)).await?.revision
+        }
+        Step::ConfigureBridge { is_new, request, .. } => {
+            let request = v1::ConfigureBridgeRequest { tenant, ..*request };
+            match is_new {
+                true => api.long_change(request, rpc!(BridgesClient::create)).await?.revision,
+                false => api.long_change(request, rpc!(BridgesClient::update)).await?.revision,
+            }
         }
         Step::Fence => return wait(api).await.map(|()| None),
     }))

@@ -14,7 +14,7 @@ use crate::app::CommandContext;
 use crate::error::Error;
 use crate::files;
 use crate::mosquitto::findings::Findings;
-use crate::mosquitto::{Installation, conflicts, steps};
+use crate::mosquitto::{Installation, bridges, conflicts, steps};
 use crate::output::OutputFormat;
 use report::ImportReport;
 use source::LocalFiles;
@@ -22,7 +22,7 @@ use source::LocalFiles;
 /// Import the configuration of another broker
 #[derive(Debug, Subcommand)]
 pub enum ImportCommand {
-    /// Import mosquitto's passwords, ACLs, CAs and CRLs, and write its listeners for revoq-broker
+    /// Import mosquitto's passwords, ACLs, CAs, CRLs and bridges, and write its listeners for revoq-broker
     Mosquitto(ImportMosquittoArgs),
 }
 
@@ -44,6 +44,9 @@ pub struct ImportMosquittoArgs {
     /// Continue even if the import widens access in other tenants or on the listeners of existing nodes
     #[arg(long)]
     allow_wider_access: bool,
+    /// Leave out the `connection` blocks, for as long as mosquitto runs those bridges itself
+    #[arg(long)]
+    no_bridges: bool,
     /// Show the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -62,11 +65,16 @@ pub async fn run(app: &mut CommandContext<'_>, command: ImportCommand) -> Result
     let mut findings = Findings::default();
     let source = Installation::read(&local, &arguments.file, &tenant, &mut findings);
     let api = app.api()?.quiet().limited_to(None);
-    let (mut batches, mut wider_access) = (Vec::new(), Vec::new());
+    let (mut batches, mut bridge_plans, mut wider_access) = (Vec::new(), Vec::new(), Vec::new());
     if findings.errors.is_empty() {
         let cluster = state::read(&api, &tenant).await?;
         (batches, wider_access) =
             (steps::plan(&source, &cluster), conflicts::wider_access(&source, &cluster));
+        if arguments.no_bridges {
+            bridges::skip_all(&source, &mut findings);
+        } else {
+            bridge_plans = bridges::plan(&source, &cluster, &mut findings);
+        }
         findings.errors.extend(conflicts::find(&source, &cluster));
         let unaccepted = wider_access.iter().filter(|_| !arguments.allow_wider_access);
         findings
@@ -76,6 +84,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: ImportCommand) -> Result
             .errors
             .extend(overwrites(&arguments.out, &source.broker_config).filter(|_| !arguments.force));
     }
+    let changes = batches.iter().chain(bridge_plans.iter().flat_map(|plan| &plan.batches)).flatten();
     let mut report = ImportReport {
         tenant: tenant.to_string(),
         dry_run: arguments.dry_run,
@@ -83,28 +92,29 @@ pub async fn run(app: &mut CommandContext<'_>, command: ImportCommand) -> Result
         revision: None,
         files: local.into_read(),
         listeners: source.listeners(),
-        changes: batches.iter().flatten().filter(|step| !matches!(step, steps::Step::Fence)).collect(),
+        changes: changes.filter(|step| !matches!(step, steps::Step::Fence)).collect(),
         wider_access,
-        findings: &findings,
+        findings,
         broker_config_file: arguments.out.display().to_string(),
         broker_config: &source.broker_config,
     };
-    if !findings.errors.is_empty() {
+    if !report.findings.errors.is_empty() {
         // The refusal matters more than a closed pipe.
         let _ = app.output.document_or_text(&report, || report.plan());
-        return Err(Error::ImportRefused(findings.errors.iter().cloned().collect()));
+        return Err(Error::ImportRefused(report.findings.errors.iter().cloned().collect()));
     }
     if arguments.dry_run {
         app.output.document_or_text(&report, || report.plan() + "\nDry run: nothing was changed.\n")?;
     } else {
         confirm(app, &report, arguments.yes)?;
         report.revision = apply::run(&api, tenant.as_str(), &batches).await?;
-        // Last, so that no node opens these listeners before the policies exist.
+        // Only now, so that no node opens these listeners before the policies exist.
         files::write(&arguments.out, &source.broker_config, files::PUBLIC, true)?;
-        report.applied = true;
+        let bridged = apply::run_bridges(&api, tenant.as_str(), &bridge_plans, &mut report.findings).await?;
+        (report.revision, report.applied) = (report.revision.max(bridged), true);
         app.output.document_or_text(&report, || report.result())?;
     }
-    app.warn(&findings.warnings());
+    app.warn(&report.findings.warnings());
     Ok(())
 }
 

@@ -24,7 +24,7 @@ pub(super) struct ImportReport<'a> {
     pub(super) changes: Vec<&'a Step>,
     pub(super) wider_access: Vec<&'static str>,
     #[serde(flatten)]
-    pub(super) findings: &'a Findings,
+    pub(super) findings: Findings,
     pub(super) broker_config_file: String,
     pub(super) broker_config: &'a str,
 }
@@ -85,6 +85,10 @@ fn describe(step: &Step) -> String {
         Step::RegisterOnFirstUse { name, .. } => format!("register the certificates of {name} on first use"),
         Step::SetSetting { key, before, value } => {
             format!("change the cluster setting {key} from {before} to {value}")
+        }
+        Step::ConfigureBridge { name, url, topics, is_new, .. } => {
+            let verb = if *is_new { "create" } else { "update" };
+            format!("{verb} bridge {name} to {url}\n    topic {}", topics.join("\n    topic "))
         }
         Step::Fence => "wait for the broker nodes".to_owned(),
     }

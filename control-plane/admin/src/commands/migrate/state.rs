@@ -1,14 +1,18 @@
 //! Reads the state of the cluster that an import is planned against.
 
+use std::collections::BTreeSet;
+
 use revoq_credentials::TenantName;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
+use revoq_proto::v1::bridges_client::BridgesClient;
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::devices_client::DevicesClient;
 use revoq_proto::v1::policies_client::PoliciesClient;
 use revoq_proto::v1::settings_client::SettingsClient;
 use revoq_proto::v1::tenants_client::TenantsClient;
 use revoq_proto::v1::topic_maps_client::TopicMapsClient;
+use tonic::Code;
 
 use crate::api::{ControlPlaneClient, rpc};
 use crate::commands::logins::password;
@@ -24,6 +28,7 @@ pub(super) async fn read(api: &ControlPlaneClient, tenant: &TenantName) -> Resul
         tenant: tenant.clone(),
         has_tenant: tenants.iter().any(|it| it.name == tenant.as_str()),
         settings: settings.into_iter().map(|setting| (setting.key, setting.value)).collect(),
+        bridges: read_bridges(api, tenant.as_str()).await?,
         ..ClusterState::default()
     };
     if state.has_tenant {
@@ -41,6 +46,14 @@ pub(super) async fn read(api: &ControlPlaneClient, tenant: &TenantName) -> Resul
         });
     }
     Ok(state)
+}
+
+async fn read_bridges(api: &ControlPlaneClient, tenant: &str) -> Result<Option<BTreeSet<String>>, Error> {
+    match api.read(v1::ListBridgesRequest { tenant: tenant.into() }, rpc!(BridgesClient::list)).await {
+        Err(Error::Status(status)) if status.code() == Code::Unimplemented => Ok(None),
+        Err(Error::Status(status)) if status.code() == Code::NotFound => Ok(Some(BTreeSet::new())),
+        listed => Ok(Some(listed?.bridges.into_iter().map(|bridge| bridge.name).collect())),
+    }
 }
 
 async fn read_credentials(
