@@ -2,6 +2,8 @@
 //! Everything that only `rival` has is marked with the word "covert".
 
 use std::fmt::Write as _;
+use std::net::TcpListener;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -97,6 +99,18 @@ pub(super) struct IsolationFixture {
 
 /// No message matches the webhooks, so they send no request.
 pub(super) const WEBHOOK_URL: &str = "http://127.0.0.2:0/";
+
+/// The URL of a peer that never responds.
+pub(super) fn peer_url() -> String {
+    static PEER: LazyLock<TcpListener> =
+        LazyLock::new(|| TcpListener::bind("127.0.0.2:0").expect("a free port"));
+    format!("mqtt://{}", PEER.local_addr().expect("the listener is bound"))
+}
+
+pub(super) fn new_bridge(tenant: &str, name: &str, filter: &str) -> v1::ConfigureBridgeRequest {
+    let rules = vec![message!(BridgeRule, direction: "out", filter: filter)];
+    message!(ConfigureBridgeRequest, tenant: tenant, name: name, url: peer_url(), rules: rules)
+}
 
 /// A cluster whose administrators may publish and follow messages.
 pub(super) async fn start_lab() -> Result<InProcessTestCluster> {
@@ -271,6 +285,12 @@ async fn state_of(observer: &Channel, tenant: &str) -> Result<String> {
     add!("Sessions.Show", offline, ShowSessionsResponse.sessions);
     let online = message!(ListSessionsRequest, selector: selector(Selector::Tenant(tenant.to_owned())));
     add!("Sessions.List", online, ListSessionsResponse.sessions);
+    // The status of a bridge changes by itself.
+    let request = message!(ListBridgesRequest, tenant: tenant);
+    for bridge in call_on::<v1::ListBridgesResponse>(observer.clone(), "Bridges.List", request).await?.bridges
+    {
+        writeln!(state, "{:?}", (bridge.name, bridge.protocol, bridge.rules))?;
+    }
     Ok(state)
 }
 
@@ -282,6 +302,7 @@ impl TestTenant {
         let (registered, token_id) = add_credentials(lab, tenant, mark, &credentials).await?;
         add_policies(lab, tenant, mark).await?;
         let filter = format!("unused/{mark}");
+        call::<()>(lab, "Bridges.Create", new_bridge(tenant, "link", &filter)).await?;
         let webhook =
             message!(CreateWebhookRequest, tenant: tenant, name: "hook", filter: filter, url: WEBHOOK_URL);
         call::<()>(lab, "Webhooks.Create", webhook).await?;

@@ -37,6 +37,7 @@ fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
         jwts(),
         vec![("DELETE /webhooks/{name}/backlog", Harmless, "hook".to_owned(), Value::Null)],
         webhooks(),
+        bridges(),
         renewals(),
         messages(),
         states(target),
@@ -144,6 +145,20 @@ fn webhooks() -> Vec<RouteTableRow> {
         ("DELETE /webhooks/{name}", Value::Null),
     ];
     all.into_iter().map(|(name, body)| (name, OwnOnly, "hook".to_owned(), body)).collect()
+}
+
+fn bridges() -> Vec<RouteTableRow> {
+    let rules = json!([{"direction": "out", "filter": "unused"}]);
+    let all = [
+        ("POST /bridges", OwnOnly, json!({"name": "new", "url": super::fixture::peer_url(), "rules": rules})),
+        ("POST /bridges/{name}", OwnOnly, json!({"protocol": "3.1.1"})),
+        ("GET /bridges", OwnOnly, Value::Null),
+        ("GET /bridges/{name}", OwnOnly, Value::Null),
+        ("GET /bridges/{name}/backlog", OwnOnly, Value::Null),
+        ("DELETE /bridges/{name}/backlog", Harmless, Value::Null),
+        ("DELETE /bridges/{name}", OwnOnly, Value::Null),
+    ];
+    all.into_iter().map(|(name, expect, body)| (name, expect, "link".to_owned(), body)).collect()
 }
 
 fn cluster_wide() -> Vec<RouteTableRow> {
@@ -283,7 +298,7 @@ async fn send(
         "GET /messages" | "GET /retained" | "DELETE /retained" => "filter=%23",
         "GET /policy-test" => "device=pump&action=connect",
         "GET /policy-statements" | "DELETE /persistent-sessions/{client_id}" => "device=pump",
-        "DELETE /webhooks/{name}/backlog" => "through=0-0",
+        "DELETE /webhooks/{name}/backlog" | "DELETE /bridges/{name}/backlog" => "through=0-0",
         "DELETE /topic-maps" => "theirs=me/%23",
         _ => "",
     };

@@ -100,6 +100,7 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
         jwts(target),
         jwt_changes(target, false),
         webhooks(target),
+        bridges(target),
         renewals(target),
         issuing(target),
         policies(target),
@@ -209,6 +210,21 @@ fn webhooks(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
             message!(SkipWebhookMessagesRequest, tenant: tenant, name: name, through: "0-0"),
         ),
         rpc("Webhooks.Delete", OwnOnly, message!(WebhookName, tenant: tenant, name: name)),
+    ]
+}
+
+fn bridges(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
+    let name = "link";
+    let update = message!(ConfigureBridgeRequest, tenant: tenant, name: name, protocol: "3.1.1".to_owned());
+    let skip = message!(SkipWebhookMessagesRequest, tenant: tenant, name: name, through: "0-0");
+    vec![
+        rpc("Bridges.Create", OwnOnly, super::fixture::new_bridge(tenant, "new", "unused")),
+        rpc("Bridges.Update", OwnOnly, update),
+        rpc("Bridges.List", OwnOnly, message!(ListBridgesRequest, tenant: tenant)),
+        rpc("Bridges.Show", OwnOnly, message!(BridgeName, tenant: tenant, name: name)),
+        rpc("BridgeBacklogs.List", OwnOnly, message!(BridgeName, tenant: tenant, name: name)),
+        rpc("BridgeBacklogs.Skip", Harmless, skip),
+        rpc("Bridges.Delete", OwnOnly, message!(DeleteBridgeRequest, tenant: tenant, name: name)),
     ]
 }
 

@@ -22,6 +22,7 @@ impl KindCoverage {
     pub(super) fn record(&mut self, operation: &Operation) {
         self.record_variant(operation);
         match operation {
+            Operation::Bridge(change) => self.record_variant(&change.step),
             Operation::ClusterAuthority(step) => self.record_variant(step),
             Operation::Crl { step, .. } => self.record_variant(step.as_ref()),
             Operation::Expiry(step) => self.record_variant(step),

@@ -4,6 +4,7 @@ mod apply_admin;
 mod apply_certificates;
 mod apply_transitions;
 mod audit;
+mod bridges;
 mod cluster_authority;
 mod cluster_time;
 mod console;

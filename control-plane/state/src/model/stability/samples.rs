@@ -9,6 +9,7 @@ use revoq_credentials::records::AuditHead;
 use revoq_credentials::subordinate::IssuerChain;
 use revoq_credentials::*;
 use revoq_state::authorities::{AuthorityRequest, SignedChain, SubordinateOperation};
+use revoq_state::bridges::{BridgeAddress, BridgeConfig, BridgeOperation, BridgeStep};
 use revoq_state::certificates::ExpiryCommand;
 use revoq_state::certificates::renewal::{RenewalCommand, RenewalPolicy, RenewalProof};
 use revoq_state::cluster::authority::{AuthorityStep, PreviousAuthority, RenewedAuthority};
@@ -37,6 +38,7 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
         recovery(800),
         cluster_authority(SealingKeyId(800)),
         single_sign_on(SealingKeyId(800)),
+        bridge_steps(),
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
 }
@@ -360,4 +362,21 @@ fn cluster_authority(sealed_with: SealingKeyId) -> Vec<Operation> {
         step(AuthorityStep::Retire { generation, force: true }),
         Operation::RemoveNode { node },
     ]
+}
+
+fn bridge_steps() -> Vec<Operation> {
+    let config = Box::new(BridgeConfig {
+        address: BridgeAddress { is_tls: true, host: "peer.example".into(), port: 8883 },
+        client_id: "c".into(),
+        rules: vec![name("a/# both 1 here/ there/")],
+        username: Some("u".into()),
+        roots: vec![vec![1].into()],
+        ..BridgeConfig::default()
+    });
+    let steps = [
+        BridgeStep::Create(config.clone(), None),
+        BridgeStep::Update(config, Some(name("gateway")), Revision(u64::MAX)),
+        BridgeStep::Delete,
+    ];
+    steps.map(|step| Operation::Bridge(BridgeOperation { tenant: t(), name: name("b"), step })).into()
 }
