@@ -6,7 +6,7 @@ use crate::app::{CommandContext, GlobalOptions};
 use crate::commands::authorities::{self, crl};
 use crate::commands::certificates::{self, renewal};
 use crate::commands::cluster::{self, node, setting};
-use crate::commands::logins::{administrator, api_token, console, jwt, password, token};
+use crate::commands::logins::{administrator, api_token, console, jwt, password, sso, token};
 use crate::commands::messages::{self, retained};
 use crate::commands::policies::{self, topic_map};
 use crate::commands::revocation::watch;
@@ -43,6 +43,8 @@ pub enum TopLevelCommand {
     ApiToken(api_token::ApiTokenCommand),
     /// Print a link that signs you in to the web console
     Console,
+    #[command(subcommand)]
+    Sso(sso::SsoCommand),
     #[command(subcommand)]
     Tenant(tenants::TenantCommand),
     #[command(subcommand)]
@@ -95,6 +97,9 @@ impl TopLevelCommand {
                 | TopLevelCommand::Cluster(_)
                 | TopLevelCommand::Node(_)
                 | TopLevelCommand::Console
+                | TopLevelCommand::Sso(
+                    sso::SsoCommand::Configure(_) | sso::SsoCommand::Show | sso::SsoCommand::Remove { .. }
+                )
                 | TopLevelCommand::Tenant(_)
                 | TopLevelCommand::Audit(audit::AuditCommand::Verify(_) | audit::AuditCommand::Replay(_))
                 | TopLevelCommand::Audit(audit::AuditCommand::Export { .. } | audit::AuditCommand::Prune(_))
@@ -117,6 +122,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: TopLevelCommand) -> Resu
         TopLevelCommand::Administrator(command) => administrator::run(app, command).await,
         TopLevelCommand::ApiToken(command) => api_token::run(app, command).await,
         TopLevelCommand::Console => console::run(app).await,
+        TopLevelCommand::Sso(command) => sso::run(app, command).await,
         TopLevelCommand::Tenant(command) => tenants::run(app, command).await,
         TopLevelCommand::Authority(command) => authorities::run(app, command).await,
         TopLevelCommand::Device(command) => device::run(app, command).await,

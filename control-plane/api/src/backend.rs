@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use revoq_credentials::{
-    AdmissionVerdict, ConsoleSignIn, Device, DeviceCredential, DeviceName, Event, Millis, Outcome, Revision,
+    AdmissionVerdict, Device, DeviceCredential, DeviceName, Event, Fingerprint, Millis, Outcome, Revision,
     TenantName, Verifier,
 };
 use revoq_proto::v1;
@@ -12,13 +12,16 @@ use crate::caller::AuthenticatedCaller;
 use crate::device_queries::DeviceQueries;
 use crate::error::ApiError;
 use crate::operator_queries::OperatorQueries;
+use crate::sso::SsoBackend;
 
 /// A browser that is signed in as an administrator.
 pub struct BrowserSession {
     /// The administrator.
     pub caller: AuthenticatedCaller,
-    /// The stored row of the link or cookie.
-    pub sign_in: ConsoleSignIn,
+    /// The fingerprint of the link or cookie.
+    pub fingerprint: Fingerprint,
+    /// When the session was last used; `None` for a link.
+    pub used: Option<Millis>,
 }
 
 /// The result of verifying the hash chain of the newest audit entries.
@@ -38,7 +41,7 @@ pub enum AuditVerification {
 
 /// Authentication by secret, and the queries of the console. Methods with a caller authorize it.
 #[async_trait]
-pub trait WebBackend: DeviceQueries + OperatorQueries + Send + Sync + 'static {
+pub trait WebBackend: DeviceQueries + OperatorQueries + SsoBackend + Send + Sync + 'static {
     /// Authenticates an API client by its token.
     async fn authenticate_token(&self, token: &str) -> Result<AuthenticatedCaller, ApiError>;
 

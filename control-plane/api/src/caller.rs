@@ -25,6 +25,15 @@ pub enum AuthenticatedCaller {
         /// The tenant scope requested for this call; see [`AuthenticatedCaller::scope`].
         requested: Option<TenantName>,
     },
+    /// A browser that is signed in through the identity provider.
+    Person {
+        name: String,
+        /// The fingerprint of the session's cookie.
+        session: Fingerprint,
+        role: Role,
+        tenant: Option<TenantName>,
+        requested: Option<TenantName>,
+    },
     Broker {
         node: NodeId,
         name: NodeName,
@@ -47,6 +56,7 @@ impl AuthenticatedCaller {
     /// Sets the tenant scope that the call requested.
     pub fn limited_to(mut self, tenant: Option<TenantName>) -> AuthenticatedCaller {
         if let AuthenticatedCaller::Administrator { requested, .. }
+        | AuthenticatedCaller::Person { requested, .. }
         | AuthenticatedCaller::Replica { requested, .. } = &mut self
         {
             *requested = tenant;
@@ -68,7 +78,8 @@ impl AuthenticatedCaller {
     /// The tenant that the caller's credential is restricted to.
     pub fn bound_to(&self) -> Option<&TenantName> {
         match self {
-            AuthenticatedCaller::Administrator { tenant, .. } => tenant.as_ref(),
+            AuthenticatedCaller::Administrator { tenant, .. }
+            | AuthenticatedCaller::Person { tenant, .. } => tenant.as_ref(),
             _ => None,
         }
     }
@@ -77,6 +88,7 @@ impl AuthenticatedCaller {
     pub fn requested(&self) -> Option<&TenantName> {
         match self {
             AuthenticatedCaller::Administrator { requested, .. }
+            | AuthenticatedCaller::Person { requested, .. }
             | AuthenticatedCaller::Replica { requested, .. } => requested.as_ref(),
             _ => None,
         }
@@ -91,10 +103,12 @@ impl AuthenticatedCaller {
     fn kind(&self) -> String {
         match self {
             AuthenticatedCaller::Anonymous => "anonymous".to_owned(),
-            AuthenticatedCaller::Administrator { role, tenant: None, .. } => {
+            AuthenticatedCaller::Administrator { role, tenant: None, .. }
+            | AuthenticatedCaller::Person { role, tenant: None, .. } => {
                 format!("an administrator with the role {role}")
             }
-            AuthenticatedCaller::Administrator { role, tenant: Some(tenant), .. } => {
+            AuthenticatedCaller::Administrator { role, tenant: Some(tenant), .. }
+            | AuthenticatedCaller::Person { role, tenant: Some(tenant), .. } => {
                 format!("an administrator of tenant {tenant} alone, with the role {role}")
             }
             AuthenticatedCaller::Broker { .. } => "a broker node".to_owned(),
@@ -120,12 +134,18 @@ impl fmt::Display for AuthenticatedCaller {
             AuthenticatedCaller::Administrator { name, tenant: Some(tenant), .. } => {
                 write!(f, "{tenant}/{name}")
             }
+            AuthenticatedCaller::Person { name, .. } => f.write_str(&person_actor(name)),
             AuthenticatedCaller::Broker { name, .. } => write!(f, "{BROKER}{name}"),
             AuthenticatedCaller::Replica { name, .. } => write!(f, "replica {name}"),
             AuthenticatedCaller::Joining { kind, name } => write!(f, "joining {kind} {name}"),
             AuthenticatedCaller::Local => f.write_str("control-plane"),
         }
     }
+}
+
+/// The actor of a person in the audit log. No administrator's name has a space.
+pub fn person_actor(name: &str) -> String {
+    format!("sso {name}")
 }
 
 /// Whether an actor in the audit log is a broker node. No administrator's name has a space.
@@ -137,7 +157,9 @@ pub fn is_broker_node(actor: &str) -> bool {
 /// replica's data directory also has every role, because that directory contains all data anyway.
 pub fn has_role(caller: &AuthenticatedCaller, needed: Role) -> bool {
     match caller {
-        AuthenticatedCaller::Administrator { role, .. } => rank(*role) >= rank(needed),
+        AuthenticatedCaller::Administrator { role, .. } | AuthenticatedCaller::Person { role, .. } => {
+            rank(*role) >= rank(needed)
+        }
         AuthenticatedCaller::Local | AuthenticatedCaller::Replica { .. } => true,
         _ => false,
     }

@@ -17,6 +17,7 @@ mod error;
 mod grpc;
 mod operation;
 mod operator_queries;
+mod sso;
 mod stream;
 mod table;
 mod tenant;
@@ -24,13 +25,14 @@ mod uploads;
 pub mod view;
 
 pub use backend::{AuditVerification, BrowserSession, WebBackend};
-pub use caller::{AuthenticatedCaller, has_role, is_broker_node};
+pub use caller::{AuthenticatedCaller, has_role, is_broker_node, person_actor};
 pub use device_queries::{DeviceQueries, OnlineDevices};
 pub use error::{ApiError, ErrorCode, ErrorDetails, shortened};
 pub use operation::{AdminAction, Api, ApiFuture, Operations, Route, Scope};
 pub use operator_queries::{
     InspectedClients, OperatorQueries, PolicyChange, PolicyEffect, PolicyPreview, Traffic,
 };
+pub use sso::{SSO_ATTEMPT_TTL_S, SSO_WHOLE_CLUSTER, SsoBackend, SsoCallback, SsoOutcome};
 pub use stream::ResponseStream;
 pub use tenant::TenantField;
 pub use uploads::{UPLOAD_TIMEOUT, UPLOADS_MAX};

@@ -130,6 +130,20 @@ impl AdminAction {
         self.declaration().role.unwrap_or(Role::Auditor)
     }
 
+    /// Whether the action could give a person administrative access that outlives their single sign-on.
+    pub fn is_withheld_from(self, caller: &AuthenticatedCaller) -> bool {
+        matches!(caller, AuthenticatedCaller::Person { .. })
+            && matches!(
+                self,
+                Self::CreateAccess
+                    | Self::IssueAdministrator
+                    | Self::ReissueAdministrator
+                    | Self::CreateJoinToken
+                    | Self::ConfigureSso
+                    | Self::MapSsoGroup
+            )
+    }
+
     /// Whether a gRPC caller needs no certificate.
     pub fn is_public(self) -> bool {
         self.declaration().role.is_none()

@@ -87,6 +87,28 @@ macro_rules! for_each_operation {
                 rpc SignIn as SignIn(SignInRequest) -> SignInResponse
                     [Auditor, Visible];
             }
+            SsoProviders {
+                rpc Configure as ConfigureSso(ConfigureSsoRequest) -> ChangeResponse
+                    [Administrator, Cluster, PUT "/sso"];
+                rpc Show as ShowSso(SsoRequest) -> SsoProvider
+                    [Auditor, Cluster, GET "/sso"];
+                rpc Remove as RemoveSso(SsoRequest) -> ChangeResponse
+                    [Administrator, Cluster, DELETE "/sso"];
+            }
+            SsoMappings {
+                rpc Create as MapSsoGroup(SsoMapping) -> ChangeResponse
+                    [Administrator, Tenant(tenant), PUT "/sso-mappings/{group}"];
+                rpc List as ListSsoMappings(SsoRequest) -> ListSsoMappingsResponse
+                    [Auditor, Visible, GET "/sso-mappings"];
+                rpc Remove as UnmapSsoGroup(SsoGroup) -> ChangeResponse
+                    [Administrator, Tenant(tenant), DELETE "/sso-mappings/{group}"];
+            }
+            SsoSessions {
+                rpc List as ListSsoSessions(SsoRequest) -> ListSsoSessionsResponse
+                    [Auditor, Visible, GET "/sso-sessions"];
+                rpc End as EndSsoSessions(EndSsoSessionsRequest) -> ChangeResponse
+                    [Operator, Visible, DELETE "/sso-sessions/{person}"];
+            }
             Tenants {
                 rpc Create as CreateTenant(CreateTenantRequest) -> ChangeResponse
                     [Administrator, Tenant, POST "/tenants"];

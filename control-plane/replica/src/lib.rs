@@ -37,6 +37,7 @@ pub mod peers;
 pub mod plane;
 #[cfg(test)]
 mod recovery_test;
+pub mod sso;
 pub mod state;
 pub mod tasks;
 pub mod webhooks;

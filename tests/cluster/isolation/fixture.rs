@@ -190,6 +190,10 @@ impl IsolationFixture {
         lab.set("outbound_allow", "127.0.0.2").await?;
         let acme = Box::pin(TestTenant::create(&lab, ACME, "own")).await?;
         let rival = Box::pin(TestTenant::create(&lab, RIVAL, "covert")).await?;
+        for tenant in [ACME, RIVAL, ""] {
+            let mapping = message!(SsoMapping, tenant: tenant, group: "staff", role: v1::Role::Auditor);
+            call::<()>(&lab, "SsoMappings.Create", mapping).await?;
+        }
         Ok(IsolationFixture {
             observer: lab.channel(0)?,
             lab,
@@ -220,12 +224,14 @@ impl IsolationFixture {
         let settings: v1::ListSettingsResponse = call_on(observer.clone(), "Settings.List", ()).await?;
         let mut administrators: v1::ListAdministratorsResponse =
             call_on(observer.clone(), "Administrators.List", ()).await?;
+        let mut sso: v1::ListSsoMappingsResponse = call_on(observer.clone(), "SsoMappings.List", ()).await?;
+        sso.mappings.retain(|one| one.tenant != ACME);
         tenants.tenants.retain(|one| one.name != ACME);
         administrators.administrators.retain(|one| one.tenant != ACME);
         let (rival, default) = (state_of(observer, RIVAL).await?, state_of(observer, "default").await?);
         Ok(format!(
-            "{:?}\n{:?}\n{:?}\n{rival}{default}",
-            tenants.tenants, settings.settings, administrators.administrators
+            "{:?}\n{:?}\n{:?}\n{:?}\n{rival}{default}",
+            tenants.tenants, settings.settings, administrators.administrators, sso.mappings
         ))
     }
 

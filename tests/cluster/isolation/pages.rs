@@ -31,6 +31,8 @@ fn pages(&RequestTarget { tenant, of, .. }: &RequestTarget<'_>) -> Vec<PageCase>
         get("GET /", OwnOnly, "/"),
         get("GET /live/now", OwnOnly, "/live/now"),
         get("GET /sign-in", OwnOnly, "/sign-in"),
+        get("GET /sso/start", Refused, "/sso/start"),
+        get("GET /sso/callback", Refused, "/sso/callback"),
         get("GET /console.css", Harmless, "/console.css"),
         get("GET /console.js", Harmless, "/console.js"),
         get("GET /find", OwnOnly, &format!("/find?q={in_path}/p")),

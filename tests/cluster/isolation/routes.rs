@@ -38,6 +38,7 @@ fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
         vec![("DELETE /webhooks/{name}/backlog", Harmless, "hook".to_owned(), Value::Null)],
         webhooks(),
         bridges(),
+        single_sign_on(),
         renewals(),
         messages(),
         states(target),
@@ -54,6 +55,20 @@ fn table(target: &RequestTarget<'_>, tenant: &str) -> Vec<RouteCase> {
 }
 
 type RouteTableRow = (&'static str, ExpectedOutcome, String, Value);
+
+fn single_sign_on() -> Vec<RouteTableRow> {
+    let all = [
+        ("PUT /sso", Refused, json!({"issuer": "", "client_id": "", "client_secret": "", "console_url": ""})),
+        ("GET /sso", Refused, Value::Null),
+        ("DELETE /sso", Refused, Value::Null),
+        ("PUT /sso-mappings/{group}", Harmless, json!({"role": "auditor"})),
+        ("GET /sso-mappings", OwnOnly, Value::Null),
+        ("DELETE /sso-mappings/{group}", OwnOnly, Value::Null),
+        ("GET /sso-sessions", OwnOnly, Value::Null),
+        ("DELETE /sso-sessions/{person}", Refused, Value::Null),
+    ];
+    all.map(|(name, expect, body)| (name, expect, "staff".to_owned(), body)).into()
+}
 
 fn renewals() -> Vec<RouteTableRow> {
     let all = [

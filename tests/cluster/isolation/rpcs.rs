@@ -93,6 +93,7 @@ fn table(target: &RequestTarget<'_>, csr: &[u8]) -> Vec<RpcCase> {
     let parts = [
         internal,
         cluster(),
+        single_sign_on(target),
         administrators(target),
         certificates(target, csr),
         logins(target),
@@ -225,6 +226,23 @@ fn bridges(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
         rpc("BridgeBacklogs.List", OwnOnly, message!(BridgeName, tenant: tenant, name: name)),
         rpc("BridgeBacklogs.Skip", Harmless, skip),
         rpc("Bridges.Delete", OwnOnly, message!(DeleteBridgeRequest, tenant: tenant, name: name)),
+    ]
+}
+
+fn single_sign_on(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
+    vec![
+        rpc("SsoProviders.Configure", Refused, ()),
+        rpc("SsoProviders.Show", Refused, ()),
+        rpc("SsoProviders.Remove", Refused, ()),
+        rpc(
+            "SsoMappings.Create",
+            Harmless,
+            message!(SsoMapping, tenant: tenant, group: "new", role: v1::Role::Auditor),
+        ),
+        rpc("SsoMappings.List", OwnOnly, ()),
+        rpc("SsoMappings.Remove", OwnOnly, message!(SsoGroup, tenant: tenant, group: "staff")),
+        rpc("SsoSessions.List", OwnOnly, ()),
+        rpc("SsoSessions.End", Refused, message!(EndSsoSessionsRequest, person: "nobody")),
     ]
 }
 

@@ -26,6 +26,7 @@ mod queues;
 mod renewals;
 mod retained;
 mod sessions;
+mod sso;
 mod states;
 mod tabular;
 mod target;
@@ -65,6 +66,7 @@ pub use queues::{MessageQueueStats, QueueList, TenantUsage};
 pub use renewals::{EnrolmentToken, EnrolmentTokenCreated, RenewalSettings};
 pub use retained::{MessagePublisher, PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
 pub use sessions::{NodeSessionCount, Refusal, Session, SessionList, uncounted_nodes_warning};
+pub use sso::{SsoMapping, SsoProvider, SsoSession};
 pub use states::{
     AdministratorCredential, AuthorityKind, ChangeKind, NodeState, QueueState, RegistrationMode, Reported,
 };

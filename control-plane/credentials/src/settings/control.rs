@@ -25,7 +25,7 @@ pub const OUTBOUND_ALLOW: ControlSetting = ControlSetting {
     key: "outbound_allow",
     default: "none",
     feature: Feature::OutboundHttp,
-    description: "The addresses that replicas may contact for CRLs, JWKS, webhooks and bridges: none, or a \
+    description: "The addresses that replicas may contact for CRLs, SSO, JWKS, webhooks and bridges: none, or a \
                   comma-separated list of IP addresses, networks, and public for all internet addresses.",
 };
 

@@ -13,6 +13,7 @@ use revoq_replica::Error;
 use revoq_replica::cluster::Cluster;
 use revoq_replica::plane::ControlPlane;
 use revoq_replica::state::CredentialState;
+use revoq_rows::Reader;
 use revoq_state::query;
 
 use crate::metrics::OperationMetrics;
@@ -44,9 +45,9 @@ impl AccessControl {
 
     /// Checks that an administrator is still authorized to read a stream that it opened.
     pub(crate) fn recheck(&self, caller: &AuthenticatedCaller) -> Result<(), Error> {
-        let AuthenticatedCaller::Administrator { name, fingerprint, .. } = caller else { return Ok(()) };
         let reader = self.state.stale_read()?;
-        check_tenant_active(&reader, caller)?;
+        self.check_not_withdrawn(&reader, caller)?;
+        let AuthenticatedCaller::Administrator { name, fingerprint, .. } = caller else { return Ok(()) };
         match query::administrator_by_fingerprint(&reader, fingerprint)? {
             Some(row) if row.not_after >= self.state.clock.now() => Ok(()),
             _ => Err(Error::Unauthenticated(format!(
@@ -54,6 +55,20 @@ impl AccessControl {
                 AccessControl::REPLACEMENT_ADVICE
             ))),
         }
+    }
+
+    /// Rejects a caller whose tenant is denied, or whose single sign-on has ended.
+    pub(crate) fn check_not_withdrawn(
+        &self,
+        reader: &dyn Reader,
+        caller: &AuthenticatedCaller,
+    ) -> Result<(), Error> {
+        if let AuthenticatedCaller::Person { session, .. } = caller
+            && query::sso_session(reader, session, self.state.clock.now())?.is_none()
+        {
+            return Err(Error::Unauthenticated("you are signed out".to_owned()));
+        }
+        check_tenant_active(reader, caller)
     }
 
     /// Counts a rejected call, and audits it if it has an `actor`.

@@ -102,6 +102,10 @@ impl AccessControl {
     ) -> Result<AuthorizationProof<'a>, Error> {
         let text = if !has_role(caller, needed) {
             caller.lacks(&format!("the role {needed}"), what)
+        } else if action.is_withheld_from(caller) {
+            format!(
+                "{what} would grant access that outlives your single sign-on; use an administrator certificate"
+            )
         } else if let Some(required) = required_administrator(caller, reach) {
             caller.lacks(&required, what)
         } else {

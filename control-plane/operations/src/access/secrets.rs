@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use revoq_api::{AuthenticatedCaller, BrowserSession};
 use revoq_credentials::records::USE_RESOLUTION_MS;
-use revoq_credentials::{Administrator, ConsoleSignIn, Fingerprint, Shown};
+use revoq_credentials::{Fingerprint, Shown};
 use revoq_pki::Keyring;
 use revoq_replica::Error;
 use revoq_replica::cluster::ACTOR;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_rows::Reader;
+use revoq_state::sso::{SsoMapping, SsoSession, SsoStep};
 use revoq_state::{Operation, SignInStep, query};
 
 use super::{AccessControl, check_tenant_active};
@@ -27,7 +28,7 @@ impl AccessControl {
         let row = query::administrator_by_fingerprint(&reader, &fingerprint)?;
         let now = self.state.clock.now();
         let row = row.filter(|row| row.shows == Some(Shown::Token) && row.not_after >= now);
-        self.accept_administrator(&reader, row.ok_or_else(unknown)?)
+        self.accept_administrator(&reader, row.ok_or_else(unknown)?.into())
     }
 
     /// Authenticates a browser by its cookie or, with `is_link`, by an unused sign-in link.
@@ -35,30 +36,45 @@ impl AccessControl {
         let unknown = || {
             self.unknown(match is_link {
                 true => "this link was opened before, or has expired: run `revoqctl console` for a new one",
-                false => "you are signed out: run `revoqctl console` for a sign-in link",
+                false => "you are signed out",
             })
         };
         let fingerprint = self.fingerprint(secret, browser_fingerprint).await.ok_or_else(unknown)?;
         let reader = self.state.stale_read()?;
         let now = self.state.clock.now();
+        if !is_link && let Some(found) = query::sso_session(&reader, &fingerprint, now)? {
+            let SsoSession {
+                cookie: session, person, mapping: SsoMapping { role, tenant, .. }, used, ..
+            } = found;
+            let person =
+                AuthenticatedCaller::Person { name: person.name, session, role, tenant, requested: None };
+            let caller = self.accept_administrator(&reader, person)?;
+            return Ok(BrowserSession { caller, fingerprint, used: Some(used) });
+        }
         let found = query::sign_in(&reader, &fingerprint)?;
         let found = found.filter(|found| found.used.is_none() == is_link && !found.has_ended(now));
         let sign_in = found.ok_or_else(unknown)?;
         let row = query::administrator_by_fingerprint(&reader, &sign_in.certificate)?;
-        let caller =
-            self.accept_administrator(&reader, row.filter(|row| row.not_after >= now).ok_or_else(unknown)?)?;
-        Ok(BrowserSession { caller, sign_in })
+        let caller = self.accept_administrator(
+            &reader,
+            row.filter(|row| row.not_after >= now).ok_or_else(unknown)?.into(),
+        )?;
+        Ok(BrowserSession { caller, fingerprint, used: sign_in.used })
     }
 
     /// Records activity in a browser, so that it stays signed in.
-    pub(crate) fn record_activity(&self, sign_in: &ConsoleSignIn) {
+    pub(crate) fn record_activity(&self, browser: &BrowserSession) {
         let now = self.state.clock.now();
-        if sign_in.used.is_none_or(|used| now < used.plus(USE_RESOLUTION_MS)) {
+        if browser.used.is_none_or(|used| now < used.plus(USE_RESOLUTION_MS)) {
             return;
         }
-        let (cluster, step) = (self.cluster.clone(), SignInStep::Use { cookie: sign_in.fingerprint });
+        let (cluster, cookie) = (self.cluster.clone(), browser.fingerprint);
+        let operation = match browser.caller {
+            AuthenticatedCaller::Person { .. } => Operation::Sso(SsoStep::Use(cookie)),
+            _ => Operation::SignIn { step: SignInStep::Use { cookie } },
+        };
         // Not awaited. If it fails, the next request retries.
-        tokio::spawn(async move { cluster.propose(ACTOR, Operation::SignIn { step }).await.map(|_| ()) });
+        tokio::spawn(async move { cluster.propose(ACTOR, operation).await.map(|_| ()) });
     }
 
     /// Returns the fingerprint of the secret in `text`, which has the form `SECRET.REVISION`. A lagging
@@ -73,12 +89,11 @@ impl AccessControl {
     fn accept_administrator(
         &self,
         reader: &dyn Reader,
-        row: Administrator,
+        caller: AuthenticatedCaller,
     ) -> Result<AuthenticatedCaller, Error> {
         if query::restored(reader)?.is_some() {
             return Err(Error::Precondition(AWAITS_REPLAY.to_owned()));
         }
-        let caller = AuthenticatedCaller::from(row);
         check_tenant_active(reader, &caller).inspect_err(|_| self.metrics.refusal("permission_denied"))?;
         Ok(caller)
     }

@@ -51,7 +51,7 @@ use revoq_rows::Reader;
 use revoq_state::{AppliedCommand, Command, IdempotentRequest, Operation};
 use tokio_util::sync::CancellationToken;
 
-use crate::access::{AccessControl, AuthorizationProof, check_tenant_active};
+use crate::access::{AccessControl, AuthorizationProof};
 use crate::publication::StatusPublisher;
 pub(crate) use certificates::serials::RequestedSelector;
 pub(crate) use logins::tokens::fingerprint as token_fingerprint;
@@ -88,6 +88,8 @@ pub struct AdminOperations {
     secret: Option<Secret>,
     /// The address of this replica's console, once it is being served.
     console: Arc<OnceLock<String>>,
+    /// Limits the sign-ins that wait for the identity provider.
+    sso_exchanges: Arc<tokio::sync::Semaphore>,
     /// The audit entries up to this number show no recovery by an earlier release.
     audit_searched: Arc<AtomicU64>,
     /// Identifies the current request, if it has an idempotency key.
@@ -123,6 +125,7 @@ impl AdminOperations {
             key_encryption_key,
             secret,
             console,
+            sso_exchanges: Arc::new(tokio::sync::Semaphore::new(logins::sso::SSO_EXCHANGES_MAX)),
             audit_searched: Arc::default(),
             once: None,
             original_time: None,
@@ -151,9 +154,11 @@ impl AdminOperations {
         operation: Operation,
         once: Option<IdempotentRequest>,
     ) -> Result<(Revision, Outcome), Error> {
-        if permit.caller().bound_to().is_some() {
+        if permit.caller().bound_to().is_some()
+            || matches!(permit.caller(), AuthenticatedCaller::Person { .. })
+        {
             // The caller was authenticated against this replica's state, which may not have its tenant's
-            // suspension yet.
+            // suspension or the end of its session yet.
             self.read(permit).await?;
         }
         let original_time = self.original_time.filter(|_| matches!(operation, Operation::Transition { .. }));
@@ -197,7 +202,7 @@ impl AdminOperations {
     /// Performs a linearizable read for an authorized caller.
     pub(crate) async fn read(&self, permit: AuthorizationProof<'_>) -> Result<StateReader, Error> {
         let reader = self.state.read().await?;
-        check_tenant_active(&reader, permit.caller())?;
+        self.access.check_not_withdrawn(&reader, permit.caller())?;
         Ok(reader)
     }
 

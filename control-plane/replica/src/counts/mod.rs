@@ -76,6 +76,8 @@ pub enum LimitKind {
     JwksBytes,
     /// API requests that waited to fetch a JWKS.
     JwksFetches,
+    /// Sign-ins that were rejected because too many others waited for the identity provider.
+    SsoExchanges,
     /// CRL and OCSP connections that waited for a free slot.
     RevocationConnections,
     /// CRL and OCSP requests above the rate limit.
@@ -167,6 +169,7 @@ impl ReplicaCounters {
             LimitKind::CrlBytes => "crl_bytes",
             LimitKind::JwksBytes => "jwks_bytes",
             LimitKind::JwksFetches => "jwks_fetches",
+            LimitKind::SsoExchanges => "sso_exchanges",
             LimitKind::RevocationConnections => "revocation_connections",
             LimitKind::RevocationRequests => "revocation_requests",
         };

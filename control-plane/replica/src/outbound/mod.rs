@@ -6,6 +6,7 @@
 
 mod allow_list;
 mod authorization;
+mod exchange;
 mod post;
 #[cfg(test)]
 mod tests;

@@ -29,6 +29,9 @@ pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
             @else { (table("API tokens", &tokens, browser.may(AdminAction::RemoveAdministrator))) }
         }
         @if browser.may(AdminAction::CreateAccess) { (creation_form(&browser)) }
+        @if AdminAction::CreateAccess.is_withheld_from(&browser.caller()) {
+            p { "An API token would outlive your single sign-on, so creating one needs an administrator certificate." }
+        }
         section {
             h2 { "Administrators" }
             (table("Administrators", &administrators, false))

@@ -45,6 +45,7 @@ mod search;
 mod setting_controls;
 mod settings;
 mod signed_in;
+mod sso;
 mod telemetry;
 mod tenants;
 mod traffic;
@@ -83,6 +84,8 @@ pub(crate) fn router(console: WebConsoleState) -> Router {
         .route("/live/now", get(overview::live))
         .route("/sign-in", get(signed_in::page).post(signed_in::sign_in))
         .route("/sign-out", post(signed_in::sign_out))
+        .route("/sso/start", get(sso::start))
+        .route("/sso/callback", get(sso::callback))
         .route("/find", get(search::page))
         .route("/devices", get(devices::page))
         .route("/devices/{tenant}/{name}", get(device::page))

@@ -11,7 +11,7 @@ impl ConsoleSession {
     /// Whether the viewer has the role and scope that the table of operations declares for an action.
     pub(super) fn may(&self, action: AdminAction) -> bool {
         let is_in_scope = matches!(action.scope(), Scope::Tenant | Scope::Visible) || self.is_cluster_wide();
-        is_in_scope && has_role(&self.caller(), action.role())
+        is_in_scope && has_role(&self.caller(), action.role()) && !action.is_withheld_from(&self.caller())
     }
 
     /// Rejects the request for a page whose only purpose is an action that the viewer may not perform.

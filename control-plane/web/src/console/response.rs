@@ -7,7 +7,7 @@ use axum::response::{Html, IntoResponse, Response};
 use maud::{Markup, html};
 use revoq_api::ApiError;
 
-use super::{layout, parts};
+use super::{WebConsoleState, layout, parts, sso};
 use crate::status::http_code;
 
 /// The result of a handler that returns HTML.
@@ -38,11 +38,18 @@ pub(super) struct Problem {
     pub(super) status: StatusCode,
     pub(super) text: String,
     remedy: Option<String>,
+    /// The console's URL, if the page offers single sign-on.
+    sso_url: Option<String>,
 }
 
 impl Problem {
     pub(super) fn new(status: StatusCode, text: impl Into<String>) -> Problem {
-        Problem { status, text: text.into(), remedy: None }
+        Problem { status, text: text.into(), remedy: None, sso_url: None }
+    }
+
+    /// Offers single sign-on, if it is configured.
+    pub(super) fn with_sign_in(self, console: &WebConsoleState) -> Problem {
+        Problem { sso_url: console.api.sso_console_url(), ..self }
     }
 
     /// Renders the error as a page fragment.
@@ -61,6 +68,7 @@ impl From<ApiError> for Problem {
         Problem {
             status: http_code(error.code()),
             text: sentence(error.message()),
+            sso_url: None,
             remedy: error.details.remedy.clone().filter(|remedy| !error.message().contains(remedy.as_str())),
         }
     }
@@ -79,14 +87,15 @@ rejections!(FormRejection, PathRejection, QueryRejection);
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let is_signed_out = self.status == StatusCode::UNAUTHORIZED;
+        let is_signed_out = self.status == StatusCode::UNAUTHORIZED || self.sso_url.is_some();
         let title = if is_signed_out { "Sign in" } else { "Request failed" };
         let page = layout::bare(
             title,
             html! {
                 (self.render_fragment())
                 @if is_signed_out {
-                    p { "Run this command as an administrator, then open the link that it prints:" }
+                    (sso::button(self.sso_url.as_deref()))
+                    p { "With an administrator certificate, run this command and open the link that it prints:" }
                     (parts::command("revoqctl console"))
                 } @else {
                     p { a href="/" { "Back to the overview" } }

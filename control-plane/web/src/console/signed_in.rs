@@ -14,10 +14,10 @@ use revoq_proto::v1;
 use serde::Deserialize;
 
 use super::response::{ConsoleFormExtractor, HtmlResult, html_response};
-use super::{Problem, WebConsoleState, guard, layout, link};
+use super::{Problem, WebConsoleState, guard, layout, link, sso};
 
 /// The session cookie: host-only, sent only over TLS or to loopback, and hidden from scripts.
-const COOKIE: &str = "revoq-console";
+pub(super) const COOKIE: &str = "revoq-console";
 
 /// The session of a signed-in administrator. Extracting it authenticates the request.
 #[derive(Clone)]
@@ -74,9 +74,12 @@ impl FromRequestParts<WebConsoleState> for ConsoleSession {
         parts: &mut Parts,
         console: &WebConsoleState,
     ) -> Result<ConsoleSession, Problem> {
-        let secret = cookie(&parts.headers)
-            .ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "You must sign in to use the console."))?;
-        let browser = console.api.authenticate_browser(secret).await?;
+        let secret = cookie(&parts.headers, COOKIE).ok_or_else(|| {
+            Problem::new(StatusCode::UNAUTHORIZED, "You must sign in to use the console.")
+                .with_sign_in(console)
+        })?;
+        let browser = console.api.authenticate_browser(secret).await;
+        let browser = browser.map_err(|error| Problem::from(error).with_sign_in(console))?;
         let path = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
         // Live updates of an open page do not count as activity.
         if !path.starts_with("/live/") {
@@ -93,17 +96,24 @@ impl FromRequestParts<WebConsoleState> for ConsoleSession {
 }
 
 /// Safari drops a `Secure` cookie that arrives without TLS, even from loopback.
-fn cookie_attributes(headers: &HeaderMap) -> String {
-    format!(
-        "Path=/; HttpOnly; SameSite=Lax{}",
-        if guard::is_plain_loopback(headers) { "" } else { "; Secure" }
-    )
+pub(super) fn set_cookie(
+    cookies: impl IntoIterator<Item = String>,
+    is_plain_loopback: bool,
+) -> Result<HeaderMap, Problem> {
+    let (mut headers, secure) = (HeaderMap::new(), if is_plain_loopback { "" } else { "; Secure" });
+    for cookie in cookies {
+        let mut value = HeaderValue::try_from(format!("{cookie}; Path=/; HttpOnly; SameSite=Lax{secure}"))
+            .map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+        value.set_sensitive(true);
+        headers.append(header::SET_COOKIE, value);
+    }
+    Ok(headers)
 }
 
-fn cookie(headers: &HeaderMap) -> Option<&str> {
+pub(super) fn cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
     let all = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
     let pairs = all.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.filter(|(name, _)| *name == COOKIE).map(|(_, value)| value).next()
+    pairs.filter(|(name, _)| *name == wanted).map(|(_, value)| value).next()
 }
 
 /// Serves the sign-in page. The secret is in the URL fragment, which only the script reads, so it is not
@@ -134,20 +144,19 @@ pub(super) async fn sign_in(
 ) -> Result<Response, Problem> {
     let secret = console.api.redeem_sign_in(&link).await?;
     console.api.count_call("console/sign-in");
-    let cookie = format!("{COOKIE}={}; {}", secret.as_str(), cookie_attributes(&headers));
-    let mut cookie = HeaderValue::try_from(cookie)
-        .map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
-    cookie.set_sensitive(true);
-    Ok(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response())
+    let cookie = set_cookie([format!("{COOKIE}={}", secret.as_str())], guard::is_plain_loopback(&headers))?;
+    Ok((cookie, Redirect::to("/")).into_response())
 }
 
 pub(super) async fn sign_out(signed_in: ConsoleSession, headers: HeaderMap) -> Result<Response, Problem> {
     signed_in.api().sign_out(&signed_in.browser).await?;
-    let cookie = HeaderValue::from_str(&format!("{COOKIE}=; Max-Age=0; {}", cookie_attributes(&headers)));
-    let cookie = cookie.map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    let cookie = set_cookie([format!("{COOKIE}=; Max-Age=0")], guard::is_plain_loopback(&headers))?;
     let page = layout::bare(
         "Signed out",
-        html! { p { "To sign in again, run " code { "revoqctl console" } " and open the link." } },
+        html! {
+            (sso::button(signed_in.api().sso_console_url().as_deref()))
+            p { "To sign in with a certificate, run " code { "revoqctl console" } " and open the link." }
+        },
     );
-    Ok(([(header::SET_COOKIE, cookie)], axum::response::Html(page.into_string())).into_response())
+    Ok((cookie, axum::response::Html(page.into_string())).into_response())
 }

@@ -42,6 +42,7 @@ mod retained;
 mod roots;
 mod sessions;
 mod settings;
+mod sso;
 mod states;
 mod texts;
 mod topic_maps;
@@ -113,6 +114,8 @@ fn routes() -> OpenApiRouter<RestState> {
         messages: follow, publish;
         roots: cluster_root, authority_root;
         administrators: issue_administrator, reissue_administrator;
+        sso: configure_sso, sso_provider, remove_sso, sso_mappings, map_sso_group, unmap_sso_group, sso_sessions,
+            end_sso_sessions;
         audit_retention: prune_audit;
         policy_evaluation: test_policies, explain_policies;
         topic_maps: topic_maps, set_topic_map, delete_topic_map;

@@ -6,4 +6,5 @@ pub mod console;
 pub mod jwt;
 pub mod password;
 mod password_import;
+pub mod sso;
 pub mod token;

@@ -4,4 +4,5 @@ mod administrators;
 mod jwts;
 pub(super) mod passwords;
 mod sign_ins;
+pub(super) mod sso;
 pub(super) mod tokens;

@@ -2,10 +2,11 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{ConsoleSignIn, Fingerprint, Shown};
+use revoq_api::{AdminAction, AuthenticatedCaller, BrowserSession};
+use revoq_credentials::{Fingerprint, Shown};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::sso::SsoStep;
 use revoq_state::{Operation, SignInStep, query};
 use zeroize::Zeroizing;
 
@@ -15,7 +16,7 @@ use crate::admin::AdminOperations;
 /// The lifetime of a sign-in link.
 const LINK_TTL_MS: u64 = 60_000;
 /// The maximum lifetime of a console session.
-const SIGN_IN_TTL_MS: u64 = 8 * 3_600_000;
+pub(super) const SIGN_IN_TTL_MS: u64 = 8 * 3_600_000;
 const SECRET_BYTES: usize = 32;
 
 impl AdminOperations {
@@ -51,30 +52,25 @@ impl AdminOperations {
 
     /// Exchanges a sign-in link for a cookie. `link` comes from the replicated state, so invalid links cannot
     /// fill the log.
-    pub(crate) async fn redeem_link(
-        &self,
-        link: &ConsoleSignIn,
-        caller: &AuthenticatedCaller,
-    ) -> Result<Zeroizing<String>, Error> {
+    pub(crate) async fn redeem_link(&self, link: &BrowserSession) -> Result<Zeroizing<String>, Error> {
         let (secret, cookie) = self.new_secret()?;
         let not_after = self.now().plus(SIGN_IN_TTL_MS);
         let step = SignInStep::Redeem { link: link.fingerprint, cookie, not_after };
-        let outcome = self.cluster.propose(&caller.to_string(), Operation::SignIn { step }).await??;
+        let outcome = self.cluster.propose(&link.caller.to_string(), Operation::SignIn { step }).await??;
         Ok(Zeroizing::new(format!("{}.{}", secret.as_str(), outcome.revision)))
     }
 
     /// Signs a browser out.
-    pub(crate) async fn end_sign_in(
-        &self,
-        sign_in: &ConsoleSignIn,
-        caller: &AuthenticatedCaller,
-    ) -> Result<(), Error> {
-        let step = SignInStep::End { cookie: sign_in.fingerprint };
-        self.cluster.propose(&caller.to_string(), Operation::SignIn { step }).await??;
+    pub(crate) async fn end_sign_in(&self, browser: &BrowserSession) -> Result<(), Error> {
+        let operation = match browser.caller {
+            AuthenticatedCaller::Person { session, .. } => Operation::Sso(SsoStep::SignOut(session)),
+            _ => Operation::SignIn { step: SignInStep::End { cookie: browser.fingerprint } },
+        };
+        self.cluster.propose(&browser.caller.to_string(), operation).await??;
         Ok(())
     }
 
-    fn new_secret(&self) -> Result<(Zeroizing<String>, Fingerprint), Error> {
+    pub(super) fn new_secret(&self) -> Result<(Zeroizing<String>, Fingerprint), Error> {
         let mut bytes = Zeroizing::new([0; SECRET_BYTES]);
         aws_lc_rs::rand::fill(bytes.as_mut()).map_err(|_| Error::Randomness)?;
         let text = Zeroizing::new(BASE64_URL_SAFE_NO_PAD.encode(bytes.as_ref()));

@@ -29,15 +29,15 @@ impl WebBackend for AdminOperations {
 
     async fn redeem_sign_in(&self, link: &str) -> Result<Zeroizing<String>, ApiError> {
         let offered = self.access.by_browser(link, true).await?;
-        Ok(self.redeem_link(&offered.sign_in, &offered.caller).await?)
+        Ok(self.redeem_link(&offered).await?)
     }
 
     async fn sign_out(&self, browser: &BrowserSession) -> Result<(), ApiError> {
-        Ok(self.end_sign_in(&browser.sign_in, &browser.caller).await?)
+        Ok(self.end_sign_in(browser).await?)
     }
 
     fn record_activity(&self, browser: &BrowserSession) {
-        self.access.record_activity(&browser.sign_in);
+        self.access.record_activity(browser);
     }
 
     fn count_call(&self, route: &str) {

@@ -258,7 +258,7 @@ fn set_key_source(
         config.refresh_ms = Some(within("interval", ms, INTERVAL_MS)?);
     }
     if let Some(text) = &request.jwks_ca {
-        config.ca_certificates = (!text.is_empty()).then(|| ca_certificates(text)).transpose()?;
+        config.ca_certificates = (!text.is_empty()).then(|| ca_certificates("jwks_ca", text)).transpose()?;
     }
     match &config.jwks_url {
         Some(url) if has_static_keys(request) => {
@@ -272,9 +272,9 @@ fn set_key_source(
 }
 
 /// Keeps only the certificates, because the text is audited.
-fn ca_certificates(text: &str) -> Result<String, Error> {
-    let certificates = pem::decode_all("jwks_ca", pem::CERTIFICATE, text);
-    let certificates = certificates.map_err(|error| Error::invalid("jwks_ca", "PEM", error.to_string()))?;
+pub(crate) fn ca_certificates(field: &'static str, text: &str) -> Result<String, Error> {
+    let certificates = pem::decode_all(field, pem::CERTIFICATE, text);
+    let certificates = certificates.map_err(|error| Error::invalid(field, "PEM", error.to_string()))?;
     for der in &certificates {
         x509::parse(der).map_err(Refusal::from)?;
     }

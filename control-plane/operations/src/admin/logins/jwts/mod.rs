@@ -1,6 +1,6 @@
 //! JWT issuers, their keys and their revocations.
 
-mod configure;
+pub(super) mod configure;
 mod denials;
 mod reads;
 

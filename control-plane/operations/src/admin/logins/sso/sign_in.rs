@@ -1,0 +1,148 @@
+//! Signs a browser in through the identity provider.
+//!
+//! An attempt exists only as the cookie `SECRET:EXPIRY:TENANT`. Changing any part of it changes the state, the nonce
+//! and the PKCE verifier. Nothing is proposed or audited until the provider has authenticated a person.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use revoq_api::{
+    ApiError, SSO_ATTEMPT_TTL_S, SSO_WHOLE_CLUSTER, SsoBackend, SsoCallback, SsoOutcome, person_actor,
+    shortened,
+};
+use revoq_credentials::{Refusal, TenantName};
+use revoq_proto::convert::parse_optional;
+use revoq_replica::Error;
+use revoq_replica::cluster::backup::AWAITS_REPLAY;
+use revoq_replica::counts::LimitKind;
+use revoq_replica::sso::{RelyingParty, SignInAttempt};
+use revoq_state::sso::{SsoPerson, SsoProvider, SsoSession, SsoStep};
+use revoq_state::{Operation, query};
+use zeroize::Zeroizing;
+
+use super::expect_provider;
+use crate::admin::AdminOperations;
+use crate::admin::cluster::warnings::format_truncated_list;
+use crate::admin::logins::sign_ins::SIGN_IN_TTL_MS;
+
+/// The number of sign-ins for which one replica waits for the provider at once.
+pub(crate) const SSO_EXCHANGES_MAX: usize = 32;
+
+#[async_trait]
+impl SsoBackend for AdminOperations {
+    fn sso_console_url(&self) -> Option<String> {
+        Some(query::sso_provider(&self.state.stale_read().ok()?).ok()??.console_url)
+    }
+
+    async fn start_sso(&self, tenant: &str) -> Result<(String, Zeroizing<String>), ApiError> {
+        if tenant != SSO_WHOLE_CLUSTER {
+            parse_optional::<TenantName>("tenant", tenant)?;
+        }
+        let (party, (secret, _)) = (self.relying_party().await?, self.new_secret()?);
+        let expiry = self.now().plus(SSO_ATTEMPT_TTL_S * 1_000).0;
+        let cookie = Zeroizing::new(format!("{}:{expiry}:{tenant}", secret.as_str()));
+        let attempt = SignInAttempt::of(&cookie, &party.provider, &self.key_encryption_key);
+        Ok((party.authorization_url(attempt)?, cookie))
+    }
+
+    async fn finish_sso(&self, cookie: &str, callback: SsoCallback) -> Result<SsoOutcome, ApiError> {
+        let party = self.relying_party().await?;
+        let authenticated = Box::pin(self.authenticate_person(&party, cookie, callback)).await;
+        let (person, groups) =
+            authenticated.inspect_err(|_| self.access.metrics.refusal("unauthenticated"))?;
+        let tenant = cookie.split(':').nth(2).unwrap_or_default();
+        Ok(Box::pin(self.start_sso_session(&party.provider, person, &groups, tenant)).await?)
+    }
+}
+
+impl AdminOperations {
+    async fn relying_party(&self) -> Result<RelyingParty, Error> {
+        let reader = self.state.read().await?;
+        if query::restored(&reader)?.is_some() {
+            return Err(Error::Precondition(AWAITS_REPLAY.to_owned()));
+        }
+        RelyingParty::new(&reader, expect_provider(&reader)?)
+    }
+
+    async fn authenticate_person(
+        &self,
+        party: &RelyingParty,
+        cookie: &str,
+        callback: SsoCallback,
+    ) -> Result<(SsoPerson, BTreeSet<String>), Error> {
+        let attempt = SignInAttempt::of(cookie, &party.provider, &self.key_encryption_key);
+        let expiry: u64 = cookie.split(':').nth(1).and_then(|expiry| expiry.parse().ok()).unwrap_or(0);
+        if !attempt.has_state(&callback.state) || expiry < self.now().0 {
+            let text = "this sign-in has expired, or is not the latest one that this browser started";
+            return Err(Error::Unauthenticated(text.to_owned()));
+        }
+        if callback.iss.is_some_and(|issuer| issuer != party.provider.issuer) {
+            return Err(Error::Unauthenticated("the response is from another issuer".to_owned()));
+        }
+        if let Some(error) = callback.error {
+            return Err(Error::Unauthenticated(format!(
+                "the identity provider responded with `{}`",
+                shortened(&error)
+            )));
+        }
+        let Ok(_permit) = self.sso_exchanges.try_acquire() else {
+            self.state.counts.limit(LimitKind::SsoExchanges, 1);
+            return Err(Error::Unavailable(
+                "too many sign-ins are waiting for the identity provider".to_owned(),
+            ));
+        };
+        party.authenticate(callback.code, attempt, &self.key_encryption_key, self.now()).await
+    }
+
+    async fn start_sso_session(
+        &self,
+        provider: &SsoProvider,
+        person: SsoPerson,
+        groups: &BTreeSet<String>,
+        tenant: &str,
+    ) -> Result<SsoOutcome, Error> {
+        let mut roles = query::sso_roles(&self.state.read().await?, groups)?;
+        let chosen = roles
+            .iter()
+            .position(|one| one.tenant.as_ref().map_or(SSO_WHOLE_CLUSTER, TenantName::as_str) == tenant);
+        let mapping = match (chosen, roles.len()) {
+            (_, 0) => return Err(self.refuse_unmapped(provider, &person, groups)),
+            (None, 2..) => {
+                return Ok(SsoOutcome::Choice(roles.into_iter().map(|one| (one.tenant, one.role)).collect()));
+            }
+            _ => roles.swap_remove(chosen.unwrap_or(0)),
+        };
+        let ((secret, cookie), used, actor) = (self.new_secret()?, self.now(), person_actor(&person.name));
+        let session = SsoSession { cookie, person, mapping, used, not_after: used.plus(SIGN_IN_TTL_MS) };
+        let step = SsoStep::SignIn(session.into(), provider.fingerprint());
+        let done = self.cluster.propose(&actor, Operation::Sso(step)).await?;
+        if let Err(Refusal::Limit { name, .. }) = &done {
+            self.state.counts.state_limit(name);
+        }
+        Ok(SsoOutcome::SignedIn(Zeroizing::new(format!("{}.{}", secret.as_str(), done?.revision))))
+    }
+
+    fn refuse_unmapped(
+        &self,
+        provider: &SsoProvider,
+        person: &SsoPerson,
+        groups: &BTreeSet<String>,
+    ) -> Error {
+        let cause = match groups.is_empty() {
+            true => format!("the identity provider sent no groups in the claim `{}`", provider.groups_claim),
+            false => format!(
+                "none of these groups has a role in the cluster or an active tenant: {}",
+                format_truncated_list(groups.iter().map(String::as_str).map(shortened))
+            ),
+        };
+        let text =
+            format!("no access for {}, because {cause}; ask an administrator of the cluster", person.name);
+        self.access.record_refusal(
+            Some(person_actor(&person.name)),
+            "console.sign-in",
+            "permission_denied",
+            &text,
+        );
+        Error::Forbidden(text)
+    }
+}

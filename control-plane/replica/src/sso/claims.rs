@@ -1,0 +1,77 @@
+//! Checks and reads the claims of an ID token (OIDC Core 1.0 section 3.1.3.7).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use revoq_api::view::printable;
+use revoq_credentials::Millis;
+use revoq_state::sso::{SSO_NAME_BYTES_MAX, SSO_TEXT_BYTES_MAX, SsoPerson, SsoProvider};
+use serde_json::Value;
+
+use super::unusable;
+use crate::error::Error;
+
+/// How far the provider's clock may be ahead.
+const CLOCK_SKEW_S: f64 = 60.0;
+
+/// Checks that the provider issued an ID token to this client, for the attempt with this nonce.
+pub(super) fn check(claims: &Value, provider: &SsoProvider, nonce: &str, now: Millis) -> Result<(), Error> {
+    let (now, audiences) = (Duration::from_millis(now.0).as_secs_f64(), list(&claims["aud"]));
+    let is_client = |value: &Value| value.as_str() == Some(provider.client_id.as_str());
+    let is_past = |value: &Value| value.as_f64().is_some_and(|time| time <= now + CLOCK_SKEW_S);
+    let checks = [
+        ("iss", claims["iss"].as_str() == Some(provider.issuer.as_str())),
+        ("aud", audiences.iter().any(is_client)),
+        ("azp", claims.get("azp").map_or(audiences.len() == 1, is_client)),
+        ("nonce", claims["nonce"].as_str() == Some(nonce)),
+        ("exp", claims["exp"].as_f64().is_some_and(|time| time > now)),
+        ("iat", is_past(&claims["iat"])),
+        ("nbf", claims.get("nbf").is_none_or(is_past)),
+        ("sub", claims["sub"].is_string()),
+    ];
+    match checks.into_iter().find(|(_, holds)| !holds) {
+        Some((name, _)) => Err(unusable("ID token")(format!("its claim `{name}` is missing or wrong"))),
+        None => Ok(()),
+    }
+}
+
+/// Looks a claim up by its name, or else as a JSON pointer.
+pub(super) fn find<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
+    claims.get(name).or_else(|| claims.pointer(name)).filter(|value| !value.is_null())
+}
+
+/// Reads the person and the groups from the ID token, or else from the userinfo response, which may be null.
+pub(super) fn person(
+    token: &Value,
+    userinfo: &Value,
+    provider: &SsoProvider,
+) -> Result<(SsoPerson, BTreeSet<String>), Error> {
+    if !userinfo.is_null() && userinfo["sub"] != token["sub"] {
+        return Err(unusable("userinfo response")("its claim `sub` is not that of the ID token"));
+    }
+    let claim = |name: &str| find(token, name).or_else(|| find(userinfo, name));
+    let subject = check_text("sub", token["sub"].as_str().unwrap_or_default(), SSO_TEXT_BYTES_MAX)?;
+    // Anyone can enter a colleague's address. Some providers send the flag as a string.
+    let is_false = |flag: &Value| flag.as_bool() == Some(false) || flag.as_str() == Some("false");
+    let is_unverified = provider.name_claim == "email"
+        && (is_false(&token["email_verified"]) || is_false(&userinfo["email_verified"]));
+    let name =
+        claim(&provider.name_claim).and_then(Value::as_str).filter(|name| !name.is_empty() && !is_unverified);
+    let name = check_text("name", name.unwrap_or(&subject), SSO_NAME_BYTES_MAX)?;
+    let groups = claim(&provider.groups_claim).map(list).unwrap_or_default();
+    Ok((SsoPerson { subject, name }, groups.iter().filter_map(Value::as_str).map(str::to_owned).collect()))
+}
+
+/// Accepts a text that can be stored and audited as it is.
+pub fn check_text(field: &'static str, text: &str, bytes_max: usize) -> Result<String, Error> {
+    if !(1..=bytes_max).contains(&text.len()) || text.trim() != text || printable(text) != text {
+        let remedy =
+            format!("expected 1 to {bytes_max} bytes, without control characters or a space at either end");
+        return Err(Error::invalid(field, text, remedy));
+    }
+    Ok(text.to_owned())
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
