@@ -119,6 +119,7 @@ fn reads(RequestTarget { of, .. }: &RequestTarget<'_>) -> Vec<RouteTableRow> {
         ("GET /persistent-sessions/{client_id}", OwnOnly, "offline"),
         ("GET /queues", OwnOnly, ""),
         ("GET /retained", OwnOnly, ""),
+        ("GET /retained/by-publisher", OwnOnly, ""),
     ];
     all.into_iter().map(|(name, expect, argument)| (name, expect, argument.to_owned(), Value::Null)).collect()
 }
@@ -198,6 +199,7 @@ fn cluster_wide() -> Vec<RouteTableRow> {
 
 fn messages() -> Vec<RouteTableRow> {
     let all = [
+        ("DELETE /retained/by-publisher", "", Value::Null),
         ("DELETE /retained", "", Value::Null),
         ("DELETE /persistent-sessions/{client_id}", "offline", Value::Null),
         ("POST /sessions/disconnect", "", json!({"client_id": "online"})),
@@ -311,6 +313,7 @@ async fn send(
     let tenant = if request.tenant.is_empty() { String::new() } else { format!("tenant={}", request.tenant) };
     let filter = match *name {
         "GET /messages" | "GET /retained" | "DELETE /retained" => "filter=%23",
+        "GET /retained/by-publisher" | "DELETE /retained/by-publisher" => "unrecorded=true",
         "GET /policy-test" => "device=pump&action=connect",
         "GET /policy-statements" | "DELETE /persistent-sessions/{client_id}" => "device=pump",
         "DELETE /webhooks/{name}/backlog" | "DELETE /bridges/{name}/backlog" => "through=0-0",
@@ -407,6 +410,8 @@ async fn routes_for_sessions_messages_and_nodes_report_their_effect() -> Result<
         ("GET", ("/queues?tenant=acme", ""), "/tenants/0/tenant", json!("acme")),
         ("DELETE", (session, ""), "/session/device", json!("pump")),
         ("GET", (session, ""), "/items", json!([])),
+        ("GET", ("/retained/by-publisher?tenant=acme&device=pump", ""), "/unrecorded", json!(1)),
+        ("DELETE", ("/retained/by-publisher?tenant=acme&device=pump", ""), "/messages", json!(0)),
         ("GET", (retained, ""), "/items/0/tenant", json!("acme")),
         ("DELETE", (retained, ""), "/messages", json!(1)),
         ("GET", (retained, ""), "/items", json!([])),

@@ -19,6 +19,9 @@ use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 
 type RpcCase = IsolationCase<Vec<u8>>;
 
+const UNRECORDED: v1::PublisherSelector =
+    v1::PublisherSelector { device: String::new(), fingerprint: String::new(), unrecorded: true };
+
 /// Called only by nodes and by processes that know a cluster secret, never by administrators.
 const INTERNAL: &[&str] = &[
     "Backups.AuditBySecret",
@@ -280,6 +283,7 @@ fn cluster() -> Vec<RpcCase> {
         ),
         rpc("Credentials.Watch", Refused, message!(WatchRequest, revision: 1_u64)),
         rpc("Settings.List", OwnOnly, ()),
+        rpc("Settings.Set", OwnOnly, message!(SetSettingRequest, key: "presence_address", value: "off")),
         rpc("Settings.Set", OwnOnly, message!(SetSettingRequest, key: "quota_overflow", value: "reject")),
         rpc("Settings.Set", Refused, message!(SetSettingRequest, key: "quota_total_bytes", value: "1GiB")),
         rpc("Settings.Set", Refused, message!(SetSettingRequest, key: "anonymous", value: "allow")),
@@ -442,6 +446,12 @@ fn messages(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
             message!(PublishRequest, tenant: tenant, topic: "commands", payload: "stop"),
         ),
         rpc("Retained.List", OwnOnly, message!(ListRetainedRequest, tenant: tenant, filter: "#")),
+        rpc(
+            "RetainedByPublisher.List",
+            OwnOnly,
+            message!(ListRetainedByPublisherRequest, tenant: tenant, publisher: UNRECORDED),
+        ),
+        delete_by_publisher(tenant, false),
         rpc("Retained.Delete", OwnOnly, message!(DeleteRetainedRequest, tenant: tenant, filter: "#")),
         rpc("Sessions.List", OwnOnly, ()),
         rpc("Sessions.List", OwnOnly, message!(ListSessionsRequest, client_id: "online")),
@@ -543,6 +553,7 @@ fn dry_runs(target: &RequestTarget<'_>) -> Vec<RpcCase> {
             OwnOnly,
             message!(DeleteRetainedRequest, tenant: tenant, filter: "#", dry_run: true),
         ),
+        delete_by_publisher(tenant, true),
         rpc("Cluster.AcceptClock", OwnOnly, message!(AcceptClockRequest, dry_run: true)),
         rpc(
             "AuditRetention.Prune",
@@ -598,6 +609,12 @@ async fn check(is_bound: bool) -> Result<()> {
     .await?;
     fixture.lab.cluster.shutdown().await;
     Ok(())
+}
+
+fn delete_by_publisher(tenant: &str, dry_run: bool) -> RpcCase {
+    let request =
+        message!(DeleteRetainedByPublisherRequest, tenant: tenant, publisher: UNRECORDED, dry_run: dry_run);
+    rpc("RetainedByPublisher.Delete", OwnOnly, request)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,6 +9,8 @@ mod queue;
 mod stream;
 mod window;
 
+use std::borrow::Cow;
+
 use bytes::BytesMut;
 use revoq_message::{ExpiryState, InFlightExchange};
 use revoq_mqtt::{

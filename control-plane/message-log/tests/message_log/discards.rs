@@ -158,7 +158,10 @@ fn deleting_retained_messages_spares_those_published_later() {
     let content = |retained: &query::StoredRetainedMessage| retained.content().expect("the message is valid");
     assert_eq!(left.iter().map(|one| one.topic.to_string()).collect::<Vec<_>>(), ["a/2", "b"]);
     assert_eq!(content(&left[0]).payload, "new");
-    assert_eq!(content(&left[1]), query::MessageContent { received: 7, qos: 2, payload: "b".into() });
+    assert_eq!(
+        content(&left[1]),
+        query::MessageContent { received: 7, qos: 2, payload: "b".into(), publisher: None }
+    );
     assert_eq!(log.usage().retained, 2);
 }
 
