@@ -24,7 +24,7 @@ use std::io::IsTerminal as _;
 use clap::{Parser, Subcommand};
 
 use credentials::{admission, lifecycle, revoke, start, successors};
-use messaging::{mesh, messages, persistent, scale, sessions, webhooks};
+use messaging::{bridge, mesh, messages, persistent, scale, sessions, webhooks};
 use recovery::{archive, failover, fleet, partition, storm};
 use servers::{node, replica};
 use watch::watchers;
@@ -68,6 +68,8 @@ enum BenchCommand {
     Persistent(persistent::PersistentArguments),
     /// Compare the rate of a webhook with that of a persistent MQTT subscriber.
     Webhooks(webhooks::WebhooksArguments),
+    /// Compare the rate of a bridge with that of mosquitto's own bridge, in both directions.
+    Bridge(bridge::BridgeArguments),
     /// Measure how the cost per delivery and per connect grows with the number of broker nodes.
     Scale(scale::ScaleArguments),
     /// Take a fleet of devices through outages, and check that all get online again.
@@ -130,6 +132,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Sessions(arguments) => Box::pin(sessions::run(&arguments)).await,
         BenchCommand::Persistent(arguments) => Box::pin(persistent::run(&arguments)).await,
         BenchCommand::Webhooks(arguments) => Box::pin(webhooks::run(&arguments)).await,
+        BenchCommand::Bridge(arguments) => Box::pin(bridge::run(&arguments)).await,
         BenchCommand::Scale(arguments) => Box::pin(scale::run(&arguments)).await,
         BenchCommand::Fleet(arguments) => Box::pin(fleet::run(&arguments)).await,
         BenchCommand::Failover(arguments) => Box::pin(failover::run(&arguments)).await,

@@ -58,6 +58,15 @@ async fn denying_an_authority_cuts_all_its_sessions_and_loses_no_other_message()
 }
 
 #[tokio::test]
+async fn the_bridge_benchmark_delivers_in_both_directions() -> Result<()> {
+    let runs = bench("bridge", &words("--publishers 2 --messages 20 --replicas 1")).await?;
+    for figure in ["in.revoq_over_mosquitto", "out.revoq_over_mosquitto"] {
+        ensure!(runs[0][figure].as_f64() > Some(0.0), "{runs:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn the_bulk_benchmark_imports_and_revokes_every_certificate() -> Result<()> {
     let runs = bench("bulk", &["--certificates", "100", "--brokers", "1"]).await?;
     ensure!(runs[0]["import.suspensions"].as_f64() >= Some(1.0), "{runs:?}");

@@ -1,5 +1,6 @@
 //! Benchmarks of message delivery.
 
+pub(crate) mod bridge;
 pub(crate) mod mesh;
 pub(crate) mod messages;
 pub(crate) mod persistent;

@@ -4,7 +4,7 @@
 
 pub(crate) mod admin;
 mod certificates;
-mod mosquitto;
+pub(crate) mod mosquitto;
 mod nats;
 pub(crate) mod node;
 mod release;
@@ -163,7 +163,7 @@ impl ComparedServers {
                     Ok(ServerProcess { kind: *kind, ..server })
                 }
                 ServerKind::Mosquitto | ServerKind::MosquittoPersistent => {
-                    mosquitto::start(&authority, *kind).await?
+                    mosquitto::start(&authority, *kind, "").await?
                 }
                 ServerKind::Rumqttd => rumqttd::start(&authority).await?,
             };

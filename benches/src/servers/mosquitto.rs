@@ -9,10 +9,12 @@ use tokio::process::Command;
 use super::certificates::BenchAuthority;
 use super::{ServerKind, ServerProcess, first_line, free_addresses};
 
-/// Starts mosquitto, or returns installation instructions if it is missing.
-pub(super) async fn start(
+/// Starts mosquitto with additional configuration `lines`, or returns installation instructions if it is
+/// missing.
+pub(crate) async fn start(
     authority: &BenchAuthority,
     kind: ServerKind,
+    lines: &str,
 ) -> Result<Result<ServerProcess, String>> {
     // It is installed in `sbin`, which may not be on the user's search path.
     let candidates = ["mosquitto", "/usr/sbin/mosquitto", "/usr/local/sbin/mosquitto"].map(PathBuf::from);
@@ -20,7 +22,7 @@ pub(super) async fn start(
         if let Some(version) = first_line(&binary, &["-h"]).await? {
             let [tcp, tls] = free_addresses()?;
             let path = authority.directory.join("mosquitto.conf");
-            std::fs::write(&path, configuration(authority, kind, tcp.port(), tls.port()))?;
+            std::fs::write(&path, configuration(authority, kind, tcp.port(), tls.port()) + lines)?;
             let mut command = Command::new(binary);
             // Discard the warning about running as root.
             command.arg("-c").arg(path).stderr(Stdio::null());

@@ -16,7 +16,7 @@ use crate::load::ServerTarget;
 /// The number of messages that a publisher sends before it waits for their acknowledgements.
 pub(super) const WINDOW: u16 = 20;
 
-pub(super) async fn connect(
+pub(crate) async fn connect(
     target: &ServerTarget,
     client_id: &str,
     expiry_s: Option<u32>,
@@ -27,7 +27,7 @@ pub(super) async fn connect(
     MqttClient::open(target.address, Some(tls), connect).await
 }
 
-pub(super) async fn publish(
+pub(crate) async fn publish(
     mut client: MqttClient,
     topic: String,
     bytes: usize,
@@ -57,7 +57,7 @@ pub(super) async fn subscribe(target: &ServerTarget, filter: &str) -> Result<Mqt
 }
 
 /// Receives messages, and acknowledges all of one read with one write.
-pub(super) async fn consume(client: &mut MqttClient, count: usize) -> Result<()> {
+pub(crate) async fn consume(client: &mut MqttClient, count: usize) -> Result<()> {
     let mut received = 0;
     while received < count {
         received += client.receive().await?.len();

@@ -1,6 +1,6 @@
 //! `revoq-bench webhooks`: the rate of a webhook, compared with a persistent MQTT subscriber in the same cluster.
 
-mod clients;
+pub(super) mod clients;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
