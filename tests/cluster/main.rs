@@ -4,6 +4,7 @@ mod archive;
 mod backup;
 mod bad_input;
 mod bootstrap;
+mod bridges;
 mod clients;
 mod command_line;
 mod console;

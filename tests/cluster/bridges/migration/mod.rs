@@ -1,0 +1,132 @@
+//! Runs the migration guide on a site whose devices and backend publish throughout.
+
+mod client;
+mod site;
+
+use anyhow::{Result, bail, ensure};
+
+use super::{kill_leader, succeed, wait_for_error, wait_for_status};
+use client::SiteClient;
+use site::{Site, blocks};
+
+const PUMPS: [&str; 4] = ["pump-1", "pump-2", "pump-3", "pump-4"];
+const LOGIN: &str = "-u bridge -P $(cat bridge.password)";
+
+struct Migration {
+    backend: SiteClient,
+    pumps: [SiteClient; 4],
+    site: Site,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_live_site_moves_from_mosquitto_without_missing_a_message() -> Result<()> {
+    let [_, prepare, import, create, list, deliver, move_backend, drain, delete] = blocks()[..] else {
+        bail!("the guide has other steps");
+    };
+    let mut migration = Migration::start().await?;
+    migration.site.run(prepare).await?;
+    migration.site.mosquitto.stop().await?;
+    migration.site.mosquitto.start().await?;
+    migration.site.run(import).await?;
+    migration.site.start_nodes().await?;
+    migration.create_bridge(create).await?;
+
+    for n in 0..2 {
+        migration.move_pump(n, deliver).await?;
+    }
+    let sessions = migration.site.run(list).await?;
+    ensure!(PUMPS.map(|name| sessions.contains(name)) == [true, true, false, false], "{sessions}");
+    migration.site.nodes[0].kill().await?;
+    kill_leader(&migration.site.fleet).await?;
+    for n in 2..4 {
+        migration.move_pump(n, deliver).await?;
+    }
+
+    migration.site.run_clients(move_backend).await?;
+    migration.backend.wait_for(&["telemetry/marker moved".to_owned()]).await?;
+    let held = migration.move_backend_and_drain(drain).await?;
+    let status = wait_for_status(&migration.site.fleet, "old", |_| true).await?;
+    ensure!(status["skipped"] == 0 && status["dropped"] == 0, "{status}");
+    migration.site.run(delete).await?;
+    migration.site.mosquitto.stop().await?;
+    migration.pumps[0].wait_for(&held).await?;
+    migration.check_deliveries().await
+}
+
+impl Migration {
+    async fn start() -> Result<Migration> {
+        let site = Site::start(&[&PUMPS[..], &["backend"]].concat()).await?;
+        let commands = PUMPS.map(|name| format!("commands/{name}"));
+        let mut backend = SiteClient::new("backend", "telemetry/#".to_owned(), commands.to_vec());
+        let mut pumps = PUMPS
+            .map(|name| SiteClient::new(name, format!("commands/{name}"), vec![format!("telemetry/{name}")]));
+        site.run("mosquitto_sub $OLD -u backend -P $BACKEND_PASSWORD -i backend -c -t 'telemetry/#' -E")
+            .await?;
+        for client in pumps.iter_mut().chain([&mut backend]) {
+            client.move_to(&site.old).await?;
+        }
+        Ok(Migration { backend, pumps, site })
+    }
+
+    /// Creates the bridge, at first without the CA of mosquitto.
+    async fn create_bridge(&self, commands: &str) -> Result<()> {
+        let site = &self.site;
+        site.run(&format!("mosquitto_pub $OLD {LOGIN} -t configuration -r -m retained")).await?;
+        site.run("mv ca.pem right.pem && revoqctl cluster root > ca.pem").await?;
+        site.run(commands).await?;
+        wait_for_error(&site.fleet, "old", "certificate").await?;
+        site.run("mv right.pem ca.pem").await?;
+        site.run_clients(&format!("mosquitto_pub $NEW {LOGIN} -t telemetry/early -m queued")).await?;
+        succeed(&site.fleet, "bridge update old --ca ca.pem").await?;
+        wait_for_status(&site.fleet, "old", |now| now["state"] == "active").await?;
+        self.backend.wait_for(&["telemetry/early queued".to_owned()]).await?;
+        let found = site.run_clients(&format!("mosquitto_sub $NEW {LOGIN} -t configuration -C 1")).await?;
+        ensure!(found == "retained\n", "{found}");
+
+        // The guide warns that a denial does not reach mosquitto.
+        succeed(&site.fleet, "device suspend pump-4 --wait").await?;
+        site.run_clients(&format!("mosquitto_sub $NEW {LOGIN} -t telemetry/pump-4 -C 1")).await?;
+        succeed(&site.fleet, "device reactivate pump-4 --wait").await.map(drop)
+    }
+
+    /// Moves a device while mosquitto has commands queued for it.
+    async fn move_pump(&mut self, n: usize, deliver: &str) -> Result<()> {
+        let (pump, name) = (&mut self.pumps[n], PUMPS[n]);
+        pump.go_offline().await;
+        self.backend.wait_for_progress().await?;
+        pump.move_to(&self.site.new).await?;
+        self.site.run_clients(&deliver.replace(PUMPS[0], name)).await?;
+        pump.wait_for(&self.backend.acknowledged(&format!("commands/{name}"))).await
+    }
+
+    /// Holds the bridge up until the marker is published, so that mosquitto still has more commands for it
+    /// than its default limit allows. Returns those commands.
+    async fn move_backend_and_drain(&mut self, drain: &str) -> Result<Vec<String>> {
+        let site = &self.site;
+        succeed(&site.fleet, "setting set outbound_allow none").await?;
+        wait_for_error(&site.fleet, "old", "outbound_allow").await?;
+        site.run(&format!("seq -f held-%g 1100 | mosquitto_pub $OLD {LOGIN} -t commands/pump-1 -l")).await?;
+        self.backend.go_offline().await;
+        self.pumps[0].wait_for_progress().await?;
+        self.backend.move_to(&site.new).await?;
+        let resume = async {
+            site.run(&format!("mosquitto_sub $OLD {LOGIN} -t migration/done -C 1")).await?;
+            succeed(&site.fleet, "setting set outbound_allow 127.0.0.1").await
+        };
+        tokio::try_join!(site.run_clients(drain), resume)?;
+        Ok((1..=1100).map(|number| format!("commands/pump-1 held-{number}")).collect())
+    }
+
+    async fn check_deliveries(&self) -> Result<()> {
+        self.backend.wait_for_progress().await?;
+        for (pump, name) in self.pumps.iter().zip(PUMPS) {
+            pump.wait_for_progress().await?;
+            let telemetry = pump.acknowledged("telemetry");
+            self.backend.wait_for(&telemetry).await?;
+            let received = self.backend.received(&telemetry);
+            ensure!(received == telemetry, "out of order: {received:?}");
+            pump.wait_for(&self.backend.acknowledged(&format!("commands/{name}"))).await?;
+        }
+        Ok(())
+    }
+}

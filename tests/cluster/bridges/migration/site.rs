@@ -1,0 +1,96 @@
+//! The brokers of the migration guide, and a shell that runs its commands with their addresses.
+
+use std::os::unix::net::UnixDatagram;
+
+use anyhow::{Context, Result, ensure};
+use revoq_tests::fleet::BROKER_SECRET;
+use revoq_tests::hosts::proxies::reserve_port;
+use revoq_tests::process::{binary, run_with};
+use revoq_tests::{ProcessFleet, mqtt, until};
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+
+use crate::bridges::clients::Endpoint;
+use crate::bridges::mosquitto::{Mosquitto, PASSWORD};
+use crate::bridges::{TIMEOUT, start_fleet};
+
+const GUIDE: &str = include_str!("../../../../docs/guides/migration.md");
+const ACL: &str = "pattern write telemetry/%u\npattern read commands/%u\n\
+                   user backend\ntopic read telemetry/#\ntopic write commands/#\n";
+
+/// The guide's shell blocks. The first defines variables for the others.
+pub(super) fn blocks() -> Vec<&'static str> {
+    GUIDE.split("```").filter_map(|block| block.strip_prefix("sh\n")).collect()
+}
+
+pub(super) struct Site {
+    pub(super) mosquitto: Mosquitto,
+    pub(super) nodes: Vec<Child>,
+    pub(super) fleet: ProcessFleet,
+    pub(super) old: [Endpoint; 1],
+    /// The guide's commands use the second node, so that the first can be killed.
+    pub(super) new: [Endpoint; 2],
+    _ports: [UnixDatagram; 2],
+}
+
+impl Site {
+    /// Starts mosquitto, and three replicas without broker nodes.
+    pub(super) async fn start(users: &[&str]) -> Result<Site> {
+        let fleet = start_fleet(3, 0).await?;
+        let mut mosquitto = Mosquitto::install(fleet.directory(), users, ACL).await?;
+        let old = mosquitto.add_tls_listener("").await?;
+        mosquitto.configure("")?;
+        mosquitto.start().await?;
+        let tls = mqtt::tls(&mosquitto.root.chain[0], None, rustls::ALL_VERSIONS)?;
+        let endpoint = |address| Endpoint { address, tls: tls.clone() };
+        let (first, second) = (reserve_port().await?, reserve_port().await?);
+        let (old, new) = ([endpoint(old)], [endpoint(first.0), endpoint(second.0)]);
+        Ok(Site { mosquitto, nodes: Vec::new(), fleet, old, new, _ports: [first.1, second.1] })
+    }
+
+    /// Starts the broker nodes with the file that the import wrote.
+    pub(super) async fn start_nodes(&mut self) -> Result<()> {
+        let directory = self.fleet.directory();
+        let written = std::fs::read_to_string(directory.join("broker.toml"))?;
+        for (n, Endpoint { address, .. }) in self.new.iter().enumerate() {
+            let (name, file) = (format!("node-{n}"), format!("node-{n}.toml"));
+            let adapted = written.replace(&self.old[0].address.to_string(), &address.to_string());
+            std::fs::write(directory.join(&file), adapted)?;
+            let mut command = Command::new(binary("revoq-broker")?);
+            command.args(["--config", &file, "--control-plane", &self.fleet.bundle().endpoints.join(",")]);
+            command.args(["--name", &name, "--http-listen", "off", "--mesh-listen", "127.0.0.1:0"]);
+            command.env("REVOQ_BROKER_JOIN_SECRET", BROKER_SECRET).current_dir(directory);
+            self.nodes.push(command.kill_on_drop(true).spawn()?);
+            until("the node listens", TIMEOUT, || async { Ok(TcpStream::connect(*address).await.ok()) })
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Runs commands in bash, and returns their output.
+    pub(super) async fn run(&self, commands: &str) -> Result<String> {
+        let (old, new) = (self.old[0].address.port(), self.new[1].address.port());
+        let script = format!("set -eo pipefail\nPATH=$BINARIES:$PATH\n{}{commands}", blocks()[0])
+            .replace("old.example.com -p 8883", &format!("localhost -p {old}"))
+            .replace("old.example.com:8883", &format!("localhost:{old}"))
+            .replace("new.example.com -p 8883", &format!("localhost -p {new}"))
+            .replace("192.0.2.10", "127.0.0.1")
+            .replace("/etc/mosquitto/", "");
+        ensure!(!script.contains("example.com") && !script.contains("/etc"), "not adapted: {script}");
+        // `timeout` signals its whole process group, so no client outlives a hung script.
+        let mut command = Command::new("timeout");
+        command.args(["90", "bash", "-c", &script]).current_dir(self.fleet.directory());
+        command.env("BINARIES", binary("revoqctl")?.parent().context("a directory")?);
+        command.env("HOME", self.fleet.directory()).env("REVOQ_CONTEXT", self.fleet.bundle_path());
+        let done = run_with(command.env("BACKEND_PASSWORD", PASSWORD)).await?;
+        ensure!(done.code == 0, "{commands}: {done:?}");
+        Ok(done.out)
+    }
+
+    /// Like [`Self::run`], for MQTT clients, which a broker node may reject during an election.
+    pub(super) async fn run_clients(&self, commands: &str) -> Result<String> {
+        let attempt =
+            || async { Ok(self.run(commands).await.inspect_err(|error| eprintln!("{error}")).ok()) };
+        until(commands, TIMEOUT, attempt).await
+    }
+}
