@@ -1,14 +1,20 @@
 //! A bad address, certificate, password or mapping gives an error that names the cause, and loses nothing.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use revoq_tests::ProcessFleet;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::hosts::proxies::reserve_port;
+use tokio::time::sleep;
 
-use super::clients::numbered;
+use super::clients::{Endpoint, Subscriber, numbered};
 use super::mosquitto::write_leaf;
 use super::peer::{Login, POLICY, Peer, Server};
 use super::{BOTH_WAYS, create, run, start, succeed, wait_for_error, wait_for_status, wait_until_drained};
+
+/// Lets the bridge's timer for ending the subscription of a removed rule expire.
+const UNSUBSCRIBE_DELAY: Duration = Duration::from_millis(600);
 
 with_every_peer!(a_mistake_is_named_and_loses_nothing);
 async fn a_mistake_is_named_and_loses_nothing(peer: Peer) -> Result<()> {
@@ -40,26 +46,46 @@ async fn a_mistake_is_named_and_loses_nothing(peer: Peer) -> Result<()> {
         tokio::try_join!(there.expect(&up), here.expect(&down))?;
         wait_until_drained(&fleet, "plant").await?;
     }
+    expect_mapping_errors((&fleet, &local), &peer, &mut here, &mut there).await
+}
 
-    // The bridge is paused meanwhile, so that the messages meet the new mapping.
-    let mut mappings = vec![(["up/# out 1", "down/# in 1 denied/"], "denied/down")];
+/// Maps topics to a prefix that the destination or the source denies.
+async fn expect_mapping_errors(
+    (fleet, local): (&ProcessFleet, &Endpoint),
+    peer: &Peer,
+    here: &mut Subscriber,
+    there: &mut Subscriber,
+) -> Result<()> {
+    let map = async |outbound: &str, inbound: &str| {
+        let rules = ["--topic", outbound, "--topic", inbound, "--topic", "other in 1"];
+        fleet.revoqctl_ok(&[&["bridge", "update", "plant"], &rules[..]].concat()).await
+    };
+    let (outbound, inbound) = ("up/# out 1", "down/# in 1");
+    map(outbound, inbound).await?;
+    wait_until_drained(fleet, "plant").await?;
+    let mut mistakes = vec![(outbound, "down/# in 1 denied/", "denied/down")];
+    // MQTT 3.1.1 cannot report a denied PUBLISH, and mosquitto denies no SUBSCRIBE.
     if peer.version.is_v5() {
-        mappings.push((["up/# out 1 \"\" denied/", "down/# in 1"], "authorized"));
+        mistakes.push((r#"up/# out 1 "" denied/"#, inbound, "denied/up"));
     }
     if matches!(peer.server, Server::Revoq(_)) {
-        mappings.push((["up/# out 1", "down/# in 1 \"\" denied/"], "denied/down/#"));
+        mistakes.push((outbound, r#"down/# in 1 "" denied/"#, "denied/down/#"));
     }
-    for (n, ([outbound, inbound], cause)) in mappings.into_iter().enumerate() {
-        succeed(&fleet, "device suspend bridge-plant --wait").await?;
-        wait_for_status(&fleet, "plant", |now| now["state"] == "paused").await?;
-        fleet.revoqctl_ok(&["bridge", "update", "plant", "--topic", outbound, "--topic", inbound]).await?;
+    for (n, (wrong_outbound, wrong_inbound, cause)) in mistakes.into_iter().enumerate() {
         let (up, down) = (numbered(&format!("up/m{n}"), 0..30), numbered(&format!("down/m{n}"), 0..30));
-        tokio::try_join!(local.publish(&up), peer.endpoint.publish(&down))?;
-        succeed(&fleet, "device reactivate bridge-plant").await?;
-        wait_for_error(&fleet, "plant", cause).await?;
-        succeed(&fleet, &correct).await?;
-        tokio::try_join!(there.expect(&up), here.expect(&down))?;
-        let status = wait_until_drained(&fleet, "plant").await?;
+        // The bridge is paused meanwhile, so that the messages meet the new mapping.
+        succeed(fleet, "device suspend bridge-plant --wait").await?;
+        wait_for_status(fleet, "plant", |now| now["state"] == "paused").await?;
+        map(wrong_outbound, wrong_inbound).await?;
+        tokio::try_join!(local.publish(&up), peer.endpoint.publish(&down[..20]))?;
+        peer.endpoint.publish(&["other accepted"]).await?;
+        succeed(fleet, "device reactivate bridge-plant").await?;
+        wait_for_error(fleet, "plant", cause).await?;
+        sleep(UNSUBSCRIBE_DELAY).await;
+        peer.endpoint.publish(&down[20..]).await?;
+        map(outbound, inbound).await?;
+        tokio::try_join!(there.expect(&up), here.expect(&down)).context(cause)?;
+        let status = wait_until_drained(fleet, "plant").await?;
         ensure!(status["dropped"] == 0 && status["skipped"] == 0, "{status}");
     }
     Ok(())
