@@ -68,6 +68,9 @@ async fn invalid_input_is_named_and_changes_nothing() -> Result<()> {
     succeed(&lab, &format!("{plain} --remove password,certificate --remote-prefix site/")).await?;
     let shown = stdout(&lab, "bridge show plant").await?;
     ensure!(shown.contains("out # (site/# at the peer, QoS 1)"), "{shown}");
+    ensure!(
+        succeed(&lab, "bridge update plant --in #").await?.err.contains("no longer has an outbound rule")
+    );
 
     for (key, value) in [("outbound_allow", "none"), ("message_access", "refuse"), ("sessions", "node")] {
         lab.set(key, value).await?;

@@ -2,6 +2,7 @@
 
 use revoq_api::view::hex;
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
+use revoq_credentials::bridge::BridgeRule;
 use revoq_credentials::names::BridgeName;
 use revoq_credentials::{DeviceName, Millis, Revision, Role, SessionStorageMode, TenantName, x509};
 use revoq_proto::convert::parse;
@@ -183,6 +184,7 @@ impl AdminOperations {
             request.device.as_deref().map(|name| parse("device", name)).transpose()?;
         let read_at = stored.as_ref().map(|stored| stored.revision);
         let mut config = Box::new(stored.map(|stored| stored.config).unwrap_or_default());
+        let before = directions(&config);
         configure(&mut config, request, self.key_encryption_key.as_ref())?;
         if config.client_id.is_empty() {
             // Bridges of other tenants and clusters may have the same name and the same peer.
@@ -191,6 +193,11 @@ impl AdminOperations {
             config.client_id = format!("revoq-{}-{}", target.name, hex(&hash[..4]));
         }
         let mut warnings = credential_warnings(&config, self.now());
+        for lost in before.iter().filter(|direction| !directions(&config).contains(direction)) {
+            warnings.push(format!(
+                "the bridge no longer has an {lost} rule, because an update replaces all rules"
+            ));
+        }
         if request.url.is_some() {
             warnings.extend(self.check_peer(target, &config.address.host).await?);
         }
@@ -243,6 +250,14 @@ impl AdminOperations {
         };
         run_blocking(move || bridges.into_iter().map(describe).collect()).await
     }
+}
+
+fn directions(config: &BridgeConfig) -> Vec<&'static str> {
+    let inbound = config.rules.iter().any(BridgeRule::is_inbound).then_some("inbound");
+    inbound
+        .into_iter()
+        .chain(config.rules.iter().any(BridgeRule::is_outbound).then_some("outbound"))
+        .collect()
 }
 
 fn certificate_expiry(config: &BridgeConfig) -> Option<Millis> {

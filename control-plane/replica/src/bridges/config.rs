@@ -138,6 +138,12 @@ fn certificates(field: &'static str, text: &str) -> Result<Vec<ByteVec>, Error> 
     }
     let all =
         pem::decode_all("PEM", pem::CERTIFICATE, text).map_err(|error| invalid(field, error.to_string()))?;
+    if field == "ca" && all.iter().map(Vec::len).sum::<usize>() > BRIDGE_CREDENTIAL_BYTES_MAX {
+        return Err(invalid(
+            field,
+            "the bundle is too large; give only the peer's CA, or none to trust the system's",
+        ));
+    }
     for (number, der) in (1_usize..).zip(&all) {
         x509::parse(der).map_err(|error| invalid(field, format!("certificate {number}: {error}")))?;
     }
