@@ -64,7 +64,7 @@ pub(crate) struct Findings {
     pub(crate) differences: BTreeSet<Finding>,
     /// Reasons to import nothing.
     pub(crate) errors: BTreeSet<String>,
-    /// The ways in which the bridges will forward other messages than the files say.
+    /// Bridges and topics that are left out, and other problems of bridges.
     pub(crate) bridge_warnings: BTreeSet<String>,
 }
 

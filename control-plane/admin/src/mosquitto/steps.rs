@@ -34,8 +34,9 @@ pub(crate) struct ClusterState {
     /// The text and the attachments of each policy.
     pub(crate) policies: BTreeMap<String, (String, Vec<v1::PolicyClients>)>,
     pub(crate) authorities: BTreeMap<String, v1::Authority>,
-    /// The names of the bridges. `None` if the cluster's release has none.
-    pub(crate) bridges: Option<BTreeSet<String>>,
+    pub(crate) bridges: BTreeSet<String>,
+    /// Why the bridges could not be listed.
+    pub(crate) bridge_error: Option<String>,
     /// `None` for a tenant's administrator, who cannot see them or change cluster settings.
     pub(crate) surroundings: Option<Surroundings>,
 }
@@ -179,7 +180,7 @@ pub(crate) fn plan(source: &Installation, cluster: &ClusterState) -> Vec<Vec<Ste
     batches
 }
 
-pub(super) fn one_by_one(steps: impl IntoIterator<Item = Step>) -> Vec<Vec<Step>> {
+fn one_by_one(steps: impl IntoIterator<Item = Step>) -> Vec<Vec<Step>> {
     steps.into_iter().map(|step| vec![step]).collect()
 }
 

@@ -39,8 +39,8 @@ pub(super) async fn run(
     let progress = ProgressIndicator::bar(total as u64, "steps done");
     let (mut done, mut revision) = (0, None);
     for batch in batches {
-        let mut results = stream::iter(batch)
-            .map(|step| send(api, tenant.to_owned(), step.clone()))
+        let mut results = stream::iter(batch.clone())
+            .map(|step| async move { send(api, tenant.to_owned(), step, &mut Vec::new()).await })
             .buffer_unordered(IN_FLIGHT_MAX);
         while let Some(result) = results.next().await {
             revision = revision.max(result.map_err(|error| Error::BulkInterrupted {
@@ -66,20 +66,27 @@ pub(super) async fn run_bridges(
         [Code::InvalidArgument, Code::FailedPrecondition, Code::PermissionDenied, Code::ResourceExhausted];
     let mut revision = None;
     for plan in plans {
-        let result = run(api, tenant, &plan.batches).await;
-        if let Err(Error::BulkInterrupted { source, .. }) = &result
-            && let Error::Status(status) = &**source
-            && refusals.contains(&status.code())
-        {
-            plan.leave_out(status.message(), findings);
-        } else {
-            revision = revision.max(result?);
+        for step in plan.steps.iter().cloned() {
+            let mut warnings = Vec::new();
+            match send(api, tenant.to_owned(), step, &mut warnings).await {
+                Err(Error::Status(status)) if refusals.contains(&status.code()) => {
+                    plan.leave_out(status.message(), findings);
+                    break;
+                }
+                result => revision = revision.max(result?),
+            }
+            plan.warn(warnings, findings);
         }
     }
     Ok(revision)
 }
 
-async fn send(api: &ControlPlaneClient, tenant: String, step: Step) -> Result<Option<u64>, Error> {
+async fn send(
+    api: &ControlPlaneClient,
+    tenant: String,
+    step: Step,
+    warnings: &mut Vec<String>,
+) -> Result<Option<u64>, Error> {
     Ok(Some(match step {
         Step::CreateTenant => {
             api.change(v1::CreateTenantRequest { name: tenant }, rpc!(TenantsClient::create)).await?.revision
@@ -134,11 +141,7 @@ async fn send(api: &ControlPlaneClient, tenant: String, step: Step) -> Result<Op
             api.change(request, rpc!(SettingsClient::set)).await?.revision
         }
         Step::ConfigureBridge { is_new, request, .. } => {
-            let request = v1::ConfigureBridgeRequest { tenant, ..*request };
-            match is_new {
-                true => api.long_change(request, rpc!(BridgesClient::create)).await?.revision,
-                false => api.long_change(request, rpc!(BridgesClient::update)).await?.revision,
-            }
+            configure_bridge(api, is_new, v1::ConfigureBridgeRequest { tenant, ..*request }, warnings).await?
         }
         Step::Fence => return wait(api).await.map(|()| None),
     }))
@@ -148,6 +151,20 @@ async fn send(api: &ControlPlaneClient, tenant: String, step: Step) -> Result<Op
 async fn wait(api: &ControlPlaneClient) -> Result<(), Error> {
     let revision = api.read(v1::ListSettingsRequest {}, rpc!(SettingsClient::list)).await?.revision;
     fence::require_effective(Some(&fence::wait(api, revision, None).await?))
+}
+
+async fn configure_bridge(
+    api: &ControlPlaneClient,
+    is_new: bool,
+    request: v1::ConfigureBridgeRequest,
+    warnings: &mut Vec<String>,
+) -> Result<u64, Error> {
+    let response = match is_new {
+        true => api.long_change(request, rpc!(BridgesClient::create)).await?,
+        false => api.long_change(request, rpc!(BridgesClient::update)).await?,
+    };
+    warnings.extend(response.warnings);
+    Ok(response.revision)
 }
 
 async fn delete_password(api: &ControlPlaneClient, name: v1::PasswordName) -> Result<u64, Error> {

@@ -84,7 +84,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: ImportCommand) -> Result
             .errors
             .extend(overwrites(&arguments.out, &source.broker_config).filter(|_| !arguments.force));
     }
-    let changes = batches.iter().chain(bridge_plans.iter().flat_map(|plan| &plan.batches)).flatten();
+    let changes = batches.iter().flatten().chain(bridge_plans.iter().flat_map(|plan| &plan.steps));
     let mut report = ImportReport {
         tenant: tenant.to_string(),
         dry_run: arguments.dry_run,

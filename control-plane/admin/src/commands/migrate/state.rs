@@ -1,7 +1,5 @@
 //! Reads the state of the cluster that an import is planned against.
 
-use std::collections::BTreeSet;
-
 use revoq_credentials::TenantName;
 use revoq_proto::v1;
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
@@ -28,9 +26,9 @@ pub(super) async fn read(api: &ControlPlaneClient, tenant: &TenantName) -> Resul
         tenant: tenant.clone(),
         has_tenant: tenants.iter().any(|it| it.name == tenant.as_str()),
         settings: settings.into_iter().map(|setting| (setting.key, setting.value)).collect(),
-        bridges: read_bridges(api, tenant.as_str()).await?,
         ..ClusterState::default()
     };
+    read_bridges(api, tenant.as_str(), &mut state).await;
     if state.has_tenant {
         read_credentials(api, tenant.as_str(), &mut state).await?;
         read_policies(api, tenant.as_str(), &mut state).await?;
@@ -48,11 +46,15 @@ pub(super) async fn read(api: &ControlPlaneClient, tenant: &TenantName) -> Resul
     Ok(state)
 }
 
-async fn read_bridges(api: &ControlPlaneClient, tenant: &str) -> Result<Option<BTreeSet<String>>, Error> {
+/// This needs the message log, whose outage must not stop the import of a CRL or the removal of a password.
+async fn read_bridges(api: &ControlPlaneClient, tenant: &str, state: &mut ClusterState) {
     match api.read(v1::ListBridgesRequest { tenant: tenant.into() }, rpc!(BridgesClient::list)).await {
-        Err(Error::Status(status)) if status.code() == Code::Unimplemented => Ok(None),
-        Err(Error::Status(status)) if status.code() == Code::NotFound => Ok(Some(BTreeSet::new())),
-        listed => Ok(Some(listed?.bridges.into_iter().map(|bridge| bridge.name).collect())),
+        Ok(listed) => state.bridges = listed.bridges.into_iter().map(|bridge| bridge.name).collect(),
+        Err(Error::Status(status)) if status.code() == Code::NotFound => {}
+        Err(Error::Status(status)) if status.code() == Code::Unimplemented => {
+            state.bridge_error = Some("upgrade the cluster, whose release has no bridges".to_owned());
+        }
+        Err(error) => state.bridge_error = Some(error.to_string()),
     }
 }
 

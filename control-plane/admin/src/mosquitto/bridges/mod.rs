@@ -40,10 +40,17 @@ pub(super) struct ImportedBridge {
 /// The steps that create or update one bridge.
 pub(crate) struct BridgePlan {
     connection: Directive,
-    pub(crate) batches: Vec<Vec<Step>>,
+    pub(crate) steps: Vec<Step>,
 }
 
 impl BridgePlan {
+    /// Records the cluster's warnings about the bridge.
+    pub(crate) fn warn(&self, warnings: Vec<String>, findings: &mut Findings) {
+        findings
+            .bridge_warnings
+            .extend(warnings.into_iter().map(|it| self.connection.finding(it).to_string()));
+    }
+
     /// Records that the cluster refused a step.
     pub(crate) fn leave_out(&self, reason: &str, findings: &mut Findings) {
         leave_out(&self.connection, reason, findings);
@@ -94,7 +101,7 @@ pub(crate) fn plan(
     findings: &mut Findings,
 ) -> Vec<BridgePlan> {
     // A deletion would discard the backlog, and forget a denial of the bridge's token.
-    for name in cluster.bridges.iter().flatten().filter(|name| name.starts_with(PREFIX)) {
+    for name in cluster.bridges.iter().filter(|name| name.starts_with(PREFIX)) {
         if source.bridges.iter().all(|bridge| bridge.request.name != *name) {
             findings.bridge_warnings.insert(format!(
                 "bridge {name} of an earlier import keeps running; `revoqctl bridge delete {name} --tenant {}` ends it",
@@ -114,8 +121,8 @@ pub(crate) fn plan(
 
 impl ImportedBridge {
     fn obstacle(&self, source: &Installation, cluster: &ClusterState) -> Option<String> {
-        if cluster.bridges.is_none() {
-            return Some("upgrade the cluster, whose release has no bridges".to_owned());
+        if cluster.bridge_error.is_some() {
+            return cluster.bridge_error.clone();
         }
         if source.users.contains_key(self.device.as_str()) {
             return Some(format!("a user has the name of its device {}; rename the connection", self.device));
@@ -139,12 +146,12 @@ impl ImportedBridge {
             name: name.clone(),
             url: self.request.url().to_owned(),
             topics: self.rules.iter().map(ToString::to_string).collect(),
-            is_new: cluster.bridges.as_ref().is_none_or(|names| !names.contains(name)),
+            is_new: !cluster.bridges.contains(name),
             request: Box::new(v1::ConfigureBridgeRequest { rules, ..self.request.clone() }),
         });
         if self.policy.is_none() && cluster.policies.contains_key(device) {
             all.extend([Step::DeletePolicy { name: device.clone() }, Step::Fence]);
         }
-        BridgePlan { connection: self.connection.clone(), batches: steps::one_by_one(all) }
+        BridgePlan { connection: self.connection.clone(), steps: all }
     }
 }

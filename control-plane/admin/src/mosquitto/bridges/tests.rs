@@ -1,5 +1,3 @@
-use std::collections::BTreeSet;
-
 use super::*;
 use crate::mosquitto::tests::{lists, passwords, read};
 
@@ -30,7 +28,7 @@ fn values_are_read_as_mosquitto_reads_them() {
     let rules: Vec<_> = bridge.rules.iter().map(ToString::to_string).collect();
     assert_eq!(rules, ["+/x in 2 here/ \"\"", "\"\" in 0 total $SYS/total", "# out 0"]);
     assert!(warns(&findings, "main:12: topic: it is not forwarded"), "{findings:?}");
-    let steps = serde_json::to_string(&bridge.plan(&ClusterState::default()).batches).expect("a document");
+    let steps = serde_json::to_string(&bridge.plan(&ClusterState::default()).steps).expect("a document");
     assert!(steps.contains("allow publish here/+/x") && !steps.contains("allow publish #"), "{steps}");
     assert!(!format!("{steps}{findings:?}").contains("SECRET"));
     for address in ["::1:7", "[::1]:7 other"] {
@@ -86,13 +84,14 @@ fn a_block_that_cannot_be_imported_is_left_out_with_a_warning() {
 
 #[test]
 fn an_old_cluster_or_a_user_with_the_name_of_the_device_prevents_a_bridge() {
-    for (user, bridges, cause) in
-        [("u", None, "upgrade"), ("bridge-mosquitto-up", Some(BTreeSet::new()), "rename")]
+    for (user, bridge_error, cause) in
+        [("u", Some("upgrade".to_owned()), "upgrade"), ("bridge-mosquitto-up", None, "rename")]
     {
         let (source, mut findings) =
             read(&format!("port 1\npassword_file p\n{BLOCK}"), &[("p", &passwords([user]))]);
         assert!(
-            plan(&source, &ClusterState { bridges, ..ClusterState::default() }, &mut findings).is_empty()
+            plan(&source, &ClusterState { bridge_error, ..ClusterState::default() }, &mut findings)
+                .is_empty()
         );
         assert!(warns(&findings, cause), "{findings:?}");
     }
