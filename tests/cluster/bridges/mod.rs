@@ -23,6 +23,8 @@ macro_rules! with_every_peer {
 mod clients;
 mod configuration;
 mod delivery;
+mod fence;
+mod import;
 mod limits;
 mod migration;
 mod mistakes;

@@ -1,0 +1,120 @@
+//! An imported `connection` block forwards what mosquitto forwarded with it.
+
+use anyhow::{Result, ensure};
+use revoq_mqtt::Version;
+use revoq_tests::{ProcessFleet, mqtt};
+use serde_json::Value;
+
+use super::clients::{Endpoint, Subscriber};
+use super::mosquitto::{Mosquitto, PASSWORD};
+use super::peer::{Login, Peer, PeerKind};
+use super::{start_fleet, succeed, wait_for_status, wait_until_drained};
+
+const BRIDGE: &str = "mosquitto-head_office";
+/// It gives the bridge no rights.
+const ACL: &str = "user tester\ntopic #\n";
+const TOPICS: &str = "topic down/# in 1   # orders\ntopic \"\" IN 2 down/renamed down/special\n\
+                      topic # out 1 sensors/ up/north/\ntopic $SYS/broker/uptime";
+
+fn block(peer: &Peer) -> String {
+    let (port, files) = (peer.port, peer.directory().display());
+    let login = match peer.login {
+        Login::Certificate => {
+            format!("bridge_certfile {files}/bridge.pem\nbridge_keyfile {files}/bridge.key")
+        }
+        Login::Password => format!("remote_username bridge\nremote_password {PASSWORD}"),
+    };
+    let protocol = if peer.version.is_v5() { "bridge_protocol_version mqttv50" } else { "" };
+    format!(
+        "connection Head_Office\naddress localhost:{port}\nbridge_cafile {files}/ca.pem\n{login}\n{protocol}\n\
+         remote_clientid north\nrestart_timeout 1\n{TOPICS}"
+    )
+}
+
+/// Runs the import, which must print no secret, and returns its warnings.
+async fn import(fleet: &ProcessFleet, options: &str) -> Result<String> {
+    let done =
+        succeed(fleet, &format!("import mosquitto site/mosquitto.conf --output json{options}")).await?;
+    let printed = format!("{done:?}");
+    ensure!(!printed.contains(PASSWORD) && !printed.contains("PRIVATE KEY"), "{printed}");
+    Ok(serde_json::from_str::<Value>(&done.out)?["bridge_warnings"].to_string())
+}
+
+async fn expect_forwarding(
+    (local, here): (&Endpoint, &mut Subscriber),
+    (remote, there): (&Endpoint, &mut Subscriber),
+    payload: &str,
+) -> Result<()> {
+    let on = |topic: &str| format!("{topic} {payload}");
+    remote.publish(&["down/special", "down/a"].map(on)).await?;
+    here.expect(&["down/renamed", "down/a"].map(on)).await?;
+    local.publish(&["up/private", "sensors/a"].map(on)).await?;
+    there.expect(&[on("up/north/a")]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_block_with_a_password_is_carried_over() -> Result<()> {
+    Box::pin(carry_over(&Peer::start(PeerKind::Mosquitto, Version::V311, Login::Password).await?)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_block_with_a_certificate_is_carried_over() -> Result<()> {
+    Box::pin(carry_over(&Peer::start(PeerKind::Mosquitto, Version::V5, Login::Certificate).await?)).await
+}
+
+async fn carry_over(peer: &Peer) -> Result<()> {
+    let (fleet, remote) = (start_fleet(1, 1).await?, &peer.endpoint);
+    let directory = fleet.directory().join("site");
+    std::fs::create_dir(&directory)?;
+    let mut site = Mosquitto::install(&directory, &["tester"], ACL).await?;
+    let mutual = "cafile ca.pem\nrequire_certificate true\nuse_identity_as_username true";
+    let (address, tester) = (site.add_tls_listener(mutual).await?, site.root.leaf("tester", 1)?);
+    let old = Endpoint { address, tls: mqtt::tls(&site.root.chain[0], Some(&tester), rustls::ALL_VERSIONS)? };
+    site.configure(&block(peer))?;
+    remote.retain(&["down/ready yes"]).await?;
+    site.start().await?;
+    old.expect_retained("down/#", &["down/ready yes"]).await?;
+    remote.retain(&["down/ready "]).await?;
+    old.expect_retained("down/#", &[]).await?;
+    let (mut before, mut there) = (old.subscribe("down/#").await?, remote.subscribe("up/#").await?);
+    expect_forwarding((&old, &mut before), (remote, &mut there), "mosquitto").await?;
+
+    expect_left_out(&fleet).await?;
+    let new = Endpoint { address: fleet.broker(0), tls: fleet.tls(Some(&tester))? };
+    let mut here = new.subscribe("down/#").await?;
+    site.stop().await?;
+    remote.publish(&["down/a queued"]).await?;
+    ensure!(import(&fleet, "").await?.contains("topic: it is not forwarded"), "$SYS is left out");
+    // The peer repeats the messages that mosquitto had not acknowledged.
+    while here.receive().await? != "down/a queued" {}
+    wait_until_drained(&fleet, BRIDGE).await?;
+    expect_forwarding((&new, &mut here), (remote, &mut there), "revoq").await?;
+
+    site.configure(&format!("{}\ntopic # in 1 down/added/ more/", block(peer)))?;
+    import(&fleet, "").await?;
+    remote.retain(&["more/a 1"]).await?;
+    here.expect(&["down/added/a 1"]).await?;
+    succeed(&fleet, &format!("device delete bridge-{BRIDGE} --yes --wait")).await?;
+    import(&fleet, "").await?;
+    wait_for_status(&fleet, BRIDGE, |now| now["state"] == "paused").await?;
+    site.configure("")?;
+    ensure!(import(&fleet, "").await?.contains(&format!("bridge delete {BRIDGE}")));
+    Ok(())
+}
+
+/// Imports everything but the bridge, and permits bridges one setting at a time.
+async fn expect_left_out(fleet: &ProcessFleet) -> Result<()> {
+    for (cause, setting) in [
+        ("set message_access", "message_access allow"),
+        ("set outbound_allow", "outbound_allow 127.0.0.2"),
+        ("the bridge is not imported", "outbound_allow 127.0.0.1"),
+    ] {
+        let warnings = import(fleet, "").await?;
+        ensure!(warnings.contains(cause), "{cause}: {warnings}");
+        succeed(fleet, &format!("setting set {setting}")).await?;
+    }
+    import(fleet, " --dry-run").await?;
+    ensure!(import(fleet, " --no-bridges").await? == "[]");
+    ensure!(!succeed(fleet, "bridge list").await?.out.contains(BRIDGE));
+    Ok(())
+}
