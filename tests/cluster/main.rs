@@ -41,6 +41,7 @@ mod paused_host;
 mod persistent_sessions;
 mod policies;
 mod processes;
+mod publishers;
 mod races;
 mod readiness;
 mod real_networks;

@@ -157,3 +157,26 @@ async fn the_clients_of_a_killed_node_are_reported() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn events_have_the_node_and_unless_withheld_the_address() -> Result<()> {
+    let lab = lab(2).await?;
+    let (monitor, pump) = prepare(&lab).await?;
+    let mut reader = connect(&lab, (0, &monitor), session("reader", true)?, &[PUMP]).await?;
+    let mut visit = async || {
+        let stream = connect(&lab, (1, &pump), session("pump", false)?, &[]).await?.into_stream();
+        let (address, connected) = (stream.get_ref().0.local_addr()?, next(&mut reader).await?);
+        drop(stream);
+        anyhow::Ok((address.to_string(), [connected, next(&mut reader).await?]))
+    };
+    // A new message log enables its upgrade rules one by one.
+    lab.wait_feature("complete-delivery").await?;
+    while visit().await?.1[0]["node"].is_null() {}
+    let (address, events) = visit().await?;
+    ensure!(events.iter().all(|of| of["node"] == "broker-2" && of["address"] == address), "{events:?}");
+    run(&lab, "setting set presence_address off --tenant default --wait").await?;
+    let (_, events) = visit().await?;
+    ensure!(events.iter().all(|of| of["node"] == "broker-2" && of.get("address").is_none()), "{events:?}");
+    lab.cluster.shutdown().await;
+    Ok(())
+}

@@ -134,3 +134,24 @@ async fn stalled_large_requests_are_limited_and_block_no_small_ones() -> Result<
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recorded_publisher_is_a_field() -> Result<()> {
+    let (lab, receiver, mut publisher) = start().await?;
+    publisher.publish_acknowledged("data/a", "unrecorded").await?;
+    lab.set("publisher_identity", "on").await?;
+    publisher.publish_acknowledged("data/a", "device").await?;
+    succeed(&lab, "message publish data/a operator --qos 1").await?;
+    let messages = receiver.messages_until("operator").await?;
+    let [unrecorded, device, operator] = &messages[..] else { bail!("{messages:?}") };
+    ensure!(unrecorded.get("publisher").is_none() && device.get("user_properties").is_none(), "{messages:?}");
+    let issued = crate::revoqctl::json(&lab, "certificate list --device sensor").await?;
+    let (fingerprint, received) = (&issued["items"][0]["fingerprint"], &device["publisher"]["received"]);
+    let expected = json!({
+        "device": "sensor", "client_id": "sensor", "credentials": [fingerprint], "operator": false, "received": received,
+    });
+    ensure!(device["publisher"] == expected && received.is_string(), "{device}");
+    ensure!(operator["publisher"]["operator"] == true, "{operator}");
+    lab.cluster.shutdown().await;
+    Ok(())
+}

@@ -15,6 +15,7 @@ use super::{
     NEVER, TIMEOUT, expect, set_policy, start, wait_connected, wait_dropped, with_timers, with_will,
     without_will,
 };
+use crate::publishers::properties;
 use crate::revoqctl::stdout as revoqctl;
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -132,5 +133,21 @@ async fn jwts_coexist_with_passwords_and_certificates() -> Result<()> {
         ensure!(is_expected, "{username} with {}: {result:?}", password.trim());
     }
     ensure!(fleet.metric(0, "revoq_broker_limit_refusals_total", "jwt_size").await? == 1.0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_will_names_the_same_publisher_as_the_messages_of_its_jwt() -> Result<()> {
+    let fleet = start_with_issuer("replicated").await?;
+    fleet.set("publisher_identity", "on").await?;
+    let mut reader =
+        connect(&fleet, jwt("idp", "reader", "1", NEVER)?, without_will("reader", NEVER)?).await?;
+    reader.subscribe("wills/#").await?;
+    let mut pump = connect(&fleet, jwt("idp", "pump", "2", NEVER)?, with_will("wills/pump", 0, 0)?).await?;
+    pump.publish_acknowledged("wills/pump", "online").await?;
+    drop(pump);
+    let (message, will) =
+        (properties(&reader.next_message().await?)?, properties(&reader.next_message().await?)?);
+    ensure!(message == will && will.matches("credential=").count() == 1, "{message}; {will}");
     Ok(())
 }
