@@ -24,7 +24,7 @@ use std::io::IsTerminal as _;
 use clap::{Parser, Subcommand};
 
 use credentials::{admission, lifecycle, revoke, start, successors};
-use messaging::{bridge, mesh, messages, persistent, scale, sessions, webhooks};
+use messaging::{bridge, mesh, messages, persistent, publishers, scale, sessions, webhooks};
 use recovery::{archive, failover, fleet, partition, storm};
 use servers::{node, replica};
 use watch::watchers;
@@ -66,6 +66,8 @@ enum BenchCommand {
     Sessions(sessions::SessionsArguments),
     /// Measure the cost of messages to persistent sessions, compared with another release and other servers.
     Persistent(persistent::PersistentArguments),
+    /// Measure the CPU cost of `publisher_identity`: on against off, and off against another build.
+    Publishers(publishers::PublishersArguments),
     /// Compare the rate of a webhook with that of a persistent MQTT subscriber.
     Webhooks(webhooks::WebhooksArguments),
     /// Compare the rate of a bridge with that of mosquitto's own bridge, in both directions.
@@ -131,6 +133,7 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Mesh(arguments) => Box::pin(mesh::run(&arguments)).await,
         BenchCommand::Sessions(arguments) => Box::pin(sessions::run(&arguments)).await,
         BenchCommand::Persistent(arguments) => Box::pin(persistent::run(&arguments)).await,
+        BenchCommand::Publishers(arguments) => Box::pin(publishers::run(&arguments)).await,
         BenchCommand::Webhooks(arguments) => Box::pin(webhooks::run(&arguments)).await,
         BenchCommand::Bridge(arguments) => Box::pin(bridge::run(&arguments)).await,
         BenchCommand::Scale(arguments) => Box::pin(scale::run(&arguments)).await,

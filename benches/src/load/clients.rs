@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use revoq_mqtt::{PacketType, QoS};
 
 use super::order::SequenceTracker;
-use super::wire::{ParsedPacket, PayloadStamp, PublishTemplate, put_ack};
+use super::wire::{ParsedPacket, PayloadStamp, PublishTemplate, put_ack, skip_properties};
 
 pub(super) struct LoadPublisher {
     template: PublishTemplate,
@@ -106,8 +106,11 @@ impl LoadSubscriber {
 }
 
 /// Returns the stamp of a PUBLISH, or `None` for a PUBREL.
-pub(super) fn read_stamp(frame: &ParsedPacket<'_>) -> Result<Option<PayloadStamp>> {
+pub(super) fn read_stamp(frame: &ParsedPacket<'_>, is_v5: bool) -> Result<Option<PayloadStamp>> {
     match frame {
+        ParsedPacket::Publish { payload, .. } if is_v5 => {
+            PayloadStamp::read(skip_properties(payload)?).map(Some)
+        }
         ParsedPacket::Publish { payload, .. } => PayloadStamp::read(payload).map(Some),
         ParsedPacket::Ack { kind: PacketType::PubRel, .. } => Ok(None),
         other => bail!("a subscriber received an unexpected packet: {other:?}"),

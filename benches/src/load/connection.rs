@@ -52,8 +52,10 @@ pub(super) fn connect(
     socket.set_read_timeout(Some(READ_TIMEOUT))?;
     let tls = tls.cloned().map(to_localhost).transpose()?;
     let stream = blocking(BufferedStream::open(socket, tls)).context("TLS handshake")?;
-    let mut connect = Connect { keepalive_s: KEEPALIVE_S, ..Connect::new(Version::V311, client_id.parse()?) };
+    let version = if target.is_v5 { Version::V5 } else { Version::V311 };
+    let mut connect = Connect { keepalive_s: KEEPALIVE_S, ..Connect::new(version, client_id.parse()?) };
     connect.clean_start = !target.is_kept;
+    connect.properties.session_expiry_s = (target.is_v5 && target.is_kept).then_some(u32::MAX);
     if let Some((username, password)) = target.login.as_deref() {
         (connect.username, connect.password) = (Some(username.parse()?), Some(password.clone().into()));
     }

@@ -274,7 +274,7 @@ impl<'a> LoadEventLoop<'a> {
             match n.checked_sub(self.publishers.len()) {
                 None => self.publishers[n].receive(&frame, &mut link.output)?,
                 Some(subscriber) => {
-                    if let Some(stamp) = read_stamp(&frame)? {
+                    if let Some(stamp) = read_stamp(&frame, self.job.to[0].is_v5)? {
                         let subscriber = if self.job.shared.is_some() { 0 } else { subscriber };
                         self.subscribers[subscriber].receive(stamp)?;
                         self.deliveries += 1;

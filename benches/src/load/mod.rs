@@ -42,6 +42,8 @@ pub(crate) struct ServerTarget {
     pub(crate) login: Option<Box<(String, String)>>,
     /// Whether clients request persistent sessions.
     pub(crate) is_kept: bool,
+    /// Whether clients use MQTT 5.0. Only the subscribers of a [`MessagesJob`] can.
+    pub(crate) is_v5: bool,
     /// The server's process ID, for reading its CPU time.
     pub(crate) process: u32,
 }

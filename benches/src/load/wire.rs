@@ -58,6 +58,16 @@ fn publish(qos: u8, body: &[u8]) -> Result<ParsedPacket<'_>> {
     Ok(ParsedPacket::Publish { qos, packet_id: u16::from_be_bytes(*packet_id), payload })
 }
 
+/// Returns the payload of an MQTT 5.0 PUBLISH that [`frame`] has parsed.
+pub(super) fn skip_properties(rest: &[u8]) -> Result<&[u8]> {
+    let payload = match rest {
+        [length @ 0..=0x7F, rest @ ..] => rest.get(usize::from(*length)..),
+        [low, high @ 0..=0x7F, rest @ ..] => rest.get(usize::from(low & 0x7F) + usize::from(*high) * 128..),
+        _ => None,
+    };
+    payload.ok_or_else(|| anyhow::anyhow!("the properties are truncated or exceed 16 KiB"))
+}
+
 /// Appends an acknowledgement.
 pub(super) fn put_ack(kind: PacketType, packet_id: u16, out: &mut BytesMut) {
     let flags = if kind == PacketType::PubRel { 2 } else { 0 };

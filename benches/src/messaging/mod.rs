@@ -4,6 +4,7 @@ pub(crate) mod bridge;
 pub(crate) mod mesh;
 pub(crate) mod messages;
 pub(crate) mod persistent;
+pub(crate) mod publishers;
 pub(crate) mod scale;
 pub(crate) mod sessions;
 pub(crate) mod suite;

@@ -84,7 +84,7 @@ impl ServerProcess {
             TcpOrTls::Tcp => (self.tcp, None),
             TcpOrTls::Tls => (self.tls, Some(self.credentials.clone())),
         };
-        ServerTarget { address, tls, login: None, is_kept: false, process: self.id }
+        ServerTarget { address, tls, login: None, is_v5: false, is_kept: false, process: self.id }
     }
 
     /// Returns the private resident memory in KiB.

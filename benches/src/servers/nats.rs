@@ -58,7 +58,14 @@ impl NatsCluster {
             command.arg("-c").arg(path).stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
             let child = command.spawn()?;
             let process = child.id().context("the child process has already exited")?;
-            targets.push(ServerTarget { address: *mqtt, tls: None, login: None, is_kept: false, process });
+            targets.push(ServerTarget {
+                address: *mqtt,
+                tls: None,
+                login: None,
+                is_v5: false,
+                is_kept: false,
+                process,
+            });
             processes.push(child);
         }
         for ([_, _, http, _], process) in nodes.iter().zip(&mut processes) {

@@ -27,7 +27,14 @@ pub(super) async fn during<T>(
     let leaf = fixture.issue("flood", 1).await?.remove(0).leaf;
     let (tls, process) =
         (Some(ClientTlsCredentials { root: fixture.root.clone(), leaf }), std::process::id());
-    let target = |address| ServerTarget { address, tls: tls.clone(), login: None, is_kept: true, process };
+    let target = |address| ServerTarget {
+        address,
+        tls: tls.clone(),
+        login: None,
+        is_v5: false,
+        is_kept: true,
+        process,
+    };
     let job = |name: &str, rate| MessagesJob {
         from: fixture.brokers().into_iter().map(target).collect(),
         to: fixture.brokers().into_iter().rev().map(target).collect(),

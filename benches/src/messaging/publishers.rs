@@ -1,0 +1,177 @@
+//! The CPU cost of `publisher_identity`.
+//!
+//! Publishers have a certificate and subscribers use MQTT 5.0, so every delivery carries the whole identity. The
+//! setting is switched in one running cluster, and each ratio compares consecutive measurements.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::{Args, ValueEnum};
+use revoq_proto::v1;
+use serde::Serialize;
+
+use super::suite::value_name;
+use crate::load::{LoadProcess, MessagesJob, ServerTarget, TrafficShape};
+use crate::report::statistics::MedianAndRange;
+use crate::report::{Thresholds, print_json};
+use crate::servers::admin::fence;
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
+use crate::system::machine::MachineInfo;
+
+const SIZE: ClusterSize = ClusterSize { replicas: 3, nodes: 2 };
+const WARM: Duration = Duration::from_millis(100);
+const ON_RATIO_MAX: f64 = 1.2;
+/// Allows for the noise between two clusters.
+const OFF_RATIO_MAX: f64 = 1.1;
+
+/// The arguments of `publishers`.
+#[derive(Args, Debug, Serialize)]
+pub(crate) struct PublishersArguments {
+    /// The directory with `revoq-control` and `revoq-broker`; by default that of this binary.
+    #[arg(long, value_name = "DIR")]
+    binaries: Option<PathBuf>,
+    /// The directory with the binaries of the baseline.
+    #[arg(long, value_name = "DIR")]
+    beside: Option<PathBuf>,
+    /// The workloads.
+    #[arg(long, value_delimiter = ',', default_value = "paced,local,mesh,persistent")]
+    workloads: Vec<Workload>,
+    /// The payload size in bytes.
+    #[arg(long, default_value_t = 100)]
+    payload: usize,
+    /// Duration of each measurement, in milliseconds.
+    #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u64).range(10..3_600_000))]
+    measured_ms: u64,
+    /// Measurements of each workload and setting.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    runs: u16,
+    #[command(flatten)]
+    #[serde(skip)]
+    thresholds: Thresholds,
+}
+
+/// Unless stated otherwise, 16 publishers send at QoS 1 as fast as one subscriber on the other node receives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+enum Workload {
+    /// 5,000 messages per second.
+    Paced,
+    /// QoS 0, within one node.
+    Local,
+    /// A subscriber with a clean session.
+    Mesh,
+    /// A subscriber with a persistent session.
+    Persistent,
+    /// One publisher and 16 subscribers.
+    FanOut,
+}
+
+/// The CPU time of all servers per delivery, in microseconds.
+#[derive(Serialize)]
+struct Round {
+    workload: Workload,
+    baseline_us: Option<f64>,
+    off_us: f64,
+    on_us: f64,
+}
+
+pub(crate) async fn run(arguments: &PublishersArguments) -> Result<()> {
+    let machine = MachineInfo::read();
+    println!("{machine}\nTLS, {} bytes; CPU time of all servers per delivery", arguments.payload);
+    let cluster =
+        ReleaseCluster::start_with_message_log(&broker_binary(arguments.binaries.as_deref())?, SIZE).await?;
+    let mut baseline = None;
+    if let Some(directory) = arguments.beside.as_deref() {
+        baseline =
+            Some(ReleaseCluster::start_with_message_log(&broker_binary(Some(directory))?, SIZE).await?);
+    }
+    let (mut rounds, mut figures) = (Vec::new(), Vec::new());
+    for &workload in &arguments.workloads {
+        let first = rounds.len();
+        for _ in 0..arguments.runs {
+            let case = Case { arguments, workload, number: rounds.len() };
+            rounds.push(case.round(&cluster, baseline.as_ref()).await?);
+        }
+        figures.extend(summarize(&value_name(&workload), &rounds[first..]));
+    }
+    let mut servers = vec![("revoq", cluster.version())];
+    servers.extend(baseline.as_ref().map(|baseline| ("baseline", baseline.version())));
+    print_json("publishers", &machine, arguments, &servers, &rounds)?;
+    for running in baseline.into_iter().chain([cluster]) {
+        running.stop().await?;
+    }
+    arguments.thresholds.check(&figures)
+}
+
+/// Prints the results of one workload, and returns the median and limit of each ratio.
+fn summarize(name: &str, rounds: &[Round]) -> Vec<(String, f64, f64)> {
+    println!("{name}\n  {:<16} {:.2}", "off, µs", MedianAndRange::of(rounds.iter().map(|of| of.off_us)));
+    let on: Vec<_> = rounds.iter().map(|of| of.on_us / of.off_us).collect();
+    let off: Vec<_> = rounds.iter().filter_map(|of| Some(of.off_us / of.baseline_us?)).collect();
+    let mut figures = Vec::new();
+    for (title, ratios, limit) in [("on / off", on, ON_RATIO_MAX), ("off / baseline", off, OFF_RATIO_MAX)] {
+        if !ratios.is_empty() {
+            let ratio = MedianAndRange::of(ratios);
+            println!("  {title:<16} {ratio:.2}");
+            figures.push((format!("{name}, {title}"), ratio.median, limit));
+        }
+    }
+    figures
+}
+
+struct Case<'a> {
+    arguments: &'a PublishersArguments,
+    workload: Workload,
+    number: usize,
+}
+
+impl Case<'_> {
+    /// The order alternates, so that a drift favors neither setting.
+    async fn round(&self, cluster: &ReleaseCluster, baseline: Option<&ReleaseCluster>) -> Result<Round> {
+        let mut round = Round { workload: self.workload, baseline_us: None, off_us: 0.0, on_us: 0.0 };
+        if let Some(baseline) = baseline {
+            round.baseline_us = Some(self.measure(baseline, 0).await?);
+        }
+        let mut settings = [("off", &mut round.off_us), ("on", &mut round.on_us)];
+        settings.rotate_left(self.number % 2);
+        for (step, (value, cpu_us)) in settings.into_iter().enumerate() {
+            let request =
+                v1::SetSettingRequest { key: "publisher_identity".into(), value: value.into(), before: None };
+            let changed =
+                v1::settings_client::SettingsClient::new(cluster.channel.clone()).set(request).await?;
+            fence(&cluster.channel, changed.into_inner().revision).await?;
+            *cpu_us = self.measure(cluster, step).await?;
+        }
+        Ok(round)
+    }
+
+    async fn measure(&self, cluster: &ReleaseCluster, step: usize) -> Result<f64> {
+        let (nodes, is) = (cluster.targets(TcpOrTls::Tls), |workload| self.workload == workload);
+        let to = nodes[usize::from(!is(Workload::Local))].clone();
+        let job = MessagesJob {
+            from: vec![nodes[0].clone()],
+            to: vec![ServerTarget { is_v5: true, is_kept: is(Workload::Persistent), ..to }],
+            processes: cluster.processes(),
+            name: format!("run-{}-{step}", self.number),
+            shape: if is(Workload::FanOut) { TrafficShape::FanOut } else { TrafficShape::FanIn },
+            shared: None,
+            qos: u8::from(!is(Workload::Local)),
+            clients: 16,
+            payload: self.arguments.payload,
+            window: 16,
+            rate: is(Workload::Paced).then_some(5_000),
+            warm: WARM,
+            measured: Duration::from_millis(self.arguments.measured_ms),
+            is_drained: true,
+        };
+        let results = LoadProcess::messages(job).await?;
+        ensure!(
+            results.deliveries > 0 && results.counts.faults() == 0,
+            "{:?}: {:?}",
+            self.workload,
+            results.counts
+        );
+        Ok(results.server_cpu_us / results.deliveries as f64)
+    }
+}
