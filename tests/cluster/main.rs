@@ -10,6 +10,7 @@ mod command_line;
 mod console;
 mod console_devices;
 mod console_operations;
+mod console_sso;
 mod cut;
 mod draining;
 mod dry_runs;

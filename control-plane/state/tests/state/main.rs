@@ -35,6 +35,7 @@ mod resize;
 mod search;
 mod selectors;
 mod settings;
+mod sso;
 mod support;
 mod tokens;
 mod view;

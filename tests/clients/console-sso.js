@@ -1,0 +1,292 @@
+"use strict";
+// Single sign-on in Chromium, through a load balancer that sends consecutive requests to different replicas.
+// Usage: node console-sso.js SCENARIO REVOQCTL SECRET. SCREENSHOTS names a directory for screenshots.
+
+const assert = require("node:assert/strict");
+const { execFile } = require("node:child_process");
+const { once } = require("node:events");
+const { existsSync, readFileSync, writeFileSync } = require("node:fs");
+const http = require("node:http");
+const { join } = require("node:path");
+const { setTimeout: sleep } = require("node:timers/promises");
+const { promisify } = require("node:util");
+const { faults, launch } = require("./chromium.js");
+const { encode, resign, start } = require("./sso-provider.js");
+
+const TIMEOUT = 90_000;
+const FIELD = "/acme/Field service";
+// By default, the groups come from the userinfo endpoint, and the secret is sent in a header.
+const PROVIDER_OPTIONS = {
+  outage: { scheme: "https" },
+  restore: { conformIdTokenClaims: false, clientAuthMethods: ["client_secret_post"] },
+};
+
+const [scenario, revoqctlPath, secret] = process.argv.slice(2);
+let browser, provider, origin, replicas, holdsCallbacks, hasNetworkChanged;
+let turn = 0;
+
+const ctl = (line, ...words) => promisify(execFile)(revoqctlPath, [...line.split(" "), ...words, "--timeout=60s"]);
+const output = async (line) => (await ctl(line)).stdout.trim();
+const items = async (line) => JSON.parse(await output(`${line} --output json`)).items;
+const fails = (done, cause) => assert.rejects(done, ({ stderr }) => assert.match(stderr, cause) ?? true);
+const shows = async (page, expected) => assert.match(await page.locator("body").innerText(), expected);
+const audited = async () => (await items("audit list --all")).map((one) => `${one.actor}|${one.action}|${one.outcome}`);
+
+// Repeats an action until it does not throw.
+async function eventually(action) {
+  for (const end = Date.now() + TIMEOUT; ; await sleep(200)) {
+    try {
+      return await action();
+    } catch (error) {
+      if (Date.now() > end || hasNetworkChanged) throw error;
+    }
+  }
+}
+
+// Asks the Rust test for a step. It responds with a file that lists the running replicas.
+async function cluster(step) {
+  console.log(`step ${step}`);
+  while (!existsSync(step)) await sleep(100);
+  const port = async (endpoint) => new URL(await output(`console --endpoint ${endpoint}`)).port;
+  replicas = await Promise.all(readFileSync(step, "utf8").split(" ").map((endpoint) => eventually(() => port(endpoint))));
+}
+
+function balance(request, response) {
+  if (holdsCallbacks && request.url.startsWith("/sso/callback")) return response.end("held");
+  const { method, headers, url: path } = request;
+  const upstream = http.request({ host: "127.0.0.1", port: replicas[turn++ % replicas.length], method, headers, path, agent: false });
+  upstream.on("response", (answer) => answer.pipe(response.writeHead(answer.statusCode, answer.headers)));
+  upstream.on("error", () => response.destroy());
+  response.on("close", () => upstream.destroy());
+  request.pipe(upstream);
+}
+
+function configure(changes) {
+  const flags = { issuer: provider.issuer, "client-id": "revoq", "client-secret-file": "secret", "console-url": origin, ca: "provider.pem", ...changes };
+  return ctl("sso configure", ...Object.entries(flags).flatMap(([name, value]) => (value ? [`--${name}`, value] : [])));
+}
+
+// Runs the commands with which the guide begins.
+async function followGuide() {
+  const guide = readFileSync(join(__dirname, "../../docs/guides/single-sign-on.md"), "utf8");
+  let script = guide.split("```sh\n")[1].split("```")[0].replace(/\\\n +/g, "");
+  const actual = { public: "127.0.0.1", "https://sso.example.com": `${provider.issuer} --ca provider.pem`, "https://revoq.example.com": origin };
+  for (const [shown, used] of Object.entries(actual)) {
+    assert(script.includes(shown), `the guide no longer has ${shown}`);
+    script = script.replace(shown, used);
+  }
+  for (const line of script.trim().split("\n")) await eventually(() => ctl(line.replace("revoqctl ", "")));
+}
+
+async function newPage() {
+  const page = await browser.newPage({ ignoreHTTPSErrors: true, viewport: { width: 390, height: 844 } });
+  page.setDefaultTimeout(TIMEOUT);
+  // Chromium aborts the connections that it is opening whenever another test adds or removes a network interface.
+  page.on("requestfailed", (request) => {
+    if (request.failure().errorText !== "net::ERR_NETWORK_CHANGED") return;
+    hasNetworkChanged = true;
+    browser.close();
+  });
+  return page;
+}
+
+async function click(page, name) {
+  const control = page.getByRole("link", { name, exact: true }).or(page.getByRole("button", { name, exact: true }));
+  await Promise.all([page.waitForEvent("load"), control.click()]);
+}
+
+async function signIn(user) {
+  const page = await newPage();
+  await page.goto(`${origin}/sso/start`);
+  assert(page.url().startsWith(provider.issuer), await page.content());
+  await page.locator("input").fill(user);
+  await click(page, "Log in");
+  return page;
+}
+
+// Sends a request with the cookies of a page.
+const send = (page, path, form) => page.request.fetch(new URL(path, origin).href, { form, method: form ? "POST" : "GET", headers: { origin } });
+const statuses = (...pages) => Promise.all(pages.map(async (page) => (await send(page, "/devices")).status()));
+
+async function inspect(page, name) {
+  if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`), fullPage: true });
+  assert.deepEqual(await faults(page), [], name);
+}
+
+async function roles() {
+  await followGuide();
+  await ctl("tenant create acme");
+  await ctl("sso map --tenant acme --role operator", FIELD);
+  await ctl("sso map audit --role auditor");
+  await shows(await signIn("eve"), /No access for eve@example.com.*sales/);
+  await shows(await signIn("zed"), /sent no groups/);
+  await eventually(async () => assert((await audited()).includes("sso eve@example.com|console.sign-in|permission_denied")));
+  const [ada, bob, cy] = [await signIn("ada"), await signIn("bob"), await signIn("cy")];
+  await inspect(cy, "sso-choice");
+  await click(cy, "The whole cluster, as auditor");
+  await shows(cy, /sso cy@example.com[^]*Overview/);
+  await inspect(cy, "sso-overview");
+  assert.equal((await send(cy, "/issue", { tenant: "default", device: "pump" })).status(), 403);
+  assert.equal((await send(bob, "/devices?tenant=default")).status(), 403);
+  assert.equal((await send(ada, "/issue", { tenant: "default", device: "pump" })).status(), 200);
+  assert((await audited()).includes("sso ada@example.com|issue|ok"));
+  assert.match(await (await send(ada, "/access", { name: "mine", role: "auditor" })).text(), /outlives your single sign-on/);
+  await tenantScope();
+
+  assert.deepEqual(await statuses(ada, bob, cy), [200, 200, 200]);
+  assert.match((await ctl("sso sign-out Ada@example.com")).stderr, /signed out ada@example.com\. Their changes stay/);
+  assert.deepEqual(await statuses(ada, bob, cy), [401, 200, 200]);
+  await ada.goto(origin);
+  await inspect(ada, "sso-signed-out");
+  await click(ada, "Sign in with single sign-on");
+  await ctl("sso unmap audit");
+  assert.deepEqual(await statuses(ada, bob, cy), [200, 200, 401]);
+  await ctl("tenant suspend acme");
+  assert.deepEqual(await statuses(ada, bob), [200, 403]);
+  await ctl("tenant delete acme");
+  assert.deepEqual(await statuses(ada, bob), [200, 401]);
+  await click(ada, "Sign out");
+  assert.deepEqual(await items("sso sessions"), []);
+  await click(ada, "Sign in with single sign-on");
+  assert.deepEqual(await statuses(ada), [200]);
+  await ctl("sso remove");
+  assert.deepEqual([await statuses(ada), await items("sso mappings")], [[401], []]);
+}
+
+async function tenantScope() {
+  const headers = { authorization: `Bearer ${await output("api-token create ci --tenant acme --role administrator")}`, "content-type": "application/json" };
+  const rest = (method, path, body) => fetch(`http://127.0.0.1:${replicas[0]}/api/v1/${path}`, { method, headers, body });
+  assert.deepEqual((await (await rest("GET", "sso-sessions")).json()).items.map((one) => one.subject), ["id-bob"]);
+  assert.equal((await rest("DELETE", "sso-sessions/id-ada")).status, 404);
+  assert.equal((await rest("PUT", "sso-mappings/sales", '{"role": "auditor"}')).status, 403);
+  assert.deepEqual([...new Set((await (await rest("GET", "audit")).text()).match(/\w+@example.com/g))], ["bob@example.com"]);
+}
+
+// Signs in at the provider, which remembers the person, and returns the callback without delivering it.
+async function heldCallback(page) {
+  holdsCallbacks = true;
+  await page.goto(`${origin}/sso/start`);
+  holdsCallbacks = false;
+  return page.url();
+}
+
+async function rejects(page, url, cause) {
+  const response = await send(page, url);
+  assert.match(await response.text(), cause);
+  assert(!response.ok() && !response.headers()["set-cookie"]);
+}
+
+async function responses() {
+  await followGuide();
+  const [ada, other] = [await signIn("ada"), await signIn("nobody")];
+  await shows(other, /access_denied/);
+  const entries = async () => (await audited()).filter((entry) => /sso|console|anonymous/.test(entry));
+  const [before, url] = [await entries(), await heldCallback(ada)];
+  const edited = (base, name, value) => base.replace(new RegExp(`${name}=[^&]*`), `${name}=${value}`);
+  await rejects(other, url, /this browser started/);
+  await rejects(ada, edited(url, "state", ""), /this browser started/);
+  await rejects(ada, edited(url, "iss", "other"), /another issuer/);
+  // The code belongs to the PKCE verifier of the earlier attempt.
+  await rejects(ada, edited(await heldCallback(ada), "code", new URL(url).searchParams.get("code")), /rejected the code/);
+  const wrong = Object.entries({ iss: "other", aud: "other", nonce: "other", exp: 1 });
+  for (const [change, cause] of [
+    ...wrong.map(([name, value]) => [(jwt) => resign(jwt, { [name]: value }), new RegExp(`${name}\\S* is missing or wrong`)]),
+    [(jwt) => resign(jwt, { sub: "id-bob" }), /not that of the ID token/],
+    [(jwt) => jwt.replace(/\..*\./, `.${encode({})}.`), /signature is invalid/],
+    [(jwt) => `${encode({ alg: "none" })}.${jwt.split(".")[1]}.`, /is not accepted/],
+    [() => undefined, /no ID token/],
+    [() => "x".repeat(256 * 1024), /larger than the limit/],
+  ]) {
+    provider.onTokens = (tokens) => void (tokens.id_token = change(tokens.id_token));
+    await rejects(ada, "/sso/start", cause);
+  }
+  await exchangeLimit(ada, edited(await heldCallback(ada), "code", "unknown"));
+  assert.deepEqual([await entries(), (await items("sso sessions")).length], [before, 1]);
+  const last = await heldCallback(ada);
+  await eventually(async () => assert((await send(ada, last)).ok()));
+  await rejects(ada, last, /this browser started/);
+}
+
+// Lets more sign-ins wait for the provider than a replica allows.
+async function exchangeLimit(page, url) {
+  const { promise, resolve } = Promise.withResolvers();
+  provider.onTokens = () => promise;
+  const waiting = Array.from({ length: 33 }, () => send(page, url));
+  await Promise.any(waiting.map(async (response) => assert.match(await (await response).text(), /Too many sign-ins/)));
+  resolve();
+  await Promise.all(waiting);
+}
+
+async function outage() {
+  await fails(configure(), /outbound_allow/);
+  assert.equal(provider.requests, 0);
+  await followGuide();
+  await fails(configure({ ca: null }), /discovery document.*certificate/);
+  await fails(configure({ issuer: `${provider.issuer}/realm` }), /discovery document.*404/);
+  await fails(configure({ "console-url": `${origin}/console` }), /console_url/);
+  const ada = await signIn("ada");
+  writeFileSync("wrong", "wrong");
+  await configure({ "client-secret-file": "wrong" });
+  await rejects(ada, "/sso/start", /rejected the client ID or the client secret/);
+  await configure();
+  const url = await heldCallback(ada);
+  provider.isDown = true;
+  await rejects(ada, url, /token endpoint: the request failed/);
+  const linked = await newPage();
+  await linked.goto(await output("console"));
+  await linked.getByRole("heading", { name: "Overview" }).waitFor();
+  assert.deepEqual(await statuses(ada), [200]);
+  await ctl("setting set outbound_allow none");
+  await rejects(ada, url, /outbound_allow/);
+  await ctl("sso remove");
+}
+
+// An election can fail any request, so each is repeated.
+async function failover() {
+  await followGuide();
+  const signedIn = async () => {
+    const page = await signIn("ada");
+    assert.deepEqual(await statuses(page, page, page), [200, 200, 200]);
+    return page;
+  };
+  const first = await eventually(signedIn);
+  await cluster("kill-leader");
+  await eventually(async () => assert.deepEqual(await statuses(first, first), [200, 200]));
+  const second = await eventually(signedIn);
+  await eventually(() => ctl("sso sign-out id-ada").catch(({ stderr }) => assert.match(stderr, /console session of/)));
+  assert(!(await statuses(first, first, second, second)).includes(200));
+}
+
+async function restore() {
+  await followGuide();
+  await ctl("sso map sales --role auditor");
+  const [ada, eve] = [await signIn("ada"), await signIn("eve")];
+  await shows(eve, /sso eve@example.com/);
+  await ctl("cluster rotate-key");
+  await ctl("cluster backup old.backup");
+  assert.deepEqual(await statuses(ada, eve), [200, 200]);
+  await ctl("sso unmap sales");
+  await cluster("restore");
+  assert.deepEqual(await statuses(ada, eve), [401, 401]);
+  await rejects(eve, "/sso/start", /No access/);
+  await ada.goto(`${origin}/sso/start`);
+  await shows(ada, /sso ada@example.com/);
+  assert(!(await output("sso show --output json")).includes(secret));
+}
+
+async function main() {
+  const balancer = http.createServer({ keepAliveTimeout: 0 }, balance);
+  await once(balancer.listen(0, "127.0.0.1"), "listening");
+  // The provider has another host name, so its redirects are cross-site.
+  origin = `http://localhost:${balancer.address().port}`;
+  writeFileSync("secret", `${secret}\r\n`);
+  provider = await start(`${origin}/sso/callback`, secret, PROVIDER_OPTIONS[scenario]);
+  await cluster("start");
+  browser = await launch();
+  await { roles, responses, outage, failover, restore }[scenario]().finally(() => browser.close());
+  console.log("step end");
+}
+
+main()
+  .catch((error) => (hasNetworkChanged ? console.log("step repeat") : console.error(error)))
+  .then(() => process.exit());

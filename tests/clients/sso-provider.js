@@ -1,0 +1,64 @@
+"use strict";
+// An OpenID provider for people, on loopback. It writes its certificate for HTTPS, provider.pem, to the working directory.
+
+const { execFileSync } = require("node:child_process");
+const { generateKeyPairSync, sign } = require("node:crypto");
+const { once } = require("node:events");
+const { readFileSync } = require("node:fs");
+const { Provider } = require("oidc-provider");
+
+const GROUPS = { ada: ["platform"], bob: ["/acme/Field service"], cy: ["/acme/Field service", "audit"], eve: ["sales"], zed: undefined };
+const SCOPES = { openid: ["sub"], email: ["email"], profile: ["name"], groups: ["groups"] };
+const CERTIFICATE = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=provider -addext subjectAltName=IP:127.0.0.1";
+const key = generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey;
+const encode = (value) => Buffer.from(JSON.stringify(value)).toString("base64url");
+
+// Returns a correctly signed copy of a JWT with other claims.
+function resign(jwt, changes) {
+  const [header, claims] = jwt.split(".");
+  const signed = `${header}.${encode({ ...JSON.parse(Buffer.from(claims, "base64url")), ...changes })}`;
+  return `${signed}.${sign("sha256", Buffer.from(signed), key).toString("base64url")}`;
+}
+
+// Replaces the library's own login page, which loads fonts from the internet.
+async function interact(provider, request, response) {
+  const user = new URL(request.url, provider.issuer).searchParams.get("user");
+  if (user === null) return response.setHeader("content-type", "text/html").end('<form><input name="user"><button>Log in</button></form>');
+  if (!(user in GROUPS)) return provider.interactionFinished(request, response, { error: "access_denied" });
+  const grant = new provider.Grant({ accountId: `id-${user}`, clientId: "revoq" });
+  grant.addOIDCScope(Object.keys(SCOPES).join(" "));
+  return provider.interactionFinished(request, response, { login: { accountId: grant.accountId }, consent: { grantId: await grant.save() } });
+}
+
+// A test can set `isDown` and `onTokens` on the result. The latter can delay or change a token response.
+async function start(redirect, secret, { scheme = "http", ...options } = {}) {
+  execFileSync("openssl", `${CERTIFICATE} -keyout provider.key -out provider.pem`.split(" "), { stdio: "pipe" });
+  const server = require(`node:${scheme}`).createServer({ keepAliveTimeout: 0, key: readFileSync("provider.key"), cert: readFileSync("provider.pem") });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const control = { issuer: `${scheme}://127.0.0.1:${server.address().port}`, requests: 0 };
+  const method = options.clientAuthMethods?.[0] ?? "client_secret_basic";
+  const provider = new Provider(control.issuer, {
+    clients: [{ client_id: "revoq", client_secret: secret, redirect_uris: [redirect], token_endpoint_auth_method: method }],
+    jwks: { keys: [key.export({ format: "jwk" })] },
+    claims: SCOPES,
+    pkce: { required: () => true },
+    ttl: Object.fromEntries(["AccessToken", "AuthorizationCode", "Grant", "IdToken", "Interaction", "Session"].map((kind) => [kind, 600])),
+    features: { devInteractions: { enabled: false } },
+    renderError: (context, error) => void (context.body = error),
+    findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, email: `${sub.slice(3)}@example.com`, groups: GROUPS[sub.slice(3)] }) }),
+    ...options,
+  });
+  provider.use(async (context, next) => {
+    await next();
+    if (context.path === "/token") await control.onTokens?.(context.body);
+  });
+  const handler = provider.callback();
+  server.on("request", (request, response) => {
+    if (request.headers["user-agent"].startsWith("revoq/")) control.requests += 1;
+    if (control.isDown) return request.socket.destroy();
+    return request.url.startsWith("/interaction/") ? interact(provider, request, response) : handler(request, response);
+  });
+  return control;
+}
+
+module.exports = { encode, resign, start };
