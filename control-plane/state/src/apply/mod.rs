@@ -142,10 +142,9 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         SetEvents(change) => settings::set_events(txn, change),
         SetCrlDiscovery { tenant, enabled } => crl_discovery::set(txn, tenant, *enabled),
         RecordUsage { used, time } => usage::record(txn, used, *time),
-        CreateJoinToken { token } => nodes::create_token(txn, token),
-        JoinNode { token, node } => nodes::join(txn, token, node),
-        RemoveNode { node } => nodes::remove(txn, *node),
-        FenceNode { node, step } => node_fences::step(txn, *node, step),
+        CreateJoinToken { .. } | JoinNode { .. } | RemoveNode { .. } => dispatch_node(txn, operation),
+        FenceNode { .. } | SetNodeAddress { .. } | Resize { .. } => dispatch_node(txn, operation),
+        SetDrain { .. } | Rebalance { .. } => dispatch_node(txn, operation),
         AddAdministrator { administrator } => administrators::add(txn, administrator),
         RemoveAdministrator { name } => administrators::remove(txn, name),
         AddAdministratorWithin { administrator } => administrators::add_within(txn, administrator),
@@ -156,16 +155,12 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         RecordRefusal { subject, code, detail, .. } => Ok(record_refusal(txn, subject, code, detail)),
         SetPassword { password } => passwords::set(txn, password),
         LinkCertificates { tenant, authority, certificates: ids } => links::link(txn, tenant, authority, ids),
-        SetNodeAddress { node, address } => nodes::set_address(txn, *node, address.as_deref()),
         AddToken { token } => tokens::add(txn, token),
         ApplyPolicy { .. } | SetAttachment { .. } | SetTopicMap { .. } | DeletePolicy { .. } => {
             dispatch_policy(txn, operation)
         }
         SetFirstUse { tenant, authority: ca, first_use: to } => first_use::set(txn, tenant, ca, to.as_ref()),
         FoundMessages { replica } => nodes::bootstrap_message_log(txn, *replica),
-        Resize { replicas } => nodes::resize(txn, replicas),
-        SetDrain { node, duration_ms } => drain::set(txn, node, *duration_ms),
-        Rebalance { share, duration_ms } => drain::rebalance(txn, *share, *duration_ms),
         Restore { .. } | Recall { .. } | RestoreCertificate { .. } | NoteReplay { .. } => {
             dispatch_restore(txn, operation)
         }
@@ -190,6 +185,21 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         FinishLinking { tenant, authority, scanned } => links::finish(txn, tenant, authority, *scanned),
         RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
         UseFeature { .. } => Ok(OperationResult::default()),
+    }
+}
+
+fn dispatch_node(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<OperationResult, Error> {
+    use Operation::*;
+    match operation {
+        CreateJoinToken { token } => nodes::create_token(txn, token),
+        JoinNode { token, node } => nodes::join(txn, token, node),
+        RemoveNode { node } => nodes::remove(txn, *node),
+        FenceNode { node, step } => node_fences::step(txn, *node, step),
+        SetNodeAddress { node, address } => nodes::set_address(txn, *node, address.as_deref()),
+        Resize { replicas } => nodes::resize(txn, replicas),
+        SetDrain { node, duration_ms } => drain::set(txn, node, *duration_ms),
+        Rebalance { share, duration_ms } => drain::rebalance(txn, *share, *duration_ms),
+        _ => unreachable!("`dispatch` passes only the operations above"),
     }
 }
 
