@@ -19,6 +19,7 @@
 
 mod apply;
 mod backlog;
+pub mod bridge;
 mod command;
 mod command_queue;
 mod cursor;

@@ -1,14 +1,16 @@
-//! The subscriptions of webhooks.
+//! The subscriptions of webhooks, on which those of [bridges](crate::bridge) build.
 //!
 //! A webhook is the only member of the shared subscription `$share/webhook-REVISION/FILTER`. It has no session
 //! row, so no client can claim it and it never expires. Its queue is stored among the ordinary filters, so the
 //! log itself matches messages against it. Clients that use the same share name form an unrelated group.
 
 use minicbor::{Decode, Encode};
+use revoq_credentials::bridge::BridgeRule;
 
 use crate::Position;
+use crate::bridge::{self, BridgeProgress, BridgeRules};
 
-/// Identifies a webhook.
+/// Identifies a webhook or a bridge.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct WebhookId {
     /// The name of the tenant.
@@ -27,16 +29,16 @@ impl WebhookId {
     }
 }
 
-/// Whether an announced filter, or a stored one, belongs to a webhook.
+/// Whether an announced filter, or a stored one, belongs to a webhook or a bridge.
 #[must_use]
 pub fn is_webhook_filter(filter: &[u8]) -> bool {
-    filter.starts_with(SHARE_PREFIX.as_bytes())
+    filter.starts_with(SHARE_PREFIX.as_bytes()) || filter.starts_with(bridge::SHARE_PREFIX.as_bytes())
 }
 
-/// Splits a filter or its shape after the prefix of a webhook, which is empty for a session.
+/// Splits a filter or its shape after the prefix of a webhook or a bridge, which is empty for a session.
 pub(crate) fn split_prefix(filter: &str) -> (&str, &str) {
-    let name = filter.strip_prefix(SHARE_PREFIX).and_then(|rest| rest.find('/'));
-    filter.split_at(name.map_or(0, |name| SHARE_PREFIX.len() + name + 1))
+    let name = is_webhook_filter(filter.as_bytes()).then(|| filter.match_indices('/').nth(1)).flatten();
+    filter.split_at(name.map_or(0, |(end, _)| end + 1))
 }
 
 /// A command of the leader. Each is safe to repeat.
@@ -54,6 +56,10 @@ pub enum WebhookCommand {
     /// Ends a subscription and discards its backlog.
     #[n(3)]
     Unsubscribe(#[n(0)] WebhookId),
+    /// Subscribes a bridge, or replaces its rules. The number is random: the first one distinguishes the bridge
+    /// from those of other clusters.
+    #[n(4)]
+    SubscribeBridge(#[n(0)] WebhookId, #[n(1)] u32, #[n(2)] Vec<BridgeRule>),
 }
 
 impl WebhookCommand {
@@ -80,6 +86,17 @@ pub struct WebhookSubscription {
     /// The latest report.
     #[n(3)]
     pub progress: WebhookProgress,
+    /// Present for a bridge.
+    #[n(4)]
+    pub rules: Option<BridgeRules>,
+}
+
+impl WebhookSubscription {
+    /// Whether these rules of a bridge are in force.
+    #[must_use]
+    pub fn has_rules(&self, rules: &[BridgeRule]) -> bool {
+        self.rules.as_ref().is_some_and(|stored| stored.current == rules)
+    }
 }
 
 /// The totals of a webhook. Times are Unix milliseconds.
@@ -109,4 +126,7 @@ pub struct WebhookProgress {
     /// When the failed request is repeated.
     #[n(7)]
     pub retry_at: Option<u64>,
+    /// Present for a bridge.
+    #[n(8)]
+    pub bridge: Option<BridgeProgress>,
 }

@@ -2,7 +2,7 @@
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{STEP_ROWS, events, publishing, queues, sessions};
+use super::{STEP_ROWS, bridges, events, publishing, queues, sessions};
 use crate::command::{Client, DiscardTarget, SweepQueueCommand};
 use crate::keys;
 use crate::records::SessionRow;
@@ -18,8 +18,13 @@ pub(super) fn perform(
             end(transaction, client, *number, *disconnects)
         }
         DiscardTarget::Retained { tenant, topics, until } => {
+            let bridges = bridges::queues(transaction, tenant)?;
             for topic in topics {
-                publishing::discard(transaction, tenant, topic, *until)?;
+                let key = keys::retained(tenant, topic.as_bytes());
+                let is_forwarded = !bridges.is_empty() && transaction.exists(&key)?;
+                if publishing::discard_row(transaction, tenant, &key, *until)? && is_forwarded {
+                    bridges::forward_deletion(transaction, (tenant, &bridges), topic)?;
+                }
             }
             Ok(Outcome::Done)
         }

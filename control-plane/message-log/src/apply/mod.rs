@@ -4,6 +4,7 @@
 //! Replicas of two releases apply the same log, so only a [`crate::UpgradeRule`] may change the behavior of
 //! an existing command.
 
+mod bridges;
 mod claims;
 mod compat;
 mod copies;

@@ -5,10 +5,11 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
 use revoq_message::{ClockEpoch, ExpiryState, Message, MonotonicMillis};
-use revoq_mqtt::{QoS, Topic};
+use revoq_mqtt::QoS;
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
 use super::{QueueRejectionHandling, compat, groups, handovers, progress, quotas};
+use crate::bridge::{self, LoopMark};
 use crate::command::{GROUPS_MAX, PublishCommand, Session, SharedPublishCommand};
 use crate::quota::cost;
 use crate::records::{MessageRow, QueueMembership, QueueRow, RetainedRow, SessionRow, WillRow};
@@ -236,7 +237,7 @@ pub(super) fn store(
     let mut wanted = match parsed.qos() {
         // Matching rewrites the tenant's usage, which earlier releases do not do for QoS 0.
         QoS::AtMostOnce if !transaction.exists(&keys::webhooks_confirmed())? => Vec::new(),
-        qos => matching(transaction, tenant, parsed.topic(), qos)?,
+        _ => matching(transaction, tenant, parsed)?,
     };
     let is_best_effort = parsed.qos() == QoS::AtMostOnce;
     if admission == QueueRejectionHandling::AllOrNone
@@ -343,17 +344,17 @@ pub(super) fn fetch(
     put(transaction, tenant, position, &row)
 }
 
-/// Returns the filters of persistent sessions and webhooks that match a topic. Only webhooks queue QoS 0.
-fn matching(
+/// Returns the queues that want a message. Only webhooks and bridges queue QoS 0.
+pub(super) fn matching(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,
-    topic: &Topic,
-    qos: QoS,
+    message: &Message,
 ) -> Result<Vec<(Vec<u8>, QueueRow)>, ReadError> {
-    let (shapes, mut matching) = (transaction.shapes(tenant)?.len(), Vec::new());
+    let (shapes, mut matching) = (transaction.shapes(tenant)?.len(), Vec::<(Vec<u8>, _)>::new());
     if shapes == 0 {
         return Ok(matching);
     }
+    let (topic, qos) = (message.topic(), message.qos());
     let levels = TopicLevels::of(topic);
     for index in 0..shapes {
         let (shape, _) = &transaction.shapes(tenant)?[index];
@@ -368,6 +369,16 @@ fn matching(
         // A client can publish to a topic that spells the prefix of a webhook.
         if prefix.is_empty() && webhook::is_webhook_filter(&key[start..]) {
             continue;
+        }
+        if prefix.starts_with(bridge::SHARE_PREFIX) {
+            let queue = [&key[..start + prefix.len()], bridge::QUEUE_FILTER.as_bytes()].concat();
+            if matching.iter().any(|(known, _)| *known == queue)
+                || LoopMark::of(prefix).is_on(&message.properties().forwarded, message.payload())
+                || !transaction.exists(&key)?
+            {
+                continue;
+            }
+            key = queue;
         }
         if let Some(row) = transaction.queue(&key)? {
             matching.push((key, row));
@@ -489,17 +500,7 @@ fn remove(transaction: &mut LogEntryTransaction<'_>, tenant: &str, key: &[u8]) -
     Ok(len)
 }
 
-/// Deletes the retained message of a topic, unless it was published after `until`.
-pub(super) fn discard(
-    transaction: &mut LogEntryTransaction<'_>,
-    tenant: &str,
-    topic: &str,
-    until: Position,
-) -> Result<(), ReadError> {
-    discard_row(transaction, tenant, &keys::retained(tenant, topic.as_bytes()), until).map(drop)
-}
-
-/// Like [`discard`], but by key. Returns `false` if the message is not deleted.
+/// Deletes a retained message. Returns `false` if it is kept, because it was published after `until`.
 pub(super) fn discard_row(
     transaction: &mut LogEntryTransaction<'_>,
     tenant: &str,

@@ -1,9 +1,11 @@
 //! Applies the commands of [webhooks](crate::webhook).
 
+use std::collections::BTreeSet;
+
 use revoq_mqtt::TopicFilter;
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{STEP_ROWS, progress, queues, subscriptions};
+use super::{STEP_ROWS, bridges, progress, queues, subscriptions};
 use crate::records::DeliveryProgressRow;
 use crate::transaction::LogEntryTransaction;
 use crate::webhook::{WebhookCommand, WebhookId, WebhookProgress, WebhookSubscription};
@@ -15,6 +17,9 @@ pub(super) fn perform(
 ) -> Result<Outcome, ReadError> {
     match command {
         WebhookCommand::Subscribe(id, filter) => return subscribe(transaction, id, filter),
+        WebhookCommand::SubscribeBridge(id, nonce, rules) => {
+            return bridges::subscribe(transaction, (id, *nonce), rules);
+        }
         WebhookCommand::Report(reports) => return report(transaction, reports),
         WebhookCommand::Unsubscribe(id) => unsubscribe(transaction, keys::webhook(id))?,
         WebhookCommand::Confirm(until) => {
@@ -34,15 +39,22 @@ fn subscribe(
     if !keys::is_tenant(tenant) || !filter.parse::<TopicFilter>().is_ok_and(|filter| !filter.is_shared()) {
         return Ok(Outcome::Unknown);
     }
-    if let Some(WebhookSubscription { queue, .. }) = transaction.row(&keys::webhook(id))? {
-        return Ok(Outcome::Subscribed { filter: Some(queue), is_new: false, since: queue });
+    Ok(open_queue(transaction, id, &id.shared_filter(filter))?.map_or(Outcome::Full, |row| {
+        Outcome::Subscribed { filter: Some(row.queue), is_new: row.queue == number, since: row.queue }
+    }))
+}
+
+/// Returns a subscription, after creating it with this shared filter if necessary. `None` means no room.
+pub(super) fn open_queue(
+    transaction: &mut LogEntryTransaction<'_>,
+    id: &WebhookId,
+    filter: &str,
+) -> Result<Option<WebhookSubscription>, ReadError> {
+    let (tenant, number) = (id.tenant.as_str(), transaction.last());
+    let stored = transaction.row(&keys::webhook(id))?;
+    if stored.is_some() || !add_filter(transaction, (tenant, number), number, filter)? {
+        return Ok(stored);
     }
-    let (session, filter) = (Session { tenant, number, claim: number }, &id.shared_filter(filter));
-    let command = SubscribeCommand { session, filter, terms: &[], group: None };
-    let Some(row) = subscriptions::create(transaction, number, &command, true)? else {
-        return Ok(Outcome::Full);
-    };
-    transaction.put(keys::subscription(tenant, number, filter), &row);
     let activity = transaction.activity();
     let cursor = DeliveryProgressRow { claim: number, floor: number, activity, ..Default::default() };
     transaction.put(keys::progress(tenant, number), &cursor);
@@ -51,9 +63,39 @@ fn subscribe(
         filter: filter.to_owned(),
         queue: number,
         progress: WebhookProgress { until: number, ..WebhookProgress::default() },
+        rules: None,
     };
     transaction.put(keys::webhook(id), &subscription);
-    Ok(Outcome::Subscribed { filter: row.filter, is_new: true, since: number })
+    Ok(Some(subscription))
+}
+
+/// Adds a shared filter to the subscription `owner`. Returns `false` if there is no room.
+pub(super) fn add_filter(
+    transaction: &mut LogEntryTransaction<'_>,
+    (tenant, owner): (&str, Position),
+    number: Position,
+    filter: &str,
+) -> Result<bool, ReadError> {
+    let session = Session { tenant, number: owner, claim: owner };
+    let command = SubscribeCommand { session, filter, terms: &[], group: None };
+    let Some(row) = subscriptions::create(transaction, number, &command, true)? else { return Ok(false) };
+    transaction.put(keys::subscription(tenant, owner, filter), &row);
+    Ok(true)
+}
+
+/// Removes all shared filters of a subscription except `kept`.
+pub(super) fn retain_filters(
+    transaction: &mut LogEntryTransaction<'_>,
+    WebhookSubscription { id, queue, .. }: &WebhookSubscription,
+    kept: &BTreeSet<String>,
+) -> Result<(), ReadError> {
+    let prefix = keys::subscriptions(&id.tenant, *queue);
+    for (key, _) in transaction.scan_prefix(prefix.clone(), usize::MAX)? {
+        if !kept.iter().any(|filter| *filter.as_bytes() == key[prefix.len()..]) {
+            subscriptions::remove(transaction, &id.tenant, *queue, key)?;
+        }
+    }
+    Ok(())
 }
 
 fn report(
@@ -94,17 +136,10 @@ fn release(
 }
 
 fn unsubscribe(transaction: &mut LogEntryTransaction<'_>, key: Vec<u8>) -> Result<(), ReadError> {
-    let Some(WebhookSubscription { id, filter, queue: session, .. }) = transaction.row(&key)? else {
-        return Ok(());
-    };
+    let Some(row) = transaction.row::<WebhookSubscription>(&key)? else { return Ok(()) };
     transaction.delete(key);
-    subscriptions::remove(
-        transaction,
-        &id.tenant,
-        session,
-        keys::subscription(&id.tenant, session, &filter),
-    )?;
-    progress::delete(transaction, (&id.tenant, session))
+    retain_filters(transaction, &row, &BTreeSet::new())?;
+    progress::delete(transaction, (&row.id.tenant, row.queue))
 }
 
 pub(super) fn remove_all_of_tenant(

@@ -1,11 +1,12 @@
-//! The subscriptions, messages and backlogs of webhooks.
+//! The subscriptions, messages and backlogs of webhooks and bridges.
 
 use bytes::Bytes;
 use revoq_message::{ClockEpoch, Message};
+use revoq_mqtt::{Topic, TopicFilter};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::pages::queue;
-use super::retained::received;
+use super::retained::{received, retained};
 use super::{each_with_prefix, message, row};
 use crate::records::QueueRow;
 use crate::webhook::{WebhookId, WebhookSubscription};
@@ -54,7 +55,8 @@ pub fn subscribed(reader: &dyn Reader) -> Result<Vec<WebhookId>, ReadError> {
 
 /// Whether every broker node submits the messages that match a subscription.
 pub fn is_confirmed(reader: &dyn Reader, subscription: &WebhookSubscription) -> Result<bool, ReadError> {
-    Ok(row::<Position>(reader, &keys::webhooks_confirmed())? >= Some(subscription.queue))
+    let since = subscription.rules.as_ref().map_or(subscription.queue, |rules| rules.since);
+    Ok(row::<Position>(reader, &keys::webhooks_confirmed())? >= Some(since))
 }
 
 /// Returns the first messages of a queue after a position. The limits always allow one message.
@@ -71,12 +73,39 @@ pub fn messages(
         if bytes > bytes_max && !messages.is_empty() {
             break;
         }
-        let received = received(&queued.message);
-        let message = Message::decode(&mut Bytes::from(queued.message), ClockEpoch(0))
-            .map_err(|error| ReadError(format!("message {position} of tenant {tenant}: {error}")))?;
-        messages.push(WebhookMessage { position, received, message });
+        messages.push(decode(tenant, position, queued.message)?);
     }
     Ok(messages)
+}
+
+/// Like [`retained`], without the messages that a queue holds after the position `until`.
+pub fn unqueued_retained(
+    reader: &dyn Reader,
+    (tenant, number): (&str, Position),
+    until: Position,
+    (filter, after): (&TopicFilter, Option<&Topic>),
+    limit: usize,
+) -> Result<(Vec<WebhookMessage>, Option<Topic>), ReadError> {
+    let ((found, next), mut messages) = (retained(reader, tenant, filter, after, limit)?, Vec::new());
+    for stored in found {
+        if stored.position <= until || reader.get(&keys::queued(tenant, number, stored.position))?.is_none() {
+            messages.push(decode(tenant, stored.position, stored.message)?);
+        }
+    }
+    Ok((messages, next))
+}
+
+fn decode(tenant: &str, position: Position, encoded: Vec<u8>) -> Result<WebhookMessage, ReadError> {
+    let received = received(&encoded);
+    let message = Message::decode(&mut Bytes::from(encoded), ClockEpoch(0))
+        .map_err(|error| ReadError(format!("message {position} of tenant {tenant}: {error}")))?;
+    Ok(WebhookMessage { position, received, message })
+}
+
+/// The ID by which receivers and administrators know a queued message.
+#[must_use]
+pub fn message_id(received: u64, position: Position) -> String {
+    format!("{received:x}-{:x}", position.0)
 }
 
 /// Measures a backlog from its oldest queue entry, whatever its length.
@@ -87,12 +116,13 @@ pub fn measure(reader: &dyn Reader, subscription: &WebhookSubscription) -> Resul
     };
     queue.first = queue.first.max(Position(progress.until.0.saturating_add(1)));
     let oldest = backlog::measure(reader, &id.tenant, &mut queue)?;
+    let unqueued = progress.bridge.as_ref().map_or(0, |bridge| bridge.unqueued);
     Ok(WebhookBacklog {
         messages: queue.messages(),
         bytes: queue.bytes(),
         oldest,
         // The queue's own count omits expired messages, and includes those that were evicted in flight.
-        dropped: queue.before.saturating_sub(progress.delivered + progress.skipped),
+        dropped: (queue.before + unqueued).saturating_sub(progress.delivered + progress.skipped),
         rejected: queue.drops().rejected,
     })
 }

@@ -107,3 +107,52 @@ fn only_webhooks_queue_qos_0_and_clients_cannot_reach_their_queues() {
     let rejected = webhooks::measure(&log.store, &stored(&log, 1)).expect("reads").rejected;
     assert_eq!((log.usage().retained, rejected), (1, 1));
 }
+
+fn subscribe_bridge(log: &mut TestLog, bridge: u64, rules: &[&str]) -> Outcome {
+    let rules = rules.iter().map(|rule| rule.parse().expect("a rule")).collect();
+    log.apply_as_leader(LogCommand::Webhook(WebhookCommand::SubscribeBridge(id(bridge), 7, rules)))
+}
+
+fn contents(messages: &[webhooks::WebhookMessage]) -> Vec<String> {
+    messages
+        .iter()
+        .map(|one| format!("{}={}", one.message.topic(), one.message.payload().escape_ascii()))
+        .collect()
+}
+
+#[test]
+fn a_bridge_has_one_queue_for_all_its_filters_and_keeps_it_when_they_change() {
+    let mut log = TestLog::new();
+    log.publish_as(&message("a/old", QoS::AtLeastOnce, true, "0"));
+    subscribe_bridge(&mut log, 1, &["a/#", "+/x", "b", "c in"]);
+    subscribe(&mut log, 2);
+    for topic in ["b", "a/x", "c"] {
+        log.publish_as(&message(topic, QoS::AtLeastOnce, true, "1"));
+    }
+    let (queue, filter) = (("t", stored(&log, 1).queue), "a/#".parse().expect("a filter"));
+    let unqueued = webhooks::unqueued_retained(&log.store, queue, queue.1, (&filter, None), 10);
+    assert_eq!(contents(&unqueued.expect("reads").0), ["a/old=0"]);
+
+    run(&mut log, &WebhookCommand::Confirm(Position::end_of(queue.1.index())));
+    subscribe_bridge(&mut log, 1, &["a/#", "c both"]);
+    assert_eq!(webhooks::is_confirmed(&log.store, &stored(&log, 1)), Ok(false));
+    let (topics, until) = (vec!["a/absent", "b", "c"], Position(u64::MAX));
+    log.apply_as_leader(LogCommand::Discard(DiscardTarget::Retained { tenant: "t", topics, until }));
+    let queued = webhooks::messages(&log.store, queue, Position::START, (10, usize::MAX)).expect("reads");
+    assert_eq!(contents(&queued), ["b=1", "a/x=1", "c="]);
+    assert_eq!([backlog(&log, 1), backlog(&log, 2)], [(3, 0); 2]);
+
+    let discard = LogCommand::Discard(DiscardTarget::Tenant { tenant: "t", until });
+    while log.apply_as_leader(discard.clone()) == Outcome::More {}
+    assert_eq!(log.tables("t"), "");
+}
+
+#[test]
+fn a_bridge_keeps_its_rules_if_the_new_ones_have_too_many_shapes() {
+    let mut log = TestLog::new();
+    subscribe_bridge(&mut log, 1, &["old"]);
+    let rules: Vec<String> = (1..=256).map(|levels| "/".repeat(levels)).collect();
+    let rules: Vec<&str> = rules.iter().map(String::as_str).collect();
+    assert_eq!(subscribe_bridge(&mut log, 1, &rules), Outcome::Full);
+    assert_eq!(["old", "/"].map(|topic| log.publish(topic, "x")), [true, false].map(Outcome::Published));
+}
