@@ -20,6 +20,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ("revoq-credentials", &["revoq-mqtt", "revoq-rows"]),
     ("revoq-state", &["revoq-credentials", "revoq-rows"]),
     ("revoq-message-log", &["revoq-credentials", "revoq-lease", "revoq-message", "revoq-mqtt", "revoq-rows"]),
+    (
+        "revoq-bridge",
+        &["revoq-credentials", "revoq-message", "revoq-message-log", "revoq-mqtt", "revoq-rows"],
+    ),
     ("revoq-lease", &["revoq-credentials"]),
     ("revoq-process", &["revoq-proto"]),
     ("revoq-proto", &["revoq-credentials"]),
@@ -32,6 +36,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &[
             "revoq-api",
             "revoq-archive",
+            "revoq-bridge",
             "revoq-consensus",
             "revoq-credentials",
             "revoq-lease",
@@ -108,7 +113,7 @@ const RESTRICTED_LIBRARIES: &[(&str, &[&str])] = &[
     ("reqwest", &["revoq-replica"]),
     ("rocksdb", &["revoq-consensus"]),
     ("rustls", &["revoq-broker", "revoq-control", "revoq-replica"]),
-    ("tokio-rustls", &["revoq-broker", "revoq-control"]),
+    ("tokio-rustls", &["revoq-broker", "revoq-control", "revoq-replica"]),
     (
         "tonic",
         &[
@@ -130,6 +135,7 @@ const RESTRICTED_LIBRARIES: &[(&str, &[&str])] = &[
 
 /// Crates that use no sockets, files, threads, clocks or randomness.
 const SANS_IO: &[&str] = &[
+    "revoq-bridge",
     "revoq-credentials",
     "revoq-lease",
     "revoq-message",
@@ -213,8 +219,14 @@ fn sans_io_crates_use_no_io_libraries() {
         }
     }
     let clippy_config = |name: &str| {
-        let control_plane =
-            ["revoq-credentials", "revoq-lease", "revoq-rows", "revoq-message-log", "revoq-state"];
+        let control_plane = [
+            "revoq-bridge",
+            "revoq-credentials",
+            "revoq-lease",
+            "revoq-rows",
+            "revoq-message-log",
+            "revoq-state",
+        ];
         let directory = if control_plane.contains(&name) { "control-plane" } else { "broker-node" };
         let file = super::root().join(directory).join(&name["revoq-".len()..]).join("clippy.toml");
         std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))

@@ -1,0 +1,267 @@
+//! One connection of a bridge to its peer, with its tunnel.
+
+use std::num::NonZeroU16;
+
+use revoq_message_log::webhook::{WebhookProgress, WebhookSubscription};
+use revoq_mqtt::{Ack, ClientId, Connect, Disconnect, Packet, ReasonCode, SubAck, UnsubAck, Version};
+
+use crate::connection::{Connection, Incoming, Side};
+use crate::inbound::{Inbound, RECEIVE_MAX};
+use crate::mapping::Mapping;
+use crate::outbound::{Outbound, Page, PageRequest};
+use crate::progress::{BridgeFlag, ProgressTracker};
+use crate::subscriptions::Subscriptions;
+use crate::window::Outcome;
+
+/// The resolution of all timeouts except retries.
+const TICK_MS: u64 = 250;
+/// After a failure, a connection must last this long before the bridge counts as healthy.
+const PROBATION_MS: u64 = 500;
+const ECHOES: &str = "the peer does not support the bridge flag of MQTT 3.1.1, so it returns the bridge's own \
+                      messages and hides changes to retained ones; use MQTT 5";
+
+/// The configuration of a [`Link`].
+#[derive(Debug)]
+pub struct LinkConfig<'a> {
+    /// The bridge's row in the message log, which has its rules.
+    pub subscription: &'a WebhookSubscription,
+    /// The address of the peer. A new one is sent the retained messages.
+    pub address: String,
+    /// Changes with each restore, after which the peer's session may differ from the stored progress.
+    pub epoch: u64,
+    /// The version, client ID and credentials for the peer.
+    pub connect: Connect,
+    /// The client ID in the tunnel, if the bridge has one.
+    pub tunnel: Option<ClientId>,
+}
+
+/// Forwards messages in both directions, until either of its connections fails.
+///
+/// After each `handle_*` call, and at [`Link::next_timeout`], the driver calls [`Link::advance`]. It then starts the
+/// read of [`Link::poll_request`], commits [`Link::poll_report`] and writes the [`Link::output`] of each side.
+///
+/// Errors are texts for the operator. The driver passes one through [`Link::explain`] to
+/// [`ProgressTracker::handle_failure`], and calls [`Link::close`].
+pub struct Link<'a> {
+    progress: &'a mut ProgressTracker,
+    peer: Connection,
+    outbound: Outbound,
+    inbound: Inbound,
+    subscriptions: Subscriptions,
+    wants_flag: bool,
+    healthy_from: u64,
+}
+
+impl<'a> Link<'a> {
+    /// Starts the handshakes. The peer's follows the tunnel's, so that a denied device receives nothing.
+    ///
+    /// # Errors
+    /// Fails if the protocol version cannot express the credentials.
+    pub fn new(
+        now: u64,
+        config: LinkConfig<'_>,
+        progress: &'a mut ProgressTracker,
+    ) -> Result<Link<'a>, String> {
+        let LinkConfig { subscription, address, epoch, mut connect, tunnel: tunnel_id } = config;
+        let session = format!("{address} {}", connect.client_id);
+        let [outbound, inbound] =
+            [Side::Peer, Side::Local].map(|to| Mapping::new(subscription, to, &session));
+        let wants_flag = tunnel_id.is_some() && !connect.version.is_v5();
+        let (mut peer, mut tunnel) = (Connection::new(Side::Peer, connect.version, now), None);
+        connect.clean_start = false;
+        connect.properties.session_expiry_s = Some(u32::MAX);
+        // Maximum Packet Size is not announced, because the peer would drop larger messages without a trace.
+        connect.properties.receive_max = NonZeroU16::new(RECEIVE_MAX);
+        peer.connect(connect, wants_flag && matches!(progress.flag, BridgeFlag::Send | BridgeFlag::Confirm))?;
+        if let Some(client_id) = tunnel_id {
+            let tunnel = tunnel.insert(Connection::new(Side::Local, Version::V5, now));
+            tunnel.connect(Connect::new(Version::V5, client_id), false)?;
+        }
+        progress.queue.retry_at = None;
+        Ok(Link {
+            healthy_from: if progress.bridge.problem.is_some() { now + PROBATION_MS } else { 0 },
+            progress,
+            peer,
+            outbound: Outbound::new(outbound),
+            subscriptions: Subscriptions::new(&inbound.routes, epoch),
+            inbound: Inbound::new(inbound, tunnel),
+            wants_flag,
+        })
+    }
+
+    /// Whether the driver may read from a side.
+    #[must_use]
+    pub fn wants_input(&self, side: Side) -> bool {
+        side == Side::Local
+            || (self.inbound.is_ready() && self.inbound.wants_input() && !self.peer.is_congested())
+    }
+
+    /// Handles bytes from a side.
+    pub fn handle_input(&mut self, now: u64, side: Side, bytes: &[u8]) {
+        if let Some(connection) = self.connection(side) {
+            connection.handle_input(now, bytes);
+        }
+    }
+
+    /// The bytes to write to a side.
+    #[must_use]
+    pub fn output(&self, side: Side) -> &[u8] {
+        let connection = match side {
+            Side::Peer => self.inbound.is_ready().then_some(&self.peer),
+            Side::Local => self.inbound.tunnel.as_ref(),
+        };
+        connection.map(Connection::output).unwrap_or_default()
+    }
+
+    /// Removes the first bytes of the output.
+    pub fn handle_written(&mut self, side: Side, bytes: usize) {
+        if let Some(connection) = self.connection(side) {
+            connection.handle_written(bytes);
+        }
+    }
+
+    /// Handles new messages in the queue.
+    pub fn handle_queued(&mut self) {
+        self.outbound.handle_queued();
+    }
+
+    /// Returns the next read. There is no other until [`Link::handle_page`].
+    pub fn poll_request(&mut self) -> Option<PageRequest> {
+        self.peer.limits.as_ref().and_then(|_| self.outbound.poll_request())
+    }
+
+    /// Handles the result of a read.
+    pub fn handle_page(&mut self, now: u64, page: Page) {
+        self.outbound.handle_page(now, page);
+    }
+
+    /// See [`ProgressTracker::poll_report`].
+    pub fn poll_report(&mut self) -> Option<WebhookProgress> {
+        self.progress.poll_report()
+    }
+
+    /// When [`Link::advance`] is due without any other event.
+    #[must_use]
+    pub fn next_timeout(&self, now: u64) -> u64 {
+        let retries = [self.outbound.window.retry_at(), self.inbound.window.retry_at()];
+        retries.into_iter().flatten().fold((now + 1).next_multiple_of(TICK_MS), u64::min)
+    }
+
+    /// Processes the input and the timeouts, and produces output.
+    ///
+    /// # Errors
+    /// The link has ended.
+    pub fn advance(&mut self, now: u64) -> Result<(), String> {
+        // Each of the two steps can make room for the other.
+        self.inbound.advance(now, &mut self.peer, self.progress)?;
+        while self.receive(now)? {
+            self.inbound.advance(now, &mut self.peer, self.progress)?;
+        }
+        self.peer.keep_alive(now, self.outbound.window.transfer_ms())?;
+        if self.peer.limits.is_none() {
+            return Ok(());
+        }
+        self.subscriptions.advance((now, self.inbound.busy_at), &mut self.peer, self.progress);
+        self.outbound.advance(now, &mut self.peer, self.progress)?;
+        let blocked = self.outbound.window.problem.as_deref().or(self.inbound.window.problem.as_deref());
+        if let Some(problem) = blocked.or(self.subscriptions.problem()) {
+            self.progress.set_problem(now, problem);
+        } else if self.outbound.is_working && self.subscriptions.are_confirmed() && now >= self.healthy_from {
+            self.progress.set_healthy(now);
+        }
+        Ok(())
+    }
+
+    /// Adds DISCONNECT to the output. With `ends_session`, the peer also stops queueing messages for the bridge.
+    pub fn close(&mut self, ends_session: bool) {
+        if self.wants_flag && self.inbound.is_ready() {
+            self.progress.flag = self.progress.flag.after(self.peer.limits.is_some());
+        }
+        if self.peer.limits.is_some() {
+            if ends_session {
+                self.subscriptions.unsubscribe_all(&mut self.peer);
+            }
+            let session_expiry_s = ends_session.then_some(0);
+            self.peer.send(&Packet::Disconnect(Disconnect {
+                session_expiry_s,
+                ..Disconnect::new(ReasonCode::Success)
+            }));
+        }
+    }
+
+    /// Adds the circumstances to an error. A peer with MQTT 3.1.1 can refuse a message only by disconnecting.
+    #[must_use]
+    pub fn explain(&self, error: &str) -> String {
+        match self.outbound.window.describe_in_flight() {
+            Some(message) => format!("{error}; the oldest in flight was {message}"),
+            None if self.peer.limits.is_none() && self.inbound.is_ready() => {
+                format!("{error}; check the URL, the protocol version, and the password or certificate")
+            }
+            None => error.to_owned(),
+        }
+    }
+
+    fn connection(&mut self, side: Side) -> Option<&mut Connection> {
+        match side {
+            Side::Peer => Some(&mut self.peer),
+            Side::Local => self.inbound.tunnel.as_mut(),
+        }
+    }
+
+    /// Returns whether the peer had sent any packet.
+    fn receive(&mut self, now: u64) -> Result<bool, String> {
+        let mut has_received = false;
+        while self.wants_input(Side::Peer)
+            && let Some(incoming) = self.peer.receive(now, self.inbound.packet_bytes_max())?
+        {
+            has_received = true;
+            match incoming {
+                Incoming::Accepted { session_present } => self.start(now, session_present)?,
+                Incoming::Packet(packet) => self.handle_packet(now, packet)?,
+                Incoming::Unusable { receipt, description } => {
+                    self.inbound.push(now, receipt, Err(Outcome::Skipped(description)), self.progress);
+                }
+            }
+        }
+        Ok(has_received)
+    }
+
+    fn start(&mut self, now: u64, session_present: bool) -> Result<(), String> {
+        // A peer that has lost the session has probably lost its retained messages too.
+        if !session_present {
+            self.progress.bridge.copied.clear();
+        }
+        self.subscriptions.start(now, (session_present, self.peer.version.is_v5()), self.progress);
+        self.outbound.seek(self.progress);
+        match self.progress.flag {
+            BridgeFlag::Probe => {
+                return Err("reconnecting, to test whether the peer supports the bridge flag".to_owned());
+            }
+            BridgeFlag::Unsupported => self.progress.set_error(now, ECHOES),
+            BridgeFlag::Send | BridgeFlag::Confirm => {}
+        }
+        Ok(())
+    }
+
+    fn handle_packet(&mut self, now: u64, packet: Packet) -> Result<(), String> {
+        match packet {
+            Packet::Publish(publish) if publish.properties.topic_alias.is_none() => {
+                self.inbound.handle_publish(now, publish, self.progress);
+            }
+            Packet::PubAck(ack) => {
+                self.outbound.window.handle_ack(Side::Peer, &ack);
+                self.outbound.finish(now, self.progress);
+            }
+            Packet::PubRel(ack) => {
+                self.peer.send(&Packet::PubComp(Ack::new(ack.packet_id, ReasonCode::Success)))
+            }
+            Packet::SubAck(SubAck { packet_id, reasons, .. })
+            | Packet::UnsubAck(UnsubAck { packet_id, reasons, .. }) => {
+                self.subscriptions.handle_ack(now, (packet_id, &reasons), self.progress);
+            }
+            Packet::PingResp => {}
+            packet => return Err(self.peer.describe_end(&packet)),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,229 @@
+//! Sends the existing retained messages of each new rule to the peer, and then the queue.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use revoq_message::{ExpiryState, Message, MonotonicMillis};
+use revoq_message_log::Position;
+use revoq_message_log::query::webhooks::{self as log, WebhookMessage};
+use revoq_mqtt::{Publish, PublishProperties, Topic, TopicFilter};
+use revoq_rows::{ReadError, Reader};
+
+use crate::connection::{Connection, Side};
+use crate::mapping::Mapping;
+use crate::progress::ProgressTracker;
+use crate::window::{Mapped, Outcome, Window};
+
+/// The messages and bytes of a page. A larger message is read alone.
+const PAGE_MAX: (usize, usize) = (512, 512 * 1024);
+/// Pages are read ahead until the window holds this many messages or bytes.
+const WINDOW_MAX: (usize, usize) = (2048, 2 * 1024 * 1024);
+
+/// A read that a [`Link`](crate::Link) needs.
+#[derive(Debug)]
+pub struct PageRequest {
+    /// The position after which the queue continues.
+    pub after: Position,
+    /// If present, the request is for the retained messages of this filter, after this topic.
+    pub retained: Option<(TopicFilter, Option<Topic>)>,
+}
+
+/// The result of a [`PageRequest`].
+#[derive(Debug)]
+pub struct Page {
+    /// The messages, in order.
+    pub messages: Vec<WebhookMessage>,
+    /// The topic after which more retained messages may follow.
+    pub next: Option<Topic>,
+}
+
+impl PageRequest {
+    /// Reads the page from the message log. `queue` is the tenant and the number of the bridge's queue.
+    ///
+    /// # Errors
+    /// Fails if a row cannot be read.
+    pub fn read(&self, reader: &dyn Reader, queue: (&str, Position)) -> Result<Page, ReadError> {
+        let (messages, next) = match &self.retained {
+            Some((filter, after)) => {
+                log::unqueued_retained(reader, queue, self.after, (filter, after.as_ref()), PAGE_MAX.0)?
+            }
+            None => (log::messages(reader, queue, self.after, PAGE_MAX)?, None),
+        };
+        Ok(Page { messages, next })
+    }
+}
+
+/// The point from which to continue once a message is finished.
+pub(crate) enum Cursor {
+    Queue {
+        received: u64,
+        position: Position,
+    },
+    /// Without a topic, the route has no more retained messages.
+    Retained {
+        route: u64,
+        after: Option<Topic>,
+    },
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Cursor::Queue { received, position } => {
+                write!(f, "message {}", log::message_id(*received, *position))
+            }
+            Cursor::Retained { .. } => f.write_str("the stored retained message"),
+        }
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Read {
+    None,
+    Running,
+    /// The cursor has moved back since the request.
+    Outdated,
+}
+
+pub(crate) struct Outbound {
+    mapping: Mapping,
+    pub(crate) window: Window<Cursor>,
+    /// The routes whose retained messages have yet to be read, and the topic after which each continues.
+    unread: VecDeque<(u64, TopicFilter, Option<Topic>)>,
+    after: Position,
+    read: Read,
+    has_more: bool,
+    /// Whether this connection has delivered a message, or has found none to deliver.
+    pub(crate) is_working: bool,
+}
+
+impl Outbound {
+    pub(crate) fn new(mapping: Mapping) -> Outbound {
+        let (window, unread, after) = (Window::new(), VecDeque::new(), Position::START);
+        Outbound { mapping, window, unread, after, read: Read::None, has_more: true, is_working: false }
+    }
+
+    /// Continues after the last finished message.
+    pub(crate) fn seek(&mut self, progress: &mut ProgressTracker) {
+        let routes = || self.mapping.routes.iter().filter(|route| !route.is_removed);
+        let copied = &mut progress.bridge.copied;
+        copied.retain(|id, _| routes().any(|route| route.id == *id));
+        let unread = routes().filter_map(|route| {
+            let after = match copied.get(&route.id) {
+                Some(after) => after.as_ref()?.parse().ok(),
+                None => None,
+            };
+            Some((route.id, route.filter.clone(), after))
+        });
+        self.unread = unread.collect();
+        (self.after, self.has_more) = (progress.queue.until, true);
+        if self.read == Read::Running {
+            self.read = Read::Outdated;
+        }
+    }
+
+    pub(crate) fn handle_queued(&mut self) {
+        self.has_more = true;
+    }
+
+    pub(crate) fn poll_request(&mut self) -> Option<PageRequest> {
+        let has_room = self.window.is_below(WINDOW_MAX) && self.window.retry_at().is_none();
+        if !self.has_more || !has_room || self.read != Read::None {
+            return None;
+        }
+        (self.has_more, self.read) = (false, Read::Running);
+        let retained = self.unread.front().map(|(_, filter, after)| (filter.clone(), after.clone()));
+        Some(PageRequest { after: self.after, retained })
+    }
+
+    pub(crate) fn handle_page(&mut self, now: u64, Page { messages, next }: Page) {
+        if std::mem::replace(&mut self.read, Read::None) != Read::Running {
+            return;
+        }
+        let Some((route, filter, _)) = self.unread.pop_front() else {
+            for WebhookMessage { position, received, message } in messages {
+                self.window.push(Cursor::Queue { received, position }, self.map(now, &message));
+                (self.after, self.has_more) = (position, true);
+            }
+            return;
+        };
+        for WebhookMessage { message, .. } in messages {
+            if self.mapping.route(message.topic()).is_some_and(|first| first.id == route) {
+                let after = Some(message.topic().detached());
+                self.window.push(Cursor::Retained { route, after }, self.map(now, &message));
+            }
+        }
+        self.window.push(Cursor::Retained { route, after: next.clone() }, Err(Outcome::Passed));
+        if next.is_some() {
+            self.unread.push_front((route, filter, next));
+        }
+        self.has_more = true;
+    }
+
+    fn map(&self, now: u64, message: &Message) -> Mapped {
+        let expiry_s = match message.expiry_state(MonotonicMillis(now)) {
+            ExpiryState::Fresh => message.properties().expiry_s,
+            ExpiryState::Remaining { expiry_s } => Some(expiry_s),
+            ExpiryState::Expired => return Err(Outcome::Passed),
+        };
+        self.mapping.map(Publish {
+            dup: false,
+            qos: message.qos(),
+            retain: message.retain(),
+            topic: message.topic().clone(),
+            packet_id: None,
+            properties: PublishProperties { expiry_s, ..message.properties().clone() },
+            payload: message.payload().clone(),
+        })
+    }
+
+    pub(crate) fn advance(
+        &mut self,
+        now: u64,
+        peer: &mut Connection,
+        progress: &mut ProgressTracker,
+    ) -> Result<(), String> {
+        self.window.transmit(now, peer);
+        self.finish(now, progress);
+        // The refused message may expire, or be evicted or skipped, before the next attempt.
+        if self.window.rewind(now, |_| false).is_some() {
+            self.window.clear();
+            self.seek(progress);
+        }
+        if self.window.is_empty() && !self.has_more && self.read == Read::None {
+            (self.is_working, self.window.problem) = (true, None);
+        }
+        self.window.check_progress(now, Side::Peer)
+    }
+
+    /// Records the finished messages.
+    pub(crate) fn finish(&mut self, now: u64, progress: &mut ProgressTracker) {
+        while let Some((cursor, outcome)) = self.window.pop() {
+            match &outcome {
+                Outcome::Delivered | Outcome::Unretained => {
+                    progress.queue.delivered += 1;
+                    (progress.queue.delivered_at, self.is_working) = (Some(now), true);
+                }
+                Outcome::Skipped(cause) => {
+                    progress.queue.skipped += 1;
+                    progress.set_error(now, &format!("skipped {cursor} {cause}"));
+                }
+                Outcome::Passed => {}
+            }
+            if outcome == Outcome::Unretained {
+                progress.bridge.unretained += 1;
+                progress.set_error(
+                    now,
+                    "the peer does not support RETAIN, so retained messages are sent without it",
+                );
+            }
+            match cursor {
+                Cursor::Queue { position, .. } => progress.queue.until = position,
+                Cursor::Retained { route, after } => {
+                    progress.bridge.unqueued += u64::from(outcome != Outcome::Passed);
+                    progress.bridge.copied.insert(route, after.map(|topic| topic.to_string()));
+                }
+            }
+        }
+    }
+}

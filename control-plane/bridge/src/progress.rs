@@ -1,0 +1,120 @@
+//! The totals and the health of a bridge, which outlive its connections.
+
+use revoq_message_log::bridge::BridgeProgress;
+use revoq_message_log::webhook::WebhookProgress;
+
+const BACKOFF_FIRST_MS: u64 = 100;
+const BACKOFF_MAX_MS: u64 = 5_000;
+/// A connection that lasts this long resets the backoff.
+const STABLE_MS: u64 = 10_000;
+/// The maximum length of a stored error, which may quote the peer.
+const ERROR_CHARACTERS_MAX: usize = 512;
+const TOPIC_CHARACTERS_MAX: usize = 128;
+
+/// Whether CONNECT has the flag of mosquitto's bridges. Other peers refuse it, often just by closing the
+/// connection, which must not be confused with an outage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BridgeFlag {
+    Send,
+    /// A connection with the flag has failed, so try one without.
+    Probe,
+    /// The probe was accepted, so try the flag once more.
+    Confirm,
+    Unsupported,
+}
+
+impl BridgeFlag {
+    pub(crate) fn after(self, was_accepted: bool) -> BridgeFlag {
+        match (self, was_accepted) {
+            (BridgeFlag::Send, false) => BridgeFlag::Probe,
+            (BridgeFlag::Probe, true) => BridgeFlag::Confirm,
+            (BridgeFlag::Confirm, false) | (BridgeFlag::Unsupported, true) => BridgeFlag::Unsupported,
+            _ => BridgeFlag::Send,
+        }
+    }
+}
+
+/// Collects the progress of a bridge, for the driver to commit to the message log.
+#[derive(Debug)]
+pub struct ProgressTracker {
+    pub(crate) queue: WebhookProgress,
+    pub(crate) bridge: BridgeProgress,
+    pub(crate) flag: BridgeFlag,
+    /// The values of the last report.
+    reported: (WebhookProgress, BridgeProgress),
+    failures: u32,
+}
+
+impl ProgressTracker {
+    /// Continues from the last committed report.
+    #[must_use]
+    pub fn new(mut queue: WebhookProgress) -> ProgressTracker {
+        let bridge = queue.bridge.take().unwrap_or_default();
+        let reported = (queue.clone(), bridge.clone());
+        ProgressTracker { queue, bridge, flag: BridgeFlag::Send, reported, failures: 0 }
+    }
+
+    /// Starts without a connection or a delay, with the configuration of this revision.
+    pub fn handle_start(&mut self, revision: u64) {
+        if std::mem::replace(&mut self.bridge.revision, revision) != revision {
+            self.bridge.problem = None;
+        }
+        (self.bridge.connected_since, self.queue.retry_at) = (None, None);
+        (self.failures, self.flag) = (0, BridgeFlag::Send);
+    }
+
+    /// Records a failed connection, and returns the delay before the next. `jitter` is a random number.
+    pub fn handle_failure(&mut self, (now, jitter): (u64, u64), error: &str) -> u64 {
+        if self.bridge.connected_since.take().is_some_and(|since| now >= since + STABLE_MS) {
+            self.failures = 0;
+        }
+        self.bridge.problem = None;
+        self.set_problem(now, error);
+        let backoff = BACKOFF_MAX_MS.min(BACKOFF_FIRST_MS << self.failures.min(16));
+        let delay = backoff - jitter % (backoff / 2);
+        (self.failures, self.queue.retry_at) = (self.failures.saturating_add(1), Some(now + delay));
+        delay
+    }
+
+    /// Returns the progress, if it has changed since the last call.
+    pub fn poll_report(&mut self) -> Option<WebhookProgress> {
+        if self.queue == self.reported.0 && self.bridge == self.reported.1 {
+            return None;
+        }
+        self.queue.requests += 1;
+        self.reported = (self.queue.clone(), self.bridge.clone());
+        Some(WebhookProgress { bridge: Some(self.bridge.clone()), ..self.queue.clone() })
+    }
+
+    /// Records a cause that stops messages.
+    pub(crate) fn set_problem(&mut self, now: u64, problem: &str) {
+        let problem = printable(problem, ERROR_CHARACTERS_MAX);
+        if self.bridge.problem.as_ref() != Some(&problem) {
+            self.queue.failing_since.get_or_insert(now);
+            self.queue.last_error = Some((now, problem.clone()));
+            self.bridge.problem = Some(problem);
+        }
+    }
+
+    pub(crate) fn set_healthy(&mut self, now: u64) {
+        self.bridge.connected_since.get_or_insert(now);
+        (self.bridge.problem, self.queue.failing_since) = (None, None);
+    }
+
+    /// Records an error that stops nothing.
+    pub(crate) fn set_error(&mut self, now: u64, error: &str) {
+        self.queue.last_error = Some((now, printable(error, ERROR_CHARACTERS_MAX)));
+    }
+}
+
+pub(crate) fn describe_topic(topic: &str) -> String {
+    format!("on {}", printable(topic, TOPIC_CHARACTERS_MAX))
+}
+
+/// Shortens text from a client or the peer, and makes it safe for a terminal.
+fn printable(text: &str, characters_max: usize) -> String {
+    let mut characters = text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c });
+    let mut shown: String = characters.by_ref().take(characters_max).collect();
+    shown.extend(characters.next().map(|_| '…'));
+    shown
+}

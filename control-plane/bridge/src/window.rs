@@ -1,0 +1,313 @@
+//! The unfinished messages of one direction, in order.
+
+use std::collections::VecDeque;
+use std::fmt::Display;
+
+use revoq_mqtt::{Ack, PacketId, Publish, QoS, ReasonCode};
+
+use crate::connection::{Connection, Side, describe_reason};
+use crate::progress::describe_topic;
+
+const IN_FLIGHT_MAX: usize = 1024;
+const RETRY_FIRST_MS: u64 = 10;
+const RETRY_MAX_MS: u64 = 1_000;
+/// A bridge is failing once its oldest message is unacknowledged for this long, and reconnects after twice that.
+const STALL_MS: u64 = 10_000;
+/// The slowest connection that timeouts allow for: 64 kbit/s.
+const BYTES_PER_MS_MIN: u64 = 8;
+
+/// The handling of a message that the destination denies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnDenial {
+    Retry,
+    /// Retry until a later message of this route is accepted, which shows that its mapping works.
+    AwaitSuccess(u64),
+    /// That has happened, but the policy may have changed in between, so the message is sent once more.
+    Recheck(u64),
+    Skip,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Delivered,
+    /// Delivered without its RETAIN flag, which the destination does not support.
+    Unretained,
+    /// The text describes the message and the cause.
+    Skipped(String),
+    /// The message has expired or has crossed this bridge before, or the entry only advances a cursor.
+    Passed,
+}
+
+/// A message to send, or the reason why there is none.
+pub(crate) type Mapped = Result<(Publish, OnDenial), Outcome>;
+
+#[derive(Debug, PartialEq, Eq)]
+enum State {
+    Queued,
+    /// Includes the outcome if the message is accepted.
+    InFlight(PacketId, Outcome),
+    /// Not authorized, under [`OnDenial::AwaitSuccess`].
+    Denied(String),
+    Refused(String),
+    Finished(Outcome),
+}
+
+struct Entry<T> {
+    origin: T,
+    message: Option<(Publish, OnDenial)>,
+    state: State,
+}
+
+impl<T: Display> Entry<T> {
+    fn bytes(&self) -> usize {
+        self.message.as_ref().map_or(0, |(publish, _)| {
+            publish.topic.len() + publish.properties.forwarded.bytes().len() + publish.payload.len()
+        })
+    }
+
+    fn describe(&self) -> String {
+        let about = self.message.as_ref().map(|(publish, _)| describe(publish));
+        format!("{} {}", self.origin, about.unwrap_or_default())
+    }
+
+    fn skip(&mut self, cause: &str) {
+        let about = self.message.as_ref().map(|(publish, _)| describe(publish));
+        self.state = State::Finished(Outcome::Skipped(format!("{}: {cause}", about.unwrap_or_default())));
+    }
+
+    fn send(&mut self, to: &mut Connection) {
+        let (Some((publish, _)), Some(limits)) = (&self.message, &to.limits) else { return };
+        if publish.qos > limits.qos_max {
+            self.state = State::Refused(format!("{} supports only QoS 0; give the rule that QoS", to.side));
+            return;
+        }
+        let retain = publish.retain && limits.retain_available;
+        let outcome = if retain == publish.retain { Outcome::Delivered } else { Outcome::Unretained };
+        let packet_id = (publish.qos > QoS::AtMostOnce).then(|| to.next_id());
+        if !to.publish(Publish { retain, packet_id, ..publish.clone() }) {
+            self.skip(&format!(
+                "too large for {}, whose Maximum Packet Size is {}",
+                to.side,
+                to.packet_bytes_max()
+            ));
+            return;
+        }
+        self.state = match packet_id {
+            Some(id) => State::InFlight(id, outcome),
+            None => State::Finished(outcome),
+        };
+    }
+}
+
+/// Pipelines messages to one connection. They leave the window in order, once they are finished.
+///
+/// After a refusal, the window waits for the messages in flight and starts again from the refused one, so that the
+/// last copies of all messages arrive in order. Each start sends a single message, and each acknowledgement allows
+/// one more in flight. A message that is refused again, or ends the connection, therefore travels alone.
+pub(crate) struct Window<T> {
+    entries: VecDeque<Entry<T>>,
+    bytes: usize,
+    /// The number of entries at the front that are past [`State::Queued`].
+    sent: usize,
+    in_flight: usize,
+    in_flight_max: usize,
+    /// Whether an entry is [`State::Refused`].
+    is_halted: bool,
+    retry_at: Option<u64>,
+    retry_delay_ms: u64,
+    /// When the oldest entry began to wait for its acknowledgement.
+    waiting_since: Option<u64>,
+    /// The reason why the oldest message cannot be delivered.
+    pub(crate) problem: Option<String>,
+}
+
+impl<T: Display> Window<T> {
+    pub(crate) fn new() -> Window<T> {
+        Window {
+            entries: VecDeque::new(),
+            bytes: 0,
+            sent: 0,
+            in_flight: 0,
+            in_flight_max: 1,
+            is_halted: false,
+            retry_at: None,
+            retry_delay_ms: RETRY_FIRST_MS,
+            waiting_since: None,
+            problem: None,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(crate) fn is_below(&self, (messages, bytes): (usize, usize)) -> bool {
+        self.entries.len() < messages && self.bytes < bytes
+    }
+
+    pub(crate) fn retry_at(&self) -> Option<u64> {
+        self.retry_at
+    }
+
+    /// Whether the oldest message has been refused many times.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.retry_delay_ms == RETRY_MAX_MS
+    }
+
+    pub(crate) fn push(&mut self, origin: T, mapped: Mapped) {
+        let entry = match mapped {
+            Ok(message) => Entry { origin, message: Some(message), state: State::Queued },
+            Err(outcome) => Entry { origin, message: None, state: State::Finished(outcome) },
+        };
+        self.bytes += entry.bytes();
+        self.entries.push_back(entry);
+    }
+
+    pub(crate) fn transmit(&mut self, now: u64, to: &mut Connection) {
+        self.retry_at.take_if(|at| now >= *at || *at > now + RETRY_MAX_MS);
+        let Some(limits) = to.limits.as_ref().filter(|_| self.retry_at.is_none()) else { return };
+        let limit = self.in_flight_max.min(limits.receive_max.map_or(usize::MAX, |max| max.get().into()));
+        while !self.is_halted
+            && self.in_flight < limit
+            && to.has_room()
+            && let Some(entry) = self.entries.get_mut(self.sent)
+        {
+            self.sent += 1;
+            if entry.state == State::Queued {
+                entry.send(to);
+                self.in_flight += usize::from(matches!(entry.state, State::InFlight(..)));
+                self.is_halted = matches!(entry.state, State::Refused(_));
+            }
+        }
+    }
+
+    pub(crate) fn handle_ack(&mut self, from: Side, ack: &Ack) {
+        let found =
+            self.entries.iter().enumerate().find_map(|(at, entry)| match (&entry.state, &entry.message) {
+                (State::InFlight(id, outcome), Some((_, handling))) if *id == ack.packet_id => {
+                    Some((at, outcome.clone(), *handling))
+                }
+                _ => None,
+            });
+        let Some((at, outcome, handling)) = found else { return };
+        (self.in_flight, self.in_flight_max) =
+            (self.in_flight - 1, IN_FLIGHT_MAX.min(self.in_flight_max + 1));
+        let (entry, detail) = (&mut self.entries[at], ack.properties.reason_string.as_ref());
+        let cause = || format!("{from} refused it: {}", describe_reason(ack.reason, detail));
+        let is_denial = matches!(ack.reason, ReasonCode::NotAuthorized | ReasonCode::TopicNameInvalid);
+        match (ack.reason, handling) {
+            (ReasonCode::PacketTooLarge | ReasonCode::PayloadFormatInvalid, _) => entry.skip(&cause()),
+            (_, OnDenial::Skip | OnDenial::Recheck(_)) if is_denial => entry.skip(&cause()),
+            (_, OnDenial::AwaitSuccess(_)) if is_denial => entry.state = State::Denied(cause()),
+            (reason, _) if reason.is_error() => {
+                (entry.state, self.is_halted) = (State::Refused(cause()), true)
+            }
+            (_, OnDenial::Recheck(_)) => {
+                let cause = "later messages have overtaken it, so all are repeated".to_owned();
+                (entry.state, self.is_halted) = (State::Refused(cause), true);
+            }
+            (_, OnDenial::AwaitSuccess(route)) => {
+                entry.state = State::Finished(outcome);
+                self.recheck(route, at);
+            }
+            (_, OnDenial::Retry | OnDenial::Skip) => entry.state = State::Finished(outcome),
+        }
+    }
+
+    /// Queues the denied messages of a route again, up to the entry at `end`.
+    fn recheck(&mut self, route: u64, end: usize) {
+        for (at, entry) in self.entries.iter_mut().enumerate().take(end) {
+            if let (State::Denied(_), Some((_, handling))) = (&entry.state, &mut entry.message)
+                && *handling == OnDenial::AwaitSuccess(route)
+            {
+                (entry.state, *handling) = (State::Queued, OnDenial::Recheck(route));
+                self.sent = self.sent.min(at);
+            }
+        }
+    }
+
+    /// Skips the only message in flight, because it has ended the connection.
+    pub(crate) fn skip_in_flight(&mut self, cause: &str) {
+        if let (1, 1, Some(entry)) = (self.sent, self.in_flight, self.entries.front_mut()) {
+            entry.skip(cause);
+            self.in_flight = 0;
+        }
+    }
+
+    /// Removes the oldest message, if it is finished.
+    pub(crate) fn pop(&mut self) -> Option<(T, Outcome)> {
+        let State::Finished(outcome) = &self.entries.front()?.state else { return None };
+        let outcome = outcome.clone();
+        let entry = self.entries.pop_front()?;
+        (self.bytes, self.sent) = (self.bytes - entry.bytes(), self.sent.saturating_sub(1));
+        (self.problem, self.waiting_since, self.retry_delay_ms) = (None, None, RETRY_FIRST_MS);
+        Some((entry.origin, outcome))
+    }
+
+    /// Schedules a retry, if a message is refused and no response is outstanding. Returns the finished
+    /// messages that `is_final` selects, which are removed rather than repeated.
+    pub(crate) fn rewind(&mut self, now: u64, is_final: impl Fn(&T) -> bool) -> Option<Vec<(T, Outcome)>> {
+        if self.in_flight > 0 || (!self.is_halted && self.sent < self.entries.len()) {
+            return None;
+        }
+        self.problem = Some(self.entries.iter().find_map(|entry| match &entry.state {
+            State::Denied(cause) | State::Refused(cause) => {
+                Some(format!("cannot deliver {}: {cause}", entry.describe()))
+            }
+            _ => None,
+        })?);
+        // Only messages of other routes can have overtaken a denied one.
+        let repeats_all = std::mem::take(&mut self.is_halted);
+        (self.sent, self.in_flight_max, self.waiting_since) = (0, 1, None);
+        self.retry_at = Some(now + self.retry_delay_ms);
+        self.retry_delay_ms = RETRY_MAX_MS.min(self.retry_delay_ms * 2);
+        let (entries, mut removed) = (std::mem::take(&mut self.entries), Vec::new());
+        self.bytes = 0;
+        for Entry { origin, message, state } in entries {
+            match (state, message) {
+                (State::Finished(outcome), _) if is_final(&origin) => removed.push((origin, outcome)),
+                (State::Finished(outcome), message) if message.is_none() || !repeats_all => {
+                    self.push(origin, Err(outcome))
+                }
+                (_, Some((publish, OnDenial::Recheck(route)))) => {
+                    self.push(origin, Ok((publish, OnDenial::AwaitSuccess(route))))
+                }
+                (_, message) => self.push(origin, message.ok_or(Outcome::Passed)),
+            }
+        }
+        Some(removed)
+    }
+
+    /// Forgets the messages after a rewind, because they will be read again.
+    pub(crate) fn clear(&mut self) {
+        (self.entries, self.bytes) = (VecDeque::new(), 0);
+    }
+
+    /// The time that the oldest message may need to reach its destination.
+    pub(crate) fn transfer_ms(&self) -> u64 {
+        self.entries.front().map_or(0, |oldest| oldest.bytes() as u64 / BYTES_PER_MS_MIN)
+    }
+
+    pub(crate) fn describe_in_flight(&self) -> Option<String> {
+        self.entries.iter().find(|entry| matches!(entry.state, State::InFlight(..))).map(Entry::describe)
+    }
+
+    /// Detects a destination that keeps the connection open, but takes no messages.
+    pub(crate) fn check_progress(&mut self, now: u64, to: Side) -> Result<(), String> {
+        let Some(oldest) = self.entries.front() else { return Ok(()) };
+        let waited_ms = now.saturating_sub(*self.waiting_since.get_or_insert(now));
+        if waited_ms >= 2 * STALL_MS + self.transfer_ms() {
+            return Err(format!("{to} acknowledged nothing for {} s", waited_ms / 1000));
+        }
+        if waited_ms >= STALL_MS {
+            self.problem.get_or_insert_with(|| format!("{to} has not acknowledged {}", oldest.describe()));
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn describe(publish: &Publish) -> String {
+    let (topic, retained) =
+        (describe_topic(publish.topic.as_str()), if publish.retain { ", retained" } else { "" });
+    format!("{topic} ({} bytes, QoS {}{retained})", publish.payload.len(), publish.qos)
+}

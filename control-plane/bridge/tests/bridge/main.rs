@@ -1,0 +1,6 @@
+//! Runs the bridge against two simulated servers, over connections that fragment and fail.
+
+mod scenarios;
+mod seeded;
+mod server;
+mod world;
