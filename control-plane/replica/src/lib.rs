@@ -20,6 +20,7 @@
 
 pub mod archiver;
 pub mod blocking;
+pub mod bridges;
 pub mod brokers;
 pub mod clock;
 pub mod cluster;

@@ -1,5 +1,6 @@
 //! Counters for the watch streams and the limits.
 
+mod bridges;
 mod crls;
 mod jwks;
 mod message_log;
@@ -106,13 +107,23 @@ pub struct ReplicaCounters {
     pub(crate) response_bytes: Gauge,
     pub(crate) crls: crls::CrlMetrics,
     pub(crate) jwks: jwks::JwksMetrics,
+    pub(crate) bridges: bridges::BridgeMetrics,
     pub(crate) webhooks: webhooks::WebhookMetrics,
 }
 
 impl ReplicaCounters {
     pub fn register(&self, registry: &mut Registry) {
-        let ReplicaCounters { webhooks, snapshots, crls, jwks, cut_off, limits, messages, response_bytes } =
-            self;
+        let ReplicaCounters {
+            bridges,
+            webhooks,
+            snapshots,
+            crls,
+            jwks,
+            cut_off,
+            limits,
+            messages,
+            response_bytes,
+        } = self;
         registry.register(
             "messages_response_bytes",
             "Bytes of unsent responses to reads of the message log",
@@ -121,6 +132,7 @@ impl ReplicaCounters {
         messages.register(registry);
         crls.register(registry);
         jwks.register(registry);
+        bridges.register(registry);
         webhooks.register(registry);
         registry.register("watch_snapshots", "Snapshots sent to broker nodes, by reason", snapshots.clone());
         registry.register(

@@ -176,7 +176,8 @@ impl MessageLogHost {
         &self,
         recovery: Option<(u64, u64)>,
     ) -> Result<(Arc<RunningMessageLog>, StreamEventReceiver), Error> {
-        let workers = MessageLogRuntime::start().map_err(|error| Error::Unavailable(error.to_string()))?;
+        let workers =
+            MessageLogRuntime::start("messages").map_err(|error| Error::Unavailable(error.to_string()))?;
         let (config, dial, data) = (self.config.clone(), Arc::clone(&self.dial), self.data.clone());
         let budget = self.memory.message_store();
         let opened = workers.handle().spawn_blocking(move || {

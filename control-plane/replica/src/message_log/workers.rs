@@ -18,11 +18,11 @@ pub(super) struct MessageLogRuntime {
 }
 
 impl MessageLogRuntime {
-    pub(super) fn start() -> io::Result<MessageLogRuntime> {
+    pub(super) fn start(name: &str) -> io::Result<MessageLogRuntime> {
         let workers =
             available_parallelism().map_or(1, |cpus| cpus.get() / CPUS_PER_WORKER).clamp(1, WORKERS_MAX);
         let mut builder = Builder::new_multi_thread();
-        let runtime = builder.worker_threads(workers).thread_name("messages").enable_all().build()?;
+        let runtime = builder.worker_threads(workers).thread_name(name).enable_all().build()?;
         Ok(MessageLogRuntime { handle: runtime.handle().clone(), runtime: Mutex::new(Some(runtime)) })
     }
 

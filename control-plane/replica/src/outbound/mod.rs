@@ -10,7 +10,7 @@ mod exchange;
 mod post;
 #[cfg(test)]
 mod tests;
-mod tls;
+pub(crate) mod tls;
 
 use std::error::Error as _;
 use std::net::SocketAddr;
@@ -151,7 +151,7 @@ impl HttpClient {
     }
 
     /// Returns the allowed addresses of a host, with port 0, which stands for the port of the URL.
-    async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, HttpError> {
+    pub async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, HttpError> {
         let mut addresses = Vec::new();
         // A DNS query is outbound traffic too.
         if !self.allowed.is_empty() {

@@ -1,4 +1,4 @@
-//! Verifies the certificates of HTTPS servers.
+//! Verifies the certificates of HTTPS servers and of the peers of bridges.
 //!
 //! By default, `openssl req -x509` makes a CA certificate without alternative names, which webpki rejects as a
 //! server's certificate. It is accepted here if exactly that certificate is trusted, and it is valid for the
@@ -8,21 +8,37 @@ use std::sync::Arc;
 
 use revoq_credentials::{Millis, x509};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_platform_verifier::Verifier;
 
 /// Trusts `roots` and the system's CA certificates. Blocks while it reads those.
-pub(super) fn client_config(roots: Vec<Vec<u8>>) -> Result<ClientConfig, Error> {
+pub(crate) fn client_config(roots: Vec<Vec<u8>>) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let roots: Vec<_> = roots.into_iter().map(CertificateDer::from).collect();
     let chains = Verifier::new_with_extra_roots(roots.clone(), provider.clone())?;
+    configure(provider, ServerVerifier { roots, chains: Arc::new(chains) })
+}
+
+/// Trusts only `roots`.
+pub(crate) fn pinned_config(roots: Vec<Vec<u8>>) -> Result<ClientConfig, Error> {
+    let (provider, mut store) =
+        (Arc::new(rustls::crypto::aws_lc_rs::default_provider()), RootCertStore::empty());
+    let roots: Vec<_> = roots.into_iter().map(CertificateDer::from).collect();
+    roots.iter().try_for_each(|root| store.add(root.clone()))?;
+    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider.clone()).build();
+    let chains = chains.map_err(|error| Error::General(error.to_string()))?;
+    configure(provider, ServerVerifier { roots, chains })
+}
+
+fn configure(provider: Arc<CryptoProvider>, verifier: ServerVerifier) -> Result<ClientConfig, Error> {
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ServerVerifier { roots, chains }))
+        .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
@@ -31,7 +47,7 @@ pub(super) fn client_config(roots: Vec<Vec<u8>>) -> Result<ClientConfig, Error> 
 #[derive(Debug)]
 struct ServerVerifier {
     roots: Vec<CertificateDer<'static>>,
-    chains: Verifier,
+    chains: Arc<dyn ServerCertVerifier>,
 }
 
 impl ServerCertVerifier for ServerVerifier {

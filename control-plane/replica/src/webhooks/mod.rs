@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::outbound::HttpClient;
 pub use request::{message_id, publisher_to_wire};
 pub use secret::WebhookSecret;
-pub(crate) use status::subscription_id;
+pub(crate) use status::{NOT_CONFIRMED, NOT_SUBSCRIBED, subscription_id};
 pub use status::{WebhookState, WebhookStatus, pause_reason};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use revoq_api::view::MessagePublisher;
 use revoq_credentials::Millis;
 use revoq_message_log::Publisher;
-use revoq_message_log::query::webhooks::WebhookMessage;
+use revoq_message_log::query::webhooks::{self as log, WebhookMessage};
 use revoq_mqtt::ForwardedProperty;
 use revoq_proto::v1;
 use revoq_state::webhooks::Webhook;
@@ -86,7 +86,7 @@ impl SignedRequest {
 
 /// The time keeps IDs unique if the log starts over, as after a restore.
 pub fn message_id(message: &WebhookMessage) -> String {
-    format!("{:x}-{:x}", message.received, message.position.0)
+    log::message_id(message.received, message.position)
 }
 
 /// Converts the publisher of a message to the form that webhooks and the API share.

@@ -18,10 +18,10 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 use tonic::Status;
 use tracing::{debug, warn};
 
+use super::consumers::{self, Consumers};
 use super::drops::DroppedMessageLogger;
 use super::reads::{self, InitialStreamStatePart, PeriodicCheckResult};
 use super::streams::{BrokerStreamEvent, BrokerStreamHandle, StreamEventReceiver};
-use super::webhooks::{self, WebhookSenders};
 use super::{
     AppliedEffects, LeaderCommand, LeaderContext, PRE_QUOTA_LIMITS, events, frames, purges, quotas, rules,
     wills,
@@ -94,7 +94,7 @@ pub(super) struct LeaderDriver {
     tasks: JoinSet<LeaderTaskResult>,
     announcing: Arc<Semaphore>,
     drops: DroppedMessageLogger,
-    webhooks: Arc<WebhookSenders>,
+    consumers: Arc<Consumers>,
     is_checking: bool,
     /// Absent while a sweep is running.
     sweep_finder: Option<SweepFinder>,
@@ -138,8 +138,8 @@ impl LeaderDriver {
         tasks.spawn(events::follow(Arc::clone(&context), own_commands.0.clone()).map(ended));
         tasks.spawn(rules::enable(Arc::clone(&context), urgent.clone()).map(ended));
         tasks.spawn(wills::authorize(Arc::clone(&context), Arc::clone(&will_fired), urgent).map(ended));
-        let webhooks = WebhookSenders::new();
-        let senders = webhooks::run(Arc::clone(&context), Arc::clone(&webhooks), own_commands.0.clone());
+        let consumers = Consumers::new();
+        let senders = consumers::run(Arc::clone(&context), Arc::clone(&consumers), own_commands.0.clone());
         tasks.spawn(senders.map(ended));
         Ok(LeaderDriver {
             context,
@@ -155,7 +155,7 @@ impl LeaderDriver {
             tasks,
             announcing: Arc::new(Semaphore::new(CONCURRENT_ANNOUNCEMENTS_MAX)),
             drops: DroppedMessageLogger::default(),
-            webhooks,
+            consumers,
             is_checking: false,
             sweep_finder: Some(SweepFinder::default()),
             purge_cursor: None,
@@ -324,7 +324,7 @@ impl LeaderDriver {
         let (now, metrics) = (moment(), &self.context.cluster.state.counts.messages);
         for (index, effects) in entries.iter().filter(|(index, _)| *index > self.applied) {
             self.leader.handle_applied(now, *index, effects);
-            self.webhooks.handle_effects(effects);
+            self.consumers.handle_effects(effects);
             let is_answer = |effect: &&Effect| matches!(effect, Effect::Answer { to: Some(_), .. });
             for effect in effects {
                 match effect {

@@ -11,6 +11,7 @@
 //! closes all streams, and broker nodes resend their unacknowledged commands to the next leader.
 
 mod audit_events;
+mod consumers;
 mod disks;
 mod driver;
 mod drops;
@@ -21,7 +22,6 @@ mod quotas;
 mod reads;
 mod rules;
 mod streams;
-mod webhooks;
 mod wills;
 
 use std::sync::Arc;

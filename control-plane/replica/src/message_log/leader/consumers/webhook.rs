@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use super::large_requests::LargeRequestPermit;
-use super::{LeaderContext, WebhookSenders};
+use super::{Consumers, LeaderContext};
 use crate::blocking::run_blocking;
 use crate::error::Error;
 use crate::outbound::{Authorization, HttpEndpoint, PostResponse};
@@ -33,7 +33,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct WebhookSender {
     context: Arc<LeaderContext>,
-    shared: Arc<WebhookSenders>,
+    shared: Arc<Consumers>,
     webhook: Arc<Webhook>,
     /// The value of `outbound_allow`, once it has been read.
     allowed: Option<String>,
@@ -65,7 +65,7 @@ enum NextRequest {
 impl WebhookSender {
     pub(super) fn new(
         context: Arc<LeaderContext>,
-        shared: Arc<WebhookSenders>,
+        shared: Arc<Consumers>,
         webhook: Webhook,
         WebhookSubscription { queue, progress, .. }: WebhookSubscription,
     ) -> WebhookSender {

@@ -1,4 +1,4 @@
-//! The state that the senders of all webhooks share.
+//! The state that all webhooks and bridges share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ const REPORT_DELAY: Duration = Duration::from_millis(25);
 /// The maximum number of batches that are read and encoded at once. Each uses a thread.
 const READS_MAX: usize = 2;
 
-pub(crate) struct WebhookSenders {
+pub(crate) struct Consumers {
     /// Signals new messages, by queue number.
     queues: Mutex<BTreeMap<Position, watch::Sender<()>>>,
     unreported: Mutex<BTreeMap<WebhookId, WebhookProgress>>,
@@ -26,9 +26,9 @@ pub(crate) struct WebhookSenders {
     pub(super) large_requests: LargeRequests,
 }
 
-impl WebhookSenders {
-    pub(crate) fn new() -> Arc<WebhookSenders> {
-        Arc::new(WebhookSenders {
+impl Consumers {
+    pub(crate) fn new() -> Arc<Consumers> {
+        Arc::new(Consumers {
             queues: Mutex::default(),
             unreported: Mutex::default(),
             progressed: Notify::new(),
