@@ -134,8 +134,9 @@ pub(super) async fn admit(
     // registry.
     let revision = check_against_view(server, &registered)?;
     let entry = registered.entry();
+    let principal = entry.principal();
     let rights =
-        Box::pin(access.rights(&entry.principal, &entry.client_id, now.boot).map_err(login::lookup_failure));
+        Box::pin(access.rights(&principal, &entry.client_id, now.boot).map_err(login::lookup_failure));
     let (mut rights, policy_version) = client.unless_left(shedder.check_credentials(rights)).await?;
     rights.own_token = own_token.map(Arc::new);
     if !rights.may_connect() {
@@ -149,7 +150,7 @@ pub(super) async fn admit(
     permit.into_iter().for_each(Permit::complete);
     // A client that was denied while it claimed its client ID is not accepted, so it does not count as usage.
     if registered.entry().gate.is_open() {
-        access.usage.record(&registered.entry().principal, now.boot);
+        access.usage.record(&registered.entry().principal(), now.boot);
     }
     let topic_maps = subscriptions.rights.topic_maps().clone();
     let is_logged = subscriptions.has_queue();
@@ -323,7 +324,7 @@ fn check_against_view(server: &MqttServer, registered: &RegistrationGuard) -> Re
     check_service(server, now)?;
     let entry = registered.entry();
     let view = server.access.view.load();
-    if let AdmissionVerdict::Deny(cause) = view.verdict(&entry.principal, now.millis()) {
+    if let AdmissionVerdict::Deny(cause) = view.verdict(&entry.principal(), now.millis()) {
         return Err(ConnectRejection::denied(cause));
     }
     // The order matters: a sweep that shuts the gate after this counts the session as cut.

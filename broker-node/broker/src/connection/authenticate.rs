@@ -115,7 +115,7 @@ impl MqttConnection {
         }
         let default_tenant = match (&self.accepted, &self.peer_info) {
             (Some(accepted), _) => {
-                let tenant = accepted.registered.entry().principal.tenant.clone();
+                let tenant = accepted.registered.entry().tenant.clone();
                 if self.is_bound_to_tenant {
                     DefaultTenant::Bound(tenant)
                 } else {
@@ -184,8 +184,9 @@ impl MqttConnection {
             return Err(not_authorized("too many wrong passwords; try again"));
         }
         // An accepted client cannot change its identity, because the registry indexes it by that identity.
-        let principal = self.accepted.as_ref().map(|accepted| &accepted.registered.entry().principal);
-        let own = principal.map(|principal| principal.secret.as_ref().map(|secret| secret.fingerprint));
+        let principal = self.accepted.as_ref().map(|accepted| accepted.registered.entry().principal());
+        let own =
+            principal.as_ref().map(|principal| principal.secret.as_ref().map(|secret| secret.fingerprint));
         if own.is_some_and(|own| own != Some(known.fingerprint)) {
             return Err(wrong("re-authentication must use the session's password"));
         }
@@ -195,7 +196,7 @@ impl MqttConnection {
         login::count_outcome(&self.server, outcome).map_err(|rejection| not_authorized(&rejection.text))?;
         passwords.replaced.record_verified(username, known.fingerprint, verifier);
         if let Some(principal) = principal {
-            self.server.access.usage.record(principal, now.boot);
+            self.server.access.usage.record(&principal, now.boot);
         }
         Ok((known, proof.ok_or_else(|| not_authorized("wrong password"))?))
     }

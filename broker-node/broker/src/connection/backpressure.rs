@@ -75,7 +75,7 @@ impl MqttConnection {
     /// Discards the input of an abandoned connection. A normal DISCONNECT in it still cancels the will.
     pub(super) async fn discard_input(&mut self) {
         let Some(entry) = self.accepted.as_ref().map(|client| client.registered.entry()) else { return };
-        let device = entry.principal.device.clone().map(|name| (entry.principal.tenant.clone(), name));
+        let device = entry.device.clone().map(|name| (entry.tenant.clone(), name));
         self.server.record_rejection(entry.address, Some(&entry.client_id), ABANDONED, device);
         let Some(version) = self.session.version() else { return };
         let is_normal = loop {

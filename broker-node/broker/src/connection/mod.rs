@@ -292,7 +292,7 @@ impl MqttConnection {
                 server.limiter.shedder.record_verdict(network(peer_info.address.ip()), false);
                 self.server.metrics.admitted.inc();
                 let (effects, entry) = (Effects::default(), registered.entry());
-                let stamp = publisher_stamp(&server.access.view.load(), &entry.principal, &entry.client_id);
+                let stamp = publisher_stamp(&server.access.view.load(), &entry.principal(), &entry.client_id);
                 self.accepted = Some(AcceptedClient {
                     registered,
                     subscriptions,

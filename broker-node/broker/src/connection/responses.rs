@@ -122,8 +122,7 @@ impl MqttConnection {
                 refusals.inc();
                 if token.is_none() || !entry.version.is_v5() {
                     // The reason cannot be sent to the client, so record it for the operator.
-                    let device =
-                        entry.principal.device.clone().map(|name| (entry.principal.tenant.clone(), name));
+                    let device = entry.device.clone().map(|name| (entry.tenant.clone(), name));
                     self.server.record_rejection(entry.address, Some(&entry.client_id), cause, device);
                     if token.is_some() {
                         // In MQTT 3, any acknowledgement means success. Unlike a cut, closing the connection

@@ -53,8 +53,8 @@ impl MqttConnection {
             return true;
         };
         let entry = registered.entry();
-        *stamp = publisher_stamp(&access.view.load(), &entry.principal, &entry.client_id);
-        match subscriptions.renew(&access.view.load(), &entry.principal, &entry.client_id) {
+        *stamp = publisher_stamp(&access.view.load(), &entry.principal(), &entry.client_id);
+        match subscriptions.renew(&access.view.load(), &entry.principal(), &entry.client_id) {
             RightsUpdate::Same => *policy_version = changes,
             RightsUpdate::Changed => {
                 *policy_version = changes;
@@ -67,7 +67,7 @@ impl MqttConnection {
             }
             RightsUpdate::NeedDetails => {
                 details_lookup.get_or_insert_with(|| {
-                    look_up_details(self.server.clone(), entry.principal.clone()).boxed()
+                    look_up_details(self.server.clone(), Principal::clone(&entry.principal())).boxed()
                 });
                 return false;
             }

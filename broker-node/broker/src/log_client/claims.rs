@@ -232,8 +232,8 @@ impl LogClient {
         let will = request.will.as_ref().map(|(will, delay_s)| (self.epoch.encode(will), *delay_s));
         let will = will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s });
         let fingerprints =
-            entry.principal.session_fingerprints().map(|fingerprint| Fingerprint(fingerprint.0));
-        let has_address = self.view.load().is_on(Switch::PresenceAddress, &entry.principal.tenant);
+            entry.principal().session_fingerprints().map(|fingerprint| Fingerprint(fingerprint.0));
+        let has_address = self.view.load().is_on(Switch::PresenceAddress, &entry.tenant);
         let address = has_address.then(|| entry.address.to_string());
         let command = LogCommand::Claim(ClaimCommand {
             client: client(entry),
@@ -261,8 +261,8 @@ impl LogClient {
 
 fn client(entry: &ConnectionEntry) -> Client<'_> {
     Client {
-        tenant: entry.principal.tenant.as_str(),
-        device: entry.principal.device.as_ref().map_or("", DeviceName::as_str),
+        tenant: entry.tenant.as_str(),
+        device: entry.device.as_ref().map_or("", DeviceName::as_str),
         id: entry.client_id.as_str(),
     }
 }
@@ -360,7 +360,7 @@ impl SessionClaim {
     }
 
     pub(super) fn tenant(&self) -> &str {
-        self.entry.principal.tenant.as_str()
+        self.entry.tenant.as_str()
     }
 
     /// Whether the log stores the client's queued messages.

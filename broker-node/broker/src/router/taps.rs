@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use arc_swap::ArcSwap;
-use revoq_credentials::{DeviceName, Millis, Principal, TenantName};
+use revoq_credentials::{DeviceName, Millis, TenantName};
 use revoq_message::Message;
 use revoq_mqtt::{ClientId, TopicFilter, matches};
 use tokio::sync::mpsc;
@@ -68,7 +68,7 @@ pub(crate) struct TapHandle {
 }
 
 /// The publisher of a message, or `None` if it did not come from a client.
-pub(crate) type MessageAuthor<'a> = Option<(&'a Principal, &'a ClientId)>;
+pub(crate) type MessageAuthor<'a> = Option<(Option<&'a DeviceName>, &'a ClientId)>;
 
 impl TapRegistry {
     /// Opens a tap with a full budget.
@@ -123,9 +123,7 @@ impl TapRegistry {
 impl TapFilter {
     fn selects(&self, message: &Message, author: MessageAuthor<'_>) -> bool {
         match self {
-            TapFilter::Device(device) => {
-                author.is_some_and(|(principal, _)| principal.device.as_ref() == Some(device))
-            }
+            TapFilter::Device(device) => author.is_some_and(|(named, _)| named == Some(device)),
             TapFilter::Topics(filter) => matches(filter, message.topic()),
         }
     }
@@ -134,9 +132,7 @@ impl TapFilter {
 impl MessageTap {
     fn take(&self, message: &Arc<Message>, author: MessageAuthor<'_>) {
         let (device, client_id) = match author {
-            Some((principal, client_id)) => {
-                (principal.device.as_ref().map_or("", DeviceName::as_str), client_id.as_str())
-            }
+            Some((device, client_id)) => (device.map_or("", DeviceName::as_str), client_id.as_str()),
             None => Default::default(),
         };
         let shown = message.payload().len().min(PAYLOAD_PREVIEW_BYTES);
@@ -184,7 +180,6 @@ impl Drop for TapHandle {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use revoq_credentials::TransportCredential;
     use revoq_mqtt::{Publish, PublishProperties, QoS};
 
     use super::*;
@@ -220,20 +215,15 @@ mod tests {
     fn a_tap_copies_only_matching_messages_of_its_tenant() {
         let taps = Arc::new(TapRegistry::default());
         let (acme, other) = (tenant("acme"), tenant("other"));
-        let pump = Principal {
-            tenant: acme.clone(),
-            device: "pump".parse().ok(),
-            credential: TransportCredential::Anonymous,
-            secret: None,
-        };
+        let pump: DeviceName = "pump".parse().expect("a name");
         let client_id = "c".parse().expect("a client id");
         taps.copy(&acme, &message("a/0", 1), None);
         let mut topic_tap = taps.open(acme.clone(), topics("a/+"));
         let mut device_tap = taps.open(acme.clone(), TapFilter::Device("pump".parse().expect("a name")));
         for (tenant, topic, author) in [
             (&acme, "a/1", None),
-            (&acme, "a/2", Some((&pump, &client_id))),
-            (&acme, "b", Some((&pump, &client_id))),
+            (&acme, "a/2", Some((Some(&pump), &client_id))),
+            (&acme, "b", Some((Some(&pump), &client_id))),
             (&other, "a/3", None),
         ] {
             taps.copy(tenant, &message(topic, 1), author);

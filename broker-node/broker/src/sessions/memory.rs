@@ -126,16 +126,16 @@ impl MemorySessionStore {
     /// Cuts a connection of the same device that started while sessions were stored locally. That
     /// connection must close before the claim proceeds.
     fn cut_local_predecessor(&self, entry: &Arc<ConnectionEntry>) -> Option<ClaimAttempt> {
-        if entry.storage == SessionStorageMode::Node || entry.principal.device.is_none() {
+        if entry.storage == SessionStorageMode::Node || entry.device.is_none() {
             return None;
         }
-        let key = (entry.principal.tenant.clone(), None, entry.client_id.clone());
+        let key = (entry.tenant.clone(), None, entry.client_id.clone());
         let mut partition = self.partition(&key).lock();
         let Some(ClientIdHolder::Connected { entry: holder, waiting }) = partition.holders.get_mut(&key)
         else {
             return None;
         };
-        if holder.principal.device != entry.principal.device {
+        if holder.device != entry.device {
             return None;
         }
         let (sender, released) = oneshot::channel();
@@ -156,7 +156,7 @@ impl MemorySessionStore {
         if let Some(ClientIdHolder::Offline(offline)) = partition.holders.insert(key.clone(), connected) {
             partition.due.remove(&(offline.due(), key.clone()));
             self.unindex(&offline, &key);
-            let resumes = !clean_start && offline.belongs_to(&entry.principal);
+            let resumes = !clean_start && offline.belongs_to(&entry.principal());
             previous =
                 if resumes { PreviousSession::Resumed(offline) } else { PreviousSession::Ended(offline) };
         }
@@ -369,7 +369,7 @@ impl ClientIdHolder {
 fn key(entry: &ConnectionEntry) -> SessionKey {
     let device = match entry.storage {
         SessionStorageMode::Node => None,
-        SessionStorageMode::Replicated => entry.principal.device.clone(),
+        SessionStorageMode::Replicated => entry.device.clone(),
     };
-    (entry.principal.tenant.clone(), device, entry.client_id.clone())
+    (entry.tenant.clone(), device, entry.client_id.clone())
 }

@@ -110,7 +110,7 @@ impl SessionManager {
             }
             return Ok((offline.subscriptions, session));
         }
-        let router = self.router.for_tenant(&entry.principal.tenant);
+        let router = self.router.for_tenant(&entry.tenant);
         Ok((ClientSubscriptions::new(router, &entry.client_id, rights, Box::new(LocalStorage)), None))
     }
 
@@ -133,8 +133,9 @@ impl SessionManager {
         (mut subscriptions, unrouted): (ClientSubscriptions, Vec<PendingPublish>),
         (mut reason, cause): (CloseReason, &'static str),
     ) -> Option<StorageResponse> {
-        let (view, ConnectionEntry { principal, client_id, .. }) = (self.view.load(), &**entry);
-        let is_remapped = subscriptions.renew(&view, principal, client_id) == RightsUpdate::TopicsRemapped;
+        let (view, principal) = (self.view.load(), entry.principal());
+        let is_remapped =
+            subscriptions.renew(&view, &principal, &entry.client_id) == RightsUpdate::TopicsRemapped;
         if let Some(mut claim) = subscriptions.take_claim() {
             claim.reason = Some(cause);
             let expiry_s = reason.session.as_ref().map_or(0, |state| state.expiry_s());
@@ -144,7 +145,7 @@ impl SessionManager {
             return recorded;
         }
         let session = reason.session.take();
-        match session.filter(|_| !is_remapped && !self.is_revoked(principal)) {
+        match session.filter(|_| !is_remapped && !self.is_revoked(&principal)) {
             Some(state) => self.store_offline(entry, subscriptions, reason, state),
             None => self.end(entry, subscriptions, reason.will, reason.transferable),
         }
@@ -161,7 +162,7 @@ impl SessionManager {
     ) {
         let unread = entry.mailbox.close();
         if let Some(will) = will {
-            self.wills.fire(FiredWill::new((&entry.principal, &entry.client_id), &subscriptions, will));
+            self.wills.fire(FiredWill::new((&entry.principal(), &entry.client_id), &subscriptions, will));
         }
         // Release after the will, which must precede the next connection with this client id.
         self.store.release(entry);
@@ -184,13 +185,13 @@ impl SessionManager {
         let expires = after(state.expiry_s());
         let will = match reason.will {
             Some(will) if reason.will_delay_s == 0 => {
-                self.wills.fire(FiredWill::new((&entry.principal, &entry.client_id), &subscriptions, will));
+                self.wills.fire(FiredWill::new((&entry.principal(), &entry.client_id), &subscriptions, will));
                 None
             }
             will => will.map(|message| DelayedWill { message, due: after(reason.will_delay_s) }),
         };
         subscriptions.set_offline(entry, state);
-        let (principal, client_id) = (entry.principal.clone(), entry.client_id.clone());
+        let (principal, client_id) = (Principal::clone(&entry.principal()), entry.client_id.clone());
         let offline = Box::new(OfflineSession { principal, client_id, subscriptions, will, expires });
         if let Err(not_stored) = self.store.insert_offline(entry, offline) {
             if not_stored.is_full {
@@ -199,8 +200,8 @@ impl SessionManager {
             not_stored.offline.end(&self.wills);
         }
         // Store, then check: a concurrent event has either found the session or is visible here.
-        if self.is_revoked(&entry.principal) {
-            for fingerprint in entry.principal.fingerprints() {
+        if self.is_revoked(&entry.principal()) {
+            for fingerprint in entry.principal().fingerprints() {
                 self.discard(Some(&fingerprint));
             }
         }

@@ -67,8 +67,7 @@ impl SessionManager {
             resumed = claim.start_delivery().await?;
         }
         let (progress, resumed_at) = (SnapshotProgress::new(claim.claim), claim.since);
-        let (router, storage) =
-            (self.router.for_tenant(&entry.principal.tenant), ReplicatedStorage::new(claim));
+        let (router, storage) = (self.router.for_tenant(&entry.tenant), ReplicatedStorage::new(claim));
         let mut subscriptions = ClientSubscriptions::new(router, &entry.client_id, rights, Box::new(storage));
         subscriptions.snapshots.progress = progress;
         let Some((subscribed, state)) = resumed else { return Ok((subscriptions, None)) };
@@ -97,7 +96,7 @@ impl SessionManager {
         let is_delayed = reason.will_delay_s > 0 && !is_remapped;
         let will = reason
             .will
-            .map(|will| FiredWill::new((&entry.principal, &entry.client_id), &subscriptions, will));
+            .map(|will| FiredWill::new((&entry.principal(), &entry.client_id), &subscriptions, will));
         let (expiry_s, streams_opened) =
             reason.session.as_ref().map_or((0, 0), |state| (state.expiry_s(), state.streams_opened()));
         let (sessions, closed) = (self.clone(), entry.clone());

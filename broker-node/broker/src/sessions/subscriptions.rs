@@ -267,7 +267,7 @@ impl ClientSubscriptions {
         self.tenant_router.withdraw_filters(replaced.iter().map(|(filter, wants)| (filter, *wants)));
         let lacks_retained = self.unchanged_in.clone().map(|log| {
             let filters = stored.iter().map(|(_, filter, _)| filter.as_str().to_owned()).collect();
-            log.lacks_retained(entry.principal.tenant.to_string(), filters).boxed()
+            log.lacks_retained(entry.tenant.to_string(), filters).boxed()
         });
         PendingSubscribe { request, reasons: Some(reasons), lacks_retained, stored, peers_acked }
     }
@@ -477,7 +477,7 @@ impl ClientSubscriptions {
             self.tenant_router.metrics().denials.publish.inc();
             return None;
         }
-        self.tenant_router.copy_to_taps(&message, Some((&entry.principal, &entry.client_id)));
+        self.tenant_router.copy_to_taps(&message, Some((entry.device.as_ref(), &entry.client_id)));
         // Only MQTT 5.0 can tell the publisher that the retained store is full.
         let must_retain = message.retain() && token.is_some() && entry.version.is_v5();
         Some(self.storage.submit((&self.tenant_router, self.publisher()), message, token, must_retain))

@@ -105,7 +105,7 @@ impl FiredWill {
             stamp.apply(&mut message, epoch.time_ms(now));
         }
         let message = Arc::new(message);
-        self.tenant_router.copy_to_taps(&message, Some((&self.principal, &self.client_id)));
+        self.tenant_router.copy_to_taps(&message, Some((self.principal.device.as_ref(), &self.client_id)));
         self.tenant_router.publish(&message, self.publisher);
     }
 }
@@ -162,7 +162,7 @@ impl WillDispatcher {
     /// published after the new connection's messages.
     pub(super) async fn resolve_postponed(&self, entry: &ConnectionEntry) {
         if self.has_postponed.load(Ordering::SeqCst) {
-            let key = (entry.principal.tenant.clone(), entry.client_id.clone());
+            let key = (entry.tenant.clone(), entry.client_id.clone());
             // Boxed, so that it does not enlarge the future of every connection.
             Box::pin(self.retry(&key)).await;
             self.drop_postponed(&key);

@@ -147,7 +147,7 @@ fn find(context: &WatchContext, filter: Option<&Filter>) -> Vec<Arc<ConnectionEn
             found.dedup_by_key(|entry| entry.id);
         }
         Some(filter) => context.access.registry.each(|entry| {
-            if matches(&view, filter, &entry.principal, &entry.client_id) {
+            if matches(&view, filter, &entry.principal(), &entry.client_id) {
                 take(entry);
             }
         }),
@@ -223,9 +223,10 @@ fn authority_of(principal: &Principal) -> &str {
 }
 
 fn describe(context: &WatchContext, entry: &ConnectionEntry) -> v1::Session {
+    let principal = entry.principal();
     let bytes = |of: Option<Fingerprint>| of.map(|of| of.0.to_vec()).unwrap_or_default().into();
     let secret = |kind: SecretKind| {
-        let secret = entry.principal.secret.as_ref().filter(|secret| secret.kind == kind);
+        let secret = principal.secret.as_ref().filter(|secret| secret.kind == kind);
         secret.map(|secret| secret.fingerprint)
     };
     v1::Session {
@@ -233,14 +234,14 @@ fn describe(context: &WatchContext, entry: &ConnectionEntry) -> v1::Session {
         node_name: context.name.clone(),
         connection: entry.id,
         client_id: entry.client_id.as_str().to_owned(),
-        tenant: entry.principal.tenant.to_string(),
-        device: entry.principal.device.as_ref().map(ToString::to_string).unwrap_or_default(),
-        fingerprint: bytes(entry.principal.certificate()),
+        tenant: principal.tenant.to_string(),
+        device: principal.device.as_ref().map(ToString::to_string).unwrap_or_default(),
+        fingerprint: bytes(principal.certificate()),
         password: bytes(secret(SecretKind::Password)),
         token: bytes(secret(SecretKind::Token)),
-        jwt_issuer: entry.principal.jwt().map(|jwt| jwt.issuer.to_string()).unwrap_or_default(),
-        jwt_id: entry.principal.jwt().map(|jwt| jwt.id.clone()).unwrap_or_default(),
-        authority: authority_of(&entry.principal).to_owned(),
+        jwt_issuer: principal.jwt().map(|jwt| jwt.issuer.to_string()).unwrap_or_default(),
+        jwt_id: principal.jwt().map(|jwt| jwt.id.clone()).unwrap_or_default(),
+        authority: authority_of(&principal).to_owned(),
         address: entry.address.to_string(),
         protocol: protocol(entry.version).to_owned(),
         transport: entry.transport.name().to_owned(),

@@ -1,9 +1,11 @@
 //! The registry entry of one connection, created at CONNECT.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use revoq_credentials::{Millis, Principal, SessionStorageMode};
+use parking_lot::Mutex;
+use revoq_credentials::{DeviceName, Millis, Principal, SessionStorageMode, TenantName};
 use revoq_mqtt::{ClientId, Version};
 
 use super::inspection::InspectionRequests;
@@ -44,14 +46,17 @@ impl ClientTransportKind {
 pub(crate) struct ConnectionEntry {
     /// Unique on this node.
     pub(crate) id: u64,
-    pub(crate) principal: Principal,
+    /// Only its secret can change.
+    principal: Mutex<Arc<Principal>>,
+    pub(crate) tenant: TenantName,
+    pub(crate) device: Option<DeviceName>,
     pub(crate) client_id: ClientId,
     pub(crate) version: Version,
     pub(crate) address: SocketAddr,
     pub(crate) transport: ClientTransportKind,
     pub(crate) connected: Millis,
-    /// The earliest expiry of the client's credentials, which also ends the session.
-    not_after: Option<Millis>,
+    /// The earliest expiry of the client's credentials, which also ends the session. `u64::MAX` means never.
+    not_after: AtomicU64,
     /// Whether the session persists after the connection closes.
     pub(crate) is_persistent: bool,
     /// Where the session is stored. Later changes of the setting do not affect this.
@@ -93,8 +98,10 @@ impl ConnectionEntry {
         } = new;
         ConnectionEntry {
             id,
-            not_after: principal.not_after(),
-            principal,
+            not_after: AtomicU64::new(expiry(&principal)),
+            tenant: principal.tenant.clone(),
+            device: principal.device.clone(),
+            principal: Mutex::new(Arc::new(principal)),
             client_id,
             version,
             address,
@@ -111,10 +118,15 @@ impl ConnectionEntry {
         }
     }
 
+    /// Returns the client's current credentials.
+    pub(crate) fn principal(&self) -> Arc<Principal> {
+        self.principal.lock().clone()
+    }
+
     /// Returns when the session ends because a credential expires.
     #[inline]
     pub(crate) fn not_after(&self) -> Option<Millis> {
-        self.not_after
+        Some(Millis(self.not_after.load(Ordering::Relaxed))).filter(|time| time.0 < u64::MAX)
     }
 
     pub(crate) fn admit(&self) {
@@ -138,4 +150,8 @@ impl ConnectionEntry {
         let admitted = self.admitted.load(Ordering::SeqCst);
         self.gate.shut(why) && admitted
     }
+}
+
+fn expiry(principal: &Principal) -> u64 {
+    principal.not_after().map_or(u64::MAX, |time| time.0)
 }

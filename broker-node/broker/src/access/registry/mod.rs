@@ -119,7 +119,7 @@ impl ConnectionRegistry {
     pub(crate) fn register(self: &Arc<ConnectionRegistry>, new: NewConnection) -> RegistrationGuard {
         let entry = Arc::new(ConnectionEntry::new(self.next.fetch_add(1, Ordering::Relaxed), new));
         self.id_shard(entry.id).lock().insert(entry.id, entry.clone());
-        for fingerprint in entry.principal.index_keys() {
+        for fingerprint in entry.principal().index_keys() {
             self.fingerprint_shard(&fingerprint).lock().insert((fingerprint, entry.id), entry.clone());
         }
         RegistrationGuard { registry: self.clone(), entry }
@@ -127,7 +127,7 @@ impl ConnectionRegistry {
 
     fn remove(&self, entry: &Arc<ConnectionEntry>) {
         self.id_shard(entry.id).lock().remove(&entry.id);
-        for fingerprint in entry.principal.index_keys() {
+        for fingerprint in entry.principal().index_keys() {
             self.fingerprint_shard(&fingerprint).lock().remove(&(fingerprint, entry.id));
         }
     }
@@ -145,7 +145,7 @@ impl ConnectionRegistry {
             match one {
                 AffectedPrincipals::Credential(fingerprint) => {
                     for entry in self.of_fingerprint(fingerprint) {
-                        if let Some(why) = evaluate(&entry.principal) {
+                        if let Some(why) = evaluate(&entry.principal()) {
                             swept.shut(&entry, why);
                         }
                     }
@@ -162,8 +162,9 @@ impl ConnectionRegistry {
         }
         if !broad.is_empty() {
             self.each(|entry| {
-                if broad.iter().any(|one| one.concerns(&entry.principal))
-                    && let Some(why) = evaluate(&entry.principal)
+                let principal = entry.principal();
+                if broad.iter().any(|one| one.concerns(&principal))
+                    && let Some(why) = evaluate(&principal)
                 {
                     swept.shut(entry, why);
                 }

@@ -119,7 +119,7 @@ fn no_revocation_falls_between_registering_and_deciding() {
                 scope.spawn(|| {
                     while !done.load(Ordering::SeqCst) {
                         let session = registry.register(new(Some(one)));
-                        if evaluate(&published.load(), &session.entry().principal, NOW).is_none() {
+                        if evaluate(&published.load(), &session.entry().principal(), NOW).is_none() {
                             session.entry().admit();
                             left.lock().push(session);
                         }

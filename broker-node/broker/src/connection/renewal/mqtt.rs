@@ -49,7 +49,7 @@ impl MqttConnection {
         // A slice would keep the whole read buffer alive.
         let csr = Bytes::copy_from_slice(request.payload());
         let renewal = async move {
-            let result = server.renewals.renew(&entry.principal, "", csr).await;
+            let result = server.renewals.renew(&entry.principal(), "", csr).await;
             Some(ResultForSession::Renewed(respond(&server, &entry, forwarded, &result)))
         };
         self.is_renewing = true;
@@ -65,7 +65,7 @@ fn respond(
     forwarded: Forwarded,
     result: &RenewalResult,
 ) -> Delivery {
-    server.record_renewal(entry.address, Some(&entry.client_id), Some(&entry.principal), result);
+    server.record_renewal(entry.address, Some(&entry.client_id), Some(&entry.principal()), result);
     let (topic, payload) = match result {
         Ok(chain) => (ACCEPTED_TOPIC, pem::encode_certificates(chain)),
         Err(error) => (REJECTED_TOPIC, error.to_string()),
