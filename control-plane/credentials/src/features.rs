@@ -114,7 +114,7 @@ features! {
     /// The message log indexes the queues that need sweeping, and stores how far it has purged sessions.
     IncrementalMaintenance = "incremental-maintenance",
     /// The message log matches shared subscriptions for a broker node without a lease, and keeps a retained
-    /// message whose replacement it rejects.
+    /// message whose replacement it rejects. It can also replace the credentials of a connected session.
     CompleteDelivery = "complete-delivery",
     /// The cluster authority and the certificates of broker nodes can be renewed.
     AuthorityRenewal = "authority-renewal",

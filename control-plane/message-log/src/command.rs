@@ -205,6 +205,10 @@ pub enum LogCommand<'b> {
     /// persistent session receives it. Needs [`UpgradeRule::Ordering`].
     #[n(26)]
     RemoveShared(#[b(0)] RemoveSharedCommand<'b>),
+    /// Replaces the credentials of a client that has re-authenticated, so that they decide on its session and
+    /// its will. Needs [`UpgradeRule::CompleteDelivery`].
+    #[n(27)]
+    ReplaceCredentials(#[b(0)] ReplaceCredentialsCommand<'b>),
     /// From the leader: like [`LogCommand::Purge`], for at most [`MAINTENANCE_BATCH_MAX`] credentials. Needs
     /// [`UpgradeRule::IncrementalMaintenance`], as do the next three commands.
     #[n(230)]
@@ -401,6 +405,23 @@ pub struct ClaimCommand<'b> {
     /// Stored for presence events, if they are enabled and [`UpgradeRule::CompleteDelivery`] applies.
     #[n(9)]
     pub origin: Option<ConnectionOrigin>,
+}
+
+/// See [`LogCommand::ReplaceCredentials`].
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ReplaceCredentialsCommand<'b> {
+    /// The connected client.
+    #[b(0)]
+    pub client: Client<'b>,
+    /// The position of the connection's claim.
+    #[n(1)]
+    pub claim: Position,
+    /// All its credentials from now on.
+    #[n(2)]
+    pub fingerprints: Vec<Fingerprint>,
+    /// The credential revision at which they were accepted.
+    #[n(3)]
+    pub revision: u64,
 }
 
 /// Identifies a credential.

@@ -44,9 +44,9 @@ pub use command::{
     ClaimCommand, Client, ClientKey, CopyInFlightCommand, DetachCommand, DiscardTarget, EVICTED_QUEUES_MAX,
     EvictCommand, FETCHED_MAX, FetchRetainedCommand, Fingerprint, GROUPS_MAX, InFlightCopy, InFlightMessage,
     LogCommand, MAINTENANCE_BATCH_MAX, PublishCommand, PurgeCredentialCommand, PurgeCursor, QueueId,
-    RemoveSharedCommand, RetainedCursor, RetainedRef, Session, SharedPublishCommand, SubscribeCommand,
-    SweepQueueCommand, TAKEOVERS_MAX, Takeover, UpgradeRule, WILLS_MAX, Will, WillAuthorization,
-    WillDecision,
+    RemoveSharedCommand, ReplaceCredentialsCommand, RetainedCursor, RetainedRef, Session,
+    SharedPublishCommand, SubscribeCommand, SweepQueueCommand, TAKEOVERS_MAX, Takeover, UpgradeRule,
+    WILLS_MAX, Will, WillAuthorization, WillDecision,
 };
 pub use command_queue::{
     COMMAND_BYTES_MAX, COMMAND_BYTES_PORTABLE, CommandQueue, FirstOrDuplicate, PLACEHOLDER_COMMAND,

@@ -200,7 +200,10 @@ impl Default for Limits {
             mailbox_messages_max: 100_000,
             mailbox_bytes_max: 4 * 1024 * 1024,
             session: revoq_session::Config {
-                authentication_methods: &[crate::scram::METHOD],
+                authentication_methods: &[
+                    crate::scram::METHOD,
+                    revoq_credentials::login::jwt::AUTHENTICATION_METHOD,
+                ],
                 session_expiry_s_max: 7 * 24 * 3600,
                 ..revoq_session::Config::default()
             },

@@ -16,7 +16,7 @@ use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, map_will};
 use rustls::CertificateError;
 use tokio::time::Instant;
 
-use super::login::{self, AuthMethod};
+use super::login::{self, AuthMethod, VerifiedLogin};
 use super::waiting::WaitingClient;
 use super::{MqttServer, jwt};
 use crate::access::{
@@ -173,6 +173,10 @@ async fn identify(
     principal = bind_to_listener(peer_info, principal)?;
     let verified = match auth_method {
         AuthMethod::Enhanced(password) => Some(password.clone().into()),
+        AuthMethod::Jwt(token) => {
+            let tenant = jwt::tenant(&principal, &jwt::username(peer_info, request));
+            Some(VerifiedLogin::from(&Box::pin(jwt::verify_data(server, &tenant, token, owner)).await?))
+        }
         AuthMethod::TopicToken(token) => {
             Some(login::verify_topic_token(server, token.as_deref(), owner).await?)
         }
@@ -213,7 +217,7 @@ fn own_token(
     let has_token = principal.secret.as_ref().is_some_and(|secret| secret.kind == SecretKind::Token);
     let token = match auth_method {
         AuthMethod::TopicToken(token) => token,
-        AuthMethod::ConnectFields | AuthMethod::Enhanced(_) => {
+        AuthMethod::ConnectFields | AuthMethod::Enhanced(_) | AuthMethod::Jwt(_) => {
             request.username.as_ref().filter(|_| has_token).map(|token| token.as_str().to_owned())
         }
     };
@@ -227,7 +231,7 @@ fn own_token(
     Ok(own)
 }
 
-fn check_service(server: &MqttServer, now: ClockReading) -> Result<(), ConnectRejection> {
+pub(super) fn check_service(server: &MqttServer, now: ClockReading) -> Result<(), ConnectRejection> {
     let access = &server.access;
     if access.accepts_new_clients(now) {
         return Ok(());

@@ -1,9 +1,7 @@
-//! Enhanced authentication with SCRAM-SHA-256, on connect and on re-authentication. The password lookup does
+//! Enhanced authentication with SCRAM-SHA-256 or a JWT, on connect and on re-authentication. Lookups do
 //! not block other processing.
 
-use std::future::Future;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -13,11 +11,14 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use revoq_credentials::login::jwt;
 use revoq_credentials::{DeviceName, Fingerprint, Password, ScramVerifier, TenantName, Username, Verifier};
 use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_session::{AuthenticationRequest, AuthenticationResponse, CloseCause};
 
 use super::admission::{ConnectRejection, principal};
+use super::jwt_refresh::JwtRefresh;
+use super::login::AuthMethod;
 use super::{MqttConnection, login};
 use crate::access::{AccessControl, LoginClient, PasswordLookupResult, StoredPassword};
 use crate::clock::{self, ClockReading};
@@ -30,15 +31,19 @@ const NONCE_BYTES: usize = 18;
 /// The state of an enhanced authentication exchange.
 pub(super) struct EnhancedAuthentication {
     client_id: Option<ClientId>,
-    stage: ScramStage,
+    stage: AuthStage,
 }
 
 /// The stage that the exchange has reached.
-enum ScramStage {
+enum AuthStage {
     LookingUp(BoxFuture<'static, Result<ScramChallenge, ConnectRejection>>),
     Challenged(ScramChallenge),
     /// The client is authenticated. Includes the server-final message.
     Verified(StoredPassword, Bytes),
+    /// CONNECT has a JWT, which admission verifies.
+    PresentedJwt(Bytes),
+    RefreshingJwt(JwtRefresh),
+    RefreshedJwt,
     /// The client is rejected. Includes the device that the username belongs to, if known.
     Rejected(ConnectRejection, Option<(TenantName, DeviceName)>),
 }
@@ -66,10 +71,11 @@ enum DefaultTenant {
 }
 
 impl EnhancedAuthentication {
-    pub(super) fn into_verified_password(self) -> Option<StoredPassword> {
+    pub(super) fn into_method(self) -> AuthMethod {
         match self.stage {
-            ScramStage::Verified(password, _) => Some(password),
-            ScramStage::LookingUp(_) | ScramStage::Challenged(_) | ScramStage::Rejected(..) => None,
+            AuthStage::Verified(password, _) => AuthMethod::Enhanced(password),
+            AuthStage::PresentedJwt(jwt) => AuthMethod::Jwt(jwt),
+            _ => AuthMethod::ConnectFields,
         }
     }
 }
@@ -77,11 +83,15 @@ impl EnhancedAuthentication {
 impl MqttConnection {
     pub(super) fn authenticate(&mut self, now: ClockReading, request: AuthenticationRequest) {
         let stage = match self.authentication.take().map(|before| before.stage) {
+            _ if request.method.as_str() == jwt::AUTHENTICATION_METHOD => match &self.accepted {
+                None => AuthStage::PresentedJwt(request.data),
+                Some(client) => {
+                    AuthStage::RefreshingJwt(JwtRefresh::start(self.server.clone(), client, request.data))
+                }
+            },
             _ if request.begins => self.begin(request.data, request.client_id.clone()),
-            Some(ScramStage::Challenged(challenged)) => {
-                self.continue_exchange(now, challenged, &request.data)
-            }
-            _ => ScramStage::Rejected(
+            Some(AuthStage::Challenged(challenged)) => self.continue_exchange(now, challenged, &request.data),
+            _ => AuthStage::Rejected(
                 not_authorized("received a SCRAM response without a pending challenge"),
                 None,
             ),
@@ -90,28 +100,35 @@ impl MqttConnection {
     }
 
     /// Enters `stage` and responds to the client, unless a lookup is pending.
-    fn enter(&mut self, now: ClockReading, client_id: Option<ClientId>, stage: ScramStage) {
+    fn enter(&mut self, now: ClockReading, client_id: Option<ClientId>, stage: AuthStage) {
         let response = match &stage {
-            ScramStage::LookingUp(_) => None,
-            ScramStage::Challenged(challenged) => {
+            AuthStage::LookingUp(_) | AuthStage::RefreshingJwt(_) => None,
+            AuthStage::PresentedJwt(_) | AuthStage::RefreshedJwt => {
+                Some(AuthenticationResponse::Success(None))
+            }
+            AuthStage::Challenged(challenged) => {
                 Some(AuthenticationResponse::Continue(challenged.challenge.clone()))
             }
-            ScramStage::Verified(_, proof) => Some(AuthenticationResponse::Success(Some(proof.clone()))),
-            ScramStage::Rejected(rejection, _) => Some(AuthenticationResponse::Failure(rejection.reason)),
+            AuthStage::Verified(_, proof) => Some(AuthenticationResponse::Success(Some(proof.clone()))),
+            AuthStage::Rejected(rejection, _) if self.accepted.is_some() => {
+                Some(AuthenticationResponse::Failure(for_disconnect(rejection.reason)))
+            }
+            AuthStage::Rejected(rejection, _) => Some(AuthenticationResponse::Failure(rejection.reason)),
         };
         // After a re-authentication, nothing consumes the result.
-        let is_done = self.accepted.is_some() && matches!(stage, ScramStage::Verified(..));
+        let is_done =
+            self.accepted.is_some() && matches!(stage, AuthStage::Verified(..) | AuthStage::RefreshedJwt);
         self.authentication = (!is_done).then(|| Box::new(EnhancedAuthentication { client_id, stage }));
         if let Some(response) = response {
             self.session.handle_authentication(clock::tick(now), response);
         }
     }
 
-    fn begin(&self, data: Bytes, client_id: Option<ClientId>) -> ScramStage {
+    fn begin(&self, data: Bytes, client_id: Option<ClientId>) -> AuthStage {
         if ClientFirstMessage::parse(&data).is_none() {
             self.server.metrics.authentications.malformed.inc();
             let text = "malformed SCRAM-SHA-256 message; channel binding is not supported";
-            return ScramStage::Rejected(not_authorized(text), None);
+            return AuthStage::Rejected(not_authorized(text), None);
         }
         let default_tenant = match (&self.accepted, &self.peer_info) {
             (Some(accepted), _) => {
@@ -129,19 +146,19 @@ impl MqttConnection {
             (None, None) => DefaultTenant::Tenant(TenantName::default()),
         };
         let Some(address) = self.address() else {
-            return ScramStage::Rejected(not_authorized("admission is already in progress"), None);
+            return AuthStage::Rejected(not_authorized("admission is already in progress"), None);
         };
         let client = LoginClient { network: network(address.ip()), client_id };
         let lookup = look_up(self.server.access.clone(), default_tenant, client, data);
         let shedder = self.server.limiter.shedder.clone();
-        ScramStage::LookingUp(async move { shedder.check_credentials(lookup).await }.boxed())
+        AuthStage::LookingUp(async move { shedder.check_credentials(lookup).await }.boxed())
     }
 
-    fn continue_exchange(&self, now: ClockReading, challenged: ScramChallenge, data: &[u8]) -> ScramStage {
+    fn continue_exchange(&self, now: ClockReading, challenged: ScramChallenge, data: &[u8]) -> AuthStage {
         let device = challenged.password.device();
         match self.verify_proof(now, challenged, data) {
-            Ok((known, proof)) => ScramStage::Verified(known, proof),
-            Err(rejection) => ScramStage::Rejected(rejection, device),
+            Ok((known, proof)) => AuthStage::Verified(known, proof),
+            Err(rejection) => AuthStage::Rejected(rejection, device),
         }
     }
 
@@ -201,19 +218,23 @@ impl MqttConnection {
         Ok((known, proof.ok_or_else(|| not_authorized("wrong password"))?))
     }
 
-    /// Returns `true` if a password lookup completed.
+    /// Returns `true` if a pending stage completed.
     pub(super) fn poll_authentication(&mut self, cx: &mut Context<'_>, now: ClockReading) -> bool {
         let Some(authentication) = self.authentication.as_deref_mut() else { return false };
-        let ScramStage::LookingUp(looking_up) = &mut authentication.stage else { return false };
-        let Poll::Ready(found) = Pin::new(looking_up).poll(cx) else { return false };
+        let polled = match (&mut authentication.stage, &mut self.accepted) {
+            (AuthStage::LookingUp(lookup), _) => lookup.poll_unpin(cx).map(|found| {
+                found
+                    .map(AuthStage::Challenged)
+                    .inspect_err(|_| _ = self.server.metrics.authentications.no_answer.inc())
+            }),
+            (AuthStage::RefreshingJwt(refresh), Some(client)) => {
+                refresh.poll(cx, &self.server, client).map_ok(|()| AuthStage::RefreshedJwt)
+            }
+            _ => return false,
+        };
+        let Poll::Ready(result) = polled else { return false };
         let client_id = authentication.client_id.take();
-        let stage = found.map_or_else(
-            |rejection| {
-                self.server.metrics.authentications.no_answer.inc();
-                ScramStage::Rejected(rejection, None)
-            },
-            ScramStage::Challenged,
-        );
+        let stage = result.unwrap_or_else(|rejection| AuthStage::Rejected(rejection, self.accepted_device()));
         self.enter(now, client_id, stage);
         true
     }
@@ -229,14 +250,25 @@ impl MqttConnection {
         };
         let EnhancedAuthentication { client_id, stage } = *authentication;
         let (text, device) = match stage {
-            ScramStage::Rejected(rejection, device) => {
+            AuthStage::Rejected(rejection, device) => {
                 self.server.deprioritize(address, &rejection);
                 (rejection.text, device)
             }
-            ScramStage::Challenged(challenged) => (text, challenged.password.device()),
-            ScramStage::LookingUp(_) | ScramStage::Verified(..) => (text, None),
+            AuthStage::Challenged(challenged) => (text, challenged.password.device()),
+            AuthStage::RefreshingJwt(_) => {
+                (format!("{text}; the control plane did not respond in time"), self.accepted_device())
+            }
+            AuthStage::LookingUp(_)
+            | AuthStage::Verified(..)
+            | AuthStage::PresentedJwt(_)
+            | AuthStage::RefreshedJwt => (text, None),
         };
         self.server.record_rejection(address, client_id.as_ref(), &text, device);
+    }
+
+    fn accepted_device(&self) -> Option<(TenantName, DeviceName)> {
+        let entry = self.accepted.as_ref()?.registered.entry();
+        Some((entry.tenant.clone(), entry.device.clone()?))
     }
 
     /// Returns the client's address, or `None` during admission and after a rejection.
@@ -253,6 +285,15 @@ fn scram_verifier(password: &PasswordLookupResult) -> Option<&ScramVerifier> {
     match &password.known.as_ref()?.verifier {
         Verifier::Scram(scram) => Some(scram),
         Verifier::Mosquitto(_) | Verifier::Imported(_) => None,
+    }
+}
+
+/// Replaces the reason codes that only CONNACK may have.
+fn for_disconnect(reason: ReasonCode) -> ReasonCode {
+    match reason {
+        ReasonCode::BadUserNameOrPassword => ReasonCode::NotAuthorized,
+        ReasonCode::ServerUnavailable => ReasonCode::ServerBusy,
+        other => other,
     }
 }
 

@@ -1,9 +1,11 @@
-//! Authentication by a JWT in the password field of CONNECT.
+//! Authentication by a JWT in the password field of CONNECT, or in Authentication Data.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
+use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::limits::JWT_BYTES_MAX;
-use revoq_credentials::login::jwt::{InvalidJwt, UnverifiedJwt};
+use revoq_credentials::login::jwt::{InvalidJwt, UnverifiedJwt, VerifiedJwt};
 use revoq_credentials::{AnonymousClientPolicy, DeviceName, Principal, TenantName};
 use revoq_mqtt::{ReasonCode, Text};
 use revoq_proto::v1::jwt_login_response::Missing;
@@ -31,29 +33,22 @@ pub(super) async fn verify(
     request: &ConnectRequest,
     owner: &mut Option<(TenantName, DeviceName)>,
 ) -> Result<Option<VerifiedLogin>, ConnectRejection> {
-    let username =
-        peer_info.listener.qualify(request.username.as_ref().map(Text::as_str).unwrap_or_default());
+    let username = username(peer_info, request);
     let tenant = tenant(presented, &username);
     let found = look_up(server, &tenant, request.password.as_deref().unwrap_or_default()).await;
-    let counters = &server.metrics.authentications;
-    let (rejection, counter) = match found.as_deref() {
-        Ok(JwtLookupResult::Accepted(jwt)) => {
-            counters.proven.inc();
-            owner.get_or_insert((tenant, jwt.device.clone()));
-            return Ok(Some(jwt.into()));
+    // Like any unknown login, a foreign JWT is ignored if the client has a certificate.
+    let is_foreign =
+        matches!(found.as_deref(), Ok(JwtLookupResult::Rejected { missing: Missing::Issuer, .. }));
+    if is_foreign && presented.device.is_some() {
+        return login::verify_connect_fields(server, peer_info, presented, request, owner).await;
+    }
+    let (result, counter) = interpret(server, &tenant, found.as_deref(), owner);
+    let rejection = match result {
+        Ok(jwt) => {
+            counter.inc();
+            return Ok(Some(VerifiedLogin::from(&jwt)));
         }
-        // Like any unknown login, a foreign JWT is ignored if the client has a certificate.
-        Ok(JwtLookupResult::Rejected { missing: Missing::Issuer, .. }) if presented.device.is_some() => {
-            return login::verify_connect_fields(server, peer_info, presented, request, owner).await;
-        }
-        Ok(JwtLookupResult::Rejected { why, device: Some(device), .. }) => {
-            owner.get_or_insert((tenant, device.clone()));
-            (ConnectRejection::new(ReasonCode::NotAuthorized, why), &counters.proven)
-        }
-        Ok(JwtLookupResult::Rejected { why, .. }) => {
-            (ConnectRejection::new(ReasonCode::BadUserNameOrPassword, why), &counters.wrong)
-        }
-        Err(error) => (lookup_failure(*error), &counters.no_answer),
+        Err(rejection) => rejection,
     };
     let user = server.access.lookups.find_user(&presented.tenant, &username, clock::now().boot).await;
     if !user.is_ok_and(|user| user.device().is_some()) {
@@ -65,9 +60,50 @@ pub(super) async fn verify(
         .map_err(|other| if other.reason == ReasonCode::BadUserNameOrPassword { rejection } else { other })
 }
 
+/// Verifies Authentication Data, which can only be a JWT. `owner` is set to its device, if that is known.
+pub(super) async fn verify_data(
+    server: &MqttServer,
+    tenant: &TenantName,
+    jwt: &[u8],
+    owner: &mut Option<(TenantName, DeviceName)>,
+) -> Result<VerifiedJwt, ConnectRejection> {
+    let found = look_up(server, tenant, jwt).await;
+    let (result, counter) = interpret(server, tenant, found.as_deref(), owner);
+    counter.inc();
+    result
+}
+
+/// Returns the result of a lookup, and the counter for such results.
+fn interpret<'a>(
+    server: &'a MqttServer,
+    tenant: &TenantName,
+    found: Result<&JwtLookupResult, &LookupError>,
+    owner: &mut Option<(TenantName, DeviceName)>,
+) -> (Result<VerifiedJwt, ConnectRejection>, &'a Counter) {
+    let counters = &server.metrics.authentications;
+    match found {
+        Ok(JwtLookupResult::Accepted(jwt)) => {
+            owner.get_or_insert((tenant.clone(), jwt.device.clone()));
+            (Ok(jwt.clone()), &counters.proven)
+        }
+        Ok(JwtLookupResult::Rejected { why, device: Some(device), .. }) => {
+            owner.get_or_insert((tenant.clone(), device.clone()));
+            (Err(ConnectRejection::new(ReasonCode::NotAuthorized, why)), &counters.proven)
+        }
+        Ok(JwtLookupResult::Rejected { why, .. }) => {
+            (Err(ConnectRejection::new(ReasonCode::BadUserNameOrPassword, why)), &counters.wrong)
+        }
+        Err(error) => (Err(lookup_failure(*error)), &counters.no_answer),
+    }
+}
+
+pub(super) fn username<'a>(peer_info: &PeerInfo, request: &'a ConnectRequest) -> Cow<'a, str> {
+    peer_info.listener.qualify(request.username.as_ref().map(Text::as_str).unwrap_or_default())
+}
+
 /// The tenant of the certificate, or else the one in `tenant/username`. A JWT never chooses its tenant, because
 /// any tenant can claim to trust any issuer.
-fn tenant(presented: &Principal, username: &str) -> TenantName {
+pub(super) fn tenant(presented: &Principal, username: &str) -> TenantName {
     let named = username.split_once('/').and_then(|(tenant, _)| tenant.parse().ok());
     named.filter(|_| presented.device.is_none()).unwrap_or_else(|| presented.tenant.clone())
 }

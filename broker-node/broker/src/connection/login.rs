@@ -1,5 +1,6 @@
 //! Authentication by the username and password fields of CONNECT, which hold a password or a token.
 
+use bytes::Bytes;
 use revoq_credentials::login::jwt::VerifiedJwt;
 use revoq_credentials::{
     AnonymousClientPolicy, DeviceName, Principal, RejectionCause, SecretCredential, SecretKind, TenantName,
@@ -19,8 +20,10 @@ use crate::transport::{PeerInfo, network};
 pub(super) enum AuthMethod {
     /// With the username and password in CONNECT, if any.
     ConnectFields,
-    /// With enhanced authentication.
+    /// With SCRAM in enhanced authentication.
     Enhanced(StoredPassword),
+    /// With a JWT in enhanced authentication. It is not verified yet.
+    Jwt(Bytes),
     /// With a token in the first topic, or `None` if that topic has no token.
     TopicToken(Option<String>),
 }

@@ -9,6 +9,7 @@ mod effects;
 mod final_input;
 mod inspection;
 mod jwt;
+mod jwt_refresh;
 mod login;
 mod pacing;
 mod rejections;
@@ -267,10 +268,9 @@ impl MqttConnection {
 
     /// Takes the result of enhanced authentication, if there is one.
     fn take_auth_method(&mut self) -> AuthMethod {
-        let authentication = self.authentication.take();
-        authentication
-            .and_then(|authentication| authentication.into_verified_password())
-            .map_or(AuthMethod::ConnectFields, AuthMethod::Enhanced)
+        self.authentication
+            .take()
+            .map_or(AuthMethod::ConnectFields, |authentication| authentication.into_method())
     }
 
     async fn admit(

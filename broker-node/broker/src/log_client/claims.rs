@@ -2,7 +2,8 @@
 //! wins.
 
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::future::ready;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
 use revoq_credentials::DeviceName;
@@ -10,7 +11,7 @@ use revoq_credentials::settings::Switch;
 use revoq_message::Message;
 use revoq_message_log::{
     ClaimCommand, Client, ConnectionOrigin, DeliveryCursor, DetachCommand, Fingerprint, LogCommand, Outcome,
-    Position, Session, Will, WillAuthorization,
+    Position, ReplaceCredentialsCommand, Session, Will, WillAuthorization,
 };
 use revoq_session::SessionState;
 use tokio::sync::{SemaphorePermit, oneshot};
@@ -105,9 +106,16 @@ pub(crate) struct SessionClaim {
     on_release: Option<oneshot::Sender<LogCommandResult>>,
     /// Set if the log stores the session.
     queue_reader: Option<Arc<QueueReader>>,
-    /// Set if the client was accepted before its id was claimed. Passes the will report and the reason to the
-    /// task that waits for the claim.
-    provisional: Option<oneshot::Sender<(WillReport, Option<&'static str>)>>,
+    /// Set if the client was accepted before its id was claimed.
+    provisional: Option<ProvisionalClaim>,
+}
+
+/// The link to the task that waits for a claim, and then holds it.
+struct ProvisionalClaim {
+    /// Passes on the will report and the reason.
+    ended: oneshot::Sender<(WillReport, Option<&'static str>)>,
+    /// The generation and position of the claim.
+    granted: Arc<OnceLock<(Option<LogGeneration>, Position)>>,
 }
 
 /// A resumed session: its subscriptions, and its state for the session core.
@@ -231,15 +239,13 @@ impl LogClient {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let will = request.will.as_ref().map(|(will, delay_s)| (self.epoch.encode(will), *delay_s));
         let will = will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s });
-        let fingerprints =
-            entry.principal().session_fingerprints().map(|fingerprint| Fingerprint(fingerprint.0));
         let has_address = self.view.load().is_on(Switch::PresenceAddress, &entry.tenant);
         let address = has_address.then(|| entry.address.to_string());
         let command = LogCommand::Claim(ClaimCommand {
             client: client(entry),
             clean_start: request.clean_start,
             expiry_s: request.expiry_s,
-            fingerprints: fingerprints.collect(),
+            fingerprints: fingerprints(entry),
             revision: request.revision,
             will: will.filter(|_| request.is_will_allowed),
             denied_will: will.filter(|_| !request.is_will_allowed),
@@ -265,6 +271,10 @@ fn client(entry: &ConnectionEntry) -> Client<'_> {
         device: entry.device.as_ref().map_or("", DeviceName::as_str),
         id: entry.client_id.as_str(),
     }
+}
+
+fn fingerprints(entry: &ConnectionEntry) -> Vec<Fingerprint> {
+    entry.principal().session_fingerprints().map(|fingerprint| Fingerprint(fingerprint.0)).collect()
 }
 
 impl SessionClaim {
@@ -318,7 +328,8 @@ impl SessionClaim {
         claimed: oneshot::Receiver<Result<SessionClaim, ClaimError>>,
     ) -> SessionClaim {
         let (ended, end) = oneshot::channel();
-        let (log, claimant) = (log_client.clone(), entry.clone());
+        let (log, claimant, granted) = (log_client.clone(), entry.clone(), Arc::new(OnceLock::new()));
+        let provisional = ProvisionalClaim { ended, granted: granted.clone() };
         tokio::spawn(async move {
             let mut claimed = claimed.await;
             if matches!(claimed, Ok(Err(ClaimError::Contested))) && claimant.gate.is_open() {
@@ -327,6 +338,7 @@ impl SessionClaim {
             }
             match claimed {
                 Ok(Ok(mut session_claim)) => {
+                    granted.get_or_init(|| (session_claim.generation, session_claim.claim));
                     let (will, reason) = end.await.unwrap_or((WillReport::VOID, None));
                     session_claim.reason = reason;
                     session_claim.release(0, will, 0);
@@ -351,7 +363,7 @@ impl SessionClaim {
             reason: None,
             last_message: LastMessage::at(clock::now().boot),
             on_release: None,
-            provisional: Some(ended),
+            provisional: Some(provisional),
         }
     }
 
@@ -393,6 +405,25 @@ impl SessionClaim {
     /// Like [`SessionClaim::command`], without waiting for the response.
     pub(super) fn submit_no_wait(&self, command: &LogCommand<'_>) {
         self.log_client.submit(self.generation, EncodedCommand::new(command), None);
+    }
+
+    /// Records the connection's current credentials, which were accepted at `revision`. Fails if the log has
+    /// not granted the claim yet.
+    pub(crate) fn replace_credentials(&self, revision: u64) -> StorageResponse {
+        let granted = match &self.provisional {
+            Some(provisional) => provisional.granted.get().copied(),
+            None => Some((self.generation, self.claim)),
+        };
+        let Some((generation, claim)) = granted else { return ready(false).boxed() };
+        let (client, fingerprints) = (self.client(), fingerprints(&self.entry));
+        let command = LogCommand::ReplaceCredentials(ReplaceCredentialsCommand {
+            client,
+            claim,
+            fingerprints,
+            revision,
+        });
+        let response = self.log_client.command_in_generation(generation, EncodedCommand::new(&command));
+        response.map(|response| response.is_ok_and(|result| result.outcome == Outcome::Done)).boxed()
     }
 
     /// Starts message delivery once the client is accepted. Returns the resumed session, if there is one.
@@ -442,7 +473,7 @@ impl SessionClaim {
 impl Drop for SessionClaim {
     fn drop(&mut self) {
         if let Some(provisional) = self.provisional.take() {
-            let _ = provisional.send((self.will, self.reason));
+            let _ = provisional.ended.send((self.will, self.reason));
             return;
         }
         if let Some(queue_reader) = &self.queue_reader {

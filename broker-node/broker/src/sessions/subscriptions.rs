@@ -172,6 +172,11 @@ impl ClientSubscriptions {
         std::mem::replace(&mut self.storage, Box::new(LocalStorage)).into_claim()
     }
 
+    /// The client's claim in the message log, if it has one.
+    pub(crate) fn claim(&self) -> Option<&SessionClaim> {
+        self.storage.claim()
+    }
+
     /// The router of the client's tenant.
     pub(crate) fn tenant_router(&self) -> &Arc<TenantRouter> {
         &self.tenant_router

@@ -132,8 +132,11 @@ impl ConnectedState {
     }
 
     pub(super) fn check_authentication(&self, core: &SessionCore) -> Result<(), Error> {
-        match self.authentication_deadline() {
-            Some(deadline) if core.now >= deadline => {
+        match self.authenticated.as_ref().and_then(|known| known.in_progress) {
+            Some((AuthTurn::Driver, deadline)) if core.now >= deadline => {
+                Err(Error::NotAuthenticated(ReasonCode::ServerBusy))
+            }
+            Some((AuthTurn::Client, deadline)) if core.now >= deadline => {
                 Err(Error::AuthenticationTimeout(core.config.connect_timeout_ms))
             }
             _ => Ok(()),

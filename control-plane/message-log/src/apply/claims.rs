@@ -3,7 +3,9 @@
 use revoq_rows::ReadError;
 
 use super::{CommandOrigin, compat, events, groups, handovers, progress, sessions, wills};
-use crate::command::{ClaimCommand, Client, DetachCommand, Session, WillAuthorization};
+use crate::command::{
+    ClaimCommand, Client, DetachCommand, Fingerprint, ReplaceCredentialsCommand, Session, WillAuthorization,
+};
 use crate::records::{PurgedCredentialRow, SessionRow, WillRow};
 use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Outcome, Position, Process, TAKEOVERS_MAX, Takeover};
@@ -26,7 +28,7 @@ pub(super) fn claim(
     if claim.until.is_some_and(|until| until < transaction.time) {
         return Ok(Outcome::TakenOver);
     }
-    if is_outdated(transaction, claim)? {
+    if is_outdated(transaction, &claim.fingerprints, claim.revision)? {
         return Ok(Outcome::JudgeAgain);
     }
     let (tenant, key) = (claim.client.tenant, keys::session(&claim.client));
@@ -108,10 +110,14 @@ fn index_connection(
 }
 
 /// Whether a credential has become invalid since the client was accepted.
-fn is_outdated(transaction: &LogEntryTransaction<'_>, claim: &ClaimCommand<'_>) -> Result<bool, ReadError> {
-    for fingerprint in &claim.fingerprints {
+fn is_outdated(
+    transaction: &LogEntryTransaction<'_>,
+    fingerprints: &[Fingerprint],
+    revision: u64,
+) -> Result<bool, ReadError> {
+    for fingerprint in fingerprints {
         let purged = transaction.row::<PurgedCredentialRow>(&keys::purged(fingerprint))?;
-        if purged.is_some_and(|purged| claim.revision < purged.revision) {
+        if purged.is_some_and(|purged| revision < purged.revision) {
             return Ok(true);
         }
     }
@@ -269,6 +275,38 @@ pub(super) fn reattach(
         transaction.put(key, &session);
     }
     Ok(Outcome::Done)
+}
+
+/// Binds a session to new credentials, unless its connection has ended.
+pub(super) fn replace_credentials(
+    transaction: &mut LogEntryTransaction<'_>,
+    replace: &ReplaceCredentialsCommand<'_>,
+) -> Result<Outcome, ReadError> {
+    let key = keys::session(&replace.client);
+    let session = transaction.row::<SessionRow>(&key)?.filter(|session| session.claim == replace.claim);
+    let Some(mut session) = session.filter(|session| session.holder.is_some()) else {
+        return Ok(Outcome::TakenOver);
+    };
+    if is_outdated(transaction, &replace.fingerprints, replace.revision)? {
+        return Ok(Outcome::JudgeAgain);
+    }
+    sessions::index_credentials(transaction, &key, &session.fingerprints, &replace.fingerprints)?;
+    session.fingerprints.clone_from(&replace.fingerprints);
+    transaction.put(key, &session);
+    Ok(Outcome::Done)
+}
+
+/// Returns the outcome of a resent replacement. A connection waits for it before it submits another one.
+pub(super) fn recover_replacement(
+    transaction: &LogEntryTransaction<'_>,
+    replace: &ReplaceCredentialsCommand<'_>,
+) -> Result<Outcome, ReadError> {
+    Ok(match transaction.row::<SessionRow>(&keys::session(&replace.client))? {
+        Some(session) if session.claim == replace.claim && session.fingerprints == replace.fingerprints => {
+            Outcome::Done
+        }
+        _ => Outcome::TakenOver,
+    })
 }
 
 /// Handles the end of a connection: the session goes offline, or ends too.

@@ -198,6 +198,7 @@ fn perform<'b>(
     match command {
         _ if compat::is_unknown(transaction, command)? => Ok(Outcome::Unknown),
         LogCommand::Claim(claim) => claims::claim(transaction, origin, claim),
+        LogCommand::ReplaceCredentials(replace) => claims::replace_credentials(transaction, replace),
         LogCommand::Detach(detach) => claims::detach(transaction, detach),
         LogCommand::Reattach { client, claim } => {
             claims::reattach(transaction, origin.process, client, *claim)
@@ -252,6 +253,7 @@ fn recover_outcome(
     let outcome = match command {
         LogCommand::Claim(claim) => claims::recover_outcome(transaction, origin, claim)?,
         LogCommand::Subscribe(subscribe) => subscriptions::recover_outcome(transaction, subscribe)?,
+        LogCommand::ReplaceCredentials(replace) => claims::recover_replacement(transaction, replace)?,
         LogCommand::Unsubscribe { .. } => Outcome::Unsubscribed(true),
         LogCommand::PublishShared(_) => Outcome::Published(true),
         LogCommand::Publish(publish) => {

@@ -5,6 +5,7 @@ mod checks;
 mod claims;
 mod copies;
 mod costs;
+mod credentials;
 mod discards;
 mod entries;
 mod events;

@@ -123,6 +123,19 @@ impl ConnectionEntry {
         self.principal.lock().clone()
     }
 
+    /// Installs `new` if `authorize` succeeds. No sweep can read the principal in between.
+    pub(super) fn replace_principal<T, E>(
+        &self,
+        new: Principal,
+        authorize: impl FnOnce(&Principal) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut current = self.principal.lock();
+        let authorized = authorize(&new)?;
+        self.not_after.store(expiry(&new), Ordering::Relaxed);
+        *current = Arc::new(new);
+        Ok(authorized)
+    }
+
     /// Returns when the session ends because a credential expires.
     #[inline]
     pub(crate) fn not_after(&self) -> Option<Millis> {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_credentials::{AffectedPrincipals, Fingerprint, Principal};
+use revoq_credentials::{AffectedPrincipals, Fingerprint, Principal, SecretCredential};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
@@ -55,6 +55,26 @@ pub(crate) struct RegistrationGuard {
 impl RegistrationGuard {
     pub(crate) fn entry(&self) -> &Arc<ConnectionEntry> {
         &self.entry
+    }
+
+    /// Replaces the connection's secret, if `authorize` accepts the new principal. It must load the view itself,
+    /// and must not call [`ConnectionEntry::principal`].
+    ///
+    /// The connection is indexed under both secrets meanwhile. A sweep that misses it, or that still reads the
+    /// old principal, has therefore published its view before `authorize` runs.
+    pub(crate) fn replace_secret<T, E>(
+        &mut self,
+        secret: SecretCredential,
+        authorize: impl FnOnce(&Principal) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let old = self.entry.principal();
+        let new = Principal { secret: Some(secret), ..Principal::clone(&old) };
+        let both = old.index_keys().chain(new.index_keys());
+        self.registry.index(&self.entry, new.index_keys());
+        let result = self.entry.replace_principal(new, authorize);
+        let kept: Vec<_> = self.entry.principal().index_keys().collect();
+        self.registry.unindex(&self.entry, both.filter(|key| !kept.contains(key)));
+        result
     }
 }
 
@@ -119,15 +139,23 @@ impl ConnectionRegistry {
     pub(crate) fn register(self: &Arc<ConnectionRegistry>, new: NewConnection) -> RegistrationGuard {
         let entry = Arc::new(ConnectionEntry::new(self.next.fetch_add(1, Ordering::Relaxed), new));
         self.id_shard(entry.id).lock().insert(entry.id, entry.clone());
-        for fingerprint in entry.principal().index_keys() {
-            self.fingerprint_shard(&fingerprint).lock().insert((fingerprint, entry.id), entry.clone());
-        }
+        self.index(&entry, entry.principal().index_keys());
         RegistrationGuard { registry: self.clone(), entry }
     }
 
     fn remove(&self, entry: &Arc<ConnectionEntry>) {
         self.id_shard(entry.id).lock().remove(&entry.id);
-        for fingerprint in entry.principal().index_keys() {
+        self.unindex(entry, entry.principal().index_keys());
+    }
+
+    fn index(&self, entry: &Arc<ConnectionEntry>, keys: impl Iterator<Item = Fingerprint>) {
+        for fingerprint in keys {
+            self.fingerprint_shard(&fingerprint).lock().insert((fingerprint, entry.id), entry.clone());
+        }
+    }
+
+    fn unindex(&self, entry: &ConnectionEntry, keys: impl Iterator<Item = Fingerprint>) {
+        for fingerprint in keys {
             self.fingerprint_shard(&fingerprint).lock().remove(&(fingerprint, entry.id));
         }
     }

@@ -179,3 +179,46 @@ fn a_session_with_a_certificate_and_a_password_is_cut_if_either_is_denied() {
         );
     }
 }
+
+fn secret(byte: u8) -> SecretCredential {
+    let not_after = Some(NOW.plus(byte.into()));
+    SecretCredential { kind: SecretKind::Token, fingerprint: Fingerprint([byte; 32]), not_after }
+}
+
+#[test]
+fn the_index_and_the_expiry_follow_only_an_authorized_secret() {
+    let registry = ConnectionRegistry::new();
+    let mut session = admitted(&registry, Some(Fingerprint([0; 32])));
+    let indexed = || [0, 1, 2].map(|byte| registry.of_fingerprint(&Fingerprint([byte; 32])).len());
+    for (offered, verdict, current) in [(2, Ok(()), 2), (1, Err(()), 2), (2, Ok(()), 2), (1, Ok(()), 1)] {
+        assert_eq!(session.replace_secret(secret(offered), |_| verdict), verdict);
+        assert_eq!(indexed(), [1, usize::from(current == 1), usize::from(current == 2)]);
+        assert_eq!(session.entry().not_after(), secret(current).not_after);
+    }
+    drop(session);
+    assert_eq!(indexed(), [0; 3]);
+}
+
+/// The sweep starts after the verdict, but before the new secret is installed.
+#[test]
+fn no_revocation_falls_between_deciding_and_replacing_a_secret() {
+    let mut view = view();
+    let affected = view.apply(&event(2, denied(secret(2).fingerprint)));
+    for _ in 0..200 {
+        let (registry, has_started) = (ConnectionRegistry::new(), std::sync::Barrier::new(2));
+        let mut session = admitted(&registry, Some(Fingerprint([1; 32])));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                has_started.wait();
+                registry.sweep(&affected, |principal| evaluate(&view, principal, NOW));
+            });
+            let replaced = session.replace_secret(secret(2), |_| {
+                has_started.wait();
+                std::thread::yield_now();
+                Ok::<_, ()>(())
+            });
+            assert_eq!(replaced, Ok(()));
+        });
+        assert_eq!(session.entry().gate.shut_by(), Some(DisconnectCause::Denied));
+    }
+}

@@ -165,6 +165,11 @@ pub(crate) trait SessionStorage: Send {
     fn close(&mut self, _state: Option<&SessionState>, _retained: &mut SnapshotProgress) {}
 
     /// Returns the client's claim in the message log, if it has one.
+    fn claim(&self) -> Option<&SessionClaim> {
+        None
+    }
+
+    /// Like [`SessionStorage::claim`], but consumes the storage.
     fn into_claim(self: Box<Self>) -> Option<SessionClaim> {
         None
     }

@@ -339,6 +339,10 @@ impl SessionStorage for ReplicatedStorage {
         }
     }
 
+    fn claim(&self) -> Option<&SessionClaim> {
+        Some(&self.claim)
+    }
+
     fn into_claim(self: Box<Self>) -> Option<SessionClaim> {
         Some(self.claim)
     }

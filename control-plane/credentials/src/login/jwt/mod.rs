@@ -20,6 +20,9 @@ pub use key::{JwtAlgorithm, JwtKey, JwtKeyMaterial};
 pub use token::{InvalidJwt, JwtClaims, UnverifiedJwt};
 pub use variant::{DeviceFormat, JwtVariant};
 
+/// The MQTT 5.0 Authentication Method whose Authentication Data is a JWT.
+pub const AUTHENTICATION_METHOD: &str = "JWT";
+
 /// Hashes `parts`. The result is stored, so the encoding is frozen.
 fn fingerprint(purpose: &str, parts: impl minicbor::Encode<()>) -> Fingerprint {
     Fingerprint::of(&revoq_rows::encode(&("revoq-jwt", purpose, parts)))

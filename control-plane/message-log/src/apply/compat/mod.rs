@@ -55,6 +55,7 @@ pub(super) fn is_unknown(
         | LogCommand::SweepQueues(_)
         | LogCommand::SetPurgeCursor(_)
         | LogCommand::CountSessions => UpgradeRule::IncrementalMaintenance,
+        LogCommand::ReplaceCredentials(_) => UpgradeRule::CompleteDelivery,
         _ => return Ok(false),
     };
     Ok(!transaction.is_enabled(rule)?)
