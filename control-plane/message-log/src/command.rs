@@ -363,10 +363,10 @@ pub struct WillDecision {
     /// Whether to publish the will.
     #[n(1)]
     pub is_authorized: bool,
-    /// Present if the will must name its publisher: how many of its author's first fingerprints are those of
-    /// presented credentials. Needs the feature `publisher-identity`.
+    /// Present if the will must name its publisher: bit `n` is set if its author's fingerprint `n` is that of a
+    /// presented credential. Needs the feature `publisher-identity`.
     #[n(2)]
-    pub presented: Option<usize>,
+    pub presented: Option<u8>,
 }
 
 /// See [`LogCommand::Claim`].

@@ -19,8 +19,13 @@ use super::{ExpectedOutcome, IsolationCase, check_coverage, check_isolation};
 
 type RpcCase = IsolationCase<Vec<u8>>;
 
-const UNRECORDED: v1::PublisherSelector =
-    v1::PublisherSelector { device: String::new(), fingerprint: String::new(), unrecorded: true };
+const UNRECORDED: v1::PublisherSelector = v1::PublisherSelector {
+    device: String::new(),
+    fingerprint: String::new(),
+    unrecorded: true,
+    jwt_issuer: String::new(),
+    jti: String::new(),
+};
 
 /// Called only by nodes and by processes that know a cluster secret, never by administrators.
 const INTERNAL: &[&str] = &[

@@ -148,6 +148,10 @@ async fn a_will_names_the_same_publisher_as_the_messages_of_its_jwt() -> Result<
     drop(pump);
     let (message, will) =
         (properties(&reader.next_message().await?)?, properties(&reader.next_message().await?)?);
-    ensure!(message == will && will.matches("credential=").count() == 1, "{message}; {will}");
+    ensure!(message == will && will.matches("credential=").count() == 2, "{message}; {will}");
+    for (id, expected) in [("1", false), ("2", true)] {
+        let list = revoqctl(&fleet, &format!("retained list --jwt-issuer idp --jti {id}")).await?;
+        ensure!(list.contains("wills/pump") == expected, "{id}: {list}");
+    }
     Ok(())
 }

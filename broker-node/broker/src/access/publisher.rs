@@ -15,5 +15,6 @@ pub(crate) fn publisher_stamp(
         return None;
     }
     let device = principal.device.as_ref().map(DeviceName::as_str);
-    PublisherStamp::of_client(device, client_id.as_str(), principal.presented_fingerprints()).map(Box::new)
+    let credentials = principal.presented_fingerprints().chain(principal.jwt().map(|jwt| jwt.id_fingerprint));
+    PublisherStamp::of_client(device, client_id.as_str(), credentials).map(Box::new)
 }

@@ -82,7 +82,7 @@ pub(super) fn decide(
         compat::wills::unindex(transaction, &row, *will)?;
         let client = row.author.as_ref().map(|author| session_key(&row.tenant, author));
         if *is_authorized && let Some(mut message) = decode(&row.message) {
-            if let Some(stamped) = presented.and_then(|count| with_publisher(&row, count, transaction.time)) {
+            if let Some(stamped) = presented.and_then(|bits| with_publisher(&row, bits, transaction.time)) {
                 message = stamped;
             }
             let position = transaction.advance();
@@ -94,10 +94,11 @@ pub(super) fn decide(
 }
 
 /// Returns the will with its author's identity, if that is known. See [`WillDecision::presented`].
-fn with_publisher(will: &PendingWillRow, presented: usize, time: u64) -> Option<Message> {
+fn with_publisher(will: &PendingWillRow, presented: u8, time: u64) -> Option<Message> {
     let WillAuthor { device, client_id, fingerprints } = will.author.as_ref()?;
     let device = Some(device.as_str()).filter(|name| !name.is_empty());
-    let credentials = fingerprints.iter().take(presented).map(|of| revoq_credentials::Fingerprint(of.0));
+    let selected = (0..u8::BITS).zip(fingerprints).filter(|(bit, _)| presented & (1 << bit) != 0);
+    let credentials = selected.map(|(_, of)| revoq_credentials::Fingerprint(of.0));
     let mut message = Message::decode(&mut Bytes::copy_from_slice(&will.message), ClockEpoch(0)).ok()?;
     PublisherStamp::of_client(device, client_id, credentials)?.apply(&mut message, time);
     Some(message)

@@ -84,12 +84,18 @@ pub(super) async fn delete_retained(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct PublisherQuery {
-    /// Selects the messages of this device. Give exactly one of `device`, `fingerprint` and `unrecorded`.
+    /// Selects the messages of this device. Give exactly one of `device`, `fingerprint`, `jti` and `unrecorded`.
     #[serde(default)]
     device: String,
     /// Selects the messages of the credential with this fingerprint.
     #[serde(default)]
     fingerprint: String,
+    /// The name of the issuer of `jti`.
+    #[serde(default)]
+    jwt_issuer: String,
+    /// Selects the messages of the JWT with this ID.
+    #[serde(default)]
+    jti: String,
     /// Selects the messages without a recorded publisher.
     #[serde(default)]
     unrecorded: bool,
@@ -108,14 +114,14 @@ pub(super) async fn retained_by_publisher(
     RestQueryExtractor(query): RestQueryExtractor<PublisherQuery>,
     RestQueryExtractor(PageSize { limit }): RestQueryExtractor<PageSize>,
 ) -> JsonResult<RetainedList> {
-    let PublisherQuery { device, fingerprint, unrecorded, filter, cursor } = query;
+    let PublisherQuery { device, fingerprint, jwt_issuer, jti, unrecorded, filter, cursor } = query;
     let message = v1::ListRetainedByPublisherRequest {
         tenant: tenant.clone(),
         filter,
         after: cursor,
         page_size: limit.0,
         payload_bytes_max: 0,
-        publisher: Some(v1::PublisherSelector { device, fingerprint, unrecorded }),
+        publisher: Some(v1::PublisherSelector { device, fingerprint, jwt_issuer, jti, unrecorded }),
     };
     Ok(Json(RetainedList::by_publisher(&tenant, api.list_retained_by_publisher(caller, message).await?)))
 }
@@ -127,8 +133,8 @@ pub(super) async fn delete_retained_by_publisher(
     DryRun { dry_run }: DryRun,
     RestQueryExtractor(query): RestQueryExtractor<PublisherQuery>,
 ) -> JsonResult<RetainedBatchDeleted> {
-    let PublisherQuery { device, fingerprint, unrecorded, filter, cursor } = query;
-    let publisher = Some(v1::PublisherSelector { device, fingerprint, unrecorded });
+    let PublisherQuery { device, fingerprint, jwt_issuer, jti, unrecorded, filter, cursor } = query;
+    let publisher = Some(v1::PublisherSelector { device, fingerprint, jwt_issuer, jti, unrecorded });
     let message = v1::DeleteRetainedByPublisherRequest { tenant, filter, after: cursor, dry_run, publisher };
     let deleted = api.delete_retained_by_publisher(caller, message).await?;
     Ok(Json(RetainedBatchDeleted::new(dry_run, deleted.batch.unwrap_or_default(), Some(deleted.unrecorded))))

@@ -1,6 +1,6 @@
 //! `revoqctl retained`: retained messages.
 use clap::{Args, Subcommand};
-use revoq_credentials::{DeviceName, Fingerprint};
+use revoq_credentials::{DeviceName, Fingerprint, JwtIssuerName};
 use revoq_proto::v1::retained_by_publisher_client::RetainedByPublisherClient;
 use revoq_proto::v1::retained_client::RetainedClient;
 use revoq_proto::{GRPC_PAGE_MAX, v1};
@@ -51,7 +51,7 @@ pub struct ListRetainedArgs {
 #[derive(Debug, Args)]
 pub struct DeleteRetainedArgs {
     /// A topic, or a topic filter such as 'site/+/state'
-    #[arg(required_unless_present_any = ["device", "fingerprint"])]
+    #[arg(required_unless_present_any = ["device", "fingerprint", "jti"])]
     pub filter: Option<String>,
     /// The publisher to select.
     #[command(flatten)]
@@ -66,16 +66,21 @@ pub struct DeleteRetainedArgs {
 
 /// Selects messages by the publisher that the setting `publisher_identity` records.
 #[derive(Debug, Args)]
-#[group(multiple = false)]
 pub struct PublisherArgs {
     /// Only messages that this device published
-    #[arg(long)]
+    #[arg(long, group = "publisher")]
     pub device: Option<DeviceName>,
     /// Only messages that were published with this credential: 64 hexadecimal digits
-    #[arg(long)]
+    #[arg(long, group = "publisher")]
     pub fingerprint: Option<Fingerprint>,
+    /// Only messages that were published with the JWT that has this ID
+    #[arg(long, group = "publisher", requires = "jwt_issuer")]
+    pub jti: Option<String>,
+    /// The issuer of that JWT
+    #[arg(long, value_name = "NAME", requires = "jti")]
+    pub jwt_issuer: Option<JwtIssuerName>,
     /// Only messages without a recorded publisher
-    #[arg(long)]
+    #[arg(long, group = "publisher")]
     pub unrecorded: bool,
 }
 
@@ -85,6 +90,8 @@ impl PublisherArgs {
             device: self.device.as_ref().map(ToString::to_string).unwrap_or_default(),
             fingerprint: self.fingerprint.as_ref().map(ToString::to_string).unwrap_or_default(),
             unrecorded: self.unrecorded,
+            jwt_issuer: self.jwt_issuer.as_ref().map(ToString::to_string).unwrap_or_default(),
+            jti: self.jti.clone().unwrap_or_default(),
         };
         (selector != v1::PublisherSelector::default()).then_some(selector)
     }

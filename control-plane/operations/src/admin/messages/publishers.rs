@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use revoq_credentials::{DeviceName, Fingerprint, SessionStorageMode, x509};
+use revoq_credentials::{DeviceName, Fingerprint, SessionStorageMode, TenantName, x509};
 use revoq_message_log::Publisher;
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
@@ -28,23 +28,31 @@ impl PublisherSelector {
     /// Fails if the message log does not have the current retained messages.
     pub(super) fn resolve(
         state: &dyn Reader,
+        tenant: &TenantName,
         wire: &v1::PublisherSelector,
     ) -> Result<PublisherSelector, Error> {
         if query::settings(state)?.sessions == SessionStorageMode::Node {
             return Err(Error::Precondition(NEEDS_MESSAGE_LOG.to_owned()));
         }
-        match (!wire.device.is_empty(), !wire.fingerprint.is_empty(), wire.unrecorded) {
-            (true, false, false) => Ok(PublisherSelector::Device(parse("device", &wire.device)?)),
-            (false, true, false) => {
+        let is_jwt = !wire.jwt_issuer.is_empty() || !wire.jti.is_empty();
+        match (!wire.device.is_empty(), !wire.fingerprint.is_empty(), wire.unrecorded, is_jwt) {
+            (true, false, false, false) => Ok(PublisherSelector::Device(parse("device", &wire.device)?)),
+            (false, true, false, false) => {
                 let fingerprint: Fingerprint = parse("fingerprint", &wire.fingerprint)?;
                 let certificate = query::certificate_by_fingerprint(state, &fingerprint)?;
                 let twin = certificate.and_then(|certificate| x509::twin(&certificate.der));
                 let twin = twin.map(|twin| Fingerprint::of(&twin).to_string());
                 Ok(PublisherSelector::Credential { fingerprint: fingerprint.to_string(), twin })
             }
-            (false, false, true) => Ok(PublisherSelector::Unrecorded),
+            (false, false, true, false) => Ok(PublisherSelector::Unrecorded),
+            (false, false, false, true) if !wire.jti.is_empty() => {
+                let absent = || Error::NotFound { what: "JWT issuer", value: wire.jwt_issuer.clone() };
+                let issuer = query::jwt::issuer(state, tenant, &parse("jwt_issuer", &wire.jwt_issuer)?)?;
+                let fingerprint = issuer.ok_or_else(absent)?.id_fingerprint(&wire.jti).to_string();
+                Ok(PublisherSelector::Credential { fingerprint, twin: None })
+            }
             _ => {
-                let remedy = "give exactly one of device, fingerprint and unrecorded";
+                let remedy = "give exactly one of device, fingerprint, unrecorded, and jti with jwt_issuer";
                 Err(Error::invalid("publisher", &wire.device, remedy))
             }
         }

@@ -188,7 +188,8 @@ impl RetainedPageRequest {
         publisher: Option<v1::PublisherSelector>,
     ) -> Result<RetainedPageRequest, Error> {
         ensure_tenant_exists(credentials, &tenant)?;
-        let publisher = publisher.map(|wire| PublisherSelector::resolve(credentials, &wire)).transpose()?;
+        let publisher =
+            publisher.map(|wire| PublisherSelector::resolve(credentials, &tenant, &wire)).transpose()?;
         Ok(RetainedPageRequest { tenant, filter, after, publisher })
     }
 

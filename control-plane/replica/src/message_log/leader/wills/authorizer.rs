@@ -18,9 +18,6 @@ use revoq_state::query::{self, AdmissionEvaluator};
 
 use crate::state::client_attributes::ClientAttributes;
 
-/// The number of entries that a JWT adds to the end of [`Principal::session_fingerprints`].
-const JWT_FINGERPRINTS: usize = 5;
-
 /// Authorizes a batch of wills.
 pub(super) struct WillAuthorizer<'a> {
     state: &'a dyn Reader,
@@ -83,8 +80,8 @@ impl<'a> WillAuthorizer<'a> {
         })
     }
 
-    /// See [`revoq_message_log::WillDecision::presented`].
-    pub(super) fn presented(&self, will: &PendingWill) -> Result<Option<usize>, ReadError> {
+    /// See [`revoq_message_log::WillDecision::presented`], and [`Principal::session_fingerprints`] for the order.
+    pub(super) fn presented(&self, will: &PendingWill) -> Result<Option<u8>, ReadError> {
         let (Ok(tenant), Some(author)) = (will.tenant.parse::<TenantName>(), &will.author) else {
             return Ok(None);
         };
@@ -92,18 +89,22 @@ impl<'a> WillAuthorizer<'a> {
             return Ok(None);
         }
         let all: Vec<_> = author.fingerprints.iter().map(|fingerprint| Fingerprint(fingerprint.0)).collect();
-        let count = match all.as_slice() {
-            [.., last] if marked_expiry(last).is_some() => all.len().saturating_sub(JWT_FINGERPRINTS),
-            // A certificate is followed by a secret or by its twin. A deleted secret leaves only its denial.
-            [_, second] => {
-                let is_secret = query::password_by_fingerprint(self.state, second)?.is_some()
-                    || query::token(self.state, second)?.is_some()
-                    || query::denied(self.state, second)?.is_some();
-                1 + usize::from(is_secret)
+        let (own, jwt_id) = match all.as_slice() {
+            [own @ .., _issuer, _id, _key, _rule, _expiry] if own.len() <= 3 => {
+                (own, 1_u8 << (own.len() + 1))
             }
-            _ => all.len(),
+            own => (own, 0),
         };
-        Ok(Some(count.min(2)))
+        let has_two = match own {
+            // A certificate is followed by a secret or by its twin. A deleted secret leaves only its denial.
+            [_, second] if jwt_id == 0 => {
+                query::password_by_fingerprint(self.state, second)?.is_some()
+                    || query::token(self.state, second)?.is_some()
+                    || query::denied(self.state, second)?.is_some()
+            }
+            _ => own.len() > 1,
+        };
+        Ok(Some(jwt_id | if has_two { 0b11 } else { 0b01 }))
     }
 
     fn policies_of(
