@@ -1,7 +1,7 @@
 // An OpenID provider that issues JWT access tokens with the client credentials grant.
 //
 // It prints `listening ADDRESS`. A test controls it with GET requests below /test, which `actions` lists.
-const { generateKeyPairSync } = require('node:crypto');
+const { generateKeyPairSync, sign } = require('node:crypto');
 const { once } = require('node:events');
 const { readFileSync } = require('node:fs');
 const { createServer } = require('node:http');
@@ -67,7 +67,19 @@ function provider(kids) {
   });
 }
 
+// A SPIFFE bundle, in which each key is named after its use.
+function bundle() {
+  const jwk = (use) => ({ ...pair(`RS256-${use}`).publicKey.export({ format: 'jwk' }), kid: `RS256-${use}`, use });
+  return JSON.stringify({ keys: ['x509-svid', 'jwt-svid'].map(jwk), spiffe_sequence: 1 });
+}
+
 const actions = {
+  bundle,
+  // Signs claims that this provider would not issue, given in base64url, with an RS256 key.
+  sign({ key, claims }) {
+    const signed = `${Buffer.from(JSON.stringify({ alg: 'RS256', kid: key })).toString('base64url')}.${claims}`;
+    return `${signed}.${sign('sha256', Buffer.from(signed), pair(key).privateKey).toString('base64url')}`;
+  },
   // Restarts the provider with these signing keys.
   keys: ({ ids }) => void (handler = provider(ids.split(',')).callback()),
   // Breaks the JWKS endpoint, or repairs it if the name is `none`.

@@ -18,9 +18,9 @@ use super::{
 use crate::publishers::properties;
 use crate::revoqctl::stdout as revoqctl;
 
-const SECRET: &str = "0123456789abcdef0123456789abcdef";
+pub(super) const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
-async fn start_with_issuer(sessions: &'static str) -> Result<ProcessFleet> {
+pub(super) async fn start_with_issuer(sessions: &'static str) -> Result<ProcessFleet> {
     let fleet = start(sessions, &[("will_on_cut", "false"), ("client_certificate", "optional")]).await?;
     std::fs::write(fleet.directory().join("hmac"), SECRET)?;
     revoqctl(&fleet, "jwt trust idp --issuer idp --audience mqtt --secret-file hmac --create-devices --wait")
@@ -28,7 +28,7 @@ async fn start_with_issuer(sessions: &'static str) -> Result<ProcessFleet> {
     Ok(fleet)
 }
 
-fn jwt(issuer: &str, device: &str, id: &str, lifetime_s: u32) -> Result<String> {
+pub(super) fn jwt(issuer: &str, device: &str, id: &str, lifetime_s: u32) -> Result<String> {
     let expiry = now_ms()?.div_ceil(1_000) + u64::from(lifetime_s);
     let claims = json!({"iss": issuer, "aud": "mqtt", "sub": device, "jti": id, "exp": expiry});
     let signed =

@@ -5,6 +5,7 @@
 
 mod credentials;
 mod faults;
+mod jwt_refresh;
 mod jwts;
 mod policies;
 mod upgrade;

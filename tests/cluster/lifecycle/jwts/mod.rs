@@ -5,6 +5,7 @@ mod fetching;
 mod guide;
 mod key_files;
 mod provider;
+mod variants;
 
 use std::time::Duration;
 

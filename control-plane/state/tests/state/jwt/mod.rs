@@ -3,6 +3,7 @@
 mod bounds;
 mod history;
 mod recovery;
+mod variants;
 
 use aws_lc_rs::hmac;
 use base64::Engine as _;
