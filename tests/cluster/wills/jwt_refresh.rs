@@ -10,6 +10,7 @@ use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, until};
 use super::jwts::{SECRET, jwt, start_with_issuer};
 use super::{NEVER, TIMEOUT, expect, wait_connected, wait_dropped, with_timers, with_will, without_will};
 use crate::lifecycle::crls::restore::lose_and_restore;
+use crate::publishers::properties;
 use crate::revoqctl::{json, run, stdout as revoqctl};
 
 const TRUST: &str = "jwt trust idp --issuer idp --audience mqtt --secret-file hmac --create-devices --wait";
@@ -134,6 +135,21 @@ async fn check_expiry(fleet: &ProcessFleet) -> Result<()> {
     Ok(())
 }
 
+async fn check_publisher(fleet: &ProcessFleet) -> Result<()> {
+    fleet.set("publisher_identity", "on").await?;
+    let mut reader = connect(fleet, token("reader")?, without_will("reader", 0)?).await?;
+    reader.subscribe("named").await?;
+    let mut client = connect(fleet, token("before")?, with_will("named", 0, 0)?).await?;
+    client.publish_acknowledged("named", "before").await?;
+    refresh(&mut client, token("after")?).await?;
+    client.publish_acknowledged("named", "after").await?;
+    drop(client);
+    let mut publisher = async || properties(&reader.next_message().await?);
+    let (before, after, will) = (publisher().await?, publisher().await?, publisher().await?);
+    ensure!(before != after && after == will, "{before}; {after}; {will}");
+    Ok(())
+}
+
 /// Each client keeps swapping to the JWT that is being revoked. None may hold it after the fence.
 async fn check_race(fleet: &ProcessFleet) -> Result<()> {
     let (valid, doomed, mut clients) = (token("valid")?, token("doomed")?, Vec::new());
@@ -162,6 +178,7 @@ async fn cuts_expiry_wills_and_sessions_follow_the_new_jwt() -> Result<()> {
         check_rejections(&fleet).await?;
         check_expiry(&fleet).await?;
         check_race(&fleet).await?;
+        check_publisher(&fleet).await?;
     }
     Ok(())
 }
@@ -224,4 +241,22 @@ async fn a_restored_session_belongs_to_the_new_jwt() -> Result<()> {
     ensure!(client.is_session_present());
     present(&mut client, jwt("idp", "valve", "2", NEVER)?).await?;
     client.disconnected(ReasonCode::NotAuthorized).await
+}
+
+/// The broker node has cached the JWT, and accepts clean sessions before the log has granted their claims.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_connected_during_an_outage_replaces_its_jwt_afterwards() -> Result<()> {
+    let (fleet, cached) = (start_replicated(1).await?, token("1")?);
+    fleet.set("stale_grace", "1h").await?;
+    fleet.set("stale_new", "serve").await?;
+    connect(&fleet, cached.clone(), without_will("first", 0)?).await?;
+    fleet.replica_process(0).kill().await?;
+    let mut early = connect(&fleet, cached.clone(), without_will("early", 0)?).await?;
+    let mut late = connect(&fleet, cached.clone(), without_will("late", 0)?).await?;
+    present(&mut early, cached).await?;
+    early.disconnected(ReasonCode::ServerBusy).await?;
+    fleet.start_replica(0).await?;
+    fleet.wait_ready().await?;
+    wait_refreshable(&fleet).await?;
+    refresh(&mut late, token("2")?).await
 }
