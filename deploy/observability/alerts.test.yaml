@@ -260,6 +260,17 @@ tests:
       - {expr: *webhooks, eval_time: 17m, exp_samples: [{labels: '{}', value: 1}]}
       - {expr: *webhooks, eval_time: 25m, exp_samples: [{labels: '{}', value: 2}]}
 
+  - name: one bridge fails, and another skips a message
+    interval: 1m
+    input_series:
+      - {series: 'revoq_control_bridges{state="active"}', values: 1x30}
+      - {series: 'revoq_control_bridges{state="failing"}', values: 0x4 1x25}
+      - {series: revoq_control_bridge_skipped_total, values: 0x20 1x10}
+    promql_expr_test:
+      - {expr: &bridges 'count(ALERTS{alertname=~"RevoqBridge.*", alertstate="firing"})', eval_time: 12m}
+      - {expr: *bridges, eval_time: 17m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: *bridges, eval_time: 25m, exp_samples: [{labels: '{}', value: 2}]}
+
   - name: a JWKS fails, and an issuer loses its keys
     interval: 1m
     input_series:

@@ -267,6 +267,23 @@ groups:
           description: "`revoqctl webhook list` shows a tenant's webhooks and their skipped messages."
           runbook: docs/operations/monitoring.md#revoqwebhookskipsmessages
 
+      - alert: RevoqBridgeIsNotDelivering
+        expr: max(revoq_control_bridges{state!="active"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A bridge does not forward its messages."
+          description: "`revoqctl bridge list` shows a tenant's bridges, their backlogs and their errors."
+          runbook: docs/operations/monitoring.md#revoqbridgeisnotdelivering
+
+      - alert: RevoqBridgeSkipsMessages
+        expr: sum(increase(revoq_control_bridge_skipped_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A bridge discards messages that it cannot forward."
+          description: "`revoqctl bridge list` shows a tenant's bridges and their errors."
+          runbook: docs/operations/monitoring.md#revoqbridgeskipsmessages
+
       - alert: RevoqJwksIsFailing
         expr: max(revoq_control_jwt_issuer_problems{problem="failing"}) > 0
         for: 10m
