@@ -253,7 +253,7 @@ impl<'a> Link<'a> {
                 self.outbound.finish(now, self.progress);
             }
             Packet::PubRel(ack) => {
-                self.peer.send(&Packet::PubComp(Ack::new(ack.packet_id, ReasonCode::Success)))
+                self.peer.send(&Packet::PubComp(Ack::new(ack.packet_id, ReasonCode::Success)));
             }
             Packet::SubAck(SubAck { packet_id, reasons, .. })
             | Packet::UnsubAck(UnsubAck { packet_id, reasons, .. }) => {

@@ -93,7 +93,7 @@ pub(crate) struct Outbound {
     after: Position,
     read: Read,
     has_more: bool,
-    /// Whether this connection has delivered a message, or has found none to deliver.
+    /// Whether this connection has delivered a queued message, or has found none to deliver.
     pub(crate) is_working: bool,
 }
 
@@ -202,7 +202,8 @@ impl Outbound {
             match &outcome {
                 Outcome::Delivered | Outcome::Unretained => {
                     progress.queue.delivered += 1;
-                    (progress.queue.delivered_at, self.is_working) = (Some(now), true);
+                    progress.queue.delivered_at = Some(now);
+                    self.is_working |= matches!(cursor, Cursor::Queue { .. });
                 }
                 Outcome::Skipped(cause) => {
                     progress.queue.skipped += 1;

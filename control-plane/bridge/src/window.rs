@@ -200,7 +200,7 @@ impl<T: Display> Window<T> {
             (_, OnDenial::Skip | OnDenial::Recheck(_)) if is_denial => entry.skip(&cause()),
             (_, OnDenial::AwaitSuccess(_)) if is_denial => entry.state = State::Denied(cause()),
             (reason, _) if reason.is_error() => {
-                (entry.state, self.is_halted) = (State::Refused(cause()), true)
+                (entry.state, self.is_halted) = (State::Refused(cause()), true);
             }
             (_, OnDenial::Recheck(_)) => {
                 let cause = "later messages have overtaken it, so all are repeated".to_owned();
@@ -267,10 +267,10 @@ impl<T: Display> Window<T> {
             match (state, message) {
                 (State::Finished(outcome), _) if is_final(&origin) => removed.push((origin, outcome)),
                 (State::Finished(outcome), message) if message.is_none() || !repeats_all => {
-                    self.push(origin, Err(outcome))
+                    self.push(origin, Err(outcome));
                 }
                 (_, Some((publish, OnDenial::Recheck(route)))) => {
-                    self.push(origin, Ok((publish, OnDenial::AwaitSuccess(route))))
+                    self.push(origin, Ok((publish, OnDenial::AwaitSuccess(route))));
                 }
                 (_, message) => self.push(origin, message.ok_or(Outcome::Passed)),
             }

@@ -33,7 +33,7 @@ fn simulate(world: &mut World, has_refusals: bool) -> [Vec<String>; 2] {
                 expected[1].push(format!("here/{}", world.now));
             }
             10 if has_refusals && !world.peer.is_v3 => {
-                world.peer.refusals.push_back(ReasonCode::NotAuthorized)
+                world.peer.refusals.push_back(ReasonCode::NotAuthorized);
             }
             11 if has_refusals => world.local.refusals.push_back(ReasonCode::QuotaExceeded),
             12 => committed = world.progress.clone(),

@@ -10,7 +10,7 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::bridges::{BridgeStatus, configure};
-use revoq_replica::outbound::HttpError;
+use revoq_replica::outbound::{HttpError, resolve};
 use revoq_rows::Reader;
 use revoq_state::bridges::{Bridge, BridgeConfig, BridgeOperation, BridgeStep};
 use revoq_state::{Operation, query};
@@ -212,7 +212,7 @@ impl AdminOperations {
     /// Checks that the tenant's messages may be sent to a host. Returns a warning if the host is unknown.
     async fn check_peer(&self, target: &BridgeTarget<'_>, host: &str) -> Result<Option<String>, Error> {
         let client = self.resolving_client(target.permit, &target.tenant).await?;
-        let resolved = timeout(client.timeout, client.resolve(host)).await;
+        let resolved = timeout(client.timeout, resolve(&client.allowed, host)).await;
         match resolved {
             Ok(Ok(_)) => Ok(None),
             Ok(Err(error @ HttpError::NotAllowed(_))) => Err(Error::Precondition(error.to_string())),

@@ -17,30 +17,29 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::outbound::{HttpClient, tls};
+use crate::outbound::{AllowList, resolve, tls};
 
-/// The limit for each address of the peer, and for the TLS handshake.
+/// The limit for DNS, for each address of the peer, and for the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
-/// `client` supplies the allow list and the tenant's authorities.
 pub(crate) async fn connect(
-    client: HttpClient,
+    allowed: &AllowList,
     config: &BridgeConfig,
     identity: Option<CertifiedKey>,
 ) -> Result<(Box<dyn ByteStream>, SocketAddr), String> {
     let url = &config.address;
     let (socket, address) =
-        connect_tcp(&client, url).await.map_err(|cause| format!("cannot connect to {url}: {cause}"))?;
+        connect_tcp(allowed, url).await.map_err(|cause| format!("cannot connect to {url}: {cause}"))?;
     if !url.is_tls {
         return Ok((Box::new(socket), address));
     }
     let roots: Vec<_> = config.roots.iter().map(|root| root.to_vec()).collect();
     let configure =
-        move || if roots.is_empty() { tls::client_config(client.roots) } else { tls::pinned_config(roots) };
+        move || if roots.is_empty() { tls::client_config(roots) } else { tls::pinned_config(roots) };
     let configured = spawn_blocking(configure).await.map_err(|error| error.to_string())?;
     let mut tls = configured.map_err(|error| format!("cannot use the CA certificates: {error}"))?;
     tls.alpn_protocols.clear();
@@ -55,9 +54,11 @@ pub(crate) async fn connect(
     }
 }
 
-async fn connect_tcp(client: &HttpClient, url: &BridgeAddress) -> Result<(TcpStream, SocketAddr), String> {
+async fn connect_tcp(allowed: &AllowList, url: &BridgeAddress) -> Result<(TcpStream, SocketAddr), String> {
     let mut cause = String::new();
-    for mut address in client.resolve(&url.host).await.map_err(|error| error.to_string())? {
+    let resolved =
+        timeout(CONNECT_TIMEOUT, resolve(allowed, &url.host)).await.map_err(|_| "DNS timed out")?;
+    for mut address in resolved.map_err(|error| error.to_string())? {
         address.set_port(url.port);
         let connected = within_timeout(TcpStream::connect(address)).await;
         match connected.and_then(|socket| socket.set_nodelay(true).map(|()| socket)) {

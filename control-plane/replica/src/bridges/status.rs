@@ -47,7 +47,9 @@ impl BridgeStatus {
             _ if !is_confirmed => (BridgeState::Pending, NOT_CONFIRMED.to_owned()),
             (Some(reason), _) => (BridgeState::Paused, reason),
             (_, Some(problem)) => (BridgeState::Failing, problem),
-            _ if !is_connected => (BridgeState::Pending, "the bridge is connecting".to_owned()),
+            _ if !is_connected => {
+                (BridgeState::Pending, "the bridge is connecting, or copying retained messages".to_owned())
+            }
             _ => (BridgeState::Active, String::new()),
         };
         Ok(BridgeStatus { state, reason, subscription, is_confirmed, backlog })
@@ -64,7 +66,7 @@ pub(crate) fn pause_reason(credentials: &dyn Reader, bridge: &Bridge) -> Result<
     let denial = query::bridge_denial(credentials, &bridge.tenant, device, Millis(0))?;
     Ok(denial.map(|cause| {
         format!(
-            "the bridge's device {} is denied ({cause}); reinstate it, or run `revoqctl bridge update {} --device ID`",
+            "the bridge's device {} is denied ({cause}); reactivate it, or run `revoqctl bridge update {} --device ID`",
             device.name, bridge.name
         )
     }))

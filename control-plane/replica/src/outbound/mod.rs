@@ -130,7 +130,7 @@ impl HttpClient {
     async fn client_for(&self, url: &Url) -> Result<Client, HttpError> {
         let host = url.host_str().unwrap_or_default();
         let builder = Client::builder()
-            .resolve_to_addrs(host, &self.resolve(host).await?)
+            .resolve_to_addrs(host, &resolve(&self.allowed, host).await?)
             .http1_only()
             .no_proxy()
             .redirect(redirect::Policy::none())
@@ -150,18 +150,6 @@ impl HttpClient {
         built.await.map_err(|error| HttpError::Transport(error.to_string()))?
     }
 
-    /// Returns the allowed addresses of a host, with port 0, which stands for the port of the URL.
-    pub async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, HttpError> {
-        let mut addresses = Vec::new();
-        // A DNS query is outbound traffic too.
-        if !self.allowed.is_empty() {
-            let resolved = lookup_host(format!("{host}:0")).await;
-            let resolved = resolved.map_err(|error| HttpError::Transport(format!("{host}: {error}")))?;
-            addresses.extend(resolved.filter(|address| self.allowed.allows(address.ip())));
-        }
-        if addresses.is_empty() { Err(HttpError::NotAllowed(host.to_owned())) } else { Ok(addresses) }
-    }
-
     async fn read(&self, mut response: Response) -> Result<Vec<u8>, HttpError> {
         let too_large = || HttpError::TooLarge(self.body_bytes_max);
         let announced = usize::try_from(response.content_length().unwrap_or(0)).ok();
@@ -175,6 +163,18 @@ impl HttpClient {
         }
         Ok(body)
     }
+}
+
+/// Returns the allowed addresses of a host, with port 0, which stands for the port of the URL.
+pub async fn resolve(allowed: &AllowList, host: &str) -> Result<Vec<SocketAddr>, HttpError> {
+    let mut addresses = Vec::new();
+    // A DNS query is outbound traffic too.
+    if !allowed.is_empty() {
+        let resolved = lookup_host(format!("{host}:0")).await;
+        let resolved = resolved.map_err(|error| HttpError::Transport(format!("{host}: {error}")))?;
+        addresses.extend(resolved.filter(|address| allowed.allows(address.ip())));
+    }
+    if addresses.is_empty() { Err(HttpError::NotAllowed(host.to_owned())) } else { Ok(addresses) }
 }
 
 /// Parses a URL that the client supports. The error does not repeat the URL, which may contain a password.

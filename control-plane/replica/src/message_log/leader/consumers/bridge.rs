@@ -22,7 +22,6 @@ use super::{Consumers, LeaderContext};
 use crate::blocking::run_blocking;
 use crate::bridges::{dial, pause_reason, subscription_id};
 use crate::error::Error;
-use crate::webhooks::http_client;
 
 /// The shortest time between two reads of an idle bridge's configuration.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -127,11 +126,8 @@ impl BridgeDriver<'_> {
     async fn open(&self) -> Result<(WebhookSubscription, Sockets), String> {
         let subscription = self.subscription().await.map_err(|error| error.to_string())?;
         let (Bridge { tenant, config, device, .. }, context) = (&self.configured.bridge, self.context);
-        let (state, name) = (Arc::clone(&context.cluster.state), tenant.clone());
-        let client = run_blocking(move || http_client(&state.stale_read()?, &name)).await;
-        let client = client.map_err(|error| error.to_string())?;
         let identity = dial::identity(context.cluster.seal.as_ref(), config)?;
-        let (peer, address) = dial::connect(client, config, identity).await?;
+        let (peer, address) = dial::connect(&self.configured.allowed.parse()?, config, identity).await?;
         let mut tunnel = None;
         if let Some(device) = device {
             let opened = context.tunnels.open(tenant, device, address).await;
@@ -193,9 +189,16 @@ impl BridgeDriver<'_> {
     async fn read(&self, request: PageRequest) -> Result<Page, String> {
         let (group, tenant, queue) =
             (self.context.group.clone(), self.configured.bridge.tenant.clone(), self.queue);
-        let _turn = self.shared.reads.acquire().await;
+        let turn = self.shared.reads.acquire().await;
         let page = run_blocking(move || Ok(request.read(&group.reader()?, (tenant.as_str(), queue))?)).await;
-        page.map_err(|error| format!("cannot read the queue: {error}"))
+        drop(turn);
+        let page = page.map_err(|error| format!("cannot read the queue: {error}"))?;
+        if !page.messages.is_empty() {
+            // Fences do not wait for replicas, so this one may lack a change that preceded the messages.
+            let barrier = self.context.cluster.state.group.read_barrier().await;
+            barrier.map_err(|error| format!("cannot confirm the bridge's configuration: {error}"))?;
+        }
+        Ok(page)
     }
 
     fn is_current(&self) -> bool {
