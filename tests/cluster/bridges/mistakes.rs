@@ -33,8 +33,8 @@ async fn a_mistake_is_named_and_loses_nothing(peer: Peer) -> Result<()> {
     let (port, closed) = (format!(":{}", peer.port), format!(":{}", closed.port()));
     let mistakes = [
         (port.as_str(), closed.as_str(), "refused"),
-        ("localhost", "127.0.0.1", "name"),
-        ("/ca.pem", "/stranger.pem", "--ca"),
+        ("localhost", "127.0.0.1", "not valid for name"),
+        ("/ca.pem", "/stranger.pem", "unknownissuer"),
         ("/bridge.", "/wrong.", if peer.login == Login::Password { "password" } else { "certificate" }),
     ];
     for (n, (right, wrong, cause)) in mistakes.into_iter().enumerate() {

@@ -1,13 +1,15 @@
 //! Bridges after a restore, and after the deletion of their tenant.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use revoq_tests::hosts::proxies::reserve_port;
 use revoq_tests::{ProcessFleet, until};
 
-use super::clients::{Endpoint, Subscriber, numbered};
+use super::clients::{Endpoint, numbered};
 use super::peer::Peer;
 use super::{BOTH_WAYS, TIMEOUT, create, run, start, succeed, wait_for_error, wait_until_drained};
 use crate::backup::NO_UNKNOWN_BROKERS;
 use crate::lifecycle::crls::restore::lose_and_restore;
+use crate::revoqctl::stdout;
 
 const BRIDGE: &str = "plant --tenant acme";
 
@@ -18,7 +20,7 @@ async fn create_tenant(fleet: &ProcessFleet) -> Result<Endpoint> {
 }
 
 with_every_peer!(a_bridge_survives_a_restore_and_ends_with_its_tenant);
-async fn a_bridge_survives_a_restore_and_ends_with_its_tenant(mut peer: Peer) -> Result<()> {
+async fn a_bridge_survives_a_restore_and_ends_with_its_tenant(peer: Peer) -> Result<()> {
     let (fleet, other_tenant) = start(1, 1).await?;
     let local = create_tenant(&fleet).await?;
     let (mut here, mut there) = (local.subscribe("down/#").await?, peer.endpoint.subscribe("up/#").await?);
@@ -40,36 +42,31 @@ async fn a_bridge_survives_a_restore_and_ends_with_its_tenant(mut peer: Peer) ->
     other_tenant.publish(&["down/a own"]).await?;
     outsider.expect(&["down/a own"]).await?;
 
-    let client_id = status["client_id"].as_str().unwrap_or_default();
-    let wait_for_connection = async |is_expected: bool| {
-        let poll = || async { Ok((peer.is_connected(client_id).await? == is_expected).then_some(())) };
-        until(&format!("the bridge is connected: {is_expected}"), TIMEOUT, poll).await
-    };
-    wait_for_connection(true).await?;
-    delete_tenant(&fleet).await?;
-    wait_for_connection(false).await?;
-    a_new_tenant_inherits_no_backlog(&fleet, &mut peer, &mut there).await
+    delete_tenant(&fleet, &local, &peer, status["client_id"].as_str().context("a client ID")?).await
 }
 
-async fn delete_tenant(fleet: &ProcessFleet) -> Result<()> {
-    succeed(fleet, "tenant delete acme --yes --wait").await.map(drop)
-}
-
-async fn a_new_tenant_inherits_no_backlog(
-    fleet: &ProcessFleet,
-    peer: &mut Peer,
-    there: &mut Subscriber,
-) -> Result<()> {
-    peer.stop().await?;
-    let queue = async |message: &str| {
-        let local = create_tenant(fleet).await?;
-        ensure!(run(fleet, &format!("bridge show {BRIDGE}")).await?.code == 3, "the bridge still exists");
-        succeed(fleet, &format!("bridge create {BRIDGE} {} {BOTH_WAYS}", peer.options())).await?;
-        local.publish(&[message]).await
+/// Deletes the tenant while one of its bridges is connected, and another has a backlog.
+async fn delete_tenant(fleet: &ProcessFleet, local: &Endpoint, peer: &Peer, client_id: &str) -> Result<()> {
+    let (closed, _reservation) = reserve_port().await?;
+    succeed(fleet, &format!("bridge create offline --tenant acme --url mqtt://{closed} --out #")).await?;
+    local.publish(&["up/a backlog"]).await?;
+    // Without inbound rules, the bridge outlives the tenant's devices.
+    succeed(fleet, &format!("bridge update {BRIDGE} --out up/#")).await?;
+    for line in ["device delete tester", "device delete bridge-plant", "authority delete factory"] {
+        succeed(fleet, &format!("{line} --tenant acme --yes")).await?;
+    }
+    wait_until_drained(fleet, BRIDGE).await?;
+    let wait_for_bridges = async |exist: bool| {
+        until(&format!("a connection and a backlog exist: {exist}"), TIMEOUT, || async {
+            let has_backlog = stdout(fleet, "session queues").await?.contains("acme");
+            Ok(([peer.is_connected(client_id).await?, has_backlog] == [exist; 2]).then_some(()))
+        })
+        .await
     };
-    queue("up/a deleted").await?;
-    delete_tenant(fleet).await?;
-    queue("up/a new").await?;
-    peer.restart().await?;
-    there.expect(&["up/a new"]).await
+    wait_for_bridges(true).await?;
+    succeed(fleet, "tenant delete acme --yes").await?;
+    wait_for_bridges(false).await?;
+    let shown = run(fleet, &format!("bridge show {BRIDGE}")).await?;
+    ensure!(shown.code == 3, "{shown:?}");
+    Ok(())
 }
