@@ -135,7 +135,7 @@ struct BridgeArgs {
     /// The unencrypted private key of the client certificate, in PEM
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Trust only these CA certificates [default: those of the system, and the tenant's external authorities]
+    /// Trust only these CA certificates [default: those of the system]
     #[arg(long, alias = "cafile", value_name = "FILE")]
     ca: Option<PathBuf>,
 }

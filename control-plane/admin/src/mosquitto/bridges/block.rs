@@ -159,7 +159,7 @@ impl BlockReader<'_> {
             lines.partition(|it| is_among(it.value.trim_end_matches('/'), SYSTEM_CAS));
         system.extend(self.take("bridge_tls_use_os_certs").filter(|it| it.flag() != Some(false)));
         let reason = if own.is_empty() {
-            "the bridge trusts the system CAs of the replicas, and the tenant's external CAs"
+            "the bridge trusts the system CAs of the replicas"
         } else {
             "the bridge trusts only the other CAs of this block"
         };
