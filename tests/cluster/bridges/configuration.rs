@@ -105,6 +105,8 @@ async fn a_bridge_and_its_backlog_are_managed_over_rest() -> Result<()> {
         shown["username"].is_null() && shown["rules"][0]["qos"] == 1 && shown["device"] == "bridge-plant"
     );
     ensure!(call(&admin, "GET", "", &none).await?["items"][0]["username"] == "u");
+    let padded = call(&admin, "POST", "/plant", &json!({"password": "padded "})).await?;
+    ensure!(padded["warnings"].to_string().contains("white space"), "{padded}");
     for invalid in
         [json!({"name": "other"}), json!({"rules": []}), json!({"ca": "a"}), json!({"key": PASSWORD})]
     {

@@ -193,6 +193,9 @@ impl AdminOperations {
             config.client_id = format!("revoq-{}-{}", target.name, hex(&hash[..4]));
         }
         let mut warnings = credential_warnings(&config, self.now());
+        if request.password() != request.password().trim() {
+            warnings.push("the password begins or ends with white space, which is sent too".to_owned());
+        }
         for lost in before.iter().filter(|direction| !directions(&config).contains(direction)) {
             warnings.push(format!(
                 "the bridge no longer has an {lost} rule, because an update replaces all rules"

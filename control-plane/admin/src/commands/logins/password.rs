@@ -151,12 +151,12 @@ pub(crate) fn read(file: Option<&Path>) -> Result<String, Error> {
     if file.is_none() && std::io::stdin().is_terminal() {
         return prompt_password();
     }
-    let mut text = files::read_text(file.unwrap_or(stdin))?;
-    text.truncate(text.trim_end_matches('\n').len());
-    if text.contains('\n') {
+    let text = files::read_text(file.unwrap_or(stdin))?;
+    let (password, rest) = text.split_once('\n').unwrap_or((text.as_str(), ""));
+    if !rest.trim().is_empty() {
         return Err(Error::value("password", "…", "the file has several lines; give only the password"));
     }
-    Ok(text)
+    Ok(password.to_owned())
 }
 
 /// Prompts for the password twice, because the input is not echoed.
@@ -225,7 +225,7 @@ mod tests {
             " Schl\u{fc}ssel \n".as_bytes().to_vec(),
             " Schl\u{fc}ssel \r\n".as_bytes().to_vec(),
             " Schl\u{fc}ssel \r".as_bytes().to_vec(),
-            " Schl\u{fc}ssel \n\n".as_bytes().to_vec(),
+            " Schl\u{fc}ssel \n\n  \n".as_bytes().to_vec(),
             "\u{feff} Schl\u{fc}ssel \r\n".as_bytes().to_vec(),
             utf16("\u{feff} Schl\u{fc}ssel \r\n"),
         ] {
