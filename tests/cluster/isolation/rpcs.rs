@@ -638,6 +638,8 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
     let table = dry_runs(&RequestTarget { tenant: ACME, ..fixture.acme_target() });
     let mut dry = served(Some("dry_run"))?;
     dry.insert("Settings.Rehearse".to_owned());
+    // Its flag is in a nested message.
+    dry.insert("JwtIssuers.Set".to_owned());
     // A healthy cluster rejects these calls. `chaos::replacement` and `chaos::dead_nodes` cover their dry runs.
     dry.remove("Cluster.RecoverMessages");
     // This one needs a restored cluster. `archive::restore` checks that its dry run opens nothing.
