@@ -9,15 +9,14 @@
 
 mod delivery;
 mod message;
-mod publisher;
 mod snapshot;
 mod stream;
 mod tick;
 mod wire;
 
 pub use delivery::{Delivery, DeliveryGuard, SubscriptionParameters};
+pub use message::publisher::{Publisher, PublisherStamp};
 pub use message::{ExpiryState, Message};
-pub use publisher::{Publisher, PublisherStamp};
 pub use snapshot::{InFlightExchange, InFlightStage, SessionSnapshot};
 pub use stream::StreamId;
 pub use tick::{ClockEpoch, MonotonicMillis};

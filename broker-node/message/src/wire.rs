@@ -31,7 +31,7 @@ use revoq_mqtt::{
 };
 
 use crate::delivery::DeliveryExtras;
-use crate::publisher::remove_reserved;
+use crate::message::publisher::remove_reserved;
 use crate::{
     ClockEpoch, Delivery, InFlightExchange, InFlightStage, Message, MonotonicMillis, SessionSnapshot,
     StreamId, SubscriptionParameters,

@@ -39,6 +39,7 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
         cluster_authority(SealingKeyId(800)),
         single_sign_on(SealingKeyId(800)),
         bridge_steps(),
+        vec![Operation::set_setting("publisher_identity".into(), Some("on".into()), None)],
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
 }
@@ -127,7 +128,6 @@ fn configuration() -> Vec<Operation> {
     vec![
         set("message_access", "withhold"),
         set("events", "on"),
-        set("publisher_identity", "on"),
         set("revocation_url", "http://pki.example"),
         set("quota_sessions", "7"),
         Operation::set_setting("client_certificate".into(), None, Some("optional".into())),

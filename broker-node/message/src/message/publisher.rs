@@ -7,7 +7,7 @@
 use bytes::BufMut as _;
 use revoq_mqtt::{Forwarded, ForwardedProperty};
 
-use crate::Message;
+use super::Message;
 
 const DEVICE: &str = "revoq-device";
 const CLIENT_ID: &str = "revoq-client-id";

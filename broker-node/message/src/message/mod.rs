@@ -1,5 +1,7 @@
 //! Published messages.
 
+pub(crate) mod publisher;
+
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -8,7 +10,7 @@ use bytes::Bytes;
 use revoq_mqtt::{EncodedPublish, Forwarded, Publish, PublishProperties, QoS, Topic, Version};
 
 use crate::MonotonicMillis;
-use crate::publisher::remove_reserved;
+use publisher::remove_reserved;
 
 /// A message smaller than this many bytes is copied before it is queued. As a slice, it would keep its whole
 /// read buffer alive.
