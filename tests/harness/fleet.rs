@@ -63,6 +63,8 @@ pub struct FleetConfig {
     pub small_disk: Option<usize>,
     /// Whether all connections, including mesh links, pass through relays. [`TestHosts::set_speed`] requires it.
     pub has_relays: bool,
+    /// Whether the hosts share the loopback interface even without relays. Network faults are then unavailable.
+    pub is_on_loopback: bool,
 }
 
 impl Default for FleetConfig {
@@ -81,6 +83,7 @@ impl Default for FleetConfig {
             binaries: Vec::new(),
             small_disk: None,
             has_relays: false,
+            is_on_loopback: false,
         }
     }
 }
@@ -155,6 +158,8 @@ impl ProcessFleet {
             .collect();
         let hosts = if config.has_relays {
             TestHosts::with_relays(&members)
+        } else if config.is_on_loopback {
+            TestHosts::on_loopback(&members)
         } else {
             TestHosts::start(&members).await?
         };
@@ -510,7 +515,7 @@ impl BrokerProcess {
         daemon.add_flag("--tls-listen", tls.listen.to_string());
         daemon.add_flag("--http-listen", http.listen.to_string());
         daemon.add_flag("--tls-names", "localhost");
-        if config.has_relays {
+        if config.has_relays || config.is_on_loopback {
             let mesh = hosts.listener(host, MESH_PORT).await?;
             daemon.add_flag("--mesh-listen", mesh.listen.to_string());
             daemon.add_flag("--advertise", mesh.reached.to_string());

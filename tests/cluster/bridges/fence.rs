@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::clients::{Endpoint, Subscriber, numbered, text};
 use super::peer::{Login, Peer, PeerKind};
-use super::{TIMEOUT, create, start, succeed, wait_for_status, wait_until_drained};
+use super::{TIMEOUT, create, fleet_config, start_with, succeed, wait_for_status, wait_until_drained};
 use crate::backup::NO_UNKNOWN_BROKERS;
 use crate::lifecycle::crls::restore::lose_and_restore;
 
@@ -29,7 +29,10 @@ struct BridgedCluster {
 impl BridgedCluster {
     async fn start(replicas: usize, brokers: usize) -> Result<BridgedCluster> {
         let peer = Peer::start(PeerKind::Mosquitto, Version::V5, Login::Password).await?;
-        let (fleet, local) = start(replicas, brokers).await?;
+        let mut config = fleet_config(replicas, brokers);
+        // Only a cluster with several replicas is partitioned.
+        config.has_relays = replicas > 1;
+        let (fleet, local) = start_with(config).await?;
         succeed(&fleet, "setting set stale_grace 2s --wait").await?;
         succeed(&fleet, "device create gateway --label site=north").await?;
         let mut backend = local.subscribe("down/#").await?;

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::clients::{Endpoint, Subscriber};
 use super::mosquitto::{Mosquitto, PASSWORD};
 use super::peer::{Login, Peer, PeerKind};
-use super::{start_fleet, succeed, wait_for_status, wait_until_drained};
+use super::{fleet_config, succeed, wait_for_status, wait_until_drained};
 
 const BRIDGE: &str = "mosquitto-head_office";
 /// It gives the bridge no rights.
@@ -63,7 +63,7 @@ async fn a_block_with_a_certificate_is_carried_over() -> Result<()> {
 }
 
 async fn carry_over(peer: &Peer) -> Result<()> {
-    let (fleet, remote) = (start_fleet(1, 1).await?, &peer.endpoint);
+    let (fleet, remote) = (Box::pin(ProcessFleet::start(fleet_config(1, 1))).await?, &peer.endpoint);
     let directory = fleet.directory().join("site");
     std::fs::create_dir(&directory)?;
     let mut site = Mosquitto::install(&directory, &["tester"], ACL).await?;

@@ -46,16 +46,19 @@ use peer::Peer;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const BOTH_WAYS: &str = "--out up/# --in down/#";
 
-/// Starts a cluster with default settings. Relays keep it on loopback, where it can reach its peer.
-async fn start_fleet(replicas: usize, brokers: usize) -> Result<ProcessFleet> {
+/// A cluster with default settings, on loopback, where it can reach its peer.
+fn fleet_config(replicas: usize, brokers: usize) -> FleetConfig {
     let (settings, sized) = (vec![("sessions", "replicated")], FleetConfig::sized(replicas, brokers));
-    let config = FleetConfig { settings, has_relays: true, has_static_peers: true, ..sized };
-    Box::pin(ProcessFleet::start(config)).await
+    FleetConfig { settings, is_on_loopback: true, has_static_peers: true, ..sized }
 }
 
 /// Starts a cluster that permits bridges. The endpoint is that of its first broker node.
 async fn start(replicas: usize, brokers: usize) -> Result<(ProcessFleet, Endpoint)> {
-    let fleet = start_fleet(replicas, brokers).await?;
+    start_with(fleet_config(replicas, brokers)).await
+}
+
+async fn start_with(config: FleetConfig) -> Result<(ProcessFleet, Endpoint)> {
+    let fleet = Box::pin(ProcessFleet::start(config)).await?;
     succeed(&fleet, "setting set message_access allow").await?;
     succeed(&fleet, "setting set outbound_allow 127.0.0.1").await?;
     let endpoint = Endpoint::new(&fleet, 0, &fleet.issue("tester").await?)?;

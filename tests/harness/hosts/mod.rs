@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fmt;
 use std::net::SocketAddr;
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -71,6 +72,8 @@ pub struct ListenerAddresses {
 enum NetworkBackend {
     Namespaces(NetworkNamespaces),
     Proxies(LoopbackProxies),
+    /// Direct connections, and the reservations of their ports.
+    Loopback(Mutex<Vec<UnixDatagram>>),
 }
 
 /// The hosts of one test cluster, removed on drop.
@@ -107,6 +110,12 @@ impl TestHosts {
         TestHosts { members: members.to_owned(), network, faults: Mutex::default() }
     }
 
+    /// Creates hosts that connect directly over the loopback interface, and cannot have network faults.
+    pub fn on_loopback(members: &[TestClusterHost]) -> TestHosts {
+        let network = NetworkBackend::Loopback(Mutex::default());
+        TestHosts { members: members.to_owned(), network, faults: Mutex::default() }
+    }
+
     /// Sets the speed between the hosts in `one` and those in `other`, in both directions. Requires relays.
     pub fn set_speed(
         &self,
@@ -124,11 +133,12 @@ impl TestHosts {
         Ok(())
     }
 
-    /// Returns the network mode: `network namespaces` or `proxies`.
+    /// Returns the network mode: `network namespaces`, `proxies` or `loopback`.
     pub fn kind(&self) -> &'static str {
         match &self.network {
             NetworkBackend::Namespaces(_) => "network namespaces",
             NetworkBackend::Proxies(_) => "proxies",
+            NetworkBackend::Loopback(_) => "loopback",
         }
     }
 
@@ -137,7 +147,7 @@ impl TestHosts {
     pub fn require_namespaces(&self) -> Result<()> {
         match &self.network {
             NetworkBackend::Namespaces(_) => Ok(()),
-            NetworkBackend::Proxies(_) => {
+            NetworkBackend::Proxies(_) | NetworkBackend::Loopback(_) => {
                 bail!("this test needs network namespaces: run it as root, with ip and nft")
             }
         }
@@ -147,7 +157,7 @@ impl TestHosts {
     pub fn command(&self, host: TestClusterHost, program: impl AsRef<OsStr>) -> Command {
         match &self.network {
             NetworkBackend::Namespaces(namespaces) => namespaces.command(host, program.as_ref()),
-            NetworkBackend::Proxies(_) => Command::new(program),
+            NetworkBackend::Proxies(_) | NetworkBackend::Loopback(_) => Command::new(program),
         }
     }
 
@@ -159,6 +169,11 @@ impl TestHosts {
                 Ok(ListenerAddresses { listen: address, reached: address })
             }
             NetworkBackend::Proxies(proxies) => proxies.listener(host).await,
+            NetworkBackend::Loopback(reservations) => {
+                let (address, reservation) = proxies::reserve_port().await?;
+                reservations.lock().await.push(reservation);
+                Ok(ListenerAddresses { listen: address, reached: address })
+            }
         }
     }
 
@@ -235,6 +250,7 @@ impl TestHosts {
                 proxies.apply(&faults);
                 Ok(())
             }
+            NetworkBackend::Loopback(_) => bail!("network faults need namespaces or relays"),
         }
     }
 }

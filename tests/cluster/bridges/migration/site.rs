@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 
 use crate::bridges::clients::Endpoint;
 use crate::bridges::mosquitto::{Mosquitto, PASSWORD};
-use crate::bridges::{TIMEOUT, start_fleet};
+use crate::bridges::{TIMEOUT, fleet_config};
 
 const GUIDE: &str = include_str!("../../../../docs/guides/migration.md");
 const ACL: &str = "pattern write telemetry/%u\npattern read commands/%u\n\
@@ -36,7 +36,7 @@ pub(super) struct Site {
 impl Site {
     /// Starts mosquitto, and three replicas without broker nodes.
     pub(super) async fn start(users: &[&str]) -> Result<Site> {
-        let fleet = start_fleet(3, 0).await?;
+        let fleet = Box::pin(ProcessFleet::start(fleet_config(3, 0))).await?;
         let mut mosquitto = Mosquitto::install(fleet.directory(), users, ACL).await?;
         let old = mosquitto.add_tls_listener("").await?;
         mosquitto.configure("")?;
