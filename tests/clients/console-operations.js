@@ -206,8 +206,11 @@ const scenarios = {
       if ((await text()).includes("nodes did not respond")) errors.push(`${name} is incomplete`);
       await inspect(name).catch((error) => errors.push(error));
     });
+    await open("/devices/default/meter-000000");
+    assert.match(await text(), /last authenticated with a JWT/);
     await open("/");
     await until(async () => connected.test(await text()));
+    assert.doesNotMatch(await text(), /jwt\.first-use/);
   },
 
   async clients() {

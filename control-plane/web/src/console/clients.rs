@@ -46,7 +46,7 @@ pub(super) async fn page(
         (client::gaps(&found))
         @if found.total == 0 { (parts::empty("No clients are connected.", "")) } @else { (connected(&browser, &found)) }
         section #queues {
-            h2 { "Largest queues of persistent sessions" }
+            h2 { "Largest queues of persistent sessions, webhooks and bridges" }
             (queues.unwrap_or_else(|problem| problem.render_fragment()))
         }
     };
@@ -77,6 +77,7 @@ fn connected(browser: &ConsoleSession, found: &InspectedClients) -> Markup {
             (parts::counted(found.total, "client")) " connected."
             @if found.total > found.clients.len() as u64 { " Showing " (found.clients.len()) ", slowest first." }
         }
+        @if found.total > found.clients.len() as u64 { p { a href="#queues" { "Skip to the largest queues" } } }
         (parts::table("Connected clients", heads, rows))
     }
 }
@@ -103,7 +104,7 @@ async fn queues(browser: &ConsoleSession, tenant: &str) -> Result<Markup, Proble
     let rows = queues.iter().map(|queue| {
         let readers = match &queue.client_id {
             Some(id) => html! { a href=(link::client(tenant, id)) { (id) } },
-            None => parts::cell(parts::counted(queue.subscribers, "client")),
+            None => parts::number(queue.subscribers),
         };
         let [messages, bytes, evicted, rejected] =
             [queue.messages, queue.bytes, queue.evicted, queue.rejected]

@@ -8,7 +8,7 @@ use revoq_api::view::{
     CredentialExplanation, Device, DeviceDetails, Refusal, Reported, SessionList, Timestamp,
 };
 use revoq_api::{AdminAction, ApiError};
-use revoq_credentials::State;
+use revoq_credentials::{AdmissionVerdict, DeviceCredential, State};
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
 
@@ -79,7 +79,7 @@ async fn device(
         p .why .on[is_connected] role="status" { (sentence) }
         (actions(browser, &device.device))
         (about(&device.device))
-        (credentials(browser, &device))
+        (credentials(browser, &device, &verdicts))
         (checks(browser, &device).await?)
         @if let Some(sessions) = &sessions { (connected(sessions)) }
         @if !refused.is_empty() { (refusals(&refused)) }
@@ -132,7 +132,11 @@ fn about(device: &Device) -> Markup {
 }
 
 /// Renders certificates, passwords and tokens in one table.
-fn credentials(browser: &ConsoleSession, device: &DeviceDetails) -> Markup {
+fn credentials(
+    browser: &ConsoleSession,
+    device: &DeviceDetails,
+    verdicts: &[(DeviceCredential, AdmissionVerdict)],
+) -> Markup {
     let tenant = &device.device.tenant;
     let row = |kind: TransitionTargetKind,
                name: &str,
@@ -169,9 +173,18 @@ fn credentials(browser: &ConsoleSession, device: &DeviceDetails) -> Markup {
             h2 { "Credentials" }
             @if is_empty { (parts::empty("This device has no certificate, password or token.", "")) }
             @else { (parts::table("Credentials", heads, rows)) }
+            @for (credential, _) in verdicts { (jwt_use(credential)) }
             @if device.device.state == State::Active { (credential_actions(browser, &device.device)) }
         }
     }
+}
+
+/// JWTs are not stored, so they have no row in the table.
+fn jwt_use(credential: &DeviceCredential) -> Markup {
+    let DeviceCredential::Jwt(identity) = credential else { return html! {} };
+    let used = Timestamp(identity.last_used.or(identity.first_used));
+    let issuers = link::with("/jwt-issuers", &[("tenant", identity.tenant.as_str())]);
+    html! { @if used.0.is_some() { p { "It last authenticated with a " a href=(issuers) { "JWT" } " at " (parts::time(used)) "." } } }
 }
 
 /// Renders a broker node's checks for the most recently used certificate.

@@ -13,7 +13,8 @@ use super::signed_in::ConsoleSession;
 use super::{Problem, badge, parts};
 
 pub(super) async fn page(browser: ConsoleSession) -> HtmlResult {
-    let (status, shedding) = status(&browser).await?;
+    let (mut status, shedding) = status(&browser).await?;
+    status.nodes.sort_by(|a, b| a.name.cmp(&b.name));
     let of_kind = |kind: NodeKind| status.nodes.iter().filter(|node| node.kind == kind).collect::<Vec<_>>();
     let (brokers, replicas) = (of_kind(NodeKind::Broker), of_kind(NodeKind::Replica));
     let state = |node: &ClusterNodeView| {

@@ -64,7 +64,6 @@ pub(super) async fn preview(
         }
         @if let Some(warning) = &warning { p #anonymous .problem role="alert" { (warning) } }
         p #effect .lead { @if total == 0 { "No sessions" } @else { (parts::counted(total, "session")) } " will be cut." }
-        @if total > 0 { (render_sessions(&sessions, total)) }
         (parts::missing_nodes(&missing))
         @if browser.may_set(&key) {
             form .decide method="post" action="/settings" {
@@ -77,6 +76,7 @@ pub(super) async fn preview(
                 }
             }
         }
+        @if total > 0 { (render_sessions(&sessions, total)) }
     };
     let title = format!("Set {key} to {}?", if value.is_empty() { "its default" } else { &value });
     browser.page(MenuItem::Settings, &title, content)

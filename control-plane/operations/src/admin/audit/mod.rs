@@ -39,6 +39,7 @@ const ROUTINE_ACTIONS: &[&str] = &[
     "crl.sweep",
     "feature.use",
     "initialize",
+    "jwt.first-use",
     "messages.found",
     "node.address",
     "node.join",
