@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::fmt::Display;
 
-use revoq_mqtt::{Ack, PacketId, Publish, QoS, ReasonCode};
+use revoq_message::Publisher;
+use revoq_mqtt::{Ack, Forwarded, ForwardedProperty, PacketId, Publish, QoS, ReasonCode};
 
 use crate::connection::{Connection, Side, describe_reason};
 use crate::progress::describe_topic;
@@ -84,7 +85,8 @@ impl<T: Display> Entry<T> {
         let retain = publish.retain && limits.retain_available;
         let outcome = if retain == publish.retain { Outcome::Delivered } else { Outcome::Unretained };
         let packet_id = (publish.qos > QoS::AtMostOnce).then(|| to.next_id());
-        if !to.publish(Publish { retain, packet_id, ..publish.clone() }) {
+        let packet = || Publish { retain, packet_id, ..publish.clone() };
+        if !to.publish(packet()) && !to.publish(without_publisher(packet())) {
             self.skip(&format!(
                 "too large for {}, whose Maximum Packet Size is {}",
                 to.side,
@@ -304,6 +306,14 @@ impl<T: Display> Window<T> {
         }
         Ok(())
     }
+}
+
+fn without_publisher(mut publish: Publish) -> Publish {
+    let others = publish.properties.forwarded.iter().filter(|property| {
+        !matches!(property, ForwardedProperty::User(name, _) if Publisher::is_reserved(name.as_bytes()))
+    });
+    publish.properties.forwarded = Forwarded::new(others).expect("a subset of valid properties");
+    publish
 }
 
 pub(crate) fn describe(publish: &Publish) -> String {
