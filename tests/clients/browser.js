@@ -4,16 +4,13 @@
 
 'use strict';
 
-const { chromium } = require('playwright-core');
-const { existsSync } = require('node:fs');
-const { delimiter, join } = require('node:path');
+const { join } = require('node:path');
+const { launch } = require('./chromium.js');
 
 const [url, username, password] = process.argv.slice(2);
-const ARGUMENTS = ['--ignore-certificate-errors', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update'];
 
 async function main() {
-  const executablePath = process.env.PATH.split(delimiter).map((directory) => join(directory, 'chromium')).find(existsSync);
-  const browser = await chromium.launch({ executablePath, args: ARGUMENTS });
+  const browser = await launch('--ignore-certificate-errors');
   try {
     const page = await browser.newPage();
     page.on('console', (message) => console.error(message.text()));

@@ -1,7 +1,9 @@
 "use strict";
 // Starts Chromium and checks pages, for the tests of the console.
 
-const { existsSync, readFileSync } = require("node:fs");
+const { execFileSync } = require("node:child_process");
+const { existsSync, mkdtempSync, readFileSync, rmSync } = require("node:fs");
+const { tmpdir } = require("node:os");
 const { delimiter, join } = require("node:path");
 const { chromium } = require("playwright-core");
 
@@ -9,9 +11,13 @@ const { chromium } = require("playwright-core");
 const QUIET = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
 const AXE = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
 
-function launch() {
+function launch(...flags) {
+  const scratch = mkdtempSync(join(tmpdir(), "revoq-chromium-"));
+  process.on("exit", () => rmSync(scratch, { recursive: true }));
+  const env = { ...process.env, LD_PRELOAD: join(scratch, "no-netlink.so") };
+  execFileSync("cc", ["-shared", "-fPIC", "-o", env.LD_PRELOAD, join(__dirname, "no-netlink.c")]);
   const candidates = process.env.PATH.split(delimiter).map((directory) => join(directory, "chromium"));
-  return chromium.launch({ executablePath: candidates.find((path) => existsSync(path)), args: QUIET });
+  return chromium.launch({ executablePath: candidates.find((path) => existsSync(path)), args: [...QUIET, ...flags], env });
 }
 
 // Returns the accessibility and layout faults of the current page.

@@ -22,7 +22,7 @@ const PROVIDER_OPTIONS = {
 };
 
 const [scenario, revoqctlPath, secret] = process.argv.slice(2);
-let browser, provider, origin, replicas, holdsCallbacks, hasNetworkChanged;
+let browser, provider, origin, replicas, holdsCallbacks;
 let turn = 0;
 
 const ctl = (line, ...words) => promisify(execFile)(revoqctlPath, [...line.split(" "), ...words, "--timeout=60s"]);
@@ -38,7 +38,7 @@ async function eventually(action) {
     try {
       return await action();
     } catch (error) {
-      if (Date.now() > end || hasNetworkChanged) throw error;
+      if (Date.now() > end) throw error;
     }
   }
 }
@@ -81,12 +81,6 @@ async function followGuide() {
 async function newPage() {
   const page = await browser.newPage({ ignoreHTTPSErrors: true, viewport: { width: 390, height: 844 } });
   page.setDefaultTimeout(TIMEOUT);
-  // Chromium aborts the connections that it is opening whenever another test adds or removes a network interface.
-  page.on("requestfailed", (request) => {
-    if (request.failure().errorText !== "net::ERR_NETWORK_CHANGED") return;
-    hasNetworkChanged = true;
-    browser.close();
-  });
   return page;
 }
 
@@ -288,5 +282,5 @@ async function main() {
 }
 
 main()
-  .catch((error) => (hasNetworkChanged ? console.log("step repeat") : console.error(error)))
+  .catch(console.error)
   .then(() => process.exit());

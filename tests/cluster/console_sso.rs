@@ -15,16 +15,10 @@ const SECRET: &str = "a client secret: 100% + more";
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 async fn run(scenario: &str, replicas: usize, brokers: usize) -> Result<()> {
-    while !Box::pin(attempt(scenario, replicas, brokers)).await? {}
-    Ok(())
-}
-
-/// Returns `false` if Chromium aborted a request because another test changed the network interfaces.
-async fn attempt(scenario: &str, replicas: usize, brokers: usize) -> Result<bool> {
     let config = FleetConfig {
         has_static_peers: true,
         // Without network namespaces, the replicas share the provider's loopback interface.
-        has_relays: true,
+        is_on_loopback: true,
         replica_environment: vec![("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0")],
         ..FleetConfig::sized(replicas, brokers)
     };
@@ -38,7 +32,6 @@ async fn attempt(scenario: &str, replicas: usize, brokers: usize) -> Result<bool
         match step.as_str() {
             "kill-leader" => fleet.replica_process(fleet.leader().await?).kill().await?,
             "restore" => lose_and_restore(&fleet).await?,
-            "repeat" => return Ok(false),
             "end" => break,
             _ => {}
         }
@@ -49,7 +42,7 @@ async fn attempt(scenario: &str, replicas: usize, brokers: usize) -> Result<bool
     let mut logs = stdout(&fleet, "audit list --all --output json --timeout 60s").await?;
     logs.extend((0..replicas).map(|n| fleet.replica_process(n).log()));
     ensure!(!logs.contains(SECRET), "a log contains the client secret");
-    Ok(true)
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
