@@ -1,7 +1,7 @@
 //! Creating, updating and deleting bridges.
 
 use revoq_credentials::bridge::BridgeRule;
-use revoq_credentials::{DeviceName, Refusal, TenantName};
+use revoq_credentials::{DeviceName, Refusal, State, TenantName};
 use revoq_rows::{ReadError, Reader as _};
 
 use super::command::{BridgeOperation, BridgeStep};
@@ -82,14 +82,28 @@ fn store(
             && other.config.address == config.address
             && other.config.client_id == config.client_id
     };
-    if let Some(rival) = query::bridges(transaction, Some(&old.tenant))?.into_iter().find(is_rival) {
-        let remedy = format!("bridge {} uses it at the same peer; give another one", rival.name);
+    if let Some(rival) = query::bridges(transaction, None)?.into_iter().find(is_rival) {
+        // The caller may not have access to other tenants.
+        let remedy = if rival.tenant == old.tenant {
+            format!("bridge {} uses it at the same peer; give another one", rival.name)
+        } else {
+            "it is not available at this peer; give another one, or use the default".to_owned()
+        };
         return Err(Refusal::invalid("client_id", &config.client_id, remedy).into());
     }
+    let old_token = old.device.as_ref().map(|device| query::token(transaction, &device.token)).transpose()?;
     let device = assign_device(transaction, old, config, device)?;
     let bridge = Bridge { revision: transaction.revision, config: config.clone(), device, ..old.clone() };
     for detail in describe(&old.config, &bridge) {
         transaction.audit(operation.subject()).detail(detail);
+    }
+    if let Some(token) = old_token.flatten().filter(|_| bridge.device != old.device) {
+        // A replay cannot repeat the update, but deletes the token that this entry names.
+        transaction
+            .audit(format!("token {} of device {}/{}", token.id(), token.tenant, token.device))
+            .before(token.status.state.to_string())
+            .after(State::Deleted.to_string())
+            .detail(format!("no longer used by {}", operation.subject()));
     }
     transaction.put(keys::bridge(&bridge.tenant, bridge.name.as_str()), &bridge);
     Ok(())

@@ -5,6 +5,7 @@ use revoq_credentials::limits::*;
 use revoq_credentials::*;
 use revoq_state::bridges::*;
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
+use revoq_state::compat::replay::{action_for, only_denial};
 use revoq_state::*;
 
 use crate::replay::{copy, replay, restore};
@@ -42,7 +43,8 @@ fn bridges_are_limited_and_end_with_their_tenant() {
     for tenant in (0..BRIDGES_MAX / BRIDGES_PER_TENANT_MAX).map(|n| format!("t{n}")) {
         plane.run(Operation::CreateTenant { name: name(&tenant) }).expect("creates");
         for n in 0..=BRIDGES_PER_TENANT_MAX {
-            let result = plane.run_unchecked(create(&tenant, &n.to_string(), config(&n.to_string(), "#")));
+            let result =
+                plane.run_unchecked(create(&tenant, &n.to_string(), config(&format!("{tenant}-{n}"), "#")));
             assert_eq!(result.is_ok(), n < BRIDGES_PER_TENANT_MAX);
         }
     }
@@ -88,6 +90,12 @@ fn a_shared_client_id_and_a_concurrent_update_are_refused() {
     let created = plane.run(create("default", "a", config("c", "#"))).expect("creates").revision;
     let refusal = plane.run(create("default", "b", config("c", "#"))).expect_err("the client ID is taken");
     assert!(refusal.to_string().contains("bridge a uses it"), "{refusal}");
+    plane.run(Operation::CreateTenant { name: name("other") }).expect("creates");
+    let refusal = plane.run(create("other", "b", config("c", "#"))).expect_err("in any tenant").to_string();
+    assert!(refusal.contains("not available") && !refusal.contains("bridge a"), "{refusal}");
+    let mut elsewhere = config("c", "#");
+    elsewhere.address.port = 1;
+    plane.run(create("other", "b", elsewhere)).expect("another peer");
     let update = operation("default", "a", BridgeStep::Update(config("c", "a/#").into(), None, created));
     plane.run(update.clone()).expect("the first update");
     assert!(plane.run(update).expect_err("the second update").to_string().contains("another request"));
@@ -144,4 +152,33 @@ fn a_restore_repeats_the_deletion_of_a_bridge_and_reports_a_new_one() {
     lost.run(create("default", "new", config("c", "#"))).expect("creates");
     assert_eq!(replay(&mut restored, &lost), ["bridge default/new"]);
     assert_eq!(query::bridges(&restored.store, None), Ok(Vec::new()));
+}
+
+#[test]
+fn a_replay_deletes_the_previous_token_of_a_bridge() {
+    let change = |rule, device: Option<&str>| {
+        BridgeStep::Update(config("c", rule).into(), device.map(name), Revision(u64::MAX))
+    };
+    for step in [change("# in", Some("gateway")), change("# out", None), BridgeStep::Delete] {
+        let mut lost = TestControlPlane::new();
+        lost.run_unchecked(Operation::Repair {}).expect("enables audit records");
+        lost.run(create("default", "a", config("c", "# in"))).expect("creates");
+        let token = stored(&lost).device.expect("has a device").token;
+        let (mut restored, mut survivor) = (restore(&lost), copy(&lost));
+        let kept = query::audit_head(&lost.store).expect("reads").expect("exists").number;
+        let manual_steps = usize::from(step != BridgeStep::Delete);
+        lost.run(operation("default", "a", step)).expect("applies");
+
+        assert_eq!(replay(&mut restored, &lost).len(), manual_steps);
+        // After a forced recovery, only denials are replayed.
+        for entry in query::audit(&lost.store, kept, 1_000).expect("reads") {
+            let action = only_denial(&survivor.store, &entry, action_for(&entry).expect("is intact"));
+            if let Some(denial) = action.expect("reads").operation {
+                survivor.run(denial).expect("applies");
+            }
+        }
+        for plane in [restored, survivor] {
+            assert!(query::token(&plane.store, &token).expect("reads").is_none());
+        }
+    }
 }

@@ -34,8 +34,8 @@ pub(crate) fn operation(entry: &AuditEntry) -> Option<Operation> {
         "reactivate" => transition(subject, Transition::Reactivate)?,
         "delete" => transition(subject, Transition::Delete)?,
         "revoke" => transition(subject, Transition::Revoke(reason(detail)?))?,
-        // The previous password must stay invalid, and the new one is unknown.
-        "password.set" if !before.is_empty() => transition(subject, Transition::Delete)?,
+        // The previous password or token must stay invalid, and the new one is unknown.
+        "password.set" | "bridge.update" if !before.is_empty() => transition(subject, Transition::Delete)?,
         "issue" | "register" | "register.on-approval" | "register.on-first-use" | "recall" => {
             Operation::Recall { certificate: Box::new(certificate(entry)?) }
         }

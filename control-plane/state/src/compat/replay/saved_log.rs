@@ -26,6 +26,8 @@ const DENYING_ACTIONS: &[&str] = &[
     "suspend",
     "webhook.delete",
     "bridge.delete",
+    // Only the deletion of the previous token is replayed.
+    "bridge.update",
 ];
 
 /// Limits the replay of an entry to what it denies. The cluster has been open since the recovery, so a repeated
