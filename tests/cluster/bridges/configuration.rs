@@ -64,13 +64,11 @@ async fn invalid_input_is_named_and_changes_nothing() -> Result<()> {
     fails(&lab, "bridge update plant --certificate two.pem", "does not match").await?;
     let plain = format!("bridge update plant --url mqtt://{address}");
     fails(&lab, &plain, "give the password again").await?;
-    fails(&lab, &format!("{plain} --remove password"), "needs TLS").await?;
+    fails(&lab, &format!("{plain} --remove password"), "give the key again").await?;
+    fails(&lab, &format!("{plain} --remove password --key one.key"), "needs TLS").await?;
     succeed(&lab, &format!("{plain} --remove password,certificate --remote-prefix site/")).await?;
     let shown = stdout(&lab, "bridge show plant").await?;
     ensure!(shown.contains("out # (site/# at the peer, QoS 1)"), "{shown}");
-    ensure!(
-        succeed(&lab, "bridge update plant --in #").await?.err.contains("no longer has an outbound rule")
-    );
 
     for (key, value) in [("outbound_allow", "none"), ("message_access", "refuse"), ("sessions", "node")] {
         lab.set(key, value).await?;
@@ -78,6 +76,31 @@ async fn invalid_input_is_named_and_changes_nothing() -> Result<()> {
     }
     fails(&lab, "bridge backlog plant", "message_access").await?;
     succeed(&lab, "bridge delete plant --wait").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_at_the_peer_are_not_abandoned_by_accident() -> Result<()> {
+    let (lab, peer) = start_with_silent_peer().await?;
+    let url = format!("mqtt://{}", peer.local_addr()?);
+    lab.revoqctl_ok(&["bridge", "create", "plant", "--url", &url, "--topic", "a/# both 1"]).await?;
+    for (options, rules) in [
+        ("--out b --remote-prefix site/", "out b (site/b at the peer, QoS 1), in a/# (QoS 1)\n"),
+        ("--in c", "in c (QoS 1), out b (site/b at the peer, QoS 1)\n"),
+    ] {
+        succeed(&lab, &format!("bridge update plant {options}")).await?;
+        let shown = stdout(&lab, "bridge show plant").await?;
+        ensure!(shown.contains(rules), "{shown}");
+    }
+    fails(&lab, "bridge update plant --topic b", "keep an inbound rule").await?;
+    fails(&lab, "bridge delete plant", "abandon them with --force").await?;
+    ensure!(stdout(&lab, "bridge list").await?.contains("INBOUND"));
+    let updated = succeed(&lab, "bridge update plant --topic b --client-id new").await?;
+    ensure!(updated.err.contains("no longer has an inbound rule"), "{updated:?}");
+    let audit = stdout(&lab, "audit list --all --tenant default --output json").await?;
+    ensure!(audit.contains("no longer used by bridge default/plant"), "{audit}");
+    succeed(&lab, "bridge delete plant").await?;
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -113,7 +113,7 @@ async fn every_denial_stops_inbound_messages_and_the_peer_keeps_them() -> Result
         }
         site.backend.expect(&message).await?;
     }
-    succeed(&site.fleet, "bridge delete plant --wait").await?;
+    succeed(&site.fleet, "bridge delete plant --force --wait").await?;
     ensure!(site.fleet.sessions().await?.sessions.iter().all(|it| it.device != "gateway"));
     site.peer.endpoint.publish(&["down/north deleted"]).await?;
     site.expect_nothing_new().await

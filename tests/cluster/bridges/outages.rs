@@ -31,6 +31,7 @@ async fn backlogs_are_delivered_and_a_full_queue_recovers(mut peer: Peer) -> Res
     ensure!(status["dropped"] == 0 && status["skipped"] == 0, "{status}");
 
     overflow(&fleet, &local, &mut peer, &mut there).await?;
+    wait_until_drained(&fleet, "plant").await?;
     succeed(&fleet, "bridge delete plant").await.map(drop)
 }
 

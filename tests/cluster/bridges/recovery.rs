@@ -51,7 +51,8 @@ async fn delete_tenant(fleet: &ProcessFleet, local: &Endpoint, peer: &Peer, clie
     succeed(fleet, &format!("bridge create offline --tenant acme --url mqtt://{closed} --out #")).await?;
     local.publish(&["up/a backlog"]).await?;
     // Without inbound rules, the bridge outlives the tenant's devices.
-    succeed(fleet, &format!("bridge update {BRIDGE} --out up/#")).await?;
+    wait_until_drained(fleet, BRIDGE).await?;
+    succeed(fleet, &format!("bridge update {BRIDGE} --topic up/#")).await?;
     for line in ["device delete tester", "device delete bridge-plant", "authority delete factory"] {
         succeed(fleet, &format!("{line} --tenant acme --yes")).await?;
     }

@@ -24,7 +24,7 @@ use crate::view::{Bridge, List, SkippedWebhookMessages, WebhookBacklog};
 pub enum BridgeCommand {
     /// Forward messages to and from another broker, the peer
     Create(CreateBridgeArgs),
-    /// Change a bridge and reconnect at once; the backlog is kept. --in, --out and --topic replace all rules
+    /// Change a bridge and reconnect at once; the backlog is kept. --in and --out replace the rules of their direction, and --topic all rules
     #[command(alias = "set")]
     Update(UpdateBridgeArgs),
     /// List bridges, with their backlogs and last errors
@@ -52,7 +52,7 @@ pub enum BridgeCommand {
     Delete {
         /// The name of the bridge
         name: BridgeName,
-        /// Discard the backlog, instead of failing
+        /// Discard the backlog and the messages that are queued at the peer, instead of failing
         #[arg(long)]
         force: bool,
         /// Whether to wait for the fence
@@ -75,7 +75,7 @@ pub struct CreateBridgeArgs {
 /// The arguments of `bridge update`.
 #[derive(Debug, Args)]
 pub struct UpdateBridgeArgs {
-    /// The new URL of the peer. A stored password must be given again
+    /// The new URL of the peer. A stored password or key must be given again
     #[arg(long)]
     url: Option<String>,
     #[command(flatten)]
@@ -162,7 +162,11 @@ pub async fn run(app: &mut CommandContext<'_>, command: BridgeCommand) -> Result
             if rules.is_empty() && (common.local_prefix.is_some() || common.remote_prefix.is_some()) {
                 rules = api.read(named(&common.name), rpc!(BridgesClient::show)).await?.rules;
             }
-            let mut request = common.request(tenant, url, rules)?;
+            let mut request = common.request(tenant.clone(), url, rules)?;
+            if let Some(direction) = common.kept_direction() {
+                let stored = api.read(named(&common.name), rpc!(BridgesClient::show)).await?.rules;
+                request.rules.extend(limit_to(direction, stored));
+            }
             remove.iter().try_for_each(|value| value.remove_from(&mut request))?;
             let response = api.long_change(request, rpc!(BridgesClient::update)).await?;
             (response, format!("updated bridge {}", common.name), wait)
@@ -214,6 +218,15 @@ impl BridgeArgs {
         rules
     }
 
+    /// The direction whose rules an update keeps, if it replaces only those of the other.
+    fn kept_direction(&self) -> Option<BridgeDirection> {
+        match (&self.topic[..], &self.inbound[..], &self.outbound[..]) {
+            ([], [], [_, ..]) => Some(BridgeDirection::In),
+            ([], [_, ..], []) => Some(BridgeDirection::Out),
+            _ => None,
+        }
+    }
+
     /// Reads the files, and gives the prefixes to `rules`.
     fn request(
         &self,
@@ -258,6 +271,12 @@ impl StoredValue {
         }
         Ok(())
     }
+}
+
+fn limit_to(direction: BridgeDirection, rules: Vec<v1::BridgeRule>) -> Vec<v1::BridgeRule> {
+    let (kept, both) = (direction.to_string(), BridgeDirection::Both.to_string());
+    let matching = rules.into_iter().filter(|rule| rule.direction == kept || rule.direction == both);
+    matching.map(|rule| v1::BridgeRule { direction: kept.clone(), ..rule }).collect()
 }
 
 /// An empty password would remove the stored one.

@@ -95,8 +95,18 @@ impl From<v1::Bridge> for Bridge {
 }
 
 impl Tabular for Bridge {
-    const COLUMNS: &'static [&'static str] =
-        &["name", "state", "url", "backlog", "delivered", "received", "skipped", "dropped", "last_error"];
+    const COLUMNS: &'static [&'static str] = &[
+        "name",
+        "state",
+        "url",
+        "backlog",
+        "delivered",
+        "skipped",
+        "dropped",
+        "received",
+        "inbound_skipped",
+        "last_error",
+    ];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         let rules: Vec<_> = self.rules.iter().map(ToString::to_string).collect();

@@ -9,7 +9,7 @@ use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_replica::bridges::{BridgeStatus, configure};
+use revoq_replica::bridges::{BridgeState, BridgeStatus, configure};
 use revoq_replica::outbound::{HttpError, resolve};
 use revoq_rows::Reader;
 use revoq_state::bridges::{Bridge, BridgeConfig, BridgeOperation, BridgeStep};
@@ -89,12 +89,15 @@ impl AdminOperations {
         request: v1::DeleteBridgeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let target = self.bridge_target(caller, AdminAction::DeleteBridge, &request.tenant, &request.name)?;
-        let backlog = if request.force { 0 } else { self.describe_bridge(&target).await?.backlog };
-        if backlog > 0 {
-            return Err(Error::Precondition(format!(
-                "bridge {} has a backlog of {backlog}; wait until it is delivered, or discard it with --force",
-                target.name
-            )));
+        if !request.force {
+            let bridge = self.describe_bridge(&target).await?;
+            if bridge.backlog > 0 {
+                return Err(Error::Precondition(format!(
+                    "bridge {} has a backlog of {}; wait until it is delivered, or discard it with --force",
+                    bridge.name, bridge.backlog
+                )));
+            }
+            check_receiving(&bridge, "abandon them with --force")?;
         }
         self.change(target.permit, target.operation(BridgeStep::Delete)).await.map(changed)
     }
@@ -184,7 +187,7 @@ impl AdminOperations {
             request.device.as_deref().map(|name| parse("device", name)).transpose()?;
         let read_at = stored.as_ref().map(|stored| stored.revision);
         let mut config = Box::new(stored.map(|stored| stored.config).unwrap_or_default());
-        let before = directions(&config);
+        let (before, old_client_id) = (directions(&config), config.client_id.clone());
         configure(&mut config, request, self.key_encryption_key.as_ref())?;
         if config.client_id.is_empty() {
             // Bridges of other tenants and clusters may have the same name and the same peer.
@@ -192,13 +195,19 @@ impl AdminOperations {
                 self.key_encryption_key.keyed_hash(b"revoq: bridges", target.tenant.as_str().as_bytes());
             config.client_id = format!("revoq-{}-{}", target.name, hex(&hash[..4]));
         }
+        // Without an inbound rule, the bridge skips the messages of its session at the peer.
+        let stops_receiving = before.contains(&"inbound") && !config.rules.iter().any(BridgeRule::is_inbound);
+        if stops_receiving && config.client_id == old_client_id {
+            let alternative = "keep an inbound rule, or leave them there with a new --client-id";
+            check_receiving(&self.describe_bridge(target).await?, alternative)?;
+        }
         let mut warnings = credential_warnings(&config, self.now());
         if request.password() != request.password().trim() {
             warnings.push("the password begins or ends with white space, which is sent too".to_owned());
         }
         for lost in before.iter().filter(|direction| !directions(&config).contains(direction)) {
             warnings.push(format!(
-                "the bridge no longer has an {lost} rule, because an update replaces all rules"
+                "the bridge no longer has an {lost} rule, because the update replaced all rules"
             ));
         }
         if request.url.is_some() {
@@ -253,6 +262,18 @@ impl AdminOperations {
         };
         run_blocking(move || bridges.into_iter().map(describe).collect()).await
     }
+}
+
+/// Fails if the bridge has inbound rules, and their messages may be accumulating at the peer.
+fn check_receiving(bridge: &v1::Bridge, alternative: &str) -> Result<(), Error> {
+    let v1::Bridge { name, device, state, reason, .. } = bridge;
+    if device.is_empty() || state == BridgeState::Active.name() {
+        return Ok(());
+    }
+    Err(Error::Precondition(format!(
+        "bridge {name} is {state} ({reason}), so the peer may have queued inbound messages; wait until it is \
+         active and has received them, or {alternative}"
+    )))
 }
 
 fn directions(config: &BridgeConfig) -> Vec<&'static str> {

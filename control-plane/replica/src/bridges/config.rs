@@ -29,6 +29,11 @@ pub fn configure(
                 "a stored password is never sent to another address; give the password again, or remove it";
             return Err(Error::invalid("url", address, remedy));
         }
+        let keeps_key = request.key.is_none() && request.certificate.as_deref() != Some("");
+        if address != config.address && config.sealed_key.is_some() && keeps_key {
+            let remedy = "a stored key is never used at another address; give the key again, or remove the certificate";
+            return Err(Error::invalid("url", address, remedy));
+        }
         config.address = address;
     }
     if !request.rules.is_empty() {
