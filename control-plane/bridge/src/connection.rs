@@ -110,7 +110,7 @@ impl Connection {
         let is_new = self.limits.is_none();
         if is_new && self.input.first().is_some_and(|first| *first != 0x20) {
             return Err(format!(
-                "{side} did not respond with CONNACK; check the port, and whether it uses TLS"
+                "{side} did not respond with CONNACK, so its port uses TLS or another protocol"
             ));
         }
         let invalid = |error: DecodeError| format!("{side} sent an invalid packet: {error}");

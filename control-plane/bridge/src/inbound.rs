@@ -43,6 +43,14 @@ impl Inbound {
         self.tunnel.as_ref().is_none_or(|tunnel| tunnel.limits.is_some())
     }
 
+    pub(crate) fn is_finished(&self) -> bool {
+        self.window.is_empty() && !self.has_overflowed
+    }
+
+    pub(crate) fn forget_removed_rules(&mut self) {
+        self.mapping.routes.retain(|route| !route.is_removed);
+    }
+
     /// A blocked window does not stop reading, because the acknowledgements of outbound messages must arrive.
     pub(crate) fn wants_input(&self) -> bool {
         self.window.is_below(WINDOW_MAX) || self.window.is_blocked()
@@ -92,7 +100,10 @@ impl Inbound {
                 | Incoming::Accepted { .. }
                 | Incoming::Unusable { .. } => {}
                 Incoming::Packet(packet) => {
-                    let cause = tunnel.describe_end(&packet);
+                    let mut cause = tunnel.describe_end(&packet);
+                    if let Some(message) = self.window.describe_in_flight() {
+                        cause = format!("{cause}, with {message} in flight");
+                    }
                     if self.finished == 0 && blames_message(&packet) {
                         self.window.skip_in_flight(&cause);
                         self.finish(now, peer, progress);

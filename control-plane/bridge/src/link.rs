@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU16;
 
+use revoq_message_log::Position;
 use revoq_message_log::webhook::{WebhookProgress, WebhookSubscription};
 use revoq_mqtt::{Ack, ClientId, Connect, Disconnect, Packet, ReasonCode, SubAck, UnsubAck, Version};
 
@@ -17,6 +18,9 @@ use crate::window::Outcome;
 const TICK_MS: u64 = 250;
 /// After a failure, a connection must last this long before the bridge counts as healthy.
 const PROBATION_MS: u64 = 500;
+/// Removed inbound rules end once a healthy connection has been quiet this long, or after [`DRAIN_MAX_MS`].
+const DRAIN_QUIET_MS: u64 = 5_000;
+const DRAIN_MAX_MS: u64 = 600_000;
 const ECHOES: &str = "the peer does not support the bridge flag of MQTT 3.1.1, so it returns the bridge's own \
                       messages and hides changes to retained ones; use MQTT 5";
 
@@ -50,6 +54,8 @@ pub struct Link<'a> {
     subscriptions: Subscriptions,
     wants_flag: bool,
     healthy_from: u64,
+    /// Identifies the rules.
+    rules_since: Option<Position>,
 }
 
 impl<'a> Link<'a> {
@@ -86,7 +92,14 @@ impl<'a> Link<'a> {
             subscriptions: Subscriptions::new(&inbound.routes, epoch),
             inbound: Inbound::new(inbound, tunnel),
             wants_flag,
+            rules_since: subscription.rules.as_ref().map(|rules| rules.since),
         })
+    }
+
+    /// Whether the peer has accepted the connection.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.peer.limits.is_some()
     }
 
     /// Whether the driver may read from a side.
@@ -152,6 +165,9 @@ impl<'a> Link<'a> {
     /// # Errors
     /// The link has ended.
     pub fn advance(&mut self, now: u64) -> Result<(), String> {
+        if self.progress.bridge.drained == self.rules_since {
+            self.inbound.forget_removed_rules();
+        }
         // Each of the two steps can make room for the other.
         self.inbound.advance(now, &mut self.peer, self.progress)?;
         while self.receive(now)? {
@@ -168,12 +184,19 @@ impl<'a> Link<'a> {
             self.progress.set_problem(now, problem);
         } else if self.outbound.is_working && self.subscriptions.are_confirmed() && now >= self.healthy_from {
             self.progress.set_healthy(now);
+            let since = self.progress.bridge.connected_since.unwrap_or(now);
+            if now >= self.inbound.busy_at.clamp(since, since + DRAIN_MAX_MS) + DRAIN_QUIET_MS {
+                self.progress.bridge.drained = self.rules_since;
+            }
         }
         Ok(())
     }
 
-    /// Adds DISCONNECT to the output. With `ends_session`, the peer also stops queueing messages for the bridge.
+    /// Adds DISCONNECT to the output. With `ends_session`, the peer also stops queueing messages for the bridge,
+    /// unless it may still hold some.
     pub fn close(&mut self, ends_session: bool) {
+        let ends_session =
+            ends_session && self.progress.bridge.connected_since.is_some() && self.inbound.is_finished();
         if self.wants_flag && self.inbound.is_ready() {
             self.progress.flag = self.progress.flag.after(self.peer.limits.is_some());
         }

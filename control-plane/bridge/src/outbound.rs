@@ -6,6 +6,7 @@ use std::fmt;
 use revoq_message::{ExpiryState, Message, MonotonicMillis};
 use revoq_message_log::Position;
 use revoq_message_log::query::webhooks::{self as log, WebhookMessage};
+use revoq_message_log::webhook::WebhookSubscription;
 use revoq_mqtt::{Publish, PublishProperties, Topic, TopicFilter};
 use revoq_rows::{ReadError, Reader};
 
@@ -35,21 +36,24 @@ pub struct Page {
     pub messages: Vec<WebhookMessage>,
     /// The topic after which more retained messages may follow.
     pub next: Option<Topic>,
+    /// The number of messages that the queue has ever evicted or rejected.
+    pub lost: u64,
 }
 
 impl PageRequest {
-    /// Reads the page from the message log. `queue` is the tenant and the number of the bridge's queue.
+    /// Reads the page from the message log.
     ///
     /// # Errors
     /// Fails if a row cannot be read.
-    pub fn read(&self, reader: &dyn Reader, queue: (&str, Position)) -> Result<Page, ReadError> {
+    pub fn read(&self, reader: &dyn Reader, subscription: &WebhookSubscription) -> Result<Page, ReadError> {
+        let queue = (subscription.id.tenant.as_str(), subscription.queue);
         let (messages, next) = match &self.retained {
             Some((filter, after)) => {
                 log::unqueued_retained(reader, queue, self.after, (filter, after.as_ref()), PAGE_MAX.0)?
             }
             None => (log::messages(reader, queue, self.after, PAGE_MAX)?, None),
         };
-        Ok(Page { messages, next })
+        Ok(Page { messages, next, lost: log::lost(reader, subscription)? })
     }
 }
 
@@ -93,6 +97,8 @@ pub(crate) struct Outbound {
     after: Position,
     read: Read,
     has_more: bool,
+    /// As in the last page.
+    lost: u64,
     /// Whether this connection has delivered a queued message, or has found none to deliver.
     pub(crate) is_working: bool,
 }
@@ -100,7 +106,16 @@ pub(crate) struct Outbound {
 impl Outbound {
     pub(crate) fn new(mapping: Mapping) -> Outbound {
         let (window, unread, after) = (Window::new(), VecDeque::new(), Position::START);
-        Outbound { mapping, window, unread, after, read: Read::None, has_more: true, is_working: false }
+        Outbound {
+            mapping,
+            window,
+            unread,
+            after,
+            read: Read::None,
+            has_more: true,
+            lost: 0,
+            is_working: false,
+        }
     }
 
     /// Continues after the last finished message.
@@ -136,10 +151,11 @@ impl Outbound {
         Some(PageRequest { after: self.after, retained })
     }
 
-    pub(crate) fn handle_page(&mut self, now: u64, Page { messages, next }: Page) {
+    pub(crate) fn handle_page(&mut self, now: u64, Page { messages, next, lost }: Page) {
         if std::mem::replace(&mut self.read, Read::None) != Read::Running {
             return;
         }
+        self.lost = lost;
         let Some((route, filter, _)) = self.unread.pop_front() else {
             for WebhookMessage { position, received, message } in messages {
                 self.window.push(Cursor::Queue { received, position }, self.map(now, &message));
@@ -192,6 +208,11 @@ impl Outbound {
         }
         if self.window.is_empty() && !self.has_more && self.read == Read::None {
             (self.is_working, self.window.problem) = (true, None);
+            // The lost messages may have changed retained ones.
+            if std::mem::replace(&mut progress.bridge.lost, self.lost) != self.lost {
+                progress.bridge.copied.clear();
+                self.seek(progress);
+            }
         }
         self.window.check_progress(now, Side::Peer)
     }

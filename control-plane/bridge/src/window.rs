@@ -199,6 +199,8 @@ impl<T: Display> Window<T> {
         let is_denial = matches!(ack.reason, ReasonCode::NotAuthorized | ReasonCode::TopicNameInvalid);
         match (ack.reason, handling) {
             (ReasonCode::PacketTooLarge | ReasonCode::PayloadFormatInvalid, _) => entry.skip(&cause()),
+            // The message is too large for the message log.
+            (ReasonCode::ImplementationSpecificError, _) if from == Side::Local => entry.skip(&cause()),
             (_, OnDenial::Skip | OnDenial::Recheck(_)) if is_denial => entry.skip(&cause()),
             (_, OnDenial::AwaitSuccess(_)) if is_denial => entry.state = State::Denied(cause()),
             (reason, _) if reason.is_error() => {

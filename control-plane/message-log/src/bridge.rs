@@ -18,6 +18,8 @@ pub(crate) const SHARE_PREFIX: &str = "$share/bridge-";
 pub(crate) const QUEUE_FILTER: &str = "$SYS/queue";
 pub(crate) const REMOVED_RULES_MAX: usize = 64;
 
+/// The bytes that a [`LoopMark`] can add to a packet, including longer length fields.
+pub const MARK_BYTES_MAX: u32 = 36;
 const MARK_NAME: &str = "revoq-bridge";
 /// The identifier of a user property (MQTT 5.0 section 2.2.2.2).
 const USER_PROPERTY: u8 = 0x26;
@@ -71,6 +73,12 @@ pub struct BridgeProgress {
     /// The digests of the subscriptions, and of their removals, that the peer has confirmed.
     #[n(9)]
     pub subscribed: BTreeSet<u64>,
+    /// The messages that the queue had evicted or rejected when retained messages were last copied.
+    #[n(10)]
+    pub lost: u64,
+    /// The [`BridgeRules::since`] at which the peer had no more messages queued for removed rules.
+    #[n(11)]
+    pub drained: Option<Position>,
 }
 
 /// The user property that stops a message from crossing a bridge twice.
@@ -83,7 +91,7 @@ impl<'a> LoopMark<'a> {
     /// Returns the mark of the bridge that has this shared filter.
     #[must_use]
     pub fn of(filter: &'a str) -> LoopMark<'a> {
-        LoopMark(filter.trim_start_matches(SHARE_PREFIX).split('/').next().unwrap_or_default())
+        LoopMark(filter.trim_start_matches(SHARE_PREFIX).split('-').next().unwrap_or_default())
     }
 
     /// Whether a message has crossed the bridge.

@@ -56,8 +56,7 @@ pub enum WebhookCommand {
     /// Ends a subscription and discards its backlog.
     #[n(3)]
     Unsubscribe(#[n(0)] WebhookId),
-    /// Subscribes a bridge, or replaces its rules. The number is random: the first one distinguishes the bridge
-    /// from those of other clusters.
+    /// Subscribes a bridge, or replaces its rules. The number in the first command becomes its loop mark.
     #[n(4)]
     SubscribeBridge(#[n(0)] WebhookId, #[n(1)] u32, #[n(2)] Vec<BridgeRule>),
 }

@@ -32,12 +32,15 @@ use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use revoq_credentials::DeniedPublishPolicy;
 use revoq_message::PublisherStamp;
+use revoq_message_log::bridge::MARK_BYTES_MAX;
+use revoq_mqtt::PACKET_SIZE_MAX;
 use revoq_session::{AdmissionDecision, CloseReason, ConnectRequest, Session};
 use tokio::time::Sleep;
 use tokio_util::task::TaskTracker;
 
 use crate::access::{
-    AccessControl, ClientDetails, ConnectionEntry, DisconnectCause, RegistrationGuard, publisher_stamp,
+    AccessControl, ClientDetails, ClientTransportKind, ConnectionEntry, DisconnectCause, RegistrationGuard,
+    publisher_stamp,
 };
 use crate::clock::{self, ClusterEpoch};
 use crate::metrics::Metrics;
@@ -239,7 +242,12 @@ async fn start(
 
 impl MqttConnection {
     fn new(server: Arc<MqttServer>, stream: TransportStream, peer_info: Arc<PeerInfo>) -> MqttConnection {
-        let session = Session::new(server.session_config.clone(), clock::tick(clock::now()));
+        let mut config = server.session_config.clone();
+        if matches!(peer_info.transport, ClientTransportKind::Bridge) {
+            let size = &mut Arc::make_mut(&mut config).packet_size_max;
+            *size = PACKET_SIZE_MAX.min(size.saturating_add(MARK_BYTES_MAX));
+        }
+        let session = Session::new(config, clock::tick(clock::now()));
         MqttConnection {
             server,
             stream,

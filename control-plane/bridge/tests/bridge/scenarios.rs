@@ -132,6 +132,10 @@ fn a_removed_rule_maps_its_backlog_and_stays_until_its_replacement_works() {
     world.peer.denied = None;
     world.run(5_000);
     assert_eq!(world.peer.filters, ["+new/#", "-new/+/covered", "-r/#"]);
+    world.run(15_000);
+    enqueue_inbound(&mut world, &["r/late"]);
+    world.run(5_000);
+    world.assert_error("matches no rule");
 }
 
 #[test]
@@ -144,5 +148,36 @@ fn retained_messages_and_subscriptions_are_repeated_only_for_a_new_session() {
         world.run(40_000);
         assert_eq!((world.peer.accepted.len(), world.peer.filters.len()), (copies, copies));
         world.assert_error("does not support the bridge flag");
+    }
+}
+
+#[test]
+fn retained_messages_are_copied_again_after_an_eviction() {
+    let mut world = World::new(&["# out 1"]);
+    world.retained.push(Publish { retain: true, ..message("a", 1) });
+    for (lost, copies) in [(0, 1), (3, 2), (3, 2)] {
+        world.lost = lost;
+        world.run(5_000);
+        assert_eq!(world.peer.accepted.len(), copies);
+    }
+}
+
+#[test]
+fn a_message_that_is_too_large_for_the_log_is_skipped() {
+    let mut world = World::new(&["# in 1"]);
+    world.local.refusals.push_back(ReasonCode::ImplementationSpecificError);
+    enqueue_inbound(&mut world, &["a", "b"]);
+    world.run(5_000);
+    assert_eq!((world.local.topics(), world.bridge().inbound_skipped), (vec!["b"], 1));
+}
+
+#[test]
+fn a_deletion_ends_the_session_only_if_its_messages_are_finished() {
+    for (denied, filters) in [(Some("a"), vec!["+#"]), (None, vec!["+#", "-#"])] {
+        let mut world = World::new(&["# in 1"]);
+        (world.is_deleted, world.local.denied) = (true, denied);
+        enqueue_inbound(&mut world, &["a"]);
+        world.run(5_000);
+        assert_eq!(world.peer.filters, filters);
     }
 }

@@ -23,6 +23,9 @@ pub(crate) struct World {
     pub(crate) queue: Vec<Publish>,
     /// In the order of their topics.
     pub(crate) retained: Vec<Publish>,
+    pub(crate) lost: u64,
+    /// Whether the bridge is deleted at the end of a run.
+    pub(crate) is_deleted: bool,
     pub(crate) peer: Server,
     pub(crate) local: Server,
     /// The last report.
@@ -96,7 +99,11 @@ impl World {
                 }
                 error = self.step(&mut link).err().map(|error| link.explain(&error));
             }
-            link.close(false);
+            link.close(self.is_deleted);
+            if self.is_deleted {
+                self.peer.input.extend_from_slice(link.output(Side::Peer));
+                self.peer.run();
+            }
             if let Some(error) = error {
                 self.now += tracker.handle_failure((self.now, self.seed), &error);
                 self.progress = tracker.poll_report().expect("the failure is reported");
@@ -146,11 +153,11 @@ impl World {
         };
         let Some((filter, after)) = request.retained else {
             let unread = self.queue.iter().zip(1..).filter(|(_, position)| *position > request.after.0);
-            return Page { messages: unread.take(50).map(stored).collect(), next: None };
+            return Page { messages: unread.take(50).map(stored).collect(), next: None, lost: self.lost };
         };
         let is_unread =
             |publish: &&Publish| matches(&filter, &publish.topic) && Some(&publish.topic) > after.as_ref();
         let messages: Vec<_> = self.retained.iter().filter(is_unread).zip(0..3).map(stored).collect();
-        Page { next: messages.last().map(|last| last.message.topic().clone()), messages }
+        Page { next: messages.last().map(|last| last.message.topic().clone()), messages, lost: self.lost }
     }
 }

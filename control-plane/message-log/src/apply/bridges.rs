@@ -17,13 +17,13 @@ use crate::{Outcome, Position, keys};
 /// Replaces the rules of a bridge. If a new filter has no room, the old rules stay in force.
 pub(super) fn subscribe(
     transaction: &mut LogEntryTransaction<'_>,
-    (id, nonce): (&WebhookId, u32),
+    (id, mark): (&WebhookId, u32),
     rules: &[BridgeRule],
 ) -> Result<Outcome, ReadError> {
     if !keys::is_tenant(&id.tenant) || rules.len() > STEP_ROWS {
         return Ok(Outcome::Unknown);
     }
-    let queue_filter = format!("{SHARE_PREFIX}{}-{nonce:08x}/{QUEUE_FILTER}", id.revision);
+    let queue_filter = format!("{SHARE_PREFIX}{mark:08x}-{}/{QUEUE_FILTER}", id.revision);
     let Some(mut row) = webhooks::open_queue(transaction, id, &queue_filter)? else {
         return Ok(Outcome::Full);
     };

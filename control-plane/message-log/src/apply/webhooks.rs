@@ -17,8 +17,8 @@ pub(super) fn perform(
 ) -> Result<Outcome, ReadError> {
     match command {
         WebhookCommand::Subscribe(id, filter) => return subscribe(transaction, id, filter),
-        WebhookCommand::SubscribeBridge(id, nonce, rules) => {
-            return bridges::subscribe(transaction, (id, *nonce), rules);
+        WebhookCommand::SubscribeBridge(id, mark, rules) => {
+            return bridges::subscribe(transaction, (id, *mark), rules);
         }
         WebhookCommand::Report(reports) => return report(transaction, reports),
         WebhookCommand::Unsubscribe(id) => unsubscribe(transaction, keys::webhook(id))?,

@@ -108,6 +108,12 @@ pub fn message_id(received: u64, position: Position) -> String {
     format!("{received:x}-{:x}", position.0)
 }
 
+/// Returns the number of messages that a queue has evicted or rejected.
+pub fn lost(reader: &dyn Reader, subscription: &WebhookSubscription) -> Result<u64, ReadError> {
+    let queue = row::<QueueRow>(reader, &keys::filter(&subscription.id.tenant, &subscription.filter))?;
+    Ok(queue.map_or(0, |queue| queue.drops().evicted + queue.drops().rejected))
+}
+
 /// Measures a backlog from its oldest queue entry, whatever its length.
 pub fn measure(reader: &dyn Reader, subscription: &WebhookSubscription) -> Result<WebhookBacklog, ReadError> {
     let WebhookSubscription { id, filter, progress, .. } = subscription;

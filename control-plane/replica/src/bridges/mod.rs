@@ -6,4 +6,4 @@ mod status;
 
 pub use config::configure;
 pub use status::{BridgeState, BridgeStatus};
-pub(crate) use status::{pause_reason, subscription_id};
+pub(crate) use status::{loop_mark, pause_reason, subscription_id};

@@ -1,6 +1,7 @@
 //! The status of a bridge, which any replica derives from the two replicated states.
 
 use revoq_credentials::{Millis, SessionStorageMode};
+use revoq_message_log::bridge::digest;
 use revoq_message_log::query::webhooks::{self as log, WebhookBacklog};
 use revoq_message_log::webhook::{WebhookId, WebhookSubscription};
 use revoq_rows::{ReadError, Reader};
@@ -74,4 +75,12 @@ pub(crate) fn pause_reason(credentials: &dyn Reader, bridge: &Bridge) -> Result<
 
 pub(crate) fn subscription_id(bridge: &Bridge) -> WebhookId {
     WebhookId { tenant: bridge.tenant.to_string(), revision: bridge.id.0 }
+}
+
+/// Differs between clusters, but not for a bridge that is created again, which must recognize the retained messages
+/// that it has left at the peer.
+pub(crate) fn loop_mark(credentials: &dyn Reader, bridge: &Bridge) -> Result<u32, ReadError> {
+    let cluster = query::cluster(credentials)?.map(|cluster| cluster.authority_der).unwrap_or_default();
+    let name = format!("{} {} {}", bridge.tenant, bridge.name, bridge.config.address);
+    Ok((digest(name.bytes().chain(cluster)) >> 32) as u32)
 }

@@ -9,8 +9,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::Fuse;
 use revoq_bridge::{Link, LinkConfig, Page, PageRequest, ProgressTracker};
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
-use revoq_message_log::Position;
-use revoq_message_log::query::webhooks as log;
 use revoq_message_log::webhook::{WebhookProgress, WebhookSubscription};
 use revoq_state::bridges::Bridge;
 use revoq_state::query;
@@ -20,7 +18,7 @@ use tracing::warn;
 use super::sockets::Sockets;
 use super::{Consumers, LeaderContext};
 use crate::blocking::run_blocking;
-use crate::bridges::{dial, pause_reason, subscription_id};
+use crate::bridges::{BridgeStatus, dial, pause_reason, subscription_id};
 use crate::error::Error;
 
 /// The shortest time between two reads of an idle bridge's configuration.
@@ -32,13 +30,14 @@ pub(super) async fn run(
     context: Arc<LeaderContext>,
     shared: Arc<Consumers>,
     mut bridge: Bridge,
-    WebhookSubscription { queue, progress, .. }: WebhookSubscription,
+    subscription: WebhookSubscription,
 ) -> Result<(), Error> {
+    let (progress, subscription) = (subscription.progress.clone(), &Arc::new(subscription));
     let mut reported =
         Reported { totals: totals(&progress), error: progress.last_error.clone(), logged: None };
     let mut progress = ProgressTracker::new(progress);
     while let Some(configured) = Configured::read(&context, &bridge)? {
-        let driver = BridgeDriver { context: &context, shared: &shared, queue, configured };
+        let driver = BridgeDriver { context: &context, shared: &shared, subscription, configured };
         progress.handle_start(driver.configured.bridge.revision.0);
         driver.report(progress.poll_report(), &mut reported);
         if driver.configured.is_paused {
@@ -82,7 +81,8 @@ struct Reported {
 struct BridgeDriver<'a> {
     context: &'a Arc<LeaderContext>,
     shared: &'a Consumers,
-    queue: Position,
+    /// Identifies the queue. Its rules and progress may be outdated.
+    subscription: &'a Arc<WebhookSubscription>,
     configured: Configured,
 }
 
@@ -124,7 +124,12 @@ impl BridgeDriver<'_> {
     }
 
     async fn open(&self) -> Result<(WebhookSubscription, Sockets), String> {
-        let subscription = self.subscription().await.map_err(|error| error.to_string())?;
+        let subscription = loop {
+            if let Some(confirmed) = self.confirmed().map_err(|error| error.to_string())? {
+                break confirmed;
+            }
+            sleep(POLL_INTERVAL).await;
+        };
         let (Bridge { tenant, config, device, .. }, context) = (&self.configured.bridge, self.context);
         let identity = dial::identity(context.cluster.seal.as_ref(), config)?;
         let (peer, address) = dial::connect(&self.configured.allowed.parse()?, config, identity).await?;
@@ -138,16 +143,12 @@ impl BridgeDriver<'_> {
         Ok((subscription, Sockets::new(peer, tunnel)))
     }
 
-    /// Waits until the message log has the current rules.
-    async fn subscription(&self) -> Result<WebhookSubscription, Error> {
-        let bridge = &self.configured.bridge;
-        loop {
-            let stored = log::subscription(&self.context.group.reader()?, &subscription_id(bridge))?;
-            if let Some(current) = stored.filter(|stored| stored.has_rules(&bridge.config.rules)) {
-                return Ok(current);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+    /// Returns the subscription once the current rules are confirmed. Until then, a creation may be rolled back.
+    fn confirmed(&self) -> Result<Option<WebhookSubscription>, Error> {
+        let (credentials, messages) =
+            (self.context.cluster.state.stale_read()?, self.context.group.reader()?);
+        let status = BridgeStatus::read(&credentials, &messages, &self.configured.bridge)?;
+        Ok(status.subscription.filter(|_| status.is_confirmed))
     }
 
     async fn forward(
@@ -156,7 +157,7 @@ impl BridgeDriver<'_> {
         sockets: &mut Sockets,
         reported: &mut Reported,
     ) -> Result<(), String> {
-        let mut queued = self.shared.watch(self.queue);
+        let mut queued = self.shared.watch(self.subscription.queue);
         let (mut changed, mut reading) = (pin!(self.changed()), pin!(Fuse::terminated()));
         let (mut timer, mut timer_at) = (pin!(sleep(Duration::ZERO)), 0);
         loop {
@@ -187,10 +188,9 @@ impl BridgeDriver<'_> {
     }
 
     async fn read(&self, request: PageRequest) -> Result<Page, String> {
-        let (group, tenant, queue) =
-            (self.context.group.clone(), self.configured.bridge.tenant.clone(), self.queue);
+        let (group, subscription) = (self.context.group.clone(), Arc::clone(self.subscription));
         let turn = self.shared.reads.acquire().await;
-        let page = run_blocking(move || Ok(request.read(&group.reader()?, (tenant.as_str(), queue))?)).await;
+        let page = run_blocking(move || Ok(request.read(&group.reader()?, &subscription)?)).await;
         drop(turn);
         let page = page.map_err(|error| format!("cannot read the queue: {error}"))?;
         if !page.messages.is_empty() {

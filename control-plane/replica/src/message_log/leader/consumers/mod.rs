@@ -85,7 +85,8 @@ struct Supervisor {
 
 enum ConsumerConfig {
     Webhook(Box<Webhook>),
-    Bridge(Box<Bridge>),
+    /// Includes the number for its loop mark.
+    Bridge(Box<Bridge>, u32),
 }
 
 struct Consumer {
@@ -136,9 +137,9 @@ impl Supervisor {
             ConsumerConfig::Webhook(webhook) => {
                 (webhook.id.0, WebhookCommand::Subscribe(id.clone(), webhook.filter.clone()))
             }
-            ConsumerConfig::Bridge(bridge) => {
+            ConsumerConfig::Bridge(bridge, mark) => {
                 let rules = bridge.config.rules.clone();
-                (bridge.revision.0, WebhookCommand::SubscribeBridge(id.clone(), rand::random(), rules))
+                (bridge.revision.0, WebhookCommand::SubscribeBridge(id.clone(), *mark, rules))
             }
         };
         if self.proposed.get(id).is_none_or(|(_, proposed)| *proposed != revision) {
@@ -153,7 +154,7 @@ impl Supervisor {
             ConsumerConfig::Webhook(webhook) => {
                 self.senders.spawn(WebhookSender::new(context, shared, *webhook, subscription).run());
             }
-            ConsumerConfig::Bridge(bridge) => {
+            ConsumerConfig::Bridge(bridge, _) => {
                 let runtime =
                     self.bridge_runtime.take().map_or_else(|| MessageLogRuntime::start("bridges"), Ok);
                 let runtime = self
@@ -168,7 +169,7 @@ impl Supervisor {
     fn set_gauges(&self, configured: &ConfiguredConsumers) {
         let counts = &self.context.cluster.state.counts;
         let (bridges, webhooks): (Vec<_>, Vec<_>) =
-            configured.values().partition(|consumer| matches!(consumer.config, ConsumerConfig::Bridge(_)));
+            configured.values().partition(|consumer| matches!(consumer.config, ConsumerConfig::Bridge(..)));
         for (consumers, states, backlog) in [
             (webhooks, &counts.webhooks.states, &counts.webhooks.backlog),
             (bridges, &counts.bridges.states, &counts.bridges.backlog),
@@ -204,7 +205,9 @@ fn read(context: &LeaderContext) -> Result<(ConfiguredConsumers, Vec<WebhookId>)
     for bridge in query::bridges(&credentials, None)? {
         let BridgeStatus { state, subscription, is_confirmed, backlog, .. } =
             BridgeStatus::read(&credentials, &messages, &bridge)?;
-        let (id, config) = (bridges::subscription_id(&bridge), ConsumerConfig::Bridge(Box::new(bridge)));
+        let mark = bridges::loop_mark(&credentials, &bridge)?;
+        let (id, config) =
+            (bridges::subscription_id(&bridge), ConsumerConfig::Bridge(Box::new(bridge), mark));
         configured
             .insert(id, Consumer { config, state, subscription, is_confirmed, backlog: backlog.messages });
     }

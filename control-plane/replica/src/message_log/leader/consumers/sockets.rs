@@ -38,9 +38,15 @@ impl Sockets {
             has_moved |= moved.map_err(|_| "the connection to the broker node ended".to_owned())?;
         }
         let moved = transfer(task, &mut *self.peer, link, (Side::Peer, now), &mut self.buffer);
-        has_moved |= moved.map_err(|error| match error.kind() {
+        has_moved |= moved.map_err(|error| {
+            match error.kind() {
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset if link.is_connected() => {
+"the peer closed the connection, as it does when it stops, refuses a message, or accepts another \
+                 client with the same client ID".to_owned()
+}
             io::ErrorKind::UnexpectedEof => "the peer closed the connection".to_owned(),
             _ => format!("the connection to the peer failed: {error}"),
+        }
         })?;
         if has_moved { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
