@@ -51,7 +51,7 @@ async fn refresh(client: &mut MqttTestClient, jwt: String) -> Result<()> {
 /// Waits until the message log has enabled the rule that a replacement needs.
 async fn wait_refreshable(fleet: &ProcessFleet) -> Result<()> {
     let probe = async || {
-        refresh(&mut connect(fleet, token("probe")?, without_will("probe", 0)?).await?, token("probe")?).await
+        refresh(&mut connect(fleet, token("probe")?, without_will("probe", 0)?).await?, token("next")?).await
     };
     until("a JWT can be replaced", TIMEOUT, async || Ok(probe().await.ok())).await
 }
@@ -243,17 +243,32 @@ async fn a_restored_session_belongs_to_the_new_jwt() -> Result<()> {
     client.disconnected(ReasonCode::NotAuthorized).await
 }
 
+async fn own_publisher(client: &mut MqttTestClient) -> Result<String> {
+    client.send(&revoq_tests::mqtt::message("named", "", None)?).await?;
+    properties(&client.next_message().await?)
+}
+
 /// The broker node has cached the JWT, and accepts clean sessions before the log has granted their claims.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_connected_during_an_outage_replaces_its_jwt_afterwards() -> Result<()> {
     let (fleet, cached) = (start_replicated(1).await?, token("1")?);
     fleet.set("stale_grace", "1h").await?;
     fleet.set("stale_new", "serve").await?;
-    connect(&fleet, cached.clone(), without_will("first", 0)?).await?;
+    fleet.set("publisher_identity", "on").await?;
+    let other = token("other")?;
+    let mut first = connect(&fleet, cached.clone(), without_will("first", 0)?).await?;
+    first.subscribe("named").await?;
+    refresh(&mut first, other.clone()).await?;
+    let recorded = own_publisher(&mut first).await?;
     fleet.replica_process(0).kill().await?;
+    present(&mut first, cached.clone()).await?;
+    first.ping().await?;
+    ensure!(own_publisher(&mut first).await? == recorded, "the client acts under a JWT that the log lacks");
     let mut early = connect(&fleet, cached.clone(), without_will("early", 0)?).await?;
     let mut late = connect(&fleet, cached.clone(), without_will("late", 0)?).await?;
-    present(&mut early, cached).await?;
+    // The same JWT needs no commit.
+    refresh(&mut early, cached).await?;
+    present(&mut early, other).await?;
     early.disconnected(ReasonCode::ServerBusy).await?;
     fleet.start_replica(0).await?;
     fleet.wait_ready().await?;

@@ -1,7 +1,7 @@
 //! Replaces the JWT of a connected client (MQTT 5.0 section 4.12.1).
 //!
-//! A replica verifies the new JWT, the connection adopts it, and the message log records it. Only then is the
-//! client told, so that revoking the old JWT afterwards affects neither its session nor its will.
+//! A replica verifies the new JWT, the message log records it, and only then does the connection adopt it. A client
+//! therefore never acts under a JWT whose revocation would miss its session or its will.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -9,8 +9,8 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use revoq_credentials::AdmissionVerdict;
 use revoq_credentials::login::jwt::VerifiedJwt;
+use revoq_credentials::{AdmissionVerdict, Principal};
 use revoq_mqtt::ReasonCode;
 
 use super::admission::{ConnectRejection, check_service};
@@ -24,7 +24,7 @@ const NOT_RECORDED: &str = "the message log cannot record the new JWT, so the cl
 /// A replacement in progress. The client's other packets are served meanwhile.
 pub(super) enum JwtRefresh {
     Verifying(BoxFuture<'static, Result<VerifiedJwt, ConnectRejection>>),
-    Recording(StorageResponse),
+    Recording(StorageResponse, Box<VerifiedJwt>),
 }
 
 impl JwtRefresh {
@@ -51,13 +51,21 @@ impl JwtRefresh {
         while client.registered.entry().gate.is_open() {
             match self {
                 JwtRefresh::Verifying(lookup) => {
-                    let revision = adopt(server, client, &ready!(lookup.poll_unpin(cx))?)?;
-                    let Some(claim) = client.subscriptions.claim() else { return Poll::Ready(Ok(())) };
-                    *self = JwtRefresh::Recording(claim.replace_credentials(revision));
+                    let (jwt, old) = (ready!(lookup.poll_unpin(cx))?, client.registered.entry().principal());
+                    let new = Principal { secret: Some((&jwt).into()), ..Principal::clone(&old) };
+                    let has_changed = !new.session_fingerprints().eq(old.session_fingerprints());
+                    let Some(claim) = client.subscriptions.claim().filter(|_| has_changed) else {
+                        return Poll::Ready(adopt(server, client, &jwt));
+                    };
+                    let response = claim.replace_credentials(&new, authorize(server, &old, &new)?);
+                    *self = JwtRefresh::Recording(response, Box::new(jwt));
                 }
-                JwtRefresh::Recording(response) => {
-                    let failure = || ConnectRejection::new(ReasonCode::ServerBusy, NOT_RECORDED);
-                    return Poll::Ready(ready!(response.poll_unpin(cx)).then_some(()).ok_or_else(failure));
+                JwtRefresh::Recording(response, jwt) => {
+                    return Poll::Ready(if ready!(response.poll_unpin(cx)) {
+                        adopt(server, client, jwt)
+                    } else {
+                        Err(ConnectRejection::new(ReasonCode::ServerBusy, NOT_RECORDED))
+                    });
                 }
             }
         }
@@ -65,36 +73,40 @@ impl JwtRefresh {
     }
 }
 
-/// Makes a JWT the connection's credential, and returns the revision that allowed it. The client's rights stay
-/// valid, because policies see only the device of a JWT.
-fn adopt(
-    server: &MqttServer,
-    client: &mut AcceptedClient,
-    jwt: &VerifiedJwt,
-) -> Result<u64, ConnectRejection> {
-    let (access, old) = (&server.access, client.registered.entry().principal());
+/// Checks that `new` may replace `old` now, and returns the revision that allows it.
+fn authorize(server: &MqttServer, old: &Principal, new: &Principal) -> Result<u64, ConnectRejection> {
     // Unlike the name, the identity also differs for a device that was deleted and created again.
-    if old.secret.as_ref().is_none_or(|secret| secret.fingerprint != jwt.identity) {
+    let identity = |principal: &Principal| principal.secret.as_ref().map(|secret| secret.fingerprint);
+    if identity(old) != identity(new) {
         return Err(ConnectRejection::new(
             ReasonCode::NotAuthorized,
             "the new JWT belongs to another device",
         ));
     }
-    let revision = client.registered.replace_secret(jwt.into(), |new| {
-        let now = clock::now();
-        check_service(server, now)?;
-        let view = access.view.load();
-        // A denial of the old JWT takes effect even if its sweep has not reached this connection yet.
-        for principal in [&*old, new] {
-            if let AdmissionVerdict::Deny(cause) = view.verdict(principal, now.millis()) {
-                return Err(ConnectRejection::denied(cause));
-            }
+    let now = clock::now();
+    check_service(server, now)?;
+    let view = server.access.view.load();
+    // A denial of the old JWT takes effect even if its sweep has not reached this connection yet.
+    for principal in [old, new] {
+        if let AdmissionVerdict::Deny(cause) = view.verdict(principal, now.millis()) {
+            return Err(ConnectRejection::denied(cause));
         }
-        Ok(view.revision().0)
-    })?;
+    }
+    Ok(view.revision().0)
+}
+
+/// Makes a JWT the connection's credential, unless it has been denied meanwhile. The client's rights stay valid,
+/// because policies see only the device of a JWT.
+fn adopt(
+    server: &MqttServer,
+    client: &mut AcceptedClient,
+    jwt: &VerifiedJwt,
+) -> Result<(), ConnectRejection> {
+    let (access, old) = (&server.access, client.registered.entry().principal());
+    client.registered.replace_secret(jwt.into(), |new| authorize(server, &old, new))?;
     let entry = client.registered.entry();
     let principal = entry.principal();
     client.stamp = publisher_stamp(&access.view.load(), &principal, &entry.client_id);
     access.usage.record(&principal, clock::now().boot);
-    Ok(revision)
+    Ok(())
 }

@@ -6,8 +6,8 @@ use std::future::ready;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
-use revoq_credentials::DeviceName;
 use revoq_credentials::settings::Switch;
+use revoq_credentials::{DeviceName, Principal};
 use revoq_message::Message;
 use revoq_message_log::{
     ClaimCommand, Client, ConnectionOrigin, DeliveryCursor, DetachCommand, Fingerprint, LogCommand, Outcome,
@@ -245,7 +245,7 @@ impl LogClient {
             client: client(entry),
             clean_start: request.clean_start,
             expiry_s: request.expiry_s,
-            fingerprints: fingerprints(entry),
+            fingerprints: fingerprints(&entry.principal()),
             revision: request.revision,
             will: will.filter(|_| request.is_will_allowed),
             denied_will: will.filter(|_| !request.is_will_allowed),
@@ -273,8 +273,8 @@ fn client(entry: &ConnectionEntry) -> Client<'_> {
     }
 }
 
-fn fingerprints(entry: &ConnectionEntry) -> Vec<Fingerprint> {
-    entry.principal().session_fingerprints().map(|fingerprint| Fingerprint(fingerprint.0)).collect()
+fn fingerprints(principal: &Principal) -> Vec<Fingerprint> {
+    principal.session_fingerprints().map(|fingerprint| Fingerprint(fingerprint.0)).collect()
 }
 
 impl SessionClaim {
@@ -407,15 +407,15 @@ impl SessionClaim {
         self.log_client.submit(self.generation, EncodedCommand::new(command), None);
     }
 
-    /// Records the connection's current credentials, which were accepted at `revision`. Fails if the log has
+    /// Records the connection's next credentials, which were accepted at `revision`. Fails if the log has
     /// not granted the claim yet.
-    pub(crate) fn replace_credentials(&self, revision: u64) -> StorageResponse {
+    pub(crate) fn replace_credentials(&self, new: &Principal, revision: u64) -> StorageResponse {
         let granted = match &self.provisional {
             Some(provisional) => provisional.granted.get().copied(),
             None => Some((self.generation, self.claim)),
         };
         let Some((generation, claim)) = granted else { return ready(false).boxed() };
-        let (client, fingerprints) = (self.client(), fingerprints(&self.entry));
+        let (client, fingerprints) = (self.client(), fingerprints(new));
         let command = LogCommand::ReplaceCredentials(ReplaceCredentialsCommand {
             client,
             claim,
