@@ -1,11 +1,11 @@
 //! Keeps a mutating request from doing more than its caller asked for.
 //!
-//! Unknown query parameters are ignored, which is harmless unless one was meant to be `dry_run` or `tenant`.
+//! Most routes ignore unknown query parameters, which is harmless unless one was meant to be `dry_run` or `tenant`.
 //! This layer checks every mutating request before its handler runs. A route supports a dry run only if its
 //! API description declares [`DryRun`], so a new route refuses one by default.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use axum::body::Bytes;
@@ -17,7 +17,7 @@ use axum::response::Response;
 use revoq_proto::TENANT_SCOPE;
 use serde::de::IgnoredAny;
 use utoipa::IntoParams;
-use utoipa::openapi::path::{Operation, PathItem};
+use utoipa::openapi::path::{ParameterIn, PathItem};
 use utoipa::openapi::{OpenApi, RefOr};
 
 use super::api_client::ApiClient;
@@ -29,6 +29,8 @@ const DRY_RUN: &str = "dry_run";
 const DRY_RUN_SPELLINGS: [&str; 3] = [DRY_RUN, "dry-run", "dryRun"];
 const TENANT: &str = "tenant";
 const PREFER: &str = "prefer";
+/// The prefixes of the routes that reject unknown query parameters. Clients may rely on older routes ignoring them.
+const STRICT_PATHS: [&str; 3] = ["/api/v1/bridges", "/api/v1/retained/by-publisher", "/api/v1/sso"];
 
 /// Whether the caller asked for a dry run. A handler that extracts this must also list it in its `params`.
 #[derive(Clone, Copy, IntoParams)]
@@ -47,37 +49,51 @@ impl<S: Sync> FromRequestParts<S> for DryRun {
     }
 }
 
-/// The routes that support a dry run, by method and path template.
-pub(super) struct DryRunRoutes(HashSet<(Method, String)>);
+/// The declared query parameters of each route, by method and path template.
+pub(super) struct RouteParameters(HashMap<(Method, String), Vec<String>>);
 
-impl DryRunRoutes {
-    pub(super) fn of(document: &OpenApi) -> DryRunRoutes {
-        let declares_it = |operation: &Operation| {
-            let mut parameters = operation.parameters.iter().flatten();
-            parameters.any(|parameter| matches!(parameter, RefOr::T(parameter) if parameter.name == DRY_RUN))
-        };
-        let mut routes = HashSet::new();
-        for (path, PathItem { put, post, patch, delete, .. }) in &document.paths.paths {
-            let operations =
-                [(Method::PUT, put), (Method::POST, post), (Method::PATCH, patch), (Method::DELETE, delete)];
-            for (method, operation) in operations {
-                if operation.as_ref().is_some_and(declares_it) {
-                    routes.insert((method, path.clone()));
-                }
+impl RouteParameters {
+    pub(super) fn of(document: &OpenApi) -> RouteParameters {
+        let mut routes = HashMap::new();
+        for (path, PathItem { get, put, post, patch, delete, .. }) in &document.paths.paths {
+            let methods =
+                [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::PATCH, Method::DELETE];
+            for (method, operation) in methods.into_iter().zip([get, get, put, post, patch, delete]) {
+                let Some(operation) = operation else { continue };
+                let names = operation.parameters.iter().flatten().filter_map(|parameter| match parameter {
+                    RefOr::T(one) if one.parameter_in == ParameterIn::Query => Some(one.name.clone()),
+                    _ => None,
+                });
+                routes.insert((method, path.clone()), names.collect());
             }
         }
-        DryRunRoutes(routes)
+        RouteParameters(routes)
     }
 
-    fn contains(&self, parts: &Parts) -> bool {
+    fn declares(&self, parts: &Parts, name: &str) -> bool {
         let path = parts.extensions.get::<MatchedPath>();
-        path.is_some_and(|path| self.0.contains(&(parts.method.clone(), path.as_str().to_owned())))
+        let names = path.and_then(|path| self.0.get(&(parts.method.clone(), path.as_str().to_owned())));
+        names.is_some_and(|names| names.iter().any(|one| one == name))
+    }
+
+    /// Rejects an unknown query parameter on the [`STRICT_PATHS`].
+    fn check_known(&self, parts: &Parts) -> Result<(), Problem> {
+        if !STRICT_PATHS.iter().any(|prefix| parts.uri.path().starts_with(prefix)) {
+            return Ok(());
+        }
+        for (name, _) in form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()) {
+            if name != TENANT && !DRY_RUN_SPELLINGS.contains(&&*name) && !self.declares(parts, &name) {
+                let remedy = "nothing changed; this route has no such parameter; see /api/v1/openapi.json";
+                return Err(Problem::invalid_field(&name, remedy));
+            }
+        }
+        Ok(())
     }
 }
 
 /// Rejects a mutating request with an unsupported, misspelled or misplaced dry run, or a misspelled tenant.
 pub(super) async fn check(
-    State((rest, routes)): State<(RestState, Arc<DryRunRoutes>)>,
+    State((rest, routes)): State<(RestState, Arc<RouteParameters>)>,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
@@ -87,17 +103,18 @@ pub(super) async fn check(
             "this is gRPC metadata; add `tenant=NAME` to the query string",
         ));
     }
-    if request.method().is_safe() {
-        return Ok(next.run(request).await);
-    }
     let (mut parts, body) = request.into_parts();
+    if parts.method.is_safe() {
+        routes.check_known(&parts)?;
+        return Ok(next.run(Request::from_parts(parts, body)).await);
+    }
     // No body is read for an unauthenticated caller.
     ApiClient::from_request_parts(&mut parts, &rest).await?;
     let path = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
     if parts.method == Method::POST && parts.headers.contains_key(IDEMPOTENCY_KEY) && !is_idempotent(path) {
         return Err(Problem::invalid_field(IDEMPOTENCY_KEY, "omit it, because this route is not idempotent"));
     }
-    let is_supported = routes.contains(&parts);
+    let is_supported = routes.declares(&parts, DRY_RUN);
     let remedy = if is_supported {
         "nothing changed; for a dry run, add `dry_run=true` to the query string"
     } else {
@@ -106,6 +123,7 @@ pub(super) async fn check(
     if parse_query(parts.uri.query().unwrap_or_default())? && !is_supported {
         return Err(Problem::invalid_field(DRY_RUN, remedy));
     }
+    routes.check_known(&parts)?;
     if let Some(header) = dry_run_header(&parts.headers) {
         return Err(Problem::invalid_field(header, remedy));
     }

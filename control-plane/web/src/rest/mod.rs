@@ -136,11 +136,11 @@ fn routes() -> OpenApiRouter<RestState> {
 
 pub(crate) fn router(rest: RestState) -> Router {
     let (router, document) = routes().layer(middleware::from_fn(etags::add)).split_for_parts();
-    let dry_run_routes = Arc::new(guard::DryRunRoutes::of(&document));
+    let parameters = Arc::new(guard::RouteParameters::of(&document));
     let document = Arc::new(openapi::complete(document));
     let described = move || async move { axum::Json(document) };
     router
-        .route_layer(middleware::from_fn_with_state((rest.clone(), dry_run_routes), guard::check))
+        .route_layer(middleware::from_fn_with_state((rest.clone(), parameters), guard::check))
         .route("/api/v1/openapi.json", get(described))
         .method_not_allowed_fallback(async || {
             let text = "this path does not support the method; see /api/v1/openapi.json";

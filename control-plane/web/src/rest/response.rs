@@ -40,12 +40,22 @@ macro_rules! rejections {
     ($($Rejection:ty),*) => {
         $(impl From<$Rejection> for Problem {
             fn from(rejection: $Rejection) -> Problem {
-                Problem::new(rejection.status(), rejection.body_text()).about(field(&rejection))
+                Problem::new(rejection.status(), hide_value(&rejection.body_text())).about(field(&rejection))
             }
         })*
     };
 }
 rejections!(BytesRejection, JsonRejection, PathRejection, QueryRejection);
+
+/// Removes the value from serde's message about a wrong type, because it may be a secret.
+fn hide_value(message: &str) -> String {
+    let hidden = message.split_once("invalid type: ").and_then(|(start, rest)| {
+        let (found, expected) = rest.rsplit_once(", expected ")?;
+        let (kind, _) = found.split_once(['"', '`'])?;
+        Some(format!("{start}invalid type: {kind}(hidden), expected {expected}"))
+    });
+    hidden.unwrap_or_else(|| message.to_owned())
+}
 
 /// Returns the field that failed to deserialize.
 fn field(rejection: &(dyn Error + 'static)) -> Option<String> {

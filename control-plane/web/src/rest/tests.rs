@@ -28,3 +28,12 @@ fn every_operation_has_its_declared_route_or_a_reason() {
         assert_eq!(parameters.any(|one| one["name"] == "dry_run"), action.has_dry_run(), "{action}");
     }
 }
+
+#[test]
+fn a_value_of_the_wrong_type_is_not_repeated() {
+    for body in [r#""777, expected 777""#, "[777]", "[777.5]"] {
+        let rejection = axum::Json::<Vec<String>>::from_bytes(body.as_bytes()).expect_err(body);
+        let problem = serde_json::to_string(&Problem::from(rejection)).expect("JSON");
+        assert!(problem.contains("(hidden), expected a") && !problem.contains("777"), "{problem}");
+    }
+}
