@@ -40,8 +40,10 @@ pub enum InvalidJwt {
     Device(String, String),
     #[error("the JWT's claim `{0}` must be in Unicode NFC, without white space around it")]
     NotNormalized(String),
-    #[error("the JWT's audience is not accepted")]
-    Audience,
+    #[error("the JWT's audience is not accepted: see its claim `{0}`")]
+    Audience(String),
+    #[error("the JWT's optional claim `jti` must be a string of at most {JWT_TEXT_BYTES_MAX} bytes")]
+    Id,
     #[error("the JWT's audience is not accepted: the issuer's audience claim `{0}` is missing")]
     NoAudience(String),
     #[error("the JWT is not valid yet: its `nbf` or `iat` is in the future")]
@@ -132,7 +134,7 @@ impl<'a> UnverifiedJwt<'a> {
         // A `jti` that no revocation could name must not be accepted.
         let id = self.id();
         if id.len() > JWT_TEXT_BYTES_MAX || self.claims.get("jti").is_some_and(|id| !id.is_string()) {
-            return Err(invalid_claim("jti"));
+            return Err(InvalidJwt::Id);
         }
         let basis = JwtBasis {
             issuer: issuer.name.clone(),
@@ -203,10 +205,11 @@ impl<'a> UnverifiedJwt<'a> {
         if named.is_null() {
             return Err(InvalidJwt::NoAudience(claim.to_owned()));
         }
+        let at_fault = if accepted.iter().any(|own| contains(named, own)) { "aud" } else { claim };
         let mut accepted = accepted.iter().map(String::as_str);
         let found =
             accepted.find(|own| contains(named, own) && standard.is_none_or(|all| contains(all, own)));
-        found.ok_or(InvalidJwt::Audience)
+        found.ok_or_else(|| InvalidJwt::Audience(at_fault.to_owned()))
     }
 
     /// Looks up a claim by its name or a JSON Pointer. A missing claim is null.

@@ -69,7 +69,10 @@ impl DeviceFormat {
             }
             DeviceFormat::Spiffe(root) => {
                 let most = SPIFFE_SCHEME.len() + DeviceName::LENGTH_MAX;
-                format!("a SPIFFE ID within {root} of at most {most} characters")
+                format!(
+                    "a SPIFFE ID within {root} of at most {most} characters, whose segments have only ASCII \
+                     letters, digits, `.`, `_` and `-`, and are not empty, `.` or `..`"
+                )
             }
         }
     }

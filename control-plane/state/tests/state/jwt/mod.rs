@@ -147,7 +147,7 @@ fn claims_are_validated() {
         (json!({"aud": ["mqtt", 1]}), "audience"),
         (json!({"aud": []}), "audience"),
         (json!({"exp": 1e300}), "`exp`"),
-        (json!({"jti": 1}), "`jti`"),
+        (json!({"jti": 1}), "`jti` must be a string of at most"),
         (json!({"jti": "j".repeat(JWT_TEXT_BYTES_MAX)}), "OK"),
         (json!({"jti": "j".repeat(JWT_TEXT_BYTES_MAX + 1)}), "`jti`"),
     ] {

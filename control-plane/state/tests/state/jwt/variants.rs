@@ -26,8 +26,8 @@ fn another_claim_names_the_audience_but_cannot_override_aud() {
         (&standard, json!({"aud": null, "client_id": "mqtt"}), "`aud` is missing"),
         (&cognito, json!({"aud": null, "client_id": "mqtt"}), "OK"),
         (&cognito, json!({"aud": ["web", "mqtt"], "client_id": "mqtt"}), "OK"),
-        (&cognito, json!({"aud": "web", "client_id": "mqtt"}), "audience"),
-        (&cognito, json!({"aud": null, "client_id": "web"}), "audience"),
+        (&cognito, json!({"aud": "web", "client_id": "mqtt"}), "claim `aud`"),
+        (&cognito, json!({"aud": null, "client_id": "web"}), "claim `client_id`"),
         (&cognito, json!({"aud": "mqtt"}), "`client_id` is missing"),
     ] {
         assert_result(plane, &token(&changes), expected);
