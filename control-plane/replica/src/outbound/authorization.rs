@@ -26,6 +26,11 @@ impl Authorization {
             );
             return Err(Error::invalid("authorization", "(hidden)", remedy));
         }
+        let is_scheme = ["Bearer", "Basic", "Token"].iter().any(|scheme| value.eq_ignore_ascii_case(scheme));
+        if is_scheme || value.starts_with(['"', '\'']) {
+            let remedy = "give one line with the credential after its scheme and no quotes around it, such as `Bearer TOKEN`";
+            return Err(Error::invalid("authorization", "(hidden)", remedy));
+        }
         Ok(seal.seal(value.as_bytes())?)
     }
 
@@ -63,7 +68,15 @@ mod tests {
             let sealed = Authorization::seal(&key, text).expect("valid");
             assert_eq!(Authorization::open(&key, Some(&sealed)).expect("opens").0[AUTHORIZATION], expected);
         }
-        for text in [" \n", "Authorization:", "Bearer xxx\nxxx", "Bearer xxxä", &format!("{longest}x")] {
+        for text in [
+            " \n",
+            "Authorization:",
+            "Bearer \n",
+            "\"Bearer xxx\" \r\n",
+            "Bearer xxx\nxxx",
+            "Bearer xxxä",
+            &format!("{longest}x"),
+        ] {
             let error = Authorization::seal(&key, text).expect_err(text).to_string();
             assert!(error.contains("one line") && !error.contains("xxx"), "{error}");
         }
