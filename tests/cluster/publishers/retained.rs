@@ -58,7 +58,9 @@ async fn a_selection_covers_every_topic_and_reports_unrecorded_messages() -> Res
     for command in ["list --device victim", "delete --device pump --dry-run"] {
         let done = succeed(&lab, &format!("retained {command}")).await?;
         ensure!(done.err.contains("may be incomplete"), "{done:?}");
+        ensure!(done.err.contains("misspelled") == command.contains("victim"), "{done:?}");
     }
+    fails(&lab, "retained list --jwt-issuer gone --jti 1", "by device or fingerprint").await?;
     fails(&lab, &format!("retained delete --device pump {credential}"), "cannot be used with").await?;
     fails(&lab, "retained delete --fingerprint abc", "64 hexadecimal digits").await?;
     fails(&lab, "retained delete --device=", "device").await?;

@@ -139,6 +139,9 @@ async fn list(app: &mut CommandContext<'_>, arguments: ListRetainedArgs) -> Resu
     if let Some(next) = &list.next {
         app.note(&format!("there may be more: raise --limit, or continue with --after {next:?}"));
     }
+    if list.items.is_empty() {
+        note_no_match(app, &arguments.publisher, &request.tenant);
+    }
     note_unrecorded(app, list.unrecorded);
     Ok(())
 }
@@ -163,6 +166,16 @@ async fn list_page(
     Ok(RetainedList::by_publisher(&request.tenant, api.read(request.clone(), call).await?))
 }
 
+/// A deleted publisher can still have messages, so an unknown one is not an error.
+fn note_no_match(app: &mut CommandContext<'_>, publisher: &PublisherArgs, tenant: &str) {
+    if publisher.selector().is_some() && !publisher.unrecorded {
+        app.note(&format!(
+            "no retained message in tenant {tenant} matches. A misspelled publisher gives the same result: \
+             names and IDs are case-sensitive"
+        ));
+    }
+}
+
 fn note_unrecorded(app: &mut CommandContext<'_>, unrecorded: Option<u64>) {
     if let Some(count @ 1..) = unrecorded {
         app.note(&format!(
@@ -185,6 +198,10 @@ async fn delete(app: &mut CommandContext<'_>, arguments: DeleteRetainedArgs) -> 
     }
     let deleted = delete_pages(app, &api, &arguments, arguments.dry_run).await?;
     app.output.document_or_text(&deleted, || deleted.summary() + "\n")?;
+    if deleted.messages == 0 {
+        let tenant = app.tenant().await?.to_string();
+        note_no_match(app, &arguments.publisher, &tenant);
+    }
     note_unrecorded(app, deleted.unrecorded);
     Ok(())
 }

@@ -14,6 +14,9 @@ const NEEDS_MESSAGE_LOG: &str = "`sessions` is node, so retained messages are in
     broker nodes, which cannot list them: on each node, subscribe with MQTT 5 to read their publishers, and \
     publish an empty retained message to delete one";
 
+const UNKNOWN_ISSUER: &str = "the tenant has no such JWT issuer; the messages of a deleted issuer remain, so \
+    select them by device or fingerprint";
+
 pub(super) enum PublisherSelector {
     Device(DeviceName),
     /// In hexadecimal. The holder of a certificate can also connect with its [twin](x509::twin).
@@ -46,7 +49,7 @@ impl PublisherSelector {
             }
             (false, false, true, false) => Ok(PublisherSelector::Unrecorded),
             (false, false, false, true) if !wire.jti.is_empty() => {
-                let absent = || Error::NotFound { what: "JWT issuer", value: wire.jwt_issuer.clone() };
+                let absent = || Error::invalid("jwt_issuer", &wire.jwt_issuer, UNKNOWN_ISSUER);
                 let issuer = query::jwt::issuer(state, tenant, &parse("jwt_issuer", &wire.jwt_issuer)?)?;
                 let fingerprint = issuer.ok_or_else(absent)?.id_fingerprint(&wire.jti).to_string();
                 Ok(PublisherSelector::Credential { fingerprint, twin: None })
