@@ -135,6 +135,7 @@ async function roles() {
   await click(ada, "Sign in with single sign-on");
   await ctl("sso unmap audit");
   assert.deepEqual(await statuses(ada, bob, cy), [200, 200, 401]);
+  assert.match(await (await send(cy, "/sso/start?tenant=_all")).text(), /is not available.*acme, as operator/);
   await ctl("tenant suspend acme");
   assert.deepEqual(await statuses(ada, bob), [200, 403]);
   await ctl("tenant delete acme");
@@ -201,11 +202,11 @@ async function responses() {
   await rejects(ada, last, /this browser started/);
 }
 
-// Lets more sign-ins wait for the provider than a replica allows.
+// Lets more sign-ins wait for the provider than a replica allows for one address.
 async function exchangeLimit(page, url) {
   const { promise, resolve } = Promise.withResolvers();
   provider.onTokens = () => promise;
-  const waiting = Array.from({ length: 33 }, () => send(page, url));
+  const waiting = Array.from({ length: 17 }, () => send(page, url));
   await Promise.any(waiting.map(async (response) => assert.match(await (await response).text(), /Too many sign-ins/)));
   resolve();
   await Promise.all(waiting);
@@ -216,7 +217,8 @@ async function outage() {
   assert.equal(provider.requests, 0);
   await followGuide();
   await fails(configure({ ca: null }), /discovery document.*certificate/);
-  await fails(configure({ issuer: `${provider.issuer}/realm` }), /discovery document.*404/);
+  await fails(configure({ issuer: `${provider.issuer}/realm` }), /discovery document.*realm.*404/);
+  await fails(configure({ issuer: `${provider.issuer}/.well-known/openid-configuration` }), /omit \/.well-known/);
   await fails(configure({ "console-url": `${origin}/console` }), /console_url/);
   const ada = await signIn("ada");
   writeFileSync("wrong", "wrong");

@@ -8,7 +8,7 @@ const { readFileSync } = require("node:fs");
 const { Provider } = require("oidc-provider");
 
 const GROUPS = { ada: ["platform"], bob: ["/acme/Field service"], cy: ["/acme/Field service", "audit"], eve: ["sales"], zed: undefined };
-const SCOPES = { openid: ["sub"], email: ["email"], profile: ["name"], groups: ["groups"] };
+const SCOPES = { openid: ["sub"], email: ["email", "email_verified"], profile: ["name"], groups: ["groups"] };
 const CERTIFICATE = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=provider -addext subjectAltName=IP:127.0.0.1";
 const key = generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey;
 const encode = (value) => Buffer.from(JSON.stringify(value)).toString("base64url");
@@ -45,7 +45,7 @@ async function start(redirect, secret, { scheme = "http", ...options } = {}) {
     ttl: Object.fromEntries(["AccessToken", "AuthorizationCode", "Grant", "IdToken", "Interaction", "Session"].map((kind) => [kind, 600])),
     features: { devInteractions: { enabled: false } },
     renderError: (context, error) => void (context.body = error),
-    findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, email: `${sub.slice(3)}@example.com`, groups: GROUPS[sub.slice(3)] }) }),
+    findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, email: `${sub.slice(3)}@example.com`, email_verified: true, groups: GROUPS[sub.slice(3)] }) }),
     ...options,
   });
   provider.use(async (context, next) => {

@@ -1,5 +1,7 @@
 //! The two steps of signing in through the identity provider. Neither has an authenticated caller.
 
+use std::net::IpAddr;
+
 use async_trait::async_trait;
 use revoq_credentials::{Role, TenantName};
 use serde::Deserialize;
@@ -27,7 +29,7 @@ pub struct SsoCallback {
 pub enum SsoOutcome {
     /// The cookie of the new session.
     SignedIn(Zeroizing<String>),
-    /// The person has several roles, and must start again with one of these tenants.
+    /// The person has several roles or lacks the chosen one, and must start again with one of these tenants.
     Choice(Vec<(Option<TenantName>, Role)>),
 }
 
@@ -41,6 +43,11 @@ pub trait SsoBackend {
     /// nothing. `tenant` is a name, [`SSO_WHOLE_CLUSTER`] or empty.
     async fn start_sso(&self, tenant: &str) -> Result<(String, Zeroizing<String>), ApiError>;
 
-    /// Completes the attempt with this cookie.
-    async fn finish_sso(&self, cookie: &str, callback: SsoCallback) -> Result<SsoOutcome, ApiError>;
+    /// Completes the attempt with this cookie. `source` is the peer of the connection.
+    async fn finish_sso(
+        &self,
+        cookie: &str,
+        callback: SsoCallback,
+        source: IpAddr,
+    ) -> Result<SsoOutcome, ApiError>;
 }

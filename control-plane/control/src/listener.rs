@@ -183,6 +183,11 @@ impl TlsConnection {
         }
     }
 
+    /// Fails if the peer has reset the connection.
+    pub(crate) fn peer_address(&self) -> io::Result<SocketAddr> {
+        self.stream.get_ref().0.get_ref().peer_addr()
+    }
+
     /// Waits for the next `count` bytes, and returns them without consuming them.
     pub(crate) async fn peek(&mut self, count: usize) -> io::Result<&[u8]> {
         while self.peeked.len() < count {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::Router;
+use axum::serve::ListenerExt as _;
 use revoq_api::Api;
 use revoq_proto::{input, pem};
 use revoq_replica::Error;
@@ -118,7 +119,10 @@ where
     L: axum::serve::Listener<Addr = SocketAddr>,
 {
     tokio::spawn(async move {
-        let serving = axum::serve(listener, router).with_graceful_shutdown(shutdown.cancelled_owned());
+        // axum provides the peer's address for any listener that is wrapped by `tap_io`.
+        let service = router.into_make_service_with_connect_info::<SocketAddr>();
+        let serving =
+            axum::serve(listener.tap_io(|_| ()), service).with_graceful_shutdown(shutdown.cancelled_owned());
         if let Err(error) = serving.await {
             tracing::error!(%error, "the web server failed");
         }
@@ -138,7 +142,11 @@ impl axum::serve::Listener for AcceptedConnections {
     async fn accept(&mut self) -> (TlsConnection, SocketAddr) {
         loop {
             match self.connections.next().await {
-                Some(Ok(connection)) => return (connection, self.address),
+                Some(Ok(connection)) => {
+                    if let Ok(peer) = connection.peer_address() {
+                        return (connection, peer);
+                    }
+                }
                 Some(Err(_)) => {}
                 // The server is shutting down.
                 None => std::future::pending().await,

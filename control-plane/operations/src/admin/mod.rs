@@ -89,7 +89,7 @@ pub struct AdminOperations {
     /// The address of this replica's console, once it is being served.
     console: Arc<OnceLock<String>>,
     /// Limits the sign-ins that wait for the identity provider.
-    sso_exchanges: Arc<tokio::sync::Semaphore>,
+    sso_exchanges: Arc<logins::sso::SsoExchanges>,
     /// The audit entries up to this number show no recovery by an earlier release.
     audit_searched: Arc<AtomicU64>,
     /// Identifies the current request, if it has an idempotency key.
@@ -125,7 +125,7 @@ impl AdminOperations {
             key_encryption_key,
             secret,
             console,
-            sso_exchanges: Arc::new(tokio::sync::Semaphore::new(logins::sso::SSO_EXCHANGES_MAX)),
+            sso_exchanges: Arc::default(),
             audit_searched: Arc::default(),
             once: None,
             original_time: None,

@@ -51,15 +51,27 @@ pub(super) fn person(
     }
     let claim = |name: &str| find(token, name).or_else(|| find(userinfo, name));
     let subject = check_text("sub", token["sub"].as_str().unwrap_or_default(), SSO_TEXT_BYTES_MAX)?;
-    // Anyone can enter a colleague's address. Some providers send the flag as a string.
-    let is_false = |flag: &Value| flag.as_bool() == Some(false) || flag.as_str() == Some("false");
-    let is_unverified = provider.name_claim == "email"
-        && (is_false(&token["email_verified"]) || is_false(&userinfo["email_verified"]));
-    let name =
-        claim(&provider.name_claim).and_then(Value::as_str).filter(|name| !name.is_empty() && !is_unverified);
-    let name = check_text("name", name.unwrap_or(&subject), SSO_NAME_BYTES_MAX)?;
+    let name = audit_name(&subject, claim(&provider.name_claim).and_then(Value::as_str), [token, userinfo])?;
     let groups = claim(&provider.groups_claim).map(list).unwrap_or_default();
     Ok((SsoPerson { subject, name }, groups.iter().filter_map(Value::as_str).map(str::to_owned).collect()))
+}
+
+/// Only a verified address stands alone, because anyone may be able to enter a colleague's name or address. It has no
+/// space, so it cannot imitate the other forms.
+fn audit_name(subject: &str, name: Option<&str>, documents: [&Value; 2]) -> Result<String, Error> {
+    let verifies = |document: &Value| {
+        // Some providers send the flag as a string.
+        let flag = &document["email_verified"];
+        document["email"].as_str() == name && (flag.as_bool() == Some(true) || flag.as_str() == Some("true"))
+    };
+    let full = match name.filter(|name| !name.is_empty()) {
+        Some(name) if !name.contains(char::is_whitespace) && documents.into_iter().any(verifies) => {
+            name.to_owned()
+        }
+        Some(name) => SsoPerson::qualified_name(subject, name),
+        None => format!("subject {subject}"),
+    };
+    check_text("name", &full, SSO_NAME_BYTES_MAX)
 }
 
 /// Accepts a text that can be stored and audited as it is.

@@ -10,6 +10,7 @@ use super::{RelyingParty, unusable};
 use crate::error::Error;
 use crate::outbound::parse_url;
 
+const WELL_KNOWN: &str = "/.well-known/openid-configuration";
 const DOCUMENT: &str = "discovery document";
 
 #[derive(Deserialize)]
@@ -28,8 +29,12 @@ impl RelyingParty {
     /// every endpoint that replicas call.
     pub async fn discover(mut self) -> Result<SsoProvider, Error> {
         let issuer = secure_url("issuer", &self.provider.issuer)?;
-        let url = format!("{}/.well-known/openid-configuration", issuer.as_str().trim_end_matches('/'));
-        let body = self.http.get(&url).await.map_err(unusable(DOCUMENT))?;
+        if issuer.path().contains(WELL_KNOWN) {
+            return Err(Error::invalid("issuer", &self.provider.issuer, format!("omit {WELL_KNOWN}")));
+        }
+        let url = format!("{}{WELL_KNOWN}", issuer.as_str().trim_end_matches('/'));
+        let body =
+            self.http.get(&url).await.map_err(|cause| unusable(DOCUMENT)(format!("{url}: {cause}")))?;
         apply_metadata(&mut self.provider, &body)?;
         self.keys().await?;
         let SsoEndpoints { token, userinfo, .. } = &self.provider.endpoints;

@@ -35,18 +35,31 @@ fn an_id_token_needs_every_claim() {
 fn the_name_is_a_verified_address_or_the_subject() {
     let (token, longest) = (json!({"sub": "1", "realm": {"roles": "a b"}}), "x".repeat(SSO_NAME_BYTES_MAX));
     for (userinfo, expected) in [
-        (Value::Null, Some("1")),
-        (json!({"sub": "1", "email": "ö@x", "realm": {"roles": ["other"]}}), Some("ö@x")),
-        (json!({"sub": "1", "email": "ö@x", "email_verified": false}), Some("1")),
-        (json!({"sub": "1", "email": "ö@x", "email_verified": "false"}), Some("1")),
-        (json!({"sub": "1", "email": longest}), Some(longest.as_str())),
-        (json!({"sub": "1", "email": format!("{longest}x")}), None),
+        (Value::Null, Some("subject 1")),
+        (json!({"sub": "1", "email": "ö@x", "realm": {"roles": ["other"]}}), Some("subject 1 (ö@x)")),
+        (json!({"sub": "1", "email": "ö@x", "email_verified": false}), Some("subject 1 (ö@x)")),
+        (json!({"sub": "1", "email": "ö@x", "email_verified": "true"}), Some("ö@x")),
+        (json!({"sub": "1", "email": "subject 2", "email_verified": true}), Some("subject 1 (subject 2)")),
+        (json!({"sub": "1", "email": longest, "email_verified": true}), Some(longest.as_str())),
+        (json!({"sub": "1", "email": format!("{longest}x"), "email_verified": true}), None),
         (json!({"sub": "1", "email": "a\nb"}), None),
         (json!({"sub": "2"}), None),
     ] {
         let found = claims::person(&token, &userinfo, &provider()).ok();
         assert_eq!(found.as_ref().map(|(person, _)| person.name.as_str()), expected, "{userinfo}");
         assert!(found.is_none_or(|(_, groups)| Vec::from_iter(groups) == ["a b"]));
+    }
+}
+
+#[test]
+fn a_verified_address_vouches_for_no_other_name() {
+    let token = json!({"sub": "1", "email": "ada@x", "nickname": "ada@x"});
+    let userinfo = json!({"sub": "1", "email": "eve@x", "email_verified": true});
+    for name_claim in ["email", "/email", "nickname"].map(String::from) {
+        let (person, _) =
+            claims::person(&token, &userinfo, &SsoProvider { name_claim, ..provider() }).expect("valid");
+        assert_eq!(person.name, "subject 1 (ada@x)");
+        assert!(person.is_called("1") && person.is_called("Ada@x") && !person.is_called("ada"));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Applies the commands of single sign-on.
 
+use std::collections::BTreeMap;
+
 use revoq_credentials::{Fingerprint, Refusal, TenantName};
 use revoq_rows::ReadError;
 
@@ -112,7 +114,7 @@ fn sign_in(
             Refusal::precondition("single sign-on", "changed during the sign-in", "sign in again").into()
         );
     }
-    let (mut all, mut own, mut kept) = (query::sso_sessions(txn, None)?, 0, 0);
+    let (mut all, mut own, mut kept) = (query::sso_sessions(txn, None)?, 0, Vec::new());
     all.sort_by_key(|one| std::cmp::Reverse(one.used));
     for other in all {
         let (has_ended, is_own) = (other.has_ended(txn.time), other.person.subject == person.subject);
@@ -120,12 +122,40 @@ fn sign_in(
         if has_ended || (is_own && own >= SSO_SESSIONS_PER_PERSON_MAX) {
             txn.delete(keys::sso_session(&other.cookie));
         } else {
-            kept += 1;
+            kept.push(other);
         }
     }
-    check_limit("sso_sessions_max", kept, SSO_SESSIONS_MAX, "end some with `revoqctl sso sign-out`")?;
+    make_room(txn, &kept, mapping.tenant.as_ref())?;
     txn.put(keys::sso_session(cookie), session);
     Ok(format!("as {} until {not_after}, subject {}, group {}", mapping.role, person.subject, mapping.group))
+}
+
+/// At the limit, ends the least recently used session of the scope that has the most, if it has more than `scope`.
+/// `sessions` starts with the most recently used one.
+fn make_room(
+    txn: &mut CommandTransaction<'_>,
+    sessions: &[SsoSession],
+    scope: Option<&TenantName>,
+) -> Result<(), Error> {
+    let mut counts = BTreeMap::from([(scope, 0_usize)]);
+    for session in sessions {
+        *counts.entry(session.mapping.tenant.as_ref()).or_default() += 1;
+    }
+    let (total, count) = (sessions.len() as u64, |one: &SsoSession| counts[&one.mapping.tenant.as_ref()]);
+    match sessions.iter().max_by_key(|one| count(one)) {
+        Some(oldest) if total >= SSO_SESSIONS_MAX && count(oldest) > counts[&scope] => {
+            txn.delete(keys::sso_session(&oldest.cookie));
+        }
+        _ => {
+            check_limit(
+                "sso_sessions_max",
+                total,
+                SSO_SESSIONS_MAX,
+                "end some with `revoqctl sso sign-out`",
+            )?;
+        }
+    }
+    Ok(())
 }
 
 fn record_use(txn: &mut CommandTransaction<'_>, cookie: &Fingerprint) -> Result<OperationResult, Error> {
@@ -150,7 +180,7 @@ fn end_sessions_of(
     person: &str,
 ) -> Result<String, Error> {
     let mut named = query::sso_sessions(txn, scope)?;
-    named.retain(|one| one.person.subject == person || one.person.name.eq_ignore_ascii_case(person));
+    named.retain(|one| one.person.is_called(person));
     expect_found(named.first(), "console session of", person)?;
     Ok(end_sessions(txn, scope, |one| named.iter().any(|named| named.person.subject == one.person.subject))?)
 }

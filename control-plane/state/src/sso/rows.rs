@@ -93,6 +93,20 @@ pub struct SsoPerson {
     pub name: String,
 }
 
+impl SsoPerson {
+    /// The name for the audit log of a person whose own name may be shared or self-chosen.
+    pub fn qualified_name(subject: &str, name: &str) -> String {
+        format!("subject {subject} ({name})")
+    }
+
+    /// Whether `text` is the subject, or the name with or without the subject.
+    pub fn is_called(&self, text: &str) -> bool {
+        self.subject == text
+            || self.name.eq_ignore_ascii_case(text)
+            || self.name.eq_ignore_ascii_case(&SsoPerson::qualified_name(&self.subject, text))
+    }
+}
+
 /// A browser that is signed in through the provider.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct SsoSession {

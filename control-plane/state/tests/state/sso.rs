@@ -23,10 +23,14 @@ fn configured() -> TestControlPlane {
 }
 
 fn sign_in(plane: &mut TestControlPlane, subject: u64) -> &'static str {
+    sign_in_as(plane, subject, mapping("g", Role::Operator))
+}
+
+fn sign_in_as(plane: &mut TestControlPlane, subject: u64, mapping: SsoMapping) -> &'static str {
     let session = SsoSession {
         cookie: Fingerprint::of(&plane.revision.0.to_be_bytes()),
         person: SsoPerson { subject: subject.to_string(), name: "p".to_owned() },
-        mapping: mapping("g", Role::Operator),
+        mapping,
         used: plane.time,
         not_after: plane.time.plus(DAY),
     };
@@ -55,6 +59,23 @@ fn sessions_are_limited_and_only_activity_keeps_them() {
         assert_eq!(run(&mut plane, SsoStep::Use(session.cookie)), "ok");
     }
     assert_eq!((sign_in(&mut plane, 1), sessions(&plane).len()), ("ok", 2));
+}
+
+#[test]
+fn a_tenant_that_fills_the_limit_blocks_only_itself() {
+    let mut plane = configured();
+    let own = SsoMapping { tenant: Some(TenantName::default()), ..mapping("t", Role::Auditor) };
+    assert_eq!(run(&mut plane, SsoStep::Map(own.clone())), "ok");
+    assert_eq!([sign_in(&mut plane, 0), sign_in_as(&mut plane, 1, own.clone())], ["ok", "ok"]);
+    let later = plane.time.plus(1);
+    for subject in 2..SSO_SESSIONS_MAX {
+        plane.time = later;
+        assert_eq!(sign_in_as(&mut plane, subject, own.clone()), "ok");
+    }
+    assert_eq!([sign_in(&mut plane, 0), sign_in_as(&mut plane, 1, own)], ["ok", "limit"]);
+    let left = sessions(&plane);
+    let count = |subject: &str| left.iter().filter(|one| one.person.subject == subject).count();
+    assert_eq!((left.len() as u64, count("0"), count("1")), (SSO_SESSIONS_MAX, 2, 0));
 }
 
 #[test]

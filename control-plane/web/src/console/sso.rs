@@ -1,6 +1,8 @@
 //! The routes of single sign-on.
 
-use axum::extract::State;
+use std::net::SocketAddr;
+
+use axum::extract::{ConnectInfo, State};
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
@@ -42,11 +44,14 @@ pub(super) async fn start(
 
 pub(super) async fn callback(
     State(console): State<WebConsoleState>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
     headers: HeaderMap,
     ConsoleQueryExtractor(callback): ConsoleQueryExtractor<SsoCallback>,
 ) -> Result<Response, Problem> {
-    let outcome =
-        console.api.finish_sso(cookie(&headers, ATTEMPT_COOKIE).unwrap_or_default(), callback).await;
+    let outcome = console
+        .api
+        .finish_sso(cookie(&headers, ATTEMPT_COOKIE).unwrap_or_default(), callback, peer.ip())
+        .await;
     match outcome.map_err(|error| Problem::from(error).with_sign_in(&console))? {
         SsoOutcome::SignedIn(secret) => {
             console.api.count_call("console/sso");
@@ -61,7 +66,11 @@ pub(super) async fn callback(
 
 fn choice(roles: &[(Option<TenantName>, Role)]) -> Markup {
     html! {
-        p { "You have several roles. To switch later, sign out and sign in again." }
+        @if roles.len() == 1 {
+            p { "The role that you chose is not available. You can continue with this one." }
+        } @else {
+            p { "You have several roles. To switch later, sign out and sign in again." }
+        }
         @for (tenant, role) in roles {
             @let name = tenant.as_ref().map(TenantName::as_str);
             @let url = link::with("/sso/start", &[("tenant", name.unwrap_or(SSO_WHOLE_CLUSTER))]);

@@ -1,5 +1,6 @@
 //! The administration of single sign-on.
 
+mod exchanges;
 mod sign_in;
 
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ use super::jwts::configure::ca_certificates;
 use crate::access::{AccessTarget, AuthorizationProof};
 use crate::admin::cluster::warnings::format_truncated_list;
 use crate::admin::{AdminOperations, changed, ensure_tenant_exists};
-pub(crate) use sign_in::SSO_EXCHANGES_MAX;
+pub(crate) use exchanges::SsoExchanges;
 
 const SECRET_BYTES_MAX: usize = 4_096;
 

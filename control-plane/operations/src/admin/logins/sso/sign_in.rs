@@ -4,6 +4,7 @@
 //! and the PKCE verifier. Nothing is proposed or audited until the provider has authenticated a person.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use async_trait::async_trait;
 use revoq_api::{
@@ -25,9 +26,6 @@ use crate::admin::AdminOperations;
 use crate::admin::cluster::warnings::format_truncated_list;
 use crate::admin::logins::sign_ins::SIGN_IN_TTL_MS;
 
-/// The number of sign-ins for which one replica waits for the provider at once.
-pub(crate) const SSO_EXCHANGES_MAX: usize = 32;
-
 #[async_trait]
 impl SsoBackend for AdminOperations {
     fn sso_console_url(&self) -> Option<String> {
@@ -45,9 +43,14 @@ impl SsoBackend for AdminOperations {
         Ok((party.authorization_url(attempt)?, cookie))
     }
 
-    async fn finish_sso(&self, cookie: &str, callback: SsoCallback) -> Result<SsoOutcome, ApiError> {
+    async fn finish_sso(
+        &self,
+        cookie: &str,
+        callback: SsoCallback,
+        source: IpAddr,
+    ) -> Result<SsoOutcome, ApiError> {
         let party = self.relying_party().await?;
-        let authenticated = Box::pin(self.authenticate_person(&party, cookie, callback)).await;
+        let authenticated = Box::pin(self.authenticate_person(&party, cookie, callback, source)).await;
         let (person, groups) =
             authenticated.inspect_err(|_| self.access.metrics.refusal("unauthenticated"))?;
         let tenant = cookie.split(':').nth(2).unwrap_or_default();
@@ -69,6 +72,7 @@ impl AdminOperations {
         party: &RelyingParty,
         cookie: &str,
         callback: SsoCallback,
+        source: IpAddr,
     ) -> Result<(SsoPerson, BTreeSet<String>), Error> {
         let attempt = SignInAttempt::of(cookie, &party.provider, &self.key_encryption_key);
         let expiry: u64 = cookie.split(':').nth(1).and_then(|expiry| expiry.parse().ok()).unwrap_or(0);
@@ -85,7 +89,7 @@ impl AdminOperations {
                 shortened(&error)
             )));
         }
-        let Ok(_permit) = self.sso_exchanges.try_acquire() else {
+        let Some(_permit) = self.sso_exchanges.try_acquire(source) else {
             self.state.counts.limit(LimitKind::SsoExchanges, 1);
             return Err(Error::Unavailable(
                 "too many sign-ins are waiting for the identity provider".to_owned(),
@@ -107,7 +111,7 @@ impl AdminOperations {
             .position(|one| one.tenant.as_ref().map_or(SSO_WHOLE_CLUSTER, TenantName::as_str) == tenant);
         let mapping = match (chosen, roles.len()) {
             (_, 0) => return Err(self.refuse_unmapped(provider, &person, groups)),
-            (None, 2..) => {
+            (None, count) if count > 1 || !tenant.is_empty() => {
                 return Ok(SsoOutcome::Choice(roles.into_iter().map(|one| (one.tenant, one.role)).collect()));
             }
             _ => roles.swap_remove(chosen.unwrap_or(0)),
