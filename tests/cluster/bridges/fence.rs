@@ -30,10 +30,10 @@ impl BridgedCluster {
     async fn start(replicas: usize, brokers: usize) -> Result<BridgedCluster> {
         let peer = Peer::start(PeerKind::Mosquitto, Version::V5, Login::Password).await?;
         let mut config = fleet_config(replicas, brokers);
+        config.settings.push(("stale_grace", "2s"));
         // Only a cluster with several replicas is partitioned.
         config.has_relays = replicas > 1;
         let (fleet, local) = start_with(config).await?;
-        succeed(&fleet, "setting set stale_grace 2s --wait").await?;
         succeed(&fleet, "device create gateway --label site=north").await?;
         let mut backend = local.subscribe("down/#").await?;
         create(&fleet, "plant", &peer, "--in down/# --device gateway").await?;

@@ -85,9 +85,13 @@ async fn carry_over(peer: &Peer) -> Result<()> {
     site.stop().await?;
     remote.publish(&["down/a queued"]).await?;
     ensure!(import(&fleet, "").await?.contains("topic: it is not forwarded"), "$SYS is left out");
+    wait_until_drained(&fleet, BRIDGE).await?;
+    if peer.version.is_v5() {
+        // mosquitto 2.0.11 sends no session expiry interval, so its session has ended with its connection.
+        remote.publish(&["down/a queued"]).await?;
+    }
     // The peer repeats the messages that mosquitto had not acknowledged.
     while here.receive().await? != "down/a queued" {}
-    wait_until_drained(&fleet, BRIDGE).await?;
     expect_forwarding((&new, &mut here), (remote, &mut there), "revoq").await?;
 
     site.configure(&format!("{}\ntopic # in 1 down/added/ more/", block(peer)))?;
