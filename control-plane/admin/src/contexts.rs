@@ -139,11 +139,12 @@ struct ReplicaNodeFile {
 /// has full access.
 fn read_data_directory(directory: &Path) -> Result<Bundle, Error> {
     let read = |name: &str| files::read_text(&directory.join(name));
-    if matches!(directory.join("node.toml").try_exists(), Ok(false)) && directory.join("founding").exists() {
+    if matches!(directory.join("node.toml").try_exists(), Ok(false)) {
         return Err(Error::Context {
             place: directory.display().to_string(),
-            reason: "this replica has not finished its bootstrap or restore".to_owned(),
-            remedy: "check the replica's log for its progress or an error".to_owned(),
+            reason: "there is no node.toml: the replica has not finished its bootstrap or restore, or this is not \
+                     a data directory".to_owned(),
+            remedy: "check the replica's log for its progress, an error, or the replicas that it waits for".to_owned(),
         });
     }
     let member: ReplicaNodeFile = input::toml(&read("node.toml")?).map_err(|reason| Error::Context {

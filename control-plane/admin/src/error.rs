@@ -304,6 +304,10 @@ fn refusal_remedy(status: &Status) -> Option<String> {
              cluster authority was renewed, ask for a new bundle: `revoqctl administrator reissue NAME`. If it has \
              expired, use a replica's data directory as the context",
         ),
+        Code::Unavailable if status.message().contains("alert: AccessDenied") => Some(
+            "nothing was changed; a replica that has no cluster yet responds like this. A bootstrap or restore \
+             waits for every replica: their logs name the missing ones",
+        ),
         code => status_remedy(code),
     };
     let Some(revision) = repeat::revision(status) else { return general.map(str::to_owned) };
@@ -378,6 +382,12 @@ fn status_text(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replica_without_a_cluster_is_not_blamed_on_the_majority() {
+        let remedy = refusal_remedy(&Status::unavailable("received fatal alert: AccessDenied"));
+        assert!(remedy.is_some_and(|remedy| remedy.contains("every replica")));
+    }
 
     #[test]
     fn every_status_has_its_exit_code() {
