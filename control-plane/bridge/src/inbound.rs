@@ -60,9 +60,16 @@ impl Inbound {
         self.tunnel.as_ref().map_or(0, Connection::packet_bytes_max)
     }
 
-    pub(crate) fn handle_publish(&mut self, now: u64, publish: Publish, progress: &mut ProgressTracker) {
+    pub(crate) fn handle_publish(
+        &mut self,
+        now: u64,
+        publish: Publish,
+        is_echo: bool,
+        progress: &mut ProgressTracker,
+    ) {
         let receipt = publish.packet_id.map(|id| (publish.qos, id));
         let mapped = match self.tunnel {
+            _ if is_echo => Err(Outcome::Passed),
             Some(_) => self.mapping.map(publish),
             None => Err(Outcome::Skipped(format!("{}: the bridge has no inbound rule", describe(&publish)))),
         };

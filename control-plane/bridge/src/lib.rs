@@ -9,6 +9,7 @@
 //! next link continues, on any replica.
 
 mod connection;
+mod echoes;
 mod inbound;
 mod link;
 mod mapping;

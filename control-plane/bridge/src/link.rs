@@ -18,7 +18,7 @@ use crate::window::Outcome;
 const TICK_MS: u64 = 250;
 /// After a failure, a connection must last this long before the bridge counts as healthy.
 const PROBATION_MS: u64 = 500;
-/// Removed inbound rules end once a healthy connection has been quiet this long, or after [`DRAIN_MAX_MS`].
+/// Removed inbound rules and echoes end once a healthy connection has been quiet this long, or after [`DRAIN_MAX_MS`].
 const DRAIN_QUIET_MS: u64 = 5_000;
 const DRAIN_MAX_MS: u64 = 600_000;
 const ECHOES: &str = "the peer does not support the bridge flag of MQTT 3.1.1, so it returns the bridge's own \
@@ -72,6 +72,8 @@ impl<'a> Link<'a> {
         let session = format!("{address} {}", connect.client_id);
         let [outbound, inbound] =
             [Side::Peer, Side::Local].map(|to| Mapping::new(subscription, to, &session));
+        // MQTT 5.0 repeats its subscriptions on every connection anyway.
+        let epoch = if connect.version.is_v5() { 0 } else { epoch };
         let wants_flag = tunnel_id.is_some() && !connect.version.is_v5();
         let (mut peer, mut tunnel) = (Connection::new(Side::Peer, connect.version, now), None);
         connect.clean_start = false;
@@ -177,8 +179,10 @@ impl<'a> Link<'a> {
         if self.peer.limits.is_none() {
             return Ok(());
         }
-        self.subscriptions.advance((now, self.inbound.busy_at), &mut self.peer, self.progress);
         self.outbound.advance(now, &mut self.peer, self.progress)?;
+        if self.outbound.is_caught_up() {
+            self.subscriptions.advance((now, self.inbound.busy_at), &mut self.peer, self.progress);
+        }
         let blocked = self.outbound.window.problem.as_deref().or(self.inbound.window.problem.as_deref());
         if let Some(problem) = blocked.or(self.subscriptions.problem()) {
             self.progress.set_problem(now, problem);
@@ -186,7 +190,7 @@ impl<'a> Link<'a> {
             self.progress.set_healthy(now);
             let since = self.progress.bridge.connected_since.unwrap_or(now);
             if now >= self.inbound.busy_at.clamp(since, since + DRAIN_MAX_MS) + DRAIN_QUIET_MS {
-                self.progress.bridge.drained = self.rules_since;
+                (self.progress.bridge.drained, self.outbound.echoes) = (self.rules_since, None);
             }
         }
         Ok(())
@@ -256,6 +260,9 @@ impl<'a> Link<'a> {
         }
         self.subscriptions.start(now, (session_present, self.peer.version.is_v5()), self.progress);
         self.outbound.seek(self.progress);
+        if self.subscriptions.has_new(self.progress) {
+            self.outbound.start_catch_up(now, self.peer.version.is_v5());
+        }
         match self.progress.flag {
             BridgeFlag::Probe => {
                 return Err("reconnecting, to test whether the peer supports the bridge flag".to_owned());
@@ -269,7 +276,8 @@ impl<'a> Link<'a> {
     fn handle_packet(&mut self, now: u64, packet: Packet) -> Result<(), String> {
         match packet {
             Packet::Publish(publish) if publish.properties.topic_alias.is_none() => {
-                self.inbound.handle_publish(now, publish, self.progress);
+                let is_echo = self.outbound.echoes.as_mut().is_some_and(|echoes| echoes.take(&publish));
+                self.inbound.handle_publish(now, publish, is_echo, self.progress);
             }
             Packet::PubAck(ack) => {
                 self.outbound.window.handle_ack(Side::Peer, &ack);

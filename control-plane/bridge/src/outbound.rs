@@ -11,6 +11,7 @@ use revoq_mqtt::{Publish, PublishProperties, Topic, TopicFilter};
 use revoq_rows::{ReadError, Reader};
 
 use crate::connection::{Connection, Side};
+use crate::echoes::Echoes;
 use crate::mapping::Mapping;
 use crate::progress::ProgressTracker;
 use crate::window::{Mapped, Outcome, Window};
@@ -89,7 +90,21 @@ enum Read {
     Outdated,
 }
 
+/// The phase before a new subscription, which would otherwise return retained values that the backlog replaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CatchUp {
+    /// Reading the messages that were published before this time.
+    Until(u64),
+    /// Waiting for their acknowledgements.
+    Draining,
+    Done,
+}
+
 pub(crate) struct Outbound {
+    catch_up: CatchUp,
+    pub(crate) echoes: Option<Echoes>,
+    /// The number of routes at the front of `unread` that are read only for `echoes`.
+    unsent_routes: usize,
     mapping: Mapping,
     pub(crate) window: Window<Cursor>,
     /// The routes whose retained messages have yet to be read, and the topic after which each continues.
@@ -113,6 +128,9 @@ impl Outbound {
             after,
             read: Read::None,
             has_more: true,
+            catch_up: CatchUp::Done,
+            echoes: None,
+            unsent_routes: 0,
             lost: 0,
             is_working: false,
         }
@@ -130,11 +148,27 @@ impl Outbound {
             };
             Some((route.id, route.filter.clone(), after))
         });
-        self.unread = unread.collect();
+        (self.unread, self.unsent_routes) = (unread.collect(), 0);
         (self.after, self.has_more) = (progress.queue.until, true);
         if self.read == Read::Running {
             self.read = Read::Outdated;
         }
+    }
+
+    /// Call this after [`Outbound::seek`].
+    pub(crate) fn start_catch_up(&mut self, now: u64, has_loop_mark: bool) {
+        self.catch_up = CatchUp::Until(now);
+        if !has_loop_mark {
+            self.echoes = Some(Echoes::default());
+            for route in self.mapping.routes.iter().filter(|route| !route.is_removed) {
+                self.unread.push_front((route.id, route.filter.clone(), None));
+                self.unsent_routes += 1;
+            }
+        }
+    }
+
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.catch_up == CatchUp::Done
     }
 
     pub(crate) fn handle_queued(&mut self) {
@@ -143,7 +177,7 @@ impl Outbound {
 
     pub(crate) fn poll_request(&mut self) -> Option<PageRequest> {
         let has_room = self.window.is_below(WINDOW_MAX) && self.window.retry_at().is_none();
-        if !self.has_more || !has_room || self.read != Read::None {
+        if !self.has_more || !has_room || self.catch_up == CatchUp::Draining || self.read != Read::None {
             return None;
         }
         (self.has_more, self.read) = (false, Read::Running);
@@ -157,32 +191,42 @@ impl Outbound {
         }
         self.lost = lost;
         let Some((route, filter, _)) = self.unread.pop_front() else {
+            if let CatchUp::Until(time) = self.catch_up
+                && messages.last().is_none_or(|last| last.received > time)
+            {
+                self.catch_up = CatchUp::Draining;
+            }
             for WebhookMessage { position, received, message } in messages {
-                self.window.push(Cursor::Queue { received, position }, self.map(now, &message));
+                let mapped = self.map(now, &message);
+                self.window.push(Cursor::Queue { received, position }, mapped);
                 (self.after, self.has_more) = (position, true);
             }
             return;
         };
+        let mut entries = Vec::new();
         for WebhookMessage { message, .. } in messages {
             if self.mapping.route(message.topic()).is_some_and(|first| first.id == route) {
-                let after = Some(message.topic().detached());
-                self.window.push(Cursor::Retained { route, after }, self.map(now, &message));
+                entries.push((Some(message.topic().detached()), self.map(now, &message)));
             }
         }
-        self.window.push(Cursor::Retained { route, after: next.clone() }, Err(Outcome::Passed));
-        if next.is_some() {
-            self.unread.push_front((route, filter, next));
+        entries.push((next.clone(), Err(Outcome::Passed)));
+        for (after, mapped) in entries.into_iter().filter(|_| self.unsent_routes == 0) {
+            self.window.push(Cursor::Retained { route, after }, mapped);
+        }
+        match next {
+            Some(_) => self.unread.push_front((route, filter, next)),
+            None => self.unsent_routes = self.unsent_routes.saturating_sub(1),
         }
         self.has_more = true;
     }
 
-    fn map(&self, now: u64, message: &Message) -> Mapped {
+    fn map(&mut self, now: u64, message: &Message) -> Mapped {
         let expiry_s = match message.expiry_state(MonotonicMillis(now)) {
             ExpiryState::Fresh => message.properties().expiry_s,
             ExpiryState::Remaining { expiry_s } => Some(expiry_s),
             ExpiryState::Expired => return Err(Outcome::Passed),
         };
-        self.mapping.map(Publish {
+        let mapped = self.mapping.map(Publish {
             dup: false,
             qos: message.qos(),
             retain: message.retain(),
@@ -190,7 +234,11 @@ impl Outbound {
             packet_id: None,
             properties: PublishProperties { expiry_s, ..message.properties().clone() },
             payload: message.payload().clone(),
-        })
+        })?;
+        if let Some(echoes) = self.echoes.as_mut().filter(|_| self.catch_up != CatchUp::Done) {
+            echoes.record(&mapped.0);
+        }
+        Ok(mapped)
     }
 
     pub(crate) fn advance(
@@ -205,6 +253,10 @@ impl Outbound {
         if self.window.rewind(now, |_| false).is_some() {
             self.window.clear();
             self.seek(progress);
+        }
+        // A refusal must not keep the peer from queueing inbound messages.
+        if (self.catch_up == CatchUp::Draining && self.window.is_empty()) || self.window.problem.is_some() {
+            self.catch_up = CatchUp::Done;
         }
         if self.window.is_empty() && !self.has_more && self.read == Read::None {
             (self.is_working, self.window.problem) = (true, None);

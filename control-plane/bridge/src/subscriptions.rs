@@ -147,6 +147,13 @@ impl Subscriptions {
         }
     }
 
+    /// Whether a subscription is due that returns the peer's retained messages.
+    pub(crate) fn has_new(&self, progress: &ProgressTracker) -> bool {
+        self.0
+            .iter()
+            .any(|request| request.qos.is_some() && !progress.bridge.subscribed.contains(&request.id))
+    }
+
     pub(crate) fn are_confirmed(&self) -> bool {
         self.0.iter().all(|request| request.state == RequestState::Confirmed)
     }

@@ -181,3 +181,19 @@ fn a_deletion_ends_the_session_only_if_its_messages_are_finished() {
         assert_eq!(world.peer.filters, filters);
     }
 }
+
+#[test]
+fn a_new_subscription_overwrites_no_local_retained_message() {
+    let retained = |topic, bytes| Publish { retain: true, ..message(topic, bytes) };
+    for (is_v3, has_session) in [(true, true), (true, false), (false, true), (false, false)] {
+        let mut world = World::new(&["# out 1"]);
+        let stored = ["changed", "deleted", "theirs"].map(|topic| (topic.to_owned(), retained(topic, 1)));
+        (world.peer.is_v3, world.peer.retained) = (is_v3, Some(stored.into()));
+        world.retained.push(retained("ours", 1));
+        world.run(5_000);
+        (world.rules.current, world.peer.has_session) = (rules(&["# both 1"]), has_session);
+        world.queue = vec![retained("changed", 2), retained("deleted", 0)];
+        world.run(5_000);
+        assert_eq!(world.local.topics(), ["theirs"]);
+    }
+}

@@ -1,6 +1,6 @@
 //! An MQTT server with one client, which checks the limits that it announces.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use revoq_mqtt::{
@@ -20,6 +20,8 @@ pub(crate) struct Server {
     /// Whether the server responds to everything except PUBLISH.
     pub(crate) is_stalled: bool,
     pub(crate) has_session: bool,
+    /// Every subscription receives all of them.
+    pub(crate) retained: Option<BTreeMap<String, Publish>>,
     pub(crate) accepted: Vec<Publish>,
     /// `+FILTER` for each subscription, and `-FILTER` for each removal.
     pub(crate) filters: Vec<String>,
@@ -96,6 +98,10 @@ impl Server {
                     publish.qos <= self.limits.qos_max && (self.limits.retain_available || !publish.retain)
                 );
                 let refusal = self.refusals.pop_front().or(self.denial(publish.topic.as_str()));
+                if let Some(retained) = &mut self.retained {
+                    retained.insert(publish.topic.to_string(), publish.clone());
+                    retained.retain(|_, stored| !stored.payload.is_empty());
+                }
                 self.accepted.extend(refusal.is_none().then(|| publish.clone()));
                 Packet::PubAck(Ack::new(publish.packet_id?, refusal.unwrap_or(ReasonCode::Success)))
             }
@@ -105,6 +111,7 @@ impl Server {
                 return None;
             }
             Packet::Subscribe(subscribe) => {
+                self.retained.clone().into_iter().flatten().for_each(|(_, stored)| self.enqueue(stored));
                 let filter = &subscribe.subscriptions[0].filter;
                 let denial = self.denial(filter.as_str());
                 self.filters.extend(denial.is_none().then(|| format!("+{filter}")));

@@ -67,7 +67,7 @@ pub(crate) fn pause_reason(credentials: &dyn Reader, bridge: &Bridge) -> Result<
     let denial = query::bridge_denial(credentials, &bridge.tenant, device, Millis(0))?;
     Ok(denial.map(|cause| {
         format!(
-            "the bridge's device {} is denied ({cause}); reactivate it, or run `revoqctl bridge update {} --device ID`",
+            "the bridge's device {} is denied ({cause}); end a suspension, or run `revoqctl bridge update {} --device ID`",
             device.name, bridge.name
         )
     }))

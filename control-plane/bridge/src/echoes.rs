@@ -1,0 +1,37 @@
+//! Recognizes this cluster's own retained messages in the response to a subscription. MQTT 3.1.1 has no loop mark.
+
+use std::collections::BTreeMap;
+
+use revoq_message_log::bridge::digest;
+use revoq_mqtt::Publish;
+
+/// Further topics are published here again, with the same payload.
+const TOPICS_MAX: usize = 1_000_000;
+
+/// The digest of each payload, by that of its topic at the peer.
+#[derive(Default)]
+pub(crate) struct Echoes(BTreeMap<u64, u64>);
+
+impl Echoes {
+    pub(crate) fn record(&mut self, sent: &Publish) {
+        if sent.retain {
+            self.0.remove(&hash(sent.topic.as_bytes()));
+            if !sent.payload.is_empty() && self.0.len() < TOPICS_MAX {
+                self.0.insert(hash(sent.topic.as_bytes()), hash(&sent.payload));
+            }
+        }
+    }
+
+    /// Only the first retained message of a topic can be an echo.
+    pub(crate) fn take(&mut self, received: &Publish) -> bool {
+        received.retain
+            && self
+                .0
+                .remove(&hash(received.topic.as_bytes()))
+                .is_some_and(|own| own == hash(&received.payload))
+    }
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    digest(bytes.iter().copied())
+}
