@@ -104,6 +104,12 @@ impl<'a> Link<'a> {
         self.peer.limits.is_some()
     }
 
+    /// Whether the peer has so many messages to acknowledge that a short pause costs no throughput.
+    #[must_use]
+    pub fn is_peer_busy(&self) -> bool {
+        self.outbound.window.is_busy() && self.peer.output().is_empty()
+    }
+
     /// Whether the driver may read from a side.
     #[must_use]
     pub fn wants_input(&self, side: Side) -> bool {

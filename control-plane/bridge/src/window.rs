@@ -147,6 +147,10 @@ impl<T: Display> Window<T> {
         self.entries.len() < messages && self.bytes < bytes
     }
 
+    pub(crate) fn is_busy(&self) -> bool {
+        self.in_flight >= IN_FLIGHT_MAX / 2
+    }
+
     pub(crate) fn retry_at(&self) -> Option<u64> {
         self.retry_at
     }

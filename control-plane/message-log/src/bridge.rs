@@ -91,7 +91,7 @@ impl<'a> LoopMark<'a> {
     /// Returns the mark of the bridge that has this shared filter.
     #[must_use]
     pub fn of(filter: &'a str) -> LoopMark<'a> {
-        LoopMark(filter.trim_start_matches(SHARE_PREFIX).split('-').next().unwrap_or_default())
+        LoopMark(filter.strip_prefix(SHARE_PREFIX).unwrap_or_default().split('-').next().unwrap_or_default())
     }
 
     /// Whether a message has crossed the bridge.

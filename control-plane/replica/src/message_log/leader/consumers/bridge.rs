@@ -23,6 +23,8 @@ use crate::error::Error;
 
 /// The shortest time between two reads of an idle bridge's configuration.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause in which a busy peer's acknowledgements accumulate, so that one write answers many.
+const BATCH_DELAY: Duration = Duration::from_millis(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs until the bridge is deleted.
@@ -172,7 +174,12 @@ impl BridgeDriver<'_> {
                 timer.as_mut().reset(Instant::now() + Duration::from_millis(due.saturating_sub(now)));
             }
             tokio::select! {
-                moved = poll_fn(|task| sockets.poll(task, link, now)) => moved?,
+                moved = poll_fn(|task| sockets.poll(task, link, now)) => {
+                    moved?;
+                    if link.is_peer_busy() {
+                        sleep(BATCH_DELAY).await;
+                    }
+                }
                 page = &mut reading => {
                     // The page may contain messages that were published after a change.
                     if !self.is_current() {

@@ -86,11 +86,18 @@ fn transfer(
     };
     // The input may say why a write has failed, so it takes precedence.
     let written = write();
-    if !link.wants_input(side) || stream.poll_read(task, &mut buffer)?.is_pending() {
-        return written;
+    let mut has_read = false;
+    // TLS may return one record at a time, and mosquitto puts each packet in its own.
+    while link.wants_input(side) && buffer.remaining() > 0 {
+        let start = buffer.filled().len();
+        match stream.as_mut().poll_read(task, &mut buffer) {
+            Poll::Ready(Ok(())) if buffer.filled().len() > start => has_read = true,
+            Poll::Ready(ended) if !has_read => return ended.and(Err(io::ErrorKind::UnexpectedEof.into())),
+            _ => break,
+        }
     }
-    if buffer.filled().is_empty() {
-        return Err(io::ErrorKind::UnexpectedEof.into());
+    if !has_read {
+        return written;
     }
     link.handle_input(now, side, buffer.filled());
     Ok(true)
