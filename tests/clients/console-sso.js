@@ -98,6 +98,9 @@ async function signIn(user) {
   return page;
 }
 
+// A live page reloads itself when its session ends, which would interrupt the next navigation.
+const leave = (page) => page.goto("about:blank");
+
 // Sends a request with the cookies of a page.
 const send = (page, path, form) => page.request.fetch(new URL(path, origin).href, { form, method: form ? "POST" : "GET", headers: { origin } });
 const statuses = (...pages) => Promise.all(pages.map(async (page) => (await send(page, "/devices")).status()));
@@ -128,6 +131,7 @@ async function roles() {
   await tenantScope();
 
   assert.deepEqual(await statuses(ada, bob, cy), [200, 200, 200]);
+  await leave(ada);
   assert.match((await ctl("sso sign-out Ada@example.com")).stderr, /signed out ada@example.com\. Their changes stay/);
   assert.deepEqual(await statuses(ada, bob, cy), [401, 200, 200]);
   await ada.goto(origin);
@@ -262,6 +266,7 @@ async function restore() {
   await ctl("cluster backup old.backup");
   assert.deepEqual(await statuses(ada, eve), [200, 200]);
   await ctl("sso unmap sales");
+  await leave(ada);
   await cluster("restore");
   assert.deepEqual(await statuses(ada, eve), [401, 401]);
   await rejects(eve, "/sso/start", /No access/);
