@@ -104,7 +104,7 @@ pub(super) async fn update_bridge(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct BridgeDeletion {
-    /// Discard the backlog, instead of failing.
+    /// Discard the backlog. Required if there is one, or if the bridge has inbound rules and is not active.
     #[serde(default)]
     force: bool,
 }
