@@ -35,3 +35,33 @@ impl Echoes {
 fn hash(bytes: &[u8]) -> u64 {
     digest(bytes.iter().copied())
 }
+
+#[cfg(test)]
+mod tests {
+    use revoq_mqtt::{PublishProperties, QoS};
+
+    use super::*;
+
+    fn retained(number: usize) -> Publish {
+        Publish {
+            dup: false,
+            qos: QoS::AtLeastOnce,
+            retain: true,
+            topic: number.to_string().parse().expect("a number is a topic"),
+            packet_id: None,
+            properties: PublishProperties::default(),
+            payload: "online".into(),
+        }
+    }
+
+    #[test]
+    fn topics_beyond_the_limit_are_not_recognized() {
+        let mut echoes = Echoes::default();
+        for number in 0..=TOPICS_MAX {
+            echoes.record(&retained(number));
+        }
+        assert_eq!(echoes.0.len(), TOPICS_MAX);
+        assert!(echoes.take(&retained(TOPICS_MAX - 1)));
+        assert!(!echoes.take(&retained(TOPICS_MAX)));
+    }
+}
