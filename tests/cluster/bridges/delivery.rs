@@ -6,7 +6,7 @@ use revoq_mqtt::Version;
 use super::clients::{Endpoint, Subscriber, numbered};
 use super::mosquitto::write_leaf;
 use super::peer::{Login, Peer, PeerKind, Server};
-use super::{create, kill_leader, start, succeed, wait_until_drained};
+use super::{create, kill_leader, run, start, succeed, wait_until_drained};
 
 /// Both directions cover the same topics, and the outbound filters overlap.
 const RULES: &str = "--out # --out live/+ --in # --local-prefix here/ --remote-prefix there/";
@@ -98,6 +98,42 @@ async fn deletions_of_retained_messages_are_forwarded(mut peer: Peer) -> Result<
     expect_on_both(&all[5..]).await?;
     remote.retain(&["s/f last"]).await?;
     expect_on_both(&["s/f last"]).await
+}
+
+with_every_peer!(a_new_session_keeps_retained_values_and_their_publisher);
+async fn a_new_session_keeps_retained_values_and_their_publisher(peer: Peer) -> Result<()> {
+    let ((fleet, local), remote) = (start(1, 1).await?, &peer.endpoint);
+    succeed(&fleet, "setting set publisher_identity on --wait").await?;
+    create(&fleet, "plant", &peer, "--out s/# --in s/#").await?;
+    let before = ["s/own/changed old", "s/own/deleted old", "s/own/kept old"];
+    local.retain(&before).await?;
+    remote.expect_retained("s/#", &before).await?;
+    wait_until_drained(&fleet, "plant").await?;
+    let expect = async |round: u8, values: &[&str]| {
+        // The second marker follows all messages that the subscription returned.
+        for topic in [format!("s/{round}/first"), format!("s/{round}/second")] {
+            let marker = format!("{topic} on");
+            remote.retain(&[marker.as_str()]).await?;
+            local.expect_retained(&topic, &[marker.as_str()]).await?;
+        }
+        for side in [&local, remote] {
+            side.expect_retained("s/own/#", values).await?;
+        }
+        let listed = run(&fleet, "retained list --device tester").await?.out;
+        ensure!(listed.contains("s/own/changed") && listed.contains("s/own/kept"), "{listed}");
+        wait_until_drained(&fleet, "plant").await.map(drop)
+    };
+
+    succeed(&fleet, "bridge delete plant --wait").await?;
+    local.retain(&["s/own/changed newer"]).await?;
+    create(&fleet, "plant", &peer, "--out s/# --in s/#").await?;
+    expect(1, &["s/own/changed newer", "s/own/deleted old", "s/own/kept old"]).await?;
+
+    succeed(&fleet, "device suspend bridge-plant --wait").await?;
+    local.retain(&["s/own/changed newest", "s/own/deleted "]).await?;
+    succeed(&fleet, "bridge update plant --client-id second").await?;
+    succeed(&fleet, "device reactivate bridge-plant").await?;
+    expect(2, &["s/own/changed newest", "s/own/kept old"]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
