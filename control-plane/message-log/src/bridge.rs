@@ -23,8 +23,6 @@ pub const MARK_BYTES_MAX: u32 = 36;
 const MARK_NAME: &str = "revoq-bridge";
 /// The identifier of a user property (MQTT 5.0 section 2.2.2.2).
 const USER_PROPERTY: u8 = 0x26;
-/// A mark covers the length of the payload, and this many of its bytes.
-const MARKED_BYTES_MAX: usize = 1024;
 
 /// The rules for which a bridge is subscribed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -119,7 +117,7 @@ impl<'a> LoopMark<'a> {
     }
 
     fn value(self, payload: &[u8]) -> String {
-        let marked = payload.iter().copied().take(MARKED_BYTES_MAX);
+        let marked = payload.iter().copied();
         format!("{}-{:08x}", self.0, digest(marked.chain((payload.len() as u64).to_le_bytes())) >> 32)
     }
 }
@@ -127,4 +125,18 @@ impl<'a> LoopMark<'a> {
 /// FNV-1a. Its results are stored, so it must not change.
 pub fn digest(bytes: impl Iterator<Item = u8>) -> u64 {
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copied_mark_does_not_match_a_payload_that_differs_at_its_end() {
+        let (mark, mut payload) = (LoopMark("1"), vec![0; 4096]);
+        let properties = mark.add_to(&Forwarded::default(), &payload);
+        assert!(mark.is_on(&properties, &payload));
+        payload[4095] = 1;
+        assert!(!mark.is_on(&properties, &payload));
+    }
 }
