@@ -10,7 +10,6 @@ use axum::Router;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use revoq_credentials::Feature;
 use revoq_operations::StatusPublisher;
 use revoq_proto::open_files::{self, Peer};
 use revoq_replica::Error;
@@ -52,10 +51,9 @@ pub(crate) async fn serve(
     Ok(Some(address))
 }
 
-/// Starts recording revocation times without waiting for the first request. This follows the migration, which
-/// waits for the broker nodes to be upgraded.
+/// Starts recording revocation times without waiting for the first request.
 async fn enable(publisher: Arc<StatusPublisher>, state: Arc<CredentialState>) {
-    while !state.is_in_use(Feature::DurableRevocation) || publisher.enable().await.is_err() {
+    while !state.allows_automatic_features() || publisher.enable().await.is_err() {
         sleep(RETRY_INTERVAL).await;
     }
 }

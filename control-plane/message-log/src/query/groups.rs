@@ -3,9 +3,9 @@
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::pages::queue;
-use super::{QueuedMessage, each_with_prefix, is_enabled, message, row};
+use super::{QueuedMessage, compat, each_with_prefix, message, row};
 use crate::records::{DeliveryProgressRow, QueueRow, SharedSubscriptionRow};
-use crate::{Position, UpgradeRule, keys};
+use crate::{Position, keys};
 
 /// Returns the first messages that may move to a member without a persistent session, within
 /// `messages_max` and about `bytes_max`. There are none while a persistent member is connected, because the
@@ -20,7 +20,7 @@ pub fn offline_member_messages(
 ) -> Result<Vec<QueuedMessage>, ReadError> {
     let (mut messages, mut bytes) = (Vec::new(), 0);
     let shared = row::<SharedSubscriptionRow>(reader, &keys::group(tenant, group))?;
-    if shared.is_none_or(|shared| shared.present > 0) || !is_enabled(reader, UpgradeRule::Ordering)? {
+    if shared.is_none_or(|shared| shared.present > 0) || !compat::reassigns_shared_messages(reader)? {
         return Ok(messages);
     }
     each_with_prefix(reader, keys::members(tenant, group), |key, member| {

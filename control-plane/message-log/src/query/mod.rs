@@ -1,5 +1,6 @@
 //! Read-only queries, which any replica can serve. Each sees the reader's single consistent state.
 
+pub mod compat;
 mod events;
 mod groups;
 mod maintenance;

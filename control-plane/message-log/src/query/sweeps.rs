@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
 use super::pages::scan_page;
-use super::{each_with_prefix, is_enabled, occupied, row, tenants};
+use super::{compat, each_with_prefix, occupied, row, tenants};
 use crate::records::{DeliveryProgressRow, QueueRow};
-use crate::{Position, SweepQueueCommand, UpgradeRule, keys};
+use crate::{Position, SweepQueueCommand, keys};
 
 /// The number of filters that each search examines in addition to the candidates.
 const FILTERS_PER_SEARCH: usize = 1000;
@@ -41,7 +41,7 @@ impl SweepableQueue {
 }
 
 /// The state of a leader's periodic search for queues to sweep. Under
-/// [`UpgradeRule::IncrementalMaintenance`], the cost of a search does not depend on the number of filters.
+/// [`crate::UpgradeRule::IncrementalMaintenance`], the cost of a search does not depend on the number of filters.
 #[derive(Debug, Default)]
 pub struct SweepFinder {
     /// Whether the previous search ran before candidates were indexed.
@@ -69,7 +69,7 @@ impl SweepFinder {
     /// # Errors
     /// Fails if a row cannot be read.
     pub fn find(&mut self, reader: &dyn Reader) -> Result<Vec<SweepableQueue>, ReadError> {
-        let is_unindexed = !is_enabled(reader, UpgradeRule::IncrementalMaintenance)?;
+        let is_unindexed = !compat::has_incremental_maintenance(reader)?;
         let scans_all = std::mem::replace(&mut self.was_unindexed, is_unindexed) || is_unindexed;
         let (tenants, mut found) = (tenants(reader)?, self.candidates(reader)?);
         for tenant in &tenants {

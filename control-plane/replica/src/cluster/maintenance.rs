@@ -1,22 +1,20 @@
 //! Driver: background maintenance of the credential state, which takes many commands.
 //!
-//! The leader repairs the rows of earlier releases, which also puts [`Feature::DurableRevocation`] in use,
-//! and then links certificates to the authorities that were trusted after them. An operation that depends on
-//! either task completes that task first.
-//! Finally, it indexes the certificates of earlier releases by expiry time, and migrates to format 4.
+//! The leader migrates the rows of earlier releases, and links certificates to the authorities that were trusted
+//! after them. An operation that depends on either task completes that task first.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::{Authority, Feature, Revision};
-use revoq_state::certificates::ExpiryCommand;
+use revoq_credentials::{Authority, Revision};
 use revoq_state::plan::{self, MissingAuthorityLink, MissingLinkScan};
 use revoq_state::{Operation, query};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use tracing::debug;
 
 use crate::blocking::run_blocking;
+use crate::cluster::compat::migrations;
 use crate::cluster::{ACTOR, Cluster};
 use crate::error::Error;
 
@@ -56,86 +54,16 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
         return Ok(false);
     }
     if query::needs_repair(&cluster.state.stale_read()?, cluster.state.clock.stamp())? {
-        if !may_enable(cluster, Feature::DurableRevocation).await {
-            return Ok(false);
-        }
-        cluster.repair().await?;
-        return Ok(true);
+        return migrations::repair(cluster).await;
     }
     let Some(authority) = query::next_to_link(&cluster.state.stale_read()?, None)? else {
-        return Ok(index_expiry(cluster).await? || migrate_to_format_4(cluster).await?);
+        return migrations::after_linking(cluster).await;
     };
     cluster.link(ACTOR, &authority, usize::MAX).await?;
     Ok(true)
 }
 
-async fn index_expiry(cluster: &Cluster) -> Result<bool, Error> {
-    let is_indexed = query::expiry::is_indexed(&cluster.state.stale_read()?)?;
-    if is_indexed || !may_enable(cluster, Feature::ExpiryIndex).await {
-        return Ok(false);
-    }
-    cluster.index_expiry().await?;
-    Ok(true)
-}
-
-async fn migrate_to_format_4(cluster: &Cluster) -> Result<bool, Error> {
-    let is_migrated = query::has_format_4(&cluster.state.stale_read()?)?;
-    if is_migrated || !may_enable(cluster, Feature::DerivedDenials).await {
-        return Ok(false);
-    }
-    cluster.migrate_to_format_4().await?;
-    info!("migrated the credential state to format 4");
-    Ok(true)
-}
-
-/// Until an upgraded broker node connects, older broker nodes may merely be slow to reconnect, and enabling a
-/// feature would lock them out.
-async fn may_enable(cluster: &Cluster, feature: Feature) -> bool {
-    cluster.state.is_in_use(feature) || cluster.is_supported_by_a_broker(feature).await
-}
-
 impl Cluster {
-    /// Takes one step of the repair. Fails if a node does not support it.
-    pub async fn repair(&self) -> Result<(), Error> {
-        let was_migrated = query::is_migrated(&self.state.stale_read()?)?;
-        self.propose(ACTOR, Operation::Repair {}).await??;
-        if !was_migrated && query::is_migrated(&self.state.stale_read()?)? {
-            info!("migrated the credential state to format 3");
-        }
-        Ok(())
-    }
-
-    /// Indexes the next batch of certificates by expiry time. Fails if a node does not support it.
-    pub async fn index_expiry(&self) -> Result<(), Error> {
-        self.propose(ACTOR, Operation::Expiry(ExpiryCommand::BuildIndex)).await??;
-        Ok(())
-    }
-
-    /// Returns once the rows of earlier releases are migrated.
-    pub async fn migrate(&self) -> Result<(), Error> {
-        while !query::is_migrated(&self.state.read().await?)? {
-            self.repair().await?;
-        }
-        Ok(())
-    }
-
-    /// Returns once the rows are in format 4. Fails if a node does not support it.
-    pub async fn migrate_to_format_4(&self) -> Result<(), Error> {
-        self.migrate().await?;
-        while !query::has_format_4(&self.state.read().await?)? {
-            self.propose(ACTOR, Operation::MigrateToFormat4 {}).await??;
-        }
-        Ok(())
-    }
-
-    /// Completes the migration to format 4 if it has begun, because the indexes by issuer are split until then.
-    pub async fn finish_migration(&self) -> Result<(), Error> {
-        if self.state.is_in_use(Feature::DerivedDenials) {
-            self.migrate_to_format_4().await?;
-        }
-        Ok(())
-    }
-
     /// Links the certificates below an authority, examining at most `pages_max` pages of them.
     pub async fn link(
         &self,
@@ -159,7 +87,7 @@ impl Cluster {
                 links.iter().filter(|link| link.leads_to(authority) && !link.is_overlap()).count() as u64;
             linked.revision = linked.revision.max(self.write_links(actor, links).await?);
         }
-        if linked.is_complete && self.state.is_in_use(Feature::DurableRevocation) {
+        if linked.is_complete && self.state.has_link_indexes() {
             let (tenant, authority) = (authority.tenant.clone(), authority.name.clone());
             self.propose(actor, Operation::FinishLinking { tenant, authority, scanned }).await??;
         }
@@ -177,7 +105,7 @@ impl Cluster {
         actor: &str,
         mut links: Vec<MissingAuthorityLink>,
     ) -> Result<Revision, Error> {
-        let notes_overlaps = self.state.is_in_use(Feature::DurableRevocation);
+        let notes_overlaps = self.state.has_link_indexes();
         links.retain(|link| notes_overlaps || !link.is_overlap());
         // The audit log of one tenant must not name the administrators of another.
         let actor = if links.iter().any(MissingAuthorityLink::is_overlap) { ACTOR } else { actor };

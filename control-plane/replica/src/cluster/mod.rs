@@ -4,6 +4,7 @@ mod absent_brokers;
 mod authority;
 pub mod backup;
 pub mod bootstrap;
+mod compat;
 mod crl_import;
 pub mod features;
 pub mod join;

@@ -44,9 +44,8 @@ pub async fn enable(cluster: &Cluster) -> Result<(), Error> {
 
 async fn step(cluster: &Cluster) -> Result<(), Error> {
     if !cluster.state.is_in_use(Feature::NodeFencing) {
-        // Enabling needs every replica, so it cannot wait for the outage in which it is needed. It follows the
-        // migration, which waits for the broker nodes to be upgraded.
-        if cluster.state.is_in_use(Feature::DurableRevocation) {
+        // Enabling needs every replica, so it cannot wait for the outage in which it is needed.
+        if cluster.state.allows_automatic_features() {
             enable(cluster).await?;
         }
         return Ok(());

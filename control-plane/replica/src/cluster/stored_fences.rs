@@ -117,9 +117,8 @@ async fn await_fence(cluster: &Cluster, revision: Revision) -> Result<Option<Kep
     while let Some(update) = updates.next().await {
         let FenceUpdate { nodes, complete, .. } = update.map_err(unavailable)?;
         if complete {
-            // Replicas of earlier releases cannot decode `FenceEnd::Exited`.
-            let is_format_3 = cluster.state.is_in_use(Feature::DurableRevocation);
-            let storable = |node: FenceNode| FenceNode { exited: node.exited && is_format_3, ..node };
+            let stores_exits = cluster.state.stores_exits();
+            let storable = |node: FenceNode| FenceNode { exited: node.exited && stores_exits, ..node };
             let nodes: Option<_> = nodes.into_iter().map(storable).map(to_stored_node).collect();
             return Ok(nodes.map(|nodes| KeptFence { revision, nodes }));
         }

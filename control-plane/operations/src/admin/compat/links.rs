@@ -9,6 +9,7 @@ use revoq_credentials::{Authority, Feature, Selector, TenantName, Transition};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
+use revoq_rows::{ReadError, Reader};
 use revoq_state::plan::{self, MissingAuthorityLink};
 use revoq_state::{Operation, query};
 
@@ -160,4 +161,9 @@ pub(crate) fn tenant_of_issuer_denial(operation: &Operation) -> Option<TenantNam
         Operation::RevokeSerial { serial, .. } => Some(serial.tenant.clone()),
         _ => None,
     }
+}
+
+/// Whether the tenant's certificates are still being linked in the background.
+pub(crate) fn is_linking(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(query::is_in_use(reader, Feature::DurableRevocation)? && !query::is_linked(reader, tenant)?)
 }

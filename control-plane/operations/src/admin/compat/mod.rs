@@ -4,4 +4,4 @@ mod links;
 mod precautions;
 mod replay;
 
-pub(super) use links::tenant_of_issuer_denial;
+pub(super) use links::{is_linking, tenant_of_issuer_denial};

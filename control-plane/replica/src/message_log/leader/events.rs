@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use revoq_credentials::settings::events::EventSettings;
 use revoq_credentials::{Feature, SessionStorageMode};
-use revoq_message_log::{UpgradeRule, query};
+use revoq_message_log::query;
 use revoq_rows::Reader;
 use revoq_state::cluster::epoch;
 use revoq_state::query as credentials;
@@ -53,7 +53,7 @@ pub(super) async fn follow(
 /// Returns the commands to submit, or `None` if the message log is up to date.
 fn check(context: &LeaderContext) -> Result<Option<Vec<LeaderCommand>>, Error> {
     let (log, state) = (context.group.reader()?, context.cluster.state.stale_read()?);
-    if !query::is_enabled(&log, UpgradeRule::Ordering)? {
+    if !query::compat::has_events(&log)? {
         return Ok(Some(Vec::new()));
     }
     if let Some(epoch) = epoch::current(&state)?.filter(|epoch| epoch.first.0 <= log.applied())

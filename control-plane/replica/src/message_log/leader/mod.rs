@@ -71,9 +71,8 @@ pub(super) struct LeaderContext {
 }
 
 impl LeaderContext {
-    /// Whether every replica applies batched purges and sweeps, and stores the purge cursor.
     fn is_maintenance_incremental(&self) -> Result<bool, Error> {
-        Ok(query::is_enabled(&self.group.reader()?, UpgradeRule::IncrementalMaintenance)?)
+        Ok(query::compat::has_incremental_maintenance(&self.group.reader()?)?)
     }
 
     /// Splits purges or sweeps into the largest batches that every replica applies.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use revoq_credentials::settings::quota::QuotaSettings;
 use revoq_message_log::query::{SweepableQueue, TenantUsage};
 use revoq_message_log::quota::DiskSpace;
-use revoq_message_log::{ClusterQuotas, UpgradeRule, query};
+use revoq_message_log::{ClusterQuotas, query};
 use revoq_rows::Reader;
 use revoq_state::query as credentials;
 use tokio::sync::{mpsc, watch};
@@ -105,7 +105,7 @@ fn review(context: &LeaderContext, disks: &[DiskSpace]) -> Result<QuotaCheckResu
         }
         tenants.push(sums);
     }
-    if disks.is_empty() || !query::is_enabled(&log, UpgradeRule::Quotas)? {
+    if disks.is_empty() || !query::compat::has_quotas(&log)? {
         return Ok(review);
     }
     let settings = context.cluster.state.stale_read()?;

@@ -44,7 +44,7 @@ pub(super) async fn enable(
         sleep(BOOTSTRAP_POLL).await;
     }
     // The leader of the credential group decides when the upgrade is complete.
-    while !context.cluster.state.is_in_use(Feature::DurableRevocation) {
+    while !context.cluster.state.allows_automatic_features() {
         sleep(UPGRADE_POLL).await;
     }
     for (rule, feature) in RULES {
