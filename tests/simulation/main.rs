@@ -13,8 +13,8 @@
 //!
 //! [`messages`] is a separate simulation, for `revoq_message_log`.
 //!
-//! A seed takes the same steps on every machine. If a seed violates an invariant, it is printed with the end
-//! of its trace and can be rerun alone:
+//! A seed takes the same steps on every machine. Up to ten failing seeds are listed, the first with the end
+//! of its trace. Each can be rerun alone:
 //!
 //! ```text
 //! REVOQ_SEED=1234 cargo nextest run -p revoq-simulation one_seed --no-capture

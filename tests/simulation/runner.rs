@@ -3,12 +3,16 @@
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Display};
 use std::ops::{AddAssign, Range};
+use std::panic::catch_unwind;
 use std::time::Instant;
 
 use crate::invariants::InvariantViolation;
 
 /// The number of trace lines to print, unless `REVOQ_SEED` is set.
 const PRINTED_LINES: usize = 80;
+
+/// [`run_seeds`] stops after this many seeds have failed.
+const FAILED_SEEDS_MAX: usize = 10;
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -23,17 +27,30 @@ pub(crate) struct RunReport<T> {
 /// Runs one seed, optionally with an injected fault, and optionally verbose.
 type Simulation<F, T> = fn(u64, Option<F>, bool) -> RunReport<T>;
 
-/// Asserts that no seed violates an invariant, and that every counted kind of event happens.
+/// Asserts that no seed violates an invariant, and that every counted kind of event happens. Lists the
+/// failing seeds, and traces the first.
 pub(crate) fn run_seeds<F, T: AddAssign + Default + Display>(run: Simulation<F, T>, seeds: Range<u64>) {
     let (begun, mut totals) = (Instant::now(), T::default());
+    let mut failed = Vec::new();
     for seed in seeds.clone() {
-        let report = run(seed, None, false);
-        totals += report.totals;
-        if let Some(violation) = report.violation {
-            trace(run, seed);
-            panic!("seed {seed} failed, but its rerun did not: {violation}");
+        match catch_unwind(|| run(seed, None, false)) {
+            Ok(report) => {
+                totals += report.totals;
+                let Some(violation) = report.violation else { continue };
+                if failed.is_empty() && print_trace(run, seed).is_none() {
+                    println!("seed {seed} failed, but its rerun did not");
+                }
+                println!("seed {seed}: {violation}");
+            }
+            Err(_) => println!("seed {seed} panicked"),
+        }
+        failed.push(seed);
+        if failed.len() == FAILED_SEEDS_MAX {
+            println!("seeds {:?} were not run", seed + 1..seeds.end);
+            break;
         }
     }
+    assert!(failed.is_empty(), "seeds {failed:?} failed; to reproduce one, run one_seed with REVOQ_SEED set");
     println!("seeds {seeds:?} in {:.1?}: {totals}", begun.elapsed());
     let text = totals.to_string();
     assert!(!text.split(", ").any(|part| part.starts_with("0 ")), "an event count is zero: {text}");
@@ -46,13 +63,17 @@ pub(crate) fn chosen_seed() -> Option<u64> {
 
 /// Runs a seed and prints its trace and totals. Panics if it violates an invariant.
 pub(crate) fn trace<F, T: Display>(run: Simulation<F, T>, seed: u64) {
+    if let Some(violation) = print_trace(run, seed) {
+        panic!("seed {seed}: {violation}");
+    }
+}
+
+fn print_trace<F, T: Display>(run: Simulation<F, T>, seed: u64) -> Option<InvariantViolation> {
     let RunReport { totals, violation, lines, .. } = run(seed, None, true);
     let skip = if chosen_seed().is_some() { 0 } else { lines.len().saturating_sub(PRINTED_LINES) };
     lines.iter().skip(skip).for_each(|line| println!("{line}"));
     println!("seed {seed}: {totals}");
-    if let Some(violation) = violation {
-        panic!("seed {seed}: {violation}\nto reproduce it, run the test one_seed with REVOQ_SEED={seed}");
-    }
+    violation
 }
 
 /// Asserts that each seed always takes the same steps, and that no two seeds do.
@@ -99,3 +120,20 @@ macro_rules! faults {
 }
 
 pub(crate) use faults;
+
+#[test]
+#[should_panic(expected = "seeds [1, 2, 3, 5, 7, 9, 11, 13, 15, 17] failed")]
+fn the_first_failing_seeds_are_listed() {
+    let run: Simulation<(), u64> = |seed, _, verbose| {
+        assert_ne!(seed, 2, "a panic fails only its own seed");
+        assert!(!verbose || seed == 1, "only the first failure is traced");
+        let violation = InvariantViolation { invariant: "even", description: String::new() };
+        RunReport {
+            hash: seed,
+            totals: 1,
+            violation: (seed % 2 == 1).then_some(violation),
+            lines: Vec::new(),
+        }
+    };
+    run_seeds(run, 0..100);
+}
