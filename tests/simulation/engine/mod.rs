@@ -27,7 +27,8 @@ pub(crate) struct SimulationEngine {
     pub(crate) totals: Totals,
     /// Observations that the invariants have not checked yet.
     pub(crate) observations: Vec<ObservedClusterEvent>,
-    queue: BinaryHeap<ScheduledEvent>,
+    /// Events are boxed because they are large and the heap moves them often.
+    queue: BinaryHeap<Box<ScheduledEvent>>,
     sequence: u64,
     last_id: u64,
     processes: BTreeMap<SimAddress, ProcessState>,
@@ -162,14 +163,14 @@ impl SimulationEngine {
         let Some(process) = self.processes.get_mut(&address) else { return };
         process.paused = false;
         for held in std::mem::take(&mut process.held) {
-            self.queue.push(ScheduledEvent { at: now, ..held });
+            self.queue.push(Box::new(ScheduledEvent { at: now, ..held }));
         }
     }
 
     fn schedule(&mut self, at: SimulatedTime, to: SimAddress, generation: u32, event: SimulationEvent) {
         self.sequence += 1;
         let at = at.max(self.now);
-        self.queue.push(ScheduledEvent { at, sequence: self.sequence, to, generation, event });
+        self.queue.push(Box::new(ScheduledEvent { at, sequence: self.sequence, to, generation, event }));
     }
 
     /// Schedules a timer for the process at `to`. The timer is discarded if the process exits first.
@@ -205,7 +206,7 @@ impl SimulationEngine {
                 self.now = end;
                 return None;
             }
-            let next = self.queue.pop()?;
+            let next = *self.queue.pop()?;
             self.now = next.at;
             if next.to != SimAddress::World {
                 let Some(process) = self.processes.get_mut(&next.to) else { continue };

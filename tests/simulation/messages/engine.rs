@@ -27,7 +27,7 @@ pub(super) struct SimulationEngine {
     messages: Vec<TestMessage>,
     pub(super) credentials: RevokedCertificates,
     fault: Option<InjectedFault>,
-    queue: BTreeMap<(SimulatedTime, u64), SimulationEvent>,
+    queue: BTreeMap<(SimulatedTime, u64), Box<SimulationEvent>>,
     last_id: u64,
     connections: BTreeMap<u64, SimulatedConnection>,
     /// Pairs of endpoints that cannot reach each other.
@@ -108,7 +108,7 @@ impl SimulationEngine {
 
     pub(super) fn at(&mut self, at: SimulatedTime, event: SimulationEvent) {
         let name = self.next_id();
-        self.queue.insert((at.max(self.now), name), event);
+        self.queue.insert((at.max(self.now), name), Box::new(event));
     }
 
     pub(super) fn after(&mut self, delay: SimulatedTime, event: SimulationEvent) {
@@ -130,7 +130,7 @@ impl SimulationEngine {
             };
             let ((at, name), event) = next.remove_entry();
             self.now = at;
-            let Some(event) = self.pass(event) else { continue };
+            let Some(event) = self.pass(*event) else { continue };
             self.trace.step();
             self.trace.mix(at);
             self.trace.mix(name);

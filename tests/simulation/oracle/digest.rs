@@ -33,16 +33,17 @@ impl StoreDigest {
     }
 }
 
+/// Two FNV-1a hashes with different first bytes, computed in one pass. The key's length is hashed too, so that
+/// the boundary between key and value is unambiguous.
 fn row(key: &[u8], value: &[u8]) -> u128 {
-    let (one, other) = (hash(0x51, key, value), hash(0xa7, key, value));
+    let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    let [mut one, mut other] = [0x51, 0xa7].map(|start| mix(0xcbf2_9ce4_8422_2325, start));
+    for part in [(key.len() as u64).to_be_bytes().as_slice(), key, value] {
+        for &byte in part {
+            (one, other) = (mix(one, byte), mix(other, byte));
+        }
+    }
     u128::from(one) << 64 | u128::from(other)
-}
-
-/// FNV-1a. The key's length is hashed too, so that the boundary between key and value is unambiguous.
-fn hash(start: u8, key: &[u8], value: &[u8]) -> u64 {
-    let length = (key.len() as u64).to_be_bytes();
-    let bytes = [start].into_iter().chain(length).chain(key.iter().copied()).chain(value.iter().copied());
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
 #[cfg(test)]

@@ -158,7 +158,12 @@ impl Invariant for WillInvariant {
         let ObservedMessagingEvent::Committed { entry, applied, .. } = observation else { return Ok(()) };
         let time =
             revoq_rows::decode::<revoq_message_log::MessageLogEntry<'_>>(entry).map_or(0, |entry| entry.time);
-        for (by, number, command) in commands(entry) {
+        let commands = commands(entry);
+        let purges = commands.iter().any(|(_, _, command)| matches!(command, LogCommand::Purge(_)));
+        let authorizes = commands
+            .iter()
+            .any(|(_, _, command)| *command == LogCommand::Enable(UpgradeRule::AuthorizeWills));
+        for (by, number, command) in commands {
             match command {
                 LogCommand::Claim(claim) => {
                     if let Some(position) = granted(&applied.effects, by, number) {
@@ -172,7 +177,6 @@ impl Invariant for WillInvariant {
                 _ => {}
             }
         }
-        let purges = commands(entry).iter().any(|(_, _, command)| matches!(command, LogCommand::Purge(_)));
         for effect in &applied.effects {
             let Some(message_id) = self.follow(effect, context)? else { continue };
             self.fire(message_id, time, context)?;
@@ -181,9 +185,7 @@ impl Invariant for WillInvariant {
                 self.left.retain(|_, left| left.message_id != message_id);
             }
         }
-        self.is_authorizing |= commands(entry)
-            .iter()
-            .any(|(_, _, command)| *command == LogCommand::Enable(UpgradeRule::AuthorizeWills));
+        self.is_authorizing |= authorizes;
         Ok(())
     }
 
