@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use revoq_rows::MemoryStore;
 
 use super::DisabledBugFix;
-use super::cluster::{READ_SUCCEEDS, snapshot_changes};
+use super::cluster::snapshot_changes;
 use super::pki::{PKI, START};
 use super::reference::ModelCredentialId;
-use crate::query::AdmissionEvaluator;
 use revoq_credentials::{
     AdmissionVerdict, AffectedPrincipals, Change, DeviceCredential, Event, Millis, Principal, Revision,
     TransportCredential, View,
@@ -50,17 +49,16 @@ impl ModelBroker {
     /// lookup.
     pub(super) fn identify(
         &self,
-        store: &MemoryStore,
         proof: ModelCredentialId,
         row: Option<&DeviceCredential>,
+        look_up: impl FnOnce() -> Option<Principal>,
     ) -> Option<Principal> {
         if let ModelCredentialId::Leaf(leaf) = proof
             && let Some(principal) = self.principal_from_view(leaf)
         {
             return Some(Principal { device: row.map(|row| row.device().clone()), ..principal });
         }
-        let mut principal =
-            AdmissionEvaluator::new(store).expect(READ_SUCCEEDS).principal(row?).expect(READ_SUCCEEDS);
+        let mut principal = look_up()?;
         if let TransportCredential::Certificate { chain, .. } = &mut principal.credential
             && (self.reverted == Some(DisabledBugFix::AuthorityPaths)
                 || (self.reverted == Some(DisabledBugFix::Replay)

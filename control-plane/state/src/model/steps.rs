@@ -594,37 +594,40 @@ impl ModelTestRun {
 
     fn check_credential(&mut self, proof: ModelCredentialId) -> CheckResult {
         let (store, now, row) = (&self.cluster.store, self.clocks.now(), self.row(proof));
-        let principal = self.broker.identify(store, proof, row.as_ref());
-        let is_accepted = |now| {
+        let lookup = std::cell::LazyCell::new(|| {
+            let row = row.as_ref()?;
+            let mut admissions = AdmissionEvaluator::new(store).expect(READ_SUCCEEDS);
+            Some((admissions.principal(row).expect(READ_SUCCEEDS), admissions))
+        });
+        let principal = self.broker.identify(proof, row.as_ref(), || Some(lookup.as_ref()?.0.clone()));
+        let is_accepted_at = |now| {
             principal
                 .as_ref()
                 .is_some_and(|one| self.broker.view.verdict(one, now) == AdmissionVerdict::Allow)
         };
+        let is_accepted = is_accepted_at(now);
         // Before the upgrade there is no horizon to correct a broker node's slow clock.
         let has_horizon = query::is_migrated(store).expect(READ_SUCCEEDS) && self.cluster.reverted.is_none();
         if let Some(objection) = self.reference.rejection_reason(proof)
-            && (is_accepted(now)
-                || (has_horizon && is_accepted(START))
+            && (is_accepted
+                || (has_horizon && is_accepted_at(START))
                 || self.broker.sessions.contains_key(&proof))
         {
             return Err(format!("{proof:?} is accepted, although {objection}"));
         }
-        if self.must_be_accepted(proof) && !is_accepted(now) {
+        if self.must_be_accepted(proof) && !is_accepted {
             return Err(format!(
                 "{proof:?} is rejected: {:?}",
                 principal.map(|one| self.broker.view.verdict(&one, now))
             ));
         }
-        if let Some(row) = row.filter(|_| self.is_exact) {
-            let mut admissions = AdmissionEvaluator::new(store).expect(READ_SUCCEEDS);
-            let explained = admissions.principal(&row).expect(READ_SUCCEEDS);
-            if (admissions.view().verdict(&explained, now) == AdmissionVerdict::Allow) != is_accepted(now) {
-                return Err(format!("`explain` and the handshake disagree about {proof:?}"));
-            }
-        }
-        if is_accepted(now)
-            && let Some(principal) = principal
+        if self.is_exact
+            && let Some((explained, admissions)) = &*lookup
+            && (admissions.view().verdict(explained, now) == AdmissionVerdict::Allow) != is_accepted
         {
+            return Err(format!("`explain` and the handshake disagree about {proof:?}"));
+        }
+        if is_accepted && let Some(principal) = principal {
             self.broker.sessions.entry(proof).or_insert(principal);
         }
         Ok(())
