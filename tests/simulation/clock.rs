@@ -73,6 +73,10 @@ impl SimulatedClock {
         self.frozen_since.get_or_insert(now);
     }
 
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.frozen_since.is_some()
+    }
+
     /// Restarts the clocks, and steps the wall clock forward by the length of the freeze.
     pub(crate) fn thaw(&mut self, now: SimulatedTime) {
         let Some(since) = self.frozen_since.take() else { return };

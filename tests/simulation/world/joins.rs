@@ -106,6 +106,7 @@ impl SimulatedCluster {
             let broker = &self.brokers[usize::from(slot)];
             if broker.removed && self.engine.alive(broker.address()).is_some() {
                 self.engine.stop(SimAddress::Broker(slot), false);
+                self.end_pause(SimAddress::Broker(slot));
                 self.retire_node(slot);
                 self.engine.after(RETRY_DELAY, SimAddress::World, TimerEvent::Join { broker: slot });
             }

@@ -139,7 +139,17 @@ impl SimulatedCluster {
         Ok(())
     }
 
+    fn clock_mut(&mut self, address: SimAddress) -> Option<&mut SimulatedClock> {
+        match address {
+            SimAddress::Replica(slot) => Some(&mut self.replicas[usize::from(slot)].clock),
+            SimAddress::Broker(slot) => Some(&mut self.brokers[usize::from(slot)].clock),
+            SimAddress::World | SimAddress::Administrator(_) => None,
+        }
+    }
+
     fn dispatch(&mut self, next: ScheduledEvent) -> Result<(), InvariantViolation> {
+        let is_frozen = self.clock_mut(next.to).is_some_and(|clock| clock.is_frozen());
+        assert!(!is_frozen, "{:?} runs on a frozen machine at {} us", next.to, self.engine.now);
         let engine = &mut self.engine;
         match next.to {
             SimAddress::Replica(slot) => self.replicas[usize::from(slot)].handle(engine, next.event),

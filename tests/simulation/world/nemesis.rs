@@ -8,12 +8,11 @@ use crate::packet::{SimAddress, TimerEvent};
 use crate::plan::Disruption;
 
 /// The action that ends a disruption.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum DisruptionRepair {
     Unblock(Vec<(SimAddress, SimAddress)>),
     Start(SimAddress),
     Resume(SimAddress),
-    Thaw(SimAddress),
     Fast(Vec<(SimAddress, SimAddress)>),
 }
 
@@ -58,12 +57,8 @@ impl SimulatedCluster {
             }
             Disruption::BrokerCutOff => {
                 let broker = self.any_broker();
-                self.block(
-                    self.others(broker)
-                        .into_iter()
-                        .flat_map(|other| [(broker, other), (other, broker)])
-                        .collect(),
-                );
+                let others = self.others(broker).into_iter();
+                self.block(others.flat_map(|other| [(broker, other), (other, broker)]).collect());
             }
             Disruption::LinkDown => {
                 let (one, other) = (self.any_replica(), self.any_replica());
@@ -84,8 +79,10 @@ impl SimulatedCluster {
             }
             Disruption::CrashBroker => self.stop_broker(false),
             Disruption::StopBroker => self.stop_broker(true),
-            Disruption::Pause => self.pause(),
-            Disruption::Freeze => self.freeze(),
+            Disruption::Pause | Disruption::Freeze => {
+                let address = self.any_process();
+                self.pause(address, kind == Disruption::Freeze);
+            }
             Disruption::WallStep => {
                 let step = self.engine.rng.pick(&[-20_000, -1_500, -700, 300, 900, 1_500, 20_000]);
                 let broker = self.engine.rng.index(self.brokers.len());
@@ -131,15 +128,6 @@ impl SimulatedCluster {
                 links.into_iter().for_each(|(from, to)| self.engine.slow_down(from, to, 0));
             }
             DisruptionRepair::Resume(address) => self.resume(address),
-            DisruptionRepair::Thaw(address) => {
-                let now = self.engine.now;
-                match address {
-                    SimAddress::Replica(slot) => self.replicas[usize::from(slot)].clock.thaw(now),
-                    SimAddress::Broker(slot) => self.brokers[usize::from(slot)].clock.thaw(now),
-                    SimAddress::World | SimAddress::Administrator(_) => {}
-                }
-                self.resume(address);
-            }
             DisruptionRepair::Start(SimAddress::Replica(slot)) => {
                 if self.engine.alive(SimAddress::Replica(slot)).is_none() {
                     self.replicas[usize::from(slot)].start(&mut self.engine);
@@ -163,9 +151,13 @@ impl SimulatedCluster {
     }
 
     fn resume(&mut self, address: SimAddress) {
+        let now = self.engine.now;
+        if let Some(clock) = self.clock_mut(address) {
+            clock.thaw(now);
+        }
         self.engine.resume(address);
         if let SimAddress::Replica(slot) = address {
-            self.replicas[usize::from(slot)].keeper.last_disturbed = self.engine.now;
+            self.replicas[usize::from(slot)].keeper.last_disturbed = now;
         }
     }
 
@@ -200,6 +192,7 @@ impl SimulatedCluster {
         }
         self.engine.totals.crashes += 1;
         self.replicas[usize::from(slot)].crash(&mut self.engine, power);
+        self.end_pause(address);
         self.repair_later(DisruptionRepair::Start(address));
     }
 
@@ -230,30 +223,28 @@ impl SimulatedCluster {
         self.join(slot);
     }
 
-    fn pause(&mut self) {
-        let address = self.any_process();
-        if self.engine.alive(address).is_some() && !self.engine.is_paused(address) {
-            self.engine.totals.pauses += 1;
-            self.engine.pause(address);
-            self.repair_later(DisruptionRepair::Resume(address));
-        }
-    }
-
-    /// Freezes a random machine, including its clocks.
-    fn freeze(&mut self) {
-        let address = self.any_process();
+    /// Pauses a process. If `freezes` is set, the clocks of its machine stop too.
+    fn pause(&mut self, address: SimAddress, freezes: bool) {
         if self.engine.alive(address).is_none() || self.engine.is_paused(address) {
             return;
         }
         let now = self.engine.now;
-        match address {
-            SimAddress::Replica(slot) => self.replicas[usize::from(slot)].clock.freeze(now),
-            SimAddress::Broker(slot) => self.brokers[usize::from(slot)].clock.freeze(now),
-            SimAddress::World | SimAddress::Administrator(_) => {}
+        if freezes && let Some(clock) = self.clock_mut(address) {
+            clock.freeze(now);
         }
         self.engine.totals.pauses += 1;
         self.engine.pause(address);
-        self.repair_later(DisruptionRepair::Thaw(address));
+        self.repair_later(DisruptionRepair::Resume(address));
+    }
+
+    /// Ends the pause of a process that has been stopped, so that neither frozen clocks nor the repair affect
+    /// the next process at its address.
+    pub(super) fn end_pause(&mut self, address: SimAddress) {
+        let pause =
+            self.nemesis.open.iter().find(|(_, repair)| **repair == DisruptionRepair::Resume(address));
+        if let Some((&disruption, _)) = pause {
+            self.repair(disruption);
+        }
     }
 
     fn processes(&self) -> Vec<SimAddress> {
@@ -283,5 +274,52 @@ impl SimulatedCluster {
         leaders
             .max_by_key(|replica| replica.raft.leadership().term)
             .map(crate::replica::SimulatedReplica::address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REPLICA: SimAddress = SimAddress::Replica(0);
+
+    fn started() -> SimulatedCluster {
+        let mut world = SimulatedCluster::new(0, None, false);
+        world.start();
+        world
+    }
+
+    fn restart_replica(world: &mut SimulatedCluster) {
+        world.crash_replica(REPLICA, true);
+        world.replicas[0].start(&mut world.engine);
+    }
+
+    #[test]
+    fn a_replica_that_crashes_while_frozen_restarts_with_a_running_clock() {
+        let mut world = started();
+        world.pause(REPLICA, true);
+        restart_replica(&mut world);
+        let clock = &world.replicas[0].clock;
+        assert!(clock.monotonic(SECOND) > clock.monotonic(0));
+    }
+
+    #[test]
+    fn the_repair_of_a_pause_does_not_resume_a_later_process() {
+        let check = |address, restart: fn(&mut SimulatedCluster)| {
+            let mut world = started();
+            world.pause(address, false);
+            let earlier = *world.nemesis.open.keys().next().expect("the pause has a repair");
+            restart(&mut world);
+            world.pause(address, true);
+            world.repair(earlier);
+            assert!(world.engine.is_paused(address));
+        };
+        check(REPLICA, restart_replica);
+        check(REPLICA, |world| world.replace(0));
+        check(SimAddress::Broker(0), |world| {
+            world.brokers[0].removed = true;
+            world.rejoin_removed();
+            world.restart_broker(0);
+        });
     }
 }

@@ -25,6 +25,7 @@ impl SimulatedCluster {
         let lost = &mut self.replicas[usize::from(slot)];
         lost.crash(&mut self.engine, true);
         let old = lost.raft.id;
+        self.end_pause(SimAddress::Replica(slot));
         self.last_replica += 1;
         let new = self.last_replica;
         let nothing =
