@@ -49,7 +49,7 @@ async fn replica_without_quorum_is_skipped() {
 #[tokio::test]
 async fn unreachable_endpoint_is_reported() {
     let env = CliTestEnv::start([MockResponses::default()]).await;
-    let done = env.ctl(&format!("--timeout 100ms --endpoint 127.0.0.1:1 {SUSPEND}")).await;
+    let done = env.ctl(&format!("--endpoint 127.0.0.1:1 {SUSPEND}")).await;
     assert_eq!(done.code, 6, "{done:?}");
     assert!(done.stderr.contains("127.0.0.1:1") && done.stderr.contains("refused"), "{done:?}");
 }
@@ -87,14 +87,14 @@ async fn change_is_shown_even_if_waiting_for_the_fence_fails() {
         let env =
             CliTestEnv::start([MockResponses { fence: vec![Err(status)], ..MockResponses::default() }]).await;
         for line in ["device suspend pump --wait", "setting set lease 7s --wait"] {
-            let done = env.ctl(&format!("--timeout 300ms {line}")).await;
+            let done = env.ctl(line).await;
             assert_eq!(done.code, 7, "{done:?}");
             assert!(done.stdout.contains("revision 18"), "{done:?}");
             let expected = format!("revision 18 is committed, but its fence cannot be followed: {text}");
             assert!(done.stderr.contains(&expected), "{done:?}");
             assert!(done.stderr.contains("revoqctl cluster fence 18"), "{done:?}");
         }
-        let done = env.ctl("--timeout 300ms cluster fence 18").await;
+        let done = env.ctl("cluster fence 18").await;
         assert!([5, 6].contains(&done.code), "this command changes nothing: {done:?}");
     }
 }
