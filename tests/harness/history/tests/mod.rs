@@ -5,15 +5,7 @@ mod oracle;
 mod properties;
 mod simulated;
 
-use proptest::prelude::ProptestConfig;
-
 use super::*;
-
-/// Clamps the configured number of property test cases to `least..=most`.
-fn cases(least: u32, most: u32) -> ProptestConfig {
-    let asked = ProptestConfig::default();
-    ProptestConfig { cases: asked.cases.clamp(least, most), ..asked }
-}
 
 /// Builds a record. Times are in microseconds, and a response time of `None` means unknown.
 fn record(

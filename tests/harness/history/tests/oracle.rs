@@ -72,7 +72,7 @@ fn records() -> impl Strategy<Value = Vec<OperationRecord>> {
 }
 
 proptest! {
-    #![proptest_config(cases(4_096, 500_000))]
+    #![proptest_config(ProptestConfig::with_cases(4_096))]
 
     #[test]
     fn the_search_agrees_with_the_naive_one(records in records()) {

@@ -29,8 +29,6 @@ const DEFECTS: [(&str, DefectInjector); 13] = [
 ];
 
 proptest! {
-    #![proptest_config(cases(1, 4_000))]
-
     #[test]
     fn valid_histories_pass(seed: u64, lossy: bool) {
         let SimulatedRun { history, log } = run(seed, OPERATIONS, lossy);
