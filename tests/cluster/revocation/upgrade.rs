@@ -128,9 +128,10 @@ async fn a_root_above_too_many_certificates_waits_for_the_upgrade_with_releases(
     trust(&fleet, "root", &root, "").await?;
     trust(&fleet, "line", &line, "").await?;
     let sample = register_many(&fleet, &line, count).await?;
-    succeed(&fleet, "authority suspend root --wait").await?;
+    // Until the upgrade, these calls examine every certificate.
+    succeed(&fleet, "authority suspend root --wait --timeout 2m").await?;
     fleet.upgrade_replica(0).await?;
-    let done = run(&fleet, "authority revoke root --yes --wait").await?;
+    let done = run(&fleet, "authority revoke root --yes --wait --timeout 2m").await?;
     ensure!(
         if count > 50_000 { done.code == 4 && done.err.contains("broker-1") } else { done.code == 0 },
         "{done:?}"
