@@ -6,6 +6,7 @@ mod failover;
 mod large;
 mod outage;
 mod partition;
+mod qos_changes;
 mod quotas;
 mod resubscribe;
 mod rolling;

@@ -69,6 +69,10 @@ impl OutboundState {
         self.window.unacknowledged()
     }
 
+    pub(crate) fn must_record_unacknowledged(&self) -> bool {
+        self.window.kept().any(|sent| self.current.queue.has_reservation_after(sent))
+    }
+
     /// Whether the queue has room for a message that cannot be sent immediately.
     pub(crate) fn has_room_for(&self, delivery: &Delivery, config: &Config) -> bool {
         self.current.queue.would_accept(delivery, config)

@@ -317,7 +317,7 @@ impl OutboundState {
             self.finish(delivery);
         }
         let waits = self.current.buffer.len() >= config.write_bytes_high
-            || self.current.queue.holds(delivery.qos())
+            || self.current.queue.holds(delivery)
             || (delivery.qos() != QoS::AtMostOnce && !self.may_send(now))
             || (delivery.qos() == QoS::ExactlyOnce && delivery.position().is_some())
             || (delivery.message().size() >= config.write_bytes_high

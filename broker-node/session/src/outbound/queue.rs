@@ -19,7 +19,7 @@ pub(crate) struct OutboundQueue {
     at_most_once: VecDeque<QueuedDelivery>,
     at_least_once: VecDeque<QueuedDelivery>,
     /// A separate QoS 2 queue, created for the first stored QoS 2 message. Such a message waits for a
-    /// response from the log, and must not block QoS 1.
+    /// response from the log, and must not block messages that were published at QoS 1.
     exactly_once: Option<Box<Qos2Queue>>,
     usage: QueueUsage,
     next: u64,
@@ -71,6 +71,23 @@ struct Qos2Entry {
 struct QueuedDelivery {
     sequence: u64,
     delivery: Delivery,
+}
+
+/// Whether a stored message was published at QoS 2 and is delivered at QoS 1.
+///
+/// Until the log has recorded a message's identifier, each connection derives its QoS from the current
+/// subscriptions. Such a message must therefore keep its place among those that are delivered at QoS 2.
+#[inline]
+fn is_downgraded(delivery: &Delivery) -> bool {
+    delivery.qos() == QoS::AtLeastOnce
+        && delivery.message().qos() == QoS::ExactlyOnce
+        && delivery.position().is_some()
+}
+
+/// Whether `earlier` must be recorded before the QoS 2 message `later`, because the next connection sends the
+/// recorded messages first. One topic has both kinds of message only after a subscription has changed.
+fn must_be_recorded_before(earlier: &Delivery, later: &Delivery) -> bool {
+    is_downgraded(earlier) && earlier.message().topic() == later.message().topic()
 }
 
 /// The result of offering a message to the queue.
@@ -153,13 +170,13 @@ impl OutboundQueue {
         before - self.guaranteed()
     }
 
-    /// Whether a message of this QoS would have to wait for older ones.
+    /// Whether a message would have to wait for older ones.
     #[inline]
-    pub(crate) fn holds(&self, qos: QoS) -> bool {
-        match qos {
+    pub(crate) fn holds(&self, delivery: &Delivery) -> bool {
+        match delivery.qos() {
             QoS::AtMostOnce => !self.at_most_once.is_empty(),
-            QoS::AtLeastOnce => !self.at_least_once.is_empty(),
-            QoS::ExactlyOnce => self.guaranteed() > 0,
+            QoS::AtLeastOnce if !is_downgraded(delivery) => !self.at_least_once.is_empty(),
+            QoS::AtLeastOnce | QoS::ExactlyOnce => self.guaranteed() > 0,
         }
     }
 
@@ -235,7 +252,7 @@ impl OutboundQueue {
     }
 
     /// Finds the first QoS 2 message among the first `ahead` that still needs a reserved packet identifier.
-    /// Returns its log position and the slot for the identifier.
+    /// Returns its log position and the slot for the identifier, unless an unsent message must be recorded first.
     pub(crate) fn next_unreserved(&mut self, ahead: usize) -> Option<(u64, &mut Option<PacketId>)> {
         let Qos2Queue { waiting, reserved } = &mut **self.exactly_once.as_mut()?;
         let is_unreserved =
@@ -244,7 +261,20 @@ impl OutboundQueue {
             *reserved += 1;
         }
         let entry = waiting.get_mut(*reserved).filter(|_| *reserved < ahead)?;
+        let mut older = self.at_least_once.iter().take_while(|other| other.sequence < entry.queued.sequence);
+        if older.any(|other| must_be_recorded_before(&other.delivery, &entry.queued.delivery)) {
+            return None;
+        }
         Some((entry.queued.delivery.position()?, &mut entry.packet_id))
+    }
+
+    /// Whether a sent message must be recorded before one of the reserved identifiers.
+    pub(crate) fn has_reservation_after(&self, sent: &Delivery) -> bool {
+        let mut waiting = self.exactly_once.iter().flat_map(|queue| &queue.waiting);
+        is_downgraded(sent)
+            && waiting.any(|entry| {
+                entry.packet_id.is_some() && must_be_recorded_before(sent, &entry.queued.delivery)
+            })
     }
 
     /// Whether a stored QoS 2 message has been queued.
@@ -292,7 +322,7 @@ impl OutboundQueue {
 
     /// Removes the oldest message that may be sent now, and returns it with its reserved packet identifier.
     /// `is_confirmed` reports whether the log has recorded an identifier. Until its identifier is recorded, a
-    /// stored QoS 2 message stays queued and blocks the QoS 2 messages after it.
+    /// stored QoS 2 message stays queued and blocks the later messages that were published at QoS 2.
     #[inline]
     pub(crate) fn pop(
         &mut self,
@@ -316,7 +346,13 @@ impl OutboundQueue {
         window_open: bool,
         is_sendable: impl Fn(&Qos2Entry) -> bool,
     ) -> Option<(Delivery, Option<PacketId>)> {
-        let guaranteed = self.at_least_once.front().filter(|_| window_open).map(|queued| queued.sequence);
+        let qos_2 = self.exactly_once.as_ref().and_then(|queue| queue.waiting.front());
+        let is_blocked = |queued: &QueuedDelivery| {
+            qos_2.is_some_and(|entry| entry.queued.sequence < queued.sequence)
+                && is_downgraded(&queued.delivery)
+        };
+        let guaranteed = self.at_least_once.front().filter(|queued| window_open && !is_blocked(queued));
+        let guaranteed = guaranteed.map(|queued| queued.sequence);
         let best_effort = self.at_most_once.front().map(|queued| queued.sequence);
         if let Some(queue) = &mut self.exactly_once
             && let Some(entry) = queue.waiting.front().filter(|entry| is_sendable(entry))

@@ -168,6 +168,11 @@ impl SendWindow {
         kept.into_iter().map(|(_, packet_id, delivery)| (packet_id, delivery)).collect()
     }
 
+    /// Returns the kept messages in no particular order.
+    pub(crate) fn kept(&self) -> impl Iterator<Item = &Delivery> {
+        self.retransmit.iter().flatten().filter_map(|entry| entry.delivery.as_ref())
+    }
+
     /// Limits the window size so that several streams can share the identifiers.
     pub(crate) fn share(&mut self) {
         self.size_max = self.size_max.min(SHARED_SIZE_MAX);

@@ -31,6 +31,8 @@ enum SimulationStep {
     /// The connection fails (true) or the broker crashes (false). This many pending commands still reach the
     /// log.
     Break(bool, usize),
+    /// The subscription changes to this QoS.
+    Grant(u8),
 }
 
 fn step() -> impl Strategy<Value = SimulationStep> {
@@ -45,6 +47,8 @@ fn step() -> impl Strategy<Value = SimulationStep> {
 
 enum LogCommand {
     Sent(Vec<(PacketId, u64)>),
+    /// Like `Sent`, for QoS 1.
+    Unacknowledged(Vec<(PacketId, u64)>),
     Received(Vec<PacketId>),
     Progress(DeliveryProgress),
 }
@@ -54,9 +58,13 @@ enum LogCommand {
 struct ModelLog {
     /// The QoS of each message. Its payload is its position.
     messages: BTreeMap<u64, u8>,
+    /// The QoS of the subscription, if it has been changed from 2.
+    granted: Option<u8>,
     finished: BTreeSet<u64>,
     /// The in-flight exchanges, in order. The position is `None` once the client has the message.
     exchanges: Vec<(PacketId, Option<u64>)>,
+    /// The messages that were recorded at QoS 1.
+    at_least_once: BTreeSet<u64>,
 }
 
 impl ModelLog {
@@ -66,6 +74,10 @@ impl ModelLog {
                 self.exchanges.retain(|(known, _)| reserved.iter().all(|(packet_id, _)| packet_id != known));
                 self.exchanges
                     .extend(reserved.iter().map(|(packet_id, position)| (*packet_id, Some(*position))));
+            }
+            LogCommand::Unacknowledged(sent) => {
+                self.at_least_once.extend(sent.iter().map(|(_, position)| *position));
+                self.apply(&LogCommand::Sent(sent.clone()));
             }
             LogCommand::Received(packet_ids) => {
                 for (_, message) in self.exchanges.iter_mut().filter(|(known, _)| packet_ids.contains(known))
@@ -91,9 +103,9 @@ impl ModelLog {
         self.exchanges.extend(again);
     }
 
-    fn delivery(&self, position: u64) -> Delivery {
+    fn delivery(&self, position: u64, granted: u8) -> Delivery {
         let qos = self.messages[&position];
-        let line = format!("deliver topic=t qos={qos} granted=2 payload={position}");
+        let line = format!("deliver topic=t qos={qos} granted={granted} payload={position}");
         let line = ScenarioLine::parse(&line);
         let message = Arc::new(Message::new(line.publish(), NOW));
         let delivery = Delivery::new(&message, &line.terms(StreamId::CONTROL), false);
@@ -101,9 +113,13 @@ impl ModelLog {
     }
 
     fn snapshot(&self) -> SessionSnapshot {
-        let in_flight = self.exchanges.iter().map(|(packet_id, message)| {
-            let stage = message
-                .map_or(InFlightStage::Released, |message| InFlightStage::Published(self.delivery(message)));
+        let mut exchanges = self.exchanges.clone();
+        exchanges.sort_by_key(|(_, message)| *message);
+        let qos = |message: u64| if self.at_least_once.contains(&message) { 1 } else { 2 };
+        let in_flight = exchanges.iter().map(|(packet_id, message)| {
+            let stage = message.map_or(InFlightStage::Released, |message| {
+                InFlightStage::Published(self.delivery(message, qos(message)))
+            });
             InFlightExchange { packet_id: *packet_id, stage }
         });
         SessionSnapshot { expiry_s: 60, in_flight: in_flight.collect(), ..SessionSnapshot::default() }
@@ -115,6 +131,8 @@ impl ModelLog {
 struct ModelClient {
     /// The messages that the application received, indexed by QoS.
     got: [Vec<u64>; 3],
+    /// The first delivery of each message, at any QoS.
+    first_deliveries: Vec<u64>,
     /// QoS 2 identifiers that await PUBREL.
     received: BTreeSet<PacketId>,
 }
@@ -125,8 +143,12 @@ impl ModelClient {
             Packet::Publish(publish) => {
                 let packet_id = publish.packet_id.expect("above QoS 0");
                 let position = std::str::from_utf8(&publish.payload).expect("text").parse::<u64>();
+                let position = position.expect("a number");
                 let is_new = publish.qos == QoS::AtLeastOnce || self.received.insert(packet_id);
-                self.got[publish.qos as usize].extend(position.ok().filter(|_| is_new));
+                self.got[publish.qos as usize].extend(is_new.then_some(position));
+                if is_new && !self.first_deliveries.contains(&position) {
+                    self.first_deliveries.push(position);
+                }
                 let ack = Ack::new(packet_id, ReasonCode::Success);
                 Some(if publish.qos == QoS::AtLeastOnce { Packet::PubAck(ack) } else { Packet::PubRec(ack) })
             }
@@ -174,6 +196,15 @@ impl CrashSimulation {
         world
     }
 
+    /// Runs the steps, and then delivers the remaining messages without faults.
+    fn run(messages: &[u8], steps: Vec<SimulationStep>) -> CrashSimulation {
+        use SimulationStep::{Commit, Deliver, Read, Report};
+        let mut world = CrashSimulation::new(messages);
+        let rest = [Deliver, Commit(9), Read(9), Report].repeat(10 * messages.len() + 10);
+        steps.into_iter().chain(rest).for_each(|step| world.step(step));
+        world
+    }
+
     fn connect(&mut self) {
         self.session = Session::new(config(), NOW);
         self.cursor = 0;
@@ -194,6 +225,7 @@ impl CrashSimulation {
             SimulationStep::Commit(count) => (0..count).for_each(|_| self.commit()),
             SimulationStep::Read(count) => (0..count).for_each(|_| self.read()),
             SimulationStep::Report => self.report(),
+            SimulationStep::Grant(qos) => self.log.granted = Some(qos),
             SimulationStep::Break(breaks, arrive) => {
                 if breaks {
                     self.session.handle_eof(NOW);
@@ -221,7 +253,7 @@ impl CrashSimulation {
         for position in self.cursor + 1..=self.log.messages.len() as u64 {
             let is_in_flight = self.log.exchanges.iter().any(|(_, message)| *message == Some(position));
             if !is_in_flight && !self.log.finished.contains(&position) {
-                let delivery = self.log.delivery(position);
+                let delivery = self.log.delivery(position, self.log.granted.unwrap_or(2));
                 if !self.session.has_room_for(&delivery) {
                     return;
                 }
@@ -241,7 +273,7 @@ impl CrashSimulation {
             LogCommand::Received(packet_ids) => {
                 packet_ids.iter().for_each(|packet_id| self.session.handle_received(NOW, *packet_id));
             }
-            LogCommand::Progress(_) => {}
+            LogCommand::Unacknowledged(_) | LogCommand::Progress(_) => {}
         }
     }
 
@@ -264,6 +296,21 @@ impl CrashSimulation {
         self.commands.push_back(LogCommand::Progress(progress));
     }
 
+    fn record_sending(&mut self, reserved: Vec<(PacketId, u64)>) {
+        if self.log.granted.is_some() {
+            // The identifier of a recorded QoS 1 message may have been reused.
+            self.report();
+        }
+        if self.session.must_record_unacknowledged() {
+            let mut sent = self.session.unacknowledged();
+            sent.retain(|(_, delivery)| delivery.qos() == QoS::AtLeastOnce);
+            let sent =
+                sent.iter().filter_map(|(packet_id, delivery)| Some((*packet_id, delivery.position()?)));
+            self.commands.push_back(LogCommand::Unacknowledged(sent.collect()));
+        }
+        self.commands.push_back(LogCommand::Sent(reserved));
+    }
+
     /// Runs the driver loop from the `Session` contract.
     fn drive(&mut self) {
         loop {
@@ -277,7 +324,7 @@ impl CrashSimulation {
                         let accept = AcceptOptions { session, is_logged: true, ..AcceptOptions::default() };
                         self.session.handle_admission(NOW, AdmissionDecision::Accept(accept));
                     }
-                    SessionOutput::Sending(reserved) => self.commands.push_back(LogCommand::Sent(reserved)),
+                    SessionOutput::Sending(reserved) => self.record_sending(reserved),
                     SessionOutput::Received(packet_ids) => {
                         self.commands.push_back(LogCommand::Received(packet_ids));
                     }
@@ -304,11 +351,7 @@ proptest! {
         messages in vec(1..=2u8, 0..40),
         steps in vec(step(), 0..300),
     ) {
-        let mut world = CrashSimulation::new(&messages);
-        steps.into_iter().for_each(|step| world.step(step));
-        for _ in 0..10 * messages.len() + 10 {
-            [SimulationStep::Deliver, SimulationStep::Commit(9), SimulationStep::Read(9), SimulationStep::Report].into_iter().for_each(|step| world.step(step));
-        }
+        let world = CrashSimulation::run(&messages, steps);
         let of = |qos: u8| world.log.messages.iter().filter(move |(_, own)| **own == qos).map(|(at, _)| *at);
         let [_, mut at_least_once, exactly_once] = world.client.got;
         prop_assert_eq!(exactly_once, of(2).collect::<Vec<_>>(), "once each, and in order");
@@ -317,5 +360,20 @@ proptest! {
         prop_assert_eq!(at_least_once, of(1).collect::<Vec<_>>(), "first deliveries are in order");
         prop_assert_eq!(world.log.finished.len(), messages.len(), "all messages are finished");
         prop_assert_eq!(world.log.exchanges, []);
+    }
+
+    #[test]
+    fn order_survives_changes_of_the_granted_qos(
+        messages in vec(1..=2u8, 0..40),
+        steps in vec(prop_oneof![8 => step(), 1 => (1..=2u8).prop_map(SimulationStep::Grant)], 0..300),
+    ) {
+        let CrashSimulation { log, client, .. } = CrashSimulation::run(&messages, steps);
+        for qos in [1, 2] {
+            let has_qos = |position: &&u64| log.messages[*position] == qos;
+            let received: Vec<_> = client.first_deliveries.iter().filter(has_qos).collect();
+            prop_assert_eq!(received, log.messages.keys().filter(has_qos).collect::<Vec<_>>());
+        }
+        prop_assert_eq!(client.got[2].iter().collect::<BTreeSet<_>>().len(), client.got[2].len());
+        prop_assert_eq!(log.exchanges, []);
     }
 }

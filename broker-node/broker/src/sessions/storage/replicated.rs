@@ -85,6 +85,13 @@ impl ReplicatedStorage {
         session: &Session,
         retained: &mut SnapshotProgress,
     ) -> StorageResponse {
+        if session.must_record_unacknowledged() {
+            let mut earlier = session.unacknowledged();
+            earlier.retain(|(_, delivery)| {
+                delivery.position().is_some_and(|at| retained.uncopied(at).is_none())
+            });
+            self.claim.record_unacknowledged(&earlier);
+        }
         let sent = is_done(self.claim.record_sent(exchanges));
         let uncopied =
             |(packet_id, position): (PacketId, u64)| Some((packet_id, retained.uncopied(position)?.clone()));
