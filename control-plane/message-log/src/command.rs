@@ -349,7 +349,8 @@ pub enum UpgradeRule {
     #[n(4)]
     IncrementalMaintenance = 4,
     /// The log matches shared subscriptions for a broker node without a lease, and keeps a retained message
-    /// whose replacement it rejects. Presence events have a [`ConnectionOrigin`].
+    /// whose replacement it rejects. Presence events have a [`ConnectionOrigin`]. An unacknowledged QoS 1
+    /// message stays in flight when its packet identifier is reused.
     #[n(5)]
     CompleteDelivery = 5,
 }

@@ -1,6 +1,7 @@
 //! The delivery progress and in-flight messages of persistent sessions.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use revoq_rows::ReadError;
 
@@ -120,15 +121,62 @@ pub(super) fn sent(
     let is_final_report = exchanges.iter().all(|exchange| exchange.is_at_least_once);
     change(transaction, session, is_final_report, |transaction, row| {
         let resent = possibly_resent(transaction, session, row)?;
-        let is_free = |new: &&InFlightMessage| resent.iter().all(|known| known.packet_id != new.packet_id);
-        let exchanges: Vec<InFlightMessage> = exchanges.iter().filter(is_free).copied().collect();
-        for position in exchanges.iter().filter_map(|exchange| exchange.message) {
+        let is_used =
+            |by: &[InFlightMessage], packet_id: u16| by.iter().any(|other| other.packet_id == packet_id);
+        let is_free = |new: &&InFlightMessage| !is_used(&resent, new.packet_id);
+        let accepted: Vec<InFlightMessage> = exchanges.iter().filter(is_free).copied().collect();
+        for position in accepted.iter().filter_map(|exchange| exchange.message) {
             queues::cancel_expiry(transaction, session.tenant, position)?;
         }
-        row.exchanges.retain(|known| exchanges.iter().all(|new| new.packet_id != known.packet_id));
-        row.exchanges.extend(exchanges);
+        let mut merged = Vec::with_capacity(row.exchanges.len() + exchanges.len());
+        for known in &row.exchanges {
+            let is_displaced = is_used(&accepted, known.packet_id);
+            if !is_displaced || (!accepted.contains(known) && is_pending(transaction, session, row, known)?) {
+                merged.push((*known, is_displaced));
+            }
+        }
+        merged.extend(exchanges.iter().map(|new| (*new, !is_free(&new))));
+        if merged.iter().any(|(_, is_displaced)| *is_displaced)
+            && !compat::drops_displaced_exchanges(transaction)?
+        {
+            renumber(&mut merged);
+        }
+        row.exchanges = merged
+            .into_iter()
+            .filter_map(|(exchange, is_displaced)| (!is_displaced).then_some(exchange))
+            .collect();
         Ok(())
     })
+}
+
+/// Whether this is a QoS 1 exchange whose message is unfinished and still stored.
+fn is_pending(
+    transaction: &LogEntryTransaction<'_>,
+    session: &Session<'_>,
+    row: &DeliveryProgressRow,
+    exchange: &InFlightMessage,
+) -> Result<bool, ReadError> {
+    let Some(position) = exchange.message.filter(|_| exchange.is_at_least_once) else { return Ok(false) };
+    Ok(row.copies.iter().flatten().any(|(copied, _)| *copied == position)
+        || (position > row.floor && transaction.exists(&keys::message(session.tenant, position))?))
+}
+
+/// Gives a free identifier to each exchange that is marked as displaced, and clears the mark, unless another
+/// exchange has its message.
+///
+/// A connection does not know the identifiers in a late final report, and may reuse them. Forgetting such an
+/// exchange would delete its copy, and let the later exchanges be resent ahead of its message.
+fn renumber(exchanges: &mut [(InFlightMessage, bool)]) {
+    let kept = exchanges.iter().filter(|(_, is_displaced)| !is_displaced);
+    let (used, mut messages): (BTreeSet<_>, BTreeSet<_>) =
+        kept.map(|(exchange, _)| (exchange.packet_id, exchange.message)).unzip();
+    let free = (1..=u16::MAX).filter(|packet_id| !used.contains(packet_id));
+    let displaced = exchanges
+        .iter_mut()
+        .filter(|(exchange, is_displaced)| *is_displaced && messages.insert(exchange.message));
+    for ((exchange, is_displaced), packet_id) in displaced.zip(free) {
+        (exchange.packet_id, *is_displaced) = (packet_id, false);
+    }
 }
 
 /// Records that the client has received these messages. Only their packet identifiers remain.
@@ -162,9 +210,11 @@ pub(super) fn advance(
         }
         let mut sorted = if row.exchanges.is_empty() { Vec::new() } else { finished.to_vec() };
         sorted.sort_unstable();
+        // A late final report may have reused an identifier for which this connection resent PUBREL.
+        let spares_qos_1 = !completed.is_empty() && !compat::drops_displaced_exchanges(transaction)?;
         row.exchanges.retain(|exchange| {
             resent.contains(exchange)
-                || !completed.contains(&exchange.packet_id)
+                || (!completed.contains(&exchange.packet_id) || (spares_qos_1 && exchange.is_at_least_once))
                     && exchange.message.is_none_or(|message| sorted.binary_search(&message).is_err())
         });
         finish(transaction, session, row, floor, &finished)

@@ -58,3 +58,90 @@ fn a_message_that_is_not_in_flight_is_not_copied() {
     log.request(A, copy(session, other));
     assert_eq!(stored_copy(&log, &session, other), None);
 }
+
+fn record(session: Session<'_>, packet_id: u16, position: Position, qos: QoS) -> LogCommand<'_> {
+    let is_at_least_once = qos == QoS::AtLeastOnce;
+    let exchanges = vec![InFlightMessage { packet_id, message: Some(position), is_at_least_once }];
+    LogCommand::Sent { session, exchanges }
+}
+
+fn recorded(log: &TestLog, session: &Session<'_>) -> Vec<(u16, Position)> {
+    let resumed = query::resume_state(&log.store, "t", session.number).expect("the read succeeds");
+    resumed.exchanges.iter().map(|known| (known.packet_id, known.message.expect("a message"))).collect()
+}
+
+/// Returns a log with three queued messages, and the claims before and after a takeover. The previous node has
+/// reported the last two messages under the identifiers 1 and 2, too late for the new connection to know.
+fn with_late_report(rule: UpgradeRule) -> (TestLog, [Session<'static>; 2], [Position; 3]) {
+    let mut log = TestLog::new();
+    let before = log.claim(A, claim("c"));
+    log.subscribe(before, "a", QoS::AtLeastOnce);
+    ["1", "2", "3"].iter().for_each(|payload| _ = log.publish("a", payload));
+    let positions = [0, 1, 2].map(|index| log.queued(&before)[index].position);
+    log.request(A, record(before, 9, positions[0], QoS::ExactlyOnce));
+    let after = log.claim(B, claim("c"));
+    log.apply_as_leader(LogCommand::Enable(UpgradeRule::Ordering));
+    log.apply_as_leader(LogCommand::Enable(rule));
+    log.request(A, record(before, 1, positions[1], QoS::AtLeastOnce));
+    log.request(A, record(before, 2, positions[2], QoS::AtLeastOnce));
+    (log, [before, after], positions)
+}
+
+/// A position that stands for any other message.
+const OTHER: Position = Position(1);
+
+/// Recorded messages are resent before queued ones, so the third message would overtake the second.
+#[test]
+fn an_unacknowledged_message_stays_in_flight_when_its_identifier_is_reused() {
+    for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        let (mut log, [_, session], [one, two, three]) = with_late_report(UpgradeRule::CompleteDelivery);
+        log.request(B, record(session, 1, OTHER, qos));
+        assert_eq!(recorded(&log, &session), [(9, one), (3, two), (2, three), (1, OTHER)]);
+    }
+}
+
+#[test]
+fn a_copy_survives_the_reuse_of_its_identifier() {
+    let (mut log, [before, session], [_, two, three]) = with_late_report(UpgradeRule::CompleteDelivery);
+    log.request(A, copy(before, two));
+    log.finish(session, three, &[]);
+    log.request(B, record(session, 1, OTHER, QoS::AtLeastOnce));
+    assert!(stored_copy(&log, &session, two).is_some());
+}
+
+#[test]
+fn a_late_report_keeps_a_message_whose_identifier_is_taken() {
+    let (mut log, [before, session], [one, two, three]) = with_late_report(UpgradeRule::CompleteDelivery);
+    log.publish("a", "4");
+    let four = log.queued(&session)[3].position;
+    log.request(A, record(before, 9, four, QoS::AtLeastOnce));
+    assert_eq!(recorded(&log, &session), [(9, one), (1, two), (2, three), (3, four)]);
+}
+
+fn complete(session: Session<'_>, packet_id: u16) -> LogCommand<'_> {
+    LogCommand::Progress { session, floor: Position::START, finished: Vec::new(), completed: vec![packet_id] }
+}
+
+#[test]
+fn a_repeated_pubcomp_does_not_end_a_qos_1_exchange() {
+    let (mut log, [_, session], [one, two, three]) = with_late_report(UpgradeRule::CompleteDelivery);
+    log.request(B, complete(session, 1));
+    assert_eq!(recorded(&log, &session), [(9, one), (1, two), (2, three)]);
+}
+
+#[test]
+fn a_message_that_is_gone_or_recorded_again_gets_no_other_identifier() {
+    let (mut log, [_, session], [one, two, three]) = with_late_report(UpgradeRule::CompleteDelivery);
+    log.request(B, record(session, 1, two, QoS::AtLeastOnce));
+    log.request(B, record(session, 5, Position(three.0 + 1), QoS::AtLeastOnce));
+    log.request(B, record(session, 5, OTHER, QoS::AtLeastOnce));
+    assert_eq!(recorded(&log, &session), [(9, one), (2, three), (1, two), (5, OTHER)]);
+}
+
+#[test]
+fn a_reused_identifier_ends_its_exchange_until_the_upgrade_is_final() {
+    let (mut log, [_, session], [one, ..]) = with_late_report(UpgradeRule::Ordering);
+    log.request(B, record(session, 1, OTHER, QoS::AtLeastOnce));
+    log.request(B, complete(session, 2));
+    assert_eq!(recorded(&log, &session), [(9, one), (1, OTHER)]);
+}

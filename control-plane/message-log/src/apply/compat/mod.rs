@@ -39,6 +39,8 @@ earlier_behavior! {
     truncates_groups until CompleteDelivery;
     /// A retained message that exceeds the quota still deletes its predecessor.
     loses_replaced_retained until CompleteDelivery;
+    /// A QoS 1 exchange is forgotten when another exchange uses its packet identifier.
+    drops_displaced_exchanges until CompleteDelivery;
     /// Presence events have no node or address.
     omits_origins until CompleteDelivery;
 }
