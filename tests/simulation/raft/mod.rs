@@ -45,8 +45,9 @@ pub(crate) struct RaftMember {
     last_heard: Option<SimulatedTime>,
     /// When the next election or heartbeat is due.
     due: SimulatedTime,
-    /// Whether this follower has entries to acknowledge after the next flush.
-    unconfirmed: bool,
+    /// The entries to acknowledge after the next flush: a term, and the index up to which the log is known to
+    /// match that of the term's leader.
+    unconfirmed: Option<(u64, u64)>,
     outputs: Vec<RaftAction>,
 }
 
@@ -114,7 +115,7 @@ impl RaftMember {
             leader: None,
             last_heard: None,
             due: 0,
-            unconfirmed: false,
+            unconfirmed: None,
             outputs: Vec::new(),
         }
     }
@@ -162,7 +163,7 @@ impl RaftMember {
         let (upto, generation) = (self.log.last().index, self.log.generation());
         self.log.flushed(upto, generation);
         self.commit = applied;
-        (self.role, self.leader, self.last_heard, self.unconfirmed) = (RaftRole::Follower, None, None, false);
+        (self.role, self.leader, self.last_heard, self.unconfirmed) = (RaftRole::Follower, None, None, None);
         self.postpone_election(now, rng);
     }
 
@@ -216,9 +217,11 @@ impl RaftMember {
                 self.follow(now, rng, message.from);
                 self.handle_install(&snapshot);
             }
-            // Send the current term to a deposed leader.
-            RaftMessageBody::Append { round, .. } => self.send_appended(message.from, false, 0, round),
-            RaftMessageBody::Install(_) => self.send_appended(message.from, false, 0, 0),
+            // Send the current term to a deposed leader. It may have been elected again, so an old round must
+            // not be confirmed.
+            RaftMessageBody::Append { .. } | RaftMessageBody::Install(_) => {
+                self.send_appended(message.from, false, 0, 0);
+            }
             RaftMessageBody::Appended { accepted, index, round } if message.term == self.term => {
                 self.handle_appended(now, message.from, accepted, index, round);
             }

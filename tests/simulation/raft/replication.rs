@@ -79,8 +79,11 @@ impl RaftMember {
         self.log.flushed(upto, generation);
         if matches!(self.role, RaftRole::Leader(_)) {
             self.advance_commit(now);
-        } else if let Some(leader) = self.leader.filter(|_| std::mem::take(&mut self.unconfirmed)) {
-            self.send_appended(leader, true, self.log.durable(), 0);
+        } else if let Some(leader) = self.leader
+            && let Some((term, matched)) = self.unconfirmed.take()
+            && term == self.term
+        {
+            self.send_appended(leader, true, matched.min(self.log.durable()), 0);
         }
     }
 
@@ -178,7 +181,9 @@ impl RaftMember {
             Some(InjectedFault::ConfirmBeforeFlush) => upto,
             _ => upto.min(self.log.durable()),
         };
-        self.unconfirmed |= confirmed < upto;
+        if confirmed < upto {
+            self.unconfirmed = self.unconfirmed.max(Some((self.term, upto)));
+        }
         self.commit = self.commit.max(commit.min(upto));
         self.send_appended(leader, true, confirmed, round);
     }
@@ -268,5 +273,58 @@ impl RaftMember {
             return;
         }
         self.broadcast(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::RaftLog;
+    use crate::rng::SeededRng;
+
+    /// A follower with three entries of term 1 that are not on disk yet.
+    fn follower() -> RaftMember {
+        let mut member = RaftMember::new(9, RaftLog::new(LogPosition::default(), Rc::default()), None);
+        append(&mut member, 1, LogPosition::default(), 3);
+        member
+    }
+
+    fn append(member: &mut RaftMember, term: u64, previous: LogPosition, count: usize) {
+        let entries = vec![LogEntry { term, payload: EntryPayload::Blank }; count];
+        let body = RaftMessageBody::Append { previous, entries, commit: 0, round: 7 };
+        member.handle(0, &mut SeededRng::new(0), RaftMessage { from: term, to: 9, term, body });
+    }
+
+    /// Takes the pending actions, and returns the index and round of the last response.
+    fn response(member: &mut RaftMember) -> Option<(u64, u64)> {
+        match member.take_outputs().pop()? {
+            RaftAction::Send(RaftMessage {
+                body: RaftMessageBody::Appended { index, round, .. }, ..
+            }) => Some((index, round)),
+            other => panic!("{other:?} is not a response"),
+        }
+    }
+
+    #[test]
+    fn a_flush_acknowledges_only_entries_that_match_the_current_leader() {
+        for (term, previous, expected) in [
+            (1, LogPosition { index: 1, term: 1 }, Some((3, 0))),
+            (2, LogPosition { index: 1, term: 1 }, Some((1, 0))),
+            (2, LogPosition { index: 3, term: 2 }, None),
+        ] {
+            let mut member = follower();
+            append(&mut member, term, previous, 0);
+            member.take_outputs();
+            member.flushed(0, 3, 0);
+            assert_eq!(response(&mut member), expected, "term {term} after {previous:?}");
+        }
+    }
+
+    #[test]
+    fn a_round_of_an_earlier_term_is_not_confirmed() {
+        let mut member = follower();
+        append(&mut member, 2, LogPosition::default(), 0);
+        append(&mut member, 1, LogPosition::default(), 0);
+        assert_eq!(response(&mut member), Some((0, 0)));
     }
 }
