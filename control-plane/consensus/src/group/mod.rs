@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
+use openraft::storage::RaftLogStorage as _;
 use openraft::{BasicNode, Instant as _, Raft, RaftLogReader as _, RaftState, ServerState};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -70,8 +71,8 @@ pub(crate) struct GroupInner<M: Machine> {
     leadership: watch::Receiver<Leadership>,
     election: Mutex<ElectionTimer>,
     pub(crate) disk: StallDetector,
-    /// Whether the store held a vote at startup.
-    had_vote: bool,
+    /// Whether the store belonged to a group at startup.
+    was_initialized: bool,
     /// The reason why the replica stopped, once it has.
     pub(crate) stop_reason: watch::Sender<Option<Error>>,
     /// See [`Status::differing`].
@@ -218,6 +219,10 @@ impl<M: Machine> Group<M> {
         };
         let mut states = StateMachine::open(Arc::clone(&shared_state), Arc::clone(&machine))?;
         states.replay(&mut log).await?;
+        // An interrupted `Survivor::restart` can leave nothing but this replica's vote for itself.
+        let was_initialized = vote.is_some_and(|vote| vote.leader_id.voted_for != config.node)
+            || log.get_log_state().await?.last_log_id.is_some()
+            || StateReader::new(&shared_state.store)?.applied() > 0;
         let raft = Raft::build(config.node, config.raft()?, network, log, states)
             .await
             .map_err(|e| Error::Storage(e.to_string()))?;
@@ -240,7 +245,7 @@ impl<M: Machine> Group<M> {
             leadership,
             election: Mutex::new(election),
             disk,
-            had_vote: vote.is_some(),
+            was_initialized,
             stop_reason: ended,
             differing,
             closing,
@@ -301,7 +306,7 @@ impl<M: Machine> Group<M> {
     /// received.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
-        self.inner.had_vote || self.raft().metrics().borrow_watched().last_log_index.is_some()
+        self.inner.was_initialized || self.raft().metrics().borrow_watched().last_log_index.is_some()
     }
 
     /// Returns a snapshot of the local state. For a linearizable read, call [`Group::read_barrier`] first.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::common::{KvMachine, PlaintextDialer, TIMEOUT, config};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use revoq_consensus::{Applied, Config, Group, Machine, Store};
+use revoq_consensus::{Applied, Config, Group, Machine, Store, Survivor};
 use revoq_rows::{ReadError, Reader, Write};
 
 /// A second machine type, which counts commands.
@@ -88,5 +88,25 @@ async fn a_stopped_group_rejects_proposals() -> Result<()> {
     ensure!(register.running().is_err());
     let refused = register.propose(b"k=2".to_vec()).await;
     ensure!(matches!(refused, Err(revoq_consensus::Error::Stopped(_))), "{refused:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_restart_leaves_an_empty_group_uninitialized() -> Result<()> {
+    let (dir, machine) = (tempfile::tempdir()?, Arc::new(CountingMachine));
+    for is_complete in [false, true] {
+        let store = Store::open(dir.path())?;
+        let survivor = Survivor::open(&store, &config(1), Arc::clone(&machine)).await?;
+        let restart = survivor.restart(("127.0.0.1:1", 0), |_, _| {
+            ensure!(is_complete, "interrupted");
+            anyhow::Ok((100, None))
+        });
+        ensure!(restart.await.is_ok() == is_complete);
+        let group = Group::start(config(1), &store, Arc::clone(&machine), Arc::new(PlaintextDialer)).await?;
+        ensure!(group.is_initialized() == is_complete);
+        group.shutdown().await;
+        drop(group);
+        store.close().await;
+    }
     Ok(())
 }
