@@ -383,8 +383,9 @@ impl ProcessFleet {
             }
         }
         let chosen = followers.into_iter().find(|(_, count)| *count > members / 2);
+        // Followers name a dead leader until their election timeout.
         Ok(chosen.and_then(|(name, _)| {
-            (0..self.replicas.len()).find(|n| TestClusterHost::Replica(*n).to_string() == name)
+            running.iter().copied().find(|n| TestClusterHost::Replica(*n).to_string() == name)
         }))
     }
 
