@@ -124,7 +124,8 @@ impl MqttTestClient {
         version: Version,
         client_id: &str,
     ) -> Result<Result<MqttTestClient, ConnectRejection>> {
-        let connect = Connect { keepalive_s: 60, ..Connect::new(version, client_id.parse::<ClientId>()?) };
+        // The client does not ping by itself, and may be idle for the whole test.
+        let connect = Connect { keepalive_s: 3_600, ..Connect::new(version, client_id.parse::<ClientId>()?) };
         MqttTestClient::connect_with(address, config, connect).await
     }
 
