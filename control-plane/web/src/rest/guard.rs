@@ -131,6 +131,11 @@ pub(super) async fn check(
         return Ok(next.run(Request::from_parts(parts, body)).await);
     }
     let body = Bytes::from_request(Request::from_parts(parts.clone(), body), &()).await?;
+    // serde would assign the items to the fields in order. `[]` is harmless, and PHP sends it for an empty map.
+    if serde_json::from_slice::<Vec<IgnoredAny>>(&body).is_ok_and(|items| !items.is_empty()) {
+        let detail = "the body is a JSON array; nothing changed; send one object per request";
+        return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
+    }
     if let Some(field) = dry_run_field(&body) {
         return Err(Problem::invalid_field(&field, remedy).with_status(StatusCode::UNPROCESSABLE_ENTITY));
     }

@@ -31,16 +31,36 @@ async fn api_conforms_to_its_openapi_description() -> Result<()> {
         }
     }
     let address = replicas.get(0).web_address().context("no REST address")?;
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/control/rest");
     let done = Command::new(schemathesis)
         .arg("--config-file")
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/control/rest/schemathesis.toml"))
+        .arg(directory.join("schemathesis.toml"))
         .args(["run", &format!("http://{address}/api/v1/openapi.json"), "--no-color"])
         .args(["--max-examples", if std::env::var_os("REVOQ_LONG").is_some() { "100" } else { "5" }])
         .env("REVOQ_TOKEN", &client.token)
+        .env("SCHEMATHESIS_HOOKS", directory.join("schemathesis_hooks.py"))
+        .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(replicas.data(0))
         .output()
         .await?;
     ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stdout));
+    replicas.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_array_is_no_request_body_unless_it_is_empty() -> Result<()> {
+    let mut replicas = TestCluster::start_with(1, on_loopback).await?;
+    let client = RestClient::create(&replicas, "ci", v1::Role::Administrator, "").await?;
+    for (method, path, body, expected) in [
+        ("POST", "devices", json!(["pump"]), 422),
+        ("POST", "devices", json!({"name": "pump"}), 201),
+        ("DELETE", "devices/pump/enrolment-token", json!([{"dry_run": true}]), 422),
+        ("POST", "keys/rotate", json!([]), 200),
+    ] {
+        let (code, response) = client.request(0, method, &format!("/api/v1/{path}"), Some(body)).await?;
+        ensure!(code == expected, "{method} {path}: {code} {response}");
+    }
     replicas.stop().await;
     Ok(())
 }
