@@ -501,8 +501,7 @@ async fn begin(
             Err(Error::Config { origin, key, value: String::new(), remedy: remedy.to_owned() })
         }
         Some(join) => {
-            let member =
-                join::join(join, data, &JoiningReplica::new(&config.name, &address)?, member).await?;
+            let member = join::join(join, data, JoiningReplica::new(&config.name, &address)?, member).await?;
             Ok(StartupState { member, initialize: None, joined: true, is_restored: false })
         }
         None if let (Some(replicas), Some(secret)) =

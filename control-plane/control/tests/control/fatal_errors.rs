@@ -1,6 +1,7 @@
 //! Fatal errors of a replica: messages, exit codes, and the effect on its clients.
 
 use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::support::{TestCluster, expect_error, hello, until};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::join_all;
 use futures_util::stream::unfold;
-use revoq_control::{NodeKind, Replica};
+use revoq_control::{Config, Join, NodeKind, Replica};
 use revoq_proto::client::Tls;
 use revoq_proto::token::JoinToken;
 use revoq_proto::v1;
@@ -294,10 +295,29 @@ async fn interrupted_join_is_retried() -> Result<()> {
         .context("an unknown token must be rejected")?
         .to_string();
     ensure!(used.contains("an earlier join was interrupted"), "{used}");
+    // Interrupted after the token was used up, but before the response was saved.
+    let keyring = replicas.data(1).join("key-encryption-key");
+    std::fs::create_dir(&keyring)?;
+    let unsaved = replicas.join(1, token.clone()).await.err().context("saving the response must fail")?;
+    ensure!(unsaved.to_string().contains("key-encryption-key"), "{unsaved}");
+    std::fs::remove_dir(&keyring)?;
+    let mode = replicas.data(1).join("joining").metadata()?.permissions().mode();
+    ensure!(mode & 0o777 == 0o600, "the saved request has a private key");
+    // The cluster has recorded the ephemeral port of that attempt.
+    let learner = until("the replica is a learner", async || {
+        Ok(replicas.get(0).status().members.into_iter().find(|member| !member.voter))
+    });
+    let listen = learner.await?.address.parse()?;
+    let resume = |token| {
+        let join = Some(Join { token, endpoints: vec![replicas.get(0).address().to_string()] });
+        Replica::start(Config { listen, join, ..replicas.config(1) })
+    };
+    let other = resume(forged.to_string()).await.err().context("another token must not resume")?;
+    ensure!(other.to_string().contains("an earlier join was interrupted"), "{other}");
     // Interrupted after `node.toml` was written, but before the state was created.
     let state = replicas.data(1).join("state");
     std::os::unix::fs::symlink(replicas.data(1).join("nowhere"), &state)?;
-    replicas.join(1, token).await.err().context("creating the state must fail")?;
+    resume(token).await.err().context("creating the state must fail")?;
     ensure!(replicas.data(1).join("node.toml").exists() && replicas.data(1).join("joining").exists());
     std::fs::remove_file(&state)?;
     let again = Replica::start(replicas.config(1)).await?;

@@ -99,7 +99,7 @@ impl GeneratedKey {
     }
 
     /// Loads a previously generated key from PKCS#8.
-    pub(super) fn from_pkcs8(der: &[u8]) -> Result<GeneratedKey, Error> {
+    pub fn from_pkcs8(der: &[u8]) -> Result<GeneratedKey, Error> {
         let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der.into(), &PKCS_ECDSA_P256_SHA256);
         Ok(GeneratedKey { pair: pair.map_err(signing_error)? })
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use prost::Message as _;
 use rcgen::{CertificateParams, DistinguishedName, DnType};
 use revoq_credentials::features;
 use revoq_pki::Keyring;
@@ -12,6 +13,7 @@ use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::{pem, v1};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
+use zeroize::Zeroizing;
 
 use crate::error::Error;
 use crate::state::data::{DataDirectory, ReplicaMetadata};
@@ -26,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A replica that requests to join.
 pub struct JoiningReplica {
     key: GeneratedKey,
-    /// The join request, without its proof of authorization.
+    /// The join request. It begins without a proof of authorization.
     pub request: v1::JoinRequest,
 }
 
@@ -43,6 +45,22 @@ impl JoiningReplica {
             ..Default::default()
         };
         Ok(JoiningReplica { key, request })
+    }
+
+    fn encode(&self) -> Zeroizing<Vec<u8>> {
+        let mut encoded = Zeroizing::new(self.request.encode_length_delimited_to_vec());
+        encoded.extend_from_slice(&self.key.private());
+        encoded
+    }
+
+    fn decode(mut encoded: &[u8]) -> Option<JoiningReplica> {
+        let request = v1::JoinRequest::decode_length_delimited(&mut encoded).ok()?;
+        Some(JoiningReplica { key: GeneratedKey::from_pkcs8(encoded).ok()?, request })
+    }
+
+    fn has_same_settings(&self, other: &JoiningReplica) -> bool {
+        let (own, other) = (&self.request, &other.request);
+        own.token == other.token && own.name == other.name && own.address == other.address
     }
 
     /// Writes the cluster's response to the data directory, which completes the directory.
@@ -68,18 +86,25 @@ impl JoiningReplica {
 }
 
 /// Exchanges the token for an identity and writes it to the data directory, which completes the directory.
+/// An interrupted join with the same settings is resumed, because it may have used up the token.
 pub async fn join(
     join: &Join,
     data: &DataDirectory,
-    applicant: &JoiningReplica,
+    mut applicant: JoiningReplica,
     member: impl FnOnce(u64, String) -> ReplicaMetadata,
 ) -> Result<ReplicaMetadata, Error> {
     let token: JoinToken =
         join.token.parse().map_err(|error: revoq_proto::Error| Error::Join(error.to_string()))?;
     let again = data.is_joining();
-    data.begin_joining()?;
-    let request = v1::JoinRequest { token: join.token.clone(), ..applicant.request.clone() };
-    let response = call(join, &token, request)
+    applicant.request.token.clone_from(&join.token);
+    if !again {
+        data.begin_joining()?;
+    } else if let Some(saved) = JoiningReplica::decode(&data.join_request()?)
+        && saved.has_same_settings(&applicant)
+    {
+        applicant = saved;
+    }
+    let response = call(join, &token, data, &mut applicant)
         .await
         .map_err(|error| if again { with_interrupted_join_hint(error) } else { error })?;
     applicant.store_response(data, response, member)
@@ -96,14 +121,22 @@ fn with_interrupted_join_hint(error: Error) -> Error {
     }
 }
 
-async fn call(join: &Join, token: &JoinToken, request: v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
+async fn call(
+    join: &Join,
+    token: &JoinToken,
+    data: &DataDirectory,
+    applicant: &mut JoiningReplica,
+) -> Result<v1::JoinResponse, Error> {
     let tls = Tls::anonymous(&token.authority_der);
     let channel = ControlChannel::new(&join.endpoints, &tls, Options::default())
         .map_err(|error| Error::Join(error.to_string()))?;
     // The first step changes nothing and the second is idempotent, so a lost response cannot waste the token.
-    let mut response = send(&channel, &v1::JoinRequest { prepare: true, ..request.clone() }).await?;
+    let prepare = applicant.request.offer.is_empty();
+    let mut response = send(&channel, &v1::JoinRequest { prepare, ..applicant.request.clone() }).await?;
     if !response.offer.is_empty() {
-        response = send(&channel, &v1::JoinRequest { offer: response.offer, ..request }).await?;
+        applicant.request.offer = response.offer;
+        data.write_join_request(&applicant.encode())?;
+        response = send(&channel, &applicant.request).await?;
     }
     if response.cluster_authority != token.authority_der {
         return Err(Error::Join("the join token belongs to a different cluster authority".to_owned()));

@@ -11,7 +11,7 @@
 //! | `administrator.toml` | the first administrator's bundle, on the replica that bootstrapped the cluster |
 //! | `cluster-root-key.pem` | on the same replica; to be moved to a safe place off the machine |
 //! | `founding` | present while a cluster is being bootstrapped |
-//! | `joining` | present from the start of a join until `state/` is created |
+//! | `joining` | present from the start of a join until `state/` is created; holds the request that uses the token |
 //! | `gathering` | present until a majority of the configured replicas are voters |
 //! | `messages/` | `RocksDB`: the message log and its state, if the cluster uses it |
 //! | `has-messages` | present once `messages/` is created |
@@ -173,6 +173,17 @@ impl DataDirectory {
     /// Marks the start of a join, which [`DataDirectory::mark_state_created`] ends.
     pub fn begin_joining(&self) -> Result<(), Error> {
         self.write(JOIN_MARKER, PUBLIC, b"")
+    }
+
+    /// Saves a join request and its private key until the join ends.
+    pub(crate) fn write_join_request(&self, encoded: &[u8]) -> Result<(), Error> {
+        self.write(JOIN_MARKER, PRIVATE, encoded)
+    }
+
+    /// Returns the saved request of the join that has started. It is empty if none was saved.
+    pub(crate) fn join_request(&self) -> Result<Zeroizing<Vec<u8>>, Error> {
+        let path = self.path.join(JOIN_MARKER);
+        fs::read(&path).map(Zeroizing::new).map_err(Error::file(&path))
     }
 
     /// Returns whether a join has started, but the replica has not voted or acknowledged anything yet.
