@@ -401,6 +401,7 @@ async fn forced_recovery_takes_changes_and_keys_from_the_archive() -> Result<()>
         retry(line).await?;
     }
     lose_majority(&fleet).await?;
+    let request = fs::read(fleet.data(0).join("survivor"))?;
 
     let unmounted =
         failed_start(&fleet, &[("REVOQ_CONTROL_ARCHIVE", &empty.path().display().to_string())]).await?;
@@ -415,7 +416,19 @@ async fn forced_recovery_takes_changes_and_keys_from_the_archive() -> Result<()>
     ensure!(is_revoked(&fleet, "stolen").await? && stdout(&fleet, "token list").await?.contains("meter"));
     fleet.issue("signed with the rotated key").await?;
 
-    // A recovery that was interrupted just before its end runs again, and is ahead of the archive.
+    // A recovery that was interrupted just before its end still knows where the lost history began.
+    let warning = async || {
+        let warnings = fleet.status(0).await?.warnings;
+        anyhow::Ok(warnings.into_iter().find(|warning| warning.starts_with("the forced recovery at")))
+    };
+    let before = warning().await?;
+    fleet.replica_process(0).terminate(TIMEOUT).await?;
+    fs::write(fleet.data(0).join("survivor"), request)?;
+    start_survivor(&fleet, &[("REVOQ_CONTROL_ARCHIVE", &behind)]).await?;
+    let after = warning().await?;
+    ensure!(before.is_some() && before == after, "{before:?} became {after:?}");
+
+    // A request without an index, as of release 0.3.0, runs again, and is ahead of the archive.
     fleet.replica_process(0).terminate(TIMEOUT).await?;
     fs::write(fleet.data(0).join("survivor"), "")?;
     start_survivor(&fleet, &[]).await?;

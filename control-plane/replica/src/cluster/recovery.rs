@@ -45,6 +45,9 @@ pub async fn force(
     let store = Store::open_with(data.state(), memory.credential_store())?;
     let restart = async {
         let mut survivor = Survivor::open(&store, config, Arc::new(machine)).await?;
+        if has_begun_epoch(data, &survivor.reader()?)? {
+            return Ok(());
+        }
         catch_up(&mut survivor, (data, &key), (archives, memory)).await?;
         let rows = survivor.rows();
         mark_recent_certificates(&rows, now).await?;
@@ -57,6 +60,13 @@ pub async fn force(
         force_single_member(data.messages(), MESSAGES_GROUP, config.node, address).await?;
     }
     Ok(())
+}
+
+/// Whether an interrupted run of the pending recovery has begun its epoch, and applied the membership that follows.
+/// A second epoch would hide where the lost history began, which audit replay and the reports of broker nodes need.
+fn has_begun_epoch(data: &DataDirectory, state: &StateReader) -> Result<bool, Error> {
+    let Some(before) = data.index_before_forced_recovery()? else { return Ok(false) };
+    Ok(epoch::current(state)?.is_some_and(|epoch| before < epoch.first.0 && epoch.first.0 < state.applied()))
 }
 
 impl Cluster {
