@@ -122,10 +122,10 @@ async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
     for client in 0..moving {
         moved.push(fixture.fleet.connect(client % 3, &fixture.device, &format!("moved-{client}")).await?);
     }
-    let came_back = moving.div_ceil(3);
+    let arrived = |node: usize| (moving - node).div_ceil(3);
     let again = fixture.fleet.revoqctl_json(&["node", "rebalance", "--dry-run"]).await?;
     ensure!(
-        surplus(&again)? == expected([came_back, came_back - 10 * scale, 0]),
+        surplus(&again)? == expected([arrived(0), arrived(1) - 10 * scale, 0]),
         "unexpected surplus after reconnecting: {again}"
     );
     for mut client in staying.into_iter().chain(half).chain(moved) {
