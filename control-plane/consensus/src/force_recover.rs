@@ -122,22 +122,20 @@ impl<M: Machine> Survivor<M> {
 
     /// Makes this replica the only member, and continues its log in a term after `term`.
     ///
-    /// The rest of the log is applied, although it was not committed. `begin` receives the resulting state and the
-    /// index before those entries. It returns the index at which the log continues, which must be above any in a
-    /// lost replica's log, and optionally a command to apply there. Every other replica receives the result as a
-    /// snapshot.
+    /// The rest of the log is applied, although it was not committed. `begin` receives the resulting state. It returns
+    /// the index at which the log continues, which must be above any in a lost replica's log, and optionally a command
+    /// to apply there. Every other replica receives the result as a snapshot.
     pub async fn restart<E: From<Error>>(
         mut self,
         (address, term): (&str, u64),
-        begin: impl FnOnce(&StateReader, u64) -> Result<(u64, Option<Vec<u8>>), E>,
+        begin: impl FnOnce(&StateReader) -> Result<(u64, Option<Vec<u8>>), E>,
     ) -> Result<(), E> {
         let rows = Arc::clone(&self.rows);
         let failed = classifier(&rows);
         let term = term.max(self.log.vote().map_or(0, |vote| vote.leader_id.term)) + 1;
         self.log.save_vote(&Vote::new(term, self.node)).await.map_err(failed)?;
-        let committed = self.reader()?.applied();
         let next = self.apply_until(u64::MAX).await?;
-        let (index, command) = begin(&self.reader()?, committed)?;
+        let (index, command) = begin(&self.reader()?)?;
         let index = if index > next { index } else { next + SKIPPED_MIN };
         let command = command.map(|command| LogEntry {
             log_id: LogId::new_term_index(term, index),
@@ -211,15 +209,14 @@ mod tests {
         store.close().await;
 
         let (store, mut result) = (Store::open(root.path())?, (String::new(), 0));
-        let begin = |state: &StateReader, committed| {
+        let survivor = Survivor::open(&store, &config, Arc::new(KeyMachine)).await?;
+        let committed = survivor.reader()?.applied();
+        let begin = |state: &StateReader| {
             let keys = state.scan(b"a", b"z", 9)?.into_iter().flat_map(|(key, _)| key);
             result = (keys.map(char::from).collect(), committed);
             anyhow::Ok((100, None))
         };
-        Survivor::open(&store, &config, Arc::new(KeyMachine))
-            .await?
-            .restart(("127.0.0.1:1", 2), begin)
-            .await?;
+        survivor.restart(("127.0.0.1:1", 2), begin).await?;
         store.close().await;
         Ok(result)
     }

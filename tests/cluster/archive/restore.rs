@@ -383,6 +383,29 @@ async fn start_survivor(fleet: &ProcessFleet, variables: &[(&str, &str)]) -> Res
     .await
 }
 
+/// Restarts the first replica with a pending recovery that has recorded the revision `kept`.
+async fn continue_recovery(fleet: &ProcessFleet, kept: &str, variables: &[(&str, &str)]) -> Result<()> {
+    fleet.replica_process(0).terminate(TIMEOUT).await?;
+    fs::write(fleet.data(0).join("survivor"), kept)?;
+    start_survivor(fleet, variables).await
+}
+
+async fn recovery_warning(fleet: &ProcessFleet) -> Result<String> {
+    let mut warnings = fleet.status(0).await?.warnings.into_iter();
+    warnings.find(|warning| warning.starts_with("the forced recovery at")).context("no warning")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entries_that_an_interrupted_recovery_applied_do_not_count_as_committed() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig::sized(1, 0)).await?;
+    let kept = fleet.status(0).await?.revision.to_string();
+    fleet.issue("later").await?;
+    continue_recovery(&fleet, &kept, &[]).await?;
+    let warning = recovery_warning(&fleet).await?;
+    ensure!(warning.contains(&format!("after revision {kept}.")), "{kept}: {warning}");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_recovery_takes_changes_and_keys_from_the_archive() -> Result<()> {
     let (archive, empty) = (TempDir::new()?, TempDir::new()?);
@@ -401,7 +424,6 @@ async fn forced_recovery_takes_changes_and_keys_from_the_archive() -> Result<()>
         retry(line).await?;
     }
     lose_majority(&fleet).await?;
-    let request = fs::read(fleet.data(0).join("survivor"))?;
 
     let unmounted =
         failed_start(&fleet, &[("REVOQ_CONTROL_ARCHIVE", &empty.path().display().to_string())]).await?;
@@ -417,21 +439,13 @@ async fn forced_recovery_takes_changes_and_keys_from_the_archive() -> Result<()>
     fleet.issue("signed with the rotated key").await?;
 
     // A recovery that was interrupted just before its end still knows where the lost history began.
-    let warning = async || {
-        let warnings = fleet.status(0).await?.warnings;
-        anyhow::Ok(warnings.into_iter().find(|warning| warning.starts_with("the forced recovery at")))
-    };
-    let before = warning().await?;
-    fleet.replica_process(0).terminate(TIMEOUT).await?;
-    fs::write(fleet.data(0).join("survivor"), request)?;
-    start_survivor(&fleet, &[("REVOQ_CONTROL_ARCHIVE", &behind)]).await?;
-    let after = warning().await?;
-    ensure!(before.is_some() && before == after, "{before:?} became {after:?}");
+    let before = recovery_warning(&fleet).await?;
+    let kept = before.split("after revision ").nth(1).and_then(|rest| rest.split('.').next());
+    continue_recovery(&fleet, kept.unwrap_or_default(), &[("REVOQ_CONTROL_ARCHIVE", &behind)]).await?;
+    assert_eq!(recovery_warning(&fleet).await?, before);
 
-    // A request without an index, as of release 0.3.0, runs again, and is ahead of the archive.
-    fleet.replica_process(0).terminate(TIMEOUT).await?;
-    fs::write(fleet.data(0).join("survivor"), "")?;
-    start_survivor(&fleet, &[]).await?;
+    // A second recovery is ahead of the archive.
+    continue_recovery(&fleet, "", &[]).await?;
     ensure!(stdout(&fleet, "device list").await?.contains("rotated key"));
     succeed(&fleet, "cluster open --yes").await?;
     ensure!(!fleet.status(0).await?.warnings.join("\n").contains("forced recovery"), "the warning stays");

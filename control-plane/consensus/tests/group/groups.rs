@@ -97,7 +97,7 @@ async fn an_interrupted_restart_leaves_an_empty_group_uninitialized() -> Result<
     for is_complete in [false, true] {
         let store = Store::open(dir.path())?;
         let survivor = Survivor::open(&store, &config(1), Arc::clone(&machine)).await?;
-        let restart = survivor.restart(("127.0.0.1:1", 0), |_, _| {
+        let restart = survivor.restart(("127.0.0.1:1", 0), |_| {
             ensure!(is_complete, "interrupted");
             anyhow::Ok((100, None))
         });

@@ -36,8 +36,8 @@ pub async fn force(
 ) -> Result<(), Error> {
     let key = Arc::new(data.keyring()?);
     let machine = CredentialStateMachine::new(Arc::new(EventFeed::new(0, 0)), key.clone(), Arc::default());
-    let begin = |state: &StateReader, committed| {
-        let step = RecoveryStep::Force { kept: Revision(committed) };
+    let begin = |state: &StateReader, kept| {
+        let step = RecoveryStep::Force { kept: Revision(kept) };
         let command = Command::new(AuthenticatedCaller::Local.to_string(), now, step.into());
         let first = epoch::first_revision(state, Revision(state.applied()), now)?;
         Ok::<_, Error>((first.0, Some(command.encode())))
@@ -51,7 +51,10 @@ pub async fn force(
         catch_up(&mut survivor, (data, &key), (archives, memory)).await?;
         let rows = survivor.rows();
         mark_recent_certificates(&rows, now).await?;
-        survivor.restart((address, 0), begin).await
+        // The state of an interrupted run may include entries that were never committed.
+        let kept = survivor.reader()?.applied().min(data.kept_revision()?.unwrap_or(u64::MAX));
+        data.write_kept_revision(kept)?;
+        survivor.restart((address, 0), |state| begin(state, kept)).await
     };
     let restarted = restart.await;
     store.close().await;
@@ -65,8 +68,8 @@ pub async fn force(
 /// Whether an interrupted run of the pending recovery has begun its epoch, and applied the membership that follows.
 /// A second epoch would hide where the lost history began, which audit replay and the reports of broker nodes need.
 fn has_begun_epoch(data: &DataDirectory, state: &StateReader) -> Result<bool, Error> {
-    let Some(before) = data.index_before_forced_recovery()? else { return Ok(false) };
-    Ok(epoch::current(state)?.is_some_and(|epoch| before < epoch.first.0 && epoch.first.0 < state.applied()))
+    let Some(kept) = data.kept_revision()? else { return Ok(false) };
+    Ok(epoch::current(state)?.is_some_and(|epoch| kept < epoch.first.0 && epoch.first.0 < state.applied()))
 }
 
 impl Cluster {

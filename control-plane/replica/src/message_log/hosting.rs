@@ -190,7 +190,7 @@ impl MessageLogHost {
             let (store, config, address) = (store.clone(), self.config.clone(), self.address.clone());
             let restarted = workers.handle().spawn(async move {
                 let survivor = Survivor::open(&store, &config, Arc::new(MessageLog::default())).await?;
-                survivor.restart((&address, term), |_, _| Ok::<_, Fault>((index, None))).await
+                survivor.restart((&address, term), |_| Ok::<_, Fault>((index, None))).await
             });
             restarted.await.map_err(|error| Error::Unavailable(error.to_string()))??;
             warn!(

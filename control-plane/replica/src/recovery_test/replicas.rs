@@ -195,6 +195,7 @@ impl TestCluster {
             ([self.source()], MemoryBudget::new(MEMORY_BYTES), Clock::system().now());
         Box::pin(recovery::force(&host.data, &host.config(), &host.member.address, now, (&sources, memory)))
             .await?;
+        host.data.end_forced_recovery()?;
         self.start(host).await?;
         self.grow().await
     }

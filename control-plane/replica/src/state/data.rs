@@ -15,7 +15,7 @@
 //! | `gathering` | present until a majority of the configured replicas are voters |
 //! | `messages/` | `RocksDB`: the message log and its state, if the cluster uses it |
 //! | `has-messages` | present once `messages/` is created |
-//! | `survivor` | present while a forced recovery from this replica is pending; holds the last log index before it |
+//! | `survivor` | present while a forced recovery from this replica is pending; once it has begun, holds the last committed revision |
 //! | `removed` | present once the cluster has removed this replica; overrides all other files |
 //! | `former/` | the previous data of a replica that was removed and has rejoined |
 
@@ -131,12 +131,17 @@ impl DataDirectory {
     }
 
     /// Records that the majority is lost. At the next start, this replica becomes the only member.
-    pub fn request_forced_recovery(&self, last_index: u64) -> Result<(), Error> {
-        self.write(FORCED_RECOVERY_MARKER, PUBLIC, last_index.to_string().as_bytes())
+    pub fn request_forced_recovery(&self) -> Result<(), Error> {
+        self.write(FORCED_RECOVERY_MARKER, PUBLIC, b"")
     }
 
-    /// Returns the last log index when the pending recovery was requested. Release 0.3.0 did not record it.
-    pub(crate) fn index_before_forced_recovery(&self) -> Result<Option<u64>, Error> {
+    /// Records the last committed revision, before the recovery applies the uncommitted entries.
+    pub(crate) fn write_kept_revision(&self, revision: u64) -> Result<(), Error> {
+        self.write(FORCED_RECOVERY_MARKER, PUBLIC, revision.to_string().as_bytes())
+    }
+
+    /// Returns the revision that an interrupted forced recovery has recorded.
+    pub(crate) fn kept_revision(&self) -> Result<Option<u64>, Error> {
         if !self.is_forced_recovery_pending() {
             return Ok(None);
         }
