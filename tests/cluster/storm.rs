@@ -25,11 +25,22 @@ const CONCURRENT_CONNECTS: usize = 2_000;
 const CONCURRENT_COMMANDS: usize = 64;
 /// The pause between messages of the live session.
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(5);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(300);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Retries as a device does, because a busy node closes some connections before their handshake.
 async fn log_in(fleet: &ProcessFleet, username: &str) -> Result<RawMqttClient> {
-    let (raw, reason) = try_log_in(fleet, username).await?;
-    ensure!(reason == ReasonCode::Success, "{username}: {reason:?}");
-    Ok(raw)
+    let deadline = Instant::now() + ADMISSION_TIMEOUT;
+    loop {
+        match try_log_in(fleet, username).await {
+            Ok((raw, ReasonCode::Success)) => return Ok(raw),
+            Ok((_, ReasonCode::ServerUnavailable)) | Err(_) if Instant::now() < deadline => {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            Ok((_, reason)) => return Err(anyhow!("{username}: {reason:?}")),
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 /// Connects, and returns the reason code of CONNACK.
