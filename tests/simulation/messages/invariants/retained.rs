@@ -43,6 +43,8 @@ struct SubscriptionState {
     own: Option<u64>,
     /// The latest acknowledged position and the value of `own` when the last SUBSCRIBE was sent.
     requested: (Position, Option<u64>),
+    /// The latest committed position when the last SUBSCRIBE was sent.
+    previous: Position,
     /// Set from SUBACK until UNSUBSCRIBE, to the oldest position that the snapshot may have.
     required: Option<Position>,
     /// Set for a new subscription, to the positions of the snapshot and of the latest live message.
@@ -67,6 +69,7 @@ impl RetainedInvariant {
             }
             MqttPacket::Subscribe { topic, .. } => {
                 let state = self.states.entry((link, topic)).or_default();
+                state.previous = self.committed.get(&(client % 2, topic)).copied().unwrap_or_default();
                 state.requested =
                     (self.acknowledged.get(&(client % 2, topic)).copied().unwrap_or_default(), state.own);
             }
@@ -100,13 +103,19 @@ impl RetainedInvariant {
             return Ok(());
         };
         raise(&mut self.received, (client, topic), position);
-        let Some(SubscriptionState { required: Some(required), order: Some((snapshot, live)), .. }) =
-            self.states.get_mut(&(link, topic))
+        let Some(SubscriptionState {
+            required: Some(required), order: Some((snapshot, live)), previous, ..
+        }) = self.states.get_mut(&(link, topic))
         else {
             return Ok(());
         };
-        let is_stale =
-            if is_retained { position < *required || position <= *live } else { position <= *snapshot };
+        // A persistent session may first receive the same message from the queue of a subscription that has ended.
+        let may_repeat = identities::is_persistent(client) && position == *previous;
+        let is_stale = if is_retained {
+            position < *required || position < *live || (position == *live && !may_repeat)
+        } else {
+            position <= *snapshot
+        };
         if self.resent.contains(&message_id) && !is_retained {
             return Ok(());
         }
