@@ -591,6 +591,15 @@ pub struct InFlightMessage {
     pub is_at_least_once: bool,
 }
 
+impl InFlightMessage {
+    /// The stored `packet_id` of a QoS 1 exchange whose identifier was reused. Resumption assigns a free one.
+    pub(crate) const UNNUMBERED: u16 = 0;
+
+    pub(crate) fn is_numbered(&self) -> bool {
+        self.packet_id != Self::UNNUMBERED
+    }
+}
+
 /// See [`LogCommand::Purge`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct PurgeCredentialCommand {

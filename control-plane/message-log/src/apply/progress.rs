@@ -1,7 +1,7 @@
 //! The delivery progress and in-flight messages of persistent sessions.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_rows::ReadError;
 
@@ -112,6 +112,9 @@ pub(super) fn release_packet_id(
     Ok(Outcome::Done)
 }
 
+/// Records exchanges. A connection does not know the identifiers in a late final report, and may reuse them.
+/// Forgetting the displaced exchange would delete its copy, and let later ones be resent ahead of its message,
+/// so it stays without an identifier.
 pub(super) fn sent(
     transaction: &mut LogEntryTransaction<'_>,
     session: &Session<'_>,
@@ -121,62 +124,51 @@ pub(super) fn sent(
     let is_final_report = exchanges.iter().all(|exchange| exchange.is_at_least_once);
     change(transaction, session, is_final_report, |transaction, row| {
         let resent = possibly_resent(transaction, session, row)?;
-        let is_used =
-            |by: &[InFlightMessage], packet_id: u16| by.iter().any(|other| other.packet_id == packet_id);
-        let is_free = |new: &&InFlightMessage| !is_used(&resent, new.packet_id);
-        let accepted: Vec<InFlightMessage> = exchanges.iter().filter(is_free).copied().collect();
-        for position in accepted.iter().filter_map(|exchange| exchange.message) {
-            queues::cancel_expiry(transaction, session.tenant, position)?;
-        }
-        let mut merged = Vec::with_capacity(row.exchanges.len() + exchanges.len());
-        for known in &row.exchanges {
-            let is_displaced = is_used(&accepted, known.packet_id);
-            if !is_displaced || (!accepted.contains(known) && is_pending(transaction, session, row, known)?) {
-                merged.push((*known, is_displaced));
+        let resent: BTreeSet<u16> = resent.iter().map(|known| known.packet_id).collect();
+        let (mut added, mut accepted) = (exchanges.to_vec(), BTreeMap::new());
+        for new in &mut added {
+            if resent.contains(&new.packet_id) {
+                new.packet_id = InFlightMessage::UNNUMBERED;
+                continue;
             }
+            accepted.insert(new.packet_id, *new);
+            new.message
+                .map_or(Ok(()), |message| queues::cancel_expiry(transaction, session.tenant, message))?;
         }
-        merged.extend(exchanges.iter().map(|new| (*new, !is_free(&new))));
-        if merged.iter().any(|(_, is_displaced)| *is_displaced)
-            && !compat::drops_displaced_exchanges(transaction)?
-        {
-            renumber(&mut merged);
+        displace(transaction, session, row, &accepted)?;
+        row.exchanges.extend(added);
+        if !row.exchanges.iter().all(InFlightMessage::is_numbered) {
+            let is_kept = !compat::drops_displaced_exchanges(transaction)?;
+            let numbered = row.exchanges.iter().filter(|exchange| exchange.is_numbered());
+            let mut messages: BTreeSet<_> = numbered.map(|exchange| exchange.message).collect();
+            row.exchanges
+                .retain(|exchange| exchange.is_numbered() || (is_kept && messages.insert(exchange.message)));
         }
-        row.exchanges = merged
-            .into_iter()
-            .filter_map(|(exchange, is_displaced)| (!is_displaced).then_some(exchange))
-            .collect();
         Ok(())
     })
 }
 
-/// Whether this is a QoS 1 exchange whose message is unfinished and still stored.
-fn is_pending(
+/// Takes the identifiers of the `accepted` exchanges from the known ones. An exchange without an identifier
+/// remains only if it has QoS 1, and its message is unfinished and still stored.
+fn displace(
     transaction: &LogEntryTransaction<'_>,
     session: &Session<'_>,
-    row: &DeliveryProgressRow,
-    exchange: &InFlightMessage,
-) -> Result<bool, ReadError> {
-    let Some(position) = exchange.message.filter(|_| exchange.is_at_least_once) else { return Ok(false) };
-    Ok(row.copies.iter().flatten().any(|(copied, _)| *copied == position)
-        || (position > row.floor && transaction.exists(&keys::message(session.tenant, position))?))
-}
-
-/// Gives a free identifier to each exchange that is marked as displaced, and clears the mark, unless another
-/// exchange has its message.
-///
-/// A connection does not know the identifiers in a late final report, and may reuse them. Forgetting such an
-/// exchange would delete its copy, and let the later exchanges be resent ahead of its message.
-fn renumber(exchanges: &mut [(InFlightMessage, bool)]) {
-    let kept = exchanges.iter().filter(|(_, is_displaced)| !is_displaced);
-    let (used, mut messages): (BTreeSet<_>, BTreeSet<_>) =
-        kept.map(|(exchange, _)| (exchange.packet_id, exchange.message)).unzip();
-    let free = (1..=u16::MAX).filter(|packet_id| !used.contains(packet_id));
-    let displaced = exchanges
-        .iter_mut()
-        .filter(|(exchange, is_displaced)| *is_displaced && messages.insert(exchange.message));
-    for ((exchange, is_displaced), packet_id) in displaced.zip(free) {
-        (exchange.packet_id, *is_displaced) = (packet_id, false);
+    row: &mut DeliveryProgressRow,
+    accepted: &BTreeMap<u16, InFlightMessage>,
+) -> Result<(), ReadError> {
+    let copied: BTreeSet<Position> = row.copies.iter().flatten().map(|(position, _)| *position).collect();
+    for known in std::mem::take(&mut row.exchanges) {
+        let new = accepted.get(&known.packet_id);
+        if new.is_none() && known.is_numbered() {
+            row.exchanges.push(known);
+        } else if let Some(position) = known.message.filter(|_| known.is_at_least_once && new != Some(&known))
+            && (copied.contains(&position)
+                || (position > row.floor && transaction.exists(&keys::message(session.tenant, position))?))
+        {
+            row.exchanges.push(InFlightMessage { packet_id: InFlightMessage::UNNUMBERED, ..known });
+        }
     }
+    Ok(())
 }
 
 /// Records that the client has received these messages. Only their packet identifiers remain.
@@ -186,7 +178,7 @@ pub(super) fn received(
     packet_ids: &[u16],
 ) -> Result<Outcome, ReadError> {
     change(transaction, session, false, |transaction, row| {
-        let mut messages = Vec::new();
+        let (packet_ids, mut messages) = (packet_ids.iter().collect::<BTreeSet<_>>(), Vec::new());
         for exchange in row.exchanges.iter_mut().filter(|known| packet_ids.contains(&known.packet_id)) {
             messages.extend(exchange.message.take());
         }
@@ -203,17 +195,18 @@ pub(super) fn advance(
 ) -> Result<Outcome, ReadError> {
     change(transaction, session, true, |transaction, row| {
         let resent = possibly_resent(transaction, session, row)?;
-        let is_over = |position: &Position| resent.iter().all(|known| known.message != Some(*position));
         let mut finished = Cow::from(finished);
         if !resent.is_empty() {
-            finished.to_mut().retain(is_over);
+            let messages: BTreeSet<Position> = resent.iter().filter_map(|known| known.message).collect();
+            finished.to_mut().retain(|position| !messages.contains(position));
         }
         let mut sorted = if row.exchanges.is_empty() { Vec::new() } else { finished.to_vec() };
         sorted.sort_unstable();
         // A late final report may have reused an identifier for which this connection resent PUBREL.
         let spares_qos_1 = !completed.is_empty() && !compat::drops_displaced_exchanges(transaction)?;
+        let completed: BTreeSet<_> = completed.iter().collect();
         row.exchanges.retain(|exchange| {
-            resent.contains(exchange)
+            (!resent.is_empty() && is_open(exchange))
                 || (!completed.contains(&exchange.packet_id) || (spares_qos_1 && exchange.is_at_least_once))
                     && exchange.message.is_none_or(|message| sorted.binary_search(&message).is_err())
         });
@@ -233,8 +226,12 @@ fn possibly_resent(
     {
         return Ok(Vec::new());
     }
-    let is_open = |exchange: &&InFlightMessage| !exchange.is_at_least_once && exchange.message.is_some();
-    Ok(row.exchanges.iter().filter(is_open).copied().collect())
+    Ok(row.exchanges.iter().copied().filter(is_open).collect())
+}
+
+/// Whether this is a QoS 2 exchange that awaits PUBREC.
+fn is_open(exchange: &InFlightMessage) -> bool {
+    !exchange.is_at_least_once && exchange.message.is_some()
 }
 
 /// Marks messages as finished for a session, and immediately deletes those that no other session needs.

@@ -1,11 +1,13 @@
 //! Reads the state that a broker node needs to resume a persistent session.
 
+use std::collections::BTreeSet;
+
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
 use super::pages::ROWS_PER_SCAN;
 use super::{SessionResumeState, Subscription, each_with_prefix, row};
 use crate::records::{DeliveryProgressRow, SubscriptionRow};
-use crate::{Position, keys};
+use crate::{InFlightMessage, Position, keys};
 
 /// Returns the whole state of a session.
 ///
@@ -37,7 +39,19 @@ pub fn in_flight(
     if let Some(progress) = row::<DeliveryProgressRow>(reader, &keys::progress(tenant, session))? {
         (resumed.exchanges, resumed.floor) = (progress.exchanges, progress.floor);
     }
+    assign_identifiers(&mut resumed.exchanges);
     Ok(resumed)
+}
+
+/// Gives a free identifier to each exchange that has none. If all are in use, the rest stay stored for a later
+/// connection.
+fn assign_identifiers(exchanges: &mut Vec<InFlightMessage>) {
+    let used: BTreeSet<u16> = exchanges.iter().map(|exchange| exchange.packet_id).collect();
+    let free = (1..=u16::MAX).filter(|packet_id| !used.contains(packet_id));
+    for (exchange, packet_id) in exchanges.iter_mut().filter(|exchange| !exchange.is_numbered()).zip(free) {
+        exchange.packet_id = packet_id;
+    }
+    exchanges.retain(InFlightMessage::is_numbered);
 }
 
 /// Returns the copy of an in-flight message, as a delivery in the `revoq-message` wire format. A message

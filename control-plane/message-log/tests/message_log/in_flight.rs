@@ -110,6 +110,22 @@ fn a_copy_survives_the_reuse_of_its_identifier() {
 }
 
 #[test]
+fn a_copy_waits_for_an_identifier_while_all_are_in_use() {
+    let (mut log, [before, session], [_, two, three]) = with_late_report(UpgradeRule::CompleteDelivery);
+    log.request(A, copy(before, two));
+    log.finish(session, three, &[]);
+    let other = |packet_id: u16| Position(three.0 + u64::from(packet_id));
+    let exchange =
+        |packet_id| InFlightMessage { packet_id, message: Some(other(packet_id)), is_at_least_once: true };
+    let exchanges = (1..=u16::MAX).map(exchange).collect();
+    assert_eq!(log.request(B, LogCommand::Sent { session, exchanges }), Outcome::Done);
+    assert_eq!(recorded(&log, &session).len(), usize::from(u16::MAX));
+    log.finish(session, three, &[other(7)]);
+    assert_eq!(recorded(&log, &session)[0], (7, two));
+    assert!(stored_copy(&log, &session, two).is_some());
+}
+
+#[test]
 fn a_late_report_keeps_a_message_whose_identifier_is_taken() {
     let (mut log, [before, session], [one, two, three]) = with_late_report(UpgradeRule::CompleteDelivery);
     log.publish("a", "4");
