@@ -1,9 +1,12 @@
 //! Outbound messages that are stored in a log, and the updates that the log must record.
 
+use std::collections::BTreeSet;
+
 use revoq_mqtt::{Ack, Packet, PacketId, ReasonCode};
 
-use super::OutboundState;
+use super::queue::is_downgraded;
 use super::window::PacketIdWaitState;
+use super::{OutboundState, OutboundStream};
 use crate::{Config, Delivery, Error, StreamId};
 
 /// The progress since the last call to [`Session::take_progress`](crate::Session::take_progress), for the log
@@ -69,8 +72,14 @@ impl OutboundState {
         self.window.unacknowledged()
     }
 
-    pub(crate) fn must_record_unacknowledged(&self) -> bool {
-        self.window.kept().any(|sent| self.current.queue.has_reservation_after(sent))
+    pub(crate) fn must_record_unacknowledged<'a>(
+        &'a self,
+        data_streams: impl Iterator<Item = &'a OutboundStream>,
+    ) -> bool {
+        let downgraded = self.window.kept().filter(|sent| is_downgraded(sent));
+        let topics: BTreeSet<&str> = downgraded.map(|sent| sent.message().topic().as_str()).collect();
+        let mut reserved = data_streams.chain([&self.current]).flat_map(|stream| stream.queue.reserved());
+        !topics.is_empty() && reserved.any(|later| topics.contains(later.message().topic().as_str()))
     }
 
     /// Whether the queue has room for a message that cannot be sent immediately.

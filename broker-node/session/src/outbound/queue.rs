@@ -25,6 +25,8 @@ pub(crate) struct OutboundQueue {
     next: u64,
     /// Whether a QoS 1 or 2 message may have an expiry interval. If not, a full queue skips the expiry scan.
     may_expire: bool,
+    /// Whether `at_least_once` may hold a downgraded message. If not, a reservation skips the scan for one.
+    may_be_downgraded: bool,
 }
 
 /// The size of the queued messages.
@@ -76,18 +78,13 @@ struct QueuedDelivery {
 /// Whether a stored message was published at QoS 2 and is delivered at QoS 1.
 ///
 /// Until the log has recorded a message's identifier, each connection derives its QoS from the current
-/// subscriptions. Such a message must therefore keep its place among those that are delivered at QoS 2.
+/// subscriptions. Such a message must therefore keep its place among those that are delivered at QoS 2. It must
+/// also be recorded before those with its topic, because the next connection sends the recorded messages first.
 #[inline]
-fn is_downgraded(delivery: &Delivery) -> bool {
+pub(super) fn is_downgraded(delivery: &Delivery) -> bool {
     delivery.qos() == QoS::AtLeastOnce
         && delivery.message().qos() == QoS::ExactlyOnce
         && delivery.position().is_some()
-}
-
-/// Whether `earlier` must be recorded before the QoS 2 message `later`, because the next connection sends the
-/// recorded messages first. One topic has both kinds of message only after a subscription has changed.
-fn must_be_recorded_before(earlier: &Delivery, later: &Delivery) -> bool {
-    is_downgraded(earlier) && earlier.message().topic() == later.message().topic()
 }
 
 /// The result of offering a message to the queue.
@@ -261,20 +258,20 @@ impl OutboundQueue {
             *reserved += 1;
         }
         let entry = waiting.get_mut(*reserved).filter(|_| *reserved < ahead)?;
+        let topic = entry.queued.delivery.message().topic();
         let mut older = self.at_least_once.iter().take_while(|other| other.sequence < entry.queued.sequence);
-        if older.any(|other| must_be_recorded_before(&other.delivery, &entry.queued.delivery)) {
+        if self.may_be_downgraded
+            && older.any(|other| is_downgraded(&other.delivery) && other.delivery.message().topic() == topic)
+        {
             return None;
         }
         Some((entry.queued.delivery.position()?, &mut entry.packet_id))
     }
 
-    /// Whether a sent message must be recorded before one of the reserved identifiers.
-    pub(crate) fn has_reservation_after(&self, sent: &Delivery) -> bool {
-        let mut waiting = self.exactly_once.iter().flat_map(|queue| &queue.waiting);
-        is_downgraded(sent)
-            && waiting.any(|entry| {
-                entry.packet_id.is_some() && must_be_recorded_before(sent, &entry.queued.delivery)
-            })
+    /// Returns the messages that have a reserved identifier.
+    pub(super) fn reserved(&self) -> impl Iterator<Item = &Delivery> {
+        let waiting = self.exactly_once.iter().flat_map(|queue| &queue.waiting);
+        waiting.filter(|entry| entry.packet_id.is_some()).map(|entry| &entry.queued.delivery)
     }
 
     /// Whether a stored QoS 2 message has been queued.
@@ -294,6 +291,8 @@ impl OutboundQueue {
         debug_assert!(self.len() > 0 || self.usage.bytes == 0, "an empty queue is charged nothing");
         self.usage.add(&delivery);
         self.may_expire |= delivery.message().properties().expiry_s.is_some();
+        self.may_be_downgraded =
+            is_downgraded(&delivery) || (self.may_be_downgraded && !self.at_least_once.is_empty());
         self.next += 1;
         let queued = QueuedDelivery { sequence: self.next, delivery };
         match queued.delivery.qos() {

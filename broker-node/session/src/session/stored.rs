@@ -47,12 +47,10 @@ impl Session {
     /// Whether the log must record the [unacknowledged](Session::unacknowledged) QoS 1 messages before it
     /// records a [`SessionOutput::Sending`]. After a crash, a QoS 2 message would otherwise be resent ahead of
     /// an earlier one that was sent before the client raised the QoS of their topic.
-    ///
-    /// Data streams are not checked: their messages move to the control stream on the next connection, and
-    /// there is no order between streams.
     #[must_use]
     pub fn must_record_unacknowledged(&self) -> bool {
-        self.core.outbound.must_record_unacknowledged()
+        let ConnectionState::Connected(connected) = &self.state else { return false };
+        self.core.outbound.must_record_unacknowledged(connected.data_streams())
     }
 
     /// Whether [`handle_delivery`](Session::handle_delivery) has room for this QoS 1 or 2 message now.

@@ -95,17 +95,16 @@ impl Session {
     /// The number of messages queued on all streams, without those in flight.
     pub fn queue_len(&self) -> usize {
         let ConnectionState::Connected(connected) = &self.state else { return 0 };
-        let streams = connected.streams.iter().flat_map(|streams| &streams.open);
-        self.core.outbound.queue_len() + streams.map(|stream| stream.outbound.queue.len()).sum::<usize>()
+        self.core.outbound.queue_len()
+            + connected.data_streams().map(|stream| stream.queue.len()).sum::<usize>()
     }
 
     /// The memory of the queued and in-flight messages, in bytes, as if no other client shared them.
     #[inline]
     pub fn queue_memory(&self) -> usize {
         let ConnectionState::Connected(connected) = &self.state else { return 0 };
-        let streams = connected.streams.iter().flat_map(|streams| &streams.open);
         self.core.outbound.queue_memory()
-            + streams.map(|stream| stream.outbound.queue.memory()).sum::<usize>()
+            + connected.data_streams().map(|stream| stream.queue.memory()).sum::<usize>()
     }
 
     /// The bytes in the write buffers of all streams.
@@ -113,9 +112,8 @@ impl Session {
     #[inline]
     pub fn unwritten_bytes(&self) -> usize {
         let ConnectionState::Connected(connected) = &self.state else { return 0 };
-        let streams = connected.streams.iter().flat_map(|streams| &streams.open);
         self.core.outbound.unwritten_bytes()
-            + streams.map(|stream| stream.outbound.unwritten_bytes()).sum::<usize>()
+            + connected.data_streams().map(OutboundStream::unwritten_bytes).sum::<usize>()
     }
 
     /// Makes `stream` the current stream. If it is not open, returns false and leaves the control stream
@@ -139,6 +137,12 @@ impl Session {
 }
 
 impl ConnectedState {
+    /// Returns the outbound state of each data stream. The control stream must be current.
+    #[inline]
+    pub(super) fn data_streams(&self) -> impl Iterator<Item = &OutboundStream> {
+        self.streams.iter().flat_map(|streams| &streams.open).map(|stream| &stream.outbound)
+    }
+
     fn open(&mut self, core: &mut SessionCore) -> Option<StreamId> {
         let streams = self.streams.get_or_insert_default();
         if streams.open.len() >= DATA_STREAMS_MAX {

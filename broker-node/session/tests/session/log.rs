@@ -103,12 +103,12 @@ impl ModelLog {
         self.exchanges.extend(again);
     }
 
-    fn delivery(&self, position: u64, granted: u8) -> Delivery {
+    fn delivery(&self, position: u64, granted: u8, stream: StreamId) -> Delivery {
         let qos = self.messages[&position];
         let line = format!("deliver topic=t qos={qos} granted={granted} payload={position}");
         let line = ScenarioLine::parse(&line);
         let message = Arc::new(Message::new(line.publish(), NOW));
-        let delivery = Delivery::new(&message, &line.terms(StreamId::CONTROL), false);
+        let delivery = Delivery::new(&message, &line.terms(stream), false);
         delivery.expect("No Local does not apply").with_position(position)
     }
 
@@ -118,7 +118,7 @@ impl ModelLog {
         let qos = |message: u64| if self.at_least_once.contains(&message) { 1 } else { 2 };
         let in_flight = exchanges.iter().map(|(packet_id, message)| {
             let stage = message.map_or(InFlightStage::Released, |message| {
-                InFlightStage::Published(self.delivery(message, qos(message)))
+                InFlightStage::Published(self.delivery(message, qos(message), StreamId::CONTROL))
             });
             InFlightExchange { packet_id: *packet_id, stage }
         });
@@ -197,12 +197,11 @@ impl CrashSimulation {
     }
 
     /// Runs the steps, and then delivers the remaining messages without faults.
-    fn run(messages: &[u8], steps: Vec<SimulationStep>) -> CrashSimulation {
+    fn run(mut self, steps: Vec<SimulationStep>) -> CrashSimulation {
         use SimulationStep::{Commit, Deliver, Read, Report};
-        let mut world = CrashSimulation::new(messages);
-        let rest = [Deliver, Commit(9), Read(9), Report].repeat(10 * messages.len() + 10);
-        steps.into_iter().chain(rest).for_each(|step| world.step(step));
-        world
+        let rest = [Deliver, Commit(9), Read(9), Report].repeat(10 * self.log.messages.len() + 10);
+        steps.into_iter().chain(rest).for_each(|step| self.step(step));
+        self
     }
 
     fn connect(&mut self) {
@@ -253,7 +252,7 @@ impl CrashSimulation {
         for position in self.cursor + 1..=self.log.messages.len() as u64 {
             let is_in_flight = self.log.exchanges.iter().any(|(_, message)| *message == Some(position));
             if !is_in_flight && !self.log.finished.contains(&position) {
-                let delivery = self.log.delivery(position, self.log.granted.unwrap_or(2));
+                let delivery = self.log.delivery(position, self.log.granted.unwrap_or(2), StreamId::CONTROL);
                 if !self.session.has_room_for(&delivery) {
                     return;
                 }
@@ -345,13 +344,24 @@ impl CrashSimulation {
     }
 }
 
+#[test]
+fn order_on_a_data_stream_survives_a_raised_qos_and_a_crash() {
+    let mut world = CrashSimulation::new(&[2, 2]);
+    let stream = world.session.open_stream().expect("the client is connected");
+    for (position, granted) in [(1, 1), (2, 2)] {
+        world.session.handle_delivery(NOW, &world.log.delivery(position, granted, stream));
+        world.drive();
+    }
+    assert_eq!(world.run(vec![SimulationStep::Break(false, 9)]).client.first_deliveries, [1, 2]);
+}
+
 proptest! {
     #[test]
     fn qos_2_is_exactly_once_across_crashes_and_disconnects(
         messages in vec(1..=2u8, 0..40),
         steps in vec(step(), 0..300),
     ) {
-        let world = CrashSimulation::run(&messages, steps);
+        let world = CrashSimulation::new(&messages).run(steps);
         let of = |qos: u8| world.log.messages.iter().filter(move |(_, own)| **own == qos).map(|(at, _)| *at);
         let [_, mut at_least_once, exactly_once] = world.client.got;
         prop_assert_eq!(exactly_once, of(2).collect::<Vec<_>>(), "once each, and in order");
@@ -367,7 +377,7 @@ proptest! {
         messages in vec(1..=2u8, 0..40),
         steps in vec(prop_oneof![8 => step(), 1 => (1..=2u8).prop_map(SimulationStep::Grant)], 0..300),
     ) {
-        let CrashSimulation { log, client, .. } = CrashSimulation::run(&messages, steps);
+        let CrashSimulation { log, client, .. } = CrashSimulation::new(&messages).run(steps);
         for qos in [1, 2] {
             let has_qos = |position: &&u64| log.messages[*position] == qos;
             let received: Vec<_> = client.first_deliveries.iter().filter(has_qos).collect();
