@@ -145,7 +145,10 @@ impl DataDirectory {
         if !self.is_forced_recovery_pending() {
             return Ok(None);
         }
-        Ok(self.read(FORCED_RECOVERY_MARKER)?.parse().ok())
+        let text = self.read(FORCED_RECOVERY_MARKER)?;
+        let revision = Some(text.trim()).filter(|text| !text.is_empty()).map(str::parse).transpose();
+        let path = self.path.join(FORCED_RECOVERY_MARKER).display().to_string();
+        revision.map_err(|_| Error::corrupt(path, "it must be empty or contain the last committed revision"))
     }
 
     pub fn is_forced_recovery_pending(&self) -> bool {
@@ -413,6 +416,17 @@ mod tests {
         assert_eq!(again.member()?, Some(member()));
         assert_eq!(again.identity()?, identity);
         assert_eq!(again.keyring()?.encode(), key.encode());
+        Ok(())
+    }
+
+    #[test]
+    fn a_damaged_record_of_a_forced_recovery_is_refused() -> Result<(), Box<dyn std::error::Error>> {
+        let root = tempfile::tempdir()?;
+        let data = DataDirectory::open(root.path())?;
+        for (text, expected) in [("", Some(None)), ("17\n", Some(Some(17))), ("1\0", None)] {
+            fs::write(root.path().join(FORCED_RECOVERY_MARKER), text)?;
+            assert_eq!(data.kept_revision().ok(), expected, "{text:?}");
+        }
         Ok(())
     }
 
