@@ -1,6 +1,7 @@
 //! Reconnect storms with passwords. When all devices reconnect at once, all are accepted and live sessions
 //! are still served. Refusing a suspended device does not hash its password each time.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use revoq_proto::{scram, v1};
 use revoq_tests::mqtt::message;
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::set_verifier;
-use revoq_tests::transports::open;
+use revoq_tests::transports::{TransportStream, open};
 use revoq_tests::{FleetConfig, ProcessFleet, is_long};
 use tokio::runtime::Builder;
 use tokio::sync::{Semaphore, watch};
@@ -27,25 +28,27 @@ const CONCURRENT_COMMANDS: usize = 64;
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(5);
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How a handshake fails when the node sheds its connection.
+const SHED: [ErrorKind; 3] = [ErrorKind::ConnectionReset, ErrorKind::UnexpectedEof, ErrorKind::BrokenPipe];
 
 /// Retries as a device does, because a busy node closes some connections before their handshake.
 async fn log_in(fleet: &ProcessFleet, username: &str) -> Result<RawMqttClient> {
     let deadline = Instant::now() + ADMISSION_TIMEOUT;
     loop {
-        match try_log_in(fleet, username).await {
-            Ok((raw, ReasonCode::Success)) => return Ok(raw),
-            Ok((_, ReasonCode::ServerUnavailable)) | Err(_) if Instant::now() < deadline => {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            Ok((_, reason)) => return Err(anyhow!("{username}: {reason:?}")),
-            Err(error) => return Err(error),
+        match open(ListenerKind::Tls, fleet.broker(0), fleet.tls(None)?).await {
+            Ok(stream) => match send_connect(stream, username).await? {
+                (raw, ReasonCode::Success) => return Ok(raw),
+                (_, reason) => ensure!(reason == ReasonCode::ServerUnavailable, "{username}: {reason:?}"),
+            },
+            Err(error) => ensure!(SHED.contains(&error.kind()), "{username}: {error}"),
         }
+        ensure!(Instant::now() < deadline, "{username} was not admitted within {ADMISSION_TIMEOUT:?}");
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// Connects, and returns the reason code of CONNACK.
-async fn try_log_in(fleet: &ProcessFleet, username: &str) -> Result<(RawMqttClient, ReasonCode)> {
-    let stream = open(ListenerKind::Tls, fleet.broker(0), fleet.tls(None)?).await?;
+/// Sends CONNECT, and returns the reason code of CONNACK.
+async fn send_connect(stream: TransportStream, username: &str) -> Result<(RawMqttClient, ReasonCode)> {
     let mut raw = RawMqttClient::new(stream, Version::V311);
     let mut connect = Connect { keepalive_s: 600, ..Connect::new(Version::V311, username.parse()?) };
     (connect.username, connect.password) = (Some(username.parse()?), Some(Bytes::from_static(b"pencil")));
@@ -142,7 +145,8 @@ async fn a_suspended_device_that_retries_does_not_have_its_password_hashed_again
     let cost_of_logins = async |expected: ReasonCode| {
         let before = node.cpu_time().await?;
         for n in 0..DEVICES {
-            let (_, reason) = try_log_in(&fleet, &format!("pump-{n}")).await?;
+            let stream = open(ListenerKind::Tls, fleet.broker(0), fleet.tls(None)?).await?;
+            let (_, reason) = send_connect(stream, &format!("pump-{n}")).await?;
             ensure!(reason == expected, "pump-{n}: {reason:?}");
         }
         Ok(node.cpu_time().await? - before)
