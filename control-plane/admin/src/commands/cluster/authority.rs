@@ -6,7 +6,7 @@ use revoq_proto::v1::cluster_authority_client::ClusterAuthorityClient;
 
 use crate::api::rpc;
 use crate::app::CommandContext;
-use crate::commands::revocation::transition::{confirm_irreversible, is_interactive};
+use crate::commands::revocation::transition::{confirm_irreversible, require_interactive};
 use crate::error::Error;
 use crate::output::details;
 use crate::view::ClusterAuthority;
@@ -56,10 +56,7 @@ pub(super) async fn run(app: &mut CommandContext<'_>, command: ClusterAuthorityC
         }
         ClusterAuthorityCommand::Retire { force, yes } => {
             if !yes {
-                if !is_interactive() {
-                    app.note(&format!("{RETIREMENT}\nRepeat the command with --yes to confirm."));
-                    return Err(Error::Declined);
-                }
+                require_interactive(app, RETIREMENT)?;
                 confirm_irreversible(app, RETIREMENT)?;
             }
             let call = rpc!(ClusterAuthorityClient::retire);

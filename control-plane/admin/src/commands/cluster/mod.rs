@@ -17,7 +17,7 @@ use revoq_proto::v1::upgrades_client::UpgradesClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
-use super::revocation::transition::{confirm_irreversible, is_interactive};
+use super::revocation::transition::{confirm_irreversible, require_interactive};
 use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::archived::ArchiveTarget;
@@ -276,10 +276,7 @@ async fn recover_messages(app: &mut CommandContext<'_>, arguments: RecoverMessag
     };
     if !dry_run && !yes {
         let preview = request(true).await?.summary();
-        if !is_interactive() {
-            app.note(&format!("{preview}Repeat the command with --yes to confirm."));
-            return Err(Error::Declined);
-        }
+        require_interactive(app, &preview)?;
         confirm_irreversible(app, preview.trim_end())?;
     }
     let recovered = request(dry_run).await?;
@@ -289,10 +286,7 @@ async fn recover_messages(app: &mut CommandContext<'_>, arguments: RecoverMessag
 async fn finalize_upgrade(app: &mut CommandContext<'_>, yes: bool) -> Result<(), Error> {
     if !yes {
         let preview = "Once the upgrade is final, no node can run an earlier release.";
-        if !is_interactive() {
-            app.note(&format!("{preview}\nRepeat the command with --yes to confirm."));
-            return Err(Error::Declined);
-        }
+        require_interactive(app, preview)?;
         confirm_irreversible(app, preview)?;
     }
     let response = app.api()?.change(v1::FinalizeUpgradeRequest {}, rpc!(UpgradesClient::finalize)).await?;

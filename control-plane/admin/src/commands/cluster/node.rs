@@ -12,7 +12,7 @@ use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::archived::{self, ArchiveTarget};
 use crate::commands::arguments::ttl_ms;
-use crate::commands::revocation::transition::{is_interactive, prompt_yes};
+use crate::commands::revocation::transition::{prompt_yes, require_interactive};
 use crate::error::Error;
 use crate::output::rows;
 use crate::parse;
@@ -107,10 +107,7 @@ async fn declare_dead(app: &mut CommandContext<'_>, node: u64, yes: bool) -> Res
             "Fences will stop waiting for {name} (node {node}), without proof. If it is still running, it may serve \
              revoked devices although --wait has returned."
         );
-        if !is_interactive() {
-            app.note(&format!("{preview}\nRepeat the command with --yes to confirm."));
-            return Err(Error::Declined);
-        }
+        require_interactive(app, &preview)?;
         prompt_yes(app, &preview)?;
     }
     let v1::DeclareDeadResponse { revision, name } =

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::api::rpc;
 use crate::app::CommandContext;
-use crate::commands::revocation::transition::{confirm_irreversible, is_interactive};
+use crate::commands::revocation::transition::{confirm_irreversible, require_interactive};
 use crate::error::Error;
 use crate::view::Timestamp;
 
@@ -59,10 +59,7 @@ pub(super) async fn run(app: &mut CommandContext<'_>, arguments: OpenClusterArgs
     let mut result = request(dry_run || !yes).await?;
     app.warn(&result.warnings);
     if !dry_run && !yes && result.was_pending {
-        if !is_interactive() {
-            app.note(&format!("{}Repeat the command with --yes to confirm.", result.summary()));
-            return Err(Error::Declined);
-        }
+        require_interactive(app, &result.summary())?;
         confirm_irreversible(app, result.summary().trim_end())?;
         result = request(false).await?;
     }

@@ -168,6 +168,17 @@ pub(crate) fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
+/// For commands that a script must confirm with `--yes`. Without a terminal, prints `preview` and fails with
+/// [`Error::Declined`].
+pub(crate) fn require_interactive(app: &mut CommandContext<'_>, preview: &str) -> Result<(), Error> {
+    if is_interactive() {
+        return Ok(());
+    }
+    app.note(preview);
+    app.note("Repeat the command with --yes to confirm.");
+    Err(Error::Declined)
+}
+
 pub(crate) fn confirm_irreversible(app: &mut CommandContext<'_>, preview: &str) -> Result<(), Error> {
     prompt_yes(app, &format!("{preview}\nThis cannot be undone."))
 }
