@@ -11,11 +11,11 @@ use revoq_proto::v1;
 use revoq_proto::v1::follow_request::Of;
 use revoq_proto::v1::follow_update::Update;
 use revoq_proto::v1::topics_client::TopicsClient;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
-use super::revocation::watch::RETRY_PAUSE;
-use crate::api::{is_transient, rpc};
+use super::revocation::watch::fail_over;
+use crate::api::rpc;
 use crate::app::CommandContext;
 use crate::error::Error;
 use crate::view::{FollowedMessage, PublishedMessage, plural};
@@ -106,12 +106,7 @@ async fn follow(app: &mut CommandContext<'_>, arguments: FollowMessagesArgs) -> 
         if left == Some(0) {
             break;
         }
-        api.channel().failed(address);
-        if !is_transient(&status) || last_contact.elapsed() > api.timeout() {
-            return Err(status.into());
-        }
-        app.note(&format!("{address}: {}; trying another replica", status.message()));
-        sleep(RETRY_PAUSE).await;
+        fail_over(app, &api, address, status, last_contact).await?;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use crate::app::CommandContext;
 use crate::error::Error;
 use crate::view::CredentialEvent;
 
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Print credential changes as they happen, until Ctrl-C
 #[derive(Debug, Args)]
@@ -39,13 +39,26 @@ pub async fn run(app: &mut CommandContext<'_>, arguments: &WatchArgs) -> Result<
         let Err(WatchStreamError { status, address }) = follow(app, &api, &mut position).await? else {
             break;
         };
-        api.channel().failed(&address);
-        if !is_transient(&status) || position.last_contact.elapsed() > api.timeout() {
-            return Err(status.into());
-        }
-        app.note(&format!("{address}: {}; trying another replica", status.message()));
-        sleep(RETRY_PAUSE).await;
+        fail_over(app, &api, &address, status, position.last_contact).await?;
     }
+    Ok(())
+}
+
+/// Selects another replica after the stream from `address` ended with `status`, and pauses before the retry.
+/// Fails if the status is not transient, or if the timeout has passed since `last_contact`.
+pub(crate) async fn fail_over(
+    app: &mut CommandContext<'_>,
+    api: &ControlPlaneClient,
+    address: &str,
+    status: Status,
+    last_contact: Instant,
+) -> Result<(), Error> {
+    api.channel().failed(address);
+    if !is_transient(&status) || last_contact.elapsed() > api.timeout() {
+        return Err(status.into());
+    }
+    app.note(&format!("{address}: {}; trying another replica", status.message()));
+    sleep(RETRY_PAUSE).await;
     Ok(())
 }
 
