@@ -51,6 +51,13 @@ pub fn read_certificates(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     Ok(pem::der_or_all_pem(&path.display().to_string(), pem::CERTIFICATE, &read(path)?)?)
 }
 
+/// Reads the private key of a PEM file, without any surrounding text.
+pub(crate) fn read_private_key(path: &Path) -> Result<String, Error> {
+    let text = input::loose_text(&read(path)?);
+    let key = pem::private_key(&path.display().to_string(), &text)?;
+    Ok(pem::encode(&key.label, &key.der))
+}
+
 /// Reads a list, which may be larger than other files; `-` is standard input.
 ///
 /// # Errors

@@ -7,7 +7,7 @@ use revoq_credentials::names::BridgeName;
 use revoq_credentials::{DeviceName, x509};
 use revoq_proto::v1::bridge_backlogs_client::BridgeBacklogsClient;
 use revoq_proto::v1::bridges_client::BridgesClient;
-use revoq_proto::{input, pem, v1};
+use revoq_proto::{pem, v1};
 
 use super::changed;
 use super::logins::password;
@@ -250,7 +250,7 @@ impl BridgeArgs {
             username: self.username.clone(),
             password: self.password_file.as_deref().map(read_password).transpose()?,
             certificate: self.certificate.as_deref().map(read_certificates).transpose()?,
-            key: self.key.as_deref().map(read_key).transpose()?,
+            key: self.key.as_deref().map(files::read_private_key).transpose()?,
             ca: self.ca.as_deref().map(read_certificates).transpose()?,
         })
     }
@@ -291,9 +291,4 @@ fn read_certificates(path: &Path) -> Result<String, Error> {
         x509::parse(der).map_err(|error| Error::Usage(format!("{}: {error}", path.display())))?;
     }
     Ok(pem::encode_certificates(&all))
-}
-
-fn read_key(path: &Path) -> Result<String, Error> {
-    let key = pem::private_key(&path.display().to_string(), &input::loose_text(&files::read(path)?))?;
-    Ok(pem::encode(&key.label, &key.der))
 }

@@ -175,7 +175,7 @@ fn add(
             endpoints: app.global().endpoint.clone(),
             authority: certificates(authority)?,
             certificate: certificates(certificate)?,
-            key: private_key(key)?,
+            key: files::read_private_key(key)?,
         },
         _ => return Err(Error::Usage("give a bundle, or --authority, --certificate and --key".to_owned())),
     };
@@ -195,11 +195,4 @@ fn certificates(path: &Path) -> Result<String, Error> {
     let text = input::loose_text(&files::read(path)?);
     let chain = pem::decode_all(&path.display().to_string(), pem::CERTIFICATE, &text)?;
     Ok(pem::encode_certificates(&chain))
-}
-
-/// Reads the private key of a PEM file, without any surrounding text.
-fn private_key(path: &Path) -> Result<String, Error> {
-    let text = input::loose_text(&files::read(path)?);
-    let key = pem::private_key(&path.display().to_string(), &text)?;
-    Ok(pem::encode(&key.label, &key.der))
 }
