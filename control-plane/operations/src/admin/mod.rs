@@ -215,6 +215,18 @@ impl AdminOperations {
     ) -> Result<StateReader, Error> {
         self.read(self.access.permit_in(caller, action, tenant)?).await
     }
+
+    /// Like [`read_in`](AdminOperations::read_in), but fails if the tenant does not exist.
+    async fn read_existing_tenant(
+        &self,
+        caller: &AuthenticatedCaller,
+        action: AdminAction,
+        tenant: &TenantName,
+    ) -> Result<StateReader, Error> {
+        let reader = self.read_in(caller, action, tenant).await?;
+        ensure_tenant_exists(&reader, tenant)?;
+        Ok(reader)
+    }
 }
 
 /// Validates a lifetime in milliseconds. 0 selects `default`.

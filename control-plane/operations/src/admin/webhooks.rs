@@ -138,8 +138,7 @@ impl AdminOperations {
         request: v1::ListWebhooksRequest,
     ) -> Result<v1::ListAuthorizedWebhooksResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_in(caller, AdminAction::ListAuthorizedWebhooks, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListAuthorizedWebhooks, &tenant).await?;
         let all = query::webhooks(&reader, Some(&tenant))?;
         let authorized = all.iter().filter(|webhook| webhook.sealed_authorization.is_some());
         Ok(v1::ListAuthorizedWebhooksResponse {

@@ -21,7 +21,7 @@ use revoq_replica::blocking::run_blocking;
 use revoq_state::{Operation, plan, query};
 
 use super::cluster::warnings;
-use super::{AdminOperations, TTL_MAX_MS, YEAR_MS, common_name, ensure_tenant_exists, ttl};
+use super::{AdminOperations, TTL_MAX_MS, YEAR_MS, common_name, ttl};
 use crate::access::AuthorizationProof;
 
 const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
@@ -164,8 +164,7 @@ impl AdminOperations {
         request: v1::ListAuthoritiesRequest,
     ) -> Result<v1::ListAuthoritiesResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_in(caller, AdminAction::ListAuthorities, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListAuthorities, &tenant).await?;
         let items = query::list_authorities(&reader, &tenant)?;
         Ok(v1::ListAuthoritiesResponse {
             authorities: items.iter().map(Into::into).collect(),

@@ -13,7 +13,7 @@ use revoq_state::authorities::{AuthorityRequest, SubordinateOperation};
 use revoq_state::{Operation, query};
 
 use super::{parse_certificates, row};
-use crate::admin::{AdminOperations, changed, ensure_tenant_exists};
+use crate::admin::{AdminOperations, changed};
 
 impl AdminOperations {
     /// Returns a signing request. Generates a key only if the name is new, so a retry is harmless.
@@ -65,8 +65,7 @@ impl AdminOperations {
         request: v1::ListAuthoritiesRequest,
     ) -> Result<v1::ListAuthorityRequestsResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_in(caller, AdminAction::ListAuthorityRequests, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListAuthorityRequests, &tenant).await?;
         let requests = query::authority_requests(&reader, &tenant)?
             .into_iter()
             .map(pending)

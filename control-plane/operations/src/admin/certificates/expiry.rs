@@ -8,7 +8,7 @@ use revoq_replica::expiry::{CLUSTER_AUTHORITY, CertificateKind};
 use revoq_state::query::expiry::{ExpirySummary, RenewalCheck, reported_period};
 use revoq_state::query::{self, CertificateFilter, Page};
 
-use crate::admin::{AdminOperations, certificates, ensure_tenant_exists};
+use crate::admin::{AdminOperations, certificates};
 
 impl AdminOperations {
     pub(crate) async fn list_expiring(
@@ -18,8 +18,7 @@ impl AdminOperations {
     ) -> Result<v1::ListCertificatesResponse, Error> {
         let v1::ListExpiringRequest { list, within_ms, needs_renewal } = request;
         let (tenant, filter, paging) = certificates::parse_list_request(&list.unwrap_or_default())?;
-        let reader = self.read_in(caller, AdminAction::ListExpiring, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListExpiring, &tenant).await?;
         let now = self.now();
         let period = if needs_renewal { reported_period(now) } else { now..=now.plus(within_ms) };
         let filter = CertificateFilter { expires: Some(period), ..filter };

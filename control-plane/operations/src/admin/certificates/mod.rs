@@ -26,7 +26,7 @@ use revoq_state::{NewCertificate, Operation};
 use super::authorities::{overlaps, parse_certificates};
 use super::pages::{self, next_page_token, optional_state};
 use super::revocation::effective_state;
-use super::{AdminOperations, PageRequest, TTL_MAX_MS, common_name, ensure_tenant_exists, ttl};
+use super::{AdminOperations, PageRequest, TTL_MAX_MS, common_name, ttl};
 use crate::access::AuthorizationProof;
 use serials::parse_selector;
 
@@ -180,8 +180,7 @@ impl AdminOperations {
         request: v1::ListCertificatesRequest,
     ) -> Result<v1::ListCertificatesResponse, Error> {
         let (tenant, filter, paging) = parse_list_request(&request)?;
-        let reader = self.read_in(caller, AdminAction::ListCertificates, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListCertificates, &tenant).await?;
         list_response(&reader, paging.rows, |rows| {
             query::list_certificates(&reader, &tenant, &filter, rows, paging.token.as_ref())
         })

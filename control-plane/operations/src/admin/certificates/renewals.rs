@@ -11,9 +11,7 @@ use revoq_state::certificates::renewal::{RenewalCommand, RenewalPolicy};
 use revoq_state::query::{self, renewals};
 
 use crate::admin::logins::tokens::random_text;
-use crate::admin::{
-    AdminOperations, DAY_MS, PageRequest, TTL_MAX_MS, YEAR_MS, changed, ensure_tenant_exists, pages, ttl,
-};
+use crate::admin::{AdminOperations, DAY_MS, PageRequest, TTL_MAX_MS, YEAR_MS, changed, pages, ttl};
 
 const TOKEN_TTL_DEFAULT_MS: u64 = 7 * DAY_MS;
 
@@ -53,8 +51,7 @@ impl AdminOperations {
         request: v1::RenewalTenant,
     ) -> Result<v1::ShowRenewalResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_in(caller, AdminAction::ShowRenewal, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ShowRenewal, &tenant).await?;
         Ok(match renewals::policy(&reader, &tenant)? {
             Some(RenewalPolicy { authority, ttl_ms, accepts_external }) => v1::ShowRenewalResponse {
                 tenant: request.tenant,
@@ -103,8 +100,7 @@ impl AdminOperations {
     ) -> Result<v1::ListEnrolmentTokensResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
-        let reader = self.read_in(caller, AdminAction::ListEnrolmentTokens, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListEnrolmentTokens, &tenant).await?;
         let page = renewals::list_tokens(&reader, &tenant, pages::rows(paging.rows), paging.token.as_ref())?;
         let tokens = page.items.into_iter().map(|token| v1::EnrolmentToken {
             tenant: token.tenant.to_string(),

@@ -16,7 +16,7 @@ use super::tokens::random_text;
 use crate::admin::pages::{self, next_page_token, optional_state};
 use crate::admin::revocation::effective_state;
 use crate::admin::tenants::conflicts;
-use crate::admin::{AdminOperations, PageRequest, ensure_tenant_exists};
+use crate::admin::{AdminOperations, PageRequest};
 
 /// Derives a verifier from a plaintext password. If none is given, generates a password and returns it too.
 pub(crate) async fn new_verifier(
@@ -72,8 +72,7 @@ impl AdminOperations {
         let device = parse_optional("device", &request.device)?;
         let filter = PasswordFilter { device, state: optional_state(request.state)? };
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
-        let reader = self.read_in(caller, AdminAction::ListPasswords, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListPasswords, &tenant).await?;
         let read = |rows| {
             let page = query::list_passwords(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
             page.try_map(|password| effective_state::password(&reader, password))

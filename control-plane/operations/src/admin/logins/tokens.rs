@@ -20,7 +20,7 @@ use crate::access::AuthorizationProof;
 use crate::admin::pages::{self, next_page_token, optional_state};
 use crate::admin::revocation::effective_state;
 use crate::admin::tenants::{self, conflicts};
-use crate::admin::{AdminOperations, PageRequest, ensure_tenant_exists};
+use crate::admin::{AdminOperations, PageRequest};
 
 /// The number of random bytes in a generated token: enough that it cannot be guessed or collide with a
 /// username.
@@ -111,8 +111,7 @@ impl AdminOperations {
         let device = parse_optional("device", &request.device)?;
         let filter = TokenFilter { device, state: optional_state(request.state)? };
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
-        let reader = self.read_in(caller, AdminAction::ListTokens, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListTokens, &tenant).await?;
         let read = |rows| {
             let page = query::list_tokens(&reader, &tenant, &filter, rows, paging.token.as_ref())?;
             page.try_map(|token| effective_state::token(&reader, token))

@@ -21,9 +21,9 @@ use revoq_replica::Error;
 use revoq_state::{Operation, query};
 use tracing::warn;
 
+use super::AdminOperations;
 use super::cluster::warnings;
 use super::pages::BYTES_MAX;
-use super::{AdminOperations, ensure_tenant_exists};
 use crate::access::AuthorizationProof;
 
 /// The maximum number of attachments listed per policy.
@@ -73,8 +73,7 @@ impl AdminOperations {
         request: v1::ListPoliciesRequest,
     ) -> Result<v1::ListPoliciesResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_in(caller, AdminAction::ListPolicies, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListPolicies, &tenant).await?;
         let mut clients: BTreeMap<PolicyName, Vec<Attachment>> = BTreeMap::new();
         for (attachment, policy) in query::attachments(&reader, &tenant, None)? {
             clients.entry(policy).or_default().push(attachment);

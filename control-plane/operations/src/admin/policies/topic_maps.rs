@@ -10,7 +10,7 @@ use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
-use crate::admin::{AdminOperations, ensure_tenant_exists};
+use crate::admin::AdminOperations;
 
 impl AdminOperations {
     /// Sets a topic map. With `dry_run`, only counts the sessions that the change would end.
@@ -72,8 +72,7 @@ impl AdminOperations {
         request: v1::ListTopicMapsRequest,
     ) -> Result<v1::ListTopicMapsResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_in(caller, AdminAction::ListTopicMaps, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListTopicMaps, &tenant).await?;
         let maps =
             query::topic_maps(&reader, &tenant)?.iter().map(|map| to_topic_map(&tenant, map)).collect();
         Ok(v1::ListTopicMapsResponse { maps, revision: reader.applied() })

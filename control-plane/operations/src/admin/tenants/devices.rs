@@ -11,7 +11,7 @@ use revoq_state::{Operation, query};
 
 use crate::admin::pages::{self, next_page_token};
 use crate::admin::revocation::effective_state;
-use crate::admin::{AdminOperations, PageRequest, changed, ensure_tenant_exists};
+use crate::admin::{AdminOperations, PageRequest, changed};
 
 impl AdminOperations {
     pub(crate) async fn create_device(
@@ -59,8 +59,7 @@ impl AdminOperations {
         let tenant = parse("tenant", &request.tenant)?;
         let label = request.label.as_ref().map(label).transpose()?;
         let paging = PageRequest::parse(request.page_size, &request.page_token)?;
-        let reader = self.read_in(caller, AdminAction::ListDevices, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::ListDevices, &tenant).await?;
         let label = label.as_ref().map(|(key, value)| (key, value));
         let read = |rows| query::list_devices(&reader, &tenant, label, rows, paging.token.as_ref());
         let page = pages::read_page(paging.rows, read)?;

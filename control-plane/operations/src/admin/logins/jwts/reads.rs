@@ -9,7 +9,7 @@ use revoq_replica::blocking::run_blocking;
 use revoq_replica::{Error, jwks};
 use revoq_state::query;
 
-use crate::admin::{AdminOperations, PageRequest, ensure_tenant_exists, pages};
+use crate::admin::{AdminOperations, PageRequest, pages};
 
 impl AdminOperations {
     pub(crate) async fn list_jwt_issuers(
@@ -37,8 +37,7 @@ impl AdminOperations {
         tenant: &str,
     ) -> Result<v1::DescribeJwtIssuersResponse, Error> {
         let tenant = parse("tenant", tenant)?;
-        let reader = self.read_in(caller, action, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, action, &tenant).await?;
         let issuers = query::jwt::issuers(&reader, &tenant)?.into_iter().map(to_description).collect();
         Ok(v1::DescribeJwtIssuersResponse { issuers, revision: reader.applied() })
     }
@@ -69,8 +68,7 @@ impl AdminOperations {
         request: v1::CheckJwtRequest,
     ) -> Result<v1::CheckJwtResponse, Error> {
         let tenant = parse("tenant", &request.tenant)?;
-        let reader = self.read_in(caller, AdminAction::CheckJwt, &tenant).await?;
-        ensure_tenant_exists(&reader, &tenant)?;
+        let reader = self.read_existing_tenant(caller, AdminAction::CheckJwt, &tenant).await?;
         let (keyring, now) = (self.key_encryption_key.clone(), self.now());
         let open = move |sealed: &[u8]| keyring.open(sealed).ok().map(|secret| secret.to_vec());
         let verdict = run_blocking(move || {
