@@ -8,11 +8,10 @@ use revoq_proto::v1::administrators_client::AdministratorsClient;
 use revoq_proto::v1::broker_message::{Message, Renew};
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::control_message::Message as Sent;
-use tokio::process::Command;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-use crate::rest::{RestClient, on_loopback};
+use crate::rest::{RestClient, curl, on_loopback, text_response};
 use crate::support::{TestCluster, administrator, hello, until};
 
 /// A signed-in browser, simulated with curl and a cookie jar.
@@ -38,17 +37,12 @@ impl CurlBrowser {
     }
 
     async fn request(&self, path: &str, arguments: &[&str]) -> Result<(u16, String)> {
-        let mut command = Command::new("curl");
-        command.args(["-sS", "--max-time", "20", "-w", "\n%{http_code}"]);
+        let mut command = curl(&format!("{}{path}", self.address));
         if !arguments.iter().any(|argument| argument.starts_with("origin:")) {
             command.args(["-H", &format!("origin: {}", self.address)]);
         }
         command.arg("-b").arg(self.jar.path()).arg("-c").arg(self.jar.path());
-        let done = command.args(arguments).arg(format!("{}{path}", self.address)).output().await?;
-        ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-        let text = String::from_utf8(done.stdout)?;
-        let (page, code) = text.rsplit_once('\n').context("no status code after the page")?;
-        Ok((code.parse()?, page.to_owned()))
+        text_response(command.args(arguments)).await
     }
 }
 

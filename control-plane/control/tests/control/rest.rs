@@ -75,7 +75,7 @@ impl RestClient<'_> {
     }
 }
 
-fn curl(url: &str) -> Command {
+pub(crate) fn curl(url: &str) -> Command {
     let mut command = Command::new("curl");
     command.args(["-sS", "--max-time", "20", "-w", "\n%{http_code}", url]);
     command
@@ -87,10 +87,16 @@ async fn text(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(done.stdout)?)
 }
 
-async fn json_response(command: &mut Command) -> Result<(u16, Value)> {
+/// Runs a command from [`curl`], and returns the status code and the body.
+pub(crate) async fn text_response(command: &mut Command) -> Result<(u16, String)> {
     let text = text(command).await?;
     let (body, code) = text.rsplit_once('\n').context("no status code after the body")?;
-    Ok((code.parse()?, serde_json::from_str(body).with_context(|| body.to_owned())?))
+    Ok((code.parse()?, body.to_owned()))
+}
+
+async fn json_response(command: &mut Command) -> Result<(u16, Value)> {
+    let (code, body) = text_response(command).await?;
+    Ok((code, serde_json::from_str(&body).with_context(|| body.clone())?))
 }
 
 async fn create_device(replicas: &TestCluster, tenant: &str, name: &str) -> Result<()> {
