@@ -200,7 +200,6 @@ impl LoadProcess {
     pub(crate) async fn messages(job: MessagesJob) -> Result<DeliveryResults> {
         match LoadProcess::submit(LoadJob::Messages(job)).await?.1 {
             LoadResponse::Delivered(delivered) => Ok(*delivered),
-            LoadResponse::Failed(why) => bail!(why),
             other => bail!("unexpected response from the load process: {other:?}"),
         }
     }
@@ -209,7 +208,6 @@ impl LoadProcess {
     pub(crate) async fn connects(job: ConnectsJob) -> Result<IntervalUsage> {
         match LoadProcess::submit(LoadJob::Connects(job)).await?.1 {
             LoadResponse::Connected(usage) => Ok(usage),
-            LoadResponse::Failed(why) => bail!(why),
             other => bail!("unexpected response from the load process: {other:?}"),
         }
     }
@@ -232,7 +230,6 @@ impl LoadProcess {
     pub(crate) async fn handshakes(job: HandshakesJob) -> Result<HandshakeResults> {
         match LoadProcess::submit(LoadJob::Handshakes(job)).await?.1 {
             LoadResponse::Shaken(shaken) => Ok(shaken),
-            LoadResponse::Failed(why) => bail!(why),
             other => bail!("unexpected response from the load process: {other:?}"),
         }
     }
@@ -241,15 +238,16 @@ impl LoadProcess {
     pub(crate) async fn idle(job: IdleConnectionsJob) -> Result<LoadProcess> {
         match LoadProcess::submit(LoadJob::Idle(job)).await? {
             (load, LoadResponse::Open) => Ok(load),
-            (_, LoadResponse::Failed(why)) => bail!(why),
             (_, other) => bail!("unexpected response from the load process: {other:?}"),
         }
     }
 
     async fn submit(job: LoadJob) -> Result<(LoadProcess, LoadResponse)> {
         let mut process = WorkerProcess::start("load")?;
-        let answer = process.request(&job).await?;
-        Ok((LoadProcess(process), answer))
+        match process.request::<LoadResponse>(&job).await? {
+            LoadResponse::Failed(why) => bail!(why),
+            answer => Ok((LoadProcess(process), answer)),
+        }
     }
 
     /// Kills the process and waits until its connections are closed.

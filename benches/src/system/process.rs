@@ -52,10 +52,7 @@ impl WorkerProcess {
 
     /// Receives the next message. Returns `None` once the process has exited.
     pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
-        match self.output.next_line().await? {
-            None => Ok(None),
-            Some(line) => Ok(Some(serde_json::from_str(&line).with_context(|| format!("reading {line:?}"))?)),
-        }
+        self.output.next_line().await?.as_deref().map(decode).transpose()
     }
 
     /// Sends a request and waits for the response.
@@ -107,10 +104,7 @@ impl ParentRequestReader {
 
     /// Receives the next message. Returns `None` once standard input is closed.
     pub(crate) async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
-        match self.0.next_line().await? {
-            None => Ok(None),
-            Some(line) => Ok(Some(serde_json::from_str(&line).with_context(|| format!("reading {line:?}"))?)),
-        }
+        self.0.next_line().await?.as_deref().map(decode).transpose()
     }
 }
 
@@ -122,4 +116,8 @@ pub(crate) async fn respond(message: &impl Serialize) -> Result<()> {
     out.write_all(&line).await?;
     out.flush().await?;
     Ok(())
+}
+
+fn decode<T: DeserializeOwned>(line: &str) -> Result<T> {
+    serde_json::from_str(line).with_context(|| format!("reading {line:?}"))
 }
