@@ -1,13 +1,10 @@
 //! Passwords imported from another broker's password file work in CONNECT, but not with SCRAM.
 
 use anyhow::{Result, ensure};
-use revoq_broker::ListenerKind;
 use revoq_mqtt::{Connect, ReasonCode, Version};
 use revoq_tests::mqtt::login;
 use revoq_tests::process::run;
-use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::{self, ScramClient};
-use revoq_tests::transports::open;
 use revoq_tests::{ConnectRejection, InProcessTestCluster, MqttTestClient};
 
 /// Usernames, each with the hash that `mosquitto_passwd` uses for its password.
@@ -48,8 +45,7 @@ async fn imported_mosquitto_passwords_keep_working() -> Result<()> {
             ensure!(is_known, "{hash}, {version}: {sessions:?}");
         }
         // A SCRAM verifier is derived from the plaintext password, which the import does not have.
-        let stream = open(ListenerKind::Tls, lab.broker(0), lab.tls(None)?).await?;
-        let mut raw = RawMqttClient::new(stream, Version::V5);
+        let mut raw = lab.open_raw(0, None, Version::V5).await?;
         let connect = Connect::new(Version::V5, "scram".parse()?);
         let ack = scram::log_in(&mut raw, connect, &ScramClient::new(username, "pencil")).await?;
         ensure!(ack.reason == ReasonCode::NotAuthorized, "{hash}: {ack:?}");

@@ -260,8 +260,7 @@ async fn the_first_topic_identifies_a_client() -> Result<()> {
         let mut raw = RawMqttClient::new(stream, version);
         let mut connect = Connect { keepalive_s: 60, ..Connect::new(version, client_id.parse()?) };
         connect.will = Some(packets::will("will", client_id.to_owned(), QoS::AtMostOnce)?);
-        raw.send_packet(&Packet::Connect(Box::new(connect))).await?;
-        let Packet::ConnAck(ack) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
+        let ack = raw.connect(connect).await?;
         ensure!(ack.reason == ReasonCode::Success, "{ack:?}");
         ensure!(ack.properties.assigned_client_id.is_some() == client_id.is_empty(), "{ack:?}");
         anyhow::Ok(raw)
@@ -307,8 +306,7 @@ async fn a_listener_can_require_the_token_in_addition_to_the_certificate() -> Re
         let address = lab.required_topic_token_address(0)?;
         let stream = open(ListenerKind::Tls, address, lab.tls(Some(&pump.leaf))?).await?;
         let mut raw = RawMqttClient::new(stream, Version::V5);
-        raw.send_packet(&Packet::Connect(Box::new(Connect::new(Version::V5, "pump".parse()?)))).await?;
-        let Packet::ConnAck(_) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
+        raw.connect(Connect::new(Version::V5, "pump".parse()?)).await?;
         raw.send_packet(&message(&format!("kp1/v1/dcx/{token}/json"), token, None)?).await?;
         anyhow::Ok(raw)
     };

@@ -2,12 +2,10 @@
 //! sessions on every node.
 
 use anyhow::{Result, bail, ensure};
-use revoq_broker::ListenerKind;
 use revoq_mqtt::{ConnAck, Connect, Packet, ReasonCode, Version};
 use revoq_tests::mqtt::login;
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::{self, METHOD, ScramChallenge, ScramClient, auth, expect_auth, set_password};
-use revoq_tests::transports::open;
 use revoq_tests::{DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet};
 
 /// Starts two broker nodes with the given `client_certificate` setting.
@@ -21,9 +19,7 @@ async fn socket(
     broker: usize,
     device: Option<&DeviceWithCertificate>,
 ) -> Result<RawMqttClient> {
-    let tls = fleet.tls(device.map(|device| &device.leaf))?;
-    let stream = open(ListenerKind::Tls, fleet.broker(broker), tls).await?;
-    Ok(RawMqttClient::new(stream, Version::V5))
+    fleet.open_raw(broker, device.map(|device| &device.leaf), Version::V5).await
 }
 
 fn connect_packet(client_id: &str) -> Result<Connect> {

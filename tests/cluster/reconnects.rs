@@ -44,11 +44,8 @@ impl ReconnectFixture {
     async fn join(&self, kind: ListenerKind, connect: &Connect) -> Result<(RawMqttClient, bool)> {
         let wire = open(kind, self.fleet.broker_at(0, kind), self.tls.clone()).await;
         let mut raw = RawMqttClient::new(wire.with_context(|| format!("{kind:?}"))?, connect.version);
-        raw.send_packet(&Packet::Connect(Box::new(connect.clone()))).await?;
-        match raw.packet().await? {
-            Packet::ConnAck(ack) if !ack.reason.is_error() => Ok((raw, ack.session_present)),
-            _ => Err(raw.failed("CONNACK with success was expected")),
-        }
+        let ack = raw.connect_accepted(connect.clone()).await?;
+        Ok((raw, ack.session_present))
     }
 
     async fn subscriber(&self, client_id: &str, filter: &str) -> Result<RawMqttClient> {

@@ -2,13 +2,11 @@
 //! secret.
 
 use anyhow::{Context, Result, bail, ensure};
-use revoq_broker::ListenerKind;
-use revoq_mqtt::{Packet, ReasonCode, Version};
+use revoq_mqtt::{ReasonCode, Version};
 use revoq_proto::v1;
 use revoq_tests::mqtt::login;
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::set_password;
-use revoq_tests::transports::open;
 use revoq_tests::{FleetConfig, ProcessFleet};
 
 use crate::passwords::expect_cut;
@@ -28,11 +26,9 @@ const BYSTANDER: LoginCredential<'_> =
 
 impl LoginCredential<'_> {
     async fn log_in(&self, fleet: &ProcessFleet, broker: usize) -> Result<(RawMqttClient, ReasonCode)> {
-        let stream = open(ListenerKind::Tls, fleet.broker(broker), fleet.tls(None)?).await?;
-        let mut raw = RawMqttClient::new(stream, Version::V5);
+        let mut raw = fleet.open_raw(broker, None, Version::V5).await?;
         let connect = login(Version::V5, self.username, self.password)?;
-        raw.send_packet(&Packet::Connect(Box::new(connect))).await?;
-        let Packet::ConnAck(ack) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
+        let ack = raw.connect(connect).await?;
         Ok((raw, ack.reason))
     }
 

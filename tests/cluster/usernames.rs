@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use revoq_broker::{Listener, ListenerKind};
-use revoq_mqtt::{Connect, Packet, ReasonCode, Version};
+use revoq_mqtt::{Connect, ReasonCode, Version};
 use revoq_tests::InProcessTestCluster;
 use revoq_tests::mqtt::login;
 use revoq_tests::raw::RawMqttClient;
@@ -45,8 +45,7 @@ async fn bound(lab: &InProcessTestCluster, kind: ListenerKind) -> Result<RawMqtt
 }
 
 async fn expect(mut raw: RawMqttClient, connect: Connect, reason: ReasonCode) -> Result<RawMqttClient> {
-    raw.send_packet(&Packet::Connect(Box::new(connect))).await?;
-    let is_expected = matches!(raw.packet().await?, Packet::ConnAck(ack) if ack.reason == reason);
+    let is_expected = raw.connect(connect).await?.reason == reason;
     ensure!(is_expected, raw.failed(&format!("{reason:?} was expected")));
     Ok(raw)
 }
@@ -69,8 +68,7 @@ async fn a_slash_is_literal_only_on_a_listener_with_a_tenant() -> Result<()> {
         ("acme/pump 7", "acme-1", ReasonCode::Success),
         ("acme/default/pump", "acme-1", ReasonCode::Success),
     ] {
-        let stream = open(ListenerKind::Tls, lab.broker(0), lab.tls(None)?).await?;
-        expect(RawMqttClient::new(stream, Version::V5), user(username, password)?, reason).await?;
+        expect(lab.open_raw(0, None, Version::V5).await?, user(username, password)?, reason).await?;
     }
     let (mut raw, proof) =
         (bound(&lab, ListenerKind::Tls).await?, ScramClient::new("default/pump", "acme-1"));

@@ -197,11 +197,8 @@ impl TestCaseContext {
     /// Connects and expects the broker to accept.
     pub(crate) async fn join(&self, connect: &Connect) -> Result<(RawMqttClient, ConnAck)> {
         let mut raw = self.open_connection(connect.version).await?;
-        raw.send_packet(&Packet::Connect(Box::new(connect.clone()))).await?;
-        match raw.packet().await? {
-            Packet::ConnAck(ack) if !ack.reason.is_error() => Ok((raw, ack)),
-            _ => Err(raw.failed("CONNACK with success was expected")),
-        }
+        let ack = raw.connect_accepted(connect.clone()).await?;
+        Ok((raw, ack))
     }
 
     /// A connected client.

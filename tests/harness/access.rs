@@ -21,6 +21,8 @@ use tonic::transport::Channel;
 use crate::http;
 use crate::mqtt::{self, ConnectRejection, LeafCertificate, MqttTestClient};
 use crate::process::{ProcessOutput, binary, run_with};
+use crate::raw::RawMqttClient;
+use crate::transports;
 use crate::wait::until;
 
 const METRIC_TIMEOUT: Duration = Duration::from_secs(60);
@@ -432,6 +434,17 @@ impl ClusterAccess {
         client_id: &str,
     ) -> Result<Option<MqttTestClient>> {
         Ok(MqttTestClient::connect(self.broker(n), self.tls(Some(leaf))?, Version::V5, client_id).await?.ok())
+    }
+
+    /// Opens a TLS connection to broker `n` for a byte-level client, without sending CONNECT.
+    pub async fn open_raw(
+        &self,
+        n: usize,
+        leaf: Option<&LeafCertificate>,
+        version: Version,
+    ) -> Result<RawMqttClient> {
+        let stream = transports::open(ListenerKind::Tls, self.broker(n), self.tls(leaf)?).await?;
+        Ok(RawMqttClient::new(stream, version))
     }
 
     /// Writes a device's `chain.pem` and `key.pem` and the cluster's `root.pem`, and returns their directory.

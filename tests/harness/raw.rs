@@ -8,7 +8,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use revoq_mqtt::{
-    Ack, ConnAck, Packet, PacketId, PacketType, Peek, Publish, QoS, ReasonCode, SubAck, Subscribe,
+    Ack, ConnAck, Connect, Packet, PacketId, PacketType, Peek, Publish, QoS, ReasonCode, SubAck, Subscribe,
     SubscribeOptions, Subscription, SubscriptionId, Version, decode, encode, peek,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -81,6 +81,22 @@ impl RawMqttClient {
         let mut out = BytesMut::new();
         encode(packet, self.version, &mut out)?;
         self.send(out).await
+    }
+
+    /// Sends CONNECT and returns the CONNACK, which may reject the client.
+    pub async fn connect(&mut self, connect: Connect) -> Result<ConnAck> {
+        self.send_packet(&Packet::Connect(Box::new(connect))).await?;
+        match self.packet().await? {
+            Packet::ConnAck(ack) => Ok(ack),
+            _ => Err(self.failed("CONNACK was expected")),
+        }
+    }
+
+    /// Like [`Self::connect`], but expects the broker to accept the client.
+    pub async fn connect_accepted(&mut self, connect: Connect) -> Result<ConnAck> {
+        let ack = self.connect(connect).await?;
+        ensure!(!ack.reason.is_error(), self.failed("CONNACK with success was expected"));
+        Ok(ack)
     }
 
     /// Closes the connection without DISCONNECT, and waits until the broker has noticed.

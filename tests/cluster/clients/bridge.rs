@@ -24,8 +24,7 @@ async fn subscriber(
 ) -> Result<RawMqttClient> {
     let stream = open(ListenerKind::Tcp, lab.address(node, ListenerKind::Tcp)?, lab.tls(None)?).await?;
     let mut raw = RawMqttClient::new(stream, Version::V5);
-    raw.send_packet(&Packet::Connect(Box::new(Connect::new(Version::V5, client_id.parse()?)))).await?;
-    let Packet::ConnAck(_) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
+    raw.connect(Connect::new(Version::V5, client_id.parse()?)).await?;
     let options = SubscribeOptions { qos: QoS::AtLeastOnce, retain_as_published: true, ..Default::default() };
     raw.subscribe(filter, options).await?;
     Ok(raw)

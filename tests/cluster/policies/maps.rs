@@ -15,17 +15,9 @@ async fn connect_persistent(
 ) -> Result<(RawMqttClient, bool)> {
     let mut connect = Connect { clean_start: false, ..connect(Version::V5, client_id)? };
     connect.properties.session_expiry_s = Some(600);
-    let stream = revoq_tests::transports::open(
-        revoq_broker::ListenerKind::Tls,
-        lab.broker(0),
-        lab.tls(Some(&device.leaf))?,
-    );
-    let mut raw = RawMqttClient::new(stream.await?, Version::V5);
-    raw.send_packet(&revoq_mqtt::Packet::Connect(Box::new(connect))).await?;
-    match raw.packet().await? {
-        revoq_mqtt::Packet::ConnAck(ack) if !ack.reason.is_error() => Ok((raw, ack.session_present)),
-        _ => Err(raw.failed("expected a successful CONNACK")),
-    }
+    let mut raw = lab.open_raw(0, Some(&device.leaf), Version::V5).await?;
+    let ack = raw.connect_accepted(connect).await?;
+    Ok((raw, ack.session_present))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

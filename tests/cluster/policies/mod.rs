@@ -10,11 +10,9 @@ mod races;
 mod storm;
 
 use anyhow::{Result, ensure};
-use revoq_broker::ListenerKind;
 use revoq_mqtt::{Connect, Packet, PacketId, Publish, QoS, ReasonCode, Version};
 use revoq_proto::v1::policy_clients::{All, Clients};
 use revoq_tests::raw::RawMqttClient;
-use revoq_tests::transports::open;
 use revoq_tests::{DeviceWithCertificate, InProcessTestCluster, packets};
 
 const OPEN: &str = "allow connect\nallow publish,subscribe #";
@@ -44,10 +42,8 @@ async fn try_client(
     device: &DeviceWithCertificate,
     connect: Connect,
 ) -> Result<(RawMqttClient, ReasonCode)> {
-    let stream = open(ListenerKind::Tls, lab.broker(n), lab.tls(Some(&device.leaf))?).await?;
-    let mut raw = RawMqttClient::new(stream, connect.version);
-    raw.send_packet(&Packet::Connect(Box::new(connect))).await?;
-    let Packet::ConnAck(ack) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
+    let mut raw = lab.open_raw(n, Some(&device.leaf), connect.version).await?;
+    let ack = raw.connect(connect).await?;
     Ok((raw, ack.reason))
 }
 
