@@ -172,8 +172,7 @@ async fn a_leader_40_days_ahead_or_behind_destroys_nothing() -> Result<()> {
         clocks.push(FakeClock::new(&fleet, n)?);
         clocks[n].restart(&fleet, n).await?;
     }
-    let of_messages =
-        until("the log has a leader", TIMEOUT, || async { Ok(fleet.messages_leader().await) }).await?;
+    let of_messages = fleet.wait_messages_leader(TIMEOUT).await?;
     // Deadlines that are set while a clock is behind must not expire when the clock is corrected.
     clocks[of_messages].set(-JUMP_S)?;
     wait_for_skew(&fleet, of_messages, -JUMP_S).await?;

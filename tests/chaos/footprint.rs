@@ -44,8 +44,7 @@ async fn fleet() -> Result<ProcessFleet> {
 /// Waits until every running replica has applied what the leader of the message log has applied by now.
 /// Returns the leader.
 async fn caught_up(fleet: &ProcessFleet) -> Result<usize> {
-    let elected = || async { Ok(fleet.messages_leader().await) };
-    let leader = until("the message log has a leader", SETTLE_TIMEOUT, elected).await?;
+    let leader = fleet.wait_messages_leader(SETTLE_TIMEOUT).await?;
     let applied = async |n| fleet.replica_metric(n, "revoq_control_messages_applied").await;
     let target = applied(leader).await?.max(1.0);
     for n in fleet.running_replicas().await? {

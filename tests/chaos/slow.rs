@@ -12,7 +12,7 @@ use revoq_tests::access::{AUTHORITY, TENANT, issue};
 use revoq_tests::hosts::{LinkSpeed, SlowDisks};
 use revoq_tests::mqtt::message;
 use revoq_tests::{
-    DeviceWithCertificate, FleetConfig, MqttTestClient, NodeProcess, ProcessFleet, TestClusterHost, until,
+    DeviceWithCertificate, FleetConfig, MqttTestClient, NodeProcess, ProcessFleet, TestClusterHost,
 };
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -285,8 +285,7 @@ impl SlowCluster {
     }
 
     async fn messages_leader(&self) -> Result<usize> {
-        until("the message log has a leader", TIMEOUT, || async { Ok(self.fleet.messages_leader().await) })
-            .await
+        self.fleet.wait_messages_leader(TIMEOUT).await
     }
 
     /// Starts a fault. [`Fault::StarvedCpu`] lasts while the future is polled, and never completes.

@@ -370,6 +370,11 @@ impl ProcessFleet {
         None
     }
 
+    /// Waits for up to `limit` until a replica leads the message log, and returns its index.
+    pub async fn wait_messages_leader(&self, limit: Duration) -> Result<usize> {
+        until("the message log has a leader", limit, || async { Ok(self.messages_leader().await) }).await
+    }
+
     async fn known_leader(&self) -> Result<Option<usize>> {
         let running = self.running_replicas().await?;
         let answers = join_all(running.iter().map(|n| timeout(PROBE_TIMEOUT, self.status(*n)))).await;

@@ -164,7 +164,7 @@ async fn a_frozen_node_publishes_nothing_from_its_tunnel_after_the_fence() -> Re
 async fn the_fence_holds_when_the_leader_and_its_node_are_cut_off_together() -> Result<()> {
     let mut site = Box::pin(BridgedCluster::start(3, 2)).await?;
     let (fleet, node) = (&site.fleet, site.serving_node().await?);
-    let leader = until("a leader", TIMEOUT, || async { Ok(fleet.messages_leader().await) }).await?;
+    let leader = fleet.wait_messages_leader(TIMEOUT).await?;
     let nearby = Endpoint { address: fleet.broker(node), ..site.local.clone() };
     let witness = until("a subscription", TIMEOUT, || async {
         let mut client = nearby.connect_clean().await?;

@@ -99,6 +99,6 @@ async fn wait_for_error(cluster: &ClusterAccess, name: &str, cause: &str) -> Res
 /// Kills the leader of the message log, which runs the bridges, once the other replicas can replace it.
 async fn kill_leader(fleet: &ProcessFleet) -> Result<()> {
     fleet.wait_ready().await?;
-    let leader = until("a leader", TIMEOUT, || async { Ok(fleet.messages_leader().await) }).await?;
+    let leader = fleet.wait_messages_leader(TIMEOUT).await?;
     fleet.replica_process(leader).kill().await
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use revoq_proto::v1::Transition;
-use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, until};
+use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet};
 use serde_json::Value;
 
 use super::{TIMEOUT, connect, disconnect, lab, next, prepare, prepare_acme, run, session, set_events};
@@ -62,8 +62,7 @@ async fn changes_do_not_wait_for_their_events_which_survive_a_leader_change() ->
     for transition in [Transition::Suspend, Transition::Reactivate].repeat(70) {
         revisions.push(fleet.transition(0, transition, pump.selector(), false).await?.revision);
     }
-    let leader =
-        until("the log has a leader", TIMEOUT, || async { Ok(fleet.messages_leader().await) }).await?;
+    let leader = fleet.wait_messages_leader(TIMEOUT).await?;
     fleet.replica_process(leader).kill().await?;
     fleet.start_broker(0).await?;
     fleet.broker_ready(0, TIMEOUT).await?;

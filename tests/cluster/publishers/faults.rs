@@ -40,7 +40,7 @@ async fn publishers_survive_a_killed_node_and_leader_a_revocation_and_a_restore(
     }
     retry(&fleet, &format!("setting set {KEY} on --tenant default --wait")).await?;
 
-    let leader = until("a leader", TIMEOUT, || async { Ok(fleet.messages_leader().await) }).await?;
+    let leader = fleet.wait_messages_leader(TIMEOUT).await?;
     fleet.replica_process(leader).kill().await?;
     fleet.broker_process(1).kill().await?;
     fleet.start_replica(leader).await?;

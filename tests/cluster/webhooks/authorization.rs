@@ -163,7 +163,7 @@ async fn headers_stay_sealed_through_a_key_rotation_an_election_and_a_restore() 
     }
 
     fleet.wait_message_log().await?;
-    let leader = until("a leader", TIMEOUT, || async { Ok(fleet.messages_leader().await) }).await?;
+    let leader = fleet.wait_messages_leader(TIMEOUT).await?;
     fleet.replica_process(leader).kill().await?;
     expect_headers(&fleet, &device, &receiver, "elected").await?;
     fleet.start_replica(leader).await?;

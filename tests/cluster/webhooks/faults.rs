@@ -43,7 +43,7 @@ async fn publish(fleet: &ProcessFleet, device: &DeviceWithCertificate, acknowled
 }
 
 async fn kill_leader(fleet: &ProcessFleet) -> Result<usize> {
-    let leader = until("a leader", TIMEOUT, || async { Ok(fleet.messages_leader().await) }).await?;
+    let leader = fleet.wait_messages_leader(TIMEOUT).await?;
     fleet.replica_process(leader).kill().await?;
     Ok(leader)
 }

@@ -200,7 +200,7 @@ async fn a_jwt_is_replaced_after_a_leader_change_and_ends_with_its_tenant() -> R
     let in_acme = |id| anyhow::Ok(Connect { username: Some("acme/jwt".parse()?), ..persistent(id)? });
     let mut client = connect_eventually(&fleet, &token("1")?, in_acme("pump")?).await?;
 
-    let leader = until("the log has a leader", TIMEOUT, async || Ok(fleet.messages_leader().await)).await?;
+    let leader = fleet.wait_messages_leader(TIMEOUT).await?;
     fleet.replica_process(leader).kill().await?;
     let fresh = token("2")?;
     connect_eventually(&fleet, &fresh, in_acme("probe")?).await?;
