@@ -61,9 +61,7 @@ async fn publish(client: &mut MqttTestClient, seed: usize, bytes: usize, retain:
         (publish.payload, publish.retain) = (payload(seed, bytes).into(), retain);
     }
     client.send(&packet).await?;
-    let response = client.receive().await?;
-    ensure!(matches!(&response, Packet::PubAck(ack) if (ack.reason as u8) < 0x80), "{response:?}");
-    Ok(())
+    client.expect_puback().await
 }
 
 fn payload(seed: usize, bytes: usize) -> Vec<u8> {

@@ -419,9 +419,7 @@ async fn retain(client: &mut MqttTestClient, topic: &str, payload: &str) -> Resu
         publish.retain = true;
     }
     client.send(&packet).await?;
-    let response = client.receive().await.context("waiting for PUBACK")?;
-    ensure!(matches!(&response, Packet::PubAck(ack) if !ack.reason.is_error()), "{response:?}");
-    Ok(())
+    client.expect_puback().await
 }
 
 /// Repeats `attempt` until it succeeds, as a client would.

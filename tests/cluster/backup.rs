@@ -57,9 +57,7 @@ pub(crate) async fn retain(client: &mut MqttTestClient, topic: &str, payload: &s
         return Err(anyhow!("not a PUBLISH"));
     };
     client.send(&Packet::Publish(Publish { retain: true, ..publish })).await?;
-    let response = client.receive().await?;
-    ensure!(matches!(&response, Packet::PubAck(ack) if (ack.reason as u8) < 0x80), "{response:?}");
-    Ok(())
+    client.expect_puback().await
 }
 
 pub(crate) async fn expect_message(client: &mut MqttTestClient, payload: &str) -> Result<()> {

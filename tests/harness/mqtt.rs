@@ -294,6 +294,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttTestClient<S> {
         }
     }
 
+    /// Expects the next packet to be a PUBACK that reports success.
+    pub async fn expect_puback(&mut self) -> Result<()> {
+        match self.receive().await.context("waiting for PUBACK")? {
+            Packet::PubAck(ack) if !ack.reason.is_error() => Ok(()),
+            other => bail!("a successful PUBACK expected, not {other:?}"),
+        }
+    }
+
     /// Sends PINGREQ and waits for PINGRESP.
     pub async fn ping(&mut self) -> Result<()> {
         self.send(&Packet::PingReq).await?;

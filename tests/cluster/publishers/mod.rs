@@ -65,13 +65,7 @@ async fn retain(client: &mut MqttTestClient, topic: &str) -> Result<()> {
     let publish =
         Publish { retain: true, properties: forged()?, ..packets::publish(topic, "x", QoS::AtLeastOnce)? };
     client.send(&Packet::Publish(publish)).await?;
-    acknowledged(client).await
-}
-
-async fn acknowledged(client: &mut MqttTestClient) -> Result<()> {
-    let response = client.receive().await?;
-    ensure!(matches!(&response, Packet::PubAck(ack) if (ack.reason as u8) < 0x80), "{response:?}");
-    Ok(())
+    client.expect_puback().await
 }
 
 /// The [`properties`] of a device's message that was sent with [`forged`].

@@ -20,7 +20,7 @@ async fn fill(client: &mut MqttTestClient, name: &str, count: usize, size: usize
         }
         client.send_all(&batch).await?;
         for _ in window {
-            acknowledged(client).await?;
+            client.expect_puback().await?;
         }
     }
     Ok(())
