@@ -101,8 +101,13 @@ pub(crate) async fn restore(fleet: &ProcessFleet, backup: &Path) -> Result<Strin
     for n in 0..fleet.replicas() {
         fleet.start_replica_with(n, &[("REVOQ_CONTROL_RESTORE", backup)]).await?;
     }
-    let context = format!("--context {}", fleet.data(0).display());
     let limit = if is_long() { Duration::from_secs(3600) } else { RESTORE_TIMEOUT };
+    wait_restored(fleet, limit).await
+}
+
+/// Waits until the first replica responds after a restore. Returns the same option as [`restore`].
+pub(crate) async fn wait_restored(fleet: &ProcessFleet, limit: Duration) -> Result<String> {
+    let context = format!("--context {}", fleet.data(0).display());
     until("the restored replica responds", limit, || async {
         let is_complete = fleet.data(0).join("node.toml").exists();
         Ok((is_complete && run(fleet, &format!("{context} audit list")).await?.code == 0).then_some(()))
@@ -111,7 +116,7 @@ pub(crate) async fn restore(fleet: &ProcessFleet, backup: &Path) -> Result<Strin
     Ok(context)
 }
 
-async fn is_accepted(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> bool {
+pub(crate) async fn is_accepted(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> bool {
     fleet.connect(0, device, &device.name).await.is_ok()
 }
 

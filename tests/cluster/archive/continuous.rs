@@ -1,7 +1,7 @@
 //! The leader's archiver, its status, and waiting for it.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use revoq_archive::{Archive, Location};
@@ -13,20 +13,13 @@ use revoq_tests::{ProcessFleet, TestClusterHost, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{TIMEOUT, archiving, restore_and_open, verify, wait_archived};
+use super::{TIMEOUT, archiving, expect_valid, files, restore_and_open, wait_archived};
 use crate::backup::destroy_all_replicas;
 use crate::revoqctl::{fails, json, run, stdout, succeed};
 
 const ARCHIVE: &str = "REVOQ_CONTROL_ARCHIVE";
 /// A change that can be repeated after an election.
 const CHANGE: &str = "setting set stale_grace 1h --wait --archived";
-
-fn files(directory: &Path, suffix: &str) -> Result<Vec<PathBuf>> {
-    let mut paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
-    paths.retain(|path| path.to_string_lossy().ends_with(suffix));
-    paths.sort();
-    Ok(paths)
-}
 
 async fn restart(fleet: &ProcessFleet, n: usize, variables: &[(&str, &str)]) -> Result<()> {
     fleet.replica_process(n).kill().await?;
@@ -46,12 +39,6 @@ async fn expect_archived(fleet: &ProcessFleet, n: usize, archive: &Path) -> Resu
         reached >= done["revision"].as_u64().context("a revision")?,
         "only {reached} is archived: {done}"
     );
-    Ok(())
-}
-
-async fn expect_valid(archive: &Path, environment: &[(&str, &str)]) -> Result<()> {
-    let verified = verify(archive, environment).await?;
-    ensure!(verified.code == 0, "{verified:?}");
     Ok(())
 }
 

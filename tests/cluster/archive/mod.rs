@@ -5,10 +5,11 @@ mod restore;
 mod s3;
 mod schedule;
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use revoq_tests::process::{ProcessOutput, binary, run_with};
 use revoq_tests::{FleetConfig, ProcessFleet, fleet};
 use tokio::process::Command;
@@ -55,4 +56,18 @@ async fn verify(location: impl AsRef<Path>, environment: &[(&str, &str)]) -> Res
     let mut command = Command::new(binary("revoq-control")?);
     command.arg("--verify-archive").arg(location.as_ref());
     run_with(command.env("REVOQ_CONTROL_SECRET", fleet::SECRET).envs(environment.iter().copied())).await
+}
+
+async fn expect_valid(location: impl AsRef<Path>, environment: &[(&str, &str)]) -> Result<()> {
+    let verified = verify(location, environment).await?;
+    ensure!(verified.code == 0, "{verified:?}");
+    Ok(())
+}
+
+/// The files whose names end in `suffix`, in order.
+fn files(directory: &Path, suffix: &str) -> Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    paths.retain(|path| path.to_string_lossy().ends_with(suffix));
+    paths.sort();
+    Ok(paths)
 }

@@ -7,26 +7,18 @@ use anyhow::{Context as _, ensure};
 use revoq_mqtt::Version;
 use revoq_tests::credential::{CredentialKind, TestCredential};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::{DeviceWithCertificate, MqttTestClient, TestClusterHost, until};
+use revoq_tests::{MqttTestClient, TestClusterHost, until};
 use tempfile::TempDir;
 
 use super::*;
 use crate::backup::{
-    NO_UNKNOWN_BROKERS, destroy_all_replicas, expect_message, restore, resume, single_replica_plan,
-    subscribe_offline,
+    NO_UNKNOWN_BROKERS, destroy_all_replicas, expect_message, is_accepted, restore, resume,
+    single_replica_plan, subscribe_offline,
 };
 use crate::revoqctl::{fails, json, run, stdout};
 
 const NEW_SECRET: &str = "a-new-secret-0123456789abcdef0123456789";
 const SAVE: &str = "cluster backup --keep 2 --every 1h backups";
-
-/// The files with this extension, in order.
-fn files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
-    let mut paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
-    paths.retain(|path| path.extension().is_some_and(|end| end == extension));
-    paths.sort();
-    Ok(paths)
-}
 
 fn file_name(path: &Path) -> Result<&str> {
     path.file_name().and_then(|name| name.to_str()).context("a file name")
@@ -34,10 +26,6 @@ fn file_name(path: &Path) -> Result<&str> {
 
 fn context(fleet: &ProcessFleet, replica: usize) -> String {
     format!("--context {}", fleet.data(replica).display())
-}
-
-async fn is_accepted(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> bool {
-    fleet.connect(0, device, &device.name).await.is_ok()
 }
 
 async fn is_revoked(fleet: &ProcessFleet, device: &str) -> Result<bool> {
@@ -240,7 +228,7 @@ async fn save_devices(fleet: &ProcessFleet, devices: &[&str]) -> Result<Vec<Path
     for device in devices {
         succeed(fleet, &format!("device create {device}")).await?;
         succeed(fleet, SAVE).await?;
-        segments.extend(files(&fleet.directory().join("backups"), "segment")?.pop());
+        segments.extend(files(&fleet.directory().join("backups"), ".segment")?.pop());
     }
     Ok(segments)
 }
@@ -287,7 +275,7 @@ async fn a_damaged_segment_is_named_and_only_the_operator_can_leave_it_out() -> 
     succeed(&fleet, &format!("{context} audit replay backups")).await?;
     ensure!(succeed(&fleet, &open).await?.err.contains("default/plant"));
     // Each epoch now has changes that the other lacks. The lost audit entries would stop the job.
-    files(&directory, "json")?.into_iter().try_for_each(fs::remove_file)?;
+    files(&directory, ".json")?.into_iter().try_for_each(fs::remove_file)?;
     save_devices(&fleet, &["fourth"]).await?;
     destroy_all_replicas(&fleet).await?;
     let forked = failed_restore(&fleet, &directory).await?;
@@ -351,7 +339,7 @@ async fn restored_messages_lose_what_the_segments_revoke_or_delete() -> Result<(
         succeed(&fleet, line).await?;
     }
     let directory = fleet.directory().join("backups");
-    ensure!(files(&directory, "backup")?.len() == 1, "the second run took a new snapshot");
+    ensure!(files(&directory, ".backup")?.len() == 1, "the second run took a new snapshot");
     destroy_all_replicas(&fleet).await?;
     restore_and_open(&fleet, directory).await?;
     for (kind, count) in [("sessions", 1.0), ("waiting", 1.0), ("retained", 0.0)] {

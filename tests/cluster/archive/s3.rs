@@ -6,7 +6,7 @@ use revoq_tests::access::TENANT;
 use revoq_tests::s3::{S3Server, SECRET_KEY};
 use revoq_tests::{FleetConfig, ProcessFleet, until};
 
-use super::{TIMEOUT, archiving, restore_and_open, verify, wait_archived};
+use super::{TIMEOUT, archiving, expect_valid, restore_and_open, verify, wait_archived};
 use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, resume};
 use crate::revoqctl::{json, stdout, succeed};
 
@@ -29,12 +29,6 @@ async fn restart_with(fleet: &ProcessFleet, variables: &[(&str, &str)]) -> Resul
 
 async fn base_backups(server: &S3Server) -> Result<Vec<String>> {
     Ok(server.keys().await?.into_iter().filter(|key| key.ends_with(".backup")).collect())
-}
-
-async fn expect_valid(location: &str, environment: &[(&str, &str)]) -> Result<()> {
-    let verified = verify(location, environment).await?;
-    ensure!(verified.code == 0, "{verified:?}");
-    Ok(())
 }
 
 async fn expect_invalid(location: &str, environment: &[(&str, &str)], cause: &str) -> Result<()> {

@@ -14,7 +14,8 @@ use revoq_tests::mqtt::{ConnectRejection, login};
 use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, fleet, until};
 use serde_json::{Value, json};
 
-use crate::revoqctl::{run, succeed};
+use crate::backup::wait_restored;
+use crate::revoqctl::succeed;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -154,12 +155,7 @@ async fn secrets_and_the_key_rotate_while_a_client_stays_connected() -> Result<(
 async fn restore(fleet: &ProcessFleet, variables: &[(&str, &str)]) -> Result<()> {
     fleet.broker_process(0).kill().await?;
     fleet.start_replica_with(0, &[&ONLY_NEW, variables].concat()).await?;
-    let context = format!("--context {}", fleet.data(0).display());
-    until("the restored replica responds", TIMEOUT, || async {
-        let is_complete = fleet.data(0).join("node.toml").exists();
-        Ok((is_complete && run(fleet, &format!("{context} audit list")).await?.code == 0).then_some(()))
-    })
-    .await?;
+    let context = wait_restored(fleet, TIMEOUT).await?;
     succeed(fleet, &format!("{context} audit replay audit.json --finish")).await?;
     fleet.start_broker_with(0, &[("REVOQ_BROKER_JOIN_SECRET", NEW[1])]).await?;
     fleet.wait_ready().await

@@ -5,9 +5,10 @@ use rcgen::RevocationReason::{CaCompromise, KeyCompromise};
 use revoq_credentials::Fingerprint;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::fleet::BROKER_SECRET;
-use revoq_tests::{FleetConfig, LeafCertificate, ProcessFleet, until};
+use revoq_tests::{FleetConfig, LeafCertificate, ProcessFleet};
 
 use super::{TIMEOUT, connect, ctl, session, trust, write};
+use crate::backup::wait_restored;
 use crate::revoqctl::{run, succeed};
 
 pub(crate) async fn lose_and_restore(fleet: &ProcessFleet) -> Result<()> {
@@ -22,12 +23,7 @@ pub(crate) async fn lose_and_replay(fleet: &ProcessFleet, replays: &[&str]) -> R
     std::fs::remove_dir_all(fleet.data(0))?;
     let backup = fleet.directory().join("old.backup").display().to_string();
     fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &backup)]).await?;
-    let context = format!("--context {}", fleet.data(0).display());
-    until("the restored replica responds", TIMEOUT, || async {
-        let is_complete = fleet.data(0).join("node.toml").exists();
-        Ok((is_complete && run(fleet, &format!("{context} audit list")).await?.code == 0).then_some(()))
-    })
-    .await?;
+    let context = wait_restored(fleet, TIMEOUT).await?;
     for arguments in replays {
         succeed(fleet, &format!("{context} audit replay {arguments}")).await?;
     }
