@@ -111,7 +111,7 @@ async fn a_killed_broker_affects_no_other_and_delays_no_fence_beyond_its_bound()
     fenced.expect(0, FenceState::Fenced)?;
     fenced.expect(1, FenceState::Confirmed)?;
     fenced.expect_bounded(0, GRACE)?;
-    ensure!(suspended.ended().await? == SessionEnd::Disconnect(ReasonCode::AdministrativeAction));
+    suspended.disconnected(ReasonCode::AdministrativeAction).await?;
     elsewhere.publish_acknowledged("nobody", "is disturbed").await?;
     fleet.start_broker(0).await?;
     fleet.broker_ready(0, TIMEOUT).await?;

@@ -5,17 +5,13 @@ use anyhow::{Result, ensure};
 use revoq_tests::InProcessTestCluster;
 use revoq_tests::external::ExternalAuthority;
 
+use crate::first_use::trust;
+
 /// Registers a leaf certificate from a file that contains all of `chain`.
 async fn register(lab: &InProcessTestCluster, device: &str, chain: &[&[u8]]) -> Result<()> {
     let file = format!("{device}.pem");
     std::fs::write(lab.directory().join(&file), revoq_proto::pem::encode_certificates(chain))?;
     lab.revoqctl_ok(&["certificate", "register", device, &file]).await.map(drop)
-}
-
-async fn trust(lab: &InProcessTestCluster, name: &str, authority: &ExternalAuthority) -> Result<String> {
-    let file = format!("{name}-ca.pem");
-    std::fs::write(lab.directory().join(&file), authority.pem())?;
-    lab.revoqctl_ok(&["authority", "trust", name, "--certificate", &file]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -31,7 +27,7 @@ async fn denying_an_external_authority_denies_its_certificates() -> Result<()> {
     register(&lab, "m3", &[&below.chain[0], &line.chain[0]]).await?;
     register(&lab, "m4", &[&stranger.chain[0]]).await?;
     let mut early = lab.connect_leaf(0, &before, "early").await?;
-    trust(&lab, "factory-a", &factory).await?;
+    trust(&lab, "factory-a", &factory, &[]).await?;
     register(&lab, "m2", &[&after.chain[0]]).await?;
 
     for (change, back) in [("suspend", Some("reactivate")), ("revoke", None)] {
@@ -65,7 +61,7 @@ async fn certificates_of_a_deleted_authority_are_rejected() -> Result<()> {
     let factory = ExternalAuthority::root("Factory CA")?;
     let leaf = factory.leaf("m1", 1)?;
     register(&lab, "m1", &[&leaf.chain[0]]).await?;
-    trust(&lab, "factory-a", &factory).await?;
+    trust(&lab, "factory-a", &factory, &[]).await?;
     ensure!(lab.connect_leaf(0, &leaf, "m1").await?.is_some(), "a registered certificate is rejected");
     lab.revoqctl_ok(&["authority", "delete", "factory-a", "--yes", "--wait"]).await?;
     ensure!(lab.connect_leaf(0, &leaf, "m1").await?.is_none(), "accepted although its authority is deleted");

@@ -30,7 +30,7 @@ async fn connect_until_accepted(
     until("accepted", TIMEOUT, async || Ok(connect(lab, broker, leaf, client_id).await?.ok())).await
 }
 
-async fn trust(
+pub(crate) async fn trust(
     lab: &InProcessTestCluster,
     name: &str,
     authority: &ExternalAuthority,

@@ -3,8 +3,7 @@
 
 use anyhow::{Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
-use revoq_mqtt::Version;
-use revoq_tests::{InProcessTestCluster, LeafCertificate, MqttTestClient};
+use revoq_tests::{InProcessTestCluster, LeafCertificate};
 use rustls::pki_types::PrivateKeyDer;
 
 /// Certificate parameters that are valid from January 1 of the first year to January 1 of the second.
@@ -28,7 +27,7 @@ fn device(name: &str, years: [i32; 2]) -> Result<LeafCertificate> {
 }
 
 async fn is_accepted(lab: &InProcessTestCluster, leaf: &LeafCertificate) -> Result<bool> {
-    Ok(MqttTestClient::connect(lab.broker(0), lab.tls(Some(leaf))?, Version::V5, "device").await?.is_ok())
+    Ok(lab.connect_leaf(0, leaf, "device").await?.is_some())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

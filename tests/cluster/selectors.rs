@@ -96,8 +96,7 @@ async fn label_time_and_authority_selectors_cut_what_the_dry_run_counts() -> Res
     let selected = vec![lab.issue("first").await?, lab.issue("second").await?];
     let before = selected.iter().map(|device| device.certificate.issued_ms).max().unwrap_or_default() + 1;
     revoq_tests::until("a later millisecond", std::time::Duration::from_secs(60), || async {
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis();
-        Ok((now > u128::from(before)).then_some(()))
+        Ok((revoq_tests::wait::now_ms()? > before).then_some(()))
     })
     .await?;
     lab.create_authority("elsewhere").await?;

@@ -6,7 +6,7 @@ use revoq_tests::mqtt::login;
 use revoq_tests::process::ProcessOutput;
 use revoq_tests::scram::set_password;
 use revoq_tests::wait::now_ms;
-use revoq_tests::{ConnectRejection, InProcessTestCluster, MqttTestClient, SessionEnd};
+use revoq_tests::{ConnectRejection, InProcessTestCluster, MqttTestClient};
 
 async fn log_in(
     lab: &InProcessTestCluster,
@@ -155,7 +155,7 @@ async fn suspending_by_device_cuts_all_its_tokens_and_no_other_credential() -> R
     let connected = session(&lab, 0, tokens[0]).await?;
     let result = lab.revoqctl_ok(&["token", "suspend", "--device", "meter", "--wait"]).await?;
     ensure!(result.contains("tokens of device default/meter: 2 tokens"), "{result}");
-    ensure!(connected.ended().await? == SessionEnd::Disconnect(ReasonCode::AdministrativeAction));
+    connected.disconnected(ReasonCode::AdministrativeAction).await?;
     ensure!(log_in(&lab, 0, tokens[1]).await?.is_err());
     ensure!(!lab.revoqctl_ok(&["certificate", "list", "--state", "suspended"]).await?.contains("meter"));
     lab.revoqctl_ok(&["token", "reactivate", "--device", "meter", "--wait"]).await?;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context, Result};
 use futures_util::FutureExt as _;
 use revoq_broker::ListenerKind;
-use revoq_mqtt::{ClientId, ConnAck, Connect, Packet, Publish, QoS, Version};
+use revoq_mqtt::{ClientId, ConnAck, Connect, Packet, Publish, PublishProperties, QoS, Version};
 use revoq_tests::raw::RawMqttClient;
 use revoq_tests::scram::set_password;
 use revoq_tests::transports::open;
@@ -222,4 +222,10 @@ pub(crate) fn message(topic: &str, payload: &str) -> Publish {
 /// Builds a message with this QoS. The packet identifier is assigned when it is published.
 pub(crate) fn message_at(topic: &str, payload: &str, qos: QoS) -> Publish {
     Publish { qos, ..message(topic, payload) }
+}
+
+/// Builds a message with this QoS and Message Expiry Interval.
+pub(crate) fn expiring(topic: &str, payload: &str, qos: QoS, expiry_s: u32) -> Publish {
+    let properties = PublishProperties { expiry_s: Some(expiry_s), ..PublishProperties::default() };
+    Publish { properties, ..message_at(topic, payload, qos) }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Topic, TopicAlias, Version};
 
-use crate::context::{TestCaseContext, message, message_at};
+use crate::context::{TestCaseContext, expiring, message, message_at};
 use crate::deliver::limited_subscriber;
 use crate::malformed::expect_disconnect;
 use crate::timers::before_expiry;
@@ -199,11 +199,6 @@ async fn outbound_topic_aliases(context: TestCaseContext) -> Result<()> {
         }
     }
     Ok(())
-}
-
-fn expiring(topic: &str, payload: &str, qos: QoS, expiry_s: u32) -> Publish {
-    let properties = PublishProperties { expiry_s: Some(expiry_s), ..PublishProperties::default() };
-    Publish { properties, ..message_at(topic, payload, qos) }
 }
 
 async fn the_expiry_interval_is_forwarded(context: TestCaseContext) -> Result<()> {

@@ -127,18 +127,20 @@ fn paho_client(
     paho: &str,
     version: &str,
 ) -> Result<Command> {
-    paho_client_at(lab, lab.broker(0), files, paho, version)
+    paho_script(lab, "device.py", lab.broker(0), files, paho, version)
 }
 
-fn paho_client_at(
+/// Builds the command that runs the paho script `name` against the listener at `address`.
+fn paho_script(
     lab: &InProcessTestCluster,
+    name: &str,
     address: SocketAddr,
     files: Option<&DevicePemFiles>,
     paho: &str,
     version: &str,
 ) -> Result<Command> {
     let mut command = Command::new(python(paho)?);
-    command.arg(script("device.py")).arg(address.port().to_string()).arg(write_root_certificate(lab)?);
+    command.arg(script(name)).arg(address.port().to_string()).arg(write_root_certificate(lab)?);
     command.args(["--version", version]);
     if let Some(files) = files {
         command.arg("--cert").arg(&files.chain).arg("--key").arg(&files.key);
@@ -189,7 +191,8 @@ async fn paho_over_websockets() -> Result<()> {
     for (kind, files) in [(plain, None), (secure, None), (secure, Some(&files))] {
         for (paho, version) in [("1.6.1", "3"), ("1.6.1", "5"), ("2.1.0", "3"), ("2.1.0", "5")] {
             for text in ["hello", &long] {
-                let mut command = paho_client_at(&lab, lab.address(0, kind)?, files, paho, version)?;
+                let mut command =
+                    paho_script(&lab, "device.py", lab.address(0, kind)?, files, paho, version)?;
                 command.args(["--websockets", "/mqtt", "--subscribe", "paho/#", "--publish", "paho/1", text]);
                 if kind == plain {
                     command.arg("--plain");

@@ -10,7 +10,7 @@ use revoq_tests::process::{OutputFollower, python};
 use revoq_tests::{InProcessTestCluster, until};
 use tokio::process::Command;
 
-use super::{DevicePemFiles, OUTPUT_TIMEOUT, script, write_root_certificate};
+use super::{DevicePemFiles, OUTPUT_TIMEOUT, paho_script, script, write_root_certificate};
 
 /// The credential that a client authenticates with.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,13 +25,7 @@ fn telemetry_client(
     paho: &str,
     version: &str,
 ) -> Result<Command> {
-    let mut command = Command::new(python(paho)?);
-    command.arg(script("field.py")).arg(lab.broker(0).port().to_string()).arg(write_root_certificate(lab)?);
-    command.args(["--version", version]);
-    if let Some(files) = files {
-        command.arg("--cert").arg(&files.chain).arg("--key").arg(&files.key);
-    }
-    Ok(command)
+    paho_script(lab, "field.py", lab.broker(0), files, paho, version)
 }
 
 /// Starts the client, and waits until its three SUBSCRIBE and two PUBLISH packets are acknowledged and it has

@@ -27,7 +27,7 @@ async fn expect_no_access(cluster: &ClusterAccess, device: &DeviceWithCertificat
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reading_needs_an_explicit_grant() -> Result<()> {
-    let lab = lab(2).await?;
+    let lab = lab(1, 2).await?;
     let (monitor, pump) = (lab.issue("monitor").await?, lab.issue("pump").await?);
     set_events(&lab, &["on"]).await?;
     run(&lab, "topic-map set mapped/# $revoq/events/# --wait").await?;
@@ -67,7 +67,7 @@ async fn connect_bridge(cluster: &ClusterAccess, device: &DeviceWithCertificate)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_can_publish_an_event() -> Result<()> {
-    let lab = lab(1).await?;
+    let lab = lab(1, 1).await?;
     let (monitor, _) = prepare(&lab).await?;
     run(&lab, "topic-map set mapped/# $revoq/events/presence/pump/# --wait").await?;
     let mut subscriber = connect(&lab, (0, &monitor), session("reader", true)?, &[PUMP, "data"]).await?;

@@ -21,7 +21,7 @@ async fn next_change(subscriber: &mut MqttTestClient) -> Result<Value> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_and_its_fence_reach_only_their_tenant() -> Result<()> {
-    let lab = lab(2).await?;
+    let lab = lab(1, 2).await?;
     let ((monitor, pump), (stranger, _)) = (prepare(&lab).await?, prepare_acme(&lab).await?);
     let mut own = connect(&lab, (0, &monitor), session("m", false)?, &CHANGES).await?;
     let mut other = connect(&lab, (0, &stranger), session("m", false)?, &CHANGES).await?;
@@ -81,7 +81,7 @@ async fn changes_do_not_wait_for_their_events_which_survive_a_leader_change() ->
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_setting_is_inherited_and_needs_the_message_log() -> Result<()> {
-    let lab = lab(1).await?;
+    let lab = lab(1, 1).await?;
     let value = async || {
         let shown = run(&lab, "setting get events --tenant default --output=json").await?;
         anyhow::Ok(serde_json::from_str::<Value>(&shown)?["value"].clone())

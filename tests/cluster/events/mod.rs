@@ -9,24 +9,16 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Disconnect, Packet, QoS, ReasonCode, Version};
-use revoq_tests::{
-    ClusterAccess, DeviceWithCertificate, InProcessTestCluster, MqttTestClient, packets, until,
-};
+use revoq_tests::{ClusterAccess, DeviceWithCertificate, MqttTestClient, packets, until};
 use serde_json::{Value, json};
 
+use crate::replicated::lab;
 use crate::revoqctl::stdout as run;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const OPEN: &str = "allow connect\nallow publish,subscribe #\nallow publish,subscribe $revoq/#\n";
 /// The presence of the device `pump`.
 const PUMP: &str = "$revoq/events/presence/pump/+";
-
-async fn lab(brokers: usize) -> Result<InProcessTestCluster> {
-    let lab = InProcessTestCluster::start(1, brokers).await?;
-    lab.set("sessions", "replicated").await?;
-    lab.wait_linked().await?;
-    Ok(lab)
-}
 
 /// Changes `events`, and waits until the message log applies it.
 async fn set_events(cluster: &ClusterAccess, arguments: &[&str]) -> Result<()> {

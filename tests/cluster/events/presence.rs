@@ -13,7 +13,7 @@ use super::{
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_of_subscriber_sees_takeovers_in_order() -> Result<()> {
-    let lab = lab(3).await?;
+    let lab = lab(1, 3).await?;
     let (monitor, pump) = prepare(&lab).await?;
     let (mut plain, mut shared) = (Vec::new(), Vec::new());
     for n in 0..6 {
@@ -73,7 +73,7 @@ async fn expect_alternation(subscriber: &mut MqttTestClient, tenant: &str) -> Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn racing_connections_alternate_and_stay_in_their_tenant() -> Result<()> {
-    let lab = lab(3).await?;
+    let lab = lab(1, 3).await?;
     let tenants = [("default", prepare(&lab).await?), ("acme", prepare_acme(&lab).await?)];
     let (monitor, pump) = &tenants[1].1;
     let mut disabled = connect(&lab, (0, monitor), session("early", false)?, &[PUMP, "data"]).await?;
@@ -103,7 +103,7 @@ async fn racing_connections_alternate_and_stay_in_their_tenant() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_reason_says_how_a_connection_ended() -> Result<()> {
-    let lab = lab(2).await?;
+    let lab = lab(1, 2).await?;
     let (monitor, pump) = prepare(&lab).await?;
     let mut subscriber = connect(&lab, (0, &monitor), session("monitor", false)?, &[PUMP]).await?;
     drop(lab.connect(1, &pump, "lost").await?);
@@ -160,7 +160,7 @@ async fn the_clients_of_a_killed_node_are_reported() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_have_the_node_and_unless_withheld_the_address() -> Result<()> {
-    let lab = lab(2).await?;
+    let lab = lab(1, 2).await?;
     let (monitor, pump) = prepare(&lab).await?;
     let mut reader = connect(&lab, (0, &monitor), session("reader", true)?, &[PUMP]).await?;
     let mut visit = async || {

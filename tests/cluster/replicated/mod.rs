@@ -29,7 +29,7 @@ const QUIET_PERIOD: Duration = Duration::from_millis(300);
 /// The time allowed for a leader election, even on a very busy machine.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn lab(replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
+pub(crate) async fn lab(replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
     let lab = InProcessTestCluster::start(replicas, brokers).await?;
     lab.set("sessions", "replicated").await?;
     lab.wait_linked().await?;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use revoq_mqtt::{Ack, Packet, PacketId, Publish, PublishProperties, QoS, ReasonCode, Version};
+use revoq_mqtt::{Ack, Packet, PacketId, Publish, QoS, ReasonCode, Version};
 use tokio::time::sleep;
 
 use super::{disconnect_normally, join, offline_session, persistent_connect};
-use crate::context::{STANDARD_VERSIONS, TestCaseContext, message_at};
+use crate::context::{STANDARD_VERSIONS, TestCaseContext, expiring, message_at};
 use crate::timers::before_expiry;
 use crate::wire::{frame, no_properties, text};
 
@@ -183,11 +183,6 @@ async fn identifiers_stay_in_use_across_connections(context: TestCaseContext) ->
         }
     }
     Ok(())
-}
-
-fn expiring(topic: &str, payload: &str, qos: QoS, expiry_s: u32) -> Publish {
-    let properties = PublishProperties { expiry_s: Some(expiry_s), ..PublishProperties::default() };
-    Publish { properties, ..message_at(topic, payload, qos) }
 }
 
 async fn queued_messages_expire(context: TestCaseContext) -> Result<()> {

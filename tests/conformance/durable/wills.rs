@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use bytes::Bytes;
-use revoq_mqtt::{Connect, PublishProperties, QoS, ReasonCode, Version, Will};
+use revoq_mqtt::{Connect, QoS, ReasonCode, Version, Will};
+use revoq_tests::packets;
 use tokio::time::sleep;
 
 use super::{LONG_EXPIRY_S, disconnect_normally, join, persistent_connect};
@@ -23,10 +23,7 @@ crate::cases!(
 const V5: Version = Version::V5;
 
 pub(super) fn with_will(connect: Connect, topic: &str, delay_s: u32) -> Result<Connect> {
-    let payload = Bytes::from_static(b"gone");
-    let properties = PublishProperties::default();
-    let will =
-        Will { qos: QoS::AtLeastOnce, retain: false, topic: topic.parse()?, payload, delay_s, properties };
+    let will = Will { delay_s, ..packets::will(topic, "gone", QoS::AtLeastOnce)? };
     Ok(Connect { will: Some(will), ..connect })
 }
 
