@@ -10,11 +10,10 @@ use revoq_credentials::{Fingerprint, TenantName, Verifier};
 use tracing::Level;
 
 use super::handshakes::CapturedLog;
-use super::harness::{TestBroker, packet};
+use super::harness::{TestBroker, broker_with, packet};
 use crate::access::{PasswordLookupResult, StoredPassword};
 use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
-use crate::transport::tls::tests::certificates::setting;
 
 const SCRAM: &str = "SCRAM-SHA-256";
 /// The client keys for the correct password and a wrong one.
@@ -81,7 +80,7 @@ async fn log_in_as(broker: &TestBroker, client_id: &str, username: &str, client_
 
 /// Starts a node that has cached the password of `pump` and cannot look up others.
 fn broker(limits: Limits) -> TestBroker {
-    let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
+    let broker = broker_with(limits);
     set_password(&broker, RIGHT, 1);
     broker
 }
@@ -138,7 +137,7 @@ async fn failed_authentications_are_recorded_with_device_and_cause() {
 
 #[tokio::test]
 async fn malformed_scram_is_rejected_immediately() {
-    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let broker = broker_with(Limits::default());
     for data in ["", "n,,", "p=tls-exporter,,n=pump,r=x"] {
         assert_eq!(refused(&broker, &connect(data)).await, 0x87, "{data:?}");
     }
@@ -147,7 +146,7 @@ async fn malformed_scram_is_rejected_immediately() {
 
 #[tokio::test]
 async fn password_lookup_fails_without_the_control_plane() {
-    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let broker = broker_with(Limits::default());
     assert_eq!(refused(&broker, &connect("n,,n=pump,r=x")).await, 0x88);
     assert_eq!(broker.node.metrics.authentications.no_answer.get(), 1);
     // An invalid username is not looked up, but is challenged like any other.

@@ -5,23 +5,16 @@ use revoq_lease::{LeaseFreshness, LeaseState};
 use rustls::version::{TLS12, TLS13};
 use tokio::net::TcpStream;
 
-use super::harness::{TestBroker, TestClient, optional};
+use super::harness::{TestBroker, TestClient, broker, optional, with_authority};
 use crate::access::DisconnectCause;
 use crate::clock::simulated::{FrozenClock, advance_timers};
 use crate::clock::{self, ClockReading};
 use crate::config::Limits;
-use crate::transport::tls::tests::certificates::{TestAuthority, TestCertificate, denied, setting};
+use crate::transport::tls::tests::certificates::{TestAuthority, denied, setting};
 use crate::transport::tls::tests::client;
 
 fn tenant(state: State) -> Change {
     Change::Tenant { name: TenantName::default(), state, created: Millis(0) }
-}
-
-fn with_authority() -> (TestBroker, TestAuthority, TestCertificate) {
-    let authority = TestAuthority::new("devices");
-    let known = authority.change("devices", State::Active, true);
-    let leaf = authority.issue("urn:revoq:default:meter-1");
-    (TestBroker::new(Limits::default(), [known, optional()]), authority, leaf)
 }
 
 #[tokio::test]
@@ -94,7 +87,7 @@ async fn a_client_that_never_reads_is_reset_within_the_deadline() {
 
 #[tokio::test]
 async fn nothing_passes_a_shut_gate() {
-    let broker = TestBroker::new(Limits::default(), [optional()]);
+    let broker = broker();
     let (mut subscriber, mut publisher) = (broker.tcp("subscriber").await, broker.tcp("publisher").await);
     subscriber.subscribe("t").await;
     // Shut the gate without waking the task, which sleeps until the packet arrives.
@@ -110,7 +103,7 @@ async fn nothing_passes_a_shut_gate() {
 
 #[tokio::test]
 async fn input_sent_before_a_takeover_is_processed_unless_the_credential_is_denied() {
-    let broker = TestBroker::new(Limits::default(), [optional()]);
+    let broker = broker();
     let mut subscriber = broker.tcp("subscriber").await;
     subscriber.subscribe("t").await;
     for (ended, reason) in [(None, 0x8e), (Some(DisconnectCause::Denied), 0x98)] {
@@ -134,7 +127,7 @@ async fn input_sent_before_a_takeover_is_processed_unless_the_credential_is_deni
 
 #[tokio::test]
 async fn no_client_is_served_after_the_grace_period() {
-    let broker = TestBroker::new(Limits::default(), [optional()]);
+    let broker = broker();
     let (mut one, now) = (broker.tcp("one").await, clock::now());
     assert!(broker.node.access.accepts_new_clients(now));
     let later = ClockReading { boot: now.boot + 600_001, wall: now.wall + 600_001 };

@@ -10,15 +10,11 @@ use tokio::net::TcpStream;
 use tracing::Level;
 use tracing::subscriber::DefaultGuard;
 
-use super::harness::{TEST_TIMEOUT, TestBroker};
+use super::harness::{TEST_TIMEOUT, TestBroker, broker, broker_with};
 use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{TestAuthority, revoked, setting, version_1};
 use crate::transport::tls::tests::client;
-
-fn broker(limits: Limits) -> TestBroker {
-    TestBroker::new(limits, [setting("client_certificate", "optional")])
-}
 
 /// Reads until the stream is closed or reset.
 async fn rest(stream: &mut TcpStream) -> Vec<u8> {
@@ -30,7 +26,7 @@ async fn rest(stream: &mut TcpStream) -> Vec<u8> {
 
 #[tokio::test]
 async fn non_tls_connections_are_closed_immediately() {
-    let broker = broker(Limits::default());
+    let broker = broker();
     let mut stream = TcpStream::connect(broker.tls).await.expect("connect failed");
     stream.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("send failed");
     assert!(rest(&mut stream).await.is_empty());
@@ -39,7 +35,7 @@ async fn non_tls_connections_are_closed_immediately() {
 
 #[tokio::test]
 async fn stalled_handshakes_do_not_delay_other_clients() {
-    let broker = broker(Limits::default());
+    let broker = broker();
     let mut stalled = Vec::new();
     for number in 0..300 {
         let mut stream = TcpStream::connect(broker.tls).await.expect("connect failed");
@@ -56,7 +52,7 @@ async fn stalled_handshakes_do_not_delay_other_clients() {
 
 #[tokio::test]
 async fn a_stalled_handshake_times_out() {
-    let broker = broker(Limits { handshake_timeout: Duration::from_millis(100), ..Limits::default() });
+    let broker = broker_with(Limits { handshake_timeout: Duration::from_millis(100), ..Limits::default() });
     let mut stream = TcpStream::connect(broker.tls).await.expect("connect failed");
     stream.write_all(&[0x16]).await.expect("send failed");
     assert!(rest(&mut stream).await.is_empty());
@@ -65,14 +61,14 @@ async fn a_stalled_handshake_times_out() {
 
 #[tokio::test]
 async fn silence_after_the_handshake_times_out() {
-    let broker = broker(Limits { connect_timeout: Duration::from_millis(100), ..Limits::default() });
+    let broker = broker_with(Limits { connect_timeout: Duration::from_millis(100), ..Limits::default() });
     let mut stream = TcpStream::connect(broker.tcp).await.expect("connect failed");
     assert!(rest(&mut stream).await.is_empty());
 }
 
 #[tokio::test]
 async fn each_limit_refuses_and_counts() {
-    let broker = broker(Limits { handshakes_max: 1, ..Limits::default() });
+    let broker = broker_with(Limits { handshakes_max: 1, ..Limits::default() });
     let mut idle = TcpStream::connect(broker.tls).await.expect("connect failed");
     broker.until("a connection", |node| node.metrics.connections.get() == 1).await;
     let _second = TcpStream::connect(broker.tls).await.expect("connect failed");
@@ -80,7 +76,7 @@ async fn each_limit_refuses_and_counts() {
     assert_eq!(broker.node.metrics.limits.handshakes.get(), 1);
 
     let limits = Limits { connections_max: 2, connections_per_address_max: 1, ..Limits::default() };
-    let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
+    let broker = broker_with(limits);
     let one = broker.tcp("one").await;
     let mut second = TcpStream::connect(broker.tcp).await.expect("connect failed");
     assert!(rest(&mut second).await.is_empty());
@@ -92,7 +88,7 @@ async fn each_limit_refuses_and_counts() {
 
 #[tokio::test]
 async fn the_handshake_does_not_wait_for_a_certificate_lookup() {
-    let broker = broker(Limits::default());
+    let broker = broker();
     for version in [&TLS12, &TLS13] {
         let leaf = version_1();
         let mut stranger =
@@ -120,7 +116,7 @@ async fn a_revoked_authority_is_refused_in_the_handshake() {
 #[tokio::test]
 async fn connections_beyond_the_rate_are_closed_at_once() {
     let _clock = FrozenClock::new();
-    let broker = broker(Limits { connect_rate_max: Some(2), ..Limits::default() });
+    let broker = broker_with(Limits { connect_rate_max: Some(2), ..Limits::default() });
     let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     let mut others = Vec::new();
     for _ in 0..8 {

@@ -161,6 +161,13 @@ impl TestBroker {
         (client, present)
     }
 
+    /// Returns a client with a persistent session that has subscribed to `filter` at QoS 1.
+    pub(super) async fn persistent_subscriber(&self, client_id: &str, filter: &str) -> TestClient<TcpStream> {
+        let (mut client, _) = self.tcp_with(client_id, PERSISTENT).await;
+        client.subscribe(filter).await;
+        client
+    }
+
     pub(super) async fn socket(&self) -> TestClient<TcpStream> {
         TestClient { stream: TcpStream::connect(self.tcp).await.expect("connect failed") }
     }
@@ -216,6 +223,9 @@ pub(super) struct ConnectOptions {
     /// If set, adds a will with payload `gone`, topic `will` and this delay.
     pub(super) will_delay_s: Option<u32>,
 }
+
+pub(super) const PERSISTENT: ConnectOptions =
+    ConnectOptions { clean_start: false, expiry_s: 3600, will_delay_s: None };
 
 /// A TLS connection to a listener.
 pub(super) async fn connect_tls(
@@ -373,9 +383,18 @@ pub(super) fn optional() -> Change {
     setting("client_certificate", "optional")
 }
 
-pub(super) fn with_authority() -> (TestBroker, TestCertificate) {
+/// Starts a node with the default limits that accepts clients without a certificate.
+pub(super) fn broker() -> TestBroker {
+    broker_with(Limits::default())
+}
+
+pub(super) fn broker_with(limits: Limits) -> TestBroker {
+    TestBroker::new(limits, [optional()])
+}
+
+pub(super) fn with_authority() -> (TestBroker, TestAuthority, TestCertificate) {
     let authority = TestAuthority::new("devices");
     let known = authority.change("devices", State::Active, true);
     let leaf = authority.issue("urn:revoq:default:meter-1");
-    (TestBroker::new(Limits::default(), [known, optional()]), leaf)
+    (TestBroker::new(Limits::default(), [known, optional()]), authority, leaf)
 }

@@ -9,14 +9,12 @@ use revoq_message_log::{Fingerprint, PurgeCredentialCommand};
 use rustls::version::TLS13;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use super::harness::{ConnectOptions, TestBroker, TestClient, packet};
+use super::harness::{ConnectOptions, PERSISTENT, TestBroker, TestClient, packet};
 use super::replica::InMemoryReplica;
 use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{TestAuthority, setting};
 use crate::transport::tls::tests::client;
-
-const PERSISTENT: ConnectOptions = ConnectOptions { clean_start: false, expiry_s: 3600, will_delay_s: None };
 
 trait AsyncStream: AsyncRead + AsyncWrite + Unpin {}
 
@@ -95,8 +93,7 @@ async fn a_session_resumes_on_another_node_with_its_queued_messages() {
 async fn another_node_takes_a_client_id_over() {
     let replica = InMemoryReplica::start().await;
     let (a, b) = (node(&replica), node(&replica));
-    let (mut one, _) = a.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let mut one = a.persistent_subscriber("one", "t").await;
     let (mut again, present) = b.tcp_with("one", PERSISTENT).await;
     assert!(present);
     one.expect_disconnect(0x8e).await;
@@ -204,8 +201,7 @@ async fn retained_messages_are_read_from_the_log() {
 async fn without_a_leader_existing_clients_stay_and_new_clients_are_rejected() {
     let replica = InMemoryReplica::start().await;
     let broker = node(&replica);
-    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let mut one = broker.persistent_subscriber("one", "t").await;
     let mut two = broker.tcp("two").await;
     replica.resign();
     two.publish("t", b"1").await;
@@ -226,8 +222,7 @@ async fn without_a_leader_existing_clients_stay_and_new_clients_are_rejected() {
 async fn exceeded_log_quotas_are_reported_to_the_client() {
     let replica = InMemoryReplica::start().await;
     let broker = node(&replica);
-    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let _one = broker.persistent_subscriber("one", "t").await;
     let mut two = broker.tcp("two").await;
     replica.limit(|limits| limits.queue_bytes = 0);
     assert_eq!(publish(&mut two, "t", b"1").await, [0, 9, 0x97]);
@@ -244,8 +239,7 @@ async fn a_slow_client_gets_everything_in_order() {
     let session = revoq_session::Config { queue_max: 50, inflight_max: 10, ..Limits::default().session };
     let limits = Limits { session, ..Limits::default() };
     let broker = TestBroker::with_log(replica.channel(), limits, settings());
-    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let mut one = broker.persistent_subscriber("one", "t").await;
     let mut two = broker.tcp("two").await;
     for number in 0..MESSAGES {
         publish(&mut two, "t", &number.to_be_bytes()).await;
@@ -260,8 +254,7 @@ async fn a_slow_client_gets_everything_in_order() {
 async fn a_client_that_unsubscribes_gets_nothing_more() {
     let replica = InMemoryReplica::start().await;
     let broker = node(&replica);
-    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let mut one = broker.persistent_subscriber("one", "t").await;
     one.send(&[0xa2, 6, 0, 3, 0, 0, 1, b't']).await;
     assert_eq!(one.receive().await, Some((0xb0, vec![0, 3, 0, 0])), "UNSUBACK");
     let mut two = broker.tcp("two").await;
@@ -280,8 +273,7 @@ async fn a_persistent_session_going_offline_keeps_the_interest_of_other_clients(
     let mut other = broker.tcp("other").await;
     other.subscribe("t").await;
     let announced = broker.node.mesh.interest_checksum();
-    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let one = broker.persistent_subscriber("one", "t").await;
     drop(one);
     broker.until("one client", |node| node.sessions.len().0 == 1).await;
     assert_eq!(broker.node.mesh.interest_checksum(), announced, "the interest of `other` stays announced");
@@ -342,8 +334,7 @@ async fn elections_do_not_lose_duplicate_or_reorder_messages() {
     const MESSAGES: u16 = 600;
     let replica = InMemoryReplica::start().await;
     let (a, b) = (node(&replica), node(&replica));
-    let (mut one, _) = a.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let mut one = a.persistent_subscriber("one", "t").await;
     let mut two = b.tcp("two").await;
     let flood = async {
         for number in 0..MESSAGES {
@@ -368,8 +359,7 @@ async fn a_session_that_moves_from_node_to_node_misses_nothing() {
     const MESSAGES: u16 = 1_000;
     let replica = InMemoryReplica::start().await;
     let nodes = [node(&replica), node(&replica)];
-    let (mut one, _) = nodes[0].tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let mut one = nodes[0].persistent_subscriber("one", "t").await;
     let mut two = nodes[0].tcp("two").await;
     let flood = async {
         for number in 0..MESSAGES {
@@ -403,8 +393,7 @@ async fn enabling_replication_keeps_a_local_session_until_its_client_reconnects(
     let replica = InMemoryReplica::start().await;
     let optional = setting("client_certificate", "optional");
     let broker = TestBroker::with_log(replica.channel(), Limits::default(), [optional]);
-    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let mut one = broker.persistent_subscriber("one", "t").await;
     broker.apply(setting("sessions", "replicated"));
     let mut two = broker.tcp("two").await;
     publish(&mut two, "t", b"1").await;
@@ -673,8 +662,7 @@ async fn read_ahead_counts_towards_the_node_limit_and_the_rest_stays_in_the_log(
     let broker = node_with_memory(&replica, 4_000_000);
     let (mut publisher, mut stalled) = (broker.tcp("publisher").await, Vec::new());
     for name in ["a", "b", "c", "d", "e", "f"] {
-        let (mut client, _) = broker.tcp_with(name, PERSISTENT).await;
-        client.subscribe(name).await;
+        let client = broker.persistent_subscriber(name, name).await;
         for number in 0..200 {
             publisher.publish(name, &[number; 4_000]).await;
             publisher.receive().await.expect("PUBACK");
@@ -699,15 +687,14 @@ async fn a_returning_fleet_takes_turns_if_one_message_each_exceeds_the_node_limi
     let broker = node_with_memory(&replica, 1_000_000);
     let names: Vec<_> = (0..60).map(|number| format!("device{number}")).collect();
     for name in &names {
-        broker.tcp_with(name, PERSISTENT).await.0.subscribe("t").await;
+        broker.persistent_subscriber(name, "t").await;
     }
     broker.until("the fleet to leave", |node| node.sessions.len().0 == 0).await;
     let (mut publisher, mut fleet) = (broker.tcp("publisher").await, Vec::new());
     for number in 0..5 {
         publish(&mut publisher, "t", &vec![number; 30_000]).await;
     }
-    let (mut live, _) = broker.tcp_with("live", PERSISTENT).await;
-    live.subscribe("marker").await;
+    let mut live = broker.persistent_subscriber("live", "marker").await;
     for name in &names {
         fleet.push(broker.tcp_with(name, PERSISTENT).await.0);
     }
@@ -730,7 +717,7 @@ async fn a_fleet_gets_its_backlog_and_retained_messages_whoever_holds_the_memory
         let broker = node_with_memory(&replica, 1_000_000);
         let names: Vec<_> = (0..80).map(|number| format!("device{number}")).collect();
         for name in &names {
-            broker.tcp_with(name, PERSISTENT).await.0.subscribe("t").await;
+            broker.persistent_subscriber(name, "t").await;
         }
         broker.until("the fleet to leave", |node| node.sessions.len().0 == 0).await;
         let (mut publisher, mut stalled) = (broker.tcp("publisher").await, broker.tcp("stalled").await);
@@ -808,8 +795,7 @@ async fn a_subscription_that_completes_after_its_connection_holds_no_memory() {
     drop(gone);
     broker.until("the connection to end", |node| node.sessions.len().0 == 1).await;
     replica.block_commits(false);
-    let (mut other, _) = broker.tcp_with("other", PERSISTENT).await;
-    other.subscribe("t").await;
+    let mut other = broker.persistent_subscriber("other", "t").await;
     publish(&mut publisher, "t", &[0; 10_000]).await;
     take(&mut other).await;
     until_outbound_bytes(&broker, ..=0).await;

@@ -1,14 +1,10 @@
 use revoq_routing::SharedSubscriptionStrategy;
 
 use super::handshakes::CapturedLog;
-use super::harness::{ConnectOptions, TestBroker, packet};
+use super::harness::{ConnectOptions, TestBroker, broker, broker_with, packet};
 use crate::access::DisconnectCause;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
-
-fn broker() -> TestBroker {
-    TestBroker::new(Limits::default(), [setting("client_certificate", "optional")])
-}
 
 #[tokio::test]
 async fn a_message_reaches_its_subscribers_before_it_is_acknowledged() {
@@ -203,7 +199,7 @@ async fn draining_disconnects_clients_and_closes_the_listener() {
 async fn rate_limited_input_is_processed_after_the_client_closes() {
     let session = revoq_session::Config { publish_rate_max: Some(20), ..revoq_session::Config::default() };
     let limits = Limits { session, ..Limits::default() };
-    let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
+    let broker = broker_with(limits);
     let mut witness = broker.tcp("witness").await;
     assert_eq!((witness.subscribe("t").await, witness.subscribe("will").await), (1, 1));
     let with_will = ConnectOptions { clean_start: true, expiry_s: 0, will_delay_s: Some(0) };
@@ -231,7 +227,7 @@ async fn repeated_queue_overflows_are_logged_once() {
         (Limits { mailbox_messages_max: 1, ..Limits::default() }, "mailbox_messages_max"),
     ] {
         let (log, _guard) = CapturedLog::capture(tracing::Level::INFO);
-        let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
+        let broker = broker_with(limits);
         let mut publisher = broker.tcp("publisher").await;
         let burst: Vec<u8> = (1..=10).flat_map(|id| packet(0x32, &[0, 1, b't', 0, id, 0])).collect();
         for _ in 0..2 {

@@ -7,7 +7,7 @@ use revoq_overload::{Bottleneck, WAIT_MAX_MS};
 use rustls::version::TLS13;
 use tokio::net::TcpStream;
 
-use super::harness::{TestBroker, TestClient, packet};
+use super::harness::{TestBroker, TestClient, broker, packet};
 use super::replica::InMemoryReplica;
 use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
@@ -51,7 +51,7 @@ async fn abandoned_attempts_cause_no_takeover_and_no_will() {
 #[tokio::test]
 async fn excess_clients_are_closed_before_tls() {
     let clock = FrozenClock::new();
-    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let broker = broker();
     let (mut connected, shedder) = (broker.tcp("connected").await, &broker.node.server.limiter.shedder);
     let mut stalled: Vec<_> = (0..32).map(|_| shedder.check_credentials(pending::<()>()).boxed()).collect();
     assert!(stalled.iter_mut().all(|check| check.now_or_never().is_none()));

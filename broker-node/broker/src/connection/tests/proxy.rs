@@ -6,14 +6,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, connect};
+use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, broker, broker_with, connect};
 use crate::config::Limits;
-use crate::transport::tls::tests::certificates::setting;
 use crate::transport::tls::tests::client;
-
-fn broker(limits: Limits) -> TestBroker {
-    TestBroker::new(limits, [setting("client_certificate", "optional")])
-}
 
 fn header(address: &str) -> String {
     format!("PROXY TCP4 {address} 192.0.2.1 54321 8883\r\n")
@@ -33,7 +28,7 @@ async fn is_closed(mut stream: TcpStream) {
 
 #[tokio::test]
 async fn the_client_is_shown_and_limited_by_its_own_address() {
-    let broker = broker(Limits { connections_per_address_max: 1, ..Limits::default() });
+    let broker = broker_with(Limits { connections_per_address_max: 1, ..Limits::default() });
     let mut one = connect_proxied(&broker, header("203.0.113.7").as_bytes()).await;
     assert_eq!(one.connect("one").await, 0);
     let mut addresses = Vec::new();
@@ -55,7 +50,7 @@ async fn the_client_is_shown_and_limited_by_its_own_address() {
 
 #[tokio::test]
 async fn the_header_comes_before_tls() {
-    let broker = broker(Limits::default());
+    let broker = broker();
     let mut socket = TcpStream::connect(broker.proxied_tls).await.expect("connect failed");
     socket.write_all(header("203.0.113.7").as_bytes()).await.expect("send failed");
     let name = ServerName::try_from("localhost").expect("a name");
@@ -69,7 +64,7 @@ async fn the_header_comes_before_tls() {
 
 #[tokio::test]
 async fn a_missing_or_slow_header_closes_the_connection() {
-    let broker = broker(Limits::default());
+    let broker = broker();
     let mut direct = TcpStream::connect(broker.proxied).await.expect("connect failed");
     direct.write_all(&connect("direct")).await.expect("send failed");
     is_closed(direct).await;

@@ -15,16 +15,12 @@ use rustls::{AlertDescription, ClientConfig};
 use tokio::io::{AsyncWriteExt, Join};
 use tokio::net::TcpStream;
 
-use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, optional, with_authority};
+use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, broker, broker_with, optional, with_authority};
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{TestAuthority, denied, revoked, setting};
 use crate::transport::tls::tests::{client, counting_client, resolver};
 
 pub(super) type QuicTestClient = TestClient<Join<RecvStream, SendStream>>;
-
-fn broker() -> TestBroker {
-    TestBroker::new(Limits::default(), [optional()])
-}
 
 /// Connects from a new endpoint with this ALPN protocol, sharing the session tickets of `config`.
 pub(super) async fn dial(
@@ -103,7 +99,7 @@ async fn messages_pass_to_and_from_tcp() {
 
 #[tokio::test]
 async fn the_cut_closes_the_connection() {
-    let (broker, leaf) = with_authority();
+    let (broker, _, leaf) = with_authority();
     let config = client(Some(&leaf), &TLS13);
     let (connection, mut session) = open(broker.quic, &config).await;
     assert_eq!(session.connect("session").await, 0);
@@ -167,7 +163,7 @@ async fn a_rejected_certificate_is_recorded_with_its_own_cause_and_device() {
 
 #[tokio::test]
 async fn resumption_does_not_admit_a_suspended_certificate() {
-    let (broker, leaf) = with_authority();
+    let (broker, _, leaf) = with_authority();
     broker.node.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
     let (config, full) = counting_client(Some(&leaf), &TLS13);
     let (_connection, mut session) = open(broker.quic, &config).await;
@@ -182,7 +178,7 @@ async fn resumption_does_not_admit_a_suspended_certificate() {
 
 #[tokio::test]
 async fn requiring_certificates_cuts_anonymous_clients() {
-    let (broker, leaf) = with_authority();
+    let (broker, _, leaf) = with_authority();
     let (_with, mut with) = open(broker.quic, &client(Some(&leaf), &TLS13)).await;
     assert_eq!(with.connect("with").await, 0);
     let anonymous = client(None, &TLS13);
@@ -217,7 +213,7 @@ async fn a_client_that_never_reads_is_dropped_at_the_deadline() {
 #[tokio::test]
 async fn a_peer_that_opens_no_stream_times_out() {
     let limits = Limits { handshake_timeout: Duration::from_millis(500), ..Limits::default() };
-    let broker = TestBroker::new(limits, [optional()]);
+    let broker = broker_with(limits);
     // On a busy machine, the timeout may already end the TLS handshake.
     if let Ok(silent) = dial(broker.quic, &client(None, &TLS13), "mqtt").await {
         closed(&silent).await;
@@ -248,7 +244,7 @@ async fn non_mqtt_peers_hold_no_connection_permit() {
 #[tokio::test]
 async fn addresses_are_validated_before_they_are_counted() {
     let limits = Limits { connections_per_address_max: 1, ..Limits::default() };
-    let broker = TestBroker::new(limits, [optional()]);
+    let broker = broker_with(limits);
     let config = client(None, &TLS13);
     let (connection, mut one) = open(broker.quic, &config).await;
     assert_eq!(one.connect("one").await, 0);

@@ -10,11 +10,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 
-use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, connect_tls};
+use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, broker_with, connect_tls};
 use super::quic::dial;
 use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
-use crate::transport::tls::tests::certificates::setting;
 use crate::transport::tls::tests::client;
 
 /// The burst size: one second's worth of connections, plus one.
@@ -23,7 +22,7 @@ const TRIES: u64 = 8;
 
 fn broker() -> TestBroker {
     let limits = Limits { connect_rate_per_address_max: Some(2), ..Limits::default() };
-    TestBroker::new(limits, [setting("client_certificate", "optional")])
+    broker_with(limits)
 }
 
 fn refused(broker: &TestBroker) -> u64 {
@@ -96,7 +95,7 @@ async fn a_flood_from_one_address_does_not_use_up_the_node_rate() {
     let _clock = FrozenClock::new();
     let limits =
         Limits { connect_rate_per_address_max: Some(1), connect_rate_max: Some(20), ..Limits::default() };
-    let broker = TestBroker::new(limits, [setting("client_certificate", "optional")]);
+    let broker = broker_with(limits);
     let mut flood = Vec::new();
     for _ in 0..100 {
         flood.push(from([127, 0, 0, 1], broker.tcp).await);

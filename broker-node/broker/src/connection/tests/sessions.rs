@@ -4,21 +4,10 @@ use std::time::Duration;
 
 use revoq_credentials::{Change, Fingerprint, State};
 
-use super::harness::{ConnectOptions, TestBroker, TestClient};
+use super::harness::{ConnectOptions, PERSISTENT, TestBroker, TestClient, broker, broker_with};
 use crate::clock::simulated::FrozenClock;
 use crate::config::Limits;
 use crate::sessions::OfflineSessionTotals;
-use crate::transport::tls::tests::certificates::setting;
-
-const PERSISTENT: ConnectOptions = ConnectOptions { clean_start: false, expiry_s: 3600, will_delay_s: None };
-
-fn broker_with(limits: Limits) -> TestBroker {
-    TestBroker::new(limits, [setting("client_certificate", "optional")])
-}
-
-fn broker() -> TestBroker {
-    broker_with(Limits::default())
-}
 
 /// Drops the connection without a DISCONNECT, and waits until its session is stored.
 async fn go_offline<S>(broker: &TestBroker, client: TestClient<S>) {
@@ -67,8 +56,7 @@ async fn messages_are_queued_for_an_offline_client() {
 #[tokio::test]
 async fn a_takeover_transfers_the_session() {
     let broker = broker();
-    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let _one = broker.persistent_subscriber("one", "t").await;
     let mut two = broker.tcp("two").await;
     for payload in [b"1", b"2"] {
         two.publish("t", payload).await;
@@ -91,8 +79,7 @@ async fn a_takeover_transfers_the_session() {
 #[tokio::test]
 async fn many_claims_at_once_leave_one_connection_and_its_session() {
     let broker = broker();
-    let (mut first, _) = broker.tcp_with("one", PERSISTENT).await;
-    first.subscribe("t").await;
+    let _first = broker.persistent_subscriber("one", "t").await;
     let attempts = (0..16).map(|_| async {
         let mut client =
             TestClient { stream: tokio::net::TcpStream::connect(broker.tcp).await.expect("connect failed") };
@@ -167,8 +154,7 @@ async fn offline_session_limits_are_enforced() {
     let session = revoq_session::Config { queue_max: 2, ..Limits::default().session };
     let limits = Limits { sessions_away_max: 1, session, ..Limits::default() };
     let broker = broker_with(Limits { queued_bytes_max: 1_000, ..limits });
-    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let one = broker.persistent_subscriber("one", "t").await;
     go_offline(&broker, one).await;
     drop(broker.tcp_with("two", PERSISTENT).await);
     broker.until("a dropped session", |node| node.metrics.limits.sessions.get() == 1).await;
@@ -198,8 +184,7 @@ async fn a_revocation_discards_the_session_and_a_suspension_does_not() {
         state,
         created: revoq_credentials::Millis(0),
     };
-    let (mut one, _) = broker.tcp_with("one", PERSISTENT).await;
-    one.subscribe("t").await;
+    let mut one = broker.persistent_subscriber("one", "t").await;
     assert_eq!(broker.apply(tenant(State::Suspended)), 1);
     one.expect_disconnect(0x98).await;
     broker.until("an offline session", |node| node.sessions.len() == (0, 1)).await;
@@ -259,8 +244,7 @@ async fn unacknowledged_shared_messages_are_reassigned_when_a_session_ends() {
     }
     one.send(&[0x40, 2, 0, 2]).await;
     one.ping().await;
-    let (mut two, _) = broker.tcp_with("two", PERSISTENT).await;
-    two.subscribe("$share/g/+").await;
+    let mut two = broker.persistent_subscriber("two", "$share/g/+").await;
     drop(one);
     assert_eq!(publish(&mut two).await.2, b"a", "b was acknowledged");
     two.ping().await;

@@ -4,14 +4,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::JoinHandle;
 
-use super::harness::{TestBroker, TestClient};
-use crate::config::Limits;
+use super::harness::{TestBroker, TestClient, broker};
 use crate::node::sys_stats;
-use crate::transport::tls::tests::certificates::setting;
 
 /// At least ten seconds' worth of messages.
 const MESSAGES_MAX: usize = 8 * 50 * 10;
+
+/// Starts the task that publishes the statistics at this interval.
+fn publish_statistics(broker: &TestBroker, interval: Duration) -> JoinHandle<()> {
+    tokio::spawn(sys_stats::run(broker.node.router.clone(), broker.node.log_client.clone(), interval))
+}
 
 /// Builds an MQTT 5.0 PUBLISH without its fixed header.
 fn body(statistic: &str, value: &str) -> Vec<u8> {
@@ -44,16 +48,12 @@ where
 
 #[tokio::test]
 async fn a_tenant_receives_its_own_statistics() {
-    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let broker = broker();
     let other = broker.node.router.for_tenant(&"other".parse().expect("a tenant"));
     for statistic in [&other.stats.clients, &other.stats.received, &other.stats.sent] {
         statistic.store(1_000, Ordering::Relaxed);
     }
-    let task = tokio::spawn(sys_stats::run(
-        broker.node.router.clone(),
-        broker.node.log_client.clone(),
-        Duration::from_millis(20),
-    ));
+    let task = publish_statistics(&broker, Duration::from_millis(20));
     let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     assert_eq!(two.subscribe("t").await, 1);
     assert_eq!(two.subscribe("$share/g/t").await, 1);
@@ -78,15 +78,11 @@ async fn a_tenant_receives_its_own_statistics() {
 
 #[tokio::test]
 async fn a_new_subscriber_receives_the_latest_statistics() {
-    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let broker = broker();
     let mut one = broker.tcp("one").await;
     // Keep the uptime below one second. No socket is used while the clock is paused.
     tokio::time::pause();
-    let task = tokio::spawn(sys_stats::run(
-        broker.node.router.clone(),
-        broker.node.log_client.clone(),
-        Duration::from_secs(3600),
-    ));
+    let task = publish_statistics(&broker, Duration::from_secs(3600));
     broker.until("the first statistics", |node| node.router.retained().0 == 13).await;
     tokio::time::resume();
     for (filter, statistic, value) in
@@ -100,7 +96,7 @@ async fn a_new_subscriber_receives_the_latest_statistics() {
 
 #[tokio::test]
 async fn publishing_to_sys_topics_is_rejected() {
-    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let broker = broker();
     let (mut one, mut two) = (broker.tcp("one").await, broker.tcp("two").await);
     assert_eq!(one.subscribe("$SYS/#").await, 1);
     for topic in ["$SYS/", "$SYS/broker/uptime"] {
@@ -115,14 +111,10 @@ async fn publishing_to_sys_topics_is_rejected() {
 
 #[tokio::test]
 async fn packets_of_every_type_are_counted_with_their_bytes() {
-    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let broker = broker();
     let mut one = broker.tcp("one").await;
     one.ping().await;
-    let task = tokio::spawn(sys_stats::run(
-        broker.node.router.clone(),
-        broker.node.log_client.clone(),
-        Duration::from_millis(20),
-    ));
+    let task = publish_statistics(&broker, Duration::from_millis(20));
     assert_eq!(one.subscribe_with("$SYS/#", 0).await, 0);
     until(&mut one, "messages/received", "3").await;
     // CONNECT has 23 bytes, PINGREQ 2 and SUBSCRIBE 14.

@@ -7,16 +7,12 @@ use std::time::Duration;
 use quinn::Connection;
 use rustls::version::TLS13;
 
-use super::harness::{ConnectOptions, TestBroker, optional, with_authority};
+use super::harness::{ConnectOptions, TestBroker, broker, broker_with, with_authority};
 use super::quic::{QuicTestClient, closed, open};
 use crate::access::DisconnectCause;
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{denied, setting};
 use crate::transport::tls::tests::client;
-
-fn broker() -> TestBroker {
-    TestBroker::new(Limits::default(), [optional()])
-}
 
 /// Returns an accepted client without a certificate.
 async fn connected(broker: &TestBroker, name: &str) -> (Connection, QuicTestClient) {
@@ -143,7 +139,7 @@ async fn data_streams_are_not_read_before_connack() {
 #[tokio::test]
 async fn a_stalled_stream_blocks_no_other_until_its_queue_overflows() {
     let session = revoq_session::Config { queue_max: 5, ..revoq_session::Config::default() };
-    let broker = TestBroker::new(Limits { session, ..Limits::default() }, [optional()]);
+    let broker = broker_with(Limits { session, ..Limits::default() });
     let (connection, mut control) = connected(&broker, "one").await;
     let (mut stalled, mut other) = (data(&connection).await, data(&connection).await);
     assert_eq!((stalled.subscribe("deaf").await, other.subscribe("other").await), (1, 1));
@@ -198,7 +194,7 @@ async fn unread_responses_block_only_their_own_stream() {
 #[tokio::test]
 async fn a_closed_stream_leaves_its_messages_to_the_control_stream() {
     for is_reset in [false, true] {
-        let broker = TestBroker::new(Limits { quic_streams_max: 1, ..Limits::default() }, [optional()]);
+        let broker = broker_with(Limits { quic_streams_max: 1, ..Limits::default() });
         let (connection, mut control) = connected(&broker, "one").await;
         let mut stream = data(&connection).await;
         assert_eq!(stream.subscribe("t").await, 1);
@@ -238,7 +234,7 @@ async fn a_closed_stream_leaves_its_messages_to_the_control_stream() {
 #[tokio::test]
 async fn packets_before_the_end_of_a_stream_are_acknowledged() {
     let session = revoq_session::Config { publish_rate_max: Some(50), ..revoq_session::Config::default() };
-    let broker = TestBroker::new(Limits { session, ..Limits::default() }, [optional()]);
+    let broker = broker_with(Limits { session, ..Limits::default() });
     let (connection, mut control) = connected(&broker, "one").await;
     let mut stream = data(&connection).await;
     // The first 50 pass immediately, and the rest are delayed.
@@ -306,7 +302,7 @@ async fn control_packets_on_a_data_stream_close_the_connection() {
 
 #[tokio::test]
 async fn the_data_stream_limit_is_enforced() {
-    let broker = TestBroker::new(Limits { quic_streams_max: 2, ..Limits::default() }, [optional()]);
+    let broker = broker_with(Limits { quic_streams_max: 2, ..Limits::default() });
     let (connection, mut control) = connected(&broker, "one").await;
     let mut streams = [data(&connection).await, data(&connection).await];
     for stream in &mut streams {
@@ -325,7 +321,7 @@ async fn the_data_stream_limit_is_enforced() {
 
 #[tokio::test]
 async fn the_cut_ends_all_streams_at_once() {
-    let (broker, leaf) = with_authority();
+    let (broker, _, leaf) = with_authority();
     let mut witness = broker.tcp("witness").await;
     assert_eq!(witness.subscribe("up").await, 1);
     let (connection, mut control) = open(broker.multi_stream, &client(Some(&leaf), &TLS13)).await;
@@ -382,7 +378,7 @@ async fn nothing_passes_a_shut_gate_on_any_stream() {
 
 #[tokio::test]
 async fn requiring_certificates_cuts_anonymous_clients() {
-    let (broker, leaf) = with_authority();
+    let (broker, _, leaf) = with_authority();
     let (with, mut certified) = open(broker.multi_stream, &client(Some(&leaf), &TLS13)).await;
     assert_eq!(certified.connect("with").await, 0);
     let mut certified_stream = data(&with).await;

@@ -10,12 +10,11 @@ use revoq_credentials::LeaseGracePeriod;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::harness::{TestBroker, TestClient};
+use super::harness::{TestBroker, TestClient, broker_with};
 use crate::access::{ClientTransportKind, DisconnectCause};
 use crate::clock::{self, ClockReading};
 use crate::config::Limits;
 use crate::connection::{AuthMethod, ConnectionEvent, MqttConnection};
-use crate::transport::tls::tests::certificates::setting;
 use crate::transport::{HandshakeIdentity, PeerInfo, TransportStream};
 
 /// The lease duration in milliseconds.
@@ -64,7 +63,7 @@ fn suspend(broker: &TestBroker) -> ClockReading {
 }
 
 fn broker() -> TestBroker {
-    let broker = TestBroker::new(Limits::default(), [setting("client_certificate", "optional")]);
+    let broker = broker_with(Limits::default());
     broker.node.access.freshness.set_grace(clock::now(), LeaseGracePeriod::Bounded(Duration::ZERO));
     broker
 }

@@ -15,7 +15,9 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
 
-use super::harness::{TEST_TIMEOUT, TestBroker, TestClient, connect, connect_tls, optional, with_authority};
+use super::harness::{
+    TEST_TIMEOUT, TestBroker, TestClient, broker, broker_with, connect, connect_tls, optional, with_authority,
+};
 use crate::clock::simulated::{FrozenClock, advance_timers};
 use crate::config::Limits;
 use crate::transport::tls::tests::certificates::{denied, setting};
@@ -24,10 +26,6 @@ use revoq_credentials::{Change, State, TenantName};
 
 /// Large enough for every packet of these tests.
 const PIPE_CAPACITY: usize = 64 * 1024;
-
-fn broker() -> TestBroker {
-    TestBroker::new(Limits::default(), [optional()])
-}
 
 async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> tungstenite::Result<WebSocketStream<S>> {
     let mut request = "ws://localhost/mqtt".into_client_request().expect("a request");
@@ -181,7 +179,7 @@ async fn packets_need_not_align_with_frames() {
 #[tokio::test]
 async fn protocol_violations_close_with_the_matching_code() {
     let limits = Limits { packet_size_max: 1000, ..Limits::default() };
-    let broker = TestBroker::new(limits, [optional()]);
+    let broker = broker_with(limits);
     let mut text = connected(&broker, "text").await;
     text.send(Message::text("MQTT")).await.expect("send failed");
     assert_eq!(close_code(&mut text).await, 1003);
@@ -234,7 +232,7 @@ async fn pings_are_answered_on_an_idle_connection_without_queueing() {
 
 #[tokio::test]
 async fn a_cut_closes_mqtt_websocket_and_tls_cleanly() {
-    let (broker, leaf) = with_authority();
+    let (broker, _, leaf) = with_authority();
     for version in [&TLS12, &TLS13] {
         let config = client(Some(&leaf), version);
         let mut socket = wss(&broker, &config).await.expect("handshake failed");
@@ -259,7 +257,7 @@ async fn a_cut_closes_mqtt_websocket_and_tls_cleanly() {
 
 #[tokio::test]
 async fn resumption_does_not_admit_a_suspended_certificate() {
-    let (broker, leaf) = with_authority();
+    let (broker, _, leaf) = with_authority();
     broker.node.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
     let config = client(Some(&leaf), &TLS13);
     let mut session = framed(wss(&broker, &config).await.expect("handshake failed"), PIPE_CAPACITY);
@@ -274,7 +272,7 @@ async fn resumption_does_not_admit_a_suspended_certificate() {
 
 #[tokio::test]
 async fn requiring_certificates_cuts_anonymous_clients() {
-    let (broker, leaf) = with_authority();
+    let (broker, _, leaf) = with_authority();
     let mut with =
         framed(wss(&broker, &client(Some(&leaf), &TLS13)).await.expect("handshake failed"), PIPE_CAPACITY);
     let anonymous = client(None, &TLS13);
@@ -318,7 +316,7 @@ async fn slow_clients_are_closed_at_each_stage() {
     let clock = FrozenClock::new();
     let connect_timeout = Duration::from_secs(1);
     let limits = Limits { connect_timeout, ..Limits::default() };
-    let broker = TestBroker::new(limits, [optional()]);
+    let broker = broker_with(limits);
     let request = b"GET /mqtt HTTP/1.1\r\nHost: localhost\r\n";
     // Send one byte at a time, indefinitely.
     let mut slow = TcpStream::connect(broker.ws).await.expect("connect failed");
