@@ -62,11 +62,10 @@ async fn a_diverged_leader_is_replaced() -> Result<()> {
     ensure!(replicas[successor].node != wrong.node);
     // A new replica replaces the diverged one.
     let node = wrong.node;
-    replicas[0].run(move |group| async move { group.remove_replica(node).await }).await?;
+    replicas[0].remove_replica(node).await?;
     let _gone = wrong.kill().await;
     let replacement = TestReplica::start(config(4), &root.path().join("4"), None).await?;
-    let address = replacement.address.clone();
-    replicas[0].run(|group| async move { group.add_replica(4, &address).await }).await?;
+    replicas[0].add_replica(4, &replacement.address).await?;
     replicas.push(replacement);
     propose(&replicas[2], "k=3").await?;
     wait_for_convergence(&replicas).await?;

@@ -28,9 +28,8 @@ async fn a_replica_behind_the_purged_log_gets_a_snapshot() -> Result<()> {
 
     for node in [2, 3] {
         let replica = TestReplica::start(compacting(node), &root.path().join(node.to_string()), None).await?;
-        let address = replica.address.clone();
         ensure!(!replica.group.is_initialized());
-        replicas[0].run(|group| async move { group.add_replica(node, &address).await }).await?;
+        replicas[0].add_replica(node, &replica.address).await?;
         ensure!(replica.group.is_initialized());
         replicas.push(replica);
     }
@@ -64,12 +63,11 @@ async fn a_replica_with_an_empty_disk_is_restored_under_load() -> Result<()> {
     let gone = replicas.remove((at + 1) % 3).kill().await;
     let node = gone.config.node;
     propose(&replicas[0], "gone=1").await?;
-    replicas[0].run(move |group| async move { group.remove_replica(node).await }).await?;
+    replicas[0].remove_replica(node).await?;
     std::fs::remove_dir_all(&gone.dir)?;
 
     let back = gone.start().await?;
-    let address = back.address.clone();
-    let adding = replicas[1].run(move |group| async move { group.add_replica(node, &address).await });
+    let adding = replicas[1].add_replica(node, &back.address);
     let busy = async {
         for n in 0..100 {
             propose(&replicas[0], &format!("busy{n}={n}")).await?;
@@ -91,14 +89,13 @@ async fn a_replica_that_is_down_does_not_become_a_voter() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster(root.path(), 1).await?;
     let down = TestReplica::start(config(2), &root.path().join("2"), None).await?.kill().await;
-    let address = down.address.clone();
-    let added = replicas[0].run(|group| async move { group.add_replica(2, &address).await }).await;
+    let added = replicas[0].add_replica(2, &down.address).await;
     ensure!(matches!(added, Err(Error::Membership(_))), "{added:?}");
     replicas[0].propose("alone=1").await?;
 
     let address = down.address.clone();
     replicas.push(down.start().await?);
-    replicas[0].run(|group| async move { group.add_replica(2, &address).await }).await?;
+    replicas[0].add_replica(2, &address).await?;
     let members = replicas[0].group.status().members;
     ensure!(members.iter().filter(|member| member.voter).count() == 2, "{members:?}");
     wait_for_convergence(&replicas).await
@@ -140,7 +137,7 @@ async fn a_removed_replica_no_longer_counts() -> Result<()> {
     let gone = replicas.remove(at);
     let node = gone.node;
     // Remove the leader itself, through another replica.
-    replicas[0].run(move |group| async move { group.remove_replica(node).await }).await?;
+    replicas[0].remove_replica(node).await?;
     let _dead = gone.kill().await;
     propose(&replicas[1], "k=2").await?;
     leader(&replicas).await?;
@@ -151,13 +148,13 @@ async fn a_removed_replica_no_longer_counts() -> Result<()> {
     // Remove one more. The last replica is a quorum by itself.
     let at = leader(&replicas).await?;
     let node = replicas[1 - at].node;
-    replicas[at].run(move |group| async move { group.remove_replica(node).await }).await?;
+    replicas[at].remove_replica(node).await?;
     let _dead = replicas.remove(1 - at).kill().await;
     propose(&replicas[0], "k=3").await?;
     let own = replicas[0].node;
-    let last = replicas[0].run(move |group| async move { group.remove_replica(own).await }).await;
+    let last = replicas[0].remove_replica(own).await;
     ensure!(matches!(last, Err(Error::Membership(_))), "{last:?}");
-    let again = replicas[0].run(move |group| async move { group.remove_replica(node).await }).await;
+    let again = replicas[0].remove_replica(node).await;
     ensure!(again.is_ok(), "removing a non-member succeeds: {again:?}");
     Ok(())
 }
@@ -206,9 +203,8 @@ async fn a_replica_that_reuses_an_address_rejects_requests_for_its_predecessor()
     replicas.push(gone.start().await?);
     leader(&replicas).await?;
 
-    replicas[0].run(move |group| async move { group.remove_replica(node).await }).await?;
-    let address = fresh.address.clone();
-    replicas[0].run(move |group| async move { group.add_replica(4, &address).await }).await?;
+    replicas[0].remove_replica(node).await?;
+    replicas[0].add_replica(4, &fresh.address).await?;
     replicas.push(fresh);
     wait_for_convergence(&replicas).await
 }

@@ -3,8 +3,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::common::{
-    PlaintextDialer, TIMEOUT, TestReplica, cluster, config, eventually, leader, lock, propose,
-    wait_for_convergence,
+    PlaintextDialer, StoppedReplica, TIMEOUT, TestReplica, cluster, config, eventually, leader, lock,
+    propose, wait_for_convergence,
 };
 use anyhow::{Context as _, Result, ensure};
 use revoq_consensus::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, Dial as _, Error};
@@ -14,6 +14,14 @@ use revoq_proto::v1::{RaftCall, RaftReply, RaftSnapshotChunk};
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status, Streaming};
+
+async fn kill_all(replicas: Vec<TestReplica>) -> Vec<StoppedReplica> {
+    let mut dead = Vec::new();
+    for replica in replicas {
+        dead.push(replica.kill().await);
+    }
+    dead
+}
 
 #[tokio::test]
 async fn any_replica_accepts_commands_and_all_converge() -> Result<()> {
@@ -95,10 +103,7 @@ async fn a_command_submitted_without_a_quorum_is_not_falsely_acknowledged() -> R
     let mut replicas = cluster(root.path(), 3).await?;
     let at = leader(&replicas).await?;
     let last = replicas.remove(at);
-    let mut dead = Vec::new();
-    for replica in replicas {
-        dead.push(replica.kill().await);
-    }
+    let dead = kill_all(replicas).await;
     // The replica remains the leader for a moment, and accepts a command that it cannot commit.
     let submitted = last.run(|group| async move { group.submit("k=1".into()).await }).await?;
     let mut replicas = vec![last];
@@ -144,10 +149,7 @@ async fn restarting_all_replicas_loses_nothing() -> Result<()> {
     wait_for_convergence(&replicas).await?;
     let applied = replicas[0].group.status().applied;
     let changes = replicas[0].group.changes(0, usize::MAX)?;
-    let mut dead = Vec::new();
-    for replica in replicas {
-        dead.push(replica.kill().await);
-    }
+    let dead = kill_all(replicas).await;
     let mut replicas = Vec::new();
     for replica in dead {
         let replica = replica.start().await?;
@@ -213,10 +215,7 @@ async fn without_a_quorum_nothing_is_acknowledged() -> Result<()> {
     let at = leader(&replicas).await?;
     propose(&replicas[at], "k=1").await?;
     let last = replicas.remove(at);
-    let mut dead = Vec::new();
-    for replica in replicas {
-        dead.push(replica.kill().await);
-    }
+    let dead = kill_all(replicas).await;
     let proof = last.run(|group| async move { group.prove_leadership().await }).await;
     ensure!(matches!(proof, Err(Error::NoLeader | Error::NotLeader { .. })), "{proof:?}");
     eventually("the leader steps down", async || match last.propose("k=2").await {
@@ -368,7 +367,7 @@ async fn a_replica_without_streams_gets_entries_and_immediate_commit_notices() -
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?.with_nodelay(Some(true));
     let address = incoming.local_addr()?.to_string();
     tokio::spawn(Server::builder().add_service(RaftServer::new(proxy)).serve_with_incoming(incoming));
-    replicas[0].run(|group| async move { group.add_replica(2, &address).await }).await?;
+    replicas[0].add_replica(2, &address).await?;
     propose(&replicas[0], "k=1").await?;
     wait_for_convergence(&replicas).await
 }

@@ -105,7 +105,7 @@ async fn a_slow_replica_gets_a_snapshot_and_does_not_block_purging() -> Result<(
     let replica = TestReplica::start(by_bytes(3), &root.path().join("3"), None).await?;
     let slow = Arc::new(AtomicBool::new(false));
     let address = proxy(replica.address.clone(), Arc::clone(&slow)).await?;
-    replicas[0].run(|group| async move { group.add_replica(3, &address).await }).await?;
+    replicas[0].add_replica(3, &address).await?;
     replicas.push(replica);
     ensure!(leader(&replicas).await? == 0);
     slow.store(true, Ordering::Relaxed);
@@ -139,7 +139,7 @@ async fn writes_during_a_slow_snapshot_do_not_cause_another() -> Result<()> {
     let mut replicas = with_a_large_state(root.path()).await?;
     let replica = TestReplica::start(steady(2), &root.path().join("2"), None).await?;
     let address = proxy(replica.address.clone(), Arc::new(AtomicBool::new(true))).await?;
-    let added = replicas[0].run(|group| async move { group.add_replica(2, &address).await });
+    let added = replicas[0].add_replica(2, &address);
     let written = async {
         eventually("the transfer starts", async || Ok(replica.group.transfer_counts().received_bytes > 0))
             .await?;
@@ -165,8 +165,7 @@ async fn the_log_is_retained_for_a_stopped_replica_up_to_half_the_state() -> Res
     let mut replicas = with_a_large_state(root.path()).await?;
     for node in [2, 3] {
         let replica = TestReplica::start(steady(node), &root.path().join(node.to_string()), None).await?;
-        let address = replica.address.clone();
-        replicas[0].run(|group| async move { group.add_replica(node, &address).await }).await?;
+        replicas[0].add_replica(node, &replica.address).await?;
         replicas.push(replica);
         wait_for_convergence(&replicas).await?;
     }

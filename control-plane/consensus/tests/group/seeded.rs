@@ -32,9 +32,8 @@ async fn a_seeded_group_starts_with_the_given_rows() -> Result<()> {
         first = first.kill().await.start().await?;
     }
     let second = TestReplica::start(config(2), &root.path().join("2"), None).await?;
-    let address = second.address.clone();
     eventually("the replica is the leader", async || Ok(first.is_leader())).await?;
-    first.run(|group| async move { group.add_replica(2, &address).await }).await?;
+    first.add_replica(2, &second.address).await?;
     let last = first.propose("new=4").await?.index;
     second.run(|group| async move { group.wait_applied(last, TIMEOUT).await }).await?;
     ensure!(second.value("kept")?.as_deref() == Some("=1"), "the new replica has the seeded rows");

@@ -165,8 +165,7 @@ async fn snapshots_and_replays_give_the_digest_of_a_write_through_replica() -> R
         model.steps(&replicas[0], 35).await?;
         let (dir, budget) = (root.path().join(node.to_string()), Budget { write_back, ..BUDGET });
         let replica = TestReplica::start_with(config(node), &dir, None, budget).await?;
-        let address = replica.address.clone();
-        replicas[0].run(|group| async move { group.add_replica(node, &address).await }).await?;
+        replicas[0].add_replica(node, &replica.address).await?;
         replicas.push(replica);
     }
     // The restarted replica fills its buffer and cache by replaying, before a snapshot replaces its rows.

@@ -193,6 +193,15 @@ impl TestReplica {
         self.run(|group| async move { group.propose(command).await }).await
     }
 
+    pub(crate) async fn add_replica(&self, node: u64, address: &str) -> Result<(), Error> {
+        let address = address.to_owned();
+        self.run(|group| async move { group.add_replica(node, &address).await }).await
+    }
+
+    pub(crate) async fn remove_replica(&self, node: u64) -> Result<(), Error> {
+        self.run(|group| async move { group.remove_replica(node).await }).await
+    }
+
     /// Proposes a command in the background.
     pub(crate) fn propose_later(&self, command: String) -> tokio::task::JoinHandle<Result<Proposed, Error>> {
         let group = self.group.clone();
@@ -289,7 +298,7 @@ pub(crate) async fn cluster_with(
         if node == 1 {
             replica.run(|group| async move { group.bootstrap(&address).await }).await?;
         } else {
-            replicas[0].run(|group| async move { group.add_replica(node, &address).await }).await?;
+            replicas[0].add_replica(node, &address).await?;
         }
         replicas.push(replica);
     }
