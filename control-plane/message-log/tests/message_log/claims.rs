@@ -8,11 +8,6 @@ use revoq_mqtt::QoS;
 
 use crate::harness::*;
 
-/// A QoS 1 will message with the topic `w`.
-fn will_message() -> Vec<u8> {
-    message("w", QoS::AtLeastOnce, false, "gone")
-}
-
 fn is_present(outcome: Outcome) -> bool {
     match outcome {
         Outcome::Claimed { is_present, .. } => is_present,
@@ -23,15 +18,13 @@ fn is_present(outcome: Outcome) -> bool {
 #[test]
 fn a_session_resumes_on_the_node_that_claims_it() {
     let mut log = TestLog::new();
-    let before = log.claim(A, claim("c"));
-    log.subscribe(before, "a", QoS::AtLeastOnce);
+    let before = log.subscriber("c", "a", QoS::AtLeastOnce);
     log.publish("a", "one");
     let after = log.claim(B, claim("c"));
     assert_eq!(log.effects, [Effect::TakenOver { from: A, claim: before.claim }]);
     assert_eq!(after.number, before.number);
     assert_eq!(log.read(&after), "one");
-    let stored =
-        query::session(&log.store, &client("c")).expect("the read succeeds").expect("the session exists");
+    let stored = log.session("c").expect("the session exists");
     assert_eq!((stored.holder, stored.claim, stored.expires_at), (Some(B), after.claim, None));
     assert_eq!(query::processes(&log.store), Ok(vec![B]));
 }
@@ -39,8 +32,7 @@ fn a_session_resumes_on_the_node_that_claims_it() {
 #[test]
 fn a_clean_start_ends_the_previous_session() {
     let mut log = TestLog::new();
-    let before = log.claim(A, claim("c"));
-    log.subscribe(before, "a", QoS::AtLeastOnce);
+    let before = log.subscriber("c", "a", QoS::AtLeastOnce);
     log.publish("a", "one");
     let after = log.claim(A, ClaimCommand { clean_start: true, ..claim("c") });
     assert_ne!(after.number, before.number);
@@ -57,8 +49,7 @@ fn a_clean_session_ends_with_its_connection() {
     assert!(!is_present(log.request(B, LogCommand::Claim(transient))), "a takeover does not resume it");
     let stale = DetachCommand { expiry_s: 0, ..detach(client("c"), &session) };
     assert_eq!(log.request(A, LogCommand::Detach(stale)), Outcome::TakenOver);
-    let stored =
-        query::session(&log.store, &client("c")).expect("the read succeeds").expect("the session exists");
+    let stored = log.session("c").expect("the session exists");
     let session = Session { claim: stored.claim, ..session };
     log.request(B, LogCommand::Detach(DetachCommand { expiry_s: 0, ..detach(client("c"), &session) }));
     assert_eq!(log.tables("t"), "A");
@@ -79,8 +70,7 @@ fn a_client_id_is_scoped_to_its_device() {
 #[test]
 fn commands_from_a_previous_holder_change_nothing() {
     let mut log = TestLog::new();
-    let before = log.claim(A, claim("c"));
-    log.subscribe(before, "a", QoS::ExactlyOnce);
+    let before = log.subscriber("c", "a", QoS::ExactlyOnce);
     log.publish("a", "one");
     let after = log.claim(B, claim("c"));
     let one = log.queued(&after)[0].position;
@@ -117,8 +107,7 @@ fn commands_from_a_previous_holder_change_nothing() {
 #[test]
 fn a_final_report_is_accepted_after_a_takeover() {
     let mut log = TestLog::new();
-    let before = log.claim(A, claim("c"));
-    log.subscribe(before, "a", QoS::ExactlyOnce);
+    let before = log.subscriber("c", "a", QoS::ExactlyOnce);
     ["one", "two", "three"].iter().for_each(|payload| _ = log.publish("a", payload));
     let after = log.claim(B, claim("c"));
     let waiting: Vec<Position> = log.queued(&after).iter().map(|waiting| waiting.position).collect();
@@ -132,7 +121,7 @@ fn a_final_report_is_accepted_after_a_takeover() {
     assert_eq!(log.request(A, LogCommand::Detach(detach(client("c"), &before))), Outcome::TakenOver);
     assert_eq!(log.effects, [Effect::Parted(before.claim)]);
     assert_eq!(log.read(&after), "two three");
-    let resumed = query::resume_state(&log.store, "t", after.number).expect("the read succeeds");
+    let resumed = log.resume_state(&after);
     assert_eq!(resumed.exchanges, exchange(7, waiting[1], true));
 }
 
@@ -141,8 +130,7 @@ fn a_final_report_is_accepted_after_a_takeover() {
 #[test]
 fn a_final_report_does_not_end_qos_2_exchanges() {
     let mut log = TestLog::new();
-    let before = log.claim(A, claim("c"));
-    log.subscribe(before, "a", QoS::ExactlyOnce);
+    let before = log.subscriber("c", "a", QoS::ExactlyOnce);
     ["one", "two", "three"].iter().for_each(|payload| _ = log.publish("a", payload));
     let [one, two, three] =
         log.queued(&before).iter().map(|waiting| waiting.position).collect::<Vec<_>>()[..]
@@ -167,7 +155,7 @@ fn a_final_report_does_not_end_qos_2_exchanges() {
     assert_eq!(log.request(A, late), Outcome::Done);
     let late = LogCommand::Sent { session: before, exchanges: vec![exchange(2, three, true)] };
     assert_eq!(log.request(A, late), Outcome::Done);
-    let resumed = query::resume_state(&log.store, "t", after.number).expect("the read succeeds");
+    let resumed = log.resume_state(&after);
     assert_eq!(resumed.exchanges, sent);
     assert_eq!(
         log.request(B, LogCommand::Received { session: after, packet_ids: vec![1, 2] }),
@@ -185,8 +173,7 @@ fn a_takeover_publishes_the_will_unless_it_is_delayed_and_the_session_resumes() 
         [(0, false, "gone"), (0, true, "gone"), (9, false, ""), (9, true, "gone")]
     {
         let mut log = TestLog::new();
-        let reader = log.claim(A, claim("reader"));
-        log.subscribe(reader, "w", QoS::AtLeastOnce);
+        let reader = log.subscriber("reader", "w", QoS::AtLeastOnce);
         log.claim(A, ClaimCommand { will: will(&will_bytes, delay_s), ..claim("c") });
         log.claim(B, ClaimCommand { clean_start, ..claim("c") });
         assert_eq!(log.wills(), [""; 0], "the client may have disconnected cleanly");
@@ -233,8 +220,7 @@ fn a_claim_applies_an_overdue_will_delay_or_session_expiry() {
     // No tick has processed the due timers yet.
     assert!(is_present(log.request(A, LogCommand::Claim(claim("c")))));
     assert_eq!(log.wills(), ["gone"]);
-    let stored =
-        query::session(&log.store, &client("c")).expect("the read succeeds").expect("the session exists");
+    let stored = log.session("c").expect("the session exists");
     log.request(A, LogCommand::Detach(detach(client("c"), &Session { claim: stored.claim, ..session })));
     log.time += 100_000;
     assert!(!is_present(log.request(A, LogCommand::Claim(claim("c")))));
@@ -301,6 +287,6 @@ fn a_process_that_was_marked_lost_reattaches_its_clients() {
     query::claims(&log.store, &A, each).expect("the read succeeds");
     assert_eq!(held, [one.claim]);
     log.tick(200);
-    assert!(query::session(&log.store, &client("1")).expect("the read succeeds").is_some(), "not expired");
+    assert!(log.session("1").is_some(), "not expired");
     assert_eq!(log.request(A, LogCommand::Detach(detach(client("1"), &one))), Outcome::Done);
 }

@@ -4,7 +4,6 @@ use revoq_message_log::{
     ClaimCommand, Fingerprint, LogCommand, Outcome, Position, PurgeCredentialCommand,
     ReplaceCredentialsCommand, UpgradeRule, query,
 };
-use revoq_mqtt::QoS;
 
 use crate::harness::*;
 
@@ -16,7 +15,7 @@ const ENABLE: LogCommand<'static> = LogCommand::Enable(UpgradeRule::CompleteDeli
 /// Connects a client with a will, and returns the command that replaces `OLD` by `NEW`.
 fn connect(log: &mut TestLog) -> LogCommand<'static> {
     log.apply_as_leader(LogCommand::Enable(UpgradeRule::AuthorizeWills));
-    let gone = message("w", QoS::AtLeastOnce, false, "gone");
+    let gone = will_message();
     let session =
         log.claim(A, ClaimCommand { will: will(&gone, 0), fingerprints: vec![DEVICE, OLD], ..claim("c") });
     LogCommand::ReplaceCredentials(ReplaceCredentialsCommand {

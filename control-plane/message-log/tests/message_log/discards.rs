@@ -17,8 +17,7 @@ fn backlog(log: &TestLog, session: Position, most: (usize, u64)) -> SessionBackl
 #[test]
 fn queries_report_the_subscriptions_and_backlog_of_a_session() {
     let mut log = TestLog::new();
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a/#", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a/#", QoS::AtLeastOnce);
     log.subscribe(session, "+/b", QoS::ExactlyOnce);
     log.subscribe(session, "never", QoS::AtMostOnce);
     assert_eq!(backlog(&log, session.number, (9, 999)), SessionBacklog::default());
@@ -108,7 +107,7 @@ fn sessions_are_found_by_their_client_id_alone() {
 
 #[test]
 fn deleting_a_session_deletes_its_queued_messages() {
-    let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+    let will_bytes = will_message();
     let mut log = TestLog::new();
     let session = log.claim(A, ClaimCommand { will: will(&will_bytes, 50), ..claim("c") });
     log.subscribe(session, "a", QoS::AtLeastOnce);
@@ -167,14 +166,13 @@ fn deleting_retained_messages_spares_those_published_later() {
 
 #[test]
 fn deleting_a_tenant_removes_all_its_rows() {
-    let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+    let will_bytes = will_message();
     let mut log = TestLog::new();
     let ids: Vec<String> = (0..700).map(|number| number.to_string()).collect();
     let claims =
         ids.iter().map(|id| LogCommand::Claim(ClaimCommand { will: will(&will_bytes, 0), ..claim(id) }));
     log.send(A, &claims.collect::<Vec<_>>());
-    let session = log.claim(A, claim("reader"));
-    log.subscribe(session, "#", QoS::AtLeastOnce);
+    log.subscriber("reader", "#", QoS::AtLeastOnce);
     for topic in 0..700 {
         log.publish_as(&message(&topic.to_string(), QoS::AtLeastOnce, true, "kept"));
     }

@@ -119,8 +119,7 @@ fn commands_from_the_wrong_kind_of_sender_are_rejected() {
 #[test]
 fn invalid_commands_change_nothing() {
     let mut log = TestLog::new();
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a", QoS::AtLeastOnce);
     let (terms, good) = (terms(QoS::AtLeastOnce), message("a", QoS::AtLeastOnce, true, "x"));
     let named = |tenant, device, id| {
         LogCommand::Claim(ClaimCommand { client: Client { tenant, device, id }, ..claim("") })

@@ -194,7 +194,7 @@ fn run(steps: &[(u8, usize)]) -> (Vec<Value>, Option<u64>) {
         }
     }
     assert!(!log.tables("t").contains(['E', 'H']), "a handover never ends");
-    let session = query::session(&log.store, &client("c")).expect("the read succeeds");
+    let session = log.session("c");
     (events, session.filter(|session| session.holder.is_some()).map(|session| session.claim.0))
 }
 

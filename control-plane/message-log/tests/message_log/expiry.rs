@@ -12,7 +12,7 @@ use revoq_mqtt::QoS;
 use crate::harness::*;
 
 fn session_exists(log: &TestLog) -> bool {
-    query::session(&log.store, &client("c")).expect("the read succeeds").is_some()
+    log.session("c").is_some()
 }
 
 /// Connects a client with a will, then disconnects it.
@@ -21,7 +21,7 @@ fn connect_and_disconnect(
     delay_s: u32,
     how: impl FnOnce(&mut DetachCommand<'_>),
 ) -> Session<'static> {
-    let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+    let will_bytes = will_message();
     let session = log.claim(A, ClaimCommand { will: will(&will_bytes, delay_s), ..claim("c") });
     let mut detach = detach(client("c"), &session);
     how(&mut detach);
@@ -33,8 +33,7 @@ fn connect_and_disconnect(
 fn an_offline_session_expires_on_time() {
     let mut log = TestLog::new();
     let session = connect_and_disconnect(&mut log, 0, |detach| detach.streams_opened = 3);
-    let stored =
-        query::session(&log.store, &client("c")).expect("the read succeeds").expect("the session exists");
+    let stored = log.session("c").expect("the session exists");
     assert_eq!((stored.number, stored.holder, stored.streams_opened), (session.number, None, 3));
     assert_eq!(stored.expires_at, Some(log.time + 100_000));
     log.tick(99);
@@ -84,8 +83,7 @@ fn a_clean_disconnect_discards_the_will() {
 #[test]
 fn the_expiry_of_a_will_begins_when_it_is_published() {
     let mut log = TestLog::new();
-    let reader = log.claim(A, claim("reader"));
-    log.subscribe(reader, "w", QoS::AtLeastOnce);
+    let reader = log.subscriber("reader", "w", QoS::AtLeastOnce);
     let will_bytes = expiring("w", QoS::AtLeastOnce, false, "gone", Some(5));
     let session = log.claim(A, ClaimCommand { will: will(&will_bytes, 50), ..claim("c") });
     log.request(A, LogCommand::Detach(detach(client("c"), &session)));
@@ -96,8 +94,7 @@ fn the_expiry_of_a_will_begins_when_it_is_published() {
 #[test]
 fn messages_expire() {
     let mut log = TestLog::new();
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a", QoS::AtLeastOnce);
     log.subscribe(session, "+", QoS::AtLeastOnce);
     let mut publish = |payload, retain, expiry_s| {
         let message = expiring("a", QoS::AtLeastOnce, retain, payload, expiry_s);
@@ -120,8 +117,7 @@ fn messages_expire() {
 #[test]
 fn a_message_that_was_sent_does_not_expire() {
     let mut log = TestLog::new();
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a", QoS::ExactlyOnce);
+    let session = log.subscriber("c", "a", QoS::ExactlyOnce);
     for payload in ["sent", "waiting"] {
         log.publish_as(&expiring("a", QoS::ExactlyOnce, false, payload, Some(10)));
     }
@@ -161,7 +157,7 @@ fn a_retained_message_expires_with_its_own_interval() {
 #[test]
 fn a_will_is_stored_until_a_node_confirms_publishing_it() {
     let mut log = TestLog::new();
-    let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+    let will_bytes = will_message();
     let session = log.claim(A, ClaimCommand { will: will(&will_bytes, 0), ..claim("c") });
     log.request(A, LogCommand::Detach(detach(client("c"), &session)));
     let unconfirmed = |log: &TestLog| query::unconfirmed_wills(&log.store, 10).expect("the read succeeds");

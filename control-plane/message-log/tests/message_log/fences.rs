@@ -6,10 +6,16 @@ use revoq_lease::{BrokerNodeRow, LeadershipProof};
 use revoq_message_log::leader::{LeaderAction, LogLeader};
 use revoq_message_log::{Effect, FrameDecoder, LeaderToNode, NodeToLeader, Outcome, Position, Process};
 
-use crate::harness::{A, B, HIGH_LIMITS};
+use crate::harness::{A, B, HIGH_LIMITS, interest};
 
 const NOW: Duration = Duration::ZERO;
 const PROOF: LeadershipProof = LeadershipProof { term: 1, commit: 7 };
+
+/// Returns a new leader that knows nodes A and B.
+fn elected() -> LogLeader {
+    let row = |Process { node, .. }| BrokerNodeRow { node, name: node.to_string(), joined: 0, fence: None };
+    LogLeader::new(NOW, PROOF.term, PROOF.commit, Duration::from_secs(10), [A, B].map(row))
+}
 
 /// Handles an item from a process, and returns the numbers of the commands of node A that are answered.
 fn send(leader: &mut LogLeader, from: Process, item: &NodeToLeader<'_>) -> Vec<u64> {
@@ -32,8 +38,7 @@ fn send(leader: &mut LogLeader, from: Process, item: &NodeToLeader<'_>) -> Vec<u
 
 #[test]
 fn a_repeated_subscription_waits_only_for_its_own_filter() {
-    let row = |Process { node, .. }| BrokerNodeRow { node, name: node.to_string(), joined: 0, fence: None };
-    let mut leader = LogLeader::new(NOW, PROOF.term, PROOF.commit, Duration::from_secs(10), [A, B].map(row));
+    let mut leader = elected();
     for process in [A, B] {
         leader.open(NOW, process);
         send(&mut leader, process, &NodeToLeader::Renew(1));
@@ -44,11 +49,10 @@ fn a_repeated_subscription_waits_only_for_its_own_filter() {
         let outcome = Outcome::Subscribed { filter: Some(since), is_new, since };
         Effect::Answer { to: Some(A), number, position: Position::new(8, number), outcome }
     };
-    let interest = Effect::Interest { tenant: "t".into(), filter: "new".into(), is_wanted: true };
     leader.handle_applied(
         NOW,
         8,
-        &[interest, subscribed(1, true, 8), subscribed(2, false, 8), subscribed(3, false, 5)],
+        &[interest("new", true), subscribed(1, true, 8), subscribed(2, false, 8), subscribed(3, false, 5)],
     );
     assert_eq!(send(&mut leader, A, &NodeToLeader::AckInterest(8)), [3]);
     assert_eq!(send(&mut leader, B, &NodeToLeader::AckInterest(8)), [1, 2]);
@@ -56,8 +60,7 @@ fn a_repeated_subscription_waits_only_for_its_own_filter() {
 
 #[test]
 fn a_webhook_is_confirmed_once_every_node_knows_its_filter() {
-    let row = |Process { node, .. }| BrokerNodeRow { node, name: node.to_string(), joined: 0, fence: None };
-    let mut leader = LogLeader::new(NOW, PROOF.term, PROOF.commit, Duration::from_secs(10), [A, B].map(row));
+    let mut leader = elected();
     for process in [A, B] {
         leader.open(NOW, process);
         send(&mut leader, process, &NodeToLeader::Renew(1));
@@ -67,11 +70,10 @@ fn a_webhook_is_confirmed_once_every_node_knows_its_filter() {
     }
     let since = Position::new(8, 1);
     let outcome = Outcome::Subscribed { filter: Some(since), is_new: true, since };
-    let interest = Effect::Interest { tenant: "t".into(), filter: "new".into(), is_wanted: true };
     leader.handle_applied(
         NOW,
         8,
-        &[interest, Effect::Answer { to: None, number: 0, position: since, outcome }],
+        &[interest("new", true), Effect::Answer { to: None, number: 0, position: since, outcome }],
     );
     for (process, is_confirmed) in [(A, false), (B, true)] {
         send(&mut leader, process, &NodeToLeader::AckInterest(8));

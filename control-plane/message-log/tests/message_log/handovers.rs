@@ -72,7 +72,7 @@ impl TestLeader {
 
     /// A client whose node is lost reconnects to node B while its will is pending.
     fn reconnect_with_pending_will(&mut self) -> Position {
-        let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+        let will_bytes = will_message();
         self.apply_leader_command(LogCommand::Enable(UpgradeRule::AuthorizeWills));
         self.apply_node_command(
             A,
@@ -196,7 +196,7 @@ fn a_final_report_ends_a_qos_2_exchange_unless_the_handover_has_timed_out() {
         leader.run_until(delay_ms);
         let (floor, finished, completed) = (Position::START, vec![position], vec![1]);
         leader.log.request(A, LogCommand::Progress { session, floor, finished, completed });
-        let resumed = query::resume_state(&leader.log.store, "t", session.number).expect("the read succeeds");
+        let resumed = leader.log.resume_state(&session);
         assert_eq!(resumed.exchanges.is_empty(), remaining.is_empty());
         assert_eq!(leader.log.read(&session), remaining);
     }
@@ -277,7 +277,7 @@ fn a_retransmission_is_not_stored_again_while_a_clean_start_takes_over() {
 #[test]
 fn more_takeovers_than_fit_in_one_command_all_time_out() {
     let (mut leader, count) = (TestLeader::with_ordering(), 2 * TAKEOVERS_MAX as u64 + 1);
-    let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+    let will_bytes = will_message();
     for node in [A, B] {
         for number in 1..=count {
             let id = format!("c{number}");

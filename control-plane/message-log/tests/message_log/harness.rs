@@ -145,6 +145,13 @@ impl TestLog {
         }
     }
 
+    /// Connects a client to node A and subscribes it.
+    pub(crate) fn subscriber(&mut self, id: &'static str, filter: &str, qos: QoS) -> Session<'static> {
+        let session = self.claim(A, claim(id));
+        self.subscribe(session, filter, qos);
+        session
+    }
+
     /// Publishes with QoS 1, as a client without a persistent session.
     pub(crate) fn publish(&mut self, topic: &str, payload: &str) -> Outcome {
         self.publish_as(&message(topic, QoS::AtLeastOnce, false, payload))
@@ -206,6 +213,14 @@ impl TestLog {
         while self.apply_as_leader(LogCommand::Tick) == Outcome::More {}
     }
 
+    pub(crate) fn session(&self, id: &str) -> Option<query::StoredSession> {
+        query::session(&self.store, &client(id)).expect("the read succeeds")
+    }
+
+    pub(crate) fn resume_state(&self, session: &Session<'_>) -> query::SessionResumeState {
+        query::resume_state(&self.store, "t", session.number).expect("the read succeeds")
+    }
+
     pub(crate) fn usage(&self) -> query::TenantUsage {
         query::tenant_usage(&self.store, "t").expect("the read succeeds")
     }
@@ -259,6 +274,15 @@ pub(crate) fn claim(id: &str) -> ClaimCommand<'_> {
 
 pub(crate) fn will(message: &[u8], delay_s: u32) -> Option<Will<'_>> {
     Some(Will { message, delay_s })
+}
+
+/// A QoS 1 will message with the topic `w`.
+pub(crate) fn will_message() -> Vec<u8> {
+    message("w", QoS::AtLeastOnce, false, "gone")
+}
+
+pub(crate) fn interest(filter: &str, is_wanted: bool) -> Effect {
+    Effect::Interest { tenant: "t".to_owned(), filter: filter.to_owned(), is_wanted }
 }
 
 /// Builds the report of a connection that ended without DISCONNECT.

@@ -12,8 +12,7 @@ use crate::harness::*;
 fn with_message_in_flight() -> (TestLog, Session<'static>, Position) {
     let mut log = TestLog::new();
     log.apply_as_leader(LogCommand::Enable(UpgradeRule::Ordering));
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a", QoS::AtLeastOnce);
     log.publish("a", "1");
     let position = log.queued(&session)[0].position;
     let exchanges = vec![InFlightMessage { packet_id: 7, message: Some(position), is_at_least_once: true }];
@@ -66,7 +65,7 @@ fn record(session: Session<'_>, packet_id: u16, position: Position, qos: QoS) ->
 }
 
 fn recorded(log: &TestLog, session: &Session<'_>) -> Vec<(u16, Position)> {
-    let resumed = query::resume_state(&log.store, "t", session.number).expect("the read succeeds");
+    let resumed = log.resume_state(session);
     resumed.exchanges.iter().map(|known| (known.packet_id, known.message.expect("a message"))).collect()
 }
 
@@ -74,8 +73,7 @@ fn recorded(log: &TestLog, session: &Session<'_>) -> Vec<(u16, Position)> {
 /// reported the last two messages under the identifiers 1 and 2, too late for the new connection to know.
 fn with_late_report(rule: UpgradeRule) -> (TestLog, [Session<'static>; 2], [Position; 3]) {
     let mut log = TestLog::new();
-    let before = log.claim(A, claim("c"));
-    log.subscribe(before, "a", QoS::AtLeastOnce);
+    let before = log.subscriber("c", "a", QoS::AtLeastOnce);
     ["1", "2", "3"].iter().for_each(|payload| _ = log.publish("a", payload));
     let positions = [0, 1, 2].map(|index| log.queued(&before)[index].position);
     log.request(A, record(before, 9, positions[0], QoS::ExactlyOnce));

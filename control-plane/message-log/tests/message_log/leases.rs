@@ -7,7 +7,7 @@ use revoq_lease::{BrokerNodeRow, LeadershipProof};
 use revoq_message_log::leader::{LeaderAction, LogLeader};
 use revoq_message_log::{Effect, FrameDecoder, LeaderToNode, NodeToLeader, Outcome, Position, Process};
 
-use crate::harness::{A, B};
+use crate::harness::{A, B, interest};
 
 const NOW: Duration = Duration::ZERO;
 const PROOF: LeadershipProof = LeadershipProof { term: 3, commit: 7 };
@@ -55,10 +55,7 @@ fn responses(leader: &mut LogLeader, to: Process) -> usize {
 fn subscribe(leader: &mut LogLeader) {
     let (index, filter) = (PROOF.commit + 1, Position::end_of(PROOF.commit));
     let outcome = Outcome::Subscribed { filter: Some(filter), is_new: true, since: filter };
-    let effects = [
-        Effect::Interest { tenant: "t".into(), filter: "a".into(), is_wanted: true },
-        Effect::Answer { to: Some(A), number: 1, position: filter, outcome },
-    ];
+    let effects = [interest("a", true), Effect::Answer { to: Some(A), number: 1, position: filter, outcome }];
     leader.handle_applied(NOW, index, &effects);
     send(leader, A, &NodeToLeader::AckInterest(index));
 }

@@ -21,7 +21,7 @@ fn accepted_claim(id: &str, revision: u64) -> ClaimCommand<'_> {
 
 #[test]
 fn the_clients_of_a_lost_process_go_offline() {
-    let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+    let will_bytes = will_message();
     let mut log = TestLog::new();
     let persistent = log.claim(A, ClaimCommand { will: will(&will_bytes, 0), ..claim("kept") });
     log.claim(A, ClaimCommand { will: will(&will_bytes, 0), expiry_s: 0, ..claim("transient") });
@@ -38,7 +38,7 @@ fn the_clients_of_a_lost_process_go_offline() {
 /// Each stepwise operation gets more work than fits in one step.
 #[test]
 fn large_operations_run_in_steps() {
-    let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+    let will_bytes = will_message();
     let mut log = TestLog::new();
     let reader = log.claim(B, claim("reader"));
     log.subscribe(reader, "w", QoS::AtLeastOnce);
@@ -70,7 +70,7 @@ fn large_operations_run_in_steps() {
 
 #[test]
 fn purging_a_credential_ends_its_sessions() {
-    let will_bytes = message("w", QoS::AtLeastOnce, false, "gone");
+    let will_bytes = will_message();
     for publishes_wills in [false, true] {
         let mut log = TestLog::new();
         log.claim(A, ClaimCommand { will: will(&will_bytes, 5), ..accepted_claim("one", 4) });

@@ -12,8 +12,7 @@ fn positions(waiting: &[query::QueuedMessage]) -> Vec<Position> {
 #[test]
 fn messages_are_deleted_when_the_sole_subscriber_finishes_them() {
     let mut log = TestLog::new();
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a", QoS::AtLeastOnce);
     log.subscribe(session, "+", QoS::AtLeastOnce);
     for payload in ["1", "2", "3"] {
         log.publish("a", payload);
@@ -77,8 +76,7 @@ fn a_queue_without_subscribers_is_emptied() {
 #[test]
 fn pages_respect_their_limits() {
     let mut log = TestLog::new();
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a", QoS::AtLeastOnce);
     log.subscribe(session, "#", QoS::AtLeastOnce);
     for payload in ["1", "2", "3", "4"] {
         log.publish("a", payload);

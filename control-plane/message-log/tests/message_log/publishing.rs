@@ -28,8 +28,7 @@ fn a_message_is_stored_once_and_read_once() {
 #[test]
 fn a_queued_message_records_its_publisher() {
     let mut log = TestLog::new();
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a", QoS::AtLeastOnce);
     let message = message("a", QoS::AtLeastOnce, false, "1");
     log.request(A, LogCommand::Publish(PublishCommand { session: Some(session), ..plain_publish(&message) }));
     assert_eq!(log.queued(&session)[0].publisher, session.number);
@@ -38,8 +37,7 @@ fn a_queued_message_records_its_publisher() {
 #[test]
 fn a_message_that_matches_no_queue_is_not_stored() {
     let mut log = TestLog::new();
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "#", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "#", QoS::AtLeastOnce);
     log.subscribe(session, "+/x", QoS::AtLeastOnce);
     assert_eq!(log.publish("$SYS/x", "hidden"), Outcome::Published(false));
     assert_eq!(log.publish_as(&message("a", QoS::AtMostOnce, false, "0")), Outcome::Published(false));
@@ -78,8 +76,7 @@ fn a_full_queue_drops_its_oldest_messages() {
 fn a_client_that_is_slow_with_one_message_loses_no_others() {
     let mut log = TestLog::new();
     log.limits.queue_messages = 16;
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a", QoS::AtLeastOnce);
     log.publish("a", "stuck");
     for number in 0..40 {
         log.publish("a", &number.to_string());
@@ -96,8 +93,7 @@ fn a_client_that_is_slow_with_one_message_loses_no_others() {
 fn a_queue_with_a_limit_of_zero_holds_one_message() {
     let mut log = TestLog::new();
     log.limits.queue_messages = 0;
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a", QoS::AtLeastOnce);
     for number in 0..5 {
         log.publish("a", &number.to_string());
     }
@@ -107,8 +103,7 @@ fn a_queue_with_a_limit_of_zero_holds_one_message() {
 #[test]
 fn queued_bytes_are_limited_per_tenant() {
     let mut log = TestLog::new();
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a", QoS::AtLeastOnce);
     log.limits.queue_bytes = 2 * message("a", QoS::AtLeastOnce, false, "1").len() as u64;
     let outcomes = ["1", "2", "3"].map(|payload| log.publish("a", payload));
     assert_eq!(outcomes, [Outcome::Published(true), Outcome::Published(true), Outcome::Full]);

@@ -47,9 +47,7 @@ impl TestLog {
     }
 
     fn online(&mut self, id: &'static str, filter: &str) -> Session<'static> {
-        let session = self.claim(A, claim(id));
-        self.subscribe(session, filter, QoS::AtLeastOnce);
-        session
+        self.subscriber(id, filter, QoS::AtLeastOnce)
     }
 
     fn offline(&mut self, id: &'static str, filter: &str) -> Session<'static> {

@@ -8,7 +8,7 @@ use revoq_message_log::{
     StreamResumption,
 };
 
-use crate::harness::A;
+use crate::harness::{A, interest};
 
 const NOW: Duration = Duration::ZERO;
 const LEASE: Duration = Duration::from_secs(10);
@@ -76,10 +76,6 @@ impl LeaderAndNode {
         }
         changes
     }
-}
-
-fn interest(filter: &str, is_wanted: bool) -> Effect {
-    Effect::Interest { tenant: "t".into(), filter: filter.into(), is_wanted }
 }
 
 fn stored(queue: u64, len: usize) -> Effect {

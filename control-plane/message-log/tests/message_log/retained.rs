@@ -140,15 +140,14 @@ fn fetch(log: &mut TestLog, session: Session<'_>, next: Option<&str>) -> Outcome
 }
 
 fn reads_after(log: &TestLog, session: Session<'_>) -> Option<String> {
-    let resumed = query::resume_state(&log.store, "t", session.number).expect("the read succeeds");
+    let resumed = log.resume_state(&session);
     resumed.subscriptions.into_iter().find_map(|subscription| subscription.reads_after)
 }
 
 #[test]
 fn fetched_retained_messages_are_queued_for_the_session() {
     let mut log = TestLog::new();
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a/+", QoS::ExactlyOnce);
+    let session = log.subscriber("c", "a/+", QoS::ExactlyOnce);
     assert_eq!(reads_after(&log, session), None, "nothing is retained");
     log.finish(session, Position::end_of(log.index), &[]);
     let other = log.claim(A, claim("other"));
@@ -178,8 +177,7 @@ fn fetched_retained_messages_are_queued_for_the_session() {
 fn a_replaced_retained_message_is_not_fetched() {
     let mut log = TestLog::new();
     log.publish_as(&message("a/1", QoS::AtLeastOnce, true, "old"));
-    let session = log.claim(A, claim("c"));
-    log.subscribe(session, "a/+", QoS::AtLeastOnce);
+    let session = log.subscriber("c", "a/+", QoS::AtLeastOnce);
     let filter = "a/+".parse().expect("a filter");
     let (found, _) = query::retained(&log.store, "t", &filter, None, 10).expect("the read succeeds");
     log.publish_as(&message("a/1", QoS::AtLeastOnce, true, "new"));

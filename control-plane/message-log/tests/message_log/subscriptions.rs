@@ -1,13 +1,9 @@
 //! The subscriptions of persistent sessions.
 
-use revoq_message_log::{Effect, LogCommand, Outcome, SubscribeCommand, query};
+use revoq_message_log::{LogCommand, Outcome, SubscribeCommand, query};
 use revoq_mqtt::QoS;
 
 use crate::harness::*;
-
-fn interest(filter: &str, is_wanted: bool) -> Effect {
-    Effect::Interest { tenant: "t".to_owned(), filter: filter.to_owned(), is_wanted }
-}
 
 #[test]
 fn interest_changes_with_the_first_and_last_subscriber() {
@@ -55,7 +51,7 @@ fn a_subscription_that_is_replaced_keeps_its_messages() {
     );
     let Outcome::Subscribed { filter, is_new: false, .. } = outcome else { panic!("{outcome:?}") };
     assert_eq!((filter, log.read(&session).as_str()), (before, "1"));
-    let resumed = query::resume_state(&log.store, "t", session.number).expect("the read succeeds");
+    let resumed = log.resume_state(&session);
     assert_eq!(resumed.subscriptions.len(), 1);
     assert_eq!((&resumed.subscriptions[0].terms, resumed.subscriptions[0].number), (&terms, before));
 }
@@ -92,7 +88,7 @@ fn filter_shapes_are_limited_per_tenant() {
     let one_more =
         || LogCommand::Subscribe(SubscribeCommand { session, filter: "a", terms: &terms, group: None });
     assert_eq!(log.request(A, one_more()), Outcome::Full);
-    let resumed = query::resume_state(&log.store, "t", session.number).expect("the read succeeds");
+    let resumed = log.resume_state(&session);
     assert_eq!(resumed.subscriptions.len(), 256, "the rejected subscription is removed");
     log.subscribe(session, "n/n/n/n/n/n/n/m", QoS::AtLeastOnce);
     log.request(A, LogCommand::Unsubscribe { session, filter: &filter(7) });

@@ -65,8 +65,7 @@ fn subscribers_of_one_filter_have_their_own_backlogs_and_drops() {
     let mut log = TestLog::new();
     log.apply_as_leader(LogCommand::Enable(UpgradeRule::Quotas));
     log.apply_as_leader(LogCommand::SetQuotas(quotas(QueueOverflowPolicy::DropOldest, 2000)));
-    let session = log.claim(A, claim("client"));
-    log.subscribe(session, "#", QoS::AtLeastOnce);
+    let session = log.subscriber("client", "#", QoS::AtLeastOnce);
     log.publish("a", "before");
     (1..=2).for_each(|webhook| subscribe(&mut log, webhook));
     for _ in 0..100 {

@@ -17,12 +17,12 @@ fn log_with_will_authorization() -> TestLog {
     log
 }
 
-fn will_message() -> Vec<u8> {
+fn retained_will() -> Vec<u8> {
     message("w", QoS::AtLeastOnce, true, "gone")
 }
 
 fn connect(log: &mut TestLog, delay_s: u32) -> Session<'static> {
-    let will_bytes = will_message();
+    let will_bytes = retained_will();
     let claim = ClaimCommand { will: will(&will_bytes, delay_s), fingerprints: vec![KEY], ..claim("c") };
     let Session { number, claim, .. } = log.claim(A, claim);
     Session { tenant: "t", number, claim }
@@ -132,7 +132,7 @@ fn wills_are_published_immediately_until_the_rule_is_enabled() {
 
 #[test]
 fn until_the_rule_is_enabled_new_fields_change_no_row() {
-    let will_bytes = will_message();
+    let will_bytes = retained_will();
     let rows = |denied_will, will_check| {
         let mut log = TestLog::new();
         log.claim(A, ClaimCommand { denied_will, ..claim("denied") });
@@ -166,7 +166,7 @@ fn a_will_that_its_node_has_just_authorized_is_published_at_once() {
 
 #[test]
 fn a_will_that_was_denied_earlier_is_decided_when_it_fires() {
-    let (mut log, will_bytes) = (log_with_will_authorization(), will_message());
+    let (mut log, will_bytes) = (log_with_will_authorization(), retained_will());
     let session = log.claim(A, ClaimCommand { denied_will: will(&will_bytes, 10), ..claim("c") });
     let will_check = Some(WillAuthorization::Deferred);
     log.request(
@@ -189,7 +189,7 @@ fn a_will_that_was_taken_over_before_the_upgrade_has_no_author() {
 
 #[test]
 fn pending_wills_beyond_the_limit_of_one_command_are_paged() {
-    let (mut log, will_bytes) = (log_with_will_authorization(), will_message());
+    let (mut log, will_bytes) = (log_with_will_authorization(), retained_will());
     let ids: Vec<String> = (0..=WILLS_MAX).map(|number| number.to_string()).collect();
     let claims =
         ids.iter().map(|id| LogCommand::Claim(ClaimCommand { will: will(&will_bytes, 0), ..claim(id) }));
