@@ -3,24 +3,14 @@
 use revoq_credentials::*;
 use revoq_state::*;
 
+use crate::peers::{join, with_join_token};
 use crate::support::*;
-
-const TOKEN: [u8; 32] = [1; 32];
 
 /// Returns a control plane with a broker node `b1`.
 fn plane() -> TestControlPlane {
-    let mut plane = TestControlPlane::new();
-    let token = JoinToken { hash: TOKEN, kind: NodeKind::Broker, uses_left: None, expires: START.plus(DAY) };
-    plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
-    join(&mut plane, 11);
+    let mut plane = with_join_token();
+    join(&mut plane, "b1", 11);
     plane
-}
-
-/// Joins a new process named `b1`.
-fn join(plane: &mut TestControlPlane, certificate: u8) -> NodeId {
-    let fingerprint = Fingerprint([certificate; 32]);
-    let node = NewNode { name: name("b1"), kind: NodeKind::Broker, address: None, fingerprint };
-    plane.run(Operation::JoinNode { token: TOKEN, node }).expect("joins").node.expect("has an id")
 }
 
 fn set(plane: &mut TestControlPlane, named: &str, duration_ms: Option<u64>) -> Result<Outcome, Refusal> {
@@ -44,7 +34,7 @@ fn a_node_stays_drained_until_it_is_undrained() {
 
     // The drain also applies to a new process with the same name.
     plane.run(Operation::RemoveNode { node: first }).expect("removes");
-    join(&mut plane, 12);
+    join(&mut plane, "b1", 12);
     assert_eq!(duration_ms(&plane), Some(300_000));
     set(&mut plane, "b1", Some(0)).expect("shortens the drain");
     assert_eq!(duration_ms(&plane), Some(0));

@@ -5,6 +5,7 @@ use revoq_state::authorities::{AuthorityRequest, SubordinateOperation};
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealedValue, SealingKeyId};
 use revoq_state::*;
 
+use crate::epochs::migrated;
 use crate::support::*;
 
 fn step(plane: &mut TestControlPlane, step: KeyRotationStep) -> Result<Outcome, Refusal> {
@@ -85,10 +86,7 @@ fn resealing_covers_every_table_and_restores_no_deleted_key() {
 
 #[test]
 fn a_periodic_rotation_cannot_bring_back_discarded_ticket_keys() {
-    let mut plane = TestControlPlane::new();
-    for operation in [Operation::Repair {}, Operation::MigrateToFormat4 {}] {
-        plane.run_unchecked(operation).expect("migrates");
-    }
+    let mut plane = migrated();
     for (new, read, expected) in [(4, None, 4), (5, Some(3), 4), (6, Some(4), 6)] {
         let (keys, replaces) = (SealedTicketKeys(vec![new]), read.map(|read| Fingerprint::of(&[read])));
         plane.run_unchecked(Operation::RotateTicketKeys { keys, replaces }).expect("applies");

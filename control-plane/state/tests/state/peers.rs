@@ -8,7 +8,7 @@ use crate::support::*;
 const TOKEN: [u8; 32] = [1; 32];
 
 /// A cluster in which broker nodes can join.
-fn plane() -> TestControlPlane {
+pub(crate) fn with_join_token() -> TestControlPlane {
     let mut plane = TestControlPlane::new();
     let token = JoinToken { hash: TOKEN, kind: NodeKind::Broker, uses_left: None, expires: START.plus(DAY) };
     plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
@@ -16,7 +16,7 @@ fn plane() -> TestControlPlane {
 }
 
 /// Joins a broker node and returns its id. `certificate` determines its fingerprint.
-fn join(plane: &mut TestControlPlane, named: &str, certificate: u8) -> NodeId {
+pub(crate) fn join(plane: &mut TestControlPlane, named: &str, certificate: u8) -> NodeId {
     let fingerprint = Fingerprint([certificate; 32]);
     let node = NewNode { name: name(named), kind: NodeKind::Broker, address: None, fingerprint };
     plane.run(Operation::JoinNode { token: TOKEN, node }).expect("joins").node.expect("has an id")
@@ -33,7 +33,7 @@ fn peers(plane: &TestControlPlane) -> Vec<(u64, &str, &str)> {
 
 #[test]
 fn a_broker_is_a_peer_while_it_has_an_address() {
-    let mut plane = plane();
+    let mut plane = with_join_token();
     let (first, second) = (join(&mut plane, "b1", 11), join(&mut plane, "b2", 12));
     assert_eq!(peers(&plane), [], "no node has an address yet");
 
@@ -54,7 +54,7 @@ fn a_broker_is_a_peer_while_it_has_an_address() {
 
 #[test]
 fn an_unchanged_address_produces_no_event() {
-    let mut plane = plane();
+    let mut plane = with_join_token();
     let node = join(&mut plane, "b1", 11);
     assert_eq!(set(&mut plane, node, "b1:7001").expect("sets").changed, 1);
     let entry = plane.last_entry();
@@ -66,7 +66,7 @@ fn an_unchanged_address_produces_no_event() {
 
 #[test]
 fn only_broker_nodes_can_set_an_address() {
-    let mut plane = plane();
+    let mut plane = with_join_token();
     let node = join(&mut plane, "b1", 11);
     for (node, address, text) in [
         (NodeId(1), "r1:7000".to_owned(), "node 1 is a replica"),
@@ -80,7 +80,7 @@ fn only_broker_nodes_can_set_an_address() {
 
 #[test]
 fn the_first_address_enables_the_mesh_feature() {
-    let mut plane = plane();
+    let mut plane = with_join_token();
     let node = join(&mut plane, "b1", 11);
     assert!(query::features(&plane.store).expect("reads").is_empty(), "no feature is needed yet");
     set(&mut plane, node, "b1:7001").expect("sets");
@@ -89,7 +89,7 @@ fn the_first_address_enables_the_mesh_feature() {
 
 #[test]
 fn a_fence_completes_only_for_the_row_that_was_evaluated() {
-    let mut plane = plane();
+    let mut plane = with_join_token();
     let node = join(&mut plane, "broker", 7);
     let mut step = |step| plane.run_unchecked(Operation::FenceNode { node, step }).expect("applies");
     let first = step(NodeFenceStep::Begin).revision;

@@ -6,6 +6,7 @@ use revoq_credentials::*;
 use revoq_state::compat::replay::{action_for, missing_device};
 use revoq_state::*;
 
+use crate::renewal::migrate;
 use crate::support::*;
 
 /// Higher than any revision that the lost cluster can have reached.
@@ -60,10 +61,6 @@ pub(crate) fn copy(plane: &TestControlPlane) -> TestControlPlane {
         event: None,
         affected: Vec::new(),
     }
-}
-
-fn device(device: &str) -> Selector {
-    Selector::Device { tenant: TenantName::default(), name: name(device) }
 }
 
 #[test]
@@ -202,9 +199,7 @@ fn timestamps_round_trip_through_text() {
 fn marks_that_are_written_ahead_give_the_same_restored_rows() {
     let mut plane = TestControlPlane::new();
     plane.run_unchecked(Operation::Repair {}).expect("repairs");
-    while !query::has_format_4(&plane.store).expect("reads") {
-        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
-    }
+    migrate(&mut plane);
     plane.add("d1", 1, Some("ca"));
     plane.add("d2", 2, Some("ca"));
     let direct = restore(&plane);

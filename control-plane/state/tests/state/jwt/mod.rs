@@ -19,6 +19,7 @@ use revoq_state::query::jwt::JwtRejection;
 use revoq_state::*;
 use serde_json::{Value, json};
 
+use crate::renewal::migrate;
 use crate::support::*;
 
 const SECRET: &[u8; 32] = b"a secret of thirty-two bytes ...";
@@ -77,9 +78,7 @@ fn plane() -> TestControlPlane {
 
 fn migrated(mut plane: TestControlPlane) -> TestControlPlane {
     plane.run_unchecked(Operation::Repair {}).expect("repairs");
-    while !query::has_format_4(&plane.store).expect("reads") {
-        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
-    }
+    migrate(&mut plane);
     plane
 }
 
