@@ -103,8 +103,7 @@ impl CredentialChangeLoad {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_replica_rejoins_from_a_snapshot_under_load() -> Result<()> {
-    let config =
-        FleetConfig { replica_environment: LOAD_ENVIRONMENT.into(), brokers: 1, ..FleetConfig::default() };
+    let config = FleetConfig { replica_environment: LOAD_ENVIRONMENT.into(), ..FleetConfig::sized(3, 1) };
     let fleet = ProcessFleet::start(config).await?;
     let leader = fleet.leader().await?;
     let load = CredentialChangeLoad::start(&fleet, leader, 100).await?;
@@ -143,8 +142,7 @@ async fn expect_exit(fleet: &ProcessFleet, n: usize, code: i32, expected_texts: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_stops_the_replica_and_not_the_cluster_with_mounts() -> Result<()> {
-    let config =
-        FleetConfig { replica_environment: LOAD_ENVIRONMENT.into(), brokers: 0, ..FleetConfig::default() };
+    let config = FleetConfig { replica_environment: LOAD_ENVIRONMENT.into(), ..FleetConfig::sized(3, 0) };
     let fleet = ProcessFleet::start(config).await?;
     let leader = fleet.leader().await?;
     let full = (leader + 1) % 3;

@@ -30,13 +30,9 @@ async fn fleet() -> Result<ProcessFleet> {
         vec![("REVOQ_CONTROL_LIMITS_MEMORY", "128MiB"), ("REVOQ_CONTROL_LIMITS_LOG_BYTES", "2MiB")]
     };
     let settings = vec![("sessions", "replicated")];
-    let fleet = ProcessFleet::start(FleetConfig {
-        brokers: 1,
-        settings,
-        replica_environment,
-        ..FleetConfig::default()
-    })
-    .await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { settings, replica_environment, ..FleetConfig::sized(3, 1) })
+            .await?;
     caught_up(&fleet).await?;
     Ok(fleet)
 }
@@ -178,10 +174,9 @@ async fn snapshots_are_exchanged_with_the_previous_release_with_releases() -> Re
     let programs = [0, 1].map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).to_vec();
     let replica_environment = vec![("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "5")];
     let fleet = ProcessFleet::start(FleetConfig {
-        brokers: 0,
         binaries: programs,
         replica_environment,
-        ..FleetConfig::default()
+        ..FleetConfig::sized(3, 0)
     })
     .await?;
     let write = async |round: usize| {

@@ -41,11 +41,10 @@ async fn no_acknowledged_message_is_lost_when_a_disk_also_fills_with_mounts() ->
 async fn run(small_disk: Option<usize>) -> Result<()> {
     let settings = vec![("client_certificate", "optional"), ("sessions", "replicated")];
     let fleet = ProcessFleet::start(FleetConfig {
-        brokers: 3,
         settings: [FleetConfig::default().settings, settings].concat(),
         other_listeners: vec![ListenerKind::Tcp],
         small_disk,
-        ..FleetConfig::default()
+        ..FleetConfig::sized(3, 3)
     })
     .await?;
     let device = fleet.issue("oracle").await?;

@@ -143,8 +143,7 @@ async fn a_serving_broker_keeps_its_denials_until_the_replay() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_rejects_revoked_devices() -> Result<()> {
     let fleet =
-        ProcessFleet::start(FleetConfig { has_static_peers: true, brokers: 1, ..FleetConfig::default() })
-            .await?;
+        ProcessFleet::start(FleetConfig { has_static_peers: true, ..FleetConfig::sized(3, 1) }).await?;
     let (valid, revoked) = (fleet.issue("kept").await?, fleet.issue("revoked").await?);
     let directory = TempDir::new()?;
     let path = directory.path().to_str().context("a path in UTF-8")?;

@@ -113,8 +113,7 @@ async fn an_interrupted_bootstrap_yields_one_cluster() -> Result<()> {
         let fleet = ProcessFleet::start(FleetConfig {
             has_static_peers: true,
             interrupted,
-            brokers: 0,
-            ..FleetConfig::default()
+            ..FleetConfig::sized(3, 0)
         })
         .await?;
         common_root(&fleet).await?;

@@ -50,9 +50,7 @@ async fn one_replica_and_one_broker_node_stop_cleanly() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_replicas_stop_cleanly() -> Result<()> {
-    let fleet =
-        ProcessFleet::start(FleetConfig { brokers: 1, settings: Vec::new(), ..FleetConfig::default() })
-            .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings: Vec::new(), ..FleetConfig::sized(3, 1) }).await?;
     let _clients = start_traffic(&fleet).await?;
     stop(fleet.replica_process(fleet.leader().await?)).await?;
     stop(fleet.broker_process(0)).await?;

@@ -86,11 +86,10 @@ async fn revoke_and_delete(fleet: &ProcessFleet, credential: &LoginCredential<'_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn passwords_and_tokens_are_cut_on_every_node_and_never_disclosed() -> Result<()> {
     let fleet = ProcessFleet::start(FleetConfig {
-        replicas: 1,
         settings: vec![("client_certificate", "off"), ("anonymous", "refuse")],
         replica_environment: vec![("REVOQ_CONTROL_LOG", "debug")],
         broker_environment: vec![("REVOQ_BROKER_LOG", "debug")],
-        ..FleetConfig::default()
+        ..FleetConfig::sized(1, 2)
     })
     .await?;
     set_password(&fleet, "pump", DEVICE, "pencil").await?;

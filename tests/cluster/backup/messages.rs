@@ -47,8 +47,7 @@ async fn wait_offline(fleet: &ProcessFleet, context: &str, client_id: &str) -> R
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_and_messages_survive_the_loss_of_the_cluster() -> Result<()> {
     let settings = vec![("lease", "5s"), ("stale_grace", "5s")];
-    let fleet =
-        start(FleetConfig { has_static_peers: true, brokers: 1, settings, ..FleetConfig::default() }).await?;
+    let fleet = start(FleetConfig { has_static_peers: true, settings, ..FleetConfig::sized(3, 1) }).await?;
     fleet.set("will_on_cut", "false").await?;
     let reader = subscribe_offline(&fleet, "reader", "news").await?;
     let watcher = subscribe_offline(&fleet, "watcher", "wills").await?;

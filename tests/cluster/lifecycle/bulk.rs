@@ -131,9 +131,7 @@ async fn serial_numbers_revoke_registered_unseen_and_ca_certificates() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revocation_can_be_repeated_after_the_leader_is_killed() -> Result<()> {
-    let fleet =
-        ProcessFleet::start(FleetConfig { brokers: 1, settings: Vec::new(), ..FleetConfig::default() })
-            .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings: Vec::new(), ..FleetConfig::sized(3, 1) }).await?;
     let (root, count) = (ExternalAuthority::root("plant")?, 2 * BULK_ENTRIES_MAX + 1);
     let leaves = (1..=count as u64).map(|n| root.leaf(&n.to_string(), n)).collect::<Result<Vec<_>>>()?;
     let rows: String = leaves.iter().map(|leaf| format!("{}\n", Fingerprint::of(&leaf.chain[0]))).collect();

@@ -73,9 +73,7 @@ async fn unacknowledged_messages_go_to_a_member_on_another_node() -> Result<()> 
 async fn local_first_uses_other_nodes_only_without_a_local_member() -> Result<()> {
     const MESSAGES: usize = 50;
     let broker_environment = vec![("REVOQ_BROKER_SHARED_STRATEGY", "local_first")];
-    let fleet =
-        ProcessFleet::start(FleetConfig { replicas: 1, broker_environment, ..FleetConfig::default() })
-            .await?;
+    let fleet = ProcessFleet::start(FleetConfig { broker_environment, ..FleetConfig::sized(1, 2) }).await?;
     fleet.wait_linked().await?;
     let device = fleet.issue("device").await?;
     let (mut near, mut far) =

@@ -119,8 +119,7 @@ async fn receive(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_loses_no_acknowledged_message() -> Result<()> {
     let settings = vec![("sessions", "replicated")];
-    let fleet =
-        Arc::new(ProcessFleet::start(FleetConfig { brokers: 3, settings, ..FleetConfig::default() }).await?);
+    let fleet = Arc::new(ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(3, 3) }).await?);
     let (final_counts, published) = watch::channel(None);
     let mut receiving = JoinSet::new();
     for n in 0..SUBSCRIBERS {

@@ -15,8 +15,7 @@ async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade_with_r
     let released = UnpackedRelease::find(revoq_tests::released::SECOND)?;
     let binaries = released.binaries(0..3, 0..1);
     let settings = vec![("sessions", "replicated")];
-    let fleet =
-        ProcessFleet::start(FleetConfig { brokers: 1, settings, binaries, ..FleetConfig::default() }).await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings, binaries, ..FleetConfig::sized(3, 1) }).await?;
     let device = fleet.issue("device").await?;
     let stored = ["wills/kept", "wills/removed", "$SYS/wills"];
     for topic in stored {

@@ -30,9 +30,7 @@ async fn check_complete(cluster: &ClusterAccess, root: &ExternalAuthority) -> Re
 /// Known certificates are imported first, so their cut marks the start of the import.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upload_completes_after_the_leader_is_killed() -> Result<()> {
-    let fleet =
-        ProcessFleet::start(FleetConfig { brokers: 1, settings: Vec::new(), ..FleetConfig::default() })
-            .await?;
+    let fleet = ProcessFleet::start(FleetConfig { settings: Vec::new(), ..FleetConfig::sized(3, 1) }).await?;
     let root = ExternalAuthority::root("Plant")?;
     trust(&fleet, "plant", &root.pem()).await?;
     write(&fleet, "ca.crl", large_crl(&root)?)?;
