@@ -162,6 +162,7 @@ fn each_corpus_is_within_its_size_limit() {
         targets::WIRE,
         targets::BULK_LIST,
         targets::CRL,
+        targets::KEYRING,
         targets::SEGMENT,
         targets::SESSION,
     ];
