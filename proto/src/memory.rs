@@ -1,13 +1,29 @@
-//! Detects how much memory the process may use.
+//! The memory of the process: how much it may use, and what its allocator retains.
 
 use std::fs::read_to_string;
+use std::hint::black_box;
 use std::path::Path;
+
+/// mimalloc returns blocks that another thread freed to their owner only at every so many slow allocations.
+const ALLOCATIONS_PER_RECLAIM: usize = 100;
+/// Allocations above 1 KiB always take mimalloc's slow path.
+const SLOW_ALLOCATION_BYTES: usize = 2048;
 
 /// Returns the memory limit of this process in bytes: the machine's memory, or its cgroup's limit if that is
 /// lower. Returns `None` if the system reports neither.
 #[must_use]
 pub fn available() -> Option<usize> {
     limit(Path::new("/"))
+}
+
+/// Makes the buffers that this thread allocated, and others have freed, reusable. Takes a few microseconds.
+///
+/// A thread that produces large buffers for others must call this, or it retains up to 100 of them. The
+/// allocator's own function for this has no safe binding.
+pub fn reclaim_freed_buffers() {
+    for _ in 0..ALLOCATIONS_PER_RECLAIM {
+        black_box(Vec::<u8>::with_capacity(SLOW_ALLOCATION_BYTES));
+    }
 }
 
 fn limit(root: &Path) -> Option<usize> {

@@ -1,5 +1,6 @@
 //! Runs slow reads off the async runtime.
 
+use revoq_proto::memory::reclaim_freed_buffers;
 use tokio::task::spawn_blocking;
 
 use crate::error::Error;
@@ -8,5 +9,9 @@ use crate::error::Error;
 pub async fn run_blocking<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
+    let read = || {
+        reclaim_freed_buffers();
+        read()
+    };
     spawn_blocking(read).await.map_err(|error| Error::Unavailable(error.to_string()))?
 }

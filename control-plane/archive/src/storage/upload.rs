@@ -1,5 +1,7 @@
 //! Writing a file in parts.
 
+use revoq_proto::memory::reclaim_freed_buffers;
+
 use super::directory::PartialFile;
 use super::s3::PartialObject;
 use super::{Backend, Storage, failure};
@@ -43,6 +45,7 @@ impl Upload {
         while !data.is_empty() {
             if self.part.len() == PART_BYTES {
                 self.send(false).await?;
+                reclaim_freed_buffers();
                 self.part.reserve_exact(PART_BYTES);
             }
             let (fitting, rest) = data.split_at(data.len().min(PART_BYTES - self.part.len()));

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use revoq_proto::memory::reclaim_freed_buffers;
 use revoq_proto::v1::RaftSnapshotChunk;
 use rocksdb::SstFileWriter;
 use sha2::{Digest as _, Sha256};
@@ -116,6 +117,7 @@ fn send_file(
     let mut left = file.metadata()?.len();
     let mut hash = Sha256::new();
     loop {
+        reclaim_freed_buffers();
         let size = left.min(SNAPSHOT_CHUNK_BYTES as u64);
         let mut data = vec![0; usize::try_from(size).unwrap_or(SNAPSHOT_CHUNK_BYTES)];
         file.read_exact(&mut data)?;

@@ -8,6 +8,7 @@ use revoq_consensus::StateReader;
 use revoq_credentials::Millis;
 use revoq_pki::Keyring;
 use revoq_proto::backup::{Header, Summary};
+use revoq_proto::memory::reclaim_freed_buffers;
 use revoq_proto::secret::Secret;
 use revoq_proto::v1::BackupPart;
 use revoq_state::query;
@@ -97,6 +98,7 @@ impl BackupWriter<'_> {
     }
 
     fn chunk(&mut self, chunk: Vec<u8>, is_last: bool) -> Result<(), Error> {
+        reclaim_freed_buffers();
         let sealed = self.sealer.seal(chunk, is_last)?;
         self.send(sealed.into(), is_last)
     }
