@@ -25,7 +25,7 @@ use tonic::codegen::http;
 use tonic::server::NamedService;
 use tower::Service;
 
-use crate::blocking::run_blocking;
+use crate::blocking::ReadingThreads;
 use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
 
@@ -39,6 +39,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Limits the total size of unsent responses.
 pub(super) struct ResponseBudget {
     reads: Arc<Semaphore>,
+    threads: ReadingThreads,
     /// The free bytes of the whole budget.
     total: Arc<Semaphore>,
     /// The free bytes of each node that has a read in progress.
@@ -62,6 +63,7 @@ impl ResponseBudget {
     pub(super) fn new(bytes: usize, counts: ReplicaCounters) -> ResponseBudget {
         ResponseBudget {
             reads: Arc::new(Semaphore::new(READS_MAX)),
+            threads: ReadingThreads::new(READS_MAX),
             total: Arc::new(Semaphore::new(bytes)),
             nodes: Mutex::default(),
             share: u32::try_from(bytes / SHARES).unwrap_or(u32::MAX),
@@ -79,7 +81,7 @@ impl ResponseBudget {
         let (mut reserved, mut deadline) = (None::<BudgetPermits>, None);
         loop {
             let (read, turn) = (Arc::clone(&read), Arc::clone(&self.reads).acquire_owned().await);
-            let (reply, turn) = run_blocking(move || Ok((read()?, turn))).await?;
+            let (reply, turn) = self.threads.run(move || Ok((read()?, turn))).await?;
             let bytes = reply.encoded_len();
             let charge = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.share);
             let enough = reserved.take().filter(|[permit, _]| permit.num_permits() >= charge as usize);
