@@ -3,6 +3,7 @@
 
 use std::io;
 use std::thread::available_parallelism;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -10,6 +11,9 @@ use tokio::runtime::{Builder, Handle, Runtime};
 /// Workers wake each other several times per entry, so only a large machine has more than one.
 const CPUS_PER_WORKER: usize = 4;
 const WORKERS_MAX: usize = 4;
+/// How long a blocking thread waits for more work. Until it exits, an idle thread keeps the memory that it has
+/// freed, which is tens of megabytes after a burst of large messages.
+const IDLE_THREAD_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A runtime that can be shut down and dropped from within another runtime.
 pub(super) struct MessageLogRuntime {
@@ -22,7 +26,8 @@ impl MessageLogRuntime {
         let workers =
             available_parallelism().map_or(1, |cpus| cpus.get() / CPUS_PER_WORKER).clamp(1, WORKERS_MAX);
         let mut builder = Builder::new_multi_thread();
-        let runtime = builder.worker_threads(workers).thread_name(name).enable_all().build()?;
+        builder.worker_threads(workers).thread_keep_alive(IDLE_THREAD_TIMEOUT);
+        let runtime = builder.thread_name(name).enable_all().build()?;
         Ok(MessageLogRuntime { handle: runtime.handle().clone(), runtime: Mutex::new(Some(runtime)) })
     }
 
