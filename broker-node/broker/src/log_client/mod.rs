@@ -36,7 +36,7 @@ mod webhooks;
 mod wills;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -106,6 +106,8 @@ pub(crate) struct LogClient {
     batches: BatchedReads,
     /// Limits the concurrent reads that are not batched.
     reads: Semaphore,
+    /// The number of pages of retained messages that have been read.
+    retained_pages: AtomicU64,
     /// The free part of [`claims::PENDING_BYTES_MAX`].
     claim_bytes: Semaphore,
     bursts: BurstBudget,
@@ -174,6 +176,7 @@ impl LogClient {
             is_full: AtomicBool::new(false),
             needed: Notify::new(),
             reads: Semaphore::new(READS_MAX),
+            retained_pages: AtomicU64::new(0),
             bursts: BurstBudget::new(metrics.limits.queue_buffer.clone()),
             read_ahead: Arc::new(ReadAheadBudget::new(outbound)),
             claim_bytes: Semaphore::new(claims::PENDING_BYTES_MAX as usize),

@@ -1,6 +1,7 @@
 //! Tells clients and the operator when the message log does not serve this node.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use revoq_lease::LeaseState;
 use tokio::time::{Instant, sleep};
@@ -36,9 +37,23 @@ impl LogClient {
 
     /// Resolves when a client that can do without the log should stop waiting for it.
     pub(crate) async fn until_unavailable(self: Arc<LogClient>) {
-        let (lease, start) = (self.view.load().settings().lease, Instant::now());
-        while start.elapsed() < lease / DELAY_TOLERANCE_DIVISOR && !self.is_unavailable() {
+        self.until_stalled(|| 0).await;
+    }
+
+    /// Like [`LogClient::until_unavailable`], for a read of retained messages. A log that serves the reads of
+    /// other clients is only busy.
+    pub(crate) async fn until_reads_stall(self: Arc<LogClient>) {
+        self.until_stalled(|| self.retained_pages.load(Ordering::Relaxed)).await;
+    }
+
+    /// Resolves when the log is unavailable, or `progress` has not changed for too long.
+    async fn until_stalled(&self, progress: impl Fn() -> u64) {
+        let (lease, mut seen, mut since) = (self.view.load().settings().lease, progress(), Instant::now());
+        while since.elapsed() < lease / DELAY_TOLERANCE_DIVISOR && !self.is_unavailable() {
             sleep(lease / OUTAGE_TOLERANCE_DIVISOR / 2).await;
+            if seen != progress() {
+                (seen, since) = (progress(), Instant::now());
+            }
         }
     }
 

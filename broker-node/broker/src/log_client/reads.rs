@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -121,8 +122,12 @@ impl SessionClaim {
             messages_max: if read.at.is_none() { RETAINED_FIRST_PAGE } else { RETAINED_PAGE },
         };
         // In a task of its own: a connection that stops polling must not hold a read permit.
-        let read = self.log_client().clone().read_retained(read.filters.clone(), request);
-        let read = AbortOnDropHandle::new(tokio::spawn(read));
+        let (log_client, filters) = (self.log_client().clone(), read.filters.clone());
+        let read = AbortOnDropHandle::new(tokio::spawn(async move {
+            let page = log_client.read_retained(filters, request).await;
+            log_client.retained_pages.fetch_add(1, Ordering::Relaxed);
+            page
+        }));
         async move {
             match read.await {
                 Ok(page) => page,
@@ -190,11 +195,7 @@ impl LogClient {
         }
     }
 
-    async fn read_retained(
-        self: Arc<LogClient>,
-        filters: Vec<TopicFilter>,
-        request: v1::RetainedRequest,
-    ) -> SnapshotPage {
+    async fn read_retained(&self, filters: Vec<TopicFilter>, request: v1::RetainedRequest) -> SnapshotPage {
         let current_request = || {
             // A client must not receive a message older than one that it already has.
             let at_least = self.mesh.last_retained().0;

@@ -173,6 +173,28 @@ async fn messages_that_need_the_log_wait_for_it_in_order() {
 }
 
 #[tokio::test]
+async fn live_messages_wait_for_retained_ones_while_the_log_serves_other_reads() {
+    let replica = InMemoryReplica::start().await;
+    let broker = node(&replica);
+    let (mut reader, mut other) = (broker.tcp("reader").await, broker.tcp("other").await);
+    other.publish_retained("busy/1", b"retained").await;
+    replica.refuse_reads_of(Some("busy/#"));
+    let serve_other_reads = async {
+        // Longer than half of the lease.
+        for _ in 0..17 {
+            other.subscribe("idle").await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        other.publish("busy/2", b"live").await;
+        assert!(matches!(other.receive().await, Some((0x40, _))));
+        replica.refuse_reads_of(None);
+    };
+    tokio::join!(reader.subscribe("busy/#"), serve_other_reads);
+    assert_eq!(receive(&mut reader).await.2, b"retained");
+    assert_eq!(take(&mut reader).await, b"live");
+}
+
+#[tokio::test]
 async fn retained_messages_are_read_from_the_log() {
     let replica = InMemoryReplica::start().await;
     let (a, b) = (node(&replica), node(&replica));

@@ -65,6 +65,8 @@ struct ReplicaState {
     leader: Option<LogLeader>,
     /// Whether commits are blocked.
     is_blocked: bool,
+    /// The filter whose retained messages cannot be read.
+    refused_filter: Option<&'static str>,
     streams: BTreeMap<u64, mpsc::UnboundedSender<Result<MessagesFrame, Status>>>,
     /// Node IDs by process incarnation, since there are no certificates to supply them.
     nodes: HashMap<Bytes, u64>,
@@ -90,6 +92,7 @@ impl InMemoryReplica {
             limits: GENEROUS_LIMITS,
             leader: None,
             is_blocked: false,
+            refused_filter: None,
             streams: BTreeMap::new(),
             nodes: HashMap::new(),
         };
@@ -125,6 +128,11 @@ impl InMemoryReplica {
         let mut state = self.state.lock();
         state.leader = None;
         state.streams.clear();
+    }
+
+    /// Refuses to read the retained messages of this filter, as a replica does that lacks memory for them.
+    pub(super) fn refuse_reads_of(&self, filter: Option<&'static str>) {
+        self.state.lock().refused_filter = filter;
     }
 
     /// Blocks or unblocks commits.
@@ -363,6 +371,9 @@ impl Messages for InMemoryReplica {
     async fn retained(&self, request: Request<RetainedRequest>) -> Result<Response<RetainedReply>, Status> {
         let RetainedRequest { tenant, filter, after, messages_max, .. } = request.into_inner();
         let state = self.state.lock();
+        if state.refused_filter == Some(filter.as_str()) {
+            return Err(Status::unavailable("too many responses are waiting to be sent"));
+        }
         let filter: TopicFilter = filter.parse().map_err(|_| Status::invalid_argument("invalid filter"))?;
         let after: Option<Topic> = after.parse().ok();
         let (found, next) =

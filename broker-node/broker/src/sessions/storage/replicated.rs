@@ -149,7 +149,7 @@ impl SessionStorage for ReplicatedStorage {
     }
 
     fn until_unavailable(&self) -> BoxFuture<'static, ()> {
-        self.claim.log_client().clone().until_unavailable().boxed()
+        self.claim.log_client().clone().until_reads_stall().boxed()
     }
 
     fn has_room(&self) -> bool {
