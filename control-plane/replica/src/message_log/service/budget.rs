@@ -33,6 +33,8 @@ use crate::error::Error;
 const READS_MAX: usize = 4;
 /// Each broker node may hold at most `1 / SHARES` of the budget, so that a stalled node cannot exhaust it.
 const SHARES: usize = 4;
+/// The reserve is this many times smaller than the budget, and a small response than a node's share of the reserve.
+const RESERVE_DIVISOR: u32 = 16;
 /// How long a read waits for memory. The broker node then tries another replica.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -40,16 +42,24 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 pub(super) struct ResponseBudget {
     reads: Arc<Semaphore>,
     threads: ReadingThreads,
-    /// The free bytes of the whole budget.
+    shared: MemoryPool,
+    /// For small responses while `shared` is exhausted, so that one tenant's large messages do not stop the
+    /// reads of others.
+    reserve: MemoryPool,
+    counts: ReplicaCounters,
+}
+
+/// Bytes of which each node may hold a share.
+struct MemoryPool {
+    /// The free bytes of the whole pool.
     total: Arc<Semaphore>,
     /// The free bytes of each node that has a read in progress.
     nodes: Mutex<HashMap<u64, Weak<Semaphore>>>,
     /// The size of one node's share. A larger response takes the whole share.
     share: u32,
-    counts: ReplicaCounters,
 }
 
-/// Bytes taken from a node's share and from the whole budget.
+/// Bytes taken from a node's share and from the whole pool.
 type BudgetPermits = [OwnedSemaphorePermit; 2];
 
 /// The memory reserved for one response.
@@ -64,9 +74,8 @@ impl ResponseBudget {
         ResponseBudget {
             reads: Arc::new(Semaphore::new(READS_MAX)),
             threads: ReadingThreads::new(READS_MAX),
-            total: Arc::new(Semaphore::new(bytes)),
-            nodes: Mutex::default(),
-            share: u32::try_from(bytes / SHARES).unwrap_or(u32::MAX),
+            shared: MemoryPool::new(bytes),
+            reserve: MemoryPool::new(bytes / RESERVE_DIVISOR as usize),
             counts,
         }
     }
@@ -77,15 +86,16 @@ impl ResponseBudget {
         node: u64,
         read: impl Fn() -> Result<T, Error> + Send + Sync + 'static,
     ) -> Result<Response<T>, Error> {
-        let (read, share) = (Arc::new(read), self.share_of(node));
+        let (read, share) = (Arc::new(read), self.shared.share_of(node));
         let (mut reserved, mut deadline) = (None::<BudgetPermits>, None);
         loop {
             let (read, turn) = (Arc::clone(&read), Arc::clone(&self.reads).acquire_owned().await);
             let (reply, turn) = self.threads.run(move || Ok((read()?, turn))).await?;
             let bytes = reply.encoded_len();
-            let charge = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.share);
+            let charge = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.shared.share);
             let enough = reserved.take().filter(|[permit, _]| permit.num_permits() >= charge as usize);
-            if let Some(permits) = enough.or_else(|| self.try_reserve(&share, charge)) {
+            let permits = enough.or_else(|| self.shared.try_reserve(&share, charge));
+            if let Some(permits) = permits.or_else(|| self.try_reserve_small(node, charge)) {
                 let reservation = MemoryReservation::new(permits, bytes, &self.counts.response_bytes);
                 let mut response = Response::new(reply);
                 response.extensions_mut().insert(Arc::new(reservation));
@@ -94,12 +104,24 @@ impl ResponseBudget {
             drop((reply, turn));
             self.counts.limit(LimitKind::Responses, 1);
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
-            reserved = timeout_at(deadline, self.reserve(&share, charge)).await.ok().flatten();
+            reserved = timeout_at(deadline, self.shared.reserve(&share, charge)).await.ok().flatten();
             if reserved.is_none() {
                 let why = "too many responses of this replica are waiting to be sent: try again";
                 return Err(Error::Unavailable(why.to_owned()));
             }
         }
+    }
+
+    fn try_reserve_small(&self, node: u64, bytes: u32) -> Option<BudgetPermits> {
+        let is_small = bytes <= self.reserve.share / RESERVE_DIVISOR;
+        is_small.then(|| self.reserve.try_reserve(&self.reserve.share_of(node), bytes))?
+    }
+}
+
+impl MemoryPool {
+    fn new(bytes: usize) -> MemoryPool {
+        let share = u32::try_from(bytes / SHARES).unwrap_or(u32::MAX);
+        MemoryPool { total: Arc::new(Semaphore::new(bytes)), nodes: Mutex::default(), share }
     }
 
     fn share_of(&self, node: u64) -> Arc<Semaphore> {
@@ -118,7 +140,7 @@ impl ResponseBudget {
         Some([of_node, Arc::clone(&self.total).try_acquire_many_owned(bytes).ok()?])
     }
 
-    /// Takes the node's share first, so that only reads within their share queue for the whole budget.
+    /// Takes the node's share first, so that only reads within their share queue for the whole pool.
     async fn reserve(&self, share: &Arc<Semaphore>, bytes: u32) -> Option<BudgetPermits> {
         let of_node = Arc::clone(share).acquire_many_owned(bytes).await.ok()?;
         Some([of_node, Arc::clone(&self.total).acquire_many_owned(bytes).await.ok()?])
@@ -207,6 +229,17 @@ mod tests {
         drop(stalled);
         respond(&budget, 1, 10).await.expect("its share is free again");
         assert_eq!(counts.response_bytes.get(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_responses_pass_large_ones_within_the_reserve() {
+        let budget = ResponseBudget::new(BUDGET, ReplicaCounters::default());
+        let mut unsent = vec![respond(&budget, 1, BUDGET).await.expect("one response always fits")];
+        // Each is encoded in 3 bytes, and the node's share of the reserve has 62.
+        for _ in 0..20 {
+            unsent.push(respond(&budget, 1, 1).await.expect("the reserve has room"));
+        }
+        assert!(matches!(respond(&budget, 1, 1).await, Err(Error::Unavailable(_))));
     }
 
     #[tokio::test(start_paused = true)]
