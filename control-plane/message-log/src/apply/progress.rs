@@ -125,6 +125,7 @@ pub(super) fn sent(
     change(transaction, session, is_final_report, |transaction, row| {
         let resent = possibly_resent(transaction, session, row)?;
         let resent: BTreeSet<u16> = resent.iter().map(|known| known.packet_id).collect();
+        let known: BTreeMap<_, _> = row.exchanges.iter().map(|known| (known.packet_id, *known)).collect();
         let (mut added, mut accepted) = (exchanges.to_vec(), BTreeMap::new());
         for new in &mut added {
             if resent.contains(&new.packet_id) {
@@ -132,8 +133,13 @@ pub(super) fn sent(
                 continue;
             }
             accepted.insert(new.packet_id, *new);
-            new.message
-                .map_or(Ok(()), |message| queues::cancel_expiry(transaction, session.tenant, message))?;
+            // Every connection reports the whole window again, which must not cost a read for each message.
+            if let Some(message) = new.message
+                && (known.get(&new.packet_id) != Some(&*new)
+                    || compat::repeats_expiry_cancellation(transaction)?)
+            {
+                queues::cancel_expiry(transaction, session.tenant, message)?;
+            }
         }
         displace(transaction, session, row, &accepted)?;
         row.exchanges.extend(added);

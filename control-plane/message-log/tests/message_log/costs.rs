@@ -1,7 +1,7 @@
 //! Bounds on the row accesses of common workloads.
 
 use revoq_credentials::settings::quota::QueueOverflowPolicy;
-use revoq_message_log::{LogCommand, Outcome, Position, WillDecision, query};
+use revoq_message_log::{InFlightMessage, LogCommand, Outcome, Position, UpgradeRule, WillDecision, query};
 use revoq_mqtt::QoS;
 
 use crate::harness::*;
@@ -56,6 +56,23 @@ fn a_shared_subscription_scans_its_members_in_pages() {
     let scans = |members| exchange(500, &vec!["$share/g/p/+".to_owned(); members], Some(1), 100).scans;
     assert_eq!(scans(4), 1);
     assert!(scans(100) <= 1000 / 10);
+}
+
+#[test]
+fn reporting_the_same_window_again_reads_no_message() {
+    let mut log = log();
+    log.log.apply_as_leader(LogCommand::Enable(UpgradeRule::CompleteDelivery));
+    let session = log.connect(&names("c", 1))[0];
+    let exchange = |packet_id: u16| InFlightMessage {
+        packet_id,
+        message: Some(Position(packet_id.into())),
+        is_at_least_once: true,
+    };
+    let report = [LogCommand::Sent { session, exchanges: (1..=u16::MAX).map(exchange).collect() }];
+    log.send(&report);
+    log.accesses.take();
+    assert_eq!(log.send(&report), [Outcome::Done]);
+    assert!(log.accesses.take().reads < 20);
 }
 
 #[test]

@@ -41,6 +41,8 @@ earlier_behavior! {
     loses_replaced_retained until CompleteDelivery;
     /// A QoS 1 exchange is forgotten when another exchange uses its packet identifier.
     drops_displaced_exchanges until CompleteDelivery;
+    /// Recording an exchange again reads its message and cancels its expiry again.
+    repeats_expiry_cancellation until CompleteDelivery;
     /// Presence events have no node or address.
     omits_origins until CompleteDelivery;
 }
