@@ -44,19 +44,23 @@ pub(crate) fn first_gap(store: &GroupStore, first: u64) -> io::Result<Option<u64
 fn gapless_tables(store: &GroupStore) -> io::Result<Vec<IndexRange>> {
     let mut tables = store.db().live_files().map_err(io_error)?;
     tables.retain(|table| store.is_log(&table.column_family_name));
+    let tables: Vec<_> = tables.iter().filter_map(Table::of).collect();
+    Ok(select_gapless(&tables, rows_and_deletions(store)?))
+}
+
+fn select_gapless(tables: &[Table], totals: Option<(u64, u64)>) -> Vec<IndexRange> {
     // After startup, RocksDB reports row counts for only the first 20 files. For the others, only the overall
-    // total is available.
-    let (counted, others): (Vec<_>, Vec<_>) = tables.into_iter().partition(|table| table.num_entries > 0);
-    let others: Vec<_> = others.iter().filter_map(range).collect();
-    let entries = counted.iter().map(|table| table.num_entries).sum::<u64>();
-    let deletions = counted.iter().map(|table| table.num_deletions).sum::<u64>();
-    let expected = (entries + others.iter().map(indices).sum::<u64>(), deletions);
-    let counted = counted.iter().filter(|table| table.num_deletions == 0);
-    let counted =
-        counted.filter_map(|table| range(table).filter(|range| indices(range) == table.num_entries));
-    // No file has more entries than indexes, so if the totals match, every file is complete.
-    let others = if rows_and_deletions(store)? == Some(expected) { others } else { Vec::new() };
-    Ok(counted.chain(others).collect())
+    // total is available. No file has more entries than indexes, so if the totals match, every file is complete.
+    let expected = |table: &Table| if table.rows > 0 { table.rows } else { table.indices() };
+    // A truncation extends its file to the highest index.
+    let rows = tables.iter().map(expected).try_fold(0, u64::checked_add);
+    let deletions = tables.iter().map(|table| table.deletions).sum();
+    let is_complete = rows.is_some_and(|rows| totals == Some((rows, deletions)));
+    let is_gapless = |table: &&Table| match table.rows {
+        0 => is_complete,
+        rows => table.deletions == 0 && rows == table.indices(),
+    };
+    tables.iter().filter(is_gapless).map(|table| table.range).collect()
 }
 
 /// Returns the total number of rows and of deletions in all SST files of the log.
@@ -65,14 +69,24 @@ fn rows_and_deletions(store: &GroupStore) -> io::Result<Option<(u64, u64)>> {
     Ok(rows.zip(deletions))
 }
 
-fn range(table: &LiveFile) -> Option<IndexRange> {
-    let index = |key: &Option<Vec<u8>>| Some(u64::from_be_bytes(key.as_deref()?.try_into().ok()?));
-    Some((index(&table.start_key)?, index(&table.end_key)?))
+/// An SST file of the log. Its counts are 0 if RocksDB does not report them.
+struct Table {
+    range: IndexRange,
+    rows: u64,
+    deletions: u64,
 }
 
-/// Returns the number of indexes in the inclusive range.
-fn indices((first, last): &IndexRange) -> u64 {
-    last.saturating_sub(*first).saturating_add(1)
+impl Table {
+    fn of(file: &LiveFile) -> Option<Table> {
+        let index = |key: &Option<Vec<u8>>| Some(u64::from_be_bytes(key.as_deref()?.try_into().ok()?));
+        let range = (index(&file.start_key)?, index(&file.end_key)?);
+        Some(Table { range, rows: file.num_entries, deletions: file.num_deletions })
+    }
+
+    /// Returns the number of indexes in its range.
+    fn indices(&self) -> u64 {
+        self.range.1.saturating_sub(self.range.0).saturating_add(1)
+    }
 }
 
 #[cfg(test)]
@@ -134,6 +148,14 @@ mod tests {
             };
             assert_eq!(find_gap(fill).await.0, Some(gap.start));
         }
+    }
+
+    #[test]
+    fn a_truncation_in_a_table_without_counts_proves_nothing() {
+        let table = |range, rows| Table { range, rows, deletions: 0 };
+        let tables = [table((0, 9), 10), table((10, 19), 0), table((5, u64::MAX), 0)];
+        assert_eq!(select_gapless(&tables[..2], Some((20, 0))), [(0, 9), (10, 19)]);
+        assert_eq!(select_gapless(&tables, Some((21, 1))), [(0, 9)]);
     }
 
     #[tokio::test]
