@@ -58,7 +58,7 @@ pub(crate) struct SimulatedBroker {
     backoff: SimulatedTime,
     draining: bool,
     pub(crate) removed: bool,
-    lease_state: LeaseState,
+    lapsed_expiry: Option<u64>,
 }
 
 impl SimulatedBroker {
@@ -90,7 +90,7 @@ impl SimulatedBroker {
             backoff: BACKOFF_MIN,
             draining: false,
             removed: false,
-            lease_state: LeaseState::NotGranted,
+            lapsed_expiry: None,
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use revoq_credentials::{AffectedPrincipals, Change, Event, NodeId, Revision, View};
-use revoq_lease::LeaseState;
+use revoq_lease::{ClockReading, LeaseState};
 
 use super::registry::DisconnectCause;
 use super::{LEASE_CHECK_INTERVAL, SimulatedBroker};
@@ -194,10 +194,10 @@ impl SimulatedBroker {
     /// Tracks the lease state, and closes all sessions when the lease and grace period have expired.
     fn lease_tick(&mut self, engine: &mut SimulationEngine) {
         let permitted = self.freshness.state(self.now(engine));
-        if permitted != self.lease_state && permitted == LeaseState::Lapsed {
+        let expiry = self.freshness.remaining_ms(ClockReading { boot: 0, ..self.now(engine) });
+        if permitted == LeaseState::Lapsed && self.lapsed_expiry.replace(expiry) != Some(expiry) {
             self.shut_all(engine, DisconnectCause::Lapsed);
         }
-        self.lease_state = permitted;
         engine.observe(ObservedClusterEvent::LeaseChecked { broker: self.slot });
         engine.after(LEASE_CHECK_INTERVAL, self.address(), TimerEvent::LeaseTick);
     }

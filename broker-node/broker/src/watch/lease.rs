@@ -6,7 +6,7 @@ use std::time::Duration;
 use revoq_lease::LeaseState;
 
 use crate::access::{AccessControl, DisconnectCause};
-use crate::clock;
+use crate::clock::{self, ClockReading};
 
 /// The minimum interval between checks. Packets are checked on arrival, so only idle sessions depend on these
 /// checks.
@@ -17,12 +17,15 @@ const INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// Logs changes in the lease state, and closes all sessions when the lease and grace period have expired.
 /// Never returns.
-pub(super) async fn watch(access: Arc<AccessControl>) {
-    let mut before = LeaseState::NotGranted;
+pub(crate) async fn watch(access: Arc<AccessControl>) {
+    let mut before = (LeaseState::NotGranted, None);
     loop {
         let now = clock::now();
         let permitted = access.freshness.state(now);
-        if permitted == before {
+        // A late grant can admit clients and lapse again between two checks. Its expiry tells the lapses apart.
+        let expiry = access.freshness.remaining_ms(ClockReading { boot: 0, ..now });
+        let seen = (permitted, (permitted == LeaseState::Lapsed).then_some(expiry));
+        if seen == before {
             let left = Duration::from_millis(access.freshness.remaining_ms(now));
             tokio::time::sleep(left.clamp(INTERVAL, INTERVAL_MAX)).await;
             continue;
@@ -39,6 +42,6 @@ pub(super) async fn watch(access: Arc<AccessControl>) {
                 tracing::error!(sessions, "the grace period expired: all sessions are closed");
             }
         }
-        before = permitted;
+        before = seen;
     }
 }

@@ -4,7 +4,7 @@
 mod apply;
 mod epoch;
 mod inspection;
-mod lease;
+pub(crate) mod lease;
 mod messages;
 mod sessions;
 mod stream;

@@ -2,10 +2,12 @@
 //! period.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use revoq_credentials::LeaseGracePeriod;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -16,6 +18,7 @@ use crate::clock::{self, ClockReading};
 use crate::config::Limits;
 use crate::connection::{AuthMethod, ConnectionEvent, MqttConnection};
 use crate::transport::{HandshakeIdentity, PeerInfo, TransportStream};
+use crate::watch::lease;
 
 /// The lease duration in milliseconds.
 const LEASE: u64 = 5_000;
@@ -66,6 +69,24 @@ fn broker() -> TestBroker {
     let broker = broker_with(Limits::default());
     broker.node.access.freshness.set_grace(clock::now(), LeaseGracePeriod::Bounded(Duration::ZERO));
     broker
+}
+
+#[tokio::test]
+async fn an_idle_session_ends_if_its_lease_begins_and_lapses_between_two_checks() {
+    let broker = broker();
+    suspend(&broker);
+    let mut checks = pin!(lease::watch(broker.node.access.clone()));
+    assert!(checks.as_mut().now_or_never().is_none());
+    // The next lease must have another expiry.
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    broker.node.access.freshness.grant(clock::now(), SUSPENSION_MS / 2);
+    let mut client = broker.tcp("idle").await;
+    suspend(&broker);
+    let received = tokio::select! {
+        () = checks => None,
+        received = client.receive() => received,
+    };
+    assert_eq!(received.map(|(first, body)| (first, body[0])), Some((0xe0, 0x9c)));
 }
 
 #[tokio::test]
