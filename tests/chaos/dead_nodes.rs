@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::{FenceNode, FenceState};
-use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, until};
+use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, UnpackedRelease, released, until};
 
 use crate::successor::{TIMEOUT, expect_waiting, has_status, only_node, suspend};
 
@@ -99,6 +99,21 @@ async fn an_administrator_can_declare_a_node_dead() -> Result<()> {
     let line = first_line(&fleet, "after-restart", node).await?.context("the node is not listed")?;
     ensure!(line.state() == FenceState::Fenced && !line.declared_dead_by.is_empty(), "{line:?}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_may_serve_is_not_removed_during_an_upgrade_with_releases() -> Result<()> {
+    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..1);
+    let settings = vec![("lease", "3s"), ("stale_grace", "1s")];
+    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 1) }).await?;
+    fleet.upgrade_replica(0).await?;
+    has_status(&fleet, "broker-1", "fresh").await?;
+    let remove = ["cluster", "remove", &only_node(&fleet, "broker-1", 0).await?.to_string()];
+    let refused = fleet.revoqctl(&remove).await?;
+    ensure!(refused.code != 0 && refused.err.contains("may still serve clients"), "{refused:?}");
+    fleet.broker_process(0).kill().await?;
+    has_status(&fleet, "broker-1", "fenced").await?;
+    fleet.revoqctl_ok(&remove).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,8 @@
 //! Random operations for the administrators.
 
-use revoq_credentials::{Issuer, NodeId, RevocationReason, SealedTicketKeys, Selector, Transition};
+use revoq_credentials::{
+    Issuer, NodeFenceStep, NodeId, RevocationReason, SealedTicketKeys, Selector, Transition,
+};
 use revoq_state::{NewCertificate, Operation};
 
 use super::initial_cluster::START_TIME;
@@ -143,7 +145,10 @@ impl OperationGenerator<'_> {
         let alive = !self.plan.allows_unlimited_grace && self.rng.percent(60);
         let from = if alive { &self.inventory.nodes } else { &self.inventory.gone };
         let node = if from.is_empty() { 0 } else { from[self.rng.index(from.len())] };
-        Operation::RemoveNode { node: NodeId(node) }
+        match NodeId(node) {
+            node if alive => Operation::FenceNode { node, step: NodeFenceStep::Remove },
+            node => Operation::RemoveNode { node },
+        }
     }
 
     fn device(&mut self) -> Operation {

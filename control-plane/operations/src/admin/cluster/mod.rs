@@ -178,6 +178,9 @@ impl AdminOperations {
         let operation = if is_broker && self.state.is_in_use(Feature::NodeFencing) {
             Operation::FenceNode { node, step: NodeFenceStep::Remove }
         } else {
+            if is_broker {
+                self.check_not_serving(permit, node).await?;
+            }
             Operation::RemoveNode { node }
         };
         self.change(permit, operation).await.map(changed)

@@ -2,6 +2,7 @@
 
 mod links;
 mod precautions;
+mod removal;
 mod replay;
 
 pub(super) use links::{is_linking, tenant_of_issuer_denial};
