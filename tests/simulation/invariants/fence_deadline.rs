@@ -65,11 +65,16 @@ impl FenceDeadlineInvariant {
         let late = |pending: &&PendingFence| {
             let applied = replica.machine.feed.applied_at(pending.revision).unwrap_or(pending.begun);
             let since = since.max(applied);
-            let learned = !replica.keeper.knows(context.reference.latest().view.settings())
-                || since < replica.keeper.terms_learned + self.ever.bound();
-            let bound = if learned { self.ever.bound() } else { in_force.bound() };
+            let bound = |from: SimulatedTime| {
+                let is_recent = !replica.keeper.knows(context.reference.latest().view.settings())
+                    || from < replica.keeper.terms_learned + self.ever.bound();
+                from + if is_recent { self.ever.bound() } else { in_force.bound() }
+            };
+            // The leases presumed at the election have the settings of that time. A renewal that arrived before the
+            // fence's own proof blocks it until the next proof completes.
+            let deadline = bound(since).max(bound(replica.keeper.elected)).max(pending.begun + 2 * SLACK);
             // A fence that is still waiting for its leadership proof is not late.
-            pending.settled.is_some() && context.now > since + bound
+            pending.settled.is_some() && context.now > deadline
         };
         let fence = replica.keeper.fences.values().find(late)?;
         let (revision, slot, target) =

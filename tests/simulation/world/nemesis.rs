@@ -157,7 +157,9 @@ impl SimulatedCluster {
         }
         self.engine.resume(address);
         if let SimAddress::Replica(slot) = address {
-            self.replicas[usize::from(slot)].keeper.last_disturbed = now;
+            // If its clock stood still, earlier lease settings have not aged either.
+            let keeper = &mut self.replicas[usize::from(slot)].keeper;
+            (keeper.last_disturbed, keeper.terms_learned) = (now, now);
         }
     }
 

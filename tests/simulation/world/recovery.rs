@@ -31,8 +31,9 @@ impl SimulatedCluster {
         self.check_invariants()?;
         self.wait_for_recovery()?;
         // Packets from before the repair can still interrupt a broker's renewals: one on a slow link delays its
-        // stream by up to 800 ms, and a deposed leader's proposal to fence the broker must be reversed.
-        self.run_until(self.engine.now + SECOND)?;
+        // stream by up to 800 ms, and a deposed leader's proposal to fence the broker must be reversed. A broker
+        // also stays fresh for a while on a stream to a replica that lost power.
+        self.run_until(self.engine.now + 2 * SECOND)?;
         self.wait_for_recovery()?;
         self.check_restart()?;
         for operation in probe::setup() {
@@ -65,6 +66,9 @@ impl SimulatedCluster {
         self.engine.stop(SimAddress::Broker(0), false);
         self.restart_broker(0);
         self.check_invariants()?;
+        self.wait_for_recovery()?;
+        // A proposal to fence the broker may have crossed its first grant.
+        self.run_until(self.engine.now + SECOND / 2)?;
         self.wait_for_recovery()?;
         // Check only established members: a broker that joins meanwhile has no lease yet, and a change with
         // an unknown outcome may still remove a broker.
