@@ -172,7 +172,9 @@ impl SimulatedBroker {
     /// Handles the end of the stream by scheduling a reconnection to the next replica.
     pub(super) fn handle_stream_end(&mut self, engine: &mut SimulationEngine, stream: u64) {
         let Some(current) = self.stream.take_if(|current| current.name == stream) else { return };
-        self.backoff = if current.served { BACKOFF_MIN } else { (self.backoff * 2).min(BACKOFF_MAX) };
+        let lease = u64::try_from(self.view.settings().lease.as_micros()).expect("a lease is short");
+        self.backoff =
+            if current.served { BACKOFF_MIN } else { (self.backoff * 2).min(BACKOFF_MAX).min(lease / 2) };
         self.preferred = (self.preferred + 1) % engine.plan.replicas;
         let pause = engine.rng.between(self.backoff / 2, self.backoff * 3 / 2);
         if !engine.has_fault(InjectedFault::NoReconnect) {

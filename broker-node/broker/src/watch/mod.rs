@@ -141,7 +141,9 @@ impl WatchDriver {
                 WatchEndReason::Removed => return self.removed.cancel(),
                 WatchEndReason::Lost { reason, served, is_unknown } => {
                     tracing::warn!(replica = address, %reason, "lost the watch stream to the control plane");
-                    pause = if served { BACKOFF_MIN } else { (pause * 2).min(BACKOFF_MAX) };
+                    // The leader fences a node that is silent for a lease, which would undo each attempt.
+                    let pause_max = BACKOFF_MAX.min(self.context.access.view.load().settings().lease / 2);
+                    pause = if served { BACKOFF_MIN } else { (pause * 2).min(pause_max) };
                     unknown_since = is_unknown.then(|| unknown_since.unwrap_or_else(Instant::now));
                     if unknown_since.is_some_and(|since| since.elapsed() > UNKNOWN_NODE_TIMEOUT)
                         && self.context.access.not_ready_reason().is_some()
