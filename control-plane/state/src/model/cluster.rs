@@ -62,7 +62,12 @@ fn check_dependents(store: &MemoryStore, tenant: &TenantName, changes: &[Change]
     found.extend(before);
     for ended in ended_certificates(store, tenant) {
         let lists = |change: &Change| matches!(change, Change::Denied(denial) if denial.fingerprint == ended);
-        assert!(found.contains(&ended) || changes.iter().any(lists), "{ended} keeps its sessions");
+        // Pruning forgets that an expired certificate was superseded. That need not end its sessions.
+        let is_pruned = changes.contains(&Change::Allowed(ended));
+        assert!(
+            found.contains(&ended) || changes.iter().any(lists) || is_pruned,
+            "{ended} keeps its sessions"
+        );
     }
 }
 

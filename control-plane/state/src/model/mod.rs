@@ -21,6 +21,8 @@ mod reference_lifecycle;
 mod stability;
 mod steps;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use history::Script;
 use steps::ModelTestRun;
 
@@ -67,7 +69,8 @@ fn run(seed: u64, reverted: Option<DisabledBugFix>) -> Result<(), String> {
 }
 
 fn run_steps(world: &mut ModelTestRun, seed: u64, steps: usize) -> Result<(), String> {
-    let result = (0..steps).try_for_each(|_| world.step());
+    let result = catch_unwind(AssertUnwindSafe(|| (0..steps).try_for_each(|_| world.step())));
+    let result = result.unwrap_or_else(|_| Err("the step panicked".to_owned()));
     result.map_err(|violation| format!("{}\nseed {seed}: {violation}", world.trace().join("\n")))
 }
 
@@ -76,8 +79,8 @@ fn seeds() -> Vec<u64> {
     match std::env::var("REVOQ_MODEL_SEED").map(|seed| seed.parse::<u64>().expect("the seed is a number")) {
         Ok(seed) => vec![seed],
         Err(_) if std::env::var("REVOQ_LONG").is_ok() => (0..2_000).collect(),
-        // The later seeds reach rare states after a restore.
-        Err(_) => (0..80).chain([346, 367, 379, 535]).collect(),
+        // The later seeds reach rare states after a restore, or with wrong clocks.
+        Err(_) => (0..80).chain([346, 367, 379, 535, 786, 1_440]).collect(),
     }
 }
 
