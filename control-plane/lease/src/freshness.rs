@@ -116,6 +116,12 @@ impl LeaseFreshness {
         }
     }
 
+    /// Identifies the current lapse, if there is one. A late grant can admit clients and lapse again between two
+    /// checks, so the state alone does not tell whether sessions must be closed again.
+    pub fn lapse(&self, now: ClockReading) -> Option<u64> {
+        (self.state(now) == LeaseState::Lapsed).then(|| self.until.load(Ordering::Acquire))
+    }
+
     /// Returns the remaining lease in milliseconds, for metrics.
     pub fn remaining_ms(&self, now: ClockReading) -> u64 {
         self.until.load(Ordering::Acquire).saturating_sub(now.boot)

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use revoq_credentials::{AffectedPrincipals, Change, Event, NodeId, Revision, View};
-use revoq_lease::{ClockReading, LeaseState};
 
 use super::registry::DisconnectCause;
 use super::{LEASE_CHECK_INTERVAL, SimulatedBroker};
@@ -193,9 +192,9 @@ impl SimulatedBroker {
 
     /// Tracks the lease state, and closes all sessions when the lease and grace period have expired.
     fn lease_tick(&mut self, engine: &mut SimulationEngine) {
-        let permitted = self.freshness.state(self.now(engine));
-        let expiry = self.freshness.remaining_ms(ClockReading { boot: 0, ..self.now(engine) });
-        if permitted == LeaseState::Lapsed && self.lapsed_expiry.replace(expiry) != Some(expiry) {
+        if let Some(lapse) = self.freshness.lapse(self.now(engine))
+            && self.lapsed_expiry.replace(lapse) != Some(lapse)
+        {
             self.shut_all(engine, DisconnectCause::Lapsed);
         }
         engine.observe(ObservedClusterEvent::LeaseChecked { broker: self.slot });

@@ -6,7 +6,7 @@ use std::time::Duration;
 use revoq_lease::LeaseState;
 
 use crate::access::{AccessControl, DisconnectCause};
-use crate::clock::{self, ClockReading};
+use crate::clock;
 
 /// The minimum interval between checks. Packets are checked on arrival, so only idle sessions depend on these
 /// checks.
@@ -22,9 +22,7 @@ pub(crate) async fn watch(access: Arc<AccessControl>) {
     loop {
         let now = clock::now();
         let permitted = access.freshness.state(now);
-        // A late grant can admit clients and lapse again between two checks. Its expiry tells the lapses apart.
-        let expiry = access.freshness.remaining_ms(ClockReading { boot: 0, ..now });
-        let seen = (permitted, (permitted == LeaseState::Lapsed).then_some(expiry));
+        let seen = (permitted, access.freshness.lapse(now));
         if seen == before {
             let left = Duration::from_millis(access.freshness.remaining_ms(now));
             tokio::time::sleep(left.clamp(INTERVAL, INTERVAL_MAX)).await;
