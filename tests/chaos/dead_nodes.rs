@@ -117,6 +117,18 @@ async fn a_node_that_may_serve_is_not_removed_during_an_upgrade_with_releases() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgraded_replica_waits_for_a_node_that_was_removed_before_with_releases() -> Result<()> {
+    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..2);
+    let settings = vec![("stale_grace", "1h")];
+    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 2) }).await?;
+    let node = only_node(&fleet, "broker-1", 0).await?;
+    fleet.hosts().isolate(TestClusterHost::Broker(0)).await?;
+    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
+    fleet.upgrade_replica(0).await?;
+    expect_waiting(&fleet, suspend(&fleet, "device").await?, node).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_a_node_does_not_declare_it_dead() -> Result<()> {
     let (fleet, node) = start("1h", FleetConfig::default()).await?;
     fleet.hosts().isolate(TestClusterHost::Broker(0)).await?;

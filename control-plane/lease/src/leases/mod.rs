@@ -4,6 +4,7 @@ mod fencing;
 pub(crate) mod status;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use revoq_credentials::{LeaseGracePeriod, NodeFence};
 
@@ -65,6 +66,23 @@ pub(crate) struct TrackedNode {
     /// When this leader first learned of the node.
     pub(crate) since: MonotonicTime,
     pub(crate) incarnations: Vec<BrokerIncarnation>,
+}
+
+impl TrackedNode {
+    fn new(now: MonotonicTime, joined: u64, presumed: bool) -> TrackedNode {
+        TrackedNode {
+            name: String::new(),
+            joined,
+            presumed,
+            removed: None,
+            since: now,
+            fence: None,
+            fence_changed: now,
+            requests_lease: false,
+            last_request: now,
+            incarnations: Vec::new(),
+        }
+    }
 }
 
 /// A node that was removed because its process provably exited.
@@ -199,18 +217,8 @@ impl LeaseTracker {
         let mut gone: BTreeSet<u64> = self.nodes.keys().copied().collect();
         for row in rows {
             gone.remove(&row.node);
-            let node = self.nodes.entry(row.node).or_insert_with(|| TrackedNode {
-                name: String::new(),
-                joined: row.joined,
-                presumed: !settled,
-                removed: None,
-                since: now,
-                fence: None,
-                fence_changed: now,
-                requests_lease: false,
-                last_request: now,
-                incarnations: Vec::new(),
-            });
+            let node =
+                self.nodes.entry(row.node).or_insert_with(|| TrackedNode::new(now, row.joined, !settled));
             node.name = row.name;
             if node.fence != row.fence {
                 (node.fence, node.fence_changed, node.requests_lease) = (row.fence, now, false);
@@ -224,6 +232,24 @@ impl LeaseTracker {
         }
         self.settle(now, revision);
         self.forget_removed(now);
+    }
+
+    /// Tracks a node whose row was deleted at `revision`, `age` ago, if it may still be serving. A replica that has
+    /// started since then has never seen the row.
+    pub fn recall_removed(&mut self, now: MonotonicTime, id: u64, revision: u64, age: Duration) {
+        if age < self.serving_time_max(now) && !self.nodes.contains_key(&id) {
+            let (name, removed) = ("(removed)".to_owned(), Some(NodeRemoval { revision, at: now }));
+            self.nodes.insert(id, TrackedNode { name, removed, ..TrackedNode::new(now, 0, true) });
+            self.removed.insert(id);
+        }
+    }
+
+    /// How long after its removal a node delays fences, at most.
+    fn serving_time_max(&self, now: MonotonicTime) -> Duration {
+        match self.terms.grace(now, 0) {
+            LeaseGracePeriod::Bounded(grace) => with_margin(self.terms.lease_max(now) + grace),
+            LeaseGracePeriod::Never => with_margin(self.terms.lease_max(now)),
+        }
     }
 
     /// Forgets a node that has stopped serving and whose row is deleted. No fence waits for it, even if this
@@ -266,10 +292,7 @@ impl LeaseTracker {
             self.removed.iter().all(|id| self.nodes.get(id).is_some_and(|node| node.removed.is_some())),
             "only nodes without a row are forgotten"
         );
-        let longest = match self.terms.grace(now, 0) {
-            LeaseGracePeriod::Bounded(grace) => with_margin(self.terms.lease_max(now) + grace),
-            LeaseGracePeriod::Never => with_margin(self.terms.lease_max(now)),
-        };
+        let longest = self.serving_time_max(now);
         let expired = |id: &u64| {
             let Some((node, removed)) = self.nodes.get(id).and_then(|node| Some((node, node.removed?)))
             else {

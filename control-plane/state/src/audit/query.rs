@@ -1,7 +1,7 @@
 //! Queries about the audit log.
 
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{AuditEntry, audit};
+use revoq_credentials::{AuditEntry, Revision, audit};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use crate::keys;
@@ -25,4 +25,18 @@ pub fn audit(reader: &dyn Reader, after: u64, limit: usize) -> Result<Vec<AuditE
     let (_, to) = revoq_rows::prefix(keys::table(keys::AUDIT));
     let rows = reader.scan(&from, &to, limit.min(PAGE_SIZE_MAX))?;
     rows.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
+}
+
+/// The first audit entry of a revision, unless it was pruned.
+pub fn audit_of(reader: &dyn Reader, revision: Revision) -> Result<Option<AuditEntry>, ReadError> {
+    let (mut low, mut high) =
+        (audit_pruned(reader)?.number, audit_head(reader)?.map_or(0, |head| head.number));
+    while low < high {
+        let middle = low.midpoint(high);
+        match audit(reader, middle, 1)?.pop() {
+            Some(entry) if entry.revision < revision => low = middle + 1,
+            _ => high = middle,
+        }
+    }
+    Ok(audit(reader, low, 1)?.pop().filter(|entry| entry.revision == revision))
 }

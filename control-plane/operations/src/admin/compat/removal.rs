@@ -9,8 +9,8 @@ use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
 
 impl AdminOperations {
-    /// Fails if the node may have clients. Its removal would leave no row, so a replica that starts later would
-    /// confirm fences without it. With an unbounded grace period, the removal declares that the node is gone.
+    /// Fails if the node may have clients. Its removal would leave no row, so a replica of an earlier release that
+    /// starts later would confirm fences without it. With an unbounded grace period, the removal declares that the node is gone.
     pub(crate) async fn check_not_serving(
         &self,
         permit: AuthorizationProof<'_>,
@@ -19,7 +19,7 @@ impl AdminOperations {
         let grace = query::settings(&self.read(permit).await?)?.stale_grace;
         let brokers = self.fencing.broker_status().await;
         if grace == LeaseGracePeriod::Never
-            || !brokers.iter().any(|broker| broker.node == node.0 && may_serve(broker))
+            || brokers.iter().any(|broker| broker.node == node.0 && !may_serve(broker))
         {
             return Ok(());
         }

@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use revoq_consensus::Group;
-use revoq_credentials::{Event, Settings};
+use revoq_credentials::{Event, Feature, Revision, Settings};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
 use revoq_state::cluster::epoch::{self, Epoch, PastSetting};
 use revoq_state::query;
@@ -43,6 +43,11 @@ pub trait LeaseBackend: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Returns whether the removal at `revision` deleted the row of a broker node that may still be serving.
+    fn is_unfenced_removal(&self, _revision: u64) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Waits until `index` is applied.
     async fn wait_applied(&self, index: u64, timeout: Duration) -> Result<(), Error>;
 }
@@ -75,6 +80,13 @@ impl LeaseBackend for Group<CredentialStateMachine> {
     /// A cluster that was restored from a backup may not know of every denial.
     fn withholds_leases(&self) -> Result<bool, Error> {
         Ok(query::restored(&self.reader()?)?.is_some())
+    }
+
+    fn is_unfenced_removal(&self, revision: u64) -> Result<bool, Error> {
+        let reader = self.reader()?;
+        Ok(!query::is_in_use(&reader, Feature::NodeFencing)?
+            && query::audit_of(&reader, Revision(revision))?
+                .is_some_and(|entry| entry.before.starts_with("broker ")))
     }
 
     fn each_event_after(&self, after: u64, each: &mut dyn FnMut(&Event)) -> Result<(), Error> {

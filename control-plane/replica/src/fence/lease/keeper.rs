@@ -325,6 +325,12 @@ impl LeaseKeeper {
             self.read_rows(table)?;
             table.nodes = nodes;
         }
+        for (node, revision, time) in self.marks.take_removed() {
+            if self.backend.is_unfenced_removal(revision).unwrap_or(true) {
+                let age = Duration::from_millis(self.clock.now().0.saturating_sub(time.0));
+                table.leases.recall_removed(moment(), node, revision, age);
+            }
+        }
         Ok(())
     }
 
