@@ -154,6 +154,21 @@ async fn a_large_message_is_read_over_a_narrow_link() -> Result<()> {
 }
 
 #[tokio::test]
+async fn live_messages_wait_for_a_large_retained_message_on_a_narrow_link() -> Result<()> {
+    let cluster = SlowCluster::with_replicas(1).await?;
+    let mut publisher = cluster.fleet.connect(1, &cluster.backend, "publisher").await?;
+    retain(&mut publisher, "bulk/picture", &"x".repeat(LARGE_BYTES)).await?;
+    let mut reader = cluster.fleet.connect(0, &cluster.backend, "reader").await?;
+    cluster.inject(Broker(0), NARROW_LINK).await?;
+    reader.subscribe("bulk/#").await?;
+    publisher.publish_acknowledged("bulk/live", "x").await?;
+    ensure!(reader.next_message().await?.payload.len() == LARGE_BYTES, "the live message came first");
+    let overtaken = "limit=\"retained_order\"";
+    ensure!(cluster.fleet.metric(0, "revoq_broker_limit_refusals_total", overtaken).await? == 0.0);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_large_message_crosses_the_mesh_over_a_narrow_link() -> Result<()> {
     let cluster = SlowCluster::start().await?;
     let mut clients = MeshClients::connect(&cluster).await?;

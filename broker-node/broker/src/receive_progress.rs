@@ -40,7 +40,7 @@ impl Default for ReceiveProgress {
 impl ReceiveProgress {
     /// Observes the responses on a channel.
     pub(crate) fn channel(&self, channel: Channel) -> ObservedChannel {
-        ObservedChannel { channel, progress: self.clone() }
+        ObservedChannel { channel, progress: self.clone(), total: None }
     }
 
     /// Observes a request to a server, and adds its progress to the request's extensions.
@@ -87,6 +87,14 @@ impl ReceiveProgress {
 pub(crate) struct ObservedChannel {
     channel: Channel,
     progress: ReceiveProgress,
+    total: Option<ReceiveProgress>,
+}
+
+impl ObservedChannel {
+    /// Also records the responses in `total`, which several calls share.
+    pub(crate) fn adding_to(self, total: &ReceiveProgress) -> ObservedChannel {
+        ObservedChannel { total: Some(total.clone()), ..self }
+    }
 }
 
 impl Service<Request<Body>> for ObservedChannel {
@@ -99,8 +107,11 @@ impl Service<Request<Body>> for ObservedChannel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (response, progress) = (self.channel.call(request.map(with_small_frames)), self.progress.clone());
-        Box::pin(async move { Ok(response.await?.map(|body| progress.observe(body))) })
+        let response = self.channel.call(request.map(with_small_frames));
+        let observers = self.total.clone().into_iter().chain([self.progress.clone()]);
+        Box::pin(
+            async move { Ok(response.await?.map(|body| observers.fold(body, |body, by| by.observe(body)))) },
+        )
     }
 }
 

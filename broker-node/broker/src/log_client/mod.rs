@@ -57,6 +57,7 @@ use crate::access::DisconnectCause;
 use crate::clock::{self, ClusterEpoch};
 use crate::mesh::Mesh;
 use crate::metrics::Metrics;
+use crate::receive_progress::ReceiveProgress;
 use crate::router::{NodeMessageRouter, TenantRouter};
 use batches::BatchedReads;
 use bursts::BurstBudget;
@@ -108,6 +109,8 @@ pub(crate) struct LogClient {
     reads: Semaphore,
     /// The number of pages of retained messages that have been read.
     retained_pages: AtomicU64,
+    /// The arrival of the pages that are too large for a batch.
+    retained_bytes: ReceiveProgress,
     /// The free part of [`claims::PENDING_BYTES_MAX`].
     claim_bytes: Semaphore,
     bursts: BurstBudget,
@@ -177,6 +180,7 @@ impl LogClient {
             needed: Notify::new(),
             reads: Semaphore::new(READS_MAX),
             retained_pages: AtomicU64::new(0),
+            retained_bytes: ReceiveProgress::default(),
             bursts: BurstBudget::new(metrics.limits.queue_buffer.clone()),
             read_ahead: Arc::new(ReadAheadBudget::new(outbound)),
             claim_bytes: Semaphore::new(claims::PENDING_BYTES_MAX as usize),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use revoq_lease::LeaseState;
 use tokio::time::{Instant, sleep};
@@ -37,22 +38,29 @@ impl LogClient {
 
     /// Resolves when a client that can do without the log should stop waiting for it.
     pub(crate) async fn until_unavailable(self: Arc<LogClient>) {
-        self.until_stalled(|| 0).await;
+        self.until_stalled(|_| false).await;
     }
 
     /// Like [`LogClient::until_unavailable`], for a read of retained messages. A log that serves the reads of
-    /// other clients is only busy.
+    /// other clients, or sends a large page, is only slow.
     pub(crate) async fn until_reads_stall(self: Arc<LogClient>) {
-        self.until_stalled(|| self.retained_pages.load(Ordering::Relaxed)).await;
+        let pages = || self.retained_pages.load(Ordering::Relaxed);
+        let mut seen = pages();
+        self.until_stalled(|period| {
+            std::mem::replace(&mut seen, pages()) != seen || self.retained_bytes.is_transferring(period)
+        })
+        .await;
     }
 
-    /// Resolves when the log is unavailable, or `progress` has not changed for too long.
-    async fn until_stalled(&self, progress: impl Fn() -> u64) {
-        let (lease, mut seen, mut since) = (self.view.load().settings().lease, progress(), Instant::now());
+    /// Resolves when the log is unavailable, or has made no progress for too long. `has_progressed` is given the
+    /// time since its last call.
+    async fn until_stalled(&self, mut has_progressed: impl FnMut(Duration) -> bool) {
+        let (lease, mut since) = (self.view.load().settings().lease, Instant::now());
         while since.elapsed() < lease / DELAY_TOLERANCE_DIVISOR && !self.is_unavailable() {
+            let checked = Instant::now();
             sleep(lease / OUTAGE_TOLERANCE_DIVISOR / 2).await;
-            if seen != progress() {
-                (seen, since) = (progress(), Instant::now());
+            if has_progressed(checked.elapsed()) {
+                since = Instant::now();
             }
         }
     }

@@ -212,7 +212,9 @@ impl LogClient {
         loop {
             let call = |channel| {
                 let request = current_request();
-                unless_stalled(channel, |channel| async move { client(channel).retained(request).await })
+                unless_stalled(channel, |channel| async move {
+                    client(channel.adding_to(&self.retained_bytes)).retained(request).await
+                })
             };
             let permit = self.reads.acquire().await;
             let reply = Box::pin(self.replicas.call(READ_RETRY_POLICY, call)).await;
