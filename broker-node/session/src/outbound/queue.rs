@@ -60,6 +60,8 @@ struct Qos2Queue {
     waiting: VecDeque<Qos2Entry>,
     /// The number of messages at the front that have an identifier or need none.
     reserved: usize,
+    /// The sequence numbers of the last message that was checked, and of the downgraded message that it waits for.
+    checked: (u64, Option<u64>),
 }
 
 /// A message, and the packet identifier that was reserved for it.
@@ -162,7 +164,7 @@ impl OutboundQueue {
         self.at_least_once.retain(&mut may_stay);
         if let Some(queue) = &mut self.exactly_once {
             queue.waiting.retain(|entry| may_stay(&entry.queued));
-            queue.reserved = 0;
+            (queue.reserved, queue.checked) = (0, (0, None));
         }
         before - self.guaranteed()
     }
@@ -251,18 +253,24 @@ impl OutboundQueue {
     /// Finds the first QoS 2 message among the first `ahead` that still needs a reserved packet identifier.
     /// Returns its log position and the slot for the identifier, unless an unsent message must be recorded first.
     pub(crate) fn next_unreserved(&mut self, ahead: usize) -> Option<(u64, &mut Option<PacketId>)> {
-        let Qos2Queue { waiting, reserved } = &mut **self.exactly_once.as_mut()?;
+        let Qos2Queue { waiting, reserved, checked } = &mut **self.exactly_once.as_mut()?;
         let is_unreserved =
             |entry: &Qos2Entry| entry.packet_id.is_none() && entry.queued.delivery.position().is_some();
         while *reserved < ahead && waiting.get(*reserved).is_some_and(|entry| !is_unreserved(entry)) {
             *reserved += 1;
         }
         let entry = waiting.get_mut(*reserved).filter(|_| *reserved < ahead)?;
-        let topic = entry.queued.delivery.message().topic();
-        let mut older = self.at_least_once.iter().take_while(|other| other.sequence < entry.queued.sequence);
-        if self.may_be_downgraded
-            && older.any(|other| is_downgraded(&other.delivery) && other.delivery.message().topic() == topic)
-        {
+        let (sequence, topic) = (entry.queued.sequence, entry.queued.delivery.message().topic());
+        if self.may_be_downgraded && checked.0 != sequence {
+            let older = self.at_least_once.partition_point(|other| other.sequence < sequence);
+            let blocker = self
+                .at_least_once
+                .range(..older)
+                .rfind(|other| is_downgraded(&other.delivery) && other.delivery.message().topic() == topic);
+            *checked = (sequence, blocker.map(|other| other.sequence));
+        }
+        let oldest = self.at_least_once.front().map_or(u64::MAX, |other| other.sequence);
+        if checked.0 == sequence && checked.1 >= Some(oldest) {
             return None;
         }
         Some((entry.queued.delivery.position()?, &mut entry.packet_id))

@@ -112,6 +112,8 @@ struct RetransmitEntry {
     sequence: u64,
     /// `None` once the client has received the message.
     delivery: Option<Delivery>,
+    /// Whether the packet is in `unsent`.
+    is_unsent: bool,
 }
 
 impl SendWindow {
@@ -135,7 +137,7 @@ impl SendWindow {
             if awaited.is_some() && window.slots[slot(packet_id)].is_none() {
                 window.slots[slot(packet_id)] = awaited;
                 window.keep(packet_id, delivery);
-                window.unsent.push_back(packet_id);
+                window.schedule_retransmission(packet_id);
             }
         }
         let is_free = |at: &usize| window.slots[*at].is_none();
@@ -160,7 +162,7 @@ impl SendWindow {
     /// Returns the kept messages that the client has not acknowledged, in the order sent.
     pub(crate) fn unacknowledged(&self) -> Vec<(PacketId, &Delivery)> {
         let kept = self.retransmit.iter().enumerate().filter_map(|(at, retransmit)| {
-            let RetransmitEntry { sequence, delivery } = retransmit.as_ref()?;
+            let RetransmitEntry { sequence, delivery, .. } = retransmit.as_ref()?;
             Some((*sequence, identifier(at)?, delivery.as_ref()?))
         });
         let mut kept: Vec<_> = kept.collect();
@@ -196,7 +198,9 @@ impl SendWindow {
             }
         }
         unsent.sort_unstable_by_key(|(sequence, _)| *sequence);
-        self.unsent.extend(unsent.into_iter().map(|(_, packet_id)| packet_id));
+        for (_, packet_id) in unsent {
+            self.schedule_retransmission(packet_id);
+        }
     }
 
     /// Whether all packets from an earlier connection or stream have been retransmitted. Until then, the
@@ -335,7 +339,8 @@ impl SendWindow {
             self.memory.charge(delivery.message());
         }
         debug_assert!(self.retransmit[slot(packet_id)].is_none(), "a kept packet is never overwritten");
-        self.retransmit[slot(packet_id)] = Some(RetransmitEntry { sequence: self.next, delivery });
+        self.retransmit[slot(packet_id)] =
+            Some(RetransmitEntry { sequence: self.next, delivery, is_unsent: false });
         self.next += 1;
     }
 
@@ -361,7 +366,7 @@ impl SendWindow {
         if delivery.is_some() && !self.has_quota() {
             return None;
         }
-        self.unsent.pop_front();
+        self.cancel_retransmission(packet_id);
         self.in_flight.packets += 1;
         Some((packet_id, delivery))
     }
@@ -402,10 +407,10 @@ impl SendWindow {
             _ => return false,
         };
         self.slots[slot_of] = Some(next);
+        self.in_flight.packets += usize::from(self.cancel_retransmission(packet_id));
         if self.forget(slot_of).is_some() {
             self.keep(packet_id, None);
         }
-        self.in_flight.packets += usize::from(self.cancel_retransmission(packet_id));
         true
     }
 
@@ -416,20 +421,27 @@ impl SendWindow {
         if self.awaited(packet_id) != Some(awaited) {
             return false;
         }
-        self.forget(slot_of);
         self.in_flight.packets -= usize::from(!self.cancel_retransmission(packet_id));
+        self.forget(slot_of);
         self.free(packet_id);
         true
     }
 
-    /// Cancels the retransmission of a packet from an earlier connection or stream that has just been
-    /// acknowledged. Returns false if it has already been sent.
+    /// Cancels the pending retransmission of a packet from an earlier connection or stream. Returns false if it has
+    /// already been sent.
     fn cancel_retransmission(&mut self, packet_id: PacketId) -> bool {
-        let before = self.unsent.len();
-        if before > 0 {
-            self.unsent.retain(|unsent| *unsent != packet_id);
+        let entry = self.retransmit.get_mut(slot(packet_id)).and_then(Option::as_mut);
+        if !entry.is_some_and(|entry| std::mem::take(&mut entry.is_unsent)) {
+            return false;
         }
-        self.unsent.len() < before
+        // Clients acknowledge in order, so the search usually ends at once.
+        let place = self.unsent.iter().position(|unsent| *unsent == packet_id);
+        place.and_then(|place| self.unsent.remove(place)).is_some()
+    }
+
+    fn schedule_retransmission(&mut self, packet_id: PacketId) {
+        self.retransmit[slot(packet_id)].iter_mut().for_each(|entry| entry.is_unsent = true);
+        self.unsent.push_back(packet_id);
     }
 }
 

@@ -46,6 +46,9 @@ pub fn in_flight(
 /// Gives a free identifier to each exchange that has none. If all are in use, the rest stay stored for a later
 /// connection.
 fn assign_identifiers(exchanges: &mut Vec<InFlightMessage>) {
+    if exchanges.iter().all(InFlightMessage::is_numbered) {
+        return;
+    }
     let used: BTreeSet<u16> = exchanges.iter().map(|exchange| exchange.packet_id).collect();
     let free = (1..=u16::MAX).filter(|packet_id| !used.contains(packet_id));
     for (exchange, packet_id) in exchanges.iter_mut().filter(|exchange| !exchange.is_numbered()).zip(free) {
