@@ -167,11 +167,8 @@ async fn messages_of_every_shape_and_qos_arrive_once_and_in_order() -> Result<()
 
 #[tokio::test]
 async fn messages_of_every_shape_and_qos_arrive_on_another_node_too() -> Result<()> {
-    let mut arguments = vec!["--qos", "0,1,2"];
-    if !is_long() {
-        arguments.extend(["--clients", "10", "--warm-ms", "20", "--seconds", "0.05"]);
-    }
-    let runs = bench("mesh", &arguments).await?;
+    let size = if is_long() { "--seconds 3" } else { "--clients 10 --warm-ms 20 --seconds 0.05" };
+    let runs = bench("mesh", &[&["--qos", "0,1,2"], &words(size)[..]].concat()).await?;
     ensure!(runs.len() == 2 * 2 * 2 * 3 * 3, "places, pressures, transports, shapes, QoS: {}", runs.len());
     arrived_once_and_in_order(&runs.iter().collect::<Vec<_>>())
 }

@@ -11,6 +11,8 @@ use tokio::process::{Child, ChildStdout, Command};
 
 /// Time limit after which a program is considered hung, even under heavy load.
 const RUN_TIMEOUT: Duration = Duration::from_secs(180);
+/// The limit in long runs, whose benchmarks measure for minutes.
+const LONG_RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// The result of running a program.
 #[derive(Debug)]
@@ -33,9 +35,10 @@ pub async fn run<A: AsRef<OsStr>>(
 
 /// Runs a prepared command to completion, without standard input.
 pub async fn run_with(command: &mut Command) -> Result<ProcessOutput> {
-    let output = tokio::time::timeout(RUN_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output())
+    let limit = if crate::is_long() { LONG_RUN_TIMEOUT } else { RUN_TIMEOUT };
+    let output = tokio::time::timeout(limit, command.stdin(Stdio::null()).kill_on_drop(true).output())
         .await
-        .with_context(|| format!("{command:?} did not exit within {RUN_TIMEOUT:?}"))?
+        .with_context(|| format!("{command:?} did not exit within {limit:?}"))?
         .with_context(|| format!("{command:?} did not start"))?;
     Ok(ProcessOutput {
         code: output.status.code().unwrap_or(-1),
