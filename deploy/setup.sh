@@ -49,20 +49,21 @@ build_packages() {
   packages gcc g++ libc6-dev libclang-dev
 }
 
-# rocksdb: points cargo at a RocksDB that is compiled once a machine, from the sources that Cargo.lock names, and shared by all
-# clones and profiles. Where it is missing, it is compiled in the background: `deploy/rustc-wrapper` lets cargo compile
-# everything else meanwhile. Without this function `cargo build` works too, and compiles RocksDB in each `target/`.
+# rocksdb [LEVEL]: points cargo at a RocksDB that is compiled once per machine and optimization level (default: 2), from the
+# sources that Cargo.lock names, and shared by all clones. Where it is missing, it is compiled in the background:
+# `deploy/rustc-wrapper` lets cargo compile everything else meanwhile. Without this function `cargo build` works too, and compiles
+# RocksDB in each `target/`.
 rocksdb() {
   [ "$(uname -s)" = Linux ] || return 0
-  local version folder
+  local version folder level=${1:-2}
   version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = "\(.*\)"$/\1/p}' Cargo.lock)
   [ -n "$version" ] || die "Cargo.lock names no librocksdb-sys"
-  folder=$cache/rocksdb-$version
+  folder=$cache/rocksdb-$version-O$level
   export ROCKSDB_LIB_DIR=$folder ROCKSDB_STATIC=1
   [ -f "$folder/librocksdb.a" ] && return
   say "compiling RocksDB $version into $folder, once for this machine, beside everything else"
   mkdir -p "$folder"
-  compile_rocksdb "$folder" >"$folder/log" 2>&1 &
+  compile_rocksdb "$folder" "$level" >"$folder/log" 2>&1 &
   if [[ -n ${RUSTC_WRAPPER:-} && $RUSTC_WRAPPER != */deploy/rustc-wrapper ]]; then
     # There is room for one wrapper only, and the user has one.
     wait $! || die "RocksDB does not compile; see $folder/log"
@@ -73,7 +74,7 @@ rocksdb() {
 
 # dev_environment: configures cargo for the tests and the local cluster.
 dev_environment() {
-  rocksdb
+  rocksdb 1
   [ -z "${ROCKSDB_LIB_DIR:-}" ] || export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/deploy/rustc-wrapper}
   # Seeds AWS-LC from the operating system. Sampling CPU jitter delays every process, and the tests start thousands.
   export AWS_LC_SYS_NO_JITTER_ENTROPY=1
@@ -87,14 +88,14 @@ source_of() {
     grep -o "\"manifest_path\":\"[^\"]*/$1-[0-9][^\"]*\"" | head -n 1 | sed 's/.*:"\(.*\)\/Cargo.toml"/\1/'
 }
 
-# compile_rocksdb FOLDER: makes FOLDER/librocksdb.a, with the settings of the crate's own build script. Its 340 files spend most of
-# their time on the same headers: as ten files that include them, they take a third of it.
+# compile_rocksdb FOLDER LEVEL: makes FOLDER/librocksdb.a, with the settings of the crate's own build script. Its 340 files spend
+# most of their time on the same headers, so they are compiled as four files that include them.
 compile_rocksdb() (
   set -euo pipefail
   folder=$1
   rocksdb=$(source_of librocksdb-sys)
   lz4=$(source_of lz4-sys)
-  flags=(-std=c++20 -O2 -fPIC -w -include cstdint "-I$rocksdb/rocksdb/include" "-I$rocksdb/rocksdb" "-I$rocksdb"
+  flags=(-std=c++20 "-O$2" -fPIC -w -include cstdint "-I$rocksdb/rocksdb/include" "-I$rocksdb/rocksdb" "-I$rocksdb"
     "-I$lz4/liblz4/lib" -DNDEBUG -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX
     -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT
     -DROCKSDB_RANGESYNC_PRESENT)
@@ -105,7 +106,7 @@ compile_rocksdb() (
   cd "$work"
   echo '#include "build_version.cc"' >version.cc
   grep -v '^util/build_version.cc$' "$rocksdb/rocksdb_lib_sources.txt" | sed 's/.*/#include "&"/' >sources
-  split --number=l/10 --additional-suffix=.cc sources part-
+  split --number=l/4 --additional-suffix=.cc sources part-
   printf '%s\0' *.cc | xargs -0 -P "$(nproc)" -I{} "${CXX:-c++}" "${flags[@]}" -c {} -o {}.o
   ar crs librocksdb.a ./*.o
   # By a rename, so that nobody takes a half-written file for the library.
