@@ -25,7 +25,7 @@ use tonic::codegen::http;
 use tonic::server::NamedService;
 use tower::Service;
 
-use crate::blocking::ReadingThreads;
+use crate::blocking::run_blocking;
 use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
 
@@ -41,7 +41,6 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Limits the total size of unsent responses.
 pub(super) struct ResponseBudget {
     reads: Arc<Semaphore>,
-    threads: ReadingThreads,
     shared: MemoryPool,
     /// For small responses while `shared` is exhausted, so that one tenant's large messages do not stop the
     /// reads of others.
@@ -73,7 +72,6 @@ impl ResponseBudget {
     pub(super) fn new(bytes: usize, counts: ReplicaCounters) -> ResponseBudget {
         ResponseBudget {
             reads: Arc::new(Semaphore::new(READS_MAX)),
-            threads: ReadingThreads::new(READS_MAX),
             shared: MemoryPool::new(bytes),
             reserve: MemoryPool::new(bytes / RESERVE_DIVISOR as usize),
             counts,
@@ -90,7 +88,7 @@ impl ResponseBudget {
         let (mut reserved, mut deadline) = (None::<BudgetPermits>, None);
         loop {
             let (read, turn) = (Arc::clone(&read), Arc::clone(&self.reads).acquire_owned().await);
-            let (reply, turn) = self.threads.run(move || Ok((read()?, turn))).await?;
+            let (reply, turn) = run_blocking(move || Ok((read()?, turn))).await?;
             let bytes = reply.encoded_len();
             let charge = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.shared.share);
             let enough = reserved.take().filter(|[permit, _]| permit.num_permits() >= charge as usize);
@@ -235,6 +233,7 @@ mod tests {
     async fn small_responses_pass_large_ones_within_the_reserve() {
         let budget = ResponseBudget::new(BUDGET, ReplicaCounters::default());
         let mut unsent = vec![respond(&budget, 1, BUDGET).await.expect("one response always fits")];
+        assert!(respond(&budget, 1, 2).await.is_err(), "4 bytes are not small");
         // Each is encoded in 3 bytes, and the node's share of the reserve has 62.
         for _ in 0..20 {
             unsent.push(respond(&budget, 1, 1).await.expect("the reserve has room"));
