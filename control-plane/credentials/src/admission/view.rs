@@ -463,8 +463,11 @@ fn descendant(fingerprint: Fingerprint, id: LineageId) -> PackedEntry<[u8; 8]> {
 /// The denials in a hierarchy, after the intermediates through which they pass.
 fn path_denials(tenant: &TenantName, hierarchy: &AuthorityHierarchy) -> impl Iterator<Item = Change> {
     let known = move |der: &[u8]| KnownIntermediate { tenant: tenant.clone(), der: der.to_vec() };
+    // A lost authority may have been the only link between a denied CA and the certificates below it.
+    let trusted = hierarchy.authorities().filter(|authority| !authority.signs);
     hierarchy
         .intermediates()
+        .chain(trusted.map(|authority| &authority.der[..]))
         .map(known)
         .map(Change::Intermediate)
         .chain(hierarchy.denied_authorities().cloned().map(Change::Authority))

@@ -350,6 +350,9 @@ impl ModelCluster {
             self.commit(create)?;
         }
         if query::restored(&self.store).expect(READ_SUCCEEDS).is_none() {
+            for operation in replay::lost_intermediates(&self.store, &action).expect(READ_SUCCEEDS) {
+                self.commit(operation)?;
+            }
             action = replay::only_denial(&self.store, &entry, action).expect(READ_SUCCEEDS);
         }
         self.original_time = Some(replay::original_time(&entry));

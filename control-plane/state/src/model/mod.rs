@@ -145,8 +145,8 @@ fn histories_keep_the_promises() {
         "Unverifiable",
         "remove JWT key",
     ];
-    // The added seeds deny a device whose rows a recovery loses.
-    run_histories(Script::new, seeds().into_iter().chain([83, 101]), unreached);
+    // The added seeds deny a device whose rows a recovery loses, and a root whose intermediate it loses.
+    run_histories(Script::new, seeds().into_iter().chain([83, 101, 1_760]), unreached);
 }
 
 #[test]

@@ -462,3 +462,37 @@ fn a_forced_recovery_keeps_the_intermediates_that_a_broker_node_knows() {
     }
     assert!(!survivor.allows(&session));
 }
+
+#[test]
+fn a_forced_recovery_keeps_the_only_link_to_a_revoked_root() {
+    for (is_trusted, is_reported) in [(true, true), (true, false), (false, true), (false, false)] {
+        let root = Ca::new("Root", 9, None);
+        let (line, mut lost, mut survivor) = (Ca::new("Line", 1, Some(&root)), Site::new(), Site::new());
+        let leaf = line.leaf(5);
+        let [_, session] = [&mut lost, &mut survivor].map(|site| {
+            site.trust("root", &root.der);
+            site.register(&leaf, &[])
+        });
+        let kept = query::audit_head(&lost.0.store).expect("reads").expect("has entries").number;
+        if is_trusted {
+            lost.trust("line", &line.der);
+        } else {
+            lost.register(&line.leaf(6), &[&line]);
+        }
+        let store = &survivor.0.store;
+        let operations: Vec<_> = if is_reported {
+            let denials = lost.0.view.denials(&[]);
+            denials.filter_map(|denial| epoch::repeat_denial(store, &denial).expect("reads")).collect()
+        } else {
+            let entries = query::audit(&lost.0.store, kept, 100).expect("reads");
+            let actions = entries.iter().map(|entry| replay::action_for(entry).expect("is intact"));
+            actions.flat_map(|action| replay::lost_intermediates(store, &action).expect("reads")).collect()
+        };
+        for operation in operations {
+            survivor.run(operation);
+        }
+        let selector = authority_selector("root");
+        survivor.run(Operation::Transition { selector, transition: REVOKE, comment: String::new() });
+        assert!(!survivor.allows(&session), "trusted: {is_trusted}, reported: {is_reported}");
+    }
+}

@@ -80,7 +80,7 @@ impl AdminOperations {
         Ok(v1::ReplayResponse { until: until.number, unfinished, unfinished_total, submitted })
     }
 
-    /// Creates the device that an entry needs, and returns the work that repeats the entry, with the reason to
+    /// Creates the device and intermediates that an entry needs, and returns the work that repeats the entry, with the reason to
     /// give if it is lost.
     async fn prepare_redo(
         &self,
@@ -93,15 +93,17 @@ impl AdminOperations {
             return Ok((action, LACKS_DATA));
         }
         let state = self.read(permit).await?;
-        let create = missing_device(&state, entry)?;
-        if let Some(create) = create {
-            match self.change(permit, create).await {
-                // Without the device, the entry itself fails and is listed.
+        let is_restored = query::restored(&state)?.is_some();
+        let intermediates =
+            if is_restored { Vec::new() } else { replay::lost_intermediates(&state, &action)? };
+        for operation in missing_device(&state, entry)?.into_iter().chain(intermediates) {
+            match self.change(permit, operation).await {
+                // The entry itself fails or is skipped, and is listed.
                 Ok(_) | Err(Error::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        if query::restored(&state)?.is_some() {
+        if is_restored {
             return Ok((action, LACKS_DATA));
         }
         let action = replay::only_denial(&state, entry, action)?;

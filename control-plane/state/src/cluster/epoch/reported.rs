@@ -58,8 +58,9 @@ pub fn repeat_denial(reader: &dyn Reader, change: &Change) -> Result<Option<Oper
             .is_none_or(|own| own.reason == RevocationReason::Superseded && lost.reason != own.reason)
             .then(|| Operation::RevokeSerial { serial: lost.clone(), comment: COMMENT.to_owned() }),
         Change::IssuerHold(hold) => of_hold(reader, hold)?,
-        Change::Intermediate(lost) => query::crls::is_unannounced(reader, &lost.tenant, &lost.der)?
-            .then(|| RecoveryStep::Announce(lost.clone()).into()),
+        Change::Intermediate(lost) => (query::tenant(reader, &lost.tenant)?.is_some()
+            && query::crls::is_unannounced(reader, &lost.tenant, &lost.der)?)
+        .then(|| RecoveryStep::Announce(lost.clone()).into()),
         Change::Denied(denial) => {
             of_fingerprint(reader, denial, query::denied(reader, &denial.fingerprint)?)?
         }

@@ -1,7 +1,9 @@
 //! Replays a saved audit log after a forced recovery.
 
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{AuditEntry, Change, Denial, Millis, Selector, State, Status, Transition};
+use revoq_credentials::{
+    AuditEntry, Change, Denial, KnownIntermediate, Millis, Selector, State, Status, Transition,
+};
 use revoq_rows::{ReadError, Reader};
 
 use super::ReplayAction;
@@ -9,6 +11,7 @@ use crate::certificates::renewal::RenewalCommand;
 use crate::cluster::epoch::{self, RecoveryStep, repeat_denial};
 use crate::command::Operation;
 use crate::logins::JwtStep;
+use crate::revocation::apply::crls::of_lost_registration;
 use crate::revocation::crl::CrlStep;
 use crate::{keys, query};
 
@@ -29,6 +32,21 @@ const DENYING_ACTIONS: &[&str] = &[
     // Only the deletion of the previous token is replayed.
     "bridge.update",
 ];
+
+/// Restores the intermediates that a lost authority or registration had made known. Its grant is not repeated, but
+/// the denial of a CA reaches some certificates only through these.
+pub fn lost_intermediates(reader: &dyn Reader, action: &ReplayAction) -> Result<Vec<Operation>, ReadError> {
+    let (tenant, chain) = match &action.operation {
+        Some(Operation::CreateAuthority { authority }) => (&authority.tenant, vec![authority.der.as_slice()]),
+        Some(Operation::RestoreCertificate { certificate, .. }) => {
+            (&certificate.tenant, of_lost_registration(reader, certificate)?)
+        }
+        _ => return Ok(Vec::new()),
+    };
+    let known =
+        |der: &[u8]| Change::Intermediate(KnownIntermediate { tenant: tenant.clone(), der: der.to_vec() });
+    chain.into_iter().filter_map(|der| repeat_denial(reader, &known(der)).transpose()).collect()
+}
 
 /// Limits the replay of an entry to what it denies. The cluster has been open since the recovery, so a repeated
 /// grant could undo a later denial. Such entries are left to the operator.

@@ -87,6 +87,24 @@ pub(crate) fn learn_from_registration(
     Ok(relate_keys(transaction, tenant, &[], &unknown)?)
 }
 
+/// The intermediates of a lost registration that may complete the paths of stored certificates.
+pub(crate) fn of_lost_registration<'a>(
+    reader: &dyn Reader,
+    new: &'a NewCertificate,
+) -> Result<Vec<&'a [u8]>, ReadError> {
+    let chain: Vec<&[u8]> = registrations::intermediates(new).map(Vec::as_slice).collect();
+    let mut found = Vec::new();
+    for der in &chain {
+        if (!found.is_empty() || has_issued(reader, &new.tenant, der)?)
+            && (new.taken.is_none()
+                || KnownCas::new(reader, &new.tenant, &[])?.with(&[], &chain).is_anchored(reader, der)?)
+        {
+            found.push(*der);
+        }
+    }
+    Ok(found)
+}
+
 /// Whether a stored certificate names the subject of a DER certificate as its issuer.
 fn has_issued(reader: &dyn Reader, tenant: &TenantName, der: &[u8]) -> Result<bool, ReadError> {
     let Some(CertificateSummary { subject, .. }) = CertificateSummary::of(der) else { return Ok(false) };

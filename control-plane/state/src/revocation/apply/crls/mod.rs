@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::query::crls::{check_unchanged, expect_source};
 use crate::revocation::crl::CrlStep;
 pub(crate) use entries::forget_certificate;
-pub(crate) use issuers::{learn_from_recovery, learn_from_registration};
+pub(crate) use issuers::{learn_from_recovery, learn_from_registration, of_lost_registration};
 pub(crate) use registrations::{admit_authority, check_certificate, match_certificate};
 pub(super) use sources::remove_all_of_tenant;
 pub(crate) use sources::{await_reload, await_reload_of};
