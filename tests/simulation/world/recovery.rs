@@ -67,8 +67,8 @@ impl SimulatedCluster {
         self.restart_broker(0);
         self.check_invariants()?;
         self.wait_for_recovery()?;
-        // A proposal to fence the broker may have crossed its first grant.
-        self.run_until(self.engine.now + SECOND / 2)?;
+        // A proposal to fence the broker may have crossed its first grant. Reversing it takes two commits and a renewal.
+        self.run_until(self.engine.now + SECOND)?;
         self.wait_for_recovery()?;
         // Check only established members: a broker that joins meanwhile has no lease yet, and a change with
         // an unknown outcome may still remove a broker.
