@@ -10,7 +10,8 @@ use crate::admin::AdminOperations;
 
 impl AdminOperations {
     /// Fails if the node may have clients. Its removal would leave no row, so a replica of an earlier release that
-    /// starts later would confirm fences without it. With an unbounded grace period, the removal declares that the node is gone.
+    /// starts later would confirm fences without it. With an unbounded grace period, the removal declares that the
+    /// node is gone.
     pub(crate) async fn check_not_serving(
         &self,
         permit: AuthorizationProof<'_>,

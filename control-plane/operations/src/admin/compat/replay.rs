@@ -80,8 +80,8 @@ impl AdminOperations {
         Ok(v1::ReplayResponse { until: until.number, unfinished, unfinished_total, submitted })
     }
 
-    /// Creates the device and intermediates that an entry needs, and returns the work that repeats the entry, with the reason to
-    /// give if it is lost.
+    /// Creates the device and intermediates that an entry needs, and returns the work that repeats the entry, with the
+    /// reason to give if it is lost.
     async fn prepare_redo(
         &self,
         permit: AuthorizationProof<'_>,
