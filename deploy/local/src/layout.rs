@@ -85,6 +85,12 @@ impl Layout {
             "{}: the existing cluster has {kept} replicas, not {replicas}: pass --replicas {kept}, or use another --data",
             file.display(),
         );
+        // The reservation of a stored layout ended with the process that made it.
+        for port in layout.replicas.iter().map(|replica| replica.grpc.port()) {
+            if FREE_PORTS.contains(&port) {
+                reserve((port - FREE_PORTS.start) / PORTS_PER_BLOCK);
+            }
+        }
         let mut allocator = PortAllocator::new(ports);
         while layout.replicas.len() < replicas {
             let n = layout.replicas.len();
