@@ -24,7 +24,11 @@ mod steps;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use history::Script;
+use revoq_credentials::KnownIntermediate;
 use steps::ModelTestRun;
+
+use crate::cluster::epoch::RecoveryStep;
+use crate::limits::ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX;
 
 const STEPS: usize = 120;
 
@@ -163,6 +167,22 @@ fn histories_around_a_recovery_keep_the_promises() {
         seeds().into_iter().flat_map(|seed| [seed, seed + 10_000, seed + 20_000]),
         unreached,
     );
+}
+
+#[test]
+fn a_recovery_restores_a_limited_number_of_intermediates() {
+    let mut cluster = cluster::ModelCluster::initialized(None);
+    while cluster.upkeep() {}
+    let mut announce = |serial| {
+        let (tenant, der) = (Default::default(), pki::reissued(1, serial));
+        cluster.commit(RecoveryStep::Announce(KnownIntermediate { tenant, der }).into())
+    };
+    let limit = 2 * usize::try_from(ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX).expect("is small");
+    for serial in (0..limit).chain([0]) {
+        announce(serial).expect("is within the limit");
+    }
+    let refusal = announce(limit).expect_err("exceeds the limit").to_string();
+    assert!(refusal.contains("announced_intermediates_per_tenant_max"), "{refusal}");
 }
 
 fn run_histories(script: fn(u64) -> Script, chosen: impl Iterator<Item = u64>, mut unreached: Vec<&str>) {

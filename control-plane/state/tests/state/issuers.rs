@@ -496,3 +496,28 @@ fn a_forced_recovery_keeps_the_only_link_to_a_revoked_root() {
         assert!(!survivor.allows(&session), "trusted: {is_trusted}, reported: {is_reported}");
     }
 }
+
+#[test]
+fn a_lost_registration_restores_its_chain_in_any_order_unless_a_device_made_it_up() {
+    let root = Ca::new("Root", 9, None);
+    let plant = Ca::new("Plant", 8, Some(&root));
+    let line = Ca::new("Line", 1, Some(&plant));
+    for (is_first_use, trusts_root, restored) in [(false, false, 2), (true, true, 2), (true, false, 0)] {
+        let (mut lost, mut survivor) = (Site::new(), Site::new());
+        lost.trust("root", &root.der);
+        if trusts_root {
+            survivor.trust("root", &root.der);
+        }
+        survivor.register(&line.leaf(5), &[]);
+        lost.register(&line.leaf(6), &[&plant, &line]);
+        let entry = query::audit(&lost.0.store, 0, 100).expect("reads").pop().expect("has entries");
+        let mut action = replay::action_for(&entry).expect("is intact");
+        let Some(Operation::RestoreCertificate { certificate, .. }) = &mut action.operation else {
+            panic!("{entry:?} is no registration");
+        };
+        certificate.taken =
+            is_first_use.then(|| Taken { needs_approval: false, labels: Labels::new(), twin: None });
+        let operations = replay::lost_intermediates(&survivor.0.store, &action).expect("reads");
+        assert_eq!(operations.len(), restored, "first use: {is_first_use}, trusted: {trusts_root}");
+    }
+}

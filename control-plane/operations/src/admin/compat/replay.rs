@@ -81,30 +81,36 @@ impl AdminOperations {
     }
 
     /// Creates the device and intermediates that an entry needs, and returns the work that repeats the entry, with the
-    /// reason to give if it is lost.
+    /// reason to give if it is lost. Adds the intermediates that are refused to `left`.
     async fn prepare_redo(
         &self,
         permit: AuthorizationProof<'_>,
         entry: &AuditEntry,
         has_skipped: bool,
+        left: &mut Vec<Unfinished>,
     ) -> Result<(ReplayAction, &'static str), Error> {
         let action = action_for(entry).map_err(|damaged| Error::Precondition(damaged.to_string()))?;
         if action.operation.is_none() && !action.is_lost {
             return Ok((action, LACKS_DATA));
         }
         let state = self.read(permit).await?;
-        let is_restored = query::restored(&state)?.is_some();
-        let intermediates =
-            if is_restored { Vec::new() } else { replay::lost_intermediates(&state, &action)? };
-        for operation in missing_device(&state, entry)?.into_iter().chain(intermediates) {
-            match self.change(permit, operation).await {
-                // The entry itself fails or is skipped, and is listed.
+        if let Some(create) = missing_device(&state, entry)? {
+            match self.change(permit, create).await {
+                // Without the device, the entry itself fails and is listed.
                 Ok(_) | Err(Error::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        if is_restored {
+        if query::restored(&state)?.is_some() {
             return Ok((action, LACKS_DATA));
+        }
+        for announce in replay::lost_intermediates(&state, &action)? {
+            let subject = announce.subject();
+            match self.change(permit, announce).await {
+                Ok(_) => {}
+                Err(error @ Error::Refused(_)) => left.push(unfinished(entry, subject, error.to_string())),
+                Err(error) => return Err(error),
+            }
         }
         let action = replay::only_denial(&state, entry, action)?;
         let precaution = replay::precaution_for_labels(&state, &action, has_skipped)?;
@@ -117,19 +123,14 @@ impl AdminOperations {
         entry: AuditEntry,
         has_skipped: bool,
     ) -> Result<Vec<Unfinished>, Error> {
-        let (redo, if_lost) = self.prepare_redo(permit, &entry, has_skipped).await?;
-        let unfinished = |subject, reason| Unfinished {
-            number: entry.number,
-            action: entry.action.clone(),
-            subject,
-            reason,
-        };
         let (mut left, mut done) = (Vec::new(), Ok(()));
+        let (redo, if_lost) = self.prepare_redo(permit, &entry, has_skipped, &mut left).await?;
         if let Some(operation) = redo.operation {
             for Certificate { id, tenant, device, .. } in
                 self.suspend_possibly_affected(permit, &operation).await?
             {
                 left.push(unfinished(
+                    &entry,
                     format!("certificate {id} of device {tenant}/{device}"),
                     precautions::REMEDY.to_owned(),
                 ));
@@ -159,7 +160,7 @@ impl AdminOperations {
             }
             Err(error) => return Err(error),
         };
-        left.push(unfinished(entry.subject.clone(), reason));
+        left.push(unfinished(&entry, entry.subject.clone(), reason));
         Ok(left)
     }
 
@@ -207,4 +208,8 @@ fn missing_entries(first: u64, last: u64) -> Unfinished {
         subject: format!("entries {first} to {last}"),
         reason: "their changes are unknown: look for an export that contains them".to_owned(),
     }
+}
+
+fn unfinished(entry: &AuditEntry, subject: String, reason: String) -> Unfinished {
+    Unfinished { number: entry.number, action: entry.action.clone(), subject, reason }
 }

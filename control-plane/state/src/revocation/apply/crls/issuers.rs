@@ -26,7 +26,7 @@ pub(super) fn learn_from_source(
     if transaction.uses(Feature::DerivedDenials)? {
         // The issuer of a discovered source is already known.
         if !source.config.is_discovered && announce(transaction, tenant, der)? {
-            check_announced(transaction, tenant)?;
+            check_announced(transaction, tenant, ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX)?;
         }
         relate_keys(transaction, tenant, &[], &[])?;
         registrations::deny_if_listed(transaction, tenant, der)?;
@@ -34,13 +34,16 @@ pub(super) fn learn_from_source(
     Ok(())
 }
 
-/// Handles an intermediate that a broker node has kept through a forced recovery.
+/// Handles an intermediate that a forced recovery had lost. The lost authorities come on top of the lost
+/// intermediates, so the limit is twice the usual one.
 pub(crate) fn learn_from_recovery(
     transaction: &mut CommandTransaction<'_>,
     KnownIntermediate { tenant, der }: &KnownIntermediate,
 ) -> Result<(), Error> {
     query::expect_found(query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
-    announce(transaction, tenant, der)?;
+    if announce(transaction, tenant, der)? {
+        check_announced(transaction, tenant, 2 * ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX)?;
+    }
     relate_keys(transaction, tenant, &[], &[])?;
     registrations::deny_if_listed(transaction, tenant, der)
 }
@@ -76,12 +79,11 @@ pub(crate) fn learn_from_registration(
     }
     let cas = KnownCas::new(transaction, tenant, &[])?.with(&[], &unknown);
     for der in &unknown {
-        // A device must not place a certificate of its own making above other devices.
         if has_issued(transaction, tenant, der)?
-            && (new.taken.is_none() || cas.is_anchored(transaction, der)?)
+            && may_announce(transaction, new, &cas, der)?
             && announce(transaction, tenant, der)?
         {
-            check_announced(transaction, tenant)?;
+            check_announced(transaction, tenant, ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX)?;
         }
     }
     Ok(relate_keys(transaction, tenant, &[], &unknown)?)
@@ -93,16 +95,29 @@ pub(crate) fn of_lost_registration<'a>(
     new: &'a NewCertificate,
 ) -> Result<Vec<&'a [u8]>, ReadError> {
     let chain: Vec<&[u8]> = registrations::intermediates(new).map(Vec::as_slice).collect();
-    let mut found = Vec::new();
-    for der in &chain {
+    if chain.is_empty() {
+        return Ok(chain);
+    }
+    let (cas, mut found) = (KnownCas::new(reader, &new.tenant, &[])?.with(&[], &chain), Vec::new());
+    for der in chain {
+        // A registration lists its intermediates from the leaf upwards, whatever order they were given in.
         if (!found.is_empty() || has_issued(reader, &new.tenant, der)?)
-            && (new.taken.is_none()
-                || KnownCas::new(reader, &new.tenant, &[])?.with(&[], &chain).is_anchored(reader, der)?)
+            && may_announce(reader, new, &cas, der)?
         {
-            found.push(*der);
+            found.push(der);
         }
     }
     Ok(found)
+}
+
+/// On first use, a device must not place a certificate of its own making above other devices.
+fn may_announce(
+    reader: &dyn Reader,
+    new: &NewCertificate,
+    cas: &KnownCas,
+    der: &[u8],
+) -> Result<bool, ReadError> {
+    Ok(new.taken.is_none() || cas.is_anchored(reader, der)?)
 }
 
 /// Whether a stored certificate names the subject of a DER certificate as its issuer.
@@ -150,15 +165,10 @@ pub(crate) fn announce_issuers(
     Ok(())
 }
 
-fn check_announced(reader: &dyn Reader, tenant: &TenantName) -> Result<(), Error> {
+fn check_announced(reader: &dyn Reader, tenant: &TenantName, limit: u64) -> Result<(), Error> {
     let others = crls::announced(reader, tenant, None)?.len() as u64 - 1;
     let remedy = "trust the intermediate as an authority first";
-    Ok(check_limit(
-        "announced_intermediates_per_tenant_max",
-        others,
-        ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX,
-        remedy,
-    )?)
+    Ok(check_limit("announced_intermediates_per_tenant_max", others, limit, remedy)?)
 }
 
 /// Extends each source to the other keys of its CA. See [`KnownCas::with`] for the certificates.
