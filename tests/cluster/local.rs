@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use revoq_local::{Layout, Ports};
 use revoq_tests::access::{AUTHORITY, BrokerAddresses};
 use revoq_tests::process::{binary, run_with};
 use revoq_tests::{ClusterAccess, until};
@@ -28,6 +29,16 @@ pub(crate) struct RevoqLocalProcess {
 }
 
 fn command(directory: &Path, arguments: &[&str]) -> Result<Command> {
+    // Ports are reserved by the process that chooses them, and must stay so between two runs of `revoq-local`.
+    let count =
+        |flag| arguments.iter().position(|one| *one == flag).map_or(Ok(1), |at| arguments[at + 1].parse());
+    Layout::load_or_draw(
+        &directory.join(DATA),
+        Ports::Free,
+        count("--replicas")?,
+        count("--brokers")?,
+        false,
+    )?;
     let mut command = Command::new(binary("revoq-local")?);
     command.args(["--free-ports", "--ready-file", "ready"]).args(arguments).current_dir(directory);
     command.env_remove("RUST_LOG").env_remove("NO_COLOR").env_remove("REVOQ_LOCAL_DATA");
