@@ -125,7 +125,14 @@ async fn an_upgraded_replica_waits_for_a_node_that_was_removed_before_with_relea
     fleet.hosts().isolate(TestClusterHost::Broker(0)).await?;
     fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
     fleet.upgrade_replica(0).await?;
-    expect_waiting(&fleet, suspend(&fleet, "device").await?, node).await
+    expect_waiting(&fleet, suspend(&fleet, "device").await?, node).await?;
+
+    fleet.upgrade_broker(1).await?;
+    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
+    fleet.wait_feature("node-fencing").await?;
+    // After a clean shutdown, the replica does not apply the removal again.
+    fleet.upgrade_replica(0).await?;
+    expect_waiting(&fleet, suspend(&fleet, "after-restart").await?, node).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -364,13 +364,12 @@ fn a_removed_node_blocks_as_long_as_it_may_serve() {
 
 #[test]
 fn a_recent_removal_blocks_a_replica_that_never_saw_the_node() {
-    for (age, nodes) in [(1, 1), (60, 0)] {
-        let mut leases = leader();
-        leases.end(NODE);
-        leases.recall_removed(s(1), NODE, 9, Duration::from_secs(age));
-        assert_eq!(leases.pending_nodes(s(2), 10).nodes, nodes, "removed {age} s ago");
-        assert_eq!(leases.pending_nodes(s(20), 10).nodes, 0);
-    }
+    let mut leases = leader();
+    leases.end(NODE);
+    leases.recall_removed(s(1), NODE, 9);
+    assert_eq!((leases.pending_nodes(s(2), 10).nodes, leases.oldest_removal()), (1, Some(9)));
+    leases.forget_removed(s(20));
+    assert_eq!((leases.pending_nodes(s(20), 10).nodes, leases.oldest_removal()), (0, None));
 }
 
 #[test]

@@ -3,6 +3,7 @@ pub(crate) mod fence;
 mod fencing;
 pub(crate) mod status;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -234,18 +235,22 @@ impl LeaseTracker {
         self.forget_removed(now);
     }
 
-    /// Tracks a node whose row was deleted at `revision`, `age` ago, if it may still be serving. A replica that has
-    /// started since then has never seen the row.
-    pub fn recall_removed(&mut self, now: MonotonicTime, id: u64, revision: u64, age: Duration) {
-        if age < self.serving_time_max(now) && !self.nodes.contains_key(&id) {
+    /// Tracks a node whose row was deleted at `revision`, in case this replica never saw the row.
+    pub fn recall_removed(&mut self, now: MonotonicTime, id: u64, revision: u64) {
+        if let Entry::Vacant(vacant) = self.nodes.entry(id) {
             let (name, removed) = ("(removed)".to_owned(), Some(NodeRemoval { revision, at: now }));
-            self.nodes.insert(id, TrackedNode { name, removed, ..TrackedNode::new(now, 0, true) });
+            vacant.insert(TrackedNode { name, removed, ..TrackedNode::new(now, 0, true) });
             self.removed.insert(id);
         }
     }
 
-    /// How long after its removal a node delays fences, at most.
-    fn serving_time_max(&self, now: MonotonicTime) -> Duration {
+    /// Returns the revision of the oldest removal of a node that has no row and may still be serving.
+    pub fn oldest_removal(&self) -> Option<u64> {
+        self.removed.iter().filter_map(|id| Some(self.nodes.get(id)?.removed?.revision)).min()
+    }
+
+    /// Returns how long after its removal a node delays fences, at most.
+    pub fn serving_time_max(&self, now: MonotonicTime) -> Duration {
         match self.terms.grace(now, 0) {
             LeaseGracePeriod::Bounded(grace) => with_margin(self.terms.lease_max(now) + grace),
             LeaseGracePeriod::Never => with_margin(self.terms.lease_max(now)),

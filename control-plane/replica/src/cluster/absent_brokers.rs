@@ -5,9 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use revoq_credentials::{AuditEntry, Millis, NodeKind};
+use revoq_credentials::{Millis, NodeKind};
 use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
+
+use crate::fence::lease::departure;
 
 /// How long an absent broker node postpones the features of a new release.
 pub(super) const ABSENCE_MINUTES: u64 = 5;
@@ -81,11 +83,6 @@ impl AbsentBrokers {
         });
         absent.map(|(_, (name, _))| name.clone()).collect()
     }
-}
-
-/// Returns the id and name of the broker node whose removal an entry records.
-fn departure(entry: &AuditEntry) -> Option<(u64, &str)> {
-    Some((entry.subject.strip_prefix("node ")?.parse().ok()?, entry.before.strip_prefix("broker ")?))
 }
 
 #[cfg(test)]

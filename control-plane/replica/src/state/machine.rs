@@ -9,7 +9,7 @@ use prost::Message as _;
 use revoq_api::is_broker_node;
 use revoq_consensus::{Applied, Features, Machine};
 use revoq_credentials::records::node_fence::NODE_FENCE_ACTION;
-use revoq_credentials::{Change, Event, Feature, Millis, Outcome, Refusal, Revision, SealedTicketKeys};
+use revoq_credentials::{Change, Event, Feature, Outcome, Refusal, Revision, SealedTicketKeys};
 use revoq_lease::MonotonicTime;
 use revoq_pki::{Keyring, open_ticket_keys};
 use revoq_proto::convert::event_for_broker;
@@ -51,8 +51,6 @@ pub struct ChangeTracker {
     gone: Mutex<Vec<u64>>,
     /// Broker nodes that were removed with an exit proof, each with the revision of its removal.
     exited: Mutex<Vec<(u64, u64)>>,
-    /// The other removed nodes, each with the revision and the time of its removal.
-    removed: Mutex<Vec<(u64, u64, Millis)>>,
 }
 
 impl ChangeTracker {
@@ -89,11 +87,6 @@ impl ChangeTracker {
         std::mem::take(&mut *self.exited.lock())
     }
 
-    /// Returns the nodes that were removed without any proof since the last call.
-    pub(crate) fn take_removed(&self) -> Vec<(u64, u64, Millis)> {
-        std::mem::take(&mut *self.removed.lock())
-    }
-
     /// Records the changes of an event.
     pub fn record(&self, event: &Event) {
         for change in &event.changes {
@@ -114,7 +107,6 @@ impl ChangeTracker {
                 {
                     self.gone.lock().push(node.0);
                 }
-                Change::NodeRemoved(node) => self.removed.lock().push((node.0, event.revision.0, event.time)),
                 _ => {}
             }
         }
@@ -249,7 +241,7 @@ pub(crate) fn decode_response(bytes: &[u8]) -> Result<CommandResult, crate::Erro
 
 #[cfg(test)]
 mod tests {
-    use revoq_credentials::NodeId;
+    use revoq_credentials::{Millis, NodeId};
     use revoq_rows::MemoryStore;
 
     use super::*;

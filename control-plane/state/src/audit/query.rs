@@ -1,7 +1,7 @@
 //! Queries about the audit log.
 
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{AuditEntry, Revision, audit};
+use revoq_credentials::{AuditEntry, audit};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use crate::keys;
@@ -27,16 +27,20 @@ pub fn audit(reader: &dyn Reader, after: u64, limit: usize) -> Result<Vec<AuditE
     rows.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
 }
 
-/// The first audit entry of a revision, unless it was pruned.
-pub fn audit_of(reader: &dyn Reader, revision: Revision) -> Result<Option<AuditEntry>, ReadError> {
-    let (mut low, mut high) =
-        (audit_pruned(reader)?.number, audit_head(reader)?.map_or(0, |head| head.number));
+/// The number of the last audit entry that matches, or else of the last pruned one. The matching entries must
+/// precede all others.
+pub fn last_audit_where(
+    reader: &dyn Reader,
+    matches: impl Fn(&AuditEntry) -> bool,
+) -> Result<u64, ReadError> {
+    let mut low = audit_pruned(reader)?.number;
+    let mut high = audit_head(reader)?.map_or(0, |head| head.number);
     while low < high {
         let middle = low.midpoint(high);
-        match audit(reader, middle, 1)?.pop() {
-            Some(entry) if entry.revision < revision => low = middle + 1,
-            _ => high = middle,
+        match audit(reader, middle, 1)?.first().is_some_and(&matches) {
+            true => low = middle + 1,
+            false => high = middle,
         }
     }
-    Ok(audit(reader, low, 1)?.pop().filter(|entry| entry.revision == revision))
+    Ok(low)
 }

@@ -3,12 +3,12 @@
 //! A forced recovery removed all replicas but one. That leaves the same audit entries as scaling in to one
 //! replica, so both count. So do pruned entries, unless the rows show that they had no such removal.
 
-use revoq_credentials::{AuditEntry, Feature, NodeId, NodeKind, Revision};
+use revoq_credentials::{AuditEntry, Feature, NodeId, NodeKind};
 use revoq_rows::{ReadError, Reader};
 
 use crate::cluster::epoch;
 use crate::limits::PAGE_SIZE_MAX;
-use crate::{keys, query};
+use crate::query;
 
 /// Whether any release may have recovered the cluster. Skips the audit entries up to the number `searched`, and
 /// advances it past those that show no recovery.
@@ -39,7 +39,7 @@ pub(super) fn follows_gap(reader: &dyn Reader, entry: &AuditEntry) -> Result<boo
         return Ok(true);
     }
     if entry.number > 1 && entry.number == query::audit_pruned(reader)?.number + 1 {
-        let restored: Option<Revision> = query::row(reader, &keys::feature(Feature::Restore.name()))?;
+        let restored = query::in_use_since(reader, Feature::Restore)?;
         let is_restore_pruned = restored.is_some_and(|restored| restored < entry.revision);
         return Ok(is_restore_pruned || lost_replica_bound(reader)?.is_some());
     }

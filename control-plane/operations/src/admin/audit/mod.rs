@@ -194,28 +194,10 @@ pub(super) fn is_revision_of(
 
 /// Finds the first entries of the command at `revision` by binary search: revisions grow with entry numbers.
 fn entries_at(reader: &dyn Reader, revision: Revision) -> Result<Vec<AuditEntry>, ReadError> {
-    let before = last_entry_where(reader, |entry| entry.revision < revision)?;
+    let before = query::last_audit_where(reader, |entry| entry.revision < revision)?;
     let mut entries = query::audit(reader, before, ENTRIES_PER_COMMAND_MAX)?;
     entries.retain(|entry| entry.revision == revision);
     Ok(entries)
-}
-
-/// Returns the number of the last entry that matches, or else of the last pruned one. The matching entries must
-/// precede all others.
-pub(super) fn last_entry_where(
-    reader: &dyn Reader,
-    matches: impl Fn(&AuditEntry) -> bool,
-) -> Result<u64, ReadError> {
-    let mut low = query::audit_pruned(reader)?.number;
-    let mut high = query::audit_head(reader)?.map_or(0, |head| head.number);
-    while low < high {
-        let middle = low.midpoint(high);
-        match query::audit(reader, middle, 1)?.first().is_some_and(&matches) {
-            true => low = middle + 1,
-            false => high = middle,
-        }
-    }
-    Ok(low)
 }
 
 /// Returns the newest entries below `before` that `filter` accepts, and the number at which the scan stopped.

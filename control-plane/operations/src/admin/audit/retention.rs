@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::AuditEntry;
 use revoq_credentials::settings::format_duration;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_state::{Operation, query};
 
-use crate::admin::{AdminOperations, audit};
+use crate::admin::AdminOperations;
 
 /// Replicas search the entries of the last minute to tell a new replica from a removed one.
 const AGE_MIN_MS: u64 = 2 * 60_000;
@@ -38,7 +39,15 @@ impl AdminOperations {
             )));
         }
         let cutoff = self.state.clock.stamp().minus(older_than_ms);
-        let until = audit::last_entry_where(&reader, |entry| entry.time <= cutoff)?.min(exported);
+        // A replica that restarts learns of a removed node that may still serve only from its audit entry.
+        let kept = self
+            .fencing
+            .leases
+            .oldest_removal()
+            .map_err(|status| Error::Unavailable(status.message().to_owned()))?
+            .unwrap_or(u64::MAX);
+        let is_due = |entry: &AuditEntry| entry.time <= cutoff && entry.revision.0 < kept;
+        let until = query::last_audit_where(&reader, is_due)?.min(exported);
         drop(reader);
         let (mut pruned, mut last) = (0, start.number);
         for _ in 0..COMMANDS_MAX {

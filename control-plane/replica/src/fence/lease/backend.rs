@@ -2,11 +2,12 @@
 use std::time::Duration;
 
 use revoq_consensus::Group;
-use revoq_credentials::{Event, Feature, Revision, Settings};
+use revoq_credentials::{Event, Revision, Settings};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
 use revoq_state::cluster::epoch::{self, Epoch, PastSetting};
 use revoq_state::query;
 
+use super::removals::RemovalSearch;
 use crate::error::Error;
 use crate::state::machine::CredentialStateMachine;
 
@@ -43,9 +44,9 @@ pub trait LeaseBackend: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Returns whether the removal at `revision` deleted the row of a broker node that may still be serving.
-    fn is_unfenced_removal(&self, _revision: u64) -> Result<bool, Error> {
-        Ok(false)
+    /// Returns the broker nodes that lost their rows without proof that they had stopped.
+    fn unfenced_removals(&self, _search: &RemovalSearch<'_>) -> Result<Vec<(u64, Revision)>, Error> {
+        Ok(Vec::new())
     }
 
     /// Waits until `index` is applied.
@@ -82,11 +83,8 @@ impl LeaseBackend for Group<CredentialStateMachine> {
         Ok(query::restored(&self.reader()?)?.is_some())
     }
 
-    fn is_unfenced_removal(&self, revision: u64) -> Result<bool, Error> {
-        let reader = self.reader()?;
-        Ok(!query::is_in_use(&reader, Feature::NodeFencing)?
-            && query::audit_of(&reader, Revision(revision))?
-                .is_some_and(|entry| entry.before.starts_with("broker ")))
+    fn unfenced_removals(&self, search: &RemovalSearch<'_>) -> Result<Vec<(u64, Revision)>, Error> {
+        Ok(search.run(&self.reader()?)?)
     }
 
     fn each_event_after(&self, after: u64, each: &mut dyn FnMut(&Event)) -> Result<(), Error> {

@@ -21,6 +21,7 @@ use tonic::Status;
 use tracing::{debug, warn};
 
 use super::backend::LeaseBackend;
+use super::removals::RemovalSearch;
 use super::served::{BrokerRenewalInfo, LeaseGrantSink};
 use crate::clock::{millis, moment};
 use crate::counts::{LimitKind, ReplicaCounters};
@@ -47,6 +48,8 @@ pub(super) struct LeaseTable {
     settings_at: u64,
     /// Whether `leases` also knows the settings whose events are not stored.
     has_history: bool,
+    /// The revision at which the node rows were last read.
+    rows_at: u64,
     /// The last values read from [`ChangeTracker`].
     nodes: u64,
     restored: u64,
@@ -105,6 +108,7 @@ impl LeaseKeeper {
             settings,
             settings_at: 0,
             has_history: false,
+            rows_at: 0,
             nodes: 0,
             // Forces the initial read.
             restored: u64::MAX,
@@ -325,12 +329,6 @@ impl LeaseKeeper {
             self.read_rows(table)?;
             table.nodes = nodes;
         }
-        for (node, revision, time) in self.marks.take_removed() {
-            if self.backend.is_unfenced_removal(revision).unwrap_or(true) {
-                let age = Duration::from_millis(self.clock.now().0.saturating_sub(time.0));
-                table.leases.recall_removed(moment(), node, revision, age);
-            }
-        }
         Ok(())
     }
 
@@ -357,6 +355,12 @@ impl LeaseKeeper {
 
     fn read_rows(&self, table: &mut LeaseTable) -> Result<(), Error> {
         let (revision, rows) = self.backend.brokers()?;
+        let (age_max, revisions) = (table.leases.serving_time_max(moment()), table.rows_at + 1..=revision);
+        let search = RemovalSearch { revisions, age_max, clock: &self.clock };
+        for (node, removal) in self.backend.unfenced_removals(&search)? {
+            table.leases.recall_removed(moment(), node, removal.0);
+        }
+        table.rows_at = revision;
         table.served.retain(|node, _| rows.binary_search_by_key(node, |row| row.node).is_ok());
         table.leases.rows(moment(), revision, rows);
         Ok(())
@@ -392,6 +396,14 @@ impl LeaseKeeper {
         })?;
         // Fails if the proof and the lease table are from different terms.
         covered.map_err(Status::from)?.then_some(()).ok_or_else(leader_changed)
+    }
+
+    /// See [`LeaseTracker::oldest_removal`].
+    pub fn oldest_removal(&self) -> Result<Option<u64>, Status> {
+        self.leases(|leases| {
+            leases.forget_removed(moment());
+            leases.oldest_removal()
+        })
     }
 
     /// The length of a lease.

@@ -3,6 +3,7 @@ mod backend;
 mod fences;
 mod keeper;
 mod leader_tasks;
+mod removals;
 mod served;
 mod status;
 
@@ -10,4 +11,5 @@ pub(crate) use backend::LeaseBackend;
 pub(crate) use fences::wall_at;
 pub(crate) use keeper::LeaseKeeper;
 pub(crate) use leader_tasks::{DueLeaderTasks, run_leader_tasks};
+pub(crate) use removals::departure;
 pub(crate) use served::LeaseGrantSink;

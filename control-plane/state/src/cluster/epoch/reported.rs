@@ -8,8 +8,8 @@ use std::collections::HashSet;
 use revoq_credentials::lineage::{Exemption, LineageChange};
 use revoq_credentials::{
     Authority, AuthorityName, AuthorityView, Change, Denial, DeviceCredential, DeviceDenial, Event, Feature,
-    IssuerHold, Labels, Millis, Revision, RevocationReason, RevokedSerial, Selector, State, Status, Tenant,
-    TenantName, Transition,
+    IssuerHold, Labels, Millis, RevocationReason, RevokedSerial, Selector, State, Status, Tenant, TenantName,
+    Transition,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -90,7 +90,7 @@ fn of_exemption(
     let Some(name) = authority_in(subject) else { return Ok(None) };
     let Some(authority) = query::authority(reader, tenant, &name)? else { return Ok(None) };
     // A view from before the migration has no exemptions.
-    let migrated: Option<Revision> = query::row(reader, &keys::feature(Feature::DerivedDenials.name()))?;
+    let migrated = query::in_use_since(reader, Feature::DerivedDenials)?;
     let has_exemptions = migrated.map_or(Ok(false), |revision| super::is_earlier(reader, revision))?;
     let transition = match (lost, query::lineages::exemption(reader, tenant, subject)?) {
         (Some(_), _) if authority.status.state < State::Revoked => {

@@ -12,7 +12,7 @@ pub fn kept_fences(reader: &dyn Reader) -> Result<StoredFenceRange, ReadError> {
     if let Some(kept) = row(reader, &keys::kept_fences())? {
         return Ok(kept);
     }
-    let since: Option<Revision> = row(reader, &keys::feature(Feature::Access.name()))?;
+    let since = super::in_use_since(reader, Feature::Access)?;
     Ok(StoredFenceRange { until: since.unwrap_or_default(), nodes: 0 })
 }
 

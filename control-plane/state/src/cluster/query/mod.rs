@@ -8,7 +8,7 @@ mod sealing_keys;
 mod settings;
 mod snapshot;
 
-use revoq_credentials::{Feature, Millis, Outcome, Refusal, SealedTicketKeys};
+use revoq_credentials::{Feature, Millis, Outcome, Refusal, Revision, SealedTicketKeys};
 use revoq_rows::{ReadError, Reader};
 
 use super::idempotency::{IdempotentRequest, StoredOutcome};
@@ -71,6 +71,11 @@ pub fn counts(reader: &dyn Reader) -> Result<ClusterRowCounts, ReadError> {
 /// Whether a feature is in use.
 pub fn is_in_use(reader: &dyn Reader, feature: Feature) -> Result<bool, ReadError> {
     Ok(reader.get(&keys::feature(feature.name()))?.is_some())
+}
+
+/// The revision that put a feature in use.
+pub fn in_use_since(reader: &dyn Reader, feature: Feature) -> Result<Option<Revision>, ReadError> {
+    row(reader, &keys::feature(feature.name()))
 }
 
 /// The names of the features in use; see [`features`](revoq_credentials::features).
