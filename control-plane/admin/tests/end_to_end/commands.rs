@@ -247,6 +247,20 @@ async fn audit_log_verifies_online_and_from_an_export() {
 }
 
 #[tokio::test]
+async fn an_audit_export_after_a_number_is_complete_unless_it_is_limited() {
+    let env = CliTestEnv::start([MockResponses { audit: log(60), ..MockResponses::default() }]).await;
+    for (arguments, rows) in
+        [("--after 2", 58), ("--after 2 --all", 58), ("--after 2 --limit 3", 3), ("", 50)]
+    {
+        assert_eq!(
+            env.ok(format!("audit list {arguments}").trim()).await.lines().count(),
+            rows + 1,
+            "{arguments}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn watch_resumes_on_another_replica() {
     let event = |revision| v1::Event { revision, action: "suspend".to_owned(), ..Default::default() };
     let dies = vec![Ok(event(18)), Ok(event(19)), Err(tonic::Status::unavailable("shutting down"))];

@@ -24,6 +24,7 @@ use crate::view::{AuditEntry, List, hex};
 use archive::PruneAuditArgs;
 
 const PAGE_SIZE: u32 = 1_000;
+const NEWEST_DEFAULT: u64 = 50;
 
 /// List, verify, archive and replay the hash-chained audit log
 #[derive(Debug, Subcommand)]
@@ -49,11 +50,11 @@ pub struct ListAuditArgs {
     /// List only entries after this number [default: the newest entries]
     #[arg(long, value_name = "NUMBER")]
     pub after: Option<u64>,
-    /// List at most this many
-    #[arg(long, default_value_t = 50, value_name = "COUNT", value_parser = parse::number(1_u64, None))]
-    pub limit: u64,
+    /// List at most this many [default: 50, or all with --after]
+    #[arg(long, value_name = "COUNT", value_parser = parse::number(1_u64, None))]
+    pub limit: Option<u64>,
     /// List all entries
-    #[arg(long, conflicts_with_all = ["after", "limit"])]
+    #[arg(long, conflicts_with = "limit")]
     pub all: bool,
 }
 
@@ -106,14 +107,13 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListAuditArgs) -> Result
     let scope = app.scope().await?;
     let log = AuditLogReader { api: &app.api()?, tenant: scope.as_ref() };
     let progress = ProgressIndicator::spinner("audit entries");
-    let list = match (arguments.all, arguments.after) {
-        (true, _) => log.after(0, u64::MAX, &progress).await?,
-        (false, Some(after)) => log.after(after, arguments.limit, &progress).await?,
-        (false, None) => log.newest(arguments.limit, &progress).await?,
+    let after = arguments.after.or(arguments.all.then_some(0));
+    let list = match after {
+        Some(after) => log.after(after, arguments.limit.unwrap_or(u64::MAX), &progress).await?,
+        None => log.newest(arguments.limit.unwrap_or(NEWEST_DEFAULT), &progress).await?,
     };
     drop(progress);
-    if let (None, Some(after), Some(first)) =
-        (&scope, arguments.after.or(arguments.all.then_some(0)), list.items.first())
+    if let (None, Some(after), Some(first)) = (&scope, after, list.items.first())
         && first.number > after.saturating_add(1)
     {
         app.note(&format!("The entries before {} were pruned; see your archive.", first.number));

@@ -84,12 +84,19 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
     let ReplayAuditArgs { files, skip_missing, finish } = arguments;
     let api = app.api()?.quiet();
     let mut replayed = AuditReplayResult::default();
-    if let Err(error) = replayed.submit(&api, &wire(read_exports(&files)?)?, skip_missing).await {
+    let entries = wire(read_exports(&files)?)?;
+    if let Err(error) = replayed.submit(&api, &entries, skip_missing).await {
         if !replayed.unfinished.is_empty() {
             // The next run skips these entries, and would not list them.
             app.note(&format!("These entries need your attention:\n{}", rows(&replayed.unfinished)));
         }
         return Err(error);
+    }
+    if let Some(last) = entries.last().filter(|last| last.number < replayed.until) {
+        app.warn(&[format!(
+            "the files end at entry {}, so they add nothing; if the lost cluster had entries after {}, pass those",
+            last.number, replayed.until
+        )]);
     }
     let obstacle = replayed.obstacle();
     if finish && (files.is_empty() || obstacle.is_none()) {
