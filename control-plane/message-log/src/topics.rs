@@ -6,6 +6,9 @@
 
 use revoq_mqtt::Topic;
 
+/// The maximum number of filter shapes per tenant. Each message is looked up once per shape.
+pub(crate) const SHAPES_MAX: usize = 256;
+
 /// The shape of a filter: a letter for each level, after the prefix of a webhook.
 pub(crate) fn shape(filter: &str) -> String {
     let (prefix, filter) = crate::webhook::split_prefix(filter);

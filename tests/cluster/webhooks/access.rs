@@ -114,3 +114,21 @@ async fn a_backlog_is_listed_and_skipped_over_rest() -> Result<()> {
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_limit_of_filter_shapes_is_checked_first() -> Result<()> {
+    let (lab, receiver, _publisher) = start().await?;
+    let mut reader = crate::backup::resume(&lab, &lab.issue("reader").await?).await?;
+    for shape in 0..254 {
+        let levels: Vec<_> = (0..8).map(|bit| if shape >> bit & 1 == 1 { "+" } else { "a" }).collect();
+        reader.subscribe(&levels.join("/")).await?;
+    }
+    let create = |name| format!("webhook create {name} --filter a --url {}", receiver.url);
+    succeed(&lab, &create("last")).await?;
+    fails(&lab, &create("last"), "exists").await?;
+    for line in [&create("more"), "bridge create more --url mqtts://127.0.0.1:1 --out a"] {
+        fails(&lab, line, "has reached its limit of filter shapes").await?;
+    }
+    lab.cluster.shutdown().await;
+    Ok(())
+}

@@ -10,12 +10,9 @@ use crate::command::{FETCHED_MAX, FetchRetainedCommand, RetainedRef, Session, Su
 use crate::keys;
 use crate::query::{DropCounts, retained};
 use crate::records::{QueueRow, SubscriptionRow};
-use crate::topics::shape;
+use crate::topics::{SHAPES_MAX, shape};
 use crate::transaction::LogEntryTransaction;
 use crate::{Effect, Outcome, Position, RetainedCursor};
-
-/// The maximum number of filter shapes per tenant. Each message is looked up once per shape.
-const SHAPES_MAX: usize = 256;
 
 pub(super) fn subscribe(
     transaction: &mut LogEntryTransaction<'_>,

@@ -8,7 +8,8 @@ use revoq_rows::{ReadError, Reader, decode_row};
 use super::pages::queue;
 use super::retained::{received, retained};
 use super::{each_with_prefix, message, row};
-use crate::records::QueueRow;
+use crate::records::{FilterShapesRow, QueueRow};
+use crate::topics::SHAPES_MAX;
 use crate::webhook::{WebhookId, WebhookSubscription};
 use crate::{Position, backlog, keys};
 
@@ -131,4 +132,10 @@ pub fn measure(reader: &dyn Reader, subscription: &WebhookSubscription) -> Resul
         dropped: (queue.before + unqueued).saturating_sub(progress.delivered + progress.skipped),
         rejected: queue.drops().rejected,
     })
+}
+
+/// Whether a tenant may have one more filter shape. Each webhook, and each bridge that sends, needs one of its own.
+pub fn has_free_shape(reader: &dyn Reader, tenant: &str) -> Result<bool, ReadError> {
+    let FilterShapesRow { shapes } = row(reader, &keys::shapes(tenant))?.unwrap_or_default();
+    Ok(shapes.len() < SHAPES_MAX)
 }

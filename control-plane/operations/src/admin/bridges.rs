@@ -52,6 +52,10 @@ impl AdminOperations {
         if settings.sessions != SessionStorageMode::Replicated {
             return Err(Error::Precondition(NEEDS_LOG.to_owned()));
         }
+        let sends = request.rules.iter().any(|rule| rule.direction != "in");
+        if sends && target.read(&self.read(target.permit).await?).is_err() {
+            self.check_free_shape(&target.tenant)?;
+        }
         let change = self.store_bridge(&target, &request, None).await?;
         let check = || self.check_bridge_subscribed(&target, Revision(change.revision));
         if let Err(cause) = until_subscribed(settings.lease, check).await {

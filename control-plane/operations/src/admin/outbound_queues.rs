@@ -60,6 +60,19 @@ impl BacklogPage {
 }
 
 impl AdminOperations {
+    /// Fails at once if the message log would refuse a new subscription for its shape.
+    pub(super) fn check_free_shape(&self, tenant: &TenantName) -> Result<(), Error> {
+        // The wait for the subscription reports a log that is unavailable.
+        let Ok(messages) = self.messages.serving() else { return Ok(()) };
+        if log::has_free_shape(&messages.reader()?, tenant.as_str())? {
+            return Ok(());
+        }
+        Err(Error::Precondition(format!(
+            "nothing changed: tenant {tenant} has reached its limit of filter shapes; delete a webhook, a bridge or \
+             persistent subscriptions first"
+        )))
+    }
+
     /// The request names a message, so repeating it discards no others. `kind` is `webhook` or `bridge`.
     pub(super) async fn skip_messages(
         &self,

@@ -63,6 +63,9 @@ impl AdminOperations {
         if settings.sessions != SessionStorageMode::Replicated {
             return Err(Error::Precondition(NEEDS_LOG.to_owned()));
         }
+        if target.read(&self.read(target.permit).await?).is_err() {
+            self.check_free_shape(&target.tenant)?;
+        }
         let (rotate_secret, batch_size) = (secret.is_none(), batch_size.or(Some(BATCH_SIZE_DEFAULT)));
         let fields =
             v1::UpdateWebhookRequest { tenant, name, url: Some(url), secret, rotate_secret, batch_size };
