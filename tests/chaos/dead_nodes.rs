@@ -122,7 +122,8 @@ async fn an_upgraded_replica_waits_for_a_node_that_was_removed_before_with_relea
     let settings = vec![("stale_grace", "1h")];
     let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 2) }).await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
-    fleet.hosts().isolate(TestClusterHost::Broker(0)).await?;
+    // To the replica, this is the same as a partition.
+    fleet.broker_process(0).kill().await?;
     fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
     fleet.upgrade_replica(0).await?;
     expect_waiting(&fleet, suspend(&fleet, "device").await?, node).await?;
@@ -132,7 +133,19 @@ async fn an_upgraded_replica_waits_for_a_node_that_was_removed_before_with_relea
     fleet.wait_feature("node-fencing").await?;
     // After a clean shutdown, the replica does not apply the removal again.
     fleet.upgrade_replica(0).await?;
-    expect_waiting(&fleet, suspend(&fleet, "after-restart").await?, node).await
+    expect_waiting(&fleet, suspend(&fleet, "after-restart").await?, node).await?;
+
+    fleet.wait_feature("derived-denials").await?;
+    until("the lease has expired", TIMEOUT, || async {
+        Ok(fleet.revoqctl_ok(&["node", "declare-dead", &node.to_string(), "--yes"]).await.ok())
+    })
+    .await?;
+    for device in ["after-declaration", "after-second-restart"] {
+        let line = first_line(&fleet, device, node).await?.context("the node is not listed")?;
+        ensure!(line.state() == FenceState::Fenced && !line.declared_dead_by.is_empty(), "{line:?}");
+        fleet.upgrade_replica(0).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -221,6 +221,10 @@ impl LeaseTracker {
             let node =
                 self.nodes.entry(row.node).or_insert_with(|| TrackedNode::new(now, row.joined, !settled));
             node.name = row.name;
+            // A removed node gets a row again when it is declared dead.
+            if node.removed.take().is_some() {
+                self.removed.remove(&row.node);
+            }
             if node.fence != row.fence {
                 (node.fence, node.fence_changed, node.requests_lease) = (row.fence, now, false);
             }

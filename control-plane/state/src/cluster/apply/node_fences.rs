@@ -1,6 +1,6 @@
 //! Fences broker nodes. [`revoq_credentials::records::node_fence`] gives the overview.
 
-use revoq_credentials::{Change, NodeFence, NodeFenceStep, NodeFencing, NodeId, NodeKind, Refusal};
+use revoq_credentials::{Change, Feature, NodeFence, NodeFenceStep, NodeFencing, NodeId, NodeKind, Refusal};
 use revoq_rows::ReadError;
 
 use super::nodes;
@@ -25,6 +25,12 @@ pub(crate) fn step(
         }
         (None, NodeFenceStep::Begin) if query::node(transaction, id)?.is_none() => {
             return Ok(OperationResult::one_if(false));
+        }
+        // A removal before node fencing was in use has left no row.
+        (None, NodeFenceStep::DeclareDead(_)) if is_former_node(transaction, id)? => {
+            let (state, revision) = (NodeFencing::Pending, transaction.revision);
+            let name = "removed".parse().expect("is a valid name");
+            NodeFence { node: id, name, joined: None, state, revision, is_removed: true }
         }
         (None, _) => new_row(transaction, id)?,
     };
@@ -61,6 +67,12 @@ pub(crate) fn step(
         None => transaction.delete(keys::node_fence(id)),
     }
     Ok(OperationResult { node: Some(id), ..OperationResult::one() })
+}
+
+fn is_former_node(transaction: &CommandTransaction<'_>, id: NodeId) -> Result<bool, ReadError> {
+    Ok(transaction.uses(Feature::DerivedDenials)?
+        && (1..=query::counts(transaction)?.last_node.0).contains(&id.0)
+        && query::node(transaction, id)?.is_none())
 }
 
 fn new_row(transaction: &CommandTransaction<'_>, id: NodeId) -> Result<NodeFence, Error> {
