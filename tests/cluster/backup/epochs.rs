@@ -179,6 +179,44 @@ async fn forced_recovery_takes_a_lost_crl_source_from_a_saved_audit_log() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forced_recovery_takes_a_lost_intermediate_from_a_saved_audit_log() -> Result<()> {
+    let fleet = ProcessFleet::start(patient(FleetConfig::default())).await?;
+    let root = revoq_tests::external::ExternalAuthority::root("Root")?;
+    let line = root.intermediate("Line")?;
+    std::fs::write(fleet.directory().join("pump.der"), &line.leaf("pump", 1)?.chain[0])?;
+    for (file, pem) in [("root.pem", root.pem()), ("line.pem", line.pem())] {
+        std::fs::write(fleet.directory().join(file), pem)?;
+    }
+    fleet.wait_feature("derived-denials").await?;
+    succeed(&fleet, "authority trust root --certificate root.pem").await?;
+    succeed(&fleet, "certificate register pump pump.der").await?;
+    std::fs::write(
+        fleet.directory().join("old.json"),
+        succeed(&fleet, "audit list --after 0 --limit 2 -o json").await?.out,
+    )?;
+    fleet.broker_process(0).terminate(RESTORE_TIMEOUT).await?;
+    stop_survivor(&fleet).await?;
+    // The first use of `linked-certificates`, while a replica is down.
+    in_lost_history(&fleet, "authority trust line --certificate line.pem").await?;
+    in_lost_history(&fleet, "authority suspend root").await?;
+    std::fs::write(
+        fleet.directory().join("saved.json"),
+        in_lost_history(&fleet, "audit list --after 2 -o json").await?,
+    )?;
+    force_recovery(&fleet).await?;
+    let outdated = succeed(&fleet, "audit replay old.json").await?;
+    ensure!(outdated.err.contains("the files end at entry 2"), "{outdated:?}");
+    let before = succeed(&fleet, "certificate list").await?.out;
+    succeed(&fleet, "audit replay saved.json").await?;
+    until("the certificate is denied", RESTORE_TIMEOUT, || async {
+        Ok(succeed(&fleet, "certificate list").await?.out.contains("suspended").then_some(()))
+    })
+    .await?;
+    ensure!(!before.contains("suspended"), "{before}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_recovery_takes_denials_but_no_grants_from_a_saved_audit_log() -> Result<()> {
     let fleet = ProcessFleet::start(patient(FleetConfig::default())).await?;
     let [stolen, paused, honest] =

@@ -94,12 +94,15 @@ impl Cluster {
 
     /// Rejects the first use of a feature while a node may not support it, or the upgrade is on hold.
     pub async fn require_feature(&self, feature: Feature) -> Result<(), Error> {
-        // Registration on first use and the renewal of replicas must work while a node is down. Their features
-        // predate derived denials.
-        let is_implied = matches!(feature, Feature::Batches | Feature::CertificateReissue)
-            && self.state.is_in_use(Feature::DerivedDenials);
-        if is_implied || self.state.is_in_use(feature) {
+        if self.state.is_in_use(feature) {
             return Ok(());
+        }
+        // A node that is down can return only if it supports the features in use, and so those of earlier releases.
+        if Feature::ALL
+            .into_iter()
+            .any(|used| used.release() > feature.release() && self.state.is_in_use(used))
+        {
+            return self.require_feature_for_query(feature).await;
         }
         let known = self.node_features().await;
         self.require_support(feature, &known).await?;
