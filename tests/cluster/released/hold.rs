@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::commands::words;
 use super::{TIMEOUT, current, start_released};
-use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore, single_replica_plan};
+use crate::backup::{destroy_all_replicas, restore, single_replica_plan, skip_wait_for_unknown_brokers};
 use crate::revoqctl::{fails, succeed};
 
 const HOLD: (&str, &str) = ("REVOQ_CONTROL_UPGRADE_HOLD", "true");
@@ -225,7 +225,7 @@ async fn lose_certificate(fleet: &ProcessFleet) -> Result<LeafCertificate> {
     destroy_all_replicas(fleet).await?;
     let context = restore(fleet, &fleet.directory().join("state.backup")).await?;
     succeed(fleet, &format!("{context} audit replay audit.json --finish")).await?;
-    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
+    skip_wait_for_unknown_brokers(fleet).await?;
     fleet.set("anonymous", "refuse").await?;
     connect(fleet, &lost, "meter").await?;
     Ok(lost)

@@ -178,7 +178,7 @@ async fn certificates_renewed_after_the_backup_can_be_denied_and_renewed() -> Re
     let context =
         crate::revocation::restore::restore(&fleet, revoq_tests::process::binary("revoq-control")?).await?;
     ctl(&fleet, &format!("{context} audit replay saved.json --finish")).await?;
-    ctl(&fleet, crate::backup::NO_UNKNOWN_BROKERS).await?;
+    crate::backup::skip_wait_for_unknown_brokers(&fleet).await?;
     fleet.wait_ready().await?;
 
     for (verb, leaf) in ["revoke", "suspend", "delete"].into_iter().zip(&leaves) {
