@@ -8,6 +8,7 @@ They are NAME-0, NAME-1, …, spread over the addresses; whoever is cut or not l
 """
 import argparse
 import asyncio
+import contextlib
 import itertools
 import ssl
 import struct
@@ -15,6 +16,7 @@ import time
 
 PORT = 8883
 CONNECT, CONNACK, PUBLISH, PUBACK, SUBSCRIBE, SUBACK = 0x10, 0x20, 0x30, 0x40, 0x82, 0x90
+NO_PACKET = 0
 AT_LEAST_ONCE, AGAIN = 0x02, 0x08
 TIMEOUT_S = 10
 PAUSE_S = 0.5
@@ -89,7 +91,10 @@ class Device:
                 except TimeoutError:
                     self.say("lost", address, self.number)
                     raise
-                await asyncio.sleep(self.args.every)
+                # Reads meanwhile, so that a cut is noticed when it happens and not with the next message.
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(self.args.every):
+                        await self.receive(connection, NO_PACKET)
         finally:
             self.cut_at = time.monotonic()
             self.say("cut", address, int(time.time()))
