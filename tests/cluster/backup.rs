@@ -23,13 +23,6 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Declares that a recovered cluster knows every running broker node, so that fences wait for no others.
 pub(crate) const NO_UNKNOWN_BROKERS: &str = "node declare-dead 0 --yes";
 
-/// Runs [`NO_UNKNOWN_BROKERS`] after the replay of an audit log, when the wait may already have ended by itself.
-pub(crate) async fn skip_wait_for_unknown_brokers(cluster: &ClusterAccess) -> Result<()> {
-    let done = run(cluster, NO_UNKNOWN_BROKERS).await?;
-    ensure!(done.code == 0 || done.code == 3, "{done:?}");
-    Ok(())
-}
-
 /// One replica with a secret, and one broker node.
 pub(crate) fn single_replica_plan() -> FleetConfig {
     let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];

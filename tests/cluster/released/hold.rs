@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::commands::words;
 use super::{TIMEOUT, current, start_released};
-use crate::backup::{destroy_all_replicas, restore, single_replica_plan, skip_wait_for_unknown_brokers};
+use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore, single_replica_plan};
 use crate::revoqctl::{fails, succeed};
 
 const HOLD: (&str, &str) = ("REVOQ_CONTROL_UPGRADE_HOLD", "true");
@@ -206,7 +206,8 @@ async fn a_hold_does_not_affect_a_new_cluster() -> Result<()> {
 
 /// Takes a backup during a hold, which every later start of the replica has too.
 async fn back_up_on_hold(release: &UnpackedRelease) -> Result<ProcessFleet> {
-    let mut config = single_replica_plan();
+    // The wait for unknown broker nodes after a restore must outlast the test.
+    let mut config = FleetConfig { settings: vec![("stale_grace", "1h")], ..single_replica_plan() };
     config.replica_environment.push(HOLD);
     let fleet = start_released(release, config).await?;
     fleet.issue("meter").await?;
@@ -225,7 +226,7 @@ async fn lose_certificate(fleet: &ProcessFleet) -> Result<LeafCertificate> {
     destroy_all_replicas(fleet).await?;
     let context = restore(fleet, &fleet.directory().join("state.backup")).await?;
     succeed(fleet, &format!("{context} audit replay audit.json --finish")).await?;
-    skip_wait_for_unknown_brokers(fleet).await?;
+    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
     fleet.set("anonymous", "refuse").await?;
     connect(fleet, &lost, "meter").await?;
     Ok(lost)

@@ -163,7 +163,8 @@ fn single_node() -> FleetConfig {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_renewed_after_the_backup_can_be_denied_and_renewed() -> Result<()> {
-    let fleet = ProcessFleet::start(single_node()).await?;
+    let settings = vec![("stale_grace", "1h")];
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..single_node() }).await?;
     ctl(&fleet, "renewal enable").await?;
     let mut leaves = Vec::new();
     for name in ["revoke", "suspend", "delete", "honest", "offline"] {
@@ -178,7 +179,7 @@ async fn certificates_renewed_after_the_backup_can_be_denied_and_renewed() -> Re
     let context =
         crate::revocation::restore::restore(&fleet, revoq_tests::process::binary("revoq-control")?).await?;
     ctl(&fleet, &format!("{context} audit replay saved.json --finish")).await?;
-    crate::backup::skip_wait_for_unknown_brokers(&fleet).await?;
+    ctl(&fleet, crate::backup::NO_UNKNOWN_BROKERS).await?;
     fleet.wait_ready().await?;
 
     for (verb, leaf) in ["revoke", "suspend", "delete"].into_iter().zip(&leaves) {
