@@ -168,7 +168,7 @@ async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
     // The old broker does not support draining, so the command must be rejected.
     let request = v1::DrainNodeRequest { node: "new".to_owned(), duration_ms: 0 };
     let drained = NodesClient::new(replicas.channel(0)?).drain(request).await;
-    expect_error(drained, Code::FailedPrecondition, &["this needs drain", "upgrade"])?;
+    expect_error(drained, Code::FailedPrecondition, &["this needs drain", "broker old (node", "upgrade"])?;
     ensure!(replicas.status(0).await?.features == initial, "mesh is off");
 
     drop(old);

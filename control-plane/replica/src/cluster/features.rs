@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use revoq_consensus::Member;
-use revoq_credentials::{Feature, NodeId, NodeKind, features};
+use revoq_credentials::{Feature, Node, NodeId, NodeKind, features};
 use revoq_proto::v1;
 use revoq_state::query;
 use tokio::time::timeout;
@@ -98,10 +98,7 @@ impl Cluster {
             return Ok(());
         }
         // A node that is down can return only if it supports the features in use, and so those of earlier releases.
-        if Feature::ALL
-            .into_iter()
-            .any(|used| used.release() > feature.release() && self.state.is_in_use(used))
-        {
+        if self.newest_release_in_use() > Some(feature.release()) {
             return self.require_feature_for_query(feature).await;
         }
         let known = self.node_features().await;
@@ -111,16 +108,7 @@ impl Cluster {
 
     /// Fails if a replica or a leased broker node may not support a feature.
     pub(super) async fn require_support(&self, feature: Feature, known: &NodeFeatures) -> Result<(), Error> {
-        let behind = self.nodes_without_feature(feature, known).await?;
-        if behind.is_empty() {
-            return Ok(());
-        }
-        Err(Error::Precondition(format!(
-            "nothing changed: this needs {feature}, which {} may not support yet; upgrade every node, start \
-             those that are stopped, and remove nodes that are permanently down \
-             (`revoqctl cluster status` shows them)",
-            behind.join(", ")
-        )))
+        reject_unsupported(feature, &self.nodes_without_feature(feature, known).await?)
     }
 
     /// Like [`Cluster::require_feature`], but a dry run tolerates nodes that are down.
@@ -140,14 +128,10 @@ impl Cluster {
         if self.state.is_in_use(feature) {
             return Ok(());
         }
-        let NodeFeatures(known) = self.node_features().await;
-        if known.values().all(|names| names.iter().any(|name| name == feature.name())) {
-            return Ok(());
-        }
-        Err(Error::Precondition(format!(
-            "nothing changed: this needs {feature}, which some nodes do not support yet; upgrade every node \
-             (`revoqctl cluster status` shows them)"
-        )))
+        let support = self.node_features().await.support_for(feature.name());
+        let mut behind = query::nodes(&self.state.stale_read()?)?;
+        behind.retain(|node| support.get(&node.id.0) == Some(&false));
+        reject_unsupported(feature, &behind)
     }
 
     /// Returns the replicas and leased brokers that do not support a feature or do not respond.
@@ -155,7 +139,7 @@ impl Cluster {
         &self,
         feature: Feature,
         known: &NodeFeatures,
-    ) -> Result<Vec<String>, Error> {
+    ) -> Result<Vec<Node>, Error> {
         let knows = |node: u64| {
             known.0.get(&node).is_some_and(|known| known.iter().any(|name| name == feature.name()))
         };
@@ -178,7 +162,19 @@ impl Cluster {
             NodeKind::Replica => members.contains(&node.id.0),
             NodeKind::Broker => holds_lease(node.id),
         });
-        let behind = matters.filter(|node| !knows(node.id.0));
-        Ok(behind.map(|node| format!("{} {} (node {})", node.kind, node.name, node.id)).collect())
+        Ok(matters.filter(|node| !knows(node.id.0)).collect())
     }
+}
+
+fn reject_unsupported(feature: Feature, behind: &[Node]) -> Result<(), Error> {
+    if behind.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<_> =
+        behind.iter().map(|node| format!("{} {} (node {})", node.kind, node.name, node.id)).collect();
+    Err(Error::Precondition(format!(
+        "nothing changed: this needs {feature}, which {} may not support yet; upgrade every node, start those that are \
+         stopped, and remove nodes that are permanently down (`revoqctl cluster status` shows them)",
+        names.join(", ")
+    )))
 }

@@ -51,7 +51,11 @@ impl UpgradeGate {
 impl Cluster {
     /// Whether the features in use already exclude every release before `release`.
     pub fn is_final(&self, release: Release) -> bool {
-        Feature::ALL.into_iter().any(|feature| feature.release() >= release && self.state.is_in_use(feature))
+        self.newest_release_in_use() >= Some(release)
+    }
+
+    pub(super) fn newest_release_in_use(&self) -> Option<Release> {
+        Feature::ALL.into_iter().filter(|feature| self.state.is_in_use(*feature)).map(Feature::release).max()
     }
 
     /// Returns why a feature must wait even if every running node supports it, and how to proceed.
