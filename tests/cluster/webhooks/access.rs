@@ -126,9 +126,18 @@ async fn the_limit_of_filter_shapes_is_checked_first() -> Result<()> {
     let create = |name| format!("webhook create {name} --filter a --url {}", receiver.url);
     succeed(&lab, &create("last")).await?;
     fails(&lab, &create("last"), "exists").await?;
-    for line in [&create("more"), "bridge create more --url mqtts://127.0.0.1:1 --out a"] {
-        fails(&lab, line, "has reached its limit of filter shapes").await?;
+    let bridge = |rules| format!("bridge create more --url mqtts://127.0.0.1:1 {rules}");
+    for line in [create("more"), bridge("--in a")] {
+        fails(&lab, &line, "has reached its limit of filter shapes (1 needed, 0 free)").await?;
     }
+    succeed(&lab, "webhook delete last --yes").await?;
+    succeed(&lab, &create("next")).await?;
+    succeed(&lab, "webhook delete next --yes").await?;
+    fails(&lab, &bridge("--out a --out b --out a/#"), "(3 needed, 1 free)").await?;
+    succeed(&lab, &bridge("--out a/b")).await?;
+    fails(&lab, &bridge("--out a/b"), "exists").await?;
+    fails(&lab, "bridge update more --out a/b --out a", "(1 needed, 0 free)").await?;
+    succeed(&lab, "bridge update more --out c/d").await?;
     lab.cluster.shutdown().await;
     Ok(())
 }

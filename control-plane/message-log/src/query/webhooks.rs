@@ -1,6 +1,9 @@
 //! The subscriptions, messages and backlogs of webhooks and bridges.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use revoq_credentials::bridge::BridgeRule;
 use revoq_message::{ClockEpoch, Message};
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_rows::{ReadError, Reader, decode_row};
@@ -8,8 +11,9 @@ use revoq_rows::{ReadError, Reader, decode_row};
 use super::pages::queue;
 use super::retained::{received, retained};
 use super::{each_with_prefix, message, row};
+use crate::bridge::QUEUE_FILTER;
 use crate::records::{FilterShapesRow, QueueRow};
-use crate::topics::SHAPES_MAX;
+use crate::topics::{SHAPES_MAX, shape};
 use crate::webhook::{WebhookId, WebhookSubscription};
 use crate::{Position, backlog, keys};
 
@@ -134,8 +138,14 @@ pub fn measure(reader: &dyn Reader, subscription: &WebhookSubscription) -> Resul
     })
 }
 
-/// Whether a tenant may have one more filter shape. Each webhook, and each bridge that sends, needs one of its own.
-pub fn has_free_shape(reader: &dyn Reader, tenant: &str) -> Result<bool, ReadError> {
+/// The number of filter shapes that a tenant may still add. A webhook needs one of its own.
+pub fn free_shapes(reader: &dyn Reader, tenant: &str) -> Result<usize, ReadError> {
     let FilterShapesRow { shapes } = row(reader, &keys::shapes(tenant))?.unwrap_or_default();
-    Ok(shapes.len() < SHAPES_MAX)
+    Ok(SHAPES_MAX.saturating_sub(shapes.len()))
+}
+
+/// The filter shapes of a bridge with these rules, which it shares with no other subscriber.
+pub fn bridge_shapes(rules: &[BridgeRule]) -> BTreeSet<String> {
+    let outbound = rules.iter().filter(|rule| rule.is_outbound());
+    outbound.map(|rule| shape(&rule.local_filter())).chain([shape(QUEUE_FILTER)]).collect()
 }

@@ -5,6 +5,7 @@ use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::bridge::BridgeRule;
 use revoq_credentials::names::BridgeName;
 use revoq_credentials::{DeviceName, Millis, Revision, Role, SessionStorageMode, TenantName, x509};
+use revoq_message_log::query::webhooks::bridge_shapes;
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -51,10 +52,6 @@ impl AdminOperations {
         let settings = query::settings(&self.read(target.permit).await?)?;
         if settings.sessions != SessionStorageMode::Replicated {
             return Err(Error::Precondition(NEEDS_LOG.to_owned()));
-        }
-        let sends = request.rules.iter().any(|rule| rule.direction != "in");
-        if sends && target.read(&self.read(target.permit).await?).is_err() {
-            self.check_free_shape(&target.tenant)?;
         }
         let change = self.store_bridge(&target, &request, None).await?;
         let check = || self.check_bridge_subscribed(&target, Revision(change.revision));
@@ -192,7 +189,13 @@ impl AdminOperations {
         let read_at = stored.as_ref().map(|stored| stored.revision);
         let mut config = Box::new(stored.map(|stored| stored.config).unwrap_or_default());
         let (before, old_client_id) = (directions(&config), config.client_id.clone());
+        let old_shapes = read_at.map(|_| bridge_shapes(&config.rules)).unwrap_or_default();
         configure(&mut config, request, self.key_encryption_key.as_ref())?;
+        // A repeated creation needs no shapes. An update frees shapes only after it has added the new ones.
+        if read_at.is_some() || target.read(&self.state.stale_read()?).is_err() {
+            let needed = bridge_shapes(&config.rules).difference(&old_shapes).count();
+            self.check_free_shapes(&target.tenant, needed).await?;
+        }
         if config.client_id.is_empty() {
             // Bridges of other tenants and clusters may have the same name and the same peer.
             let hash =

@@ -19,6 +19,8 @@ use crate::access::AuthorizationProof;
 
 /// How long a new subscription may take to come into force, beyond the lease of a silent broker node.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the message log may take to free the filter shapes of a deleted webhook or bridge.
+const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 const SUBSCRIBE_POLL: Duration = Duration::from_millis(25);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limits of a listed backlog. The last message may exceed the limit in bytes.
@@ -60,17 +62,21 @@ impl BacklogPage {
 }
 
 impl AdminOperations {
-    /// Fails at once if the message log would refuse a new subscription for its shape.
-    pub(super) fn check_free_shape(&self, tenant: &TenantName) -> Result<(), Error> {
-        // The wait for the subscription reports a log that is unavailable.
-        let Ok(messages) = self.messages.serving() else { return Ok(()) };
-        if log::has_free_shape(&messages.reader()?, tenant.as_str())? {
-            return Ok(());
-        }
-        Err(Error::Precondition(format!(
-            "nothing changed: tenant {tenant} has reached its limit of filter shapes; delete a webhook, a bridge or \
-             persistent subscriptions first"
-        )))
+    /// Fails early if the message log would refuse `needed` more filter shapes.
+    pub(super) async fn check_free_shapes(&self, tenant: &TenantName, needed: usize) -> Result<(), Error> {
+        let check = || {
+            // The wait for the subscription reports a log that is unavailable.
+            let Ok(messages) = self.messages.serving() else { return Ok(()) };
+            let free = log::free_shapes(&messages.reader()?, tenant.as_str())?;
+            if needed <= free {
+                return Ok(());
+            }
+            Err(Error::Precondition(format!(
+                "nothing changed: tenant {tenant} has reached its limit of filter shapes ({needed} needed, {free} \
+                 free); delete a webhook, a bridge or persistent subscriptions first"
+            )))
+        };
+        repeat_for(UNSUBSCRIBE_TIMEOUT, check).await
     }
 
     /// The request names a message, so repeating it discards no others. `kind` is `webhook` or `bridge`.
@@ -114,12 +120,17 @@ pub(super) fn check_not_paused(credentials: &dyn Reader, tenant: &TenantName) ->
     pause_reason(credentials, tenant)?.map_or(Ok(()), |reason| Err(Error::Precondition(reason.to_owned())))
 }
 
-/// Repeats `check` until it succeeds. After the timeout, returns its last error.
+/// Repeats `check` for as long as a new subscription may take.
 pub(super) async fn until_subscribed(
     lease: Duration,
     check: impl Fn() -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let deadline = Instant::now() + lease + SUBSCRIBE_TIMEOUT;
+    repeat_for(lease + SUBSCRIBE_TIMEOUT, check).await
+}
+
+/// Repeats `check` until it succeeds. After the timeout, returns its last error.
+async fn repeat_for(timeout: Duration, check: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
+    let deadline = Instant::now() + timeout;
     loop {
         match check() {
             Err(_) if Instant::now() < deadline => sleep(SUBSCRIBE_POLL).await,

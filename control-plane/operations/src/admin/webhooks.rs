@@ -59,13 +59,13 @@ impl AdminOperations {
         let v1::CreateWebhookRequest { tenant, name, filter, url, secret, batch_size } = request;
         let target = self.webhook_target(caller, AdminAction::CreateWebhook, &tenant, &name)?;
         check_filter(&filter)?;
-        let settings = query::settings(&self.read(target.permit).await?)?;
+        let reader = self.read(target.permit).await?;
+        let (exists, settings) = (target.read(&reader).is_ok(), query::settings(&reader)?);
+        drop(reader);
         if settings.sessions != SessionStorageMode::Replicated {
             return Err(Error::Precondition(NEEDS_LOG.to_owned()));
         }
-        if target.read(&self.read(target.permit).await?).is_err() {
-            self.check_free_shape(&target.tenant)?;
-        }
+        self.check_free_shapes(&target.tenant, usize::from(!exists)).await?;
         let (rotate_secret, batch_size) = (secret.is_none(), batch_size.or(Some(BATCH_SIZE_DEFAULT)));
         let fields =
             v1::UpdateWebhookRequest { tenant, name, url: Some(url), secret, rotate_secret, batch_size };
