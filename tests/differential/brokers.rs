@@ -78,6 +78,13 @@ impl RunningBroker {
         }
     }
 
+    /// A stalled machine causes these timeouts, after which Revoq differs from a single broker.
+    pub(crate) async fn takeover_timeouts(&self) -> Result<f64> {
+        let BrokerHandle::Revoq(lab) = &self.server else { return Ok(0.0) };
+        let address = lab.cluster.layout().replicas[0].http;
+        revoq_tests::http::metric(address, "revoq_control_messages_takeover_timeouts_total", "").await
+    }
+
     pub(crate) async fn stop(self) -> Result<()> {
         match self.server {
             BrokerHandle::Mosquitto(mut child) => child.kill().await?,

@@ -47,6 +47,7 @@ async fn check_all(target: BrokerUnderTest, scripts: NamedScripts) -> Result<()>
         .take(FAILURES_MAX)
         .try_collect()
         .await?;
+    eprintln!("Takeovers that timed out: {}", pair.target.takeover_timeouts().await?);
     let (names, failures): (Vec<_>, Vec<_>) = failures.into_iter().unzip();
     for (name, failure) in names.iter().zip(&failures) {
         eprintln!("{name} differs in {}\nShrinking it.", failure.difference);

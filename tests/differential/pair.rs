@@ -18,7 +18,7 @@ pub(crate) const CONCURRENCY: usize = 12;
 
 pub(crate) struct BrokerPair {
     reference: RunningBroker,
-    target: RunningBroker,
+    pub(crate) target: RunningBroker,
 }
 
 impl BrokerPair {

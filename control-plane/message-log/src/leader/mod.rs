@@ -90,6 +90,7 @@ pub struct LogLeader {
     handover: Option<ClientKey>,
     /// The sequence numbers of the [`LogCommand::EndTakeovers`] in flight.
     ending_takeovers: Vec<u64>,
+    takeover_timeouts: u64,
     /// The sequence numbers of the commands in flight from [`LogLeader::urgent_command`].
     urgent: Vec<u64>,
     /// Grants that are held until the state has reached the index of their leadership proof.
@@ -149,6 +150,7 @@ impl LogLeader {
             taken_over: None,
             handover: None,
             ending_takeovers: Vec::new(),
+            takeover_timeouts: 0,
             urgent: Vec::new(),
             granted: Vec::new(),
             proving: None,
@@ -589,6 +591,7 @@ impl LogLeader {
                 && let expired = self.handovers.take_expired(self.now, |process| Some(stream(process)?.heard))
                 && !expired.is_empty()
             {
+                self.takeover_timeouts += expired.len() as u64;
                 self.ending_takeovers.push(self.batcher.push_own(&LogCommand::EndTakeovers(expired)));
             }
         }
@@ -678,6 +681,11 @@ impl LogLeader {
     #[must_use]
     pub fn own_commands_pending(&self) -> usize {
         self.batcher.own_commands_pending() - self.urgent.len() - self.ending_takeovers.len()
+    }
+
+    /// Returns how many takeovers have timed out since the last call.
+    pub fn take_takeover_timeouts(&mut self) -> u64 {
+        std::mem::take(&mut self.takeover_timeouts)
     }
 
     /// Returns the next action for the driver.

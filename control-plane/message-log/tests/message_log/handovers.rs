@@ -128,6 +128,7 @@ fn a_handover_times_out_without_a_final_report() {
         assert_eq!(leader.claim_response(), None);
         leader.run_until(250);
         assert!(leader.claim_response().is_some());
+        assert_eq!([(); 2].map(|()| leader.state.take_takeover_timeouts()), [1, 0]);
     }
 }
 

@@ -18,6 +18,7 @@ pub struct MessageLogMetrics {
     pub commands: Counter<u64, AtomicU64>,
     pub(crate) streams: Gauge<i64, AtomicI64>,
     pub(crate) full_transfers: Counter<u64, AtomicU64>,
+    pub(crate) takeover_timeouts: Counter<u64, AtomicU64>,
     pub evicted: Counter<u64, AtomicU64>,
     pub rejected: Counter<u64, AtomicU64>,
     queued_bytes: Gauge<i64, AtomicI64>,
@@ -57,6 +58,8 @@ impl MessageLogMetrics {
             "Streams of broker nodes that were sent all persistent filters",
             self.full_transfers.clone(),
         );
+        let help = "Session takeovers that this leader ended without a report from the previous node";
+        registry.register("messages_takeover_timeouts", help, self.takeover_timeouts.clone());
         registry.register("messages_entries", "Message log entries applied as leader", entries.clone());
         registry.register(
             "messages_commands",

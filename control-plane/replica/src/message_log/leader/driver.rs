@@ -227,6 +227,10 @@ impl LeaderDriver {
         if self.leader.next_timeout().is_some_and(|due| due <= moment()) {
             self.leader.handle_timeout(moment());
         }
+        let timeouts = self.leader.take_takeover_timeouts();
+        if timeouts > 0 {
+            self.context.cluster.state.counts.messages.takeover_timeouts.inc_by(timeouts);
+        }
         while let Some(entry) =
             self.leader.next_entry(self.context.cluster.state.clock.stamp().0, PRE_QUOTA_LIMITS)
         {
