@@ -4,8 +4,8 @@
 use anyhow::{Context, Result, ensure};
 use revoq_credentials::Fingerprint;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::process::{ProcessOutput, binary};
-use revoq_tests::released::{SECOND, UnpackedRelease};
+use revoq_tests::process::{ProcessOutput, binary, run_with};
+use revoq_tests::released::{SECOND, THIRD, UnpackedRelease};
 use revoq_tests::{FleetConfig, LeafCertificate, ProcessFleet, TestClusterHost, fleet, until};
 
 use super::*;
@@ -91,6 +91,37 @@ async fn replay_repeats_revocations_of_external_authorities() -> Result<()> {
     }
     let found = succeed(&fleet, "certificate show --issuer CN=Line --serial 0x1a").await?;
     ensure!(found.out.contains("by-root") && found.out.contains("authority default/root"), "{found:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_incomplete_export_leaves_the_cluster_closed_with_releases() -> Result<()> {
+    let fleet = start(Vec::new()).await?;
+    let stolen = fleet.issue("stolen").await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    let after =
+        crate::revoqctl::json(&fleet, "audit list --limit 1").await?["items"][0]["number"].to_string();
+    for n in 0..50 {
+        succeed(&fleet, &format!("device create filler-{n}")).await?;
+    }
+    succeed(&fleet, "device revoke stolen --yes").await?;
+    let limited = succeed(&fleet, &format!("audit list --after {after} --limit 3 -o json")).await?.out;
+    let mut old = tokio::process::Command::new(UnpackedRelease::find(THIRD)?.path("revoqctl"));
+    old.arg("--context").arg(fleet.data(0)).args(["audit", "list", "--after", &after, "-o", "json"]);
+    let old = run_with(&mut old).await?.out;
+    let context = restore(&fleet, binary("revoq-control")?).await?;
+
+    for (export, evidence) in [(limited, "had entries up to"), (old, "has exactly 50 entries")] {
+        std::fs::write(fleet.directory().join("part.json"), export)?;
+        let refused = run(&fleet, &format!("{context} audit replay part.json --finish")).await?;
+        ensure!(refused.code == 4 && refused.err.contains(evidence), "{refused:?}");
+    }
+    let done = succeed(&fleet, &format!("{context} audit replay part.json audit.json --finish")).await?;
+    ensure!(!done.err.contains("may be missing"), "{done:?}");
+    fleet.wait_ready().await?;
+    let honest = fleet.issue("honest").await?;
+    until("a good device is accepted", TIMEOUT, || connect(&fleet, &honest.leaf)).await?;
+    ensure!(is_rejected(&fleet, &stolen.leaf).await?);
     Ok(())
 }
 

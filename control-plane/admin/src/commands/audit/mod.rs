@@ -1,6 +1,7 @@
 //! `revoqctl audit`: lists, verifies and replays the audit log.
 
 pub mod archive;
+pub(crate) mod export;
 #[cfg(test)]
 mod tests;
 use std::path::PathBuf;
@@ -13,15 +14,17 @@ use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use serde::Serialize;
 
-use super::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, exports, read_export};
+use super::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, exports};
 use super::compat::replay::{self, ReplayAuditArgs};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
 use crate::error::Error;
+use crate::output::rows;
 use crate::parse;
 use crate::progress::ProgressIndicator;
-use crate::view::{AuditEntry, List, hex};
+use crate::view::{AuditEntry, hex};
 use archive::PruneAuditArgs;
+use export::AuditExport;
 
 const PAGE_SIZE: u32 = 1_000;
 const NEWEST_DEFAULT: u64 = 50;
@@ -118,7 +121,7 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListAuditArgs) -> Result
     {
         app.note(&format!("The entries before {} were pruned; see your archive.", first.number));
     }
-    app.output.list(&list)
+    app.output.document_or_text(&list, || rows(&list.items))
 }
 
 /// The audit log, optionally filtered by tenant.
@@ -140,12 +143,12 @@ impl AuditLogReader<'_> {
         mut after: u64,
         limit: u64,
         progress: &ProgressIndicator,
-    ) -> Result<List<AuditEntry>, Error> {
-        let mut list = List::<AuditEntry> { revision: None, items: Vec::new() };
+    ) -> Result<AuditExport, Error> {
+        let mut list = AuditExport::default();
         while (list.items.len() as u64) < limit {
             let wanted = (limit - list.items.len() as u64).min(PAGE_SIZE.into());
             let page = self.page(after, u32::try_from(wanted).expect("at most a page")).await?;
-            list.revision = Some(page.revision);
+            (list.revision, list.last) = (Some(page.revision), Some(page.last));
             // A replica of release 0.1.0 does not report how far it scanned.
             let until = page.entries.last().map_or(page.until, |newest| page.until.max(newest.number));
             list.items.extend(page.entries.into_iter().map(AuditEntry::from));
@@ -160,7 +163,7 @@ impl AuditLogReader<'_> {
 
     /// Returns the last `limit` entries. A tenant's entries may be sparse, so the search window grows until
     /// it holds enough.
-    async fn newest(&self, limit: u64, progress: &ProgressIndicator) -> Result<List<AuditEntry>, Error> {
+    async fn newest(&self, limit: u64, progress: &ProgressIndicator) -> Result<AuditExport, Error> {
         let last = self.page(u64::MAX - 1, 1).await?.last;
         let mut back = limit;
         loop {
@@ -252,7 +255,7 @@ impl HashChainVerifier {
 
     pub(super) fn add_file(&mut self, path: &std::path::Path) -> Result<(), Error> {
         let source_name = path.display().to_string();
-        read_export(path)?.into_iter().try_for_each(|entry| self.add(entry, &source_name))
+        AuditExport::read(path)?.items.into_iter().try_for_each(|entry| self.add(entry, &source_name))
     }
 
     /// Checks that the log starts at entry 1, or where one of its own entries says that it was pruned.

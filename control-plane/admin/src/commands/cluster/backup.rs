@@ -24,6 +24,7 @@ use tonic::{Status, Streaming};
 use super::segments::SegmentDirectory;
 use crate::api::channel_with_secret;
 use crate::app::CommandContext;
+use crate::commands::audit::export::AuditExport;
 use crate::error::Error;
 use crate::files;
 use crate::parse;
@@ -362,7 +363,7 @@ impl BackupDirectory<'_> {
     /// Rejects exports of another audit log. A restored cluster's log continues from the backup, not from the
     /// lost log.
     async fn check_continues(&self, export: &AuditExportFile) -> Result<(), Error> {
-        let exported = read_export(&export.path)?.pop().map(|entry| entry.hash);
+        let exported = AuditExport::read(&export.path)?.items.pop().map(|entry| entry.hash);
         let page = self.source.audit(export.last - 1).await?;
         let here = page.entries.into_iter().next().map(AuditEntry::from);
         // The log may be pruned up to exactly the last exported entry.
@@ -421,34 +422,6 @@ pub(crate) fn exports(directory: &Path, prefix: &str) -> Result<Vec<AuditExportF
     let mut exports: Vec<_> = list_directory(directory)?.into_iter().filter_map(export).collect();
     exports.sort_by_key(|export| export.last);
     Ok(exports)
-}
-
-/// Reads the entries of files, backup directories and archives, which may overlap. Returns them in log order.
-pub(crate) fn read_exports(paths: &[PathBuf]) -> Result<Vec<AuditEntry>, Error> {
-    let mut entries = Vec::new();
-    for path in paths {
-        if path.is_dir() {
-            for export in exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?) {
-                entries.extend(read_export(&export.path)?);
-            }
-        } else {
-            entries.extend(read_export(path)?);
-        }
-    }
-    // Of two copies, keep one with a record. Different entries of one number both stay, and break the chain.
-    entries.sort_by_key(|entry| (entry.number, entry.record.is_none()));
-    entries.dedup_by(|later, earlier| (later.number, &later.hash) == (earlier.number, &earlier.hash));
-    Ok(entries)
-}
-
-/// Reads the entries of a file that `audit list --output json` wrote.
-pub(crate) fn read_export(path: &Path) -> Result<Vec<AuditEntry>, Error> {
-    let content = files::read_export(path)?;
-    let text = revoq_proto::input::text(&content).map_err(Error::file("read", path))?;
-    let list: List<AuditEntry> = serde_json::from_str(&text).map_err(|error| {
-        Error::Audit(format!("{}: not an export of `audit list --output json`: {error}", path.display()))
-    })?;
-    Ok(list.items)
 }
 
 fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, Error> {

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
-use crate::commands::cluster::backup::read_exports;
+use crate::commands::audit::export::MergedExports;
 use crate::error::Error;
 use crate::output::rows;
 use crate::progress::ProgressIndicator;
@@ -84,7 +84,8 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
     let ReplayAuditArgs { files, skip_missing, finish } = arguments;
     let api = app.api()?.quiet();
     let mut replayed = AuditReplayResult::default();
-    let entries = wire(read_exports(&files)?)?;
+    let MergedExports { entries, expected } = MergedExports::read(&files)?;
+    let entries = wire(entries)?;
     if let Err(error) = replayed.submit(&api, &entries, skip_missing).await {
         if !replayed.unfinished.is_empty() {
             // The next run skips these entries, and would not list them.
@@ -98,7 +99,11 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
             last.number, replayed.until
         )]);
     }
-    let obstacle = replayed.obstacle();
+    let cut_off = expected.filter(|(number, _)| *number > replayed.until).map(|(_, evidence)| {
+        format!("entries after {} may be missing: {evidence}; pass an export that has them", replayed.until)
+    });
+    app.warn(cut_off.as_slice());
+    let obstacle = replayed.obstacle().or(cut_off.map(|_| "an export may be incomplete".to_owned()));
     if finish && (files.is_empty() || obstacle.is_none()) {
         replayed.record_response(
             call(&api, v1::ReplayRequest { is_complete: true, ..Default::default() }).await?,
