@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::{FenceNode, FenceState};
+use revoq_tests::faketime::FakeClock;
+use revoq_tests::process::binary;
 use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, UnpackedRelease, released, until};
 
 use crate::successor::{TIMEOUT, expect_waiting, has_status, only_node, suspend};
@@ -145,6 +147,43 @@ async fn an_upgraded_replica_waits_for_a_node_that_was_removed_before_with_relea
         ensure!(line.state() == FenceState::Fenced && !line.declared_dead_by.is_empty(), "{line:?}");
         fleet.upgrade_replica(0).await?;
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_cluster_time_shows_that_a_removed_node_has_stopped_with_releases() -> Result<()> {
+    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..1);
+    let settings = vec![("stale_grace", "1h")];
+    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 1) }).await?;
+    let node = only_node(&fleet, "broker-1", 0).await?;
+    fleet.broker_process(0).kill().await?;
+    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
+    let clock = FakeClock::new(&fleet, 0)?;
+    let restart = async |hours: i64| {
+        fleet.replica_process(0).terminate(TIMEOUT).await?;
+        fleet.replica_process(0).replace_binary(binary("revoq-control")?).await;
+        clock.set(hours * 3_600)?;
+        clock.start(&fleet, 0).await?;
+        until("a change is committed", TIMEOUT, || async { Ok(fleet.issue("probe").await.ok()) }).await
+    };
+    // The clock that recorded the removal turns out to have been behind.
+    restart(2).await?;
+    expect_waiting(&fleet, suspend(&fleet, "device").await?, node).await?;
+    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
+    fleet.wait_feature("node-fencing").await?;
+    let prune = ["audit", "prune", "archive", "--older-than", "1h"];
+    let pruned = fleet.revoqctl(&prune).await?;
+    restart(2).await?;
+    expect_waiting(&fleet, suspend(&fleet, "after-pruning").await?, node).await?;
+    ensure!(pruned.code == 0 && pruned.err.contains("may still serve"), "{pruned:?}");
+
+    restart(4).await?;
+    fleet.revoqctl_ok(&["cluster", "accept-clock"]).await?;
+    restart(4).await?;
+    let line = first_line(&fleet, "much-later", node).await?;
+    ensure!(line.is_none(), "{line:?}");
+    let pruned = fleet.revoqctl(&prune).await?;
+    ensure!(pruned.code == 0 && !pruned.err.contains("may still serve"), "{pruned:?}");
     Ok(())
 }
 

@@ -242,7 +242,7 @@ impl LeaseTracker {
     /// Tracks a node whose row was deleted at `revision`, in case this replica never saw the row.
     pub fn recall_removed(&mut self, now: MonotonicTime, id: u64, revision: u64) {
         if let Entry::Vacant(vacant) = self.nodes.entry(id) {
-            let (name, removed) = ("(removed)".to_owned(), Some(NodeRemoval { revision, at: now }));
+            let (name, removed) = ("removed".to_owned(), Some(NodeRemoval { revision, at: now }));
             vacant.insert(TrackedNode { name, removed, ..TrackedNode::new(now, 0, true) });
             self.removed.insert(id);
         }

@@ -31,14 +31,12 @@ use revoq_state::{Command, IdempotentRequest, Operation, query};
 
 use crate::error::Error;
 use crate::fence::Fencing;
+pub use crate::state::ACTOR;
 use crate::state::CredentialState;
 use crate::state::machine::decode_response;
 
 /// The version of the commands that this binary writes.
 const COMMAND_VERSION: u16 = 1;
-
-/// The actor of commands that the control plane issues itself.
-pub const ACTOR: &str = "control-plane";
 
 /// The message log's Raft group, which a replica may not have opened yet.
 #[tonic::async_trait]

@@ -85,6 +85,12 @@ pub(crate) async fn prune(app: &mut CommandContext<'_>, arguments: PruneAuditArg
     let (older_than_ms, exported_hash) = (ttl_ms(Some(older_than)), hash.to_vec().into());
     let request = v1::PruneAuditRequest { older_than_ms, exported: last, exported_hash, dry_run };
     let (pruned, first) = delete(&api, request).await?;
+    let kept = page(&api, first.saturating_sub(1), 1).await?.entries;
+    if kept.iter().any(|entry| entry.action == "node.remove" && entry.before.starts_with("broker ")) {
+        app.note(&format!(
+            "Entry {first} removed a broker node. It is not pruned while that node may still serve."
+        ));
+    }
     app.output.document_or_text(&AuditPruned { dry_run, exported, pruned, first }, || match dry_run {
         true => format!(
             "would export {exported} entries and prune {pruned}; the log would start at entry {first}\n"

@@ -13,12 +13,13 @@ use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
 
 use crate::clock::millis;
+use crate::state::ACTOR;
 use crate::state::cluster_clock::ClusterClock;
 
 /// The removals to look for.
 pub struct RemovalSearch<'a> {
     pub revisions: RangeInclusive<u64>,
-    /// A node that was removed longer ago than this has stopped serving.
+    /// How long a node can serve after its removal.
     pub age_max: Duration,
     pub clock: &'a ClusterClock,
 }
@@ -30,27 +31,40 @@ impl RemovalSearch<'_> {
             query::in_use_since(reader, Feature::NodeFencing)?.map_or(u64::MAX, |since| since.0);
         let (first, last) = (*self.revisions.start(), fenced_from.min(*self.revisions.end()));
         let mut found = Vec::new();
-        if first > last {
+        if first > last || self.all_have_stopped(reader, fenced_from)? {
             return Ok(found);
         }
         let head = query::audit_head(reader)?.map_or(0, |head| head.number);
-        let Some(latest) = query::audit(reader, head.saturating_sub(1), 1)?.pop() else { return Ok(found) };
-        // A wall clock that is ahead must not make a removal look old.
-        let now = self.clock.verified().unwrap_or_else(|| self.clock.now().min(latest.time));
-        let oldest = now.minus(millis(self.age_max));
-        let mut after =
-            query::last_audit_where(reader, |entry| entry.revision.0 < first || entry.time < oldest)?;
+        let mut after = query::last_audit_where(reader, |entry| entry.revision.0 < first)?;
         while after < head {
             let entries = query::audit(reader, after, PAGE_SIZE_MAX)?;
             after =
                 entries.last().filter(|entry| entry.revision.0 <= last).map_or(head, |entry| entry.number);
-            // A node that removes itself, or that its successor removes, has stopped serving.
-            let unproven =
-                entries.iter().filter(|entry| entry.revision.0 <= last && !is_broker_node(&entry.actor));
+            let unproven = entries.iter().filter(|entry| entry.revision.0 <= last && !is_proven(entry));
             found.extend(unproven.filter_map(|entry| Some((departure(entry)?.0, entry.revision))));
         }
         Ok(found)
     }
+
+    /// Whether node fencing has been in use for longer than a removed node can serve. The time of a removal proves
+    /// nothing, because it may predate cluster time and come from a clock that was behind.
+    fn all_have_stopped(&self, reader: &dyn Reader, fenced_from: u64) -> Result<bool, ReadError> {
+        let time_after = |number| query::audit(reader, number, 1).map(|mut found| Some(found.pop()?.time));
+        let unfenced = query::last_audit_where(reader, |entry| entry.revision.0 < fenced_from)?;
+        let head = query::audit_head(reader)?.map_or(0, |head| head.number);
+        let (Some(fenced), Some(latest)) = (time_after(unfenced)?, time_after(head.saturating_sub(1))?)
+        else {
+            return Ok(false);
+        };
+        // The local wall clock may be ahead.
+        let now = self.clock.verified().unwrap_or_else(|| self.clock.now().min(latest));
+        Ok(fenced.plus(millis(self.age_max)) < now)
+    }
+}
+
+/// A node removes itself or its predecessor once that has stopped, and the leader a node that has long been fenced.
+fn is_proven(removal: &AuditEntry) -> bool {
+    is_broker_node(&removal.actor) || removal.actor == ACTOR
 }
 
 /// Returns the id and name of the broker node whose removal an entry records.
