@@ -104,19 +104,44 @@ async fn an_incomplete_export_leaves_the_cluster_closed_with_releases() -> Resul
     for n in 0..50 {
         succeed(&fleet, &format!("device create filler-{n}")).await?;
     }
+    let early = succeed(&fleet, &format!("audit list --after {after} -o json")).await?.out;
     succeed(&fleet, "device revoke stolen --yes").await?;
+    succeed(&fleet, "cluster backup --keep 1 later").await?;
+    let tenant = succeed(&fleet, "audit list --all --tenant default -o json").await?.out;
     let limited = succeed(&fleet, &format!("audit list --after {after} --limit 3 -o json")).await?.out;
     let mut old = tokio::process::Command::new(UnpackedRelease::find(THIRD)?.path("revoqctl"));
     old.arg("--context").arg(fleet.data(0)).args(["audit", "list", "--after", &after, "-o", "json"]);
     let old = run_with(&mut old).await?.out;
     let context = restore(&fleet, binary("revoq-control")?).await?;
 
-    for (export, evidence) in [(limited, "had entries up to"), (old, "has exactly 50 entries")] {
-        std::fs::write(fleet.directory().join("part.json"), export)?;
-        let refused = run(&fleet, &format!("{context} audit replay part.json --finish")).await?;
-        ensure!(refused.code == 4 && refused.err.contains(evidence), "{refused:?}");
+    for (name, export) in [("limited", limited), ("old", old), ("early", early), ("tenant", tenant)] {
+        std::fs::write(fleet.directory().join(name), export)?;
     }
-    let done = succeed(&fleet, &format!("{context} audit replay part.json audit.json --finish")).await?;
+    for directory in ["empty", "continuous"] {
+        std::fs::create_dir(fleet.directory().join(directory))?;
+    }
+    let backup = std::fs::read(fleet.directory().join("state.backup"))?;
+    let header = revoq_proto::backup::Summary::parse(&backup).context("no backup")?.header;
+    let base = revoq_archive::base_name(header.time, header.revision);
+    std::fs::write(fleet.directory().join("continuous").join(base), backup)?;
+    for (files, reason) in [
+        ("empty", "was written by neither"),
+        ("continuous", "was written by neither"),
+        ("tenant", "only the entries of tenant default"),
+        ("old early", "has exactly 50 entries"),
+        ("limited", "had entries up to"),
+        ("later", "has a backup with the entries up to"),
+        // Nothing in this file shows that the log went on.
+        ("early", "an export is incomplete"),
+    ] {
+        let refused = run(&fleet, &format!("{context} audit replay {files} --finish")).await?;
+        ensure!(refused.code != 0 && refused.err.contains(reason), "{files}: {refused:?}");
+        ensure!(
+            succeed(&fleet, &format!("{context} cluster status")).await?.out.contains("audit replay"),
+            "{files}"
+        );
+    }
+    let done = succeed(&fleet, &format!("{context} audit replay old audit.json --finish")).await?;
     ensure!(!done.err.contains("may be missing"), "{done:?}");
     fleet.wait_ready().await?;
     let honest = fleet.issue("honest").await?;

@@ -1,11 +1,13 @@
 //! The files that `audit list --output json` writes.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
+use revoq_proto::backup::Summary;
 use serde::{Deserialize, Serialize};
 
 use super::NEWEST_DEFAULT;
-use crate::commands::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, exports};
+use crate::commands::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, BACKUP_SUFFIX, backups, exports};
 use crate::error::Error;
 use crate::files;
 use crate::view::AuditEntry;
@@ -18,6 +20,9 @@ pub(crate) struct AuditExport {
     /// The number of the log's last entry. Backup directories, archives and releases up to 0.3.0 omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) last: Option<u64>,
+    /// The tenant to which the entries are restricted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) tenant: Option<String>,
     pub(crate) items: Vec<AuditEntry>,
 }
 
@@ -25,22 +30,21 @@ impl AuditExport {
     pub(crate) fn read(path: &Path) -> Result<AuditExport, Error> {
         let content = files::read_export(path)?;
         let text = revoq_proto::input::text(&content).map_err(Error::file("read", path))?;
-        serde_json::from_str(&text).map_err(|error| {
-            Error::Audit(format!("{}: not an export of `audit list --output json`: {error}", path.display()))
-        })
+        let invalid = |reason| Error::Audit(format!("{}: {reason}", path.display()));
+        let export: AuditExport = serde_json::from_str(&text)
+            .map_err(|error| invalid(format!("not an export of `audit list --output json`: {error}")))?;
+        match &export.tenant {
+            Some(tenant) => {
+                Err(invalid(format!("it has only the entries of tenant {tenant}; export the whole log")))
+            }
+            None => Ok(export),
+        }
     }
 
-    /// Returns the number of an entry that the log may have had beyond the end of this file, and the evidence.
-    fn omitted(&self) -> Option<(u64, String)> {
-        if let Some(last) = self.last {
-            return Some((last, format!("is from a log that had entries up to {last}")));
-        }
-        let end = self.items.last()?;
-        (self.items.len() as u64 == NEWEST_DEFAULT && self.revision > Some(end.revision)).then(|| {
-            let evidence =
-                format!("has exactly {NEWEST_DEFAULT} entries, the default limit of `audit list` in 0.3.0");
-            (end.number.saturating_add(1), evidence)
-        })
+    /// Whether this may be the output of a release that stopped at its default limit without notice.
+    fn may_be_cut_off(&self) -> bool {
+        let is_behind = self.items.last().is_some_and(|end| self.revision > Some(end.revision));
+        self.last.is_none() && self.items.len() as u64 == NEWEST_DEFAULT && is_behind
     }
 }
 
@@ -54,23 +58,60 @@ pub(crate) struct MergedExports {
 
 impl MergedExports {
     pub(crate) fn read(paths: &[PathBuf]) -> Result<MergedExports, Error> {
-        let (mut entries, mut expected) = (Vec::new(), None);
+        let (mut entries, mut expected, mut newest) = (Vec::new(), None, None);
         for path in paths {
-            if path.is_dir() {
-                for file in exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?) {
-                    entries.extend(AuditExport::read(&file.path)?.items);
-                }
-            } else {
-                let export = AuditExport::read(path)?;
-                let omitted = export.omitted();
-                expected =
-                    expected.max(omitted.map(|(number, why)| (number, format!("{} {why}", path.display()))));
+            let (is_directory, shown) = (path.is_dir(), path.display());
+            let mut files = vec![path.clone()];
+            if is_directory {
+                let backed_up;
+                (files, backed_up) = directory_contents(path)?;
+                expected = expected.max(backed_up.map(|last| {
+                    (
+                        last,
+                        format!(
+                            "{shown} has a backup with the entries up to {last}; restore that one instead"
+                        ),
+                    )
+                }));
+            }
+            for file in files {
+                let export = AuditExport::read(&file)?;
+                expected = expected.max(export.last.map(|last| {
+                    (last, format!("{shown} is from a log that had entries up to {last}; pass an export that has them"))
+                }));
+                // Only the file that was written last says where the log ended.
+                let is_whole = is_directory || !export.may_be_cut_off();
+                newest = newest.max(Some((export.revision, is_whole, path)));
                 entries.extend(export.items);
             }
+        }
+        if let (Some((_, false, path)), Some(end)) = (newest, entries.iter().map(|entry| entry.number).max())
+        {
+            let evidence = format!(
+                "{} has exactly {NEWEST_DEFAULT} entries, the default limit of `audit list` in 0.3.0; pass an export of \
+                 the later ones",
+                path.display()
+            );
+            expected = expected.max(Some((end.saturating_add(1), evidence)));
         }
         // Of two copies, keep one with a record. Different entries of one number both stay, and break the chain.
         entries.sort_by_key(|entry| (entry.number, entry.record.is_none()));
         entries.dedup_by(|later, earlier| (later.number, &later.hash) == (earlier.number, &earlier.hash));
         Ok(MergedExports { entries, expected })
     }
+}
+
+/// Returns the exports in a backup directory or an archive, and the last audit entry in any of its backups.
+fn directory_contents(path: &Path) -> Result<(Vec<PathBuf>, Option<u64>), Error> {
+    let files = exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?);
+    let (files, backups): (Vec<_>, _) = (files.map(|file| file.path).collect(), backups(path)?);
+    let is_continuous = |(Summary { header, .. }, file): &(Summary, PathBuf)| {
+        file.to_string_lossy().ends_with(&format!("Z-{}{BACKUP_SUFFIX}", header.revision))
+    };
+    if files.is_empty() && backups.iter().all(is_continuous) {
+        let text = "it was written by neither `cluster backup --keep` nor `audit export`; name the exported files, or \
+                    restore from it and run `revoqctl cluster open` if it is a continuous archive";
+        return Err(Error::file("read", path)(io::Error::other(text)));
+    }
+    Ok((files, backups.iter().map(|(summary, _)| summary.header.audit).max()))
 }

@@ -144,7 +144,7 @@ impl AuditLogReader<'_> {
         limit: u64,
         progress: &ProgressIndicator,
     ) -> Result<AuditExport, Error> {
-        let mut list = AuditExport::default();
+        let mut list = AuditExport { tenant: self.tenant.map(ToString::to_string), ..AuditExport::default() };
         while (list.items.len() as u64) < limit {
             let wanted = (limit - list.items.len() as u64).min(PAGE_SIZE.into());
             let page = self.page(after, u32::try_from(wanted).expect("at most a page")).await?;

@@ -30,7 +30,7 @@ use crate::files;
 use crate::parse;
 use crate::view::{AuditEntry, List};
 
-const BACKUP_SUFFIX: &str = ".backup";
+pub(crate) const BACKUP_SUFFIX: &str = ".backup";
 pub(crate) const AUDIT_PREFIX: &str = "audit-";
 /// Starts the names of the files of `audit export`, which are never deleted.
 pub(crate) const ARCHIVE_PREFIX: &str = "archive-";
@@ -260,7 +260,7 @@ impl BackupDirectory<'_> {
     ) -> Result<(), Error> {
         files::create_private_directory(self.path)?;
         let mut segments = SegmentDirectory::open(self.path, self.source).await?;
-        let newest = self.backups()?.pop();
+        let newest = backups(self.path)?.pop();
         // Without exports, only the segments can show that the directory belongs to another cluster.
         if let Some((_, backup)) = &newest
             && exports(self.path, AUDIT_PREFIX)?.is_empty()
@@ -378,23 +378,9 @@ impl BackupDirectory<'_> {
         )))
     }
 
-    /// Returns the backups, oldest first.
-    fn backups(&self) -> Result<Vec<(Summary, PathBuf)>, Error> {
-        let mut backups = Vec::new();
-        for path in list_directory(self.path)? {
-            if path.to_string_lossy().ends_with(BACKUP_SUFFIX) {
-                backups.extend(
-                    summary(&path).map_err(Error::file("read", &path))?.map(|summary| (summary, path)),
-                );
-            }
-        }
-        backups.sort_by_key(|(summary, _)| summary.header.time);
-        Ok(backups)
-    }
-
     /// Deletes all but the newest `keep` backups, and the exports that the remaining backups do not need.
     fn prune(&self, keep: usize) -> Result<(), Error> {
-        let mut backups = self.backups()?;
+        let mut backups = backups(self.path)?;
         let kept = backups.split_off(backups.len().saturating_sub(keep));
         let needed = kept.first().map_or(0, |(summary, _)| summary.header.audit);
         let old = exports(self.path, AUDIT_PREFIX)?
@@ -422,6 +408,19 @@ pub(crate) fn exports(directory: &Path, prefix: &str) -> Result<Vec<AuditExportF
     let mut exports: Vec<_> = list_directory(directory)?.into_iter().filter_map(export).collect();
     exports.sort_by_key(|export| export.last);
     Ok(exports)
+}
+
+/// Returns the backups, oldest first.
+pub(crate) fn backups(directory: &Path) -> Result<Vec<(Summary, PathBuf)>, Error> {
+    let mut backups = Vec::new();
+    for path in list_directory(directory)? {
+        if path.to_string_lossy().ends_with(BACKUP_SUFFIX) {
+            backups
+                .extend(summary(&path).map_err(Error::file("read", &path))?.map(|summary| (summary, path)));
+        }
+    }
+    backups.sort_by_key(|(summary, _)| summary.header.time);
+    Ok(backups)
 }
 
 fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, Error> {

@@ -6,7 +6,7 @@ use clap::Args;
 use revoq_proto::v1;
 use revoq_proto::v1::backups_client::BackupsClient;
 use serde::Serialize;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
@@ -99,11 +99,11 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
             last.number, replayed.until
         )]);
     }
-    let cut_off = expected.filter(|(number, _)| *number > replayed.until).map(|(_, evidence)| {
-        format!("entries after {} may be missing: {evidence}; pass an export that has them", replayed.until)
-    });
-    app.warn(cut_off.as_slice());
-    let obstacle = replayed.obstacle().or(cut_off.map(|_| "an export may be incomplete".to_owned()));
+    if let Some((number, evidence)) = expected.filter(|(number, _)| *number > replayed.until) {
+        app.warn(&[format!("entries after {} may be missing: {evidence}", replayed.until)]);
+        replayed.record_lacking(&api, number).await?;
+    }
+    let obstacle = replayed.obstacle();
     if finish && (files.is_empty() || obstacle.is_none()) {
         replayed.record_response(
             call(&api, v1::ReplayRequest { is_complete: true, ..Default::default() }).await?,
@@ -116,7 +116,8 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
     app.output.document_or_text(&replayed, || replayed.text())?;
     match obstacle {
         Some(obstacle) if finish && !replayed.finished => Err(Status::failed_precondition(format!(
-            "the replay is not finished, because {obstacle}. A restored cluster stays closed. Resolve this, then {OPEN}"
+            "the replay is not finished, because {obstacle}. A restored cluster stays closed. Resolve this first; to \
+             open it regardless, {OPEN}"
         ))
         .into()),
         _ => Ok(()),
@@ -168,6 +169,17 @@ impl AuditReplayResult {
         Ok(())
     }
 
+    /// Makes this and later runs wait for the entries up to `number`.
+    async fn record_lacking(&mut self, api: &ControlPlaneClient, number: u64) -> Result<(), Error> {
+        self.submitted = self.submitted.max(number);
+        let entries = vec![v1::AuditEntry { number, ..Default::default() }];
+        match call(api, v1::ReplayRequest { entries, ..Default::default() }).await {
+            // A replica of 0.3.0 cannot record it.
+            Err(Error::Status(status)) if status.code() == Code::InvalidArgument => Ok(()),
+            recorded => recorded.map(drop),
+        }
+    }
+
     fn record_response(&mut self, response: v1::ReplayResponse) {
         (self.until, self.submitted, self.unfinished_total) =
             (response.until, response.submitted, response.unfinished_total);
@@ -190,7 +202,8 @@ impl AuditReplayResult {
         let (first, last) = (self.until + 1, self.submitted);
         (first <= last).then(|| {
             format!(
-                "an earlier replay failed, and did not complete entries {first} to {last}, nor any later one"
+                "an earlier replay failed or an export is incomplete, so the cluster has not replayed entries {first} to \
+                 {last}, nor any later one"
             )
         })
     }
@@ -210,6 +223,9 @@ impl AuditReplayResult {
         let until = format!("the lost cluster's audit log is replayed up to entry {}", self.until);
         if self.finished {
             return format!("{until}; devices can connect\n");
+        }
+        if self.unfinished.is_empty() && self.submitted > self.until {
+            return format!("{until}; replay the later entries next\n");
         }
         if self.unfinished.is_empty() {
             return format!("{until}; if there are no more entries, {OPEN}\n");

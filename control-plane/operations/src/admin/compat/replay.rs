@@ -29,6 +29,9 @@ impl AdminOperations {
         request: v1::ReplayRequest,
     ) -> Result<v1::ReplayResponse, Error> {
         let v1::ReplayRequest { entries, skips_missing, is_complete } = request;
+        let is_placeholder =
+            |entry: &v1::AuditEntry| *entry == v1::AuditEntry { number: entry.number, ..Default::default() };
+        let (lacking, entries): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_placeholder);
         let mut entries = entries.into_iter().map(AuditEntry::try_from).collect::<Result<Vec<_>, _>>()?;
         let permit = self.access.permit(caller, AdminAction::Replay)?;
         let text = "there is nothing to replay: the cluster was not restored, or its replay has finished";
@@ -45,9 +48,10 @@ impl AdminOperations {
         let (mut until, mut progress) = (restored.replayed, restored.progress.unwrap_or_default());
         entries
             .retain(|entry| entry.number > until.number && forced.is_none_or(|first| entry.revision < first));
-        if let Some(last) = entries.last() {
+        let lacking = lacking.iter().map(|entry| entry.number);
+        if let Some(last) = lacking.chain(entries.last().map(|entry| entry.number)).max() {
             // Recorded first, so that any kind of failure leaves a trace.
-            progress.submitted = progress.submitted.max(last.number);
+            progress.submitted = progress.submitted.max(last);
             note(until, false, progress).await?;
         }
         if let Some(first) = entries.first().filter(|_| forced.is_some()) {
