@@ -188,6 +188,38 @@ async fn only_cluster_time_shows_that_a_removed_node_has_stopped_with_releases()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_unbounded_grace_a_removal_before_the_upgrade_is_no_declaration_with_releases() -> Result<()> {
+    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..2);
+    let settings = vec![("stale_grace", "never")];
+    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 2) }).await?;
+    let node = only_node(&fleet, "broker-1", 0).await?;
+    fleet.broker_process(0).kill().await?;
+    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
+    fleet.set("stale_grace", "1s").await?;
+    fleet.upgrade_replica(0).await?;
+    fleet.upgrade_broker(1).await?;
+    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
+    fleet.wait_feature("derived-denials").await?;
+    for device in ["first", "after-restart"] {
+        let update = fleet.fence(0, suspend(&fleet, device).await?).await?;
+        let is_unconfirmed = |line: &FenceNode| line.node == node && line.state() == FenceState::Unconfirmed;
+        ensure!(update.nodes.iter().any(is_unconfirmed), "{update:?}");
+        fleet.revoqctl_ok(&["audit", "prune", "archive", "--older-than", "2m"]).await?;
+        let line = first_line(&fleet, &format!("{device}-again"), node).await?;
+        ensure!(line.as_ref().is_some_and(is_unconfirmed), "{line:?}");
+        fleet.upgrade_replica(0).await?;
+    }
+    until("the lease has expired", TIMEOUT, || async {
+        Ok(fleet.revoqctl_ok(&["node", "declare-dead", &node.to_string(), "--yes"]).await.ok())
+    })
+    .await?;
+    fleet.upgrade_replica(0).await?;
+    let line = first_line(&fleet, "declared", node).await?.context("the node is not listed")?;
+    ensure!(line.state() == FenceState::Fenced && !line.declared_dead_by.is_empty(), "{line:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removing_a_node_does_not_declare_it_dead() -> Result<()> {
     let (fleet, node) = start("1h", FleetConfig::default()).await?;
     fleet.hosts().isolate(TestClusterHost::Broker(0)).await?;

@@ -86,6 +86,14 @@ impl LeaseTermsHistory {
         known.map(|past| past.terms.grace).fold(self.current.grace, LeaseGracePeriod::max)
     }
 
+    /// Returns the longest grace period that a broker may be using if its view never passed `revision`.
+    pub(crate) fn grace_until(&self, revision: u64) -> LeaseGracePeriod {
+        let (earlier, later) =
+            self.past.split_at(self.past.partition_point(|past| past.superseded <= revision));
+        let last = later.first().map_or(self.current.grace, |past| past.terms.grace);
+        earlier.iter().map(|past| past.terms.grace).fold(last, LeaseGracePeriod::max)
+    }
+
     /// Returns the longest lease duration under which a broker may still be serving at `now`.
     pub(crate) fn lease_max(&self, now: MonotonicTime) -> Duration {
         let cutoff = self.cutoff(now);

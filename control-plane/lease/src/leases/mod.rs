@@ -3,7 +3,6 @@ pub(crate) mod fence;
 mod fencing;
 pub(crate) mod status;
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -100,6 +99,8 @@ pub(crate) struct NodeRemoval {
     revision: u64,
     /// When this replica saw the removal.
     at: MonotonicTime,
+    /// Whether the node may have been running. Other nodes lose their rows only after they have stopped.
+    is_unproven: bool,
 }
 
 #[derive(Debug)]
@@ -231,7 +232,7 @@ impl LeaseTracker {
         }
         for id in gone {
             if let Some(node) = self.nodes.get_mut(&id) {
-                node.removed.get_or_insert(NodeRemoval { revision, at: now });
+                node.removed.get_or_insert(NodeRemoval { revision, at: now, is_unproven: false });
                 self.removed.insert(id);
             }
         }
@@ -239,13 +240,13 @@ impl LeaseTracker {
         self.forget_removed(now);
     }
 
-    /// Tracks a node whose row was deleted at `revision`, in case this replica never saw the row.
+    /// Tracks a node whose row was deleted at `revision` without proof that it had stopped. This replica may never
+    /// have seen the row.
     pub fn recall_removed(&mut self, now: MonotonicTime, id: u64, revision: u64) {
-        if let Entry::Vacant(vacant) = self.nodes.entry(id) {
-            let (name, removed) = ("removed".to_owned(), Some(NodeRemoval { revision, at: now }));
-            vacant.insert(TrackedNode { name, removed, ..TrackedNode::new(now, 0, true) });
-            self.removed.insert(id);
-        }
+        let unknown = || TrackedNode { name: "removed".to_owned(), ..TrackedNode::new(now, 0, true) };
+        self.nodes.entry(id).or_insert_with(unknown).removed =
+            Some(NodeRemoval { revision, at: now, is_unproven: true });
+        self.removed.insert(id);
     }
 
     /// Returns the revision of the oldest removal of a node that has no row and may still be serving.
@@ -253,11 +254,11 @@ impl LeaseTracker {
         self.removed.iter().filter_map(|id| Some(self.nodes.get(id)?.removed?.revision)).min()
     }
 
-    /// Returns how long after its removal a node delays fences, at most.
-    pub fn serving_time_max(&self, now: MonotonicTime) -> Duration {
-        match self.terms.grace(now, 0) {
-            LeaseGracePeriod::Bounded(grace) => with_margin(self.terms.lease_max(now) + grace),
-            LeaseGracePeriod::Never => with_margin(self.terms.lease_max(now)),
+    /// Returns how long a node can serve after its removal at `revision`, or `None` if there is no bound.
+    pub fn serving_time_max(&self, now: MonotonicTime, revision: u64) -> Option<Duration> {
+        match self.terms.grace_until(revision) {
+            LeaseGracePeriod::Bounded(grace) => Some(with_margin(self.terms.lease_max(now) + grace)),
+            LeaseGracePeriod::Never => None,
         }
     }
 
@@ -291,8 +292,7 @@ impl LeaseTracker {
     }
 
     /// Forgets the nodes without a row that can no longer be serving. A node loses its row while it may still be
-    /// serving only before [`Feature::NodeFencing`](revoq_credentials::Feature) is in use. If the grace period is
-    /// unbounded, that removal counts as the administrator's declaration that the node is gone.
+    /// serving only before [`Feature::NodeFencing`](revoq_credentials::Feature) is in use.
     pub fn forget_removed(&mut self, now: MonotonicTime) {
         if self.removed.is_empty() {
             return;
@@ -301,17 +301,19 @@ impl LeaseTracker {
             self.removed.iter().all(|id| self.nodes.get(id).is_some_and(|node| node.removed.is_some())),
             "only nodes without a row are forgotten"
         );
-        let longest = self.serving_time_max(now);
         let expired = |id: &u64| {
             let Some((node, removed)) = self.nodes.get(id).and_then(|node| Some((node, node.removed?)))
             else {
                 return true;
             };
-            match self.leading {
-                Some(_) => {
-                    !matches!(self.fence_status(node, removed.revision, now), FenceStatus::Waiting { .. })
-                }
-                None => now >= removed.at + longest,
+            let has_run_out = || match self.serving_time_max(now, removed.revision) {
+                Some(longest) => now >= removed.at + longest,
+                None => !removed.is_unproven && now >= removed.at + with_margin(self.terms.lease_max(now)),
+            };
+            match self.leading.as_ref().map(|_| self.fence_status(node, removed.revision, now)) {
+                Some(FenceStatus::Waiting { .. }) => false,
+                Some(FenceStatus::Unconfirmed { .. }) | None => has_run_out(),
+                Some(_) => true,
             }
         };
         let expired: Vec<u64> = self.removed.iter().copied().filter(expired).collect();

@@ -179,7 +179,7 @@ impl AdminOperations {
             Operation::FenceNode { node, step: NodeFenceStep::Remove }
         } else {
             if is_broker {
-                self.check_not_serving(permit, node).await?;
+                self.check_not_serving(node).await?;
             }
             Operation::RemoveNode { node }
         };

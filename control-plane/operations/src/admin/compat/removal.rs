@@ -1,32 +1,22 @@
 //! Removal of a broker node before [`Feature::NodeFencing`](revoq_credentials::Feature) is in use.
 
-use revoq_credentials::{LeaseGracePeriod, NodeId};
+use revoq_credentials::NodeId;
 use revoq_replica::Error;
 use revoq_replica::fence::may_serve;
-use revoq_state::query;
 
-use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
 
 impl AdminOperations {
     /// Fails if the node may have clients. Its removal would leave no row, so a replica of an earlier release that
-    /// starts later would confirm fences without it. With an unbounded grace period, the removal declares that the
-    /// node is gone.
-    pub(crate) async fn check_not_serving(
-        &self,
-        permit: AuthorizationProof<'_>,
-        node: NodeId,
-    ) -> Result<(), Error> {
-        let grace = query::settings(&self.read(permit).await?)?.stale_grace;
+    /// starts later would confirm fences without it.
+    pub(crate) async fn check_not_serving(&self, node: NodeId) -> Result<(), Error> {
         let brokers = self.fencing.broker_status().await;
-        if grace == LeaseGracePeriod::Never
-            || brokers.iter().any(|broker| broker.node == node.0 && !may_serve(broker))
-        {
+        if brokers.iter().any(|broker| broker.node == node.0 && !may_serve(broker)) {
             return Ok(());
         }
         Err(Error::Precondition(format!(
             "broker node {node} may still serve clients, and fences cannot wait for a removed node until the upgrade \
-             is final; stop the node, or wait until `revoqctl cluster status` shows it as fenced"
+             is final; stop the node, finalize the upgrade, or wait until `revoqctl cluster status` shows it as fenced"
         )))
     }
 }

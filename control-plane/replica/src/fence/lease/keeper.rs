@@ -355,8 +355,11 @@ impl LeaseKeeper {
 
     fn read_rows(&self, table: &mut LeaseTable) -> Result<(), Error> {
         let (revision, rows) = self.backend.brokers()?;
-        let (age_max, revisions) = (table.leases.serving_time_max(moment()), table.rows_at + 1..=revision);
-        let search = RemovalSearch { revisions, age_max, clock: &self.clock };
+        let search = RemovalSearch {
+            revisions: table.rows_at + 1..=revision,
+            leases: &table.leases,
+            clock: &self.clock,
+        };
         for (node, removal) in self.backend.unfenced_removals(&search)? {
             table.leases.recall_removed(moment(), node, removal.0);
         }

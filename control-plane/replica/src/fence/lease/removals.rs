@@ -4,23 +4,22 @@
 //! saw the row learns of the node from the audit log, which unlike the events is part of every snapshot.
 
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use revoq_api::is_broker_node;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::{AuditEntry, Feature, Revision};
+use revoq_lease::LeaseTracker;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::query;
 
-use crate::clock::millis;
+use crate::clock::{millis, moment};
 use crate::state::ACTOR;
 use crate::state::cluster_clock::ClusterClock;
 
 /// The removals to look for.
 pub struct RemovalSearch<'a> {
     pub revisions: RangeInclusive<u64>,
-    /// How long a node can serve after its removal.
-    pub age_max: Duration,
+    pub leases: &'a LeaseTracker,
     pub clock: &'a ClusterClock,
 }
 
@@ -58,7 +57,10 @@ impl RemovalSearch<'_> {
         };
         // The local wall clock may be ahead.
         let now = self.clock.verified().unwrap_or_else(|| self.clock.now().min(latest));
-        Ok(fenced.plus(millis(self.age_max)) < now)
+        Ok(self
+            .leases
+            .serving_time_max(moment(), fenced_from)
+            .is_some_and(|time| fenced.plus(millis(time)) < now))
     }
 }
 
