@@ -204,7 +204,6 @@ async fn with_unbounded_grace_a_removal_before_the_upgrade_is_no_declaration_wit
         let update = fleet.fence(0, suspend(&fleet, device).await?).await?;
         let is_unconfirmed = |line: &FenceNode| line.node == node && line.state() == FenceState::Unconfirmed;
         ensure!(update.nodes.iter().any(is_unconfirmed), "{update:?}");
-        fleet.revoqctl_ok(&["audit", "prune", "archive", "--older-than", "2m"]).await?;
         let line = first_line(&fleet, &format!("{device}-again"), node).await?;
         ensure!(line.as_ref().is_some_and(is_unconfirmed), "{line:?}");
         fleet.upgrade_replica(0).await?;

@@ -58,46 +58,40 @@ pub(crate) struct MergedExports {
 
 impl MergedExports {
     pub(crate) fn read(paths: &[PathBuf]) -> Result<MergedExports, Error> {
-        let (mut entries, mut expected, mut newest) = (Vec::new(), None, None);
+        let (mut entries, mut evidence, mut newest) = (Vec::new(), Vec::new(), None);
         for path in paths {
             let (is_directory, shown) = (path.is_dir(), path.display());
-            let mut files = vec![path.clone()];
-            if is_directory {
-                let backed_up;
-                (files, backed_up) = directory_contents(path)?;
-                expected = expected.max(backed_up.map(|last| {
-                    (
-                        last,
-                        format!(
-                            "{shown} has a backup with the entries up to {last}; restore that one instead"
-                        ),
-                    )
-                }));
+            let (files, backed_up) =
+                if is_directory { directory_contents(path)? } else { (vec![path.clone()], None) };
+            if let Some(last) = backed_up {
+                let text = format!("{shown} has a backup with the entries up to {last}; restore that one");
+                evidence.push((last, text));
             }
             for file in files {
                 let export = AuditExport::read(&file)?;
-                expected = expected.max(export.last.map(|last| {
-                    (last, format!("{shown} is from a log that had entries up to {last}; pass an export that has them"))
-                }));
+                if let Some(last) = export.last {
+                    let text = format!("{shown} is from a log that had entries up to {last}; pass those too");
+                    evidence.push((last, text));
+                }
                 // Only the file that was written last says where the log ended.
                 let is_whole = is_directory || !export.may_be_cut_off();
                 newest = newest.max(Some((export.revision, is_whole, path)));
                 entries.extend(export.items);
             }
         }
-        if let (Some((_, false, path)), Some(end)) = (newest, entries.iter().map(|entry| entry.number).max())
-        {
-            let evidence = format!(
-                "{} has exactly {NEWEST_DEFAULT} entries, the default limit of `audit list` in 0.3.0; pass an export of \
-                 the later ones",
+        let end = entries.iter().map(|entry| entry.number).max().unwrap_or(0);
+        if let Some((_, false, path)) = newest {
+            let text = format!(
+                "{} has exactly {NEWEST_DEFAULT} entries, the default limit of `audit list` in 0.3.0; pass an \
+                 export of the later ones",
                 path.display()
             );
-            expected = expected.max(Some((end.saturating_add(1), evidence)));
+            evidence.push((end.saturating_add(1), text));
         }
         // Of two copies, keep one with a record. Different entries of one number both stay, and break the chain.
         entries.sort_by_key(|entry| (entry.number, entry.record.is_none()));
         entries.dedup_by(|later, earlier| (later.number, &later.hash) == (earlier.number, &earlier.hash));
-        Ok(MergedExports { entries, expected })
+        Ok(MergedExports { entries, expected: evidence.into_iter().max() })
     }
 }
 
