@@ -1,6 +1,7 @@
 //! The memory and disk space that replicas use under large messages and backlogs.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -179,27 +180,42 @@ async fn snapshots_are_exchanged_with_the_previous_release_with_releases() -> Re
         ..FleetConfig::sized(3, 0)
     })
     .await?;
-    let write = async |round: usize| {
-        for n in 0..30 {
-            let (device, leader) = (format!("device-{round}-{n}"), fleet.leader().await?);
+    let devices = AtomicUsize::new(0);
+    let write = async || {
+        for _ in 0..30 {
+            let (device, leader) =
+                (format!("device-{}", devices.fetch_add(1, Ordering::Relaxed)), fleet.leader().await?);
             let issued =
                 || async { Ok(issue(fleet.channel(leader)?, "default", AUTHORITY, &device).await.ok()) };
             until("a certificate is issued", SETTLE_TIMEOUT, issued).await?;
         }
         anyhow::Ok(())
     };
-    fleet.replica_process(NEW).kill().await?;
-    write(0).await?;
-    fleet.start_replica(NEW).await?;
-    fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
-    ensure!(snapshots(&fleet, NEW, "credentials", "received").await? > 0);
+    // A replica purges its log after a flush in the background, which it does not report. Until then, a follower
+    // that is behind receives entries instead of a snapshot.
+    until("the new replica needs a snapshot", SETTLE_TIMEOUT, || async {
+        fleet.replica_process(NEW).kill().await?;
+        write().await?;
+        fleet.start_replica(NEW).await?;
+        fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
+        Ok((snapshots(&fleet, NEW, "credentials", "received").await? > 0).then_some(()))
+    })
+    .await?;
 
-    fleet.replica_process(1).kill().await?;
-    write(1).await?;
-    // Of the two replicas that run next, only the new replica has a log recent enough to become the leader.
-    fleet.replica_process(0).kill().await?;
-    fleet.start_replica(1).await?;
-    fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
+    until("the old replica needs a snapshot", SETTLE_TIMEOUT, || async {
+        fleet.replica_process(1).kill().await?;
+        let offset = fleet.replica_process(1).log_length();
+        write().await?;
+        // Of the two replicas that run next, only the new replica has a log recent enough to become the leader.
+        fleet.replica_process(0).kill().await?;
+        fleet.start_replica(1).await?;
+        fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
+        let is_installed =
+            fleet.replica_process(1).log_since(offset).contains("the state is that of a snapshot now");
+        fleet.start_replica(0).await?;
+        Ok(is_installed.then_some(()))
+    })
+    .await?;
     let sent = || async { Ok((snapshots(&fleet, NEW, "credentials", "sent").await? > 0).then_some(())) };
     until("the snapshot is counted", SETTLE_TIMEOUT, sent).await
 }
