@@ -4,6 +4,8 @@
 //! row, so no client can claim it and it never expires. Its queue is stored among the ordinary filters, so the
 //! log itself matches messages against it. Clients that use the same share name form an unrelated group.
 
+use std::collections::BTreeSet;
+
 use minicbor::{Decode, Encode};
 use revoq_credentials::bridge::BridgeRule;
 
@@ -39,6 +41,13 @@ pub fn is_webhook_filter(filter: &[u8]) -> bool {
 pub(crate) fn split_prefix(filter: &str) -> (&str, &str) {
     let name = is_webhook_filter(filter.as_bytes()).then(|| filter.match_indices('/').nth(1)).flatten();
     filter.split_at(name.map_or(0, |(end, _)| end + 1))
+}
+
+/// The filters of a bridge with these rules: that of its queue, and others with the same prefix.
+pub(crate) fn bridge_filters(queue_filter: &str, rules: &[BridgeRule]) -> BTreeSet<String> {
+    let (prefix, _) = split_prefix(queue_filter);
+    let outbound = rules.iter().filter(|rule| rule.is_outbound());
+    outbound.map(|rule| format!("{prefix}{}", rule.local_filter())).chain([queue_filter.to_owned()]).collect()
 }
 
 /// A command of the leader. Each is safe to repeat.

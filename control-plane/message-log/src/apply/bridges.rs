@@ -1,7 +1,5 @@
 //! Applies the rules of [bridges](crate::bridge), and tells bridges about deleted retained messages.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use revoq_credentials::bridge::BridgeRule;
 use revoq_message::{ClockEpoch, Message, MonotonicMillis};
@@ -11,7 +9,7 @@ use revoq_rows::{ReadError, Reader as _, decode_row};
 use super::{QueueRejectionHandling, publishing, webhooks};
 use crate::bridge::{BridgeRules, QUEUE_FILTER, REMOVED_RULES_MAX, SHARE_PREFIX};
 use crate::transaction::{LogEntryTransaction, STEP_ROWS};
-use crate::webhook::{WebhookId, WebhookSubscription, split_prefix};
+use crate::webhook::{WebhookId, WebhookSubscription, bridge_filters};
 use crate::{Outcome, Position, keys};
 
 /// Replaces the rules of a bridge. If a new filter has no room, the old rules stay in force.
@@ -29,7 +27,7 @@ pub(super) fn subscribe(
     };
     let mut stored = row.rules.take().unwrap_or_default();
     if stored.current != rules {
-        let (old, new) = (filters(&row, &stored.current), filters(&row, rules));
+        let (old, new) = (bridge_filters(&row.filter, &stored.current), bridge_filters(&row.filter, rules));
         for filter in new.difference(&old) {
             let number = transaction.advance();
             if !webhooks::add_filter(transaction, (&id.tenant, row.queue), number, filter)? {
@@ -45,13 +43,6 @@ pub(super) fn subscribe(
     let outcome = Outcome::Subscribed { filter: Some(row.queue), is_new: false, since: stored.since };
     transaction.put(keys::webhook(id), &WebhookSubscription { rules: Some(stored), ..row });
     Ok(outcome)
-}
-
-/// The shared filters of a bridge with these rules, including that of its queue.
-fn filters(row: &WebhookSubscription, rules: &[BridgeRule]) -> BTreeSet<String> {
-    let (prefix, _) = split_prefix(&row.filter);
-    let outbound = rules.iter().filter(|rule| rule.is_outbound());
-    outbound.map(|rule| format!("{prefix}{}", rule.local_filter())).chain([row.filter.clone()]).collect()
 }
 
 /// Returns the queues of a tenant's bridges, without causing a write.

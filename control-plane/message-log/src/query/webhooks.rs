@@ -14,7 +14,7 @@ use super::{each_with_prefix, message, row};
 use crate::bridge::QUEUE_FILTER;
 use crate::records::{FilterShapesRow, QueueRow};
 use crate::topics::{SHAPES_MAX, shape};
-use crate::webhook::{WebhookId, WebhookSubscription};
+use crate::webhook::{WebhookId, WebhookSubscription, bridge_filters};
 use crate::{Position, backlog, keys};
 
 /// A message that is queued for a webhook.
@@ -146,6 +146,5 @@ pub fn free_shapes(reader: &dyn Reader, tenant: &str) -> Result<usize, ReadError
 
 /// The filter shapes of a bridge with these rules, which it shares with no other subscriber.
 pub fn bridge_shapes(rules: &[BridgeRule]) -> BTreeSet<String> {
-    let outbound = rules.iter().filter(|rule| rule.is_outbound());
-    outbound.map(|rule| shape(&rule.local_filter())).chain([shape(QUEUE_FILTER)]).collect()
+    bridge_filters(QUEUE_FILTER, rules).iter().map(|filter| shape(filter)).collect()
 }
