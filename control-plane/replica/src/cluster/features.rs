@@ -1,6 +1,6 @@
 //! Checks that every node supports a feature before its first use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -25,6 +25,14 @@ impl NodeFeatures {
     /// Returns whether each node reported `name`.
     pub(super) fn support_for(&self, name: &str) -> BTreeMap<u64, bool> {
         self.0.iter().map(|(node, known)| (*node, known.iter().any(|known| known == name))).collect()
+    }
+
+    /// Returns the nodes whose report lacks a feature.
+    fn without(&self, feature: Feature) -> BTreeSet<u64> {
+        self.support_for(feature.name())
+            .into_iter()
+            .filter_map(|(node, has)| (!has).then_some(node))
+            .collect()
     }
 
     /// Returns whether each node supports every feature of this binary.
@@ -108,7 +116,9 @@ impl Cluster {
 
     /// Fails if a replica or a leased broker node may not support a feature.
     pub(super) async fn require_support(&self, feature: Feature, known: &NodeFeatures) -> Result<(), Error> {
-        reject_unsupported(feature, &self.nodes_without_feature(feature, known).await?)
+        let mut behind = self.unreported_nodes(known).await?;
+        behind.extend(known.without(feature));
+        reject_unsupported(feature, &behind, &query::nodes(&self.state.stale_read()?)?)
     }
 
     /// Like [`Cluster::require_feature`], but a dry run tolerates nodes that are down.
@@ -128,21 +138,12 @@ impl Cluster {
         if self.state.is_in_use(feature) {
             return Ok(());
         }
-        let support = self.node_features().await.support_for(feature.name());
-        let mut behind = query::nodes(&self.state.stale_read()?)?;
-        behind.retain(|node| support.get(&node.id.0) == Some(&false));
-        reject_unsupported(feature, &behind)
+        let behind = self.node_features().await.without(feature);
+        reject_unsupported(feature, &behind, &query::nodes(&self.state.stale_read()?)?)
     }
 
-    /// Returns the replicas and leased brokers that do not support a feature or do not respond.
-    async fn nodes_without_feature(
-        &self,
-        feature: Feature,
-        known: &NodeFeatures,
-    ) -> Result<Vec<Node>, Error> {
-        let knows = |node: u64| {
-            known.0.get(&node).is_some_and(|known| known.iter().any(|name| name == feature.name()))
-        };
+    /// Returns the replicas and leased brokers that have not reported their features.
+    async fn unreported_nodes(&self, known: &NodeFeatures) -> Result<BTreeSet<u64>, Error> {
         let members: Vec<u64> = self.state.group.status().members.iter().map(|member| member.node).collect();
         let leases = self
             .fencing
@@ -154,27 +155,43 @@ impl Cluster {
         // presumes that every broker node holds a lease.
         let gives_leases = query::restored(&reader)?.is_none();
         let holds_lease = |node: NodeId| {
-            let is_fresh = || leases.iter().any(|lease| lease.node == node.0 && lease.status == "fresh");
-            known.0.contains_key(&node.0) || (gives_leases && is_fresh())
+            gives_leases && leases.iter().any(|lease| lease.node == node.0 && lease.status == "fresh")
         };
         let nodes = query::nodes(&reader)?;
         let matters = nodes.into_iter().filter(|node| match node.kind {
             NodeKind::Replica => members.contains(&node.id.0),
             NodeKind::Broker => holds_lease(node.id),
         });
-        Ok(matters.filter(|node| !knows(node.id.0)).collect())
+        Ok(matters.map(|node| node.id.0).filter(|node| !known.0.contains_key(node)).collect())
     }
 }
 
-fn reject_unsupported(feature: Feature, behind: &[Node]) -> Result<(), Error> {
+/// `rows` only supply names, because this replica may not have applied the join of a node that another one serves.
+fn reject_unsupported(feature: Feature, behind: &BTreeSet<u64>, rows: &[Node]) -> Result<(), Error> {
     if behind.is_empty() {
         return Ok(());
     }
-    let names: Vec<_> =
-        behind.iter().map(|node| format!("{} {} (node {})", node.kind, node.name, node.id)).collect();
+    let name = |id: &u64| match rows.iter().find(|row| row.id.0 == *id) {
+        Some(row) => format!("{} {} (node {id})", row.kind, row.name),
+        None => format!("node {id}"),
+    };
+    let names: Vec<_> = behind.iter().map(name).collect();
     Err(Error::Precondition(format!(
         "nothing changed: this needs {feature}, which {} may not support yet; upgrade every node, start those that are \
          stopped, and remove nodes that are permanently down (`revoqctl cluster status` shows them)",
         names.join(", ")
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_lacks_a_feature_counts_before_it_has_a_row() {
+        let reports = NodeFeatures([(1, features::known()), (7, Vec::new())].into());
+        let refusal =
+            reject_unsupported(Feature::Jwt, &reports.without(Feature::Jwt), &[]).expect_err("refuses");
+        assert!(refusal.to_string().contains("which node 7 may not support"), "{refusal}");
+    }
 }
