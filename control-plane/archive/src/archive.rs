@@ -86,6 +86,18 @@ impl Archive {
         Ok(header)
     }
 
+    /// Returns the number of the last audit entry in a base backup or segment, without authenticating it.
+    pub async fn last_audit_entry(&self, catalog: &Catalog) -> Result<Option<u64>, Error> {
+        let base = catalog.bases.last();
+        let is_later = |segment: &&Segment| base.is_none_or(|base| segment.name.last > base.revision());
+        for segment in catalog.segments.iter().rev().filter(is_later) {
+            if let Some(number) = self.header(segment).await?.audit {
+                return Ok(Some(number));
+            }
+        }
+        Ok(base.map(|base| base.summary.header.audit))
+    }
+
     /// Returns whether a base backup or segment exists, and `secret` decrypts its first chunk.
     pub async fn can_open(&self, name: &str, secret: &Secret) -> Result<bool, Error> {
         let start = self.start(name).await?.unwrap_or_default();

@@ -41,6 +41,8 @@ pub struct SegmentHeader {
     pub digest_before: Digest,
     /// The state digest at `name.last`.
     pub digest: Digest,
+    /// The number of the last audit entry in the segment, if it has any.
+    pub audit: Option<u64>,
 }
 
 impl SegmentHeader {
@@ -52,7 +54,9 @@ impl SegmentHeader {
         let mut values = words.filter_map(|word| Some(word.split_once('=')?.1));
         let (name, time) = (SegmentName::from_fields(&mut values)?, Millis::parse(values.next()?)?);
         let mut digest = || Digest::try_from(hex::decode(values.next()?).ok()?).ok();
-        let header = SegmentHeader { name, time, digest_before: digest()?, digest: digest()? };
+        let (digest_before, digest) = (digest()?, digest()?);
+        let audit = values.next().and_then(|number| number.parse().ok());
+        let header = SegmentHeader { name, time, digest_before, digest, audit };
         (header.to_string() == line).then_some(header)
     }
 
@@ -77,7 +81,8 @@ impl fmt::Display for SegmentHeader {
         let SegmentName { history: History { cluster, epoch, kept }, after, last } = self.name;
         write!(f, "{VERSION_1}cluster={cluster} epoch={epoch} kept={kept} after={after} revision={last} ")?;
         let (before, digest) = (hex::encode(self.digest_before), hex::encode(self.digest));
-        write!(f, "time={} previous={before} digest={digest}", self.time)
+        write!(f, "time={} previous={before} digest={digest}", self.time)?;
+        self.audit.map_or(Ok(()), |number| write!(f, " audit={number}"))
     }
 }
 

@@ -200,6 +200,9 @@ fn the_format_never_changes() {
         "07".repeat(32),
         "08".repeat(32)
     );
+    let audited = line.replace('\n', " audit=9");
+    let header = SegmentHeader::parse(audited.as_bytes()).expect("parses");
+    assert_eq!((header.audit, header.to_string()), (Some(9), audited));
     let rest = file.strip_prefix(line.as_bytes()).expect("starts with the line");
     let mut chunks = crate::Decryptor::new("segment", &[secret(0)], line.into(), rest).expect("opens");
     chunks.next_chunk().expect("has a keyring");

@@ -74,6 +74,7 @@ impl Log {
             time: Millis(last),
             digest_before: self.digests[from],
             digest: self.digests[to],
+            audit: None,
         };
         (header, &self.entries[from..to])
     }

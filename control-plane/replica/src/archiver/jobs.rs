@@ -5,7 +5,7 @@ use std::sync::Arc;
 use revoq_archive::{Catalog, ChainEnd, History, Plan, Segment, SegmentHeader, SegmentName, base_name};
 use revoq_consensus::JournalPage;
 use revoq_pki::Keyring;
-use revoq_rows::{Entry, ReadError, Reader, Rows, Write};
+use revoq_rows::Entry;
 use revoq_state::cluster::key_rotation::SealingKeys;
 use revoq_state::query;
 use tokio_stream::StreamExt as _;
@@ -15,12 +15,10 @@ use tracing::{info, warn};
 use super::schedule::{Chain, Job, JobOutcome};
 use super::{ArchiveCounters, ArchiveSettings};
 use crate::blocking::run_blocking;
+use crate::cluster::backup::pages::{SEGMENT_BYTES, WrittenRows, segment_header};
 use crate::cluster::backup::{BackupContents, take};
 use crate::error::Error;
 use crate::state::CredentialState;
-
-/// A segment ends with the entry that reaches this size.
-const SEGMENT_BYTES: usize = 4 * 1024 * 1024;
 
 /// Writes one epoch to an archive.
 pub(super) struct ArchiveWriter<'a> {
@@ -151,7 +149,10 @@ impl ArchiveWriter<'_> {
         let base_bytes = upload.finish().await?;
         // The format of a backup has no digest, so an empty segment records it.
         let name = SegmentName { history: self.history, after: revision, last: revision };
-        let end = ChainEnd { header: SegmentHeader { name, time, digest_before: digest, digest }, keyring };
+        let end = ChainEnd {
+            header: SegmentHeader { name, time, digest_before: digest, digest, audit: None },
+            keyring,
+        };
         let segments = Arc::new(vec![Segment { name, bytes: self.put(&end, &[]).await? }]);
         self.counters.bases.inc();
         self.counters.bytes.inc_by(base_bytes);
@@ -181,12 +182,7 @@ impl ArchiveWriter<'_> {
             self.count_gap("the next changes need a key-encryption key that is gone");
             return Ok(JobOutcome::Gap(after));
         };
-        let header = SegmentHeader {
-            name: SegmentName { history: self.history, after, last: after + page.entries.len() as u64 },
-            time: self.state.clock.now(),
-            digest_before: page.before,
-            digest: page.after,
-        };
+        let header = segment_header(self.history, after, &page, self.state.clock.now())?;
         let end = ChainEnd { header, keyring };
         let bytes = self.put(&end, &page.entries).await?;
         Ok(JobOutcome::SegmentWritten(Arc::new(end), bytes))
@@ -245,20 +241,4 @@ enum Resumption {
     /// The chain is absent or unusable, or the journal does not reach it.
     Restart,
     Diverged,
-}
-
-/// The last value that some entries put in each row.
-struct WrittenRows<'a>(&'a [Entry]);
-
-impl Reader for WrittenRows<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        Ok(self.0.iter().flat_map(|entry| &entry.writes).rev().find_map(|write| match write {
-            Write::Put(written, value) if written == key => Some(value.clone()),
-            _ => None,
-        }))
-    }
-
-    fn scan(&self, _: &[u8], _: &[u8], _: usize) -> Result<Rows, ReadError> {
-        Err(ReadError("journal entries cannot be scanned".to_owned()))
-    }
 }

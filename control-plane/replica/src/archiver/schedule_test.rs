@@ -9,7 +9,8 @@ use super::schedule::{Chain, JobOutcome, Schedule};
 
 fn end(after: u64, last: u64) -> Arc<ChainEnd> {
     let name = SegmentName { history: History { cluster: ClusterId(1), epoch: 0, kept: 0 }, after, last };
-    let header = SegmentHeader { name, time: Millis(0), digest_before: [0; 32], digest: [0; 32] };
+    let header =
+        SegmentHeader { name, time: Millis(0), digest_before: [0; 32], digest: [0; 32], audit: None };
     Arc::new(ChainEnd { header, keyring: Vec::new().into() })
 }
 

@@ -16,6 +16,7 @@
 mod base;
 mod catch_up;
 mod history;
+pub(crate) mod pages;
 mod progress;
 mod rebuild;
 mod restore;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use revoq_archive::{History, SegmentHeader, SegmentName, open_backup, seal_segment};
+use revoq_archive::{History, open_backup, seal_segment};
 use revoq_consensus::JournalPage;
 use revoq_pki::Keyring;
 use revoq_proto::secret::Secret;
@@ -18,11 +18,10 @@ use tonic::Status;
 use zeroize::Zeroizing;
 
 use super::history;
+use super::pages::{SEGMENT_BYTES, segment_header};
 use crate::error::Error;
 use crate::state::CredentialState;
 
-/// A segment ends with the entry that reaches this size.
-const SEGMENT_BYTES: usize = 4 * 1024 * 1024;
 /// The maximum number of parts queued for the network.
 const QUEUED_PARTS_MAX: usize = 4;
 
@@ -113,14 +112,7 @@ impl SegmentSender {
 
     /// Sends one segment, and returns its last revision.
     fn send(&self, history: History, after: u64, page: &JournalPage, keyring: &[u8]) -> Result<u64, Error> {
-        let name =
-            SegmentName { history, after, last: page.entries.last().map_or(after, |entry| entry.index) };
-        let header = SegmentHeader {
-            name,
-            time: self.state.clock.now(),
-            digest_before: page.before,
-            digest: page.after,
-        };
+        let header = segment_header(history, after, page, self.state.clock.now())?;
         let mut parts = seal_segment(&self.secret, &header, keyring, &page.entries)?.peekable();
         while let Some(data) = parts.next() {
             let part =
@@ -128,6 +120,6 @@ impl SegmentSender {
             let sent = self.parts.blocking_send(Ok(part));
             sent.map_err(|_| Error::Unavailable("the caller has cancelled the backup".to_owned()))?;
         }
-        Ok(name.last)
+        Ok(header.name.last)
     }
 }
