@@ -130,23 +130,80 @@ async fn an_incomplete_export_leaves_the_cluster_closed_with_releases() -> Resul
         ("tenant", "only the entries of tenant default"),
         ("old early", "has exactly 50 entries"),
         ("limited", "had entries up to"),
-        ("later", "has a backup with the entries up to"),
-        // Nothing in this file shows that the log went on.
-        ("early", "an export is incomplete"),
+        ("later", "restore from that directory"),
     ] {
-        let refused = run(&fleet, &format!("{context} audit replay {files} --finish")).await?;
-        ensure!(refused.code != 0 && refused.err.contains(reason), "{files}: {refused:?}");
-        ensure!(
-            succeed(&fleet, &format!("{context} cluster status")).await?.out.contains("audit replay"),
-            "{files}"
-        );
+        stays_closed(&fleet, &context, files, reason).await?;
     }
     let done = succeed(&fleet, &format!("{context} audit replay old audit.json --finish")).await?;
     ensure!(!done.err.contains("may be missing"), "{done:?}");
+    rejects_only(&fleet, &stolen.leaf).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_that_lacks_its_newest_export_leaves_the_cluster_closed() -> Result<()> {
+    let fleet = start(Vec::new()).await?;
+    let stolen = fleet.issue("stolen").await?;
+    let keep = "cluster backup --keep 1 --every 1h kept";
+    for command in [
+        keep,
+        "cluster backup state.backup",
+        "device create filler",
+        keep,
+        "device revoke stolen --yes",
+        keep,
+    ] {
+        succeed(&fleet, command).await?;
+    }
+    // An election adds a segment without audit entries.
+    fleet.upgrade_replica(0).await?;
+    succeed(&fleet, keep).await?;
+    let files = std::fs::read_dir(fleet.directory().join("kept"))?.flatten().map(|file| file.path());
+    let newest = files.filter(|path| path.extension() == Some("json".as_ref())).max().context("no export")?;
+    let (context, moved) =
+        (restore(&fleet, binary("revoq-control")?).await?, fleet.directory().join("moved"));
+    std::fs::rename(&newest, &moved)?;
+    stays_closed(&fleet, &context, "kept", "restore from that directory").await?;
+    std::fs::rename(&moved, &newest)?;
+    succeed(&fleet, &format!("{context} audit replay kept --finish")).await?;
+    rejects_only(&fleet, &stolen.leaf).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_that_fails_at_a_gap_remembers_where_the_log_ended() -> Result<()> {
+    let fleet = start(Vec::new()).await?;
+    let stolen = fleet.issue("stolen").await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    for device in ["first", "second"] {
+        succeed(&fleet, &format!("device create {device}")).await?;
+    }
+    let early = crate::revoqctl::json(&fleet, "audit list --all").await?;
+    succeed(&fleet, "device revoke stolen --yes").await?;
+    let first = early["last"].as_u64().context("no last entry")? - 1;
+    let second = crate::revoqctl::json(&fleet, &format!("audit list --after {first} --limit 1")).await?;
+    for (name, export) in [("early", early), ("second", second)] {
+        std::fs::write(fleet.directory().join(name), export.to_string())?;
+    }
+    let context = restore(&fleet, binary("revoq-control")?).await?;
+    stays_closed(&fleet, &context, "second", "does not continue").await?;
+    // Nothing in this file shows that the log went on.
+    stays_closed(&fleet, &context, "early", "an export is incomplete").await?;
+    replay(&fleet, &context).await?;
+    rejects_only(&fleet, &stolen.leaf).await
+}
+
+async fn stays_closed(fleet: &ProcessFleet, context: &str, files: &str, reason: &str) -> Result<()> {
+    let refused = run(fleet, &format!("{context} audit replay {files} --finish")).await?;
+    ensure!(refused.code != 0 && refused.err.contains(reason), "{files}: {refused:?}");
+    let status = succeed(fleet, &format!("{context} cluster status")).await?;
+    ensure!(status.out.contains("audit replay"), "{files}: {status:?}");
+    Ok(())
+}
+
+async fn rejects_only(fleet: &ProcessFleet, stolen: &LeafCertificate) -> Result<()> {
     fleet.wait_ready().await?;
     let honest = fleet.issue("honest").await?;
-    until("a good device is accepted", TIMEOUT, || connect(&fleet, &honest.leaf)).await?;
-    ensure!(is_rejected(&fleet, &stolen.leaf).await?);
+    until("a good device is accepted", TIMEOUT, || connect(fleet, &honest.leaf)).await?;
+    ensure!(is_rejected(fleet, stolen).await?);
     Ok(())
 }
 

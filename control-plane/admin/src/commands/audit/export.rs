@@ -3,11 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use revoq_proto::backup::Summary;
+use revoq_archive::{Archive, Base, Location};
 use serde::{Deserialize, Serialize};
 
 use super::NEWEST_DEFAULT;
-use crate::commands::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, BACKUP_SUFFIX, backups, exports};
+use crate::commands::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, exports};
 use crate::error::Error;
 use crate::files;
 use crate::view::AuditEntry;
@@ -52,19 +52,21 @@ impl AuditExport {
 pub(crate) struct MergedExports {
     /// In log order.
     pub(crate) entries: Vec<AuditEntry>,
-    /// The highest entry that a file suggests the log had, and the evidence.
+    /// The highest entry that a file suggests the log had beyond `entries`, and the evidence.
     pub(crate) expected: Option<(u64, String)>,
 }
 
 impl MergedExports {
-    pub(crate) fn read(paths: &[PathBuf]) -> Result<MergedExports, Error> {
+    pub(crate) async fn read(paths: &[PathBuf]) -> Result<MergedExports, Error> {
         let (mut entries, mut evidence, mut newest) = (Vec::new(), Vec::new(), None);
         for path in paths {
             let (is_directory, shown) = (path.is_dir(), path.display());
             let (files, backed_up) =
-                if is_directory { directory_contents(path)? } else { (vec![path.clone()], None) };
+                if is_directory { directory_contents(path).await? } else { (vec![path.clone()], None) };
             if let Some(last) = backed_up {
-                let text = format!("{shown} has a backup with the entries up to {last}; restore that one");
+                let text = format!(
+                    "the backups and segments in {shown} have the entries up to {last}; restore from that directory"
+                );
                 evidence.push((last, text));
             }
             for file in files {
@@ -91,21 +93,20 @@ impl MergedExports {
         // Of two copies, keep one with a record. Different entries of one number both stay, and break the chain.
         entries.sort_by_key(|entry| (entry.number, entry.record.is_none()));
         entries.dedup_by(|later, earlier| (later.number, &later.hash) == (earlier.number, &earlier.hash));
-        Ok(MergedExports { entries, expected: evidence.into_iter().max() })
+        Ok(MergedExports { entries, expected: evidence.into_iter().max().filter(|(last, _)| *last > end) })
     }
 }
 
-/// Returns the exports in a backup directory or an archive, and the last audit entry in any of its backups.
-fn directory_contents(path: &Path) -> Result<(Vec<PathBuf>, Option<u64>), Error> {
+/// Returns the exports in a backup directory or an archive, and the last audit entry in its backups and segments.
+async fn directory_contents(path: &Path) -> Result<(Vec<PathBuf>, Option<u64>), Error> {
     let files = exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?);
-    let (files, backups): (Vec<_>, _) = (files.map(|file| file.path).collect(), backups(path)?);
-    let is_continuous = |(Summary { header, .. }, file): &(Summary, PathBuf)| {
-        file.to_string_lossy().ends_with(&format!("Z-{}{BACKUP_SUFFIX}", header.revision))
-    };
-    if files.is_empty() && backups.iter().all(is_continuous) {
+    let files: Vec<_> = files.map(|file| file.path).collect();
+    let archive = Archive::open(&Location::Directory(path.to_owned()))?;
+    let catalog = archive.catalog().await?;
+    if files.is_empty() && catalog.bases.iter().all(Base::is_continuous) {
         let text = "it was written by neither `cluster backup --keep` nor `audit export`; name the exported files, or \
                     restore from it and run `revoqctl cluster open` if it is a continuous archive";
         return Err(Error::file("read", path)(io::Error::other(text)));
     }
-    Ok((files, backups.iter().map(|(summary, _)| summary.header.audit).max()))
+    Ok((files, archive.last_audit_entry(&catalog).await?))
 }

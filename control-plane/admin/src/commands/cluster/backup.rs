@@ -30,7 +30,7 @@ use crate::files;
 use crate::parse;
 use crate::view::{AuditEntry, List};
 
-pub(crate) const BACKUP_SUFFIX: &str = ".backup";
+const BACKUP_SUFFIX: &str = ".backup";
 pub(crate) const AUDIT_PREFIX: &str = "audit-";
 /// Starts the names of the files of `audit export`, which are never deleted.
 pub(crate) const ARCHIVE_PREFIX: &str = "archive-";
@@ -411,7 +411,7 @@ pub(crate) fn exports(directory: &Path, prefix: &str) -> Result<Vec<AuditExportF
 }
 
 /// Returns the backups, oldest first.
-pub(crate) fn backups(directory: &Path) -> Result<Vec<(Summary, PathBuf)>, Error> {
+fn backups(directory: &Path) -> Result<Vec<(Summary, PathBuf)>, Error> {
     let mut backups = Vec::new();
     for path in list_directory(directory)? {
         if path.to_string_lossy().ends_with(BACKUP_SUFFIX) {

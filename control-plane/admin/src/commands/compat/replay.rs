@@ -22,6 +22,7 @@ const BATCH_ENTRIES_MAX: usize = 100;
 /// gRPC message for the text of the entries.
 const BATCH_RECORD_BYTES_MAX: usize = 1024 * 1024;
 const OPEN: &str = "run `revoqctl audit replay --finish`";
+const FORGETFUL_REPLICA: &str = "the replicas run release 0.3.0, which cannot record this: a later run opens the cluster without those entries";
 
 /// The arguments of `audit replay`.
 #[derive(Debug, Args)]
@@ -84,7 +85,16 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
     let ReplayAuditArgs { files, skip_missing, finish } = arguments;
     let api = app.api()?.quiet();
     let mut replayed = AuditReplayResult::default();
-    let MergedExports { entries, expected } = MergedExports::read(&files)?;
+    let MergedExports { entries, expected } = MergedExports::read(&files).await?;
+    // An empty request returns the results of earlier runs.
+    replayed.record_response(call(&api, v1::ReplayRequest::default()).await?);
+    if let Some((number, evidence)) = expected.filter(|(number, _)| *number > replayed.until) {
+        app.warn(&[format!("entries may be missing from the exports: {evidence}")]);
+        // Recorded before anything else can fail.
+        if !replayed.record_lacking(&api, number).await? {
+            app.warn(&[FORGETFUL_REPLICA.to_owned()]);
+        }
+    }
     let entries = wire(entries)?;
     if let Err(error) = replayed.submit(&api, &entries, skip_missing).await {
         if !replayed.unfinished.is_empty() {
@@ -99,10 +109,6 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
             last.number, replayed.until
         )]);
     }
-    if let Some((number, evidence)) = expected.filter(|(number, _)| *number > replayed.until) {
-        app.warn(&[format!("entries after {} may be missing: {evidence}", replayed.until)]);
-        replayed.record_lacking(&api, number).await?;
-    }
     let obstacle = replayed.obstacle();
     if finish && (files.is_empty() || obstacle.is_none()) {
         replayed.record_response(
@@ -110,7 +116,7 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
         );
         replayed.finished = true;
     }
-    if files.is_empty() {
+    if replayed.finished {
         app.warn(&replayed.warnings());
     }
     app.output.document_or_text(&replayed, || replayed.text())?;
@@ -153,8 +159,6 @@ impl AuditReplayResult {
         entries: &[v1::AuditEntry],
         skips_missing: bool,
     ) -> Result<(), Error> {
-        // An empty request returns the results of earlier runs.
-        self.record_response(call(api, v1::ReplayRequest::default()).await?);
         let progress = ProgressIndicator::bar(entries.len() as u64, "audit entries");
         let mut done = 0;
         while done < entries.len() {
@@ -169,20 +173,19 @@ impl AuditReplayResult {
         Ok(())
     }
 
-    /// Makes this and later runs wait for the entries up to `number`.
-    async fn record_lacking(&mut self, api: &ControlPlaneClient, number: u64) -> Result<(), Error> {
+    /// Makes this and later runs wait for the entries up to `number`. Returns false if later runs will not.
+    async fn record_lacking(&mut self, api: &ControlPlaneClient, number: u64) -> Result<bool, Error> {
         self.submitted = self.submitted.max(number);
         let entries = vec![v1::AuditEntry { number, ..Default::default() }];
         match call(api, v1::ReplayRequest { entries, ..Default::default() }).await {
-            // A replica of 0.3.0 cannot record it.
-            Err(Error::Status(status)) if status.code() == Code::InvalidArgument => Ok(()),
-            recorded => recorded.map(drop),
+            Err(Error::Status(status)) if status.code() == Code::InvalidArgument => Ok(false),
+            recorded => recorded.map(|_| true),
         }
     }
 
     fn record_response(&mut self, response: v1::ReplayResponse) {
-        (self.until, self.submitted, self.unfinished_total) =
-            (response.until, response.submitted, response.unfinished_total);
+        (self.until, self.unfinished_total) = (response.until, response.unfinished_total);
+        self.submitted = self.submitted.max(response.submitted);
         self.unfinished.extend(response.unfinished.into_iter().map(|left| {
             let v1::replay_response::Unfinished { number, action, subject, reason } = left;
             UnfinishedAuditEntry { number, action, subject, reason }
@@ -208,8 +211,7 @@ impl AuditReplayResult {
         })
     }
 
-    /// The warnings of `--finish` without files. A run that failed to read its export files leaves no record
-    /// in the cluster, so the last warning is unconditional.
+    /// The warnings on opening the cluster. The last is unconditional, because no export shows what followed it.
     fn warnings(&self) -> Vec<String> {
         let general = format!(
             "a credential that the lost cluster denied after audit entry {} may be valid again; if there is \
