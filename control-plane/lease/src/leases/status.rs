@@ -63,7 +63,7 @@ impl LeaseTracker {
             _ if self.is_fenced(node) && !node.has_ended() => NodeLeaseState::Fenced,
             Some(end) if now < end => NodeLeaseState::Fresh,
             None if node.incarnations.iter().all(|process| process.ended)
-                && grace_expiry.is_none_or(|end| end <= now) =>
+                && grace_expiry.is_some_and(|end| end <= now) =>
             {
                 NodeLeaseState::Gone
             }
@@ -179,6 +179,14 @@ mod tests {
         let leases = leased(&["a", "b"]);
         assert!(leases.absent_nodes(s(17), AFTER).is_empty());
         assert_eq!(leases.absent_nodes(s(19), AFTER), [1, 2]);
+    }
+
+    #[test]
+    fn with_unbounded_grace_a_silent_node_stays_stale_after_an_election() {
+        let mut leases = leased(&["a"]);
+        leases.set_terms(s(1), 11, LeaseTerms { lease: AFTER, grace: LeaseGracePeriod::Never });
+        leases.elected(s(2), 2);
+        assert_eq!(leases.status(s(1_000))[0].state, NodeLeaseState::Stale);
     }
 
     #[test]
