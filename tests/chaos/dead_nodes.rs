@@ -1,14 +1,18 @@
 //! Broker nodes that are dead without proof: fenced by expiry, declared dead, removed, or stopped with the cluster.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
 use revoq_proto::v1::{FenceNode, FenceState};
 use revoq_tests::faketime::FakeClock;
 use revoq_tests::process::binary;
 use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, UnpackedRelease, released, until};
 
 use crate::successor::{TIMEOUT, expect_waiting, has_status, only_node, suspend};
+
+const PRUNE: [&str; 5] = ["audit", "prune", "archive", "--older-than", "1h"];
 
 /// Starts three replicas and two broker nodes, and returns the id of the first broker node.
 async fn start(stale_grace: &'static str, config: FleetConfig) -> Result<(ProcessFleet, u64)> {
@@ -29,6 +33,29 @@ async fn restart_replicas(fleet: &ProcessFleet) -> Result<()> {
         fleet.start_replica(n).await?;
     }
     until("a change is committed", TIMEOUT, || async { Ok(fleet.issue("probe").await.ok()) }).await.map(drop)
+}
+
+/// Restarts the only replica with a binary, and with a clock that is `hours` ahead.
+async fn restart_ahead(fleet: &ProcessFleet, executable: PathBuf, hours: i64) -> Result<()> {
+    fleet.replica_process(0).terminate(TIMEOUT).await?;
+    fleet.replica_process(0).replace_binary(executable).await;
+    let clock = FakeClock::new(fleet, 0)?;
+    clock.set(hours * 3_600)?;
+    clock.start(fleet, 0).await?;
+    until("a change is committed", TIMEOUT, || async { Ok(fleet.issue("probe").await.ok()) }).await.map(drop)
+}
+
+async fn declare_dead(fleet: &ProcessFleet, node: u64) -> Result<()> {
+    until("the lease has expired", TIMEOUT, || async {
+        Ok(fleet.revoqctl_ok(&["node", "declare-dead", &node.to_string(), "--yes"]).await.ok().map(drop))
+    })
+    .await
+}
+
+/// Returns the state in which the fence of a new suspension leaves a node.
+async fn final_state(fleet: &ProcessFleet, device: &str, node: u64) -> Result<Option<FenceState>> {
+    let update = fleet.fence(0, suspend(fleet, device).await?).await?;
+    Ok(update.nodes.iter().find(|line| line.node == node).map(FenceNode::state))
 }
 
 /// Returns a node's line in the first update of the fence of a new suspension.
@@ -138,10 +165,7 @@ async fn an_upgraded_replica_waits_for_a_node_that_was_removed_before_with_relea
     expect_waiting(&fleet, suspend(&fleet, "after-restart").await?, node).await?;
 
     fleet.wait_feature("derived-denials").await?;
-    until("the lease has expired", TIMEOUT, || async {
-        Ok(fleet.revoqctl_ok(&["node", "declare-dead", &node.to_string(), "--yes"]).await.ok())
-    })
-    .await?;
+    declare_dead(&fleet, node).await?;
     for device in ["after-declaration", "after-second-restart"] {
         let line = first_line(&fleet, device, node).await?.context("the node is not listed")?;
         ensure!(line.state() == FenceState::Fenced && !line.declared_dead_by.is_empty(), "{line:?}");
@@ -158,21 +182,15 @@ async fn only_cluster_time_shows_that_a_removed_node_has_stopped_with_releases()
     let node = only_node(&fleet, "broker-1", 0).await?;
     fleet.broker_process(0).kill().await?;
     fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
-    let clock = FakeClock::new(&fleet, 0)?;
-    let restart = async |hours: i64| {
-        fleet.replica_process(0).terminate(TIMEOUT).await?;
-        fleet.replica_process(0).replace_binary(binary("revoq-control")?).await;
-        clock.set(hours * 3_600)?;
-        clock.start(&fleet, 0).await?;
-        until("a change is committed", TIMEOUT, || async { Ok(fleet.issue("probe").await.ok()) }).await
-    };
+    let restart = async |hours| restart_ahead(&fleet, binary("revoq-control")?, hours).await;
     // The clock that recorded the removal turns out to have been behind.
     restart(2).await?;
     expect_waiting(&fleet, suspend(&fleet, "device").await?, node).await?;
     fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
     fleet.wait_feature("node-fencing").await?;
-    let prune = ["audit", "prune", "archive", "--older-than", "1h"];
-    let pruned = fleet.revoqctl(&prune).await?;
+    let young = fleet.revoqctl(&["audit", "prune", "archive", "--older-than", "3h"]).await?;
+    ensure!(young.code == 0 && !young.err.contains("may still serve"), "{young:?}");
+    let pruned = fleet.revoqctl(&PRUNE).await?;
     restart(2).await?;
     expect_waiting(&fleet, suspend(&fleet, "after-pruning").await?, node).await?;
     ensure!(pruned.code == 0 && pruned.err.contains("may still serve"), "{pruned:?}");
@@ -182,7 +200,7 @@ async fn only_cluster_time_shows_that_a_removed_node_has_stopped_with_releases()
     restart(4).await?;
     let line = first_line(&fleet, "much-later", node).await?;
     ensure!(line.is_none(), "{line:?}");
-    let pruned = fleet.revoqctl(&prune).await?;
+    let pruned = fleet.revoqctl(&PRUNE).await?;
     ensure!(pruned.code == 0 && !pruned.err.contains("may still serve"), "{pruned:?}");
     Ok(())
 }
@@ -201,20 +219,84 @@ async fn with_unbounded_grace_a_removal_before_the_upgrade_is_no_declaration_wit
     fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
     fleet.wait_feature("derived-denials").await?;
     for device in ["first", "after-restart"] {
-        let update = fleet.fence(0, suspend(&fleet, device).await?).await?;
-        let is_unconfirmed = |line: &FenceNode| line.node == node && line.state() == FenceState::Unconfirmed;
-        ensure!(update.nodes.iter().any(is_unconfirmed), "{update:?}");
+        assert_eq!(final_state(&fleet, device, node).await?, Some(FenceState::Unconfirmed));
         let line = first_line(&fleet, &format!("{device}-again"), node).await?;
-        ensure!(line.as_ref().is_some_and(is_unconfirmed), "{line:?}");
+        assert_eq!(line.as_ref().map(FenceNode::state), Some(FenceState::Unconfirmed));
         fleet.upgrade_replica(0).await?;
     }
-    until("the lease has expired", TIMEOUT, || async {
-        Ok(fleet.revoqctl_ok(&["node", "declare-dead", &node.to_string(), "--yes"]).await.ok())
-    })
-    .await?;
+    declare_dead(&fleet, node).await?;
     fleet.upgrade_replica(0).await?;
     let line = first_line(&fleet, "declared", node).await?.context("the node is not listed")?;
     ensure!(line.state() == FenceState::Fenced && !line.declared_dead_by.is_empty(), "{line:?}");
+    Ok(())
+}
+
+/// Bootstraps a cluster with one release and removes its broker node, prunes the audit log with 0.3.0, and upgrades.
+async fn upgrade_after_pruning_a_removal(bootstrapped_by: &UnpackedRelease) -> Result<ProcessFleet> {
+    let binaries = bootstrapped_by.binaries(0..1, 0..1);
+    let settings = vec![("lease", "3s"), ("stale_grace", "never")];
+    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 1) }).await?;
+    let node = only_node(&fleet, "broker-1", 0).await?;
+    fleet.broker_process(0).kill().await?;
+    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
+    restart_ahead(&fleet, UnpackedRelease::find(released::THIRD)?.path("revoq-control"), 2).await?;
+    // A rotation migrates the data to format 3, which pruning needs.
+    for command in [&["cluster", "accept-clock"][..], &["cluster", "rotate-key"], &PRUNE] {
+        fleet.revoqctl_ok(command).await?;
+    }
+    let audit = fleet.revoqctl_ok(&["audit", "list", "--all"]).await?;
+    ensure!(!audit.contains("node.remove"), "{audit}");
+    restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
+    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
+    Ok(fleet)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fences_wait_for_a_node_whose_removal_was_pruned_with_releases() -> Result<()> {
+    let fleet = upgrade_after_pruning_a_removal(&UnpackedRelease::find(released::SECOND)?).await?;
+    assert_eq!(final_state(&fleet, "device", UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
+    restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
+    assert_eq!(final_state(&fleet, "after-restart", UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
+    declare_dead(&fleet, UNKNOWN_BROKERS.0).await?;
+    restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
+    assert_eq!(final_state(&fleet, "declared", UNKNOWN_BROKERS.0).await?, Some(FenceState::Fenced));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pruning_hides_no_node_if_the_cluster_began_with_node_fencing_with_releases() -> Result<()> {
+    let fleet = upgrade_after_pruning_a_removal(&UnpackedRelease::find(released::THIRD)?).await?;
+    assert_eq!(final_state(&fleet, "device", UNKNOWN_BROKERS.0).await?, None);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_earlier_grace_period_outlives_its_event_during_an_upgrade_with_releases() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig {
+        binaries: UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..2),
+        settings: vec![("lease", "3s"), ("stale_grace", "1s")],
+        replica_environment: vec![
+            ("REVOQ_CONTROL_LIMITS_CHANGES_KEPT", "5"),
+            ("REVOQ_CONTROL_LIMITS_CHANGES_IN_MEMORY", "5"),
+        ],
+        ..FleetConfig::sized(1, 2)
+    })
+    .await?;
+    let node = only_node(&fleet, "broker-1", 0).await?;
+    fleet.set("stale_grace", "never").await?;
+    fleet.fence(0, suspend(&fleet, "before").await?).await?;
+    fleet.broker_process(0).kill().await?;
+    fleet.set("stale_grace", "1s").await?;
+    for n in 0..10 {
+        fleet.issue(&format!("filler-{n}")).await?;
+    }
+    // The other broker node keeps the upgrade from becoming final.
+    fleet.upgrade_replica(0).await?;
+    assert_eq!(final_state(&fleet, "device", node).await?, Some(FenceState::Unconfirmed));
+    let refused = fleet.revoqctl(&["cluster", "remove", &node.to_string()]).await?;
+    ensure!(refused.code != 0 && refused.err.contains("may still serve clients"), "{refused:?}");
+    let refused = fleet.revoqctl(&PRUNE).await?;
+    ensure!(refused.code != 0 && refused.err.contains("fences need the audit log"), "{refused:?}");
     Ok(())
 }
 

@@ -1,4 +1,5 @@
 //! The lease settings, current and past.
+use std::iter;
 use std::time::Duration;
 
 use revoq_credentials::{LeaseGracePeriod, Settings};
@@ -88,10 +89,14 @@ impl LeaseTermsHistory {
 
     /// Returns the longest grace period that a broker may be using if its view never passed `revision`.
     pub(crate) fn grace_until(&self, revision: u64) -> LeaseGracePeriod {
-        let (earlier, later) =
-            self.past.split_at(self.past.partition_point(|past| past.superseded <= revision));
-        let last = later.first().map_or(self.current.grace, |past| past.terms.grace);
-        earlier.iter().map(|past| past.terms.grace).fold(last, LeaseGracePeriod::max)
+        // Terms apply from the revision that superseded their predecessor. After a replica has reread its history,
+        // those revisions are not in order.
+        let starts = iter::once(0).chain(self.past.iter().map(|past| past.superseded));
+        let terms = self.past.iter().map(|past| past.terms).chain([self.current]);
+        let known = starts.zip(terms).filter(|(start, _)| *start <= revision);
+        known
+            .map(|(_, terms)| terms.grace)
+            .fold(LeaseGracePeriod::Bounded(Duration::ZERO), LeaseGracePeriod::max)
     }
 
     /// Returns the longest lease duration under which a broker may still be serving at `now`.
@@ -184,6 +189,19 @@ mod tests {
         history.supersede(SECOND * 10_000, 20, terms(1, 2));
         assert_eq!(history.grace(SECOND * 20_000, 0), LeaseGracePeriod::Never);
         assert_eq!(history.grace(SECOND * 20_000, 10), LeaseGracePeriod::Bounded(SECOND * 2));
+    }
+
+    #[test]
+    fn earlier_terms_count_if_they_are_learned_after_later_ones() {
+        let mut history = LeaseTermsHistory::new(terms(5, 300));
+        for revision in 1..=10 {
+            history.supersede(SECOND, u64::from(100 + revision), terms(5, revision));
+        }
+        history.supersede(SECOND, 0, terms(5, 300));
+        history.supersede(SECOND, 10, LeaseTerms { lease: SECOND, grace: LeaseGracePeriod::Never });
+        history.supersede(SECOND, 20, terms(5, 10));
+        assert_eq!(history.grace_until(9), LeaseGracePeriod::Bounded(SECOND * 300));
+        assert_eq!(history.grace_until(10), LeaseGracePeriod::Never);
     }
 
     #[test]

@@ -6,7 +6,8 @@ pub(crate) mod status;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use revoq_credentials::{LeaseGracePeriod, NodeFence};
+use revoq_credentials::records::node_fence::former_name;
+use revoq_credentials::{LeaseGracePeriod, NodeFence, NodeId};
 
 use crate::incarnation::{BrokerIncarnation, RenewOutcome, TrackedLease};
 use crate::messages::{BrokerNodeRow, LeadershipProof, LeaseGrant, LeaseRenewal, RevisionAck};
@@ -243,7 +244,8 @@ impl LeaseTracker {
     /// Tracks a node whose row was deleted at `revision` without proof that it had stopped. This replica may never
     /// have seen the row.
     pub fn recall_removed(&mut self, now: MonotonicTime, id: u64, revision: u64) {
-        let unknown = || TrackedNode { name: "removed".to_owned(), ..TrackedNode::new(now, 0, true) };
+        let unknown =
+            || TrackedNode { name: former_name(NodeId(id)).to_string(), ..TrackedNode::new(now, 0, true) };
         self.nodes.entry(id).or_insert_with(unknown).removed =
             Some(NodeRemoval { revision, at: now, is_unproven: true });
         self.removed.insert(id);

@@ -28,6 +28,9 @@ impl AdminOperations {
             let age = format_duration(Duration::from_millis(older_than_ms));
             return Err(Error::invalid("older_than", age, "use at least 2m"));
         }
+        if !query::has_format_4(&self.read(permit).await?)? {
+            self.check_none_unreachable().await?;
+        }
         let reader = self.read(permit).await?;
         let start = query::audit_pruned(&reader)?;
         let entry = query::audit(&reader, exported.saturating_sub(1), 1)?.pop();

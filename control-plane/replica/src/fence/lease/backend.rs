@@ -23,9 +23,9 @@ pub trait LeaseBackend: Send + Sync + 'static {
     /// Returns the applied revision and the settings.
     fn settings(&self) -> Result<(u64, Settings), Error>;
 
-    /// Returns every value that the lease settings have had, oldest first, or `None` before format 4.
-    fn lease_settings(&self) -> Result<Option<Vec<PastSetting>>, Error> {
-        Ok(None)
+    /// Returns every value that the lease settings have had, oldest first.
+    fn lease_settings(&self) -> Result<Vec<PastSetting>, Error> {
+        Ok(Vec::new())
     }
 
     /// Returns the current epoch, if a recovery began it and every later event is still stored.
@@ -65,9 +65,8 @@ impl LeaseBackend for Group<CredentialStateMachine> {
         Ok((reader.applied(), query::settings(&reader)?))
     }
 
-    fn lease_settings(&self) -> Result<Option<Vec<PastSetting>>, Error> {
-        let reader = self.reader()?;
-        Ok(query::has_format_4(&reader)?.then(|| epoch::lease_settings(&reader)).transpose()?)
+    fn lease_settings(&self) -> Result<Vec<PastSetting>, Error> {
+        Ok(epoch::lease_settings(&self.reader()?)?)
     }
 
     fn recent_epoch(&self) -> Result<Option<Epoch>, Error> {

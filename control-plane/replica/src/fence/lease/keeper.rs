@@ -46,8 +46,6 @@ pub(super) struct LeaseTable {
     settings: Settings,
     /// Setting changes up to this revision are in `leases`.
     settings_at: u64,
-    /// Whether `leases` also knows the settings whose events are not stored.
-    has_history: bool,
     /// The revision at which the node rows were last read.
     rows_at: u64,
     /// The last values read from [`ChangeTracker`].
@@ -59,10 +57,11 @@ pub(super) struct LeaseTable {
 
 impl LeaseTable {
     fn record_settings(&mut self, history: &[PastSetting]) {
-        for past in history {
-            if self.settings.set(&past.key, Some(&past.value)).is_ok() {
-                self.leases.set_terms(moment(), past.revision.0, LeaseTerms::from(&self.settings));
+        for changes in history.chunk_by(|a, b| a.revision == b.revision) {
+            for past in changes {
+                _ = self.settings.set(&past.key, Some(&past.value));
             }
+            self.leases.set_terms(moment(), changes[0].revision.0, LeaseTerms::from(&self.settings));
         }
     }
 }
@@ -107,7 +106,6 @@ impl LeaseKeeper {
             leases: LeaseTracker::new(LeaseTerms::from(&settings)),
             settings,
             settings_at: 0,
-            has_history: false,
             rows_at: 0,
             nodes: 0,
             // Forces the initial read.
@@ -311,13 +309,9 @@ impl LeaseKeeper {
             self.take_settings(table);
             let (revision, settings) = self.backend.settings()?;
             table.leases.set_terms(moment(), revision, LeaseTerms::from(&settings));
-            (table.settings, table.restored, table.has_history) = (settings, restored, false);
-        }
-        if !table.has_history
-            && let Some(history) = self.backend.lease_settings()?
-        {
-            table.record_settings(&history);
-            table.has_history = true;
+            table.settings = settings;
+            table.record_settings(&self.backend.lease_settings()?);
+            table.restored = restored;
         }
         self.take_settings(table);
         let nodes = self.marks.nodes();

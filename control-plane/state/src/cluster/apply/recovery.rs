@@ -1,7 +1,7 @@
 //! Begins [epochs](crate::cluster::epoch), and applies the steps of a forced recovery.
 
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
+use revoq_credentials::records::node_fence::{UNKNOWN_BROKERS, former_name};
 use revoq_credentials::{
     AuditEntry, Denial, Fingerprint, NodeFence, NodeFencing, Refusal, Revision, State, Status, Transition,
 };
@@ -105,7 +105,7 @@ fn await_lost_leases(
     let earlier = query::node_fence(transaction, UNKNOWN_BROKERS)?;
     let unknown = earlier.filter(|row| row.state == NodeFencing::Pending).unwrap_or_else(|| NodeFence {
         node: UNKNOWN_BROKERS,
-        name: "unknown-brokers".parse().expect("a valid name"),
+        name: former_name(UNKNOWN_BROKERS),
         joined: Some(kept),
         state: NodeFencing::Pending,
         revision,
