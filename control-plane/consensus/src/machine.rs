@@ -27,7 +27,7 @@ pub trait Machine: Send + Sync + 'static {
     fn publish(&self, applied: u64, events: Vec<(u64, Self::Event)>);
 
     /// Called when startup has finished or a snapshot has replaced the state. `state` reads the new state,
-    /// which is at index `applied`.
+    /// which is at index `applied`. It may block, and no entry is applied meanwhile.
     ///
     /// # Errors
     /// Fails if a row cannot be read.

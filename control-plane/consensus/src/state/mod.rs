@@ -425,9 +425,9 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
         self.membership = meta.last_membership.clone();
         tracing::info!(revision = self.state_meta.index(), "installed a snapshot");
         self.shared_state.replaced(self.state_meta.clone());
-        let state = StateReader::new(&self.shared_state.store)?;
-        self.machine.restored(state.applied(), &state).map_err(|e| io::Error::other(e.to_string()))?;
-        Ok(())
+        let (state, machine) = (StateReader::new(&self.shared_state.store)?, Arc::clone(&self.machine));
+        let restored = tokio::task::spawn_blocking(move || machine.restored(state.applied(), &state));
+        restored.await.map_err(io::Error::other)?.map_err(|e| io::Error::other(e.to_string()))
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {

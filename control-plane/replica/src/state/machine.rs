@@ -14,6 +14,7 @@ use revoq_lease::MonotonicTime;
 use revoq_pki::{Keyring, open_ticket_keys};
 use revoq_proto::convert::event_for_broker;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::cluster::epoch::{self, PastSetting};
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
 use revoq_state::{Command, Operation, apply, query};
 use tokio::sync::watch;
@@ -46,6 +47,8 @@ pub struct ChangeTracker {
     ticket_keys: AtomicU64,
     /// How often the whole state was replaced by a snapshot.
     restored: AtomicU64,
+    /// Every value that the lease settings had up to the start or the last snapshot, oldest first.
+    lease_settings: Mutex<Vec<PastSetting>>,
     settings: Mutex<VecDeque<SettingChange>>,
     /// Broker nodes that are removed and have stopped serving.
     gone: Mutex<Vec<u64>>,
@@ -69,6 +72,10 @@ impl ChangeTracker {
 
     pub fn restored(&self) -> u64 {
         self.restored.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn lease_settings(&self) -> Vec<PastSetting> {
+        self.lease_settings.lock().clone()
     }
 
     /// Returns the setting changes since the last call, in order.
@@ -214,6 +221,9 @@ impl Machine for CredentialStateMachine {
     fn restored(&self, applied: u64, state: &dyn Reader) -> Result<(), ReadError> {
         self.features.need(query::features(state)?);
         self.seal.activate(query::sealing_keys(state)?.current);
+        // Before format 4, this reads the whole audit log, which the lease keeper must not do under its lock.
+        let lease_settings = epoch::lease_settings(state)?;
+        *self.marks.lease_settings.lock() = lease_settings;
         self.marks.nodes.send_replace(applied);
         self.marks.restored.fetch_add(1, Ordering::SeqCst);
         self.feed.restored(applied);

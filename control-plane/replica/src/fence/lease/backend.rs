@@ -4,7 +4,7 @@ use std::time::Duration;
 use revoq_consensus::Group;
 use revoq_credentials::{Event, Revision, Settings};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
-use revoq_state::cluster::epoch::{self, Epoch, PastSetting};
+use revoq_state::cluster::epoch::{self, Epoch};
 use revoq_state::query;
 
 use super::removals::RemovalSearch;
@@ -22,11 +22,6 @@ pub trait LeaseBackend: Send + Sync + 'static {
 
     /// Returns the applied revision and the settings.
     fn settings(&self) -> Result<(u64, Settings), Error>;
-
-    /// Returns every value that the lease settings have had, oldest first.
-    fn lease_settings(&self) -> Result<Vec<PastSetting>, Error> {
-        Ok(Vec::new())
-    }
 
     /// Returns the current epoch, if a recovery began it and every later event is still stored.
     fn recent_epoch(&self) -> Result<Option<Epoch>, Error> {
@@ -63,10 +58,6 @@ impl LeaseBackend for Group<CredentialStateMachine> {
     fn settings(&self) -> Result<(u64, Settings), Error> {
         let reader = self.reader()?;
         Ok((reader.applied(), query::settings(&reader)?))
-    }
-
-    fn lease_settings(&self) -> Result<Vec<PastSetting>, Error> {
-        Ok(epoch::lease_settings(&self.reader()?)?)
     }
 
     fn recent_epoch(&self) -> Result<Option<Epoch>, Error> {

@@ -309,9 +309,10 @@ impl LeaseKeeper {
             self.take_settings(table);
             let (revision, settings) = self.backend.settings()?;
             table.leases.set_terms(moment(), revision, LeaseTerms::from(&settings));
-            table.settings = settings;
-            table.record_settings(&self.backend.lease_settings()?);
-            table.restored = restored;
+            // Events are kept only for a while. These values end at the snapshot, which later changes may have followed.
+            table.record_settings(&self.marks.lease_settings());
+            table.leases.set_terms(moment(), revision, LeaseTerms::from(&settings));
+            (table.settings, table.restored) = (settings, restored);
         }
         self.take_settings(table);
         let nodes = self.marks.nodes();
