@@ -62,3 +62,50 @@ async fn finish_without_files_warns_of_a_failed_replay() -> Result<()> {
     );
     fleet.wait_ready().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn skipped_entries_are_not_taken_for_replayed() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..single_replica_plan() }).await?;
+    for command in ["cluster backup state.backup", "device create first", "device create second"] {
+        succeed(&fleet, command).await?;
+    }
+    export(&fleet, "audit.json").await?;
+    let newest = succeed(&fleet, "audit list --limit 1 --output json").await?.out;
+    std::fs::write(fleet.directory().join("gap.json"), newest)?;
+    destroy_all_replicas(&fleet).await?;
+    let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
+
+    let skipped = succeed(&fleet, &format!("{context} audit replay gap.json --skip-missing")).await?;
+    ensure!(skipped.out.contains("restore the backup again"), "{skipped:?}");
+    let late = succeed(&fleet, &format!("{context} audit replay audit.json")).await?;
+    ensure!(
+        late.err.contains("restore the backup again") && late.out.contains("missing entries"),
+        "{late:?}"
+    );
+    let opened = succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    ensure!(opened.err.contains("missing entries"), "{opened:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_awaits_the_entries_that_were_saved_beside_the_segments() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { brokers: 0, ..single_replica_plan() }).await?;
+    let (keep, directory) = ("cluster backup --keep 1 --every 1h kept", fleet.directory().join("kept"));
+    for command in [keep, "device create first", keep] {
+        succeed(&fleet, command).await?;
+    }
+    export(&fleet, "early.json").await?;
+    for command in ["device revoke first --yes", keep] {
+        succeed(&fleet, command).await?;
+    }
+    let files = std::fs::read_dir(&directory)?.flatten().map(|file| file.path());
+    let segments = files.filter(|path| path.extension() == Some("segment".as_ref()));
+    std::fs::remove_file(segments.max().context("no segment")?)?;
+    destroy_all_replicas(&fleet).await?;
+    let context = restore(&fleet, &directory).await?;
+
+    let early = run(&fleet, &format!("{context} audit replay early.json --finish")).await?;
+    ensure!(early.code == 4 && early.err.contains("has not replayed entries"), "{early:?}");
+    succeed(&fleet, &format!("{context} audit replay kept --finish")).await?;
+    fleet.wait_ready().await
+}

@@ -157,8 +157,7 @@ async fn a_directory_that_lacks_its_newest_export_leaves_the_cluster_closed() ->
     // An election adds a segment without audit entries.
     fleet.upgrade_replica(0).await?;
     succeed(&fleet, keep).await?;
-    let files = std::fs::read_dir(fleet.directory().join("kept"))?.flatten().map(|file| file.path());
-    let newest = files.filter(|path| path.extension() == Some("json".as_ref())).max().context("no export")?;
+    let newest = newest_export(&fleet)?;
     let (context, moved) =
         (restore(&fleet, binary("revoq-control")?).await?, fleet.directory().join("moved"));
     std::fs::rename(&newest, &moved)?;
@@ -191,11 +190,37 @@ async fn a_replay_that_fails_at_a_gap_remembers_where_the_log_ended() -> Result<
     rejects_only(&fleet, &stolen.leaf).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_export_is_still_missed_after_it_was_deleted_with_releases() -> Result<()> {
+    // This release writes no segments, which would show the entries too.
+    let fleet = start_released(&UnpackedRelease::find(THIRD)?).await?;
+    fleet.issue("stolen").await?;
+    let keep = "cluster backup --keep 1 --every 1h kept";
+    for command in [keep, "cluster backup state.backup", "device revoke stolen --yes", keep] {
+        succeed(&fleet, command).await?;
+    }
+    let (context, newest) = (restore(&fleet, binary("revoq-control")?).await?, newest_export(&fleet)?);
+    std::fs::write(&newest, "")?;
+    stays_closed(&fleet, &context, "kept", "pass an intact copy").await?;
+    std::fs::remove_file(&newest)?;
+    stays_closed(&fleet, &context, "kept", "an export is incomplete").await
+}
+
+fn newest_export(fleet: &ProcessFleet) -> Result<std::path::PathBuf> {
+    let files = std::fs::read_dir(fleet.directory().join("kept"))?.flatten().map(|file| file.path());
+    files.filter(|path| path.extension() == Some("json".as_ref())).max().context("no export")
+}
+
 async fn stays_closed(fleet: &ProcessFleet, context: &str, files: &str, reason: &str) -> Result<()> {
     let refused = run(fleet, &format!("{context} audit replay {files} --finish")).await?;
     ensure!(refused.code != 0 && refused.err.contains(reason), "{files}: {refused:?}");
     let status = succeed(fleet, &format!("{context} cluster status")).await?;
     ensure!(status.out.contains("audit replay"), "{files}: {status:?}");
+    let refused = run(fleet, &format!("{context} cluster open --yes")).await?;
+    ensure!(
+        refused.code == 4 && refused.err.contains("`revoqctl audit replay` first"),
+        "{files}: {refused:?}"
+    );
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use revoq_archive::{Archive, Base, Location};
 use serde::{Deserialize, Serialize};
 
 use super::NEWEST_DEFAULT;
-use crate::commands::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, exports};
+use crate::commands::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, AuditExportFile, exports};
 use crate::error::Error;
 use crate::files;
 use crate::view::AuditEntry;
@@ -50,29 +50,27 @@ impl AuditExport {
 
 /// The entries of several files, backup directories and archives, which may overlap.
 pub(crate) struct MergedExports {
-    /// In log order.
-    pub(crate) entries: Vec<AuditEntry>,
-    /// The highest entry that a file suggests the log had beyond `entries`, and the evidence.
+    /// In log order, or the error of the first file that cannot be read.
+    pub(crate) entries: Result<Vec<AuditEntry>, Error>,
+    /// The highest entry that a file suggests the log had beyond the readable ones, and the evidence.
     pub(crate) expected: Option<(u64, String)>,
 }
 
 impl MergedExports {
     pub(crate) async fn read(paths: &[PathBuf]) -> Result<MergedExports, Error> {
-        let (mut entries, mut evidence, mut newest) = (Vec::new(), Vec::new(), None);
+        let (mut entries, mut evidence, mut newest, mut failure) = (Vec::new(), Vec::new(), None, None);
         for path in paths {
-            let (is_directory, shown) = (path.is_dir(), path.display());
-            let (files, backed_up) =
-                if is_directory { directory_contents(path).await? } else { (vec![path.clone()], None) };
-            if let Some(last) = backed_up {
-                let text = format!(
-                    "the backups and segments in {shown} have the entries up to {last}; restore from that directory"
-                );
-                evidence.push((last, text));
-            }
+            let is_directory = path.is_dir();
+            let files =
+                if is_directory { list_exports(path, &mut evidence).await? } else { vec![path.clone()] };
             for file in files {
-                let export = AuditExport::read(&file)?;
+                let export = AuditExport::read(&file).map_err(|error| _ = failure.get_or_insert(error));
+                let Ok(export) = export else { continue };
                 if let Some(last) = export.last {
-                    let text = format!("{shown} is from a log that had entries up to {last}; pass those too");
+                    let text = format!(
+                        "{} is from a log that had entries up to {last}; pass those too",
+                        file.display()
+                    );
                     evidence.push((last, text));
                 }
                 // Only the file that was written last says where the log ended.
@@ -82,7 +80,7 @@ impl MergedExports {
             }
         }
         let end = entries.iter().map(|entry| entry.number).max().unwrap_or(0);
-        if let Some((_, false, path)) = newest {
+        if let Some((_, false, path)) = newest.filter(|_| failure.is_none()) {
             let text = format!(
                 "{} has exactly {NEWEST_DEFAULT} entries, the default limit of `audit list` in 0.3.0; pass an \
                  export of the later ones",
@@ -93,14 +91,15 @@ impl MergedExports {
         // Of two copies, keep one with a record. Different entries of one number both stay, and break the chain.
         entries.sort_by_key(|entry| (entry.number, entry.record.is_none()));
         entries.dedup_by(|later, earlier| (later.number, &later.hash) == (earlier.number, &earlier.hash));
-        Ok(MergedExports { entries, expected: evidence.into_iter().max().filter(|(last, _)| *last > end) })
+        let expected = evidence.into_iter().max().filter(|(last, _)| *last > end);
+        Ok(MergedExports { entries: failure.map_or(Ok(entries), Err), expected })
     }
 }
 
-/// Returns the exports in a backup directory or an archive, and the last audit entry in its backups and segments.
-async fn directory_contents(path: &Path) -> Result<(Vec<PathBuf>, Option<u64>), Error> {
-    let files = exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?);
-    let files: Vec<_> = files.map(|file| file.path).collect();
+/// Returns the exports in a backup directory or an archive, and adds the entries that its files show to `evidence`.
+async fn list_exports(path: &Path, evidence: &mut Vec<(u64, String)>) -> Result<Vec<PathBuf>, Error> {
+    let files: Vec<_> =
+        exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?).collect();
     let archive = Archive::open(&Location::Directory(path.to_owned()))?;
     let catalog = archive.catalog().await?;
     if files.is_empty() && catalog.bases.iter().all(Base::is_continuous) {
@@ -108,5 +107,15 @@ async fn directory_contents(path: &Path) -> Result<(Vec<PathBuf>, Option<u64>), 
                     restore from it and run `revoqctl cluster open` if it is a continuous archive";
         return Err(Error::file("read", path)(io::Error::other(text)));
     }
-    Ok((files, archive.last_audit_entry(&catalog).await?))
+    if let Some(last) = archive.last_audit_entry(&catalog).await? {
+        let text = format!(
+            "the backups and segments in {} have the entries up to {last}; restore from that directory",
+            path.display()
+        );
+        evidence.push((last, text));
+    }
+    if let Some(AuditExportFile { last, path }) = files.iter().max_by_key(|file| file.last) {
+        evidence.push((*last, format!("{} must end with entry {last}; pass an intact copy", path.display())));
+    }
+    Ok(files.into_iter().map(|file| file.path).collect())
 }

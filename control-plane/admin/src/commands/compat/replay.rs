@@ -86,16 +86,18 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
     let api = app.api()?.quiet();
     let mut replayed = AuditReplayResult::default();
     let MergedExports { entries, expected } = MergedExports::read(&files).await?;
-    // An empty request returns the results of earlier runs.
-    replayed.record_response(call(&api, v1::ReplayRequest::default()).await?);
-    if let Some((number, evidence)) = expected.filter(|(number, _)| *number > replayed.until) {
-        app.warn(&[format!("entries may be missing from the exports: {evidence}")]);
-        // Recorded before anything else can fail.
-        if !replayed.record_lacking(&api, number).await? {
-            app.warn(&[FORGETFUL_REPLICA.to_owned()]);
-        }
+    // Recorded before anything else can fail.
+    if let Some((number, evidence)) = expected {
+        app.warn(&replayed.await_entries(&api, number, &evidence).await?);
     }
-    let entries = wire(entries)?;
+    let entries = wire(entries?)?;
+    replayed.load(&api).await?;
+    if replayed.unfinished_total > 0 && entries.first().is_some_and(|first| first.number <= replayed.until) {
+        app.warn(&[format!(
+            "no entry up to {} is replayed again: to apply those that --skip-missing left out, restore the backup again",
+            replayed.until
+        )]);
+    }
     if let Err(error) = replayed.submit(&api, &entries, skip_missing).await {
         if !replayed.unfinished.is_empty() {
             // The next run skips these entries, and would not list them.
@@ -173,13 +175,30 @@ impl AuditReplayResult {
         Ok(())
     }
 
-    /// Makes this and later runs wait for the entries up to `number`. Returns false if later runs will not.
-    async fn record_lacking(&mut self, api: &ControlPlaneClient, number: u64) -> Result<bool, Error> {
+    /// Loads the results of earlier runs.
+    async fn load(&mut self, api: &ControlPlaneClient) -> Result<(), Error> {
+        call(api, v1::ReplayRequest::default()).await.map(|response| self.record_response(response))
+    }
+
+    /// Makes this and later runs wait for the entries up to `number`. Returns the warnings.
+    async fn await_entries(
+        &mut self,
+        api: &ControlPlaneClient,
+        number: u64,
+        evidence: &str,
+    ) -> Result<Vec<String>, Error> {
+        self.load(api).await?;
+        if number <= self.until {
+            return Ok(Vec::new());
+        }
         self.submitted = self.submitted.max(number);
+        let missing = format!("entries may be missing from the exports: {evidence}");
         let entries = vec![v1::AuditEntry { number, ..Default::default() }];
         match call(api, v1::ReplayRequest { entries, ..Default::default() }).await {
-            Err(Error::Status(status)) if status.code() == Code::InvalidArgument => Ok(false),
-            recorded => recorded.map(|_| true),
+            Err(Error::Status(status)) if status.code() == Code::InvalidArgument => {
+                Ok(vec![missing, FORGETFUL_REPLICA.to_owned()])
+            }
+            recorded => recorded.map(|_| vec![missing]),
         }
     }
 
@@ -194,11 +213,19 @@ impl AuditReplayResult {
 
     /// Returns the reason, if any, why only an explicit `--finish` without files may open the cluster.
     fn obstacle(&self) -> Option<String> {
-        match self.unfinished_total {
-            _ if !self.unfinished.is_empty() => Some("the listed entries need your attention".to_owned()),
-            0 => self.failure(),
-            count => Some(format!("an earlier run listed entries that need your attention ({count} in all)")),
+        if !self.unfinished.is_empty() {
+            return Some("the listed entries need your attention".to_owned());
         }
+        self.listed_earlier().or_else(|| self.failure())
+    }
+
+    fn listed_earlier(&self) -> Option<String> {
+        let count = self.unfinished_total;
+        (count > 0).then(|| {
+            format!(
+                "an earlier run listed missing entries, or others that need your attention ({count} in all)"
+            )
+        })
     }
 
     fn failure(&self) -> Option<String> {
@@ -218,7 +245,7 @@ impl AuditReplayResult {
              one, deny it now",
             self.until
         );
-        self.failure().into_iter().chain([general]).collect()
+        self.listed_earlier().into_iter().chain(self.failure()).chain([general]).collect()
     }
 
     fn text(&self) -> String {
@@ -230,6 +257,8 @@ impl AuditReplayResult {
             return format!("{until}; replay the later entries next\n");
         }
         if self.unfinished.is_empty() {
+            let until =
+                self.listed_earlier().map_or(until.clone(), |listed| format!("{until}, but {listed}"));
             return format!("{until}; if there are no more entries, {OPEN}\n");
         }
         format!("{until}. Resolve these, then {OPEN}\n{}", rows(&self.unfinished))

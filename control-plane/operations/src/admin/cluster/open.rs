@@ -58,27 +58,38 @@ impl PendingRecovery {
         }
     }
 
+    /// The progress of the replay, which also awaits the entries that were saved beside the restored segments.
+    pub(crate) fn progress(self, state: &dyn Reader) -> Result<ReplayProgress, Error> {
+        let saved = epoch::current(state)?.and_then(|epoch| epoch.archive?.later_entry);
+        let progress = self.restored.progress.unwrap_or_default();
+        Ok(ReplayProgress { submitted: progress.submitted.max(saved.unwrap_or(0)), ..progress })
+    }
+
+    fn is_unfinished(self) -> bool {
+        let RestoreState { progress, replayed, .. } = self.restored;
+        progress.is_some_and(|replay| replay.unfinished > 0 || replay.submitted > replayed.number)
+    }
+
     /// Fails if an audit log must be replayed first.
     fn check_replayed(self, archive: Option<RestoredArchive>) -> Result<(), Error> {
         let replayed = self.restored.replayed.number;
         let problem = match archive.map(|archive| archive.later_entry) {
-            None if self.forced.is_none() && self.restored.progress.is_none() => {
+            _ if self.forced.is_some() => return Ok(()),
+            None if self.restored.progress.is_none() => {
                 "this backup was restored without segments: pass the lost cluster's audit log".to_owned()
             }
             Some(Some(last)) if last > replayed => format!(
                 "the backup directory has audit entries {} to {last}, which the restored segments lack: pass it",
                 replayed + 1
             ),
+            _ if self.is_unfinished() => format!("{UNFINISHED_REPLAY}: pass any entries after {replayed}"),
             _ => return Ok(()),
         };
         Err(Error::Precondition(format!("{problem} to `revoqctl audit replay` first. {WITHOUT_REPLAY}")))
     }
 
     fn warnings(self, state: &dyn Reader) -> Result<Vec<String>, Error> {
-        let RestoreState { progress, replayed, .. } = self.restored;
-        let unfinished =
-            progress.filter(|replay| replay.unfinished > 0 || replay.submitted > replayed.number);
-        let mut warnings = Vec::from_iter(unfinished.map(|_| UNFINISHED_REPLAY.to_owned()));
+        let mut warnings = Vec::from_iter(self.is_unfinished().then(|| UNFINISHED_REPLAY.to_owned()));
         let sources = query::crls::sources(state, None)?;
         if !sources.is_empty() {
             let list = format_truncated_list(sources.iter().map(|of| format!("{}/{}", of.tenant, of.name)));

@@ -45,7 +45,7 @@ impl AdminOperations {
         let note = |until, is_complete, progress| {
             self.change(permit, pending.note(until, is_complete, Some(progress)))
         };
-        let (mut until, mut progress) = (restored.replayed, restored.progress.unwrap_or_default());
+        let (mut until, mut progress) = (restored.replayed, pending.progress(&self.read(permit).await?)?);
         entries
             .retain(|entry| entry.number > until.number && forced.is_none_or(|first| entry.revision < first));
         let lacking = lacking.iter().map(|entry| entry.number);
@@ -210,7 +210,7 @@ fn missing_entries(first: u64, last: u64) -> Unfinished {
         number: first,
         action: "missing".to_owned(),
         subject: format!("entries {first} to {last}"),
-        reason: "their changes are unknown: look for an export that contains them".to_owned(),
+        reason: "their changes are unknown, and cannot be replayed later: if you find them, restore the backup again".to_owned(),
     }
 }
 
