@@ -54,8 +54,17 @@ async fn declare_dead(fleet: &ProcessFleet, node: u64) -> Result<()> {
 
 /// Returns the state in which the fence of a new suspension leaves a node.
 async fn final_state(fleet: &ProcessFleet, device: &str, node: u64) -> Result<Option<FenceState>> {
-    let update = fleet.fence(0, suspend(fleet, device).await?).await?;
-    Ok(update.nodes.iter().find(|line| line.node == node).map(FenceNode::state))
+    state_after_the_wait(fleet, suspend(fleet, device).await?, node).await
+}
+
+/// The fence may still be waiting for other nodes.
+async fn state_after_the_wait(fleet: &ProcessFleet, revision: u64, node: u64) -> Result<Option<FenceState>> {
+    until("the wait for the node ends", TIMEOUT, || async {
+        let update = fleet.first_fence_update(0, revision).await?;
+        let state = update.nodes.iter().find(|line| line.node == node).map(FenceNode::state);
+        Ok((state != Some(FenceState::Waiting)).then_some(state))
+    })
+    .await
 }
 
 /// Returns a node's line in the first update of the fence of a new suspension.
@@ -156,6 +165,8 @@ async fn an_upgraded_replica_waits_for_a_node_that_was_removed_before_with_relea
     fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
     fleet.upgrade_replica(0).await?;
     expect_waiting(&fleet, suspend(&fleet, "device").await?, node).await?;
+    let early = fleet.revoqctl(&["node", "declare-dead", &node.to_string(), "--yes"]).await?;
+    ensure!(early.code == 4 && early.err.contains("finalize-upgrade"), "{early:?}");
 
     fleet.upgrade_broker(1).await?;
     fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
@@ -231,72 +242,93 @@ async fn with_unbounded_grace_a_removal_before_the_upgrade_is_no_declaration_wit
     Ok(())
 }
 
-/// Bootstraps a cluster with one release and removes its broker node, prunes the audit log with 0.3.0, and upgrades.
-async fn upgrade_after_pruning_a_removal(bootstrapped_by: &UnpackedRelease) -> Result<ProcessFleet> {
-    let binaries = bootstrapped_by.binaries(0..1, 0..1);
-    let settings = vec![("lease", "3s"), ("stale_grace", "never")];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 1) }).await?;
+/// Starts a cluster whose only broker node is unreachable, and knows a grace period that only the audit log records.
+async fn start_with_a_silent_node(release: &UnpackedRelease) -> Result<(ProcessFleet, u64)> {
+    let fleet = ProcessFleet::start(FleetConfig {
+        binaries: release.binaries(0..1, 0..1),
+        settings: vec![("lease", "3s"), ("stale_grace", "never")],
+        replica_environment: vec![
+            ("REVOQ_CONTROL_LIMITS_CHANGES_KEPT", "5"),
+            ("REVOQ_CONTROL_LIMITS_CHANGES_IN_MEMORY", "5"),
+        ],
+        ..FleetConfig::sized(1, 1)
+    })
+    .await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
     fleet.broker_process(0).kill().await?;
-    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
-    restart_ahead(&fleet, UnpackedRelease::find(released::THIRD)?.path("revoq-control"), 2).await?;
+    fleet.set("stale_grace", "1s").await?;
+    for n in 0..10 {
+        fleet.issue(&format!("filler-{n}")).await?;
+    }
+    Ok((fleet, node))
+}
+
+async fn prune_with_the_third_release_and_upgrade(fleet: &ProcessFleet) -> Result<()> {
+    restart_ahead(fleet, UnpackedRelease::find(released::THIRD)?.path("revoq-control"), 2).await?;
     // A rotation migrates the data to format 3, which pruning needs.
     for command in [&["cluster", "accept-clock"][..], &["cluster", "rotate-key"], &PRUNE] {
         fleet.revoqctl_ok(command).await?;
     }
     let audit = fleet.revoqctl_ok(&["audit", "list", "--all"]).await?;
-    ensure!(!audit.contains("node.remove"), "{audit}");
-    restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
+    ensure!(!audit.contains("stale_grace"), "{audit}");
+    restart_ahead(fleet, binary("revoq-control")?, 2).await
+}
+
+async fn waits_for_unknown_brokers_once_final(fleet: &ProcessFleet) -> Result<()> {
     fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
-    Ok(fleet)
+    for device in ["final", "after-restart"] {
+        assert_eq!(final_state(fleet, device, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
+        restart_ahead(fleet, binary("revoq-control")?, 2).await?;
+    }
+    ensure!(fleet.status(0).await?.warnings.iter().any(|warning| warning.contains("declare-dead 0")));
+    declare_dead(fleet, UNKNOWN_BROKERS.0).await?;
+    restart_ahead(fleet, binary("revoq-control")?, 2).await?;
+    assert_eq!(final_state(fleet, "declared", UNKNOWN_BROKERS.0).await?, Some(FenceState::Fenced));
+    Ok(())
+}
+
+/// Returns the state in which the fence of the current revision leaves a node.
+async fn state_without_a_change(fleet: &ProcessFleet, node: u64) -> Result<Option<FenceState>> {
+    state_after_the_wait(fleet, fleet.status(0).await?.revision, node).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fences_wait_for_a_node_whose_removal_was_pruned_with_releases() -> Result<()> {
-    let fleet = upgrade_after_pruning_a_removal(&UnpackedRelease::find(released::SECOND)?).await?;
-    assert_eq!(final_state(&fleet, "device", UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
-    restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
-    assert_eq!(final_state(&fleet, "after-restart", UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
-    declare_dead(&fleet, UNKNOWN_BROKERS.0).await?;
-    restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
-    assert_eq!(final_state(&fleet, "declared", UNKNOWN_BROKERS.0).await?, Some(FenceState::Fenced));
-    Ok(())
+    let (fleet, node) = start_with_a_silent_node(&UnpackedRelease::find(released::SECOND)?).await?;
+    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
+    prune_with_the_third_release_and_upgrade(&fleet).await?;
+    assert_eq!(state_without_a_change(&fleet, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
+    waits_for_unknown_brokers_once_final(&fleet).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pruning_hides_no_node_if_the_cluster_began_with_node_fencing_with_releases() -> Result<()> {
-    let fleet = upgrade_after_pruning_a_removal(&UnpackedRelease::find(released::THIRD)?).await?;
+async fn fences_wait_for_a_node_whose_grace_period_was_pruned_with_releases() -> Result<()> {
+    let (fleet, node) = start_with_a_silent_node(&UnpackedRelease::find(released::THIRD)?).await?;
+    prune_with_the_third_release_and_upgrade(&fleet).await?;
+    assert_eq!(state_without_a_change(&fleet, node).await?, Some(FenceState::Unconfirmed));
+    waits_for_unknown_brokers_once_final(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pruning_hides_no_node_that_is_known_to_have_stopped_with_releases() -> Result<()> {
+    let (fleet, node) = start_with_a_silent_node(&UnpackedRelease::find(released::THIRD)?).await?;
+    declare_dead(&fleet, node).await?;
+    prune_with_the_third_release_and_upgrade(&fleet).await?;
+    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
     assert_eq!(final_state(&fleet, "device", UNKNOWN_BROKERS.0).await?, None);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_earlier_grace_period_outlives_its_event_during_an_upgrade_with_releases() -> Result<()> {
-    let fleet = ProcessFleet::start(FleetConfig {
-        binaries: UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..2),
-        settings: vec![("lease", "3s"), ("stale_grace", "1s")],
-        replica_environment: vec![
-            ("REVOQ_CONTROL_LIMITS_CHANGES_KEPT", "5"),
-            ("REVOQ_CONTROL_LIMITS_CHANGES_IN_MEMORY", "5"),
-        ],
-        ..FleetConfig::sized(1, 2)
-    })
-    .await?;
-    let node = only_node(&fleet, "broker-1", 0).await?;
-    fleet.set("stale_grace", "never").await?;
-    fleet.fence(0, suspend(&fleet, "before").await?).await?;
-    fleet.broker_process(0).kill().await?;
-    fleet.set("stale_grace", "1s").await?;
-    for n in 0..10 {
-        fleet.issue(&format!("filler-{n}")).await?;
-    }
-    // The other broker node keeps the upgrade from becoming final.
-    fleet.upgrade_replica(0).await?;
+    let (fleet, node) = start_with_a_silent_node(&UnpackedRelease::find(released::SECOND)?).await?;
+    // The silent node postpones the end of the upgrade.
+    restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
     assert_eq!(final_state(&fleet, "device", node).await?, Some(FenceState::Unconfirmed));
     let refused = fleet.revoqctl(&["cluster", "remove", &node.to_string()]).await?;
     ensure!(refused.code != 0 && refused.err.contains("may still serve clients"), "{refused:?}");
-    let refused = fleet.revoqctl(&PRUNE).await?;
-    ensure!(refused.code != 0 && refused.err.contains("fences need the audit log"), "{refused:?}");
+    let kept = fleet.revoqctl(&PRUNE).await?;
+    ensure!(kept.out.contains(" 0 pruned") && kept.err.contains("upgrade is not final"), "{kept:?}");
     Ok(())
 }
 

@@ -18,7 +18,7 @@ use crate::names::NodeName;
 /// The audit action of the steps that the control plane takes itself.
 pub const NODE_FENCE_ACTION: &str = "node.fence";
 
-/// Stands for all broker nodes whose join a recovery may have lost, or whose removal release 0.3.0 may have pruned.
+/// Stands for all broker nodes whose join a recovery may have lost, or whose history release 0.3.0 has pruned.
 /// It is a removed node that never confirms, so fences wait for a whole lease and grace period, or for a declaration.
 /// Real ids start at 1.
 pub const UNKNOWN_BROKERS: NodeId = NodeId(0);
@@ -59,8 +59,20 @@ pub struct NodeFence {
 }
 
 impl NodeFence {
+    /// The pending fence of a node whose name and join are unknown.
+    pub fn without_row(node: NodeId, revision: Revision) -> NodeFence {
+        NodeFence {
+            node,
+            name: former_name(node),
+            joined: None,
+            state: NodeFencing::Pending,
+            revision,
+            is_removed: true,
+        }
+    }
+
     /// Whether this row stands for nodes that may use any `lease` and `stale_grace`, so that no wait is a proof.
-    /// A forced recovery may have lost an increase that only an unreachable node knows.
+    /// A forced recovery or pruning may have lost a value that only an unreachable node knows.
     pub fn has_unknown_terms(&self) -> bool {
         self.node == UNKNOWN_BROKERS && self.joined.is_none()
     }

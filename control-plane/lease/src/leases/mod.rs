@@ -220,8 +220,9 @@ impl LeaseTracker {
         let mut gone: BTreeSet<u64> = self.nodes.keys().copied().collect();
         for row in rows {
             gone.remove(&row.node);
+            let presumed = !settled || row.fence.as_ref().is_some_and(NodeFence::has_unknown_terms);
             let node =
-                self.nodes.entry(row.node).or_insert_with(|| TrackedNode::new(now, row.joined, !settled));
+                self.nodes.entry(row.node).or_insert_with(|| TrackedNode::new(now, row.joined, presumed));
             node.name = row.name;
             // A removed node gets a row again when it is declared dead.
             if node.removed.take().is_some() {

@@ -14,8 +14,9 @@ use revoq_lease::MonotonicTime;
 use revoq_pki::{Keyring, open_ticket_keys};
 use revoq_proto::convert::event_for_broker;
 use revoq_rows::{ReadError, Reader};
-use revoq_state::cluster::epoch::{self, PastSetting};
+use revoq_state::cluster::epoch::PastSetting;
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
+use revoq_state::compat::pruned_log::possible_lease_settings;
 use revoq_state::{Command, Operation, apply, query};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -47,7 +48,7 @@ pub struct ChangeTracker {
     ticket_keys: AtomicU64,
     /// How often the whole state was replaced by a snapshot.
     restored: AtomicU64,
-    /// Every value that the lease settings had up to the start or the last snapshot, oldest first.
+    /// Every value that the lease settings may have had up to the start or the last snapshot, oldest first.
     lease_settings: Mutex<Vec<PastSetting>>,
     settings: Mutex<VecDeque<SettingChange>>,
     /// Broker nodes that are removed and have stopped serving.
@@ -200,6 +201,7 @@ impl Machine for CredentialStateMachine {
                 | Operation::JoinNode { .. }
                 | Operation::RemoveNode { .. }
                 | Operation::FenceNode { .. }
+                | Operation::MigrateToFormat4 {}
                 | Operation::FoundMessages { .. }
                 | Operation::Resize { .. }
         ) || matches!(&command.operation, Operation::SetSetting { key, .. } if key == "sessions" || key == "stale_grace");
@@ -222,7 +224,7 @@ impl Machine for CredentialStateMachine {
         self.features.need(query::features(state)?);
         self.seal.activate(query::sealing_keys(state)?.current);
         // Before format 4, this reads the whole audit log, which the lease keeper must not do under its lock.
-        let lease_settings = epoch::lease_settings(state)?;
+        let lease_settings = possible_lease_settings(state)?;
         *self.marks.lease_settings.lock() = lease_settings;
         self.marks.nodes.send_replace(applied);
         self.marks.restored.fetch_add(1, Ordering::SeqCst);

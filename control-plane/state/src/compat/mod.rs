@@ -4,6 +4,7 @@ pub(crate) mod apply;
 pub(crate) mod format_3;
 pub(crate) mod keys;
 pub(crate) mod plan;
+pub mod pruned_log;
 pub(crate) mod query;
 pub mod replay;
 mod unrecorded_recovery;

@@ -89,7 +89,7 @@ pub(crate) async fn prune(app: &mut CommandContext<'_>, arguments: PruneAuditArg
     let now = entry_time(&api, last).await?.unwrap_or_default().max(parse::clock());
     let (pruned, first) = delete(&api, request).await?;
     if first <= last && entry_time(&api, first).await?.is_some_and(|time| time <= now.minus(older_than_ms)) {
-        app.note(&format!("The entries from {first} are kept while a removed broker node may still serve."));
+        app.note(&format!("The entries from {first} are kept while an upgrade is not final, or a removed broker node may still serve."));
     }
     app.output.document_or_text(&AuditPruned { dry_run, exported, pruned, first }, || match dry_run {
         true => format!(

@@ -28,9 +28,6 @@ impl AdminOperations {
             let age = format_duration(Duration::from_millis(older_than_ms));
             return Err(Error::invalid("older_than", age, "use at least 2m"));
         }
-        if !query::has_format_4(&self.read(permit).await?)? {
-            self.check_none_unreachable().await?;
-        }
         let reader = self.read(permit).await?;
         let start = query::audit_pruned(&reader)?;
         let entry = query::audit(&reader, exported.saturating_sub(1), 1)?.pop();
@@ -49,7 +46,9 @@ impl AdminOperations {
             .oldest_removal()
             .map_err(|status| Error::Unavailable(status.message().to_owned()))?
             .unwrap_or(u64::MAX);
-        let is_due = |entry: &AuditEntry| entry.time <= cutoff && entry.revision.0 < kept;
+        // Until the migration has read the log, nothing else has the earlier lease settings and denials.
+        let is_migrated = query::has_format_4(&reader)?;
+        let is_due = |entry: &AuditEntry| is_migrated && entry.time <= cutoff && entry.revision.0 < kept;
         let until = query::last_audit_where(&reader, is_due)?.min(exported);
         drop(reader);
         let (mut pruned, mut last) = (0, start.number);

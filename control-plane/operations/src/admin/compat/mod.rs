@@ -6,3 +6,4 @@ mod removal;
 mod replay;
 
 pub(super) use links::{is_linking, tenant_of_issuer_denial};
+pub(super) use removal::check_declarable;

@@ -1,10 +1,10 @@
-//! Refuses to delete what fences need to know of a broker node, until the upgrade that stores it elsewhere is final.
+//! Removal of a broker node before [`Feature::NodeFencing`](revoq_credentials::Feature) is in use.
 
 use revoq_credentials::NodeId;
-use revoq_lease::NodeLeaseState;
-use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::fence::may_serve;
+use revoq_rows::Reader;
+use revoq_state::query;
 
 use crate::admin::AdminOperations;
 
@@ -21,18 +21,18 @@ impl AdminOperations {
              is final; stop the node, finalize the upgrade, or wait until `revoqctl cluster status` shows it as fenced"
         )))
     }
+}
 
-    /// Fails if a node may serve without a lease. Before format 4, only the audit log has the earlier values of `lease`
-    /// and `stale_grace`, which that node may use.
-    pub(crate) async fn check_none_unreachable(&self) -> Result<(), Error> {
-        let mut brokers = self.fencing.broker_status().await.into_iter();
-        let unreachable =
-            brokers.find(|broker| may_serve(broker) && broker.status != NodeLeaseState::Fresh.name());
-        let Some(v1::NodeStatus { name, node, .. }) = unreachable else { return Ok(()) };
-        Err(Error::Precondition(format!(
-            "nothing was pruned: {name} (node {node}) is unreachable but may still serve clients, and fences need the \
-             audit log until the upgrade is final; finalize the upgrade, or wait until `revoqctl cluster status` shows \
-             the node as fresh or fenced"
-        )))
+/// Fails for a node that has left no row, until every replica can store a declaration for it.
+pub(crate) fn check_declarable(state: &dyn Reader, node: NodeId) -> Result<(), Error> {
+    if query::has_format_4(state)?
+        || query::node(state, node)?.is_some()
+        || query::node_fence(state, node)?.is_some()
+    {
+        return Ok(());
     }
+    Err(Error::Precondition(format!(
+        "nothing changed: node {node} was removed before node fencing was in use, so it can be declared dead only once \
+         the upgrade is final; run `revoqctl cluster finalize-upgrade` first"
+    )))
 }

@@ -1,25 +1,22 @@
-//! Finds the broker nodes that were removed before [`Feature::NodeFencing`] was in use.
+//! Finds the broker nodes that were removed before [`Feature::NodeFencing`](revoq_credentials::Feature) was in use.
 //!
 //! Such a removal leaves no row, although a partitioned node serves until its grace period ends. A replica that never
 //! saw the row learns of the node from the audit log, which unlike the events is part of every snapshot.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use revoq_api::is_broker_node;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
-use revoq_credentials::{AuditEntry, Feature, Revision};
+use revoq_credentials::{AuditEntry, Revision};
 use revoq_lease::LeaseTracker;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::compat::pruned_log::{pruned_until, unfenced_revisions};
 use revoq_state::query;
 
 use crate::clock::{millis, moment};
 use crate::state::ACTOR;
 use crate::state::cluster_clock::ClusterClock;
-
-/// The lowest revision that can remove a broker node: it follows the bootstrap, a join token and the join. A cluster
-/// that release 0.3.0 bootstrapped has enabled node fencing by then.
-const FIRST_REMOVAL: u64 = 5;
 
 /// The removals to look for.
 pub struct RemovalSearch<'a> {
@@ -31,15 +28,14 @@ pub struct RemovalSearch<'a> {
 impl RemovalSearch<'_> {
     /// Returns the id of each node, with the revision of its removal.
     pub(super) fn run(&self, reader: &dyn Reader) -> Result<Vec<(u64, Revision)>, ReadError> {
-        let fenced_from =
-            query::in_use_since(reader, Feature::NodeFencing)?.map_or(u64::MAX, |since| since.0);
-        let first = FIRST_REMOVAL.max(*self.revisions.start());
-        let last = fenced_from.saturating_sub(1).min(*self.revisions.end());
+        let Range { start, end: fenced_from } = unfenced_revisions(reader)?;
+        let (first, last) =
+            (start.max(*self.revisions.start()), fenced_from.saturating_sub(1).min(*self.revisions.end()));
         let mut found = Vec::new();
         if first > last || self.all_have_stopped(reader, fenced_from)? {
             return Ok(found);
         }
-        let pruned = pruned_by_third_release(reader)?.filter(|until| first <= until.0);
+        let pruned = pruned_until(reader)?.filter(|until| first <= until.0);
         found.extend(pruned.map(|until| (UNKNOWN_BROKERS.0, until.min(Revision(last)))));
         let head = query::audit_head(reader)?.map_or(0, |head| head.number);
         let mut after = query::last_audit_where(reader, |entry| entry.revision.0 < first)?;
@@ -70,15 +66,6 @@ impl RemovalSearch<'_> {
             .serving_time_max(moment(), fenced_from)
             .is_some_and(|time| fenced.plus(millis(time)) < now))
     }
-}
-
-/// The revision up to which release 0.3.0 may have pruned the audit log. It does not spare the removal of a node that
-/// still serves.
-fn pruned_by_third_release(reader: &dyn Reader) -> Result<Option<Revision>, ReadError> {
-    let upgraded = query::in_use_since(reader, Feature::DerivedDenials)?;
-    let first_pruning = query::in_use_since(reader, Feature::AuditRetention)?;
-    let is_suspect = first_pruning.is_some_and(|pruning| upgraded.is_none_or(|upgraded| pruning < upgraded));
-    Ok(query::audit(reader, 0, 1)?.pop().map(|oldest| oldest.revision).filter(|_| is_suspect))
 }
 
 /// A node removes itself or its predecessor once that has stopped, and the leader a node that has long been fenced.

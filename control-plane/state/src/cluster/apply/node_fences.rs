@@ -1,6 +1,5 @@
 //! Fences broker nodes. [`revoq_credentials::records::node_fence`] gives the overview.
 
-use revoq_credentials::records::node_fence::former_name;
 use revoq_credentials::{Change, Feature, NodeFence, NodeFenceStep, NodeFencing, NodeId, NodeKind, Refusal};
 use revoq_rows::ReadError;
 
@@ -29,8 +28,7 @@ pub(crate) fn step(
         }
         // A removal before node fencing was in use has left no row.
         (None, NodeFenceStep::DeclareDead(_)) if is_former_node(transaction, id)? => {
-            let (state, revision) = (NodeFencing::Pending, transaction.revision);
-            NodeFence { node: id, name: former_name(id), joined: None, state, revision, is_removed: true }
+            NodeFence::without_row(id, transaction.revision)
         }
         (None, _) => new_row(transaction, id)?,
     };
@@ -71,7 +69,7 @@ pub(crate) fn step(
 
 fn is_former_node(transaction: &CommandTransaction<'_>, id: NodeId) -> Result<bool, ReadError> {
     Ok(transaction.uses(Feature::DerivedDenials)?
-        && id <= query::counts(transaction)?.last_node
+        && (1..=query::counts(transaction)?.last_node.0).contains(&id.0)
         && query::node(transaction, id)?.is_none())
 }
 

@@ -1,7 +1,7 @@
 //! Begins [epochs](crate::cluster::epoch), and applies the steps of a forced recovery.
 
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::records::node_fence::{UNKNOWN_BROKERS, former_name};
+use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
 use revoq_credentials::{
     AuditEntry, Denial, Fingerprint, NodeFence, NodeFencing, Refusal, Revision, State, Status, Transition,
 };
@@ -104,12 +104,8 @@ fn await_lost_leases(
     let revision = transaction.revision;
     let earlier = query::node_fence(transaction, UNKNOWN_BROKERS)?;
     let unknown = earlier.filter(|row| row.state == NodeFencing::Pending).unwrap_or_else(|| NodeFence {
-        node: UNKNOWN_BROKERS,
-        name: former_name(UNKNOWN_BROKERS),
         joined: Some(kept),
-        state: NodeFencing::Pending,
-        revision,
-        is_removed: true,
+        ..NodeFence::without_row(UNKNOWN_BROKERS, revision)
     });
     // Only the replay after a restore repeats the lost settings. See `NodeFence::has_unknown_terms`.
     let unknown = NodeFence { joined: unknown.joined.filter(|_| !has_unknown_tail), ..unknown };

@@ -3,12 +3,15 @@
 //! Each pass visits one table, [`REPAIR_MAX`] rows per command, so that a revocation never waits for long.
 //! Commands that run in between already write the new rows, so every visit must be idempotent.
 
+use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
+use revoq_credentials::{NodeFence, NodeFencing};
 use revoq_rows::{ReadError, Reader};
 
 use super::{format_4_crls, format_4_history, format_4_jwts};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::lost_certificates;
+use crate::compat::pruned_log;
 use crate::error::Error;
 use crate::keys;
 use crate::limits::REPAIR_MAX;
@@ -56,7 +59,25 @@ pub(crate) fn step(transaction: &mut CommandTransaction<'_>) -> Result<Operation
         }
     }
     progress.is_complete = progress.passes == PASSES.len();
+    let has_unknown_brokers = progress.is_complete && pruned_log::may_hide_serving_node(transaction)?;
+    if has_unknown_brokers {
+        await_unknown_brokers(transaction)?;
+    }
     transaction.put(keys::format_4(), &progress);
     lost_certificates::announce_gaps(transaction)?;
-    Ok(OperationResult { announce: !transaction.changes.is_empty(), ..OperationResult::one() })
+    Ok(OperationResult {
+        announce: has_unknown_brokers || !transaction.changes.is_empty(),
+        ..OperationResult::one()
+    })
+}
+
+/// Makes fences wait for a declaration, unless there is one.
+fn await_unknown_brokers(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
+    if query::node_fence(transaction, UNKNOWN_BROKERS)?.is_none_or(|row| row.state == NodeFencing::Pending) {
+        transaction.put(
+            keys::node_fence(UNKNOWN_BROKERS),
+            &NodeFence::without_row(UNKNOWN_BROKERS, transaction.revision),
+        );
+    }
+    Ok(())
 }
