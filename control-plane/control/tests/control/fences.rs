@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crate::support::{TestCluster, expect_error, hello};
 use anyhow::{Context, Result, ensure};
@@ -213,11 +213,21 @@ async fn silent_broker_is_fenced_by_timeout() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_earlier_grace_period_outlasts_its_event_and_a_restart() -> Result<()> {
+    fence_after_a_restart("never", FenceState::Unconfirmed).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_does_not_bring_back_the_default_grace_period() -> Result<()> {
+    fence_after_a_restart("1s", FenceState::Fenced).await
+}
+
+/// A node falls silent under `stale_grace`, which is then lowered. The replica restarts without that event.
+async fn fence_after_a_restart(stale_grace: &str, expected: FenceState) -> Result<()> {
     let mut replicas = TestCluster::start_with(1, |config| {
         (config.limits.changes_kept, config.limits.changes_in_memory) = (20, 10);
     })
     .await?;
-    replicas.set(0, "stale_grace", "never").await?;
+    replicas.set(0, "stale_grace", stale_grace).await?;
     let silent = FakeBroker::start(&replicas, 0, "silent").await?;
     silent.mute.store(true, Ordering::SeqCst);
     let mut revision = replicas.set(0, "stale_grace", "400ms").await?;
@@ -226,8 +236,11 @@ async fn an_earlier_grace_period_outlasts_its_event_and_a_restart() -> Result<()
     }
     replicas.stop().await;
     replicas.restart().await?;
+    let first = fence(&replicas, 0, revision).await?.next().await.context("no initial update")??;
+    let far = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)? + Duration::from_secs(60);
+    ensure!(first.nodes.iter().all(|line| Duration::from_millis(line.until_ms) < far), "{first:?}");
     let update = completed(fence(&replicas, 0, revision).await?).await?;
-    ensure!(state(&update, &silent)? == FenceState::Unconfirmed, "{update:?}");
+    ensure!(state(&update, &silent)? == expected, "{update:?}");
     replicas.stop().await;
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use revoq_api::{AuthenticatedCaller, is_broker_node};
-use revoq_consensus::{Config, StateReader, Store, Survivor, force_single_member};
+use revoq_consensus::{Config, Group, StateReader, Store, Survivor, force_single_member};
 use revoq_credentials::{Change, Feature, Millis, Revision};
 use revoq_state::cluster::epoch::{self, ChangesSinceRecovery, RecoveryStep, STEPS_PER_DENIAL_MAX};
 use revoq_state::{Command, Operation};
@@ -72,6 +72,18 @@ fn has_begun_epoch(data: &DataDirectory, state: &StateReader) -> Result<bool, Er
     Ok(epoch::current(state)?.is_some_and(|epoch| kept < epoch.first.0 && epoch.first.0 < state.applied()))
 }
 
+/// Whether a recovery began the current epoch, and every later event is still stored.
+fn has_all_events_of_epoch(
+    group: &Group<CredentialStateMachine>,
+    state: &StateReader,
+) -> Result<bool, Error> {
+    let Some(epoch) = epoch::current(state)? else { return Ok(false) };
+    match group.changes(epoch.first.0, 1) {
+        Err(revoq_consensus::Error::Compacted { .. }) => Ok(false),
+        changes => Ok(changes.map(|_| true)?),
+    }
+}
+
 impl Cluster {
     /// Puts denials in force that the broker node `actor` has from the history before the revision `first`.
     /// When this returns, this replica has applied them.
@@ -89,7 +101,7 @@ impl Cluster {
             }
             if !candidates.is_empty() {
                 // Only the earlier events show which suspension a reactivation has ended.
-                let has_all_events = group.recent_epoch()?.is_some();
+                let has_all_events = has_all_events_of_epoch(&group, &state)?;
                 group.each_event_after(first.0, &mut |event| {
                     if has_all_events || event.action != "reactivate" {
                         later.record(event, is_broker_node(&event.actor));

@@ -48,8 +48,8 @@ pub struct ChangeTracker {
     ticket_keys: AtomicU64,
     /// How often the whole state was replaced by a snapshot.
     restored: AtomicU64,
-    /// Every value that the lease settings may have had up to the start or the last snapshot, oldest first.
-    lease_settings: Mutex<Vec<PastSetting>>,
+    /// The revision of the start or the last snapshot, and every value that the lease settings may have had by then.
+    lease_settings: Mutex<(u64, Vec<PastSetting>)>,
     settings: Mutex<VecDeque<SettingChange>>,
     /// Broker nodes that are removed and have stopped serving.
     gone: Mutex<Vec<u64>>,
@@ -75,7 +75,7 @@ impl ChangeTracker {
         self.restored.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn lease_settings(&self) -> Vec<PastSetting> {
+    pub(crate) fn lease_settings(&self) -> (u64, Vec<PastSetting>) {
         self.lease_settings.lock().clone()
     }
 
@@ -225,7 +225,7 @@ impl Machine for CredentialStateMachine {
         self.seal.activate(query::sealing_keys(state)?.current);
         // Before format 4, this reads the whole audit log, which the lease keeper must not do under its lock.
         let lease_settings = possible_lease_settings(state)?;
-        *self.marks.lease_settings.lock() = lease_settings;
+        *self.marks.lease_settings.lock() = (applied, lease_settings);
         self.marks.nodes.send_replace(applied);
         self.marks.restored.fetch_add(1, Ordering::SeqCst);
         self.feed.restored(applied);

@@ -237,7 +237,7 @@ fn the_denial_of_a_lost_external_authority_fails_visibly() {
 }
 
 #[test]
-fn an_epoch_keeps_the_earlier_lease_settings() {
+fn a_recovery_keeps_the_earlier_lease_settings() {
     let mut plane = migrated();
     let [raised, lowered, _] = ["1h", "2s", "2s"].map(|value| {
         let operation = Operation::set_setting("stale_grace".to_owned(), Some(value.to_owned()), None);
@@ -246,7 +246,7 @@ fn an_epoch_keeps_the_earlier_lease_settings() {
     });
     force(&mut plane);
     for plane in [restore(&plane), plane] {
-        let past = epoch::current(&plane.store).expect("reads").expect("began").lease_settings;
+        let past = epoch::lease_settings(&plane.store).expect("reads");
         let values: Vec<_> = past.iter().map(|one| (one.revision.0, one.value.as_str())).collect();
         assert_eq!(values, [(0, "5s"), (0, "5m"), (raised, "1h"), (lowered, "2s")]);
     }

@@ -4,7 +4,6 @@ use std::time::Duration;
 use revoq_consensus::Group;
 use revoq_credentials::{Event, Revision, Settings};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
-use revoq_state::cluster::epoch::{self, Epoch};
 use revoq_state::query;
 
 use super::removals::RemovalSearch;
@@ -22,11 +21,6 @@ pub trait LeaseBackend: Send + Sync + 'static {
 
     /// Returns the applied revision and the settings.
     fn settings(&self) -> Result<(u64, Settings), Error>;
-
-    /// Returns the current epoch, if a recovery began it and every later event is still stored.
-    fn recent_epoch(&self) -> Result<Option<Epoch>, Error> {
-        Ok(None)
-    }
 
     /// Calls `each` for every stored event after a revision, in order.
     fn each_event_after(&self, after: u64, each: &mut dyn FnMut(&Event)) -> Result<(), Error>;
@@ -58,14 +52,6 @@ impl LeaseBackend for Group<CredentialStateMachine> {
     fn settings(&self) -> Result<(u64, Settings), Error> {
         let reader = self.reader()?;
         Ok((reader.applied(), query::settings(&reader)?))
-    }
-
-    fn recent_epoch(&self) -> Result<Option<Epoch>, Error> {
-        let Some(epoch) = epoch::current(&self.reader()?)? else { return Ok(None) };
-        match self.changes(epoch.first.0, 1) {
-            Err(revoq_consensus::Error::Compacted { .. }) => Ok(None),
-            changes => Ok(changes.map(|_| Some(epoch))?),
-        }
     }
 
     /// A cluster that was restored from a backup may not know of every denial.

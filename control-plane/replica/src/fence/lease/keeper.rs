@@ -56,7 +56,8 @@ pub(super) struct LeaseTable {
 }
 
 impl LeaseTable {
-    fn record_settings(&mut self, history: &[PastSetting]) {
+    fn record_settings(&mut self, (revision, history): (u64, Vec<PastSetting>)) {
+        self.settings_at = revision;
         for changes in history.chunk_by(|a, b| a.revision == b.revision) {
             for past in changes {
                 _ = self.settings.set(&past.key, Some(&past.value));
@@ -304,13 +305,10 @@ impl LeaseKeeper {
         let restored = self.marks.restored();
         if table.restored != restored {
             // A broker may still use an earlier value of a setting, if it has not received the change yet.
-            self.take_settings_of_earlier_epochs(table)?;
             self.backend.each_event_after(table.settings_at, &mut |event| self.marks.record(event))?;
+            table.record_settings(self.marks.lease_settings());
             self.take_settings(table);
             let (revision, settings) = self.backend.settings()?;
-            table.leases.set_terms(moment(), revision, LeaseTerms::from(&settings));
-            // Events are kept only for a while. These values end at the snapshot, which later changes may have followed.
-            table.record_settings(&self.marks.lease_settings());
             table.leases.set_terms(moment(), revision, LeaseTerms::from(&settings));
             (table.settings, table.restored) = (settings, restored);
         }
@@ -323,14 +321,6 @@ impl LeaseKeeper {
         if table.nodes != nodes {
             self.read_rows(table)?;
             table.nodes = nodes;
-        }
-        Ok(())
-    }
-
-    fn take_settings_of_earlier_epochs(&self, table: &mut LeaseTable) -> Result<(), Error> {
-        if let Some(epoch) = self.backend.recent_epoch()?.filter(|epoch| epoch.first.0 > table.settings_at) {
-            table.record_settings(&epoch.lease_settings);
-            table.settings_at = epoch.first.0;
         }
         Ok(())
     }

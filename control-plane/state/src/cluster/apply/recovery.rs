@@ -67,7 +67,6 @@ pub(super) fn begin_epoch(
 ) -> Result<(), Error> {
     let (first, time, is_forced) = (transaction.revision, transaction.time, lost_log.is_some());
     let last_entry = query::audit_head(transaction)?.map_or(0, |head| head.number);
-    let lease_settings = epoch::lease_settings(transaction)?;
     let epoch = Epoch {
         first,
         kept,
@@ -77,7 +76,6 @@ pub(super) fn begin_epoch(
         lost_log,
         repeated: 0,
         failed: 0,
-        lease_settings,
         archive,
         opened: None,
     };

@@ -10,16 +10,13 @@ const KEYS: [&str; 2] = ["lease", "stale_grace"];
 const ENTRIES_PER_READ: usize = 1_000;
 
 /// A value that a setting has had.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PastSetting {
     /// The revision that set the value; zero for the earliest known value.
-    #[n(0)]
     pub revision: Revision,
     /// The name of the setting.
-    #[n(1)]
     pub key: String,
     /// The value.
-    #[n(2)]
     pub value: String,
 }
 

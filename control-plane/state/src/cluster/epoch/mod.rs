@@ -61,10 +61,6 @@ pub struct Epoch {
     /// The number of reported denials that could not be repeated.
     #[n(7)]
     pub failed: u64,
-    /// The values of `lease` and `stale_grace` up to the recovery, oldest first. Broker nodes may still use any
-    /// of them, and the events that announced them do not survive a recovery. Needed only before format 4.
-    #[n(8)]
-    pub lease_settings: Vec<PastSetting>,
     /// Present after a restore from an archive with segments.
     #[n(9)]
     pub archive: Option<RestoredArchive>,
