@@ -16,7 +16,7 @@ use revoq_proto::convert::event_for_broker;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::cluster::epoch::PastSetting;
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
-use revoq_state::compat::pruned_log::possible_lease_settings;
+use revoq_state::compat::unknown_brokers::possible_lease_settings;
 use revoq_state::{Command, Operation, apply, query};
 use tokio::sync::watch;
 use tracing::{info, warn};

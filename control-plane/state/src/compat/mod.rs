@@ -4,9 +4,9 @@ pub(crate) mod apply;
 pub(crate) mod format_3;
 pub(crate) mod keys;
 pub(crate) mod plan;
-pub mod pruned_log;
 pub(crate) mod query;
 pub mod replay;
+pub mod unknown_brokers;
 mod unrecorded_recovery;
 
 use unrecorded_recovery::follows_gap;

@@ -269,6 +269,39 @@ fn earlier_lease_settings_survive_the_migration_and_pruning() {
 }
 
 #[test]
+fn the_migration_distrusts_a_fence_that_followed_a_decrease_of_the_grace_period() {
+    // The values before and after the node joined, and whether its row is still there.
+    for (before, after, has_row, is_suspect) in [
+        ("1h", "2s", true, true),
+        ("2s", "1h", true, false),
+        ("2s", "2s", true, false),
+        ("24h", "2s", false, false),
+        ("25h", "2s", false, true),
+        ("never", "2s", false, true),
+        ("never", "never", true, false),
+    ] {
+        let mut plane = TestControlPlane::new();
+        plane.run_unchecked(Operation::Repair {}).expect("migrates to format 3");
+        let set =
+            |value: &str| Operation::set_setting("stale_grace".to_owned(), Some(value.to_owned()), None);
+        plane.run(set(before)).expect("sets");
+        let token = crate::apply_admin::token(1, NodeKind::Broker, None);
+        plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
+        let joined = plane.run(crate::apply_admin::join(1, "b1", NodeKind::Broker, 11)).expect("joins");
+        let node = joined.node.expect("has an id");
+        plane.run(set(after)).expect("sets");
+        plane.run(Operation::FenceNode { node, step: NodeFenceStep::Begin }).expect("begins");
+        let step = NodeFenceStep::Complete(plane.revision);
+        plane.run(Operation::FenceNode { node, step }).expect("completes");
+        if !has_row {
+            plane.run(Operation::RemoveNode { node }).expect("removes");
+        }
+        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+        assert_eq!(epoch::awaits_unknown_brokers(&plane.store), Ok(is_suspect), "{before} to {after}");
+    }
+}
+
+#[test]
 fn a_saved_log_may_follow_an_entry_that_the_survivor_did_not_know_to_be_committed() {
     let mut lost = migrated();
     let (kept, mut diverged) = (lost.revision, copy(&lost));

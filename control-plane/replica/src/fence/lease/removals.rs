@@ -11,7 +11,7 @@ use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
 use revoq_credentials::{AuditEntry, Revision};
 use revoq_lease::LeaseTracker;
 use revoq_rows::{ReadError, Reader};
-use revoq_state::compat::pruned_log::{pruned_until, unfenced_revisions};
+use revoq_state::compat::unknown_brokers::{pruned_until, unfenced_revisions};
 use revoq_state::query;
 
 use crate::clock::{millis, moment};

@@ -11,7 +11,7 @@ use super::{format_4_crls, format_4_history, format_4_jwts};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::lost_certificates;
-use crate::compat::pruned_log;
+use crate::compat::unknown_brokers::{may_be_fenced_early, may_be_hidden_by_pruning};
 use crate::error::Error;
 use crate::keys;
 use crate::limits::REPAIR_MAX;
@@ -58,12 +58,14 @@ pub(crate) fn step(transaction: &mut CommandTransaction<'_>) -> Result<Operation
             (progress.passes, progress.next) = (progress.passes + 1, Vec::new());
         }
     }
-    progress.is_complete = progress.passes == PASSES.len();
-    let has_unknown_brokers = progress.is_complete && pruned_log::may_hide_serving_node(transaction)?;
+    let completes = !progress.is_complete && progress.passes == PASSES.len();
+    let is_hidden = completes && may_be_hidden_by_pruning(transaction)?;
+    progress.is_complete |= completes;
+    transaction.put(keys::format_4(), &progress);
+    let has_unknown_brokers = is_hidden || (completes && may_be_fenced_early(transaction)?);
     if has_unknown_brokers {
         await_unknown_brokers(transaction)?;
     }
-    transaction.put(keys::format_4(), &progress);
     lost_certificates::announce_gaps(transaction)?;
     Ok(OperationResult {
         announce: has_unknown_brokers || !transaction.changes.is_empty(),

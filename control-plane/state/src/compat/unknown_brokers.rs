@@ -1,11 +1,12 @@
-//! What fences must assume if release 0.3.0 has pruned the audit log.
+//! Broker nodes that may still serve, although release 0.3.0 has lost track of them.
 //!
-//! Only that log recorded the earlier values of `lease` and `stale_grace`, and the removal of a broker node before
-//! [`Feature::NodeFencing`]. A node that has been unreachable since then may serve without any bound.
+//! Only the audit log recorded the earlier values of `lease` and `stale_grace`, and the removal of a broker node before
+//! [`Feature::NodeFencing`]. That release could prune the log, and did not read the values from it when it fenced a node.
 
 use std::ops::Range;
+use std::time::Duration;
 
-use revoq_credentials::{Feature, LeaseGracePeriod, NodeFencing, NodeKind, Revision};
+use revoq_credentials::{Feature, LeaseGracePeriod, NodeFencing, NodeKind, Revision, Settings};
 use revoq_rows::{ReadError, Reader};
 
 use crate::cluster::epoch::{self, PastSetting};
@@ -14,6 +15,9 @@ use crate::query;
 /// The lowest revision that can remove a broker node: it follows the bootstrap, a join token and the join. A cluster
 /// that release 0.3.0 bootstrapped has enabled node fencing by then.
 const FIRST_REMOVAL: u64 = 5;
+
+/// How long release 0.3.0 keeps the row of a fenced node.
+const FENCED_ROW_KEPT: Duration = Duration::from_hours(24);
 
 /// The revisions at which the removal of a broker node has left no row.
 pub fn unfenced_revisions(reader: &dyn Reader) -> Result<Range<u64>, ReadError> {
@@ -37,14 +41,30 @@ pub fn possible_lease_settings(reader: &dyn Reader) -> Result<Vec<PastSetting>, 
     Ok([PastSetting { revision: Revision(0), key, value }].into_iter().chain(known).collect())
 }
 
-/// Whether a broker node that is not known to have stopped may have a view from the time of the pruned entries.
-pub(super) fn may_hide_serving_node(reader: &dyn Reader) -> Result<bool, ReadError> {
+/// Whether a broker node that is not declared dead may have a view from the time of the pruned entries.
+pub(super) fn may_be_hidden_by_pruning(reader: &dyn Reader) -> Result<bool, ReadError> {
     let Some(until) = pruned_until(reader)? else { return Ok(false) };
     let (nodes, fences) = (query::nodes(reader)?, query::node_fences(reader)?);
     let unfenced = nodes
         .iter()
         .filter(|node| node.kind == NodeKind::Broker && fences.iter().all(|row| row.node != node.id));
-    let pending = fences.iter().filter(|row| row.state == NodeFencing::Pending);
-    let mut joins = unfenced.map(|node| node.revision).chain(pending.map(|row| row.joined));
+    let undeclared = fences.iter().filter(|row| !matches!(row.state, NodeFencing::DeclaredDead(_)));
+    let mut joins = unfenced.map(|node| node.revision).chain(undeclared.map(|row| row.joined));
     Ok(!unfenced_revisions(reader)?.is_empty() || joins.any(|joined| joined < Some(until)))
+}
+
+/// Whether a node may have been fenced under shorter lease settings than it knows. Call it in format 4.
+pub(super) fn may_be_fenced_early(reader: &dyn Reader) -> Result<bool, ReadError> {
+    let (mut settings, mut lowered) = (Settings::default(), None);
+    for PastSetting { revision, key, value } in epoch::lease_settings(reader)? {
+        let (lease, grace) = (settings.lease, settings.stale_grace);
+        _ = settings.set(&key, Some(&value));
+        if settings.stale_grace < grace && grace > LeaseGracePeriod::Bounded(FENCED_ROW_KEPT) {
+            return Ok(true);
+        }
+        if settings.stale_grace < grace || settings.lease < lease {
+            lowered = Some(revision);
+        }
+    }
+    Ok(query::node_fences(reader)?.iter().any(|row| row.state == NodeFencing::Fenced && row.joined < lowered))
 }
