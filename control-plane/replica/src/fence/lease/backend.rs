@@ -33,6 +33,11 @@ pub trait LeaseBackend: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Returns whether the migration to format 4 has yet to check the fences of release 0.3.0.
+    fn has_unchecked_fences(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Returns the broker nodes that lost their rows without proof that they had stopped.
     fn unfenced_removals(&self, _search: &RemovalSearch<'_>) -> Result<Vec<(u64, Revision)>, Error> {
         Ok(Vec::new())
@@ -57,6 +62,10 @@ impl LeaseBackend for Group<CredentialStateMachine> {
     /// A cluster that was restored from a backup may not know of every denial.
     fn withholds_leases(&self) -> Result<bool, Error> {
         Ok(query::restored(&self.reader()?)?.is_some())
+    }
+
+    fn has_unchecked_fences(&self) -> Result<bool, Error> {
+        Ok(!query::has_format_4(&self.reader()?)?)
     }
 
     fn unfenced_removals(&self, search: &RemovalSearch<'_>) -> Result<Vec<(u64, Revision)>, Error> {

@@ -339,6 +339,7 @@ impl LeaseKeeper {
     }
 
     fn read_rows(&self, table: &mut LeaseTable) -> Result<(), Error> {
+        let has_unchecked_fences = self.backend.has_unchecked_fences()?;
         let (revision, rows) = self.backend.brokers()?;
         let search = RemovalSearch {
             revisions: table.rows_at + 1..=revision,
@@ -351,6 +352,7 @@ impl LeaseKeeper {
         table.rows_at = revision;
         table.served.retain(|node, _| rows.binary_search_by_key(node, |row| row.node).is_ok());
         table.leases.rows(moment(), revision, rows);
+        table.leases.doubt_fences(moment(), has_unchecked_fences);
         Ok(())
     }
 
