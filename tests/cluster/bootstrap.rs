@@ -204,7 +204,9 @@ async fn one_surviving_replica_can_continue_alone() -> Result<()> {
     ensure!(common_root(&fleet).await? == root_before, "a second cluster was bootstrapped");
     fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
     fleet.revoqctl_ok(&["--context", &directory, "device", "reactivate", "device"]).await?;
-    fleet.connect(0, &device, "device").await?.ping().await?;
+    // `--wait` would wait for unknown broker nodes.
+    let connect = || async { Ok(fleet.connect(0, &device, "device").await.ok()) };
+    until("the broker node has the reactivation", SETTLE_TIMEOUT, connect).await?.ping().await?;
     ensure!(fleet.connect(0, &lost, "lost").await.is_err(), "the earlier suspension was lost");
     Ok(())
 }
