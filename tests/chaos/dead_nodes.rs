@@ -230,9 +230,11 @@ async fn with_unbounded_grace_a_removal_before_the_upgrade_is_no_declaration_wit
     fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
     fleet.wait_feature("derived-denials").await?;
     for device in ["first", "after-restart"] {
-        assert_eq!(final_state(&fleet, device, node).await?, Some(FenceState::Unconfirmed));
+        let update = fleet.fence(0, suspend(&fleet, device).await?).await?;
+        let is_unconfirmed = |line: &FenceNode| line.node == node && line.state() == FenceState::Unconfirmed;
+        ensure!(update.nodes.iter().any(is_unconfirmed), "{update:?}");
         let line = first_line(&fleet, &format!("{device}-again"), node).await?;
-        assert_eq!(line.as_ref().map(FenceNode::state), Some(FenceState::Unconfirmed));
+        ensure!(line.as_ref().is_some_and(is_unconfirmed), "{line:?}");
         fleet.upgrade_replica(0).await?;
     }
     declare_dead(&fleet, node).await?;
