@@ -89,6 +89,7 @@ impl Archive {
     /// Returns the number of the last audit entry in a base backup or segment, without authenticating it.
     pub async fn last_audit_entry(&self, catalog: &Catalog) -> Result<Option<u64>, Error> {
         let base = catalog.bases.last();
+        catalog.check_damaged(base, |_| true)?;
         let is_later = |segment: &&Segment| base.is_none_or(|base| segment.name.last > base.revision());
         for segment in catalog.segments.iter().rev().filter(is_later) {
             if let Some(number) = self.header(segment).await?.audit {

@@ -108,20 +108,28 @@ impl Catalog {
         let epoch = epoch.or(histories.last().map(|history| history.epoch));
         let is_selected = |revision| epoch_of(&histories, revision) == epoch.unwrap_or(0);
         let base = self.bases.iter().rfind(|base| is_selected(base.revision()));
-        let is_newer = |name: &&String| {
-            parse_base_name(name).is_some_and(|(time, revision)| {
-                revision.is_none_or(is_selected) && base.is_none_or(|base| time > base.summary.header.time)
-            })
-        };
-        if let Some(name) = self.damaged.iter().find(is_newer) {
-            let reason =
-                "this backup is damaged, or a later release wrote it: move it away to use an earlier one";
-            return Err(Error::Unusable { path: self.location.path(name), reason: reason.to_owned() });
-        }
+        self.check_damaged(base, is_selected)?;
         let base = base.ok_or_else(|| Error::NoBase { location: self.location.to_string(), epoch })?;
         let plan = Plan { base: base.clone(), segments: self.segments_after(base)?, cluster };
         self.check_renamed(|name| is_selected(name.last) && name.last > plan.revision())?;
         Ok(plan)
+    }
+
+    /// Fails if a base backup that cannot be read is newer than `base`.
+    pub(crate) fn check_damaged(
+        &self,
+        base: Option<&Base>,
+        is_selected: impl Fn(u64) -> bool,
+    ) -> Result<(), Error> {
+        let is_newer = |name: &&String| {
+            parse_base_name(name).is_some_and(|(time, revision)| {
+                revision.is_none_or(&is_selected) && base.is_none_or(|base| time > base.summary.header.time)
+            })
+        };
+        let Some(name) = self.damaged.iter().find(is_newer) else { return Ok(()) };
+        let reason =
+            "this backup is damaged, or a later release wrote it: move it away to use an earlier one";
+        Err(Error::Unusable { path: self.location.path(name), reason: reason.to_owned() })
     }
 
     /// Returns the epoch of a revision.

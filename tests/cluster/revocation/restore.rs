@@ -157,7 +157,7 @@ async fn a_directory_that_lacks_its_newest_export_leaves_the_cluster_closed() ->
     // An election adds a segment without audit entries.
     fleet.upgrade_replica(0).await?;
     succeed(&fleet, keep).await?;
-    let newest = newest_export(&fleet)?;
+    let newest = newest(&fleet, "json")?;
     let (context, moved) =
         (restore(&fleet, binary("revoq-control")?).await?, fleet.directory().join("moved"));
     std::fs::rename(&newest, &moved)?;
@@ -199,16 +199,72 @@ async fn a_damaged_export_is_still_missed_after_it_was_deleted_with_releases() -
     for command in [keep, "cluster backup state.backup", "device revoke stolen --yes", keep] {
         succeed(&fleet, command).await?;
     }
-    let (context, newest) = (restore(&fleet, binary("revoq-control")?).await?, newest_export(&fleet)?);
+    let (context, newest) = (restore(&fleet, binary("revoq-control")?).await?, newest(&fleet, "json")?);
     std::fs::write(&newest, "")?;
     stays_closed(&fleet, &context, "kept", "pass an intact copy").await?;
     std::fs::remove_file(&newest)?;
     stays_closed(&fleet, &context, "kept", "an export is incomplete").await
 }
 
-fn newest_export(fleet: &ProcessFleet) -> Result<std::path::PathBuf> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_segment_or_backup_is_still_missed_after_it_was_deleted() -> Result<()> {
+    for (extension, last) in
+        [("segment", "cluster backup --keep 2 --every 1h kept"), ("backup", "cluster backup --keep 2 kept")]
+    {
+        let fleet = start(Vec::new()).await?;
+        fleet.issue("stolen").await?;
+        let keep = "cluster backup --keep 2 --every 1h kept";
+        for command in [keep, "cluster backup state.backup", "device create filler", keep] {
+            succeed(&fleet, command).await?;
+        }
+        let earlier = newest(&fleet, "segment")?;
+        for command in ["device revoke stolen --yes", last] {
+            succeed(&fleet, command).await?;
+        }
+        let (context, damaged) =
+            (restore(&fleet, binary("revoq-control")?).await?, newest(&fleet, extension)?);
+        std::fs::remove_file(newest(&fleet, "json")?)?;
+        std::fs::write(&damaged, "damaged")?;
+        let segment = newest(&fleet, "segment")?;
+        if segment != earlier && segment != damaged {
+            std::fs::remove_file(segment)?;
+        }
+        stays_closed(&fleet, &context, "kept", "may have later entries is unusable").await?;
+        std::fs::remove_file(&damaged)?;
+        stays_closed(&fleet, &context, "kept", "an export is incomplete").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_that_is_passed_by_name_must_end_as_its_name_says_with_releases() -> Result<()> {
+    let release = UnpackedRelease::find(THIRD)?;
+    let fleet = start_released(&release).await?;
+    fleet.issue("stolen").await?;
+    let keep = "cluster backup --keep 1 --every 1h kept";
+    for command in
+        [keep, "cluster backup state.backup", "device create filler", "device revoke stolen --yes", keep]
+    {
+        succeed(&fleet, command).await?;
+    }
+    let (context, path) = (restore(&fleet, release.path("revoq-control")).await?, newest(&fleet, "json")?);
+    let whole = std::fs::read(&path)?;
+    let mut export: serde_json::Value = serde_json::from_slice(&whole)?;
+    let items = export["items"].as_array_mut().context("no items")?;
+    items.truncate(items.iter().position(|entry| entry["action"] == "revoke").context("no revocation")?);
+    std::fs::write(&path, export.to_string())?;
+    let refused = run(&fleet, &format!("{context} audit replay {} --finish", path.display())).await?;
+    let is_explained =
+        refused.err.contains("must end with entry") && refused.err.contains("cannot record this");
+    ensure!(refused.code == 4 && is_explained, "{refused:?}");
+    // A date in a name is no entry number.
+    std::fs::write(fleet.directory().join("audit-2026-1230.json"), whole)?;
+    succeed(&fleet, &format!("{context} audit replay audit-2026-1230.json --finish")).await.map(drop)
+}
+
+fn newest(fleet: &ProcessFleet, extension: &str) -> Result<std::path::PathBuf> {
     let files = std::fs::read_dir(fleet.directory().join("kept"))?.flatten().map(|file| file.path());
-    files.filter(|path| path.extension() == Some("json".as_ref())).max().context("no export")
+    files.filter(|path| path.extension() == Some(extension.as_ref())).max().context("no such file")
 }
 
 async fn stays_closed(fleet: &ProcessFleet, context: &str, files: &str, reason: &str) -> Result<()> {

@@ -57,13 +57,12 @@ pub(crate) struct MergedExports {
 }
 
 impl MergedExports {
-    pub(crate) async fn read(paths: &[PathBuf]) -> Result<MergedExports, Error> {
-        let (mut entries, mut evidence, mut newest, mut failure) = (Vec::new(), Vec::new(), None, None);
+    pub(crate) async fn read(paths: &[PathBuf]) -> MergedExports {
+        let (mut entries, mut evidence, mut newest, mut failure) =
+            (Vec::new(), Evidence::default(), None, None);
         for path in paths {
-            let is_directory = path.is_dir();
-            let files =
-                if is_directory { list_exports(path, &mut evidence).await? } else { vec![path.clone()] };
-            for file in files {
+            let files = evidence.list_exports(path).await.map_err(|error| _ = failure.get_or_insert(error));
+            for file in files.unwrap_or_default() {
                 let export = AuditExport::read(&file).map_err(|error| _ = failure.get_or_insert(error));
                 let Ok(export) = export else { continue };
                 if let Some(last) = export.last {
@@ -71,51 +70,76 @@ impl MergedExports {
                         "{} is from a log that had entries up to {last}; pass those too",
                         file.display()
                     );
-                    evidence.push((last, text));
+                    evidence.entries.push((last, text));
                 }
                 // Only the file that was written last says where the log ended.
-                let is_whole = is_directory || !export.may_be_cut_off();
+                let is_whole = file != *path || !export.may_be_cut_off();
                 newest = newest.max(Some((export.revision, is_whole, path)));
                 entries.extend(export.items);
             }
         }
-        let end = entries.iter().map(|entry| entry.number).max().unwrap_or(0);
         if let Some((_, false, path)) = newest.filter(|_| failure.is_none()) {
-            let text = format!(
+            evidence.unknown_end = Some(format!(
                 "{} has exactly {NEWEST_DEFAULT} entries, the default limit of `audit list` in 0.3.0; pass an \
                  export of the later ones",
                 path.display()
-            );
-            evidence.push((end.saturating_add(1), text));
+            ));
         }
         // Of two copies, keep one with a record. Different entries of one number both stay, and break the chain.
         entries.sort_by_key(|entry| (entry.number, entry.record.is_none()));
         entries.dedup_by(|later, earlier| (later.number, &later.hash) == (earlier.number, &earlier.hash));
-        let expected = evidence.into_iter().max().filter(|(last, _)| *last > end);
-        Ok(MergedExports { entries: failure.map_or(Ok(entries), Err), expected })
+        let expected = evidence.highest_after(entries.last().map_or(0, |entry| entry.number));
+        MergedExports { entries: failure.map_or(Ok(entries), Err), expected }
     }
 }
 
-/// Returns the exports in a backup directory or an archive, and adds the entries that its files show to `evidence`.
-async fn list_exports(path: &Path, evidence: &mut Vec<(u64, String)>) -> Result<Vec<PathBuf>, Error> {
-    let files: Vec<_> =
-        exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?).collect();
-    let archive = Archive::open(&Location::Directory(path.to_owned()))?;
-    let catalog = archive.catalog().await?;
-    if files.is_empty() && catalog.bases.iter().all(Base::is_continuous) {
-        let text = "it was written by neither `cluster backup --keep` nor `audit export`; name the exported files, or \
-                    restore from it and run `revoqctl cluster open` if it is a continuous archive";
-        return Err(Error::file("read", path)(io::Error::other(text)));
+/// What the files show about the end of the log. Each text names a file and a remedy.
+#[derive(Default)]
+struct Evidence {
+    /// Entries that the log had.
+    entries: Vec<(u64, String)>,
+    /// Set if the log may have gone on by an unknown number of entries.
+    unknown_end: Option<String>,
+}
+
+impl Evidence {
+    fn highest_after(self, end: u64) -> Option<(u64, String)> {
+        let next = self.unknown_end.map(|text| (end.saturating_add(1), text));
+        self.entries.into_iter().chain(next).max().filter(|(last, _)| *last > end)
     }
-    if let Some(last) = archive.last_audit_entry(&catalog).await? {
-        let text = format!(
-            "the backups and segments in {} have the entries up to {last}; restore from that directory",
-            path.display()
-        );
-        evidence.push((last, text));
+
+    /// Returns the file at `path`, or the exports in a backup directory or an archive.
+    async fn list_exports(&mut self, path: &Path) -> Result<Vec<PathBuf>, Error> {
+        if !path.is_dir() {
+            let named =
+                [ARCHIVE_PREFIX, AUDIT_PREFIX].map(|prefix| AuditExportFile::parse(path.to_owned(), prefix));
+            // The number in a name that someone chose may be a date.
+            self.add_names(named.iter().flatten().filter(|file| file.has_generated_name()));
+            return Ok(vec![path.to_owned()]);
+        }
+        let files: Vec<_> =
+            exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?).collect();
+        self.add_names(files.iter());
+        let archive = Archive::open(&Location::Directory(path.to_owned()))?;
+        let catalog = archive.catalog().await?;
+        if files.is_empty() && catalog.bases.iter().all(Base::is_continuous) {
+            let text = "it was written by neither `cluster backup --keep` nor `audit export`; name the exported files, or \
+                        restore from it and run `revoqctl cluster open` if it is a continuous archive";
+            return Err(Error::file("read", path)(io::Error::other(text)));
+        }
+        match archive.last_audit_entry(&catalog).await {
+            Ok(last) => self.entries.extend(last.map(|last| {
+                let directory = path.display();
+                (last, format!("the backups and segments in {directory} have the entries up to {last}; restore from that directory"))
+            })),
+            Err(error) => self.unknown_end = Some(format!("a file that may have later entries is unusable: {error}")),
+        }
+        Ok(files.into_iter().map(|file| file.path).collect())
     }
-    if let Some(AuditExportFile { last, path }) = files.iter().max_by_key(|file| file.last) {
-        evidence.push((*last, format!("{} must end with entry {last}; pass an intact copy", path.display())));
+
+    fn add_names<'a>(&mut self, files: impl Iterator<Item = &'a AuditExportFile>) {
+        self.entries.extend(files.max_by_key(|file| file.last).map(|AuditExportFile { last, path }| {
+            (*last, format!("{} must end with entry {last}; pass an intact copy", path.display()))
+        }));
     }
-    Ok(files.into_iter().map(|file| file.path).collect())
 }

@@ -22,7 +22,7 @@ const BATCH_ENTRIES_MAX: usize = 100;
 /// gRPC message for the text of the entries.
 const BATCH_RECORD_BYTES_MAX: usize = 1024 * 1024;
 const OPEN: &str = "run `revoqctl audit replay --finish`";
-const FORGETFUL_REPLICA: &str = "the replicas run release 0.3.0, which cannot record this: a later run opens the cluster without those entries";
+const NOT_RECORDED: &str = "the replicas run release 0.3.0, which cannot record this: a later run opens the cluster without those entries";
 
 /// The arguments of `audit replay`.
 #[derive(Debug, Args)]
@@ -85,13 +85,13 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
     let ReplayAuditArgs { files, skip_missing, finish } = arguments;
     let api = app.api()?.quiet();
     let mut replayed = AuditReplayResult::default();
-    let MergedExports { entries, expected } = MergedExports::read(&files).await?;
+    let MergedExports { entries, expected } = MergedExports::read(&files).await;
+    replayed.load(&api).await?;
     // Recorded before anything else can fail.
-    if let Some((number, evidence)) = expected {
+    if let Some((number, evidence)) = expected.filter(|(number, _)| *number > replayed.until) {
         app.warn(&replayed.await_entries(&api, number, &evidence).await?);
     }
     let entries = wire(entries?)?;
-    replayed.load(&api).await?;
     if replayed.unfinished_total > 0 && entries.first().is_some_and(|first| first.number <= replayed.until) {
         app.warn(&[format!(
             "no entry up to {} is replayed again: to apply those that --skip-missing left out, restore the backup again",
@@ -187,16 +187,12 @@ impl AuditReplayResult {
         number: u64,
         evidence: &str,
     ) -> Result<Vec<String>, Error> {
-        self.load(api).await?;
-        if number <= self.until {
-            return Ok(Vec::new());
-        }
         self.submitted = self.submitted.max(number);
         let missing = format!("entries may be missing from the exports: {evidence}");
         let entries = vec![v1::AuditEntry { number, ..Default::default() }];
         match call(api, v1::ReplayRequest { entries, ..Default::default() }).await {
             Err(Error::Status(status)) if status.code() == Code::InvalidArgument => {
-                Ok(vec![missing, FORGETFUL_REPLICA.to_owned()])
+                Ok(vec![missing, NOT_RECORDED.to_owned()])
             }
             recorded => recorded.map(|_| vec![missing]),
         }

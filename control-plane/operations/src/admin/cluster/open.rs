@@ -8,7 +8,6 @@ use revoq_credentials::{NodeKind, Revision};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::Reader;
-use revoq_state::cluster::RestoredArchive;
 use revoq_state::cluster::epoch::{self, RecoveryStep};
 use revoq_state::{Operation, ReplayProgress, RestoreState, query};
 
@@ -65,31 +64,32 @@ impl PendingRecovery {
         Ok(ReplayProgress { submitted: progress.submitted.max(saved.unwrap_or(0)), ..progress })
     }
 
-    fn is_unfinished(self) -> bool {
-        let RestoreState { progress, replayed, .. } = self.restored;
-        progress.is_some_and(|replay| replay.unfinished > 0 || replay.submitted > replayed.number)
+    fn is_unfinished(self, state: &dyn Reader) -> Result<bool, Error> {
+        let progress = self.progress(state)?;
+        Ok(progress.unfinished > 0 || progress.submitted > self.restored.replayed.number)
     }
 
     /// Fails if an audit log must be replayed first.
-    fn check_replayed(self, archive: Option<RestoredArchive>) -> Result<(), Error> {
+    fn check_replayed(self, state: &dyn Reader, has_segments: bool) -> Result<(), Error> {
         let replayed = self.restored.replayed.number;
-        let problem = match archive.map(|archive| archive.later_entry) {
+        let problem = match self.restored.progress {
             _ if self.forced.is_some() => return Ok(()),
-            None if self.restored.progress.is_none() => {
+            None if !has_segments => {
                 "this backup was restored without segments: pass the lost cluster's audit log".to_owned()
             }
-            Some(Some(last)) if last > replayed => format!(
-                "the backup directory has audit entries {} to {last}, which the restored segments lack: pass it",
-                replayed + 1
+            _ if !self.is_unfinished(state)? => return Ok(()),
+            None => format!(
+                "the backup directory has audit entries {} to {}, which the restored segments lack: pass it",
+                replayed + 1,
+                self.progress(state)?.submitted
             ),
-            _ if self.is_unfinished() => format!("{UNFINISHED_REPLAY}: pass any entries after {replayed}"),
-            _ => return Ok(()),
+            Some(_) => format!("{UNFINISHED_REPLAY}: pass any entries after {replayed}"),
         };
         Err(Error::Precondition(format!("{problem} to `revoqctl audit replay` first. {WITHOUT_REPLAY}")))
     }
 
     fn warnings(self, state: &dyn Reader) -> Result<Vec<String>, Error> {
-        let mut warnings = Vec::from_iter(self.is_unfinished().then(|| UNFINISHED_REPLAY.to_owned()));
+        let mut warnings = Vec::from_iter(self.is_unfinished(state)?.then(|| UNFINISHED_REPLAY.to_owned()));
         let sources = query::crls::sources(state, None)?;
         if !sources.is_empty() {
             let list = format_truncated_list(sources.iter().map(|of| format!("{}/{}", of.tenant, of.name)));
@@ -121,7 +121,7 @@ impl AdminOperations {
         let mut warnings = Vec::new();
         if let Some(pending) = pending {
             Box::pin(self.archiver.check_restored()).await?;
-            pending.check_replayed(archive)?;
+            pending.check_replayed(&state, archive.is_some())?;
             warnings = pending.warnings(&state)?;
         }
         warnings.extend(unknown_brokers_warning(&state)?);
