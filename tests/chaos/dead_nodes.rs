@@ -311,6 +311,41 @@ async fn fences_wait_for_a_node_whose_grace_period_was_pruned_with_releases() ->
     waits_for_unknown_brokers_once_final(&fleet).await
 }
 
+/// Starts release 0.3.0, which fences its only broker node after a decrease of the grace period, and then forgets it.
+async fn start_with_a_forgotten_node() -> Result<ProcessFleet> {
+    let binaries = UnpackedRelease::find(released::THIRD)?.binaries(0..1, 0..1);
+    let settings = vec![("lease", "3s"), ("stale_grace", "never")];
+    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 1) }).await?;
+    let node = only_node(&fleet, "broker-1", 0).await?;
+    // The audit log does not show that the node has confirmed this. Without the confirmation, that release fences
+    // the node only five minutes after a restart.
+    fleet.revoqctl_ok(&["setting", "set", "stale_grace", "1s", "--wait"]).await?;
+    fleet.broker_process(0).kill().await?;
+    until_audited(&fleet, node, 2).await?;
+    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
+    until_audited(&fleet, node, 3).await?;
+    Ok(fleet)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fences_wait_for_a_node_that_may_have_been_fenced_early_with_releases() -> Result<()> {
+    let fleet = start_with_a_forgotten_node().await?;
+    fleet.set("stale_grace", "never").await?;
+    restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
+    assert_eq!(state_without_a_change(&fleet, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
+    let early = fleet.revoqctl(&["node", "declare-dead", "0", "--yes"]).await?;
+    ensure!(early.code == 4 && early.err.contains("finalize-upgrade"), "{early:?}");
+    waits_for_unknown_brokers_once_final(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fences_wait_for_a_node_whose_fence_was_pruned_with_releases() -> Result<()> {
+    let fleet = start_with_a_forgotten_node().await?;
+    prune_with_the_third_release_and_upgrade(&fleet).await?;
+    assert_eq!(state_without_a_change(&fleet, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
+    waits_for_unknown_brokers_once_final(&fleet).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pruning_hides_no_node_that_is_known_to_have_stopped_with_releases() -> Result<()> {
     let (fleet, node) = start_with_a_silent_node(&UnpackedRelease::find(released::THIRD)?).await?;

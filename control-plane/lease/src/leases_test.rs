@@ -463,6 +463,18 @@ fn fenced_row(state: NodeFencing, revision: u64, is_removed: bool) -> BrokerNode
     BrokerNodeRow { fence: Some(fence), ..row(NODE) }
 }
 
+#[test]
+fn a_declaration_for_a_node_without_a_row_is_kept_if_a_grace_period_was_unbounded() {
+    for (grace, forgettable) in [(LeaseGracePeriod::Never, &[][..]), (TERMS.grace, &[NODE])] {
+        let mut leases = LeaseTracker::new(LeaseTerms { grace, ..TERMS });
+        leases.set_terms(s(0), 7, TERMS);
+        leases.elected(s(0), 1);
+        leases.record_proof(LeadershipProof { term: 1, commit: 12 });
+        leases.rows(s(0), 12, [fenced_row(NodeFencing::DeclaredDead("alice".to_owned()), 12, true)]);
+        assert_eq!(leases.forgettable_nodes(s(1_000), s(60)), forgettable, "{grace}");
+    }
+}
+
 fn due_step(leases: &LeaseTracker, now: MonotonicTime) -> Option<NodeFenceStep> {
     leases.due_fence_steps(now, u64::MAX).pop().map(|(_, step)| step)
 }
@@ -525,23 +537,4 @@ fn a_removed_node_is_waited_for_until_it_acknowledges_its_removal() {
     assert_eq!(due_step(&leases, s(2)), None);
     leases.acknowledge(s(2), ack(1, 11));
     assert_eq!(due_step(&leases, s(2)), Some(NodeFenceStep::Complete(Revision(11))));
-}
-
-#[test]
-fn an_unchecked_fence_is_doubted_if_the_node_may_know_a_longer_grace_period() {
-    for (joined, is_unchecked, is_fenced) in [(6, true, false), (7, true, true), (6, false, true)] {
-        let mut leases = LeaseTracker::new(LeaseTerms { grace: LeaseGracePeriod::Never, ..TERMS });
-        leases.set_terms(s(0), 7, TERMS);
-        leases.elected(s(0), 1);
-        leases.record_proof(LeadershipProof { term: 1, commit: 12 });
-        leases.rows(s(0), 12, [BrokerNodeRow { joined, ..fenced_row(NodeFencing::Fenced, 12, true) }]);
-        leases.doubt_fences(s(0), is_unchecked);
-        let status = leases.fence(s(100), 12, 12)[0].status;
-        assert_eq!(matches!(status, FenceStatus::Fenced { .. }), is_fenced, "joined at {joined}: {status:?}");
-        assert_eq!(
-            leases.due_fence_steps(s(100), 12).len(),
-            usize::from(is_fenced),
-            "only then is the row deleted"
-        );
-    }
 }

@@ -76,7 +76,7 @@ impl RenewedFleet {
         store.commit(&[Write::Put(b"cl".to_vec(), Vec::new())]);
         let (mut state, tenant) = (Overlay::new(&store), TenantName::default());
         commit(&mut state, revision, Operation::Repair {})?;
-        commit(&mut state, revision, Operation::MigrateToFormat4 {})?;
+        commit(&mut state, revision, Operation::MigrateToFormat4 { has_unknown_brokers: false })?;
         commit(&mut state, revision, Operation::CreateTenant { name: tenant.clone() })?;
         for authority in self.authorities.iter().cloned() {
             commit(&mut state, revision, Operation::CreateAuthority { authority })?;

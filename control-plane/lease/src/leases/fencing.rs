@@ -52,7 +52,7 @@ impl LeaseTracker {
                 FenceStatus::Confirmed | FenceStatus::Fenced { .. }
             ),
             NodeFencing::Pending => self.has_expired(now, node),
-            NodeFencing::Fenced => fence.is_removed && !node.is_doubted,
+            NodeFencing::Fenced => fence.is_removed,
             // The row remains, so that fences report the declaration.
             NodeFencing::DeclaredDead(_) => false,
         }
@@ -64,17 +64,9 @@ impl LeaseTracker {
         self.settled()
             && node.fence.as_ref().is_some_and(|fence| match fence.state {
                 NodeFencing::Pending => false,
-                NodeFencing::Fenced => !node.is_doubted,
+                NodeFencing::Fenced => true,
                 NodeFencing::DeclaredDead(_) => !node.requests_lease,
             })
-    }
-
-    /// If `is_unchecked`, ignores the completed fence of each node that may know a longer grace period than the current
-    /// one. Release 0.3.0 could complete a fence without knowing that period. Call it after [`rows`](LeaseTracker::rows).
-    pub fn doubt_fences(&mut self, now: MonotonicTime, is_unchecked: bool) {
-        for node in self.nodes.values_mut() {
-            node.is_doubted = is_unchecked && self.terms.grace(now, node.joined) > self.terms.current().grace;
-        }
     }
 
     /// Returns the step that forgets a removed node after a long absence; `None` if the node is not removed yet.

@@ -60,8 +60,6 @@ pub(crate) struct TrackedNode {
     /// See [`BrokerNodeRow::fence`], and when it last changed.
     pub(crate) fence: Option<NodeFence>,
     pub(crate) fence_changed: MonotonicTime,
-    /// See [`LeaseTracker::doubt_fences`].
-    pub(crate) is_doubted: bool,
     /// Whether the node has requested a lease since `fence_changed`.
     pub(crate) requests_lease: bool,
     /// When the node last requested a lease, or else `since`.
@@ -81,7 +79,6 @@ impl TrackedNode {
             since: now,
             fence: None,
             fence_changed: now,
-            is_doubted: false,
             requests_lease: false,
             last_request: now,
             incarnations: Vec::new(),

@@ -127,7 +127,16 @@ impl LeaseTracker {
         let long_expired = |node: &TrackedNode| {
             self.grace_expiry(now, node).is_some_and(|end| end.saturating_add(time) < now)
         };
-        self.nodes.iter().filter(|(_, node)| long_expired(node)).map(|(&id, _)| id).collect()
+        // Without this row, a replica that starts would find the removal in the audit log and wait again, without end.
+        let overrides_removal = |node: &TrackedNode| {
+            node.fence
+                .as_ref()
+                .is_some_and(|row| row.is_removed && row.joined.is_none() && !row.has_unknown_terms())
+                && self.terms.grace(now, 0) == LeaseGracePeriod::Never
+        };
+        let forgettable =
+            self.nodes.iter().filter(|(_, node)| long_expired(node) && !overrides_removal(node));
+        forgettable.map(|(&id, _)| id).collect()
     }
 }
 

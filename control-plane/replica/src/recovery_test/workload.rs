@@ -55,7 +55,7 @@ pub(super) fn script() -> Vec<Operation> {
                         .into(),
                 ]
             }
-            Operation::MigrateToFormat4 {} => crl_steps(),
+            Operation::MigrateToFormat4 { .. } => crl_steps(),
             _ => Vec::new(),
         };
         script.push(sample);

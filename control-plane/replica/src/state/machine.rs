@@ -14,9 +14,9 @@ use revoq_lease::MonotonicTime;
 use revoq_pki::{Keyring, open_ticket_keys};
 use revoq_proto::convert::event_for_broker;
 use revoq_rows::{ReadError, Reader};
-use revoq_state::cluster::epoch::PastSetting;
+use revoq_state::cluster::epoch::{self, PastSetting};
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
-use revoq_state::compat::unknown_brokers::possible_lease_settings;
+use revoq_state::compat::NodeHistory;
 use revoq_state::{Command, Operation, apply, query};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -39,6 +39,16 @@ pub(crate) struct SettingChange {
     pub value: String,
 }
 
+/// What preceded the start of this replica, or its last snapshot.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LeaseHistory {
+    pub revision: u64,
+    /// Every value that the lease settings may have had.
+    pub settings: Vec<PastSetting>,
+    /// Present before format 4.
+    pub nodes: Option<NodeHistory>,
+}
+
 /// Records which parts of the state have changed. Updated before any watcher is woken.
 #[derive(Debug, Default)]
 pub struct ChangeTracker {
@@ -48,8 +58,7 @@ pub struct ChangeTracker {
     ticket_keys: AtomicU64,
     /// How often the whole state was replaced by a snapshot.
     restored: AtomicU64,
-    /// The revision of the start or the last snapshot, and every value that the lease settings may have had by then.
-    lease_settings: Mutex<(u64, Vec<PastSetting>)>,
+    lease_history: Mutex<LeaseHistory>,
     settings: Mutex<VecDeque<SettingChange>>,
     /// Broker nodes that are removed and have stopped serving.
     gone: Mutex<Vec<u64>>,
@@ -75,8 +84,8 @@ impl ChangeTracker {
         self.restored.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn lease_settings(&self) -> (u64, Vec<PastSetting>) {
-        self.lease_settings.lock().clone()
+    pub(crate) fn lease_history(&self) -> LeaseHistory {
+        self.lease_history.lock().clone()
     }
 
     /// Returns the setting changes since the last call, in order.
@@ -201,7 +210,7 @@ impl Machine for CredentialStateMachine {
                 | Operation::JoinNode { .. }
                 | Operation::RemoveNode { .. }
                 | Operation::FenceNode { .. }
-                | Operation::MigrateToFormat4 {}
+                | Operation::MigrateToFormat4 { .. }
                 | Operation::FoundMessages { .. }
                 | Operation::Resize { .. }
         ) || matches!(&command.operation, Operation::SetSetting { key, .. } if key == "sessions" || key == "stale_grace");
@@ -224,8 +233,11 @@ impl Machine for CredentialStateMachine {
         self.features.need(query::features(state)?);
         self.seal.activate(query::sealing_keys(state)?.current);
         // Before format 4, this reads the whole audit log, which the lease keeper must not do under its lock.
-        let lease_settings = possible_lease_settings(state)?;
-        *self.marks.lease_settings.lock() = (applied, lease_settings);
+        let nodes = NodeHistory::read(state)?;
+        let settings = nodes
+            .as_ref()
+            .map_or_else(|| epoch::lease_settings(state), |nodes| nodes.lease_settings(state))?;
+        *self.marks.lease_history.lock() = LeaseHistory { revision: applied, settings, nodes };
         self.marks.nodes.send_replace(applied);
         self.marks.restored.fetch_add(1, Ordering::SeqCst);
         self.feed.restored(applied);

@@ -170,7 +170,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         Sso(step) => sso::apply::step(txn, step),
         KeepFences { fences, until } => kept_fences::store(txn, fences, *until),
         Repair {} => repair::step(txn),
-        MigrateToFormat4 {} => format_4::step(txn),
+        MigrateToFormat4 { has_unknown_brokers } => format_4::step(txn, *has_unknown_brokers),
         Crl { tenant, source, step } => crls::step(txn, tenant, source, step),
         Jwt { tenant, issuer, step } => jwt::step(txn, tenant, issuer, step),
         Subordinate(step) => subordinates::apply(txn, step),

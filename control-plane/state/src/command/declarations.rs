@@ -295,7 +295,7 @@ declare! {
 
     // Older formats
     Self::Repair {} => "repair", "cluster", [DurableRevocation], Never;
-    Self::MigrateToFormat4 {} => "repair", "cluster", [DerivedDenials], Never;
+    Self::MigrateToFormat4 { .. } => "repair", "cluster", [DerivedDenials], Never;
 }
 
 pub(crate) fn transition_action(transition: Transition) -> &'static str {

@@ -712,7 +712,16 @@ pub enum Operation {
     Repair {},
     /// Runs the next step of the migration to format 4; see [`query::has_format_4`](crate::query::has_format_4).
     #[n(300)]
-    MigrateToFormat4 {},
+    MigrateToFormat4 {
+        /// The result of [`NodeHistory::has_unknown_brokers`](crate::compat::NodeHistory::has_unknown_brokers).
+        #[cbor(n(0), skip_if = "is_false")]
+        has_unknown_brokers: bool,
+    },
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "minicbor passes a reference")]
+fn is_false(value: &bool) -> bool {
+    !*value
 }
 
 impl Operation {

@@ -3,11 +3,13 @@
 pub(crate) mod apply;
 pub(crate) mod format_3;
 pub(crate) mod keys;
+mod node_history;
 pub(crate) mod plan;
 pub(crate) mod query;
 pub mod replay;
 pub mod unknown_brokers;
 mod unrecorded_recovery;
 
+pub use node_history::NodeHistory;
 use unrecorded_recovery::follows_gap;
 pub use unrecorded_recovery::may_be_recovered;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::{Millis, TenantName};
+use revoq_credentials::{Millis, NodeId, TenantName};
 use revoq_rows::{ReadError, Reader};
 
 use crate::keys;
-use crate::query::{horizon, jwt, row};
+use crate::query::{counts, horizon, jwt, node, node_fence, row};
 
 /// The progress of the repair.
 #[derive(Debug, Encode, Decode)]
@@ -68,4 +68,9 @@ pub fn derives_denials(reader: &dyn Reader) -> Result<bool, ReadError> {
 /// Whether the migration to format 4 is complete.
 pub fn has_format_4(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(format_4_progress(reader)?.is_complete)
+}
+
+/// Whether a node has joined and has no row of any kind, as after a removal before node fencing was in use.
+pub fn has_left_no_row(reader: &dyn Reader, id: NodeId) -> Result<bool, ReadError> {
+    Ok(id <= counts(reader)?.last_node && node(reader, id)?.is_none() && node_fence(reader, id)?.is_none())
 }

@@ -140,7 +140,7 @@ impl ModelCluster {
             return self.commit(Operation::Repair {}).is_ok();
         }
         if self.may_use_format_4 && !query::has_format_4(&self.store).expect(READ_SUCCEEDS) {
-            return self.commit(Operation::MigrateToFormat4 {}).is_ok();
+            return self.commit(Operation::MigrateToFormat4 { has_unknown_brokers: false }).is_ok();
         }
         let rematch = crl_import::due_rematches(&self.store).expect(READ_SUCCEEDS).pop();
         rematch.is_some_and(|operation| self.commit(operation).is_ok()) || self.link_next(None)

@@ -12,7 +12,7 @@ use crate::{passwords, tokens};
 
 pub(crate) fn migrated() -> TestControlPlane {
     let mut plane = TestControlPlane::new();
-    for operation in [Operation::Repair {}, Operation::MigrateToFormat4 {}] {
+    for operation in [Operation::Repair {}, Operation::MigrateToFormat4 { has_unknown_brokers: false }] {
         plane.run_unchecked(operation).expect("migrates");
     }
     plane
@@ -261,44 +261,13 @@ fn earlier_lease_settings_survive_the_migration_and_pruning() {
         epoch::lease_settings(&plane.store).expect("reads").into_iter().map(|past| past.value).collect()
     };
     plane.run(set("1h")).expect("sets");
-    assert_eq!(values(&plane), ["5s", "5m", "1h"]);
-    plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+    let history = compat::NodeHistory::read(&plane.store).expect("reads").expect("is in format 3");
+    let before = history.lease_settings(&plane.store).expect("reads");
+    assert_eq!(before.iter().map(|past| &past.value).collect::<Vec<_>>(), ["5s", "5m", "1h"]);
+    plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
     plane.run(set("2s")).expect("sets");
     plane.run(Operation::PruneAudit { until: plane.last_entry().number }).expect("prunes");
     assert_eq!(values(&plane), ["5s", "5m", "1h", "2s"]);
-}
-
-#[test]
-fn the_migration_distrusts_a_fence_that_followed_a_decrease_of_the_grace_period() {
-    // The values before and after the node joined, and whether its row is still there.
-    for (before, after, has_row, is_suspect) in [
-        ("1h", "2s", true, true),
-        ("2s", "1h", true, false),
-        ("2s", "2s", true, false),
-        ("24h", "2s", false, false),
-        ("25h", "2s", false, true),
-        ("never", "2s", false, true),
-        ("never", "never", true, false),
-    ] {
-        let mut plane = TestControlPlane::new();
-        plane.run_unchecked(Operation::Repair {}).expect("migrates to format 3");
-        let set =
-            |value: &str| Operation::set_setting("stale_grace".to_owned(), Some(value.to_owned()), None);
-        plane.run(set(before)).expect("sets");
-        let token = crate::apply_admin::token(1, NodeKind::Broker, None);
-        plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
-        let joined = plane.run(crate::apply_admin::join(1, "b1", NodeKind::Broker, 11)).expect("joins");
-        let node = joined.node.expect("has an id");
-        plane.run(set(after)).expect("sets");
-        plane.run(Operation::FenceNode { node, step: NodeFenceStep::Begin }).expect("begins");
-        let step = NodeFenceStep::Complete(plane.revision);
-        plane.run(Operation::FenceNode { node, step }).expect("completes");
-        if !has_row {
-            plane.run(Operation::RemoveNode { node }).expect("removes");
-        }
-        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
-        assert_eq!(epoch::awaits_unknown_brokers(&plane.store), Ok(is_suspect), "{before} to {after}");
-    }
 }
 
 #[test]
@@ -360,7 +329,7 @@ fn a_forced_recovery_by_an_earlier_release_is_recognized() {
         for _ in 0..2 {
             assert_eq!(compat::may_be_recovered(&plane.store, &mut searched).expect("reads"), kept == 1);
         }
-        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+        plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
         let lost = certificate("default", "pump", 1, Some("ca"), START);
         if is_pruned {
             assert_eq!(plane.verdict(&lost) == AdmissionVerdict::Deny(RejectionCause::Unrecorded), kept == 1);

@@ -129,7 +129,7 @@ impl Site {
 
     /// Does the leader's background work.
     fn maintain(&mut self) {
-        self.run(Operation::MigrateToFormat4 {});
+        self.run(Operation::MigrateToFormat4 { has_unknown_brokers: false });
         while let Some(operation) = due_rematches(&self.0.store).expect("reads").pop() {
             self.run(operation);
         }

@@ -24,6 +24,7 @@ mod lineage;
 mod links;
 mod messages;
 mod model;
+mod node_history;
 mod passwords;
 mod peers;
 mod policies;

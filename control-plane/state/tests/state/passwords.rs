@@ -76,7 +76,7 @@ fn an_import_cannot_delete_a_password_that_was_denied_meanwhile() {
             plane.transition(selector(username), denial).expect("denies");
         }
         plane.run(remove("early")).expect("replicas of release 0.3.0 delete it");
-        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+        plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
         let refusal = plane.run(remove("denied")).expect_err("the denial would be lost");
         assert!(refusal.to_string().contains("repeat the import"), "{refusal}");
         plane.run(remove("active")).expect("deletes");

@@ -21,7 +21,7 @@ pub(crate) fn start() -> (TestControlPlane, NewCertificate) {
 
 pub(crate) fn migrate(plane: &mut TestControlPlane) {
     while !query::has_format_4(&plane.store).expect("reads") {
-        plane.run_unchecked(Operation::MigrateToFormat4 {}).expect("migrates");
+        plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
     }
 }
 

@@ -25,14 +25,11 @@ impl AdminOperations {
 
 /// Fails for a node that has left no row, until every replica can store a declaration for it.
 pub(crate) fn check_declarable(state: &dyn Reader, node: NodeId) -> Result<(), Error> {
-    if query::has_format_4(state)?
-        || query::node(state, node)?.is_some()
-        || query::node_fence(state, node)?.is_some()
-    {
+    if query::has_format_4(state)? || !query::has_left_no_row(state, node)? {
         return Ok(());
     }
     Err(Error::Precondition(format!(
-        "nothing changed: node {node} was removed before node fencing was in use, so it can be declared dead only once \
-         the upgrade is final; run `revoqctl cluster finalize-upgrade` first"
+        "nothing changed: an earlier release has lost track of node {node}, so it can be declared dead only once the \
+         upgrade is final; run `revoqctl cluster finalize-upgrade` first"
     )))
 }

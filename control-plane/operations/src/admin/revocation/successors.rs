@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use revoq_credentials::{Event, Feature, Revision, RevocationReason, Selector, TenantName, Transition};
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::SessionFilter;
-use revoq_replica::cluster::ACTOR;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::Operation;
 use revoq_state::query::{self, lineages, renewals};
@@ -35,7 +34,7 @@ impl AdminOperations {
             self.cluster.require_feature_for_change(Feature::DerivedDenials, dry_run).await.is_ok();
         if is_supported && !dry_run {
             self.cluster.migrate().await?;
-            self.cluster.propose(ACTOR, Operation::MigrateToFormat4 {}).await??;
+            self.cluster.step_to_format_4().await?;
         }
         Ok(is_supported)
     }

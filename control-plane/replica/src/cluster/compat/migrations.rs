@@ -81,8 +81,15 @@ impl Cluster {
     pub async fn migrate_to_format_4(&self) -> Result<(), Error> {
         self.migrate().await?;
         while !query::has_format_4(&self.state.read().await?)? {
-            self.propose(ACTOR, Operation::MigrateToFormat4 {}).await??;
+            self.step_to_format_4().await?;
         }
+        Ok(())
+    }
+
+    /// Takes one step of the migration to format 4. Fails if a node does not support it.
+    pub async fn step_to_format_4(&self) -> Result<(), Error> {
+        let has_unknown_brokers = self.fencing.leases.has_unknown_brokers(&self.state.read().await?)?;
+        self.propose(ACTOR, Operation::MigrateToFormat4 { has_unknown_brokers }).await??;
         Ok(())
     }
 

@@ -2,12 +2,15 @@
 use std::time::Duration;
 
 use revoq_consensus::Group;
-use revoq_credentials::{Event, Revision, Settings};
+use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
+use revoq_credentials::{Event, NodeFence, Revision, Settings};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
+use revoq_state::compat::NodeHistory;
 use revoq_state::query;
 
-use super::removals::RemovalSearch;
+use super::removals::{RemovalSearch, has_unknown_brokers};
 use crate::error::Error;
+use crate::state::cluster_clock::ClusterClock;
 use crate::state::machine::CredentialStateMachine;
 
 /// The number of stored events per read.
@@ -33,9 +36,13 @@ pub trait LeaseBackend: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Returns whether the migration to format 4 has yet to check the fences of release 0.3.0.
-    fn has_unchecked_fences(&self) -> Result<bool, Error> {
-        Ok(false)
+    /// Like `brokers`, but includes the row that the migration to format 4 would add for unknown broker nodes.
+    fn possible_brokers(
+        &self,
+        _history: &mut Option<NodeHistory>,
+        _clock: &ClusterClock,
+    ) -> Result<(u64, Vec<BrokerNodeRow>), Error> {
+        self.brokers()
     }
 
     /// Returns the broker nodes that lost their rows without proof that they had stopped.
@@ -64,8 +71,18 @@ impl LeaseBackend for Group<CredentialStateMachine> {
         Ok(query::restored(&self.reader()?)?.is_some())
     }
 
-    fn has_unchecked_fences(&self) -> Result<bool, Error> {
-        Ok(!query::has_format_4(&self.reader()?)?)
+    fn possible_brokers(
+        &self,
+        history: &mut Option<NodeHistory>,
+        clock: &ClusterClock,
+    ) -> Result<(u64, Vec<BrokerNodeRow>), Error> {
+        let reader = self.reader()?;
+        let mut fences = query::node_fences(&reader)?;
+        if has_unknown_brokers(history, &reader, clock)? {
+            // A stored row takes precedence.
+            fences.insert(0, NodeFence::without_row(UNKNOWN_BROKERS, Revision(0)));
+        }
+        Ok((reader.applied(), BrokerNodeRow::all(query::nodes(&reader)?, &fences)))
     }
 
     fn unfenced_removals(&self, search: &RemovalSearch<'_>) -> Result<Vec<(u64, Revision)>, Error> {

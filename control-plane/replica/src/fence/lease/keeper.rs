@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoq_credentials::Settings;
+use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
 use revoq_lease::{
     IncarnationId, LeaseRenewal, LeaseTerms, LeaseTracker, RenewalBatch, RenewalError, RevisionAck,
     SessionCutReport,
@@ -13,7 +14,8 @@ use revoq_proto::v1;
 use revoq_proto::v1::leader_message::Grant;
 use revoq_proto::v1::peer_message;
 use revoq_proto::v1::peer_message::Message;
-use revoq_state::cluster::epoch::PastSetting;
+use revoq_rows::Reader;
+use revoq_state::compat::NodeHistory;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -21,14 +23,14 @@ use tonic::Status;
 use tracing::{debug, warn};
 
 use super::backend::LeaseBackend;
-use super::removals::RemovalSearch;
+use super::removals::{RemovalSearch, has_unknown_brokers};
 use super::served::{BrokerRenewalInfo, LeaseGrantSink};
 use crate::clock::{millis, moment};
 use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
 use crate::state::cluster_clock::ClusterClock;
 use crate::state::feed::EventFeed;
-use crate::state::machine::ChangeTracker;
+use crate::state::machine::{ChangeTracker, LeaseHistory};
 
 /// The number of leadership proofs per lease period. A thousand brokers send a renewal every two
 /// milliseconds, and each proof needs a quorum, so renewals that arrive in between share the next proof.
@@ -48,6 +50,8 @@ pub(super) struct LeaseTable {
     settings_at: u64,
     /// The revision at which the node rows were last read.
     rows_at: u64,
+    /// Present before format 4.
+    node_history: Option<NodeHistory>,
     /// The last values read from [`ChangeTracker`].
     nodes: u64,
     restored: u64,
@@ -56,9 +60,9 @@ pub(super) struct LeaseTable {
 }
 
 impl LeaseTable {
-    fn record_settings(&mut self, (revision, history): (u64, Vec<PastSetting>)) {
-        self.settings_at = revision;
-        for changes in history.chunk_by(|a, b| a.revision == b.revision) {
+    fn record_history(&mut self, history: LeaseHistory) {
+        (self.settings_at, self.node_history) = (history.revision, history.nodes);
+        for changes in history.settings.chunk_by(|a, b| a.revision == b.revision) {
             for past in changes {
                 _ = self.settings.set(&past.key, Some(&past.value));
             }
@@ -108,6 +112,7 @@ impl LeaseKeeper {
             settings,
             settings_at: 0,
             rows_at: 0,
+            node_history: None,
             nodes: 0,
             // Forces the initial read.
             restored: u64::MAX,
@@ -306,7 +311,7 @@ impl LeaseKeeper {
         if table.restored != restored {
             // A broker may still use an earlier value of a setting, if it has not received the change yet.
             self.backend.each_event_after(table.settings_at, &mut |event| self.marks.record(event))?;
-            table.record_settings(self.marks.lease_settings());
+            table.record_history(self.marks.lease_history());
             self.take_settings(table);
             let (revision, settings) = self.backend.settings()?;
             table.leases.set_terms(moment(), revision, LeaseTerms::from(&settings));
@@ -339,8 +344,7 @@ impl LeaseKeeper {
     }
 
     fn read_rows(&self, table: &mut LeaseTable) -> Result<(), Error> {
-        let has_unchecked_fences = self.backend.has_unchecked_fences()?;
-        let (revision, rows) = self.backend.brokers()?;
+        let (revision, rows) = self.backend.possible_brokers(&mut table.node_history, &self.clock)?;
         let search = RemovalSearch {
             revisions: table.rows_at + 1..=revision,
             leases: &table.leases,
@@ -351,8 +355,11 @@ impl LeaseKeeper {
         }
         table.rows_at = revision;
         table.served.retain(|node, _| rows.binary_search_by_key(node, |row| row.node).is_ok());
+        // A row that was not stored disappears without an event.
+        if rows.first().is_none_or(|row| row.node != UNKNOWN_BROKERS.0) {
+            table.leases.end(UNKNOWN_BROKERS.0);
+        }
         table.leases.rows(moment(), revision, rows);
-        table.leases.doubt_fences(moment(), has_unchecked_fences);
         Ok(())
     }
 
@@ -396,6 +403,13 @@ impl LeaseKeeper {
         })
     }
 
+    /// See [`NodeHistory::has_unknown_brokers`].
+    pub(crate) fn has_unknown_brokers(&self, state: &dyn Reader) -> Result<bool, Error> {
+        let mut table = self.table.lock();
+        self.catch_up(&mut table)?;
+        Ok(has_unknown_brokers(&mut table.node_history, state, &self.clock)?)
+    }
+
     /// The length of a lease.
     pub fn lease(&self) -> Duration {
         self.table.lock().settings.lease
@@ -406,9 +420,10 @@ impl LeaseKeeper {
         self.table.lock().settings.ticket_rotation
     }
 
-    /// Catches up with the state even without a request, because past settings bound current leases.
+    /// Catches up with the state even without a request, because past settings bound current leases. Before format 4,
+    /// it also follows the audit log, so that no fence has to wait for a long read.
     pub(crate) fn refresh(&self) {
-        _ = self.with(|_| ());
+        _ = self.with(|table| table.node_history.is_some().then(|| self.read_rows(table)));
     }
 }
 

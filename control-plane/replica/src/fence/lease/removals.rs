@@ -7,11 +7,11 @@ use std::ops::{Range, RangeInclusive};
 
 use revoq_api::is_broker_node;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
-use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
-use revoq_credentials::{AuditEntry, Revision};
-use revoq_lease::LeaseTracker;
+use revoq_credentials::{AuditEntry, Millis, Revision};
+use revoq_lease::{LeaseTracker, with_margin};
 use revoq_rows::{ReadError, Reader};
-use revoq_state::compat::unknown_brokers::{pruned_until, unfenced_revisions};
+use revoq_state::compat::NodeHistory;
+use revoq_state::compat::unknown_brokers::unfenced_revisions;
 use revoq_state::query;
 
 use crate::clock::{millis, moment};
@@ -35,8 +35,6 @@ impl RemovalSearch<'_> {
         if first > last || self.all_have_stopped(reader, fenced_from)? {
             return Ok(found);
         }
-        let pruned = pruned_until(reader)?.filter(|until| first <= until.0);
-        found.extend(pruned.map(|until| (UNKNOWN_BROKERS.0, until.min(Revision(last)))));
         let head = query::audit_head(reader)?.map_or(0, |head| head.number);
         let mut after = query::last_audit_where(reader, |entry| entry.revision.0 < first)?;
         while after < head {
@@ -52,23 +50,38 @@ impl RemovalSearch<'_> {
     /// Whether node fencing has been in use for longer than a removed node can serve. The time of a removal proves
     /// nothing, because it may predate cluster time and come from a clock that was behind.
     fn all_have_stopped(&self, reader: &dyn Reader, fenced_from: u64) -> Result<bool, ReadError> {
-        let time_after = |number| query::audit(reader, number, 1).map(|mut found| Some(found.pop()?.time));
         let unfenced = query::last_audit_where(reader, |entry| entry.revision.0 < fenced_from)?;
-        let head = query::audit_head(reader)?.map_or(0, |head| head.number);
-        let (Some(fenced), Some(latest)) = (time_after(unfenced)?, time_after(head.saturating_sub(1))?)
-        else {
-            return Ok(false);
-        };
-        // The local wall clock may be ahead.
-        let now = self.clock.verified().unwrap_or_else(|| self.clock.now().min(latest));
+        let Some(fenced) = query::audit(reader, unfenced, 1)?.pop() else { return Ok(false) };
+        let now = earliest_now(reader, self.clock)?;
         Ok(self
             .leases
             .serving_time_max(moment(), fenced_from)
-            .is_some_and(|time| fenced.plus(millis(time)) < now))
+            .is_some_and(|time| fenced.time.plus(millis(time)) < now))
     }
 }
 
-/// A node removes itself or its predecessor once that has stopped, and the leader a node that has long been fenced.
+/// See [`NodeHistory::has_unknown_brokers`]. Discards the history once the migration has recorded the result.
+pub(super) fn has_unknown_brokers(
+    history: &mut Option<NodeHistory>,
+    reader: &dyn Reader,
+    clock: &ClusterClock,
+) -> Result<bool, ReadError> {
+    if query::has_format_4(reader)? {
+        *history = None;
+    }
+    let Some(history) = history else { return Ok(false) };
+    let now = earliest_now(reader, clock)?;
+    history.has_unknown_brokers(reader, |since, time| since.plus(millis(with_margin(time))) < now)
+}
+
+/// A time that has certainly been reached. The local wall clock may be ahead.
+fn earliest_now(reader: &dyn Reader, clock: &ClusterClock) -> Result<Millis, ReadError> {
+    let head = query::audit_head(reader)?.map_or(0, |head| head.number);
+    let latest = query::audit(reader, head.saturating_sub(1), 1)?.pop().map_or(Millis(0), |entry| entry.time);
+    Ok(clock.verified().unwrap_or_else(|| clock.now().min(latest)))
+}
+
+/// A node removes itself or its predecessor once that has stopped. [`NodeHistory`] checks the leader's removals.
 fn is_proven(removal: &AuditEntry) -> bool {
     is_broker_node(&removal.actor) || removal.actor == ACTOR
 }

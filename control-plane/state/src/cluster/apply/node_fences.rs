@@ -27,7 +27,9 @@ pub(crate) fn step(
             return Ok(OperationResult::one_if(false));
         }
         // A removal before node fencing was in use has left no row.
-        (None, NodeFenceStep::DeclareDead(_)) if is_former_node(transaction, id)? => {
+        (None, NodeFenceStep::DeclareDead(_))
+            if transaction.uses(Feature::DerivedDenials)? && query::has_left_no_row(transaction, id)? =>
+        {
             NodeFence::without_row(id, transaction.revision)
         }
         (None, _) => new_row(transaction, id)?,
@@ -65,12 +67,6 @@ pub(crate) fn step(
         None => transaction.delete(keys::node_fence(id)),
     }
     Ok(OperationResult { node: Some(id), ..OperationResult::one() })
-}
-
-fn is_former_node(transaction: &CommandTransaction<'_>, id: NodeId) -> Result<bool, ReadError> {
-    Ok(transaction.uses(Feature::DerivedDenials)?
-        && (1..=query::counts(transaction)?.last_node.0).contains(&id.0)
-        && query::node(transaction, id)?.is_none())
 }
 
 fn new_row(transaction: &CommandTransaction<'_>, id: NodeId) -> Result<NodeFence, Error> {

@@ -1,13 +1,12 @@
 //! Finds the lease settings that unreachable broker nodes may still use.
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::{AuditEntry, Revision};
+use revoq_credentials::{AuditEntry, Revision, Settings};
 use revoq_rows::{ReadError, Reader};
 
 use crate::{keys, query};
 
 const KEYS: [&str; 2] = ["lease", "stale_grace"];
-const ENTRIES_PER_READ: usize = 1_000;
 
 /// A value that a setting has had.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +21,7 @@ pub struct PastSetting {
 
 /// A change of a lease setting. It has a row of its own, because a broker node can use the old value for longer
 /// than events and audit entries are kept.
-#[derive(Debug, Encode, Decode)]
+#[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct ReplacedSetting {
     #[n(0)]
     revision: Revision,
@@ -52,34 +51,25 @@ impl ReplacedSetting {
     }
 }
 
-/// The past and current values of `lease` and `stale_grace`, oldest first. Before format 4, this reads the whole
-/// audit log.
+/// The past and current values of `lease` and `stale_grace`, oldest first. Before format 4, use
+/// [`NodeHistory`](crate::compat::NodeHistory) instead.
 pub fn lease_settings(reader: &dyn Reader) -> Result<Vec<PastSetting>, ReadError> {
-    let settings = query::settings(reader)?;
+    let changes = query::rows(reader, keys::table(keys::REPLACED_SETTINGS), usize::MAX)?;
+    Ok(past_settings(&query::settings(reader)?, &changes))
+}
+
+/// The values that led to the `current` ones. The changes and the result are oldest first.
+pub(crate) fn past_settings(current: &Settings, changes: &[ReplacedSetting]) -> Vec<PastSetting> {
     let mut earliest = KEYS.map(|key| PastSetting {
         revision: Revision(0),
         key: key.to_owned(),
-        value: settings.show(key).unwrap_or_default(),
+        value: current.show(key).unwrap_or_default(),
     });
     let mut found = Vec::new();
-    for ReplacedSetting { revision, key, before } in changes(reader)?.into_iter().rev() {
+    for ReplacedSetting { revision, key, before } in changes.iter().rev().cloned() {
         if let Some(setting) = earliest.iter_mut().find(|setting| setting.key == key) {
             found.push(PastSetting { revision, key, value: std::mem::replace(&mut setting.value, before) });
         }
     }
-    Ok(earliest.into_iter().chain(found.into_iter().rev()).collect())
-}
-
-/// Oldest first.
-fn changes(reader: &dyn Reader) -> Result<Vec<ReplacedSetting>, ReadError> {
-    if query::has_format_4(reader)? {
-        return query::rows(reader, keys::table(keys::REPLACED_SETTINGS), usize::MAX);
-    }
-    let (mut after, mut changes) = (0, Vec::new());
-    loop {
-        let entries = query::audit(reader, after, ENTRIES_PER_READ)?;
-        let Some(last) = entries.last() else { return Ok(changes) };
-        after = last.number;
-        changes.extend(entries.iter().filter_map(ReplacedSetting::from_audit));
-    }
+    earliest.into_iter().chain(found.into_iter().rev()).collect()
 }

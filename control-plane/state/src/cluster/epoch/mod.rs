@@ -24,8 +24,8 @@ use revoq_rows::{ReadError, Reader};
 
 use super::restored::{RestoreState, RestoredArchive};
 use crate::{keys, query};
-pub(crate) use lease_settings::ReplacedSetting;
 pub use lease_settings::{PastSetting, lease_settings};
+pub(crate) use lease_settings::{ReplacedSetting, past_settings};
 pub use registrations::unconfirmed_rules;
 pub use reported::{ChangesSinceRecovery, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
 pub use step::RecoveryStep;

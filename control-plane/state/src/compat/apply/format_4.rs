@@ -11,7 +11,7 @@ use super::{format_4_crls, format_4_history, format_4_jwts};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::lost_certificates;
-use crate::compat::unknown_brokers::{may_be_fenced_early, may_be_hidden_by_pruning};
+use crate::compat::unknown_brokers::may_be_hidden_by_pruning;
 use crate::error::Error;
 use crate::keys;
 use crate::limits::REPAIR_MAX;
@@ -39,7 +39,10 @@ const PASSES: &[([u8; 2], Visit)] = &[
     (keys::TENANTS, jwt::removal::migrate_tenant),
 ];
 
-pub(crate) fn step(transaction: &mut CommandTransaction<'_>) -> Result<OperationResult, Error> {
+pub(crate) fn step(
+    transaction: &mut CommandTransaction<'_>,
+    has_unknown_brokers: bool,
+) -> Result<OperationResult, Error> {
     let mut progress = query::format_4_progress(transaction)?;
     if !query::derives_denials(transaction)? {
         transaction.put(keys::format_4(), &progress);
@@ -59,16 +62,15 @@ pub(crate) fn step(transaction: &mut CommandTransaction<'_>) -> Result<Operation
         }
     }
     let completes = !progress.is_complete && progress.passes == PASSES.len();
-    let is_hidden = completes && may_be_hidden_by_pruning(transaction)?;
     progress.is_complete |= completes;
     transaction.put(keys::format_4(), &progress);
-    let has_unknown_brokers = is_hidden || (completes && may_be_fenced_early(transaction)?);
-    if has_unknown_brokers {
+    let needs_declaration = completes && (has_unknown_brokers || may_be_hidden_by_pruning(transaction)?);
+    if needs_declaration {
         await_unknown_brokers(transaction)?;
     }
     lost_certificates::announce_gaps(transaction)?;
     Ok(OperationResult {
-        announce: has_unknown_brokers || !transaction.changes.is_empty(),
+        announce: needs_declaration || !transaction.changes.is_empty(),
         ..OperationResult::one()
     })
 }

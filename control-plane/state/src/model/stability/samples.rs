@@ -339,7 +339,7 @@ fn recovery(first: u64) -> Vec<Operation> {
         RecoveryStep::NoteCertificate(id, fingerprint).into(),
         RecoveryStep::Announce(KnownIntermediate { tenant: t(), der: PKI.cas[1].der.clone() }).into(),
         RecoveryStep::NoteReplay(None).into(),
-        Operation::MigrateToFormat4 {},
+        Operation::MigrateToFormat4 { has_unknown_brokers: false },
         Operation::RecordCertificate { certificate: leaf(15, "e").into() },
     ]
 }
