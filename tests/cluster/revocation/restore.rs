@@ -224,6 +224,12 @@ async fn a_damaged_segment_or_backup_is_still_missed_after_it_was_deleted() -> R
         let (context, damaged) =
             (restore(&fleet, binary("revoq-control")?).await?, newest(&fleet, extension)?);
         std::fs::remove_file(newest(&fleet, "json")?)?;
+        // Without any export, the files end before the restored backup.
+        while extension == "backup"
+            && let Ok(export) = newest(&fleet, "json")
+        {
+            std::fs::remove_file(export)?;
+        }
         std::fs::write(&damaged, "damaged")?;
         let segment = newest(&fleet, "segment")?;
         if segment != earlier && segment != damaged {

@@ -52,8 +52,7 @@ impl AuditExport {
 pub(crate) struct MergedExports {
     /// In log order, or the error of the first file that cannot be read.
     pub(crate) entries: Result<Vec<AuditEntry>, Error>,
-    /// The highest entry that a file suggests the log had beyond the readable ones, and the evidence.
-    pub(crate) expected: Option<(u64, String)>,
+    pub(crate) evidence: Evidence,
 }
 
 impl MergedExports {
@@ -88,14 +87,16 @@ impl MergedExports {
         // Of two copies, keep one with a record. Different entries of one number both stay, and break the chain.
         entries.sort_by_key(|entry| (entry.number, entry.record.is_none()));
         entries.dedup_by(|later, earlier| (later.number, &later.hash) == (earlier.number, &earlier.hash));
-        let expected = evidence.highest_after(entries.last().map_or(0, |entry| entry.number));
-        MergedExports { entries: failure.map_or(Ok(entries), Err), expected }
+        evidence.last_read = entries.last().map_or(0, |entry| entry.number);
+        MergedExports { entries: failure.map_or(Ok(entries), Err), evidence }
     }
 }
 
 /// What the files show about the end of the log. Each text names a file and a remedy.
 #[derive(Default)]
-struct Evidence {
+pub(crate) struct Evidence {
+    /// The last entry that could be read.
+    last_read: u64,
     /// Entries that the log had.
     entries: Vec<(u64, String)>,
     /// Set if the log may have gone on by an unknown number of entries.
@@ -103,7 +104,9 @@ struct Evidence {
 }
 
 impl Evidence {
-    fn highest_after(self, end: u64) -> Option<(u64, String)> {
+    /// Returns the highest entry that the log may have had, unless it was read or the cluster has `replayed` it.
+    pub(crate) fn missing_entry(self, replayed: u64) -> Option<(u64, String)> {
+        let end = self.last_read.max(replayed);
         let next = self.unknown_end.map(|text| (end.saturating_add(1), text));
         self.entries.into_iter().chain(next).max().filter(|(last, _)| *last > end)
     }
@@ -128,11 +131,17 @@ impl Evidence {
             return Err(Error::file("read", path)(io::Error::other(text)));
         }
         match archive.last_audit_entry(&catalog).await {
-            Ok(last) => self.entries.extend(last.map(|last| {
-                let directory = path.display();
-                (last, format!("the backups and segments in {directory} have the entries up to {last}; restore from that directory"))
-            })),
-            Err(error) => self.unknown_end = Some(format!("a file that may have later entries is unusable: {error}")),
+            Ok(None) => {}
+            Ok(Some(last)) => {
+                let text = format!(
+                    "the backups and segments in {} have the entries up to {last}; restore from that directory",
+                    path.display()
+                );
+                self.entries.push((last, text));
+            }
+            Err(error) => {
+                self.unknown_end = Some(format!("a file that may have later entries is unusable: {error}"));
+            }
         }
         Ok(files.into_iter().map(|file| file.path).collect())
     }

@@ -85,11 +85,11 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
     let ReplayAuditArgs { files, skip_missing, finish } = arguments;
     let api = app.api()?.quiet();
     let mut replayed = AuditReplayResult::default();
-    let MergedExports { entries, expected } = MergedExports::read(&files).await;
+    let MergedExports { entries, evidence } = MergedExports::read(&files).await;
     replayed.load(&api).await?;
     // Recorded before anything else can fail.
-    if let Some((number, evidence)) = expected.filter(|(number, _)| *number > replayed.until) {
-        app.warn(&replayed.await_entries(&api, number, &evidence).await?);
+    if let Some((number, reason)) = evidence.missing_entry(replayed.until) {
+        app.warn(&replayed.await_entries(&api, number, &reason).await?);
     }
     let entries = wire(entries?)?;
     if replayed.unfinished_total > 0 && entries.first().is_some_and(|first| first.number <= replayed.until) {
@@ -185,10 +185,10 @@ impl AuditReplayResult {
         &mut self,
         api: &ControlPlaneClient,
         number: u64,
-        evidence: &str,
+        reason: &str,
     ) -> Result<Vec<String>, Error> {
         self.submitted = self.submitted.max(number);
-        let missing = format!("entries may be missing from the exports: {evidence}");
+        let missing = format!("entries may be missing from the exports: {reason}");
         let entries = vec![v1::AuditEntry { number, ..Default::default() }];
         match call(api, v1::ReplayRequest { entries, ..Default::default() }).await {
             Err(Error::Status(status)) if status.code() == Code::InvalidArgument => {
