@@ -207,6 +207,25 @@ async fn a_damaged_export_is_still_missed_after_it_was_deleted_with_releases() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_truncated_export_is_still_missed_in_a_run_without_it() -> Result<()> {
+    let fleet = start(Vec::new()).await?;
+    let stolen = fleet.issue("stolen").await?;
+    for command in ["cluster backup state.backup", "device create filler"] {
+        succeed(&fleet, command).await?;
+    }
+    let early = succeed(&fleet, "audit list --all -o json").await?.out;
+    succeed(&fleet, "device revoke stolen --yes").await?;
+    let late = succeed(&fleet, "audit list --all -o json").await?.out;
+    std::fs::write(fleet.directory().join("early"), early)?;
+    std::fs::write(fleet.directory().join("truncated"), &late[..late.len() / 2])?;
+    let context = restore(&fleet, binary("revoq-control")?).await?;
+    stays_closed(&fleet, &context, "early truncated", "may have later entries").await?;
+    stays_closed(&fleet, &context, "early", "an export is incomplete").await?;
+    replay(&fleet, &context).await?;
+    rejects_only(&fleet, &stolen.leaf).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_segment_or_backup_is_still_missed_after_it_was_deleted() -> Result<()> {
     for (extension, last) in
         [("segment", "cluster backup --keep 2 --every 1h kept"), ("backup", "cluster backup --keep 2 kept")]
@@ -264,8 +283,11 @@ async fn an_export_that_is_passed_by_name_must_end_as_its_name_says_with_release
         refused.err.contains("must end with entry") && refused.err.contains("cannot record this");
     ensure!(refused.code == 4 && is_explained, "{refused:?}");
     // A date in a name is no entry number.
-    std::fs::write(fleet.directory().join("audit-2026-1230.json"), whole)?;
-    succeed(&fleet, &format!("{context} audit replay audit-2026-1230.json --finish")).await.map(drop)
+    let names = ["audit-2026-1230.json", "audit-202612290000-202612301200.json"];
+    for name in names {
+        std::fs::write(fleet.directory().join(name), &whole)?;
+    }
+    succeed(&fleet, &format!("{context} audit replay {} --finish", names.join(" "))).await.map(drop)
 }
 
 fn newest(fleet: &ProcessFleet, extension: &str) -> Result<std::path::PathBuf> {

@@ -7,7 +7,7 @@ use revoq_archive::{Archive, Base, Location};
 use serde::{Deserialize, Serialize};
 
 use super::NEWEST_DEFAULT;
-use crate::commands::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, AuditExportFile, exports};
+use crate::commands::cluster::backup::{ARCHIVE_PREFIX, AUDIT_PREFIX, exports, last_in_name};
 use crate::error::Error;
 use crate::files;
 use crate::view::AuditEntry;
@@ -62,15 +62,8 @@ impl MergedExports {
         for path in paths {
             let files = evidence.list_exports(path).await.map_err(|error| _ = failure.get_or_insert(error));
             for file in files.unwrap_or_default() {
-                let export = AuditExport::read(&file).map_err(|error| _ = failure.get_or_insert(error));
+                let export = evidence.read_export(&file).map_err(|error| _ = failure.get_or_insert(error));
                 let Ok(export) = export else { continue };
-                if let Some(last) = export.last {
-                    let text = format!(
-                        "{} is from a log that had entries up to {last}; pass those too",
-                        file.display()
-                    );
-                    evidence.entries.push((last, text));
-                }
                 // Only the file that was written last says where the log ended.
                 let is_whole = file != *path || !export.may_be_cut_off();
                 newest = newest.max(Some((export.revision, is_whole, path)));
@@ -114,15 +107,10 @@ impl Evidence {
     /// Returns the file at `path`, or the exports in a backup directory or an archive.
     async fn list_exports(&mut self, path: &Path) -> Result<Vec<PathBuf>, Error> {
         if !path.is_dir() {
-            let named =
-                [ARCHIVE_PREFIX, AUDIT_PREFIX].map(|prefix| AuditExportFile::parse(path.to_owned(), prefix));
-            // The number in a name that someone chose may be a date.
-            self.add_names(named.iter().flatten().filter(|file| file.has_generated_name()));
             return Ok(vec![path.to_owned()]);
         }
         let files: Vec<_> =
             exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?).collect();
-        self.add_names(files.iter());
         let archive = Archive::open(&Location::Directory(path.to_owned()))?;
         let catalog = archive.catalog().await?;
         if files.is_empty() && catalog.bases.iter().all(Base::is_continuous) {
@@ -146,9 +134,27 @@ impl Evidence {
         Ok(files.into_iter().map(|file| file.path).collect())
     }
 
-    fn add_names<'a>(&mut self, files: impl Iterator<Item = &'a AuditExportFile>) {
-        self.entries.extend(files.max_by_key(|file| file.last).map(|AuditExportFile { last, path }| {
-            (*last, format!("{} must end with entry {last}; pass an intact copy", path.display()))
-        }));
+    fn read_export(&mut self, path: &Path) -> Result<AuditExport, Error> {
+        let (export, named, file) = (AuditExport::read(path), last_in_generated_name(path), path.display());
+        self.entries.extend(
+            named.map(|last| (last, format!("{file} must end with entry {last}; pass an intact copy"))),
+        );
+        match &export {
+            Ok(AuditExport { last: Some(last), .. }) => {
+                let text = format!("{file} is from a log that had entries up to {last}; pass those too");
+                self.entries.push((*last, text));
+            }
+            Err(_) if named.is_none() && path.exists() => {
+                self.unknown_end = Some(format!("{file} may have later entries; pass a usable export"));
+            }
+            Ok(_) | Err(_) => {}
+        }
+        export
     }
+}
+
+/// `revoqctl` pads the number with zeros to 12 digits. In any other name, it may be a date.
+fn last_in_generated_name(path: &Path) -> Option<u64> {
+    let last = [ARCHIVE_PREFIX, AUDIT_PREFIX].into_iter().find_map(|prefix| last_in_name(path, prefix))?;
+    last.parse().ok().filter(|_| last.len() == 12 && last.starts_with('0'))
 }

@@ -398,24 +398,16 @@ pub(crate) struct AuditExportFile {
     pub(crate) path: PathBuf,
 }
 
-impl AuditExportFile {
-    /// Returns `None` unless the file's name is `prefix` followed by a range of entries.
-    pub(crate) fn parse(path: PathBuf, prefix: &str) -> Option<AuditExportFile> {
-        let name = path.file_name()?.to_str()?;
-        let (_, last) = name.strip_prefix(prefix)?.strip_suffix(".json")?.split_once('-')?;
-        Some(AuditExportFile { last: last.parse().ok()?, path })
-    }
-
-    /// Whether the number is padded as in the names that `revoqctl` generates.
-    pub(crate) fn has_generated_name(&self) -> bool {
-        self.path.to_string_lossy().ends_with(&format!("-{:012}.json", self.last))
-    }
+/// Returns `LAST` for a file that is named `PREFIXFIRST-LAST.json`.
+pub(crate) fn last_in_name<'a>(path: &'a Path, prefix: &str) -> Option<&'a str> {
+    Some(path.file_name()?.to_str()?.strip_prefix(prefix)?.strip_suffix(".json")?.split_once('-')?.1)
 }
 
 /// Returns the exports in a directory, in order.
 pub(crate) fn exports(directory: &Path, prefix: &str) -> Result<Vec<AuditExportFile>, Error> {
-    let files = list_directory(directory)?.into_iter();
-    let mut exports: Vec<_> = files.filter_map(|path| AuditExportFile::parse(path, prefix)).collect();
+    let export =
+        |path: PathBuf| Some(AuditExportFile { last: last_in_name(&path, prefix)?.parse().ok()?, path });
+    let mut exports: Vec<_> = list_directory(directory)?.into_iter().filter_map(export).collect();
     exports.sort_by_key(|export| export.last);
     Ok(exports)
 }
