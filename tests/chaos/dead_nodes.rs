@@ -312,10 +312,11 @@ async fn fences_wait_for_a_node_whose_grace_period_was_pruned_with_releases() ->
 }
 
 /// Starts release 0.3.0, which fences its only broker node after a decrease of the grace period, and then forgets it.
-async fn start_with_a_forgotten_node() -> Result<ProcessFleet> {
-    let binaries = UnpackedRelease::find(released::THIRD)?.binaries(0..1, 0..1);
+async fn start_with_a_forgotten_node(replicas: usize) -> Result<ProcessFleet> {
+    let binaries = UnpackedRelease::find(released::THIRD)?.binaries(0..replicas, 0..1);
     let settings = vec![("lease", "3s"), ("stale_grace", "never")];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 1) }).await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(replicas, 1) }).await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
     // The audit log does not show that the node has confirmed this. Without the confirmation, that release fences
     // the node only five minutes after a restart.
@@ -329,18 +330,40 @@ async fn start_with_a_forgotten_node() -> Result<ProcessFleet> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fences_wait_for_a_node_that_may_have_been_fenced_early_with_releases() -> Result<()> {
-    let fleet = start_with_a_forgotten_node().await?;
+    let fleet = start_with_a_forgotten_node(1).await?;
     fleet.set("stale_grace", "never").await?;
     restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
     assert_eq!(state_without_a_change(&fleet, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
     let early = fleet.revoqctl(&["node", "declare-dead", "0", "--yes"]).await?;
     ensure!(early.code == 4 && early.err.contains("finalize-upgrade"), "{early:?}");
+    ensure!(fleet.status(0).await?.warnings.iter().any(|warning| warning.contains("declare-dead 0`, after")));
     waits_for_unknown_brokers_once_final(&fleet).await
+}
+
+/// Upgrades a follower, and returns the state of the unknown broker nodes in a fence that it relays.
+async fn state_at_an_upgraded_follower(fleet: &ProcessFleet) -> Result<Option<FenceState>> {
+    let follower = (fleet.leader().await? + 1) % fleet.replicas();
+    fleet.replica_process(follower).terminate(TIMEOUT).await?;
+    fleet.replica_process(follower).replace_binary(binary("revoq-control")?).await;
+    fleet.start_replica(follower).await?;
+    until("the follower is ready", TIMEOUT, || async {
+        Ok(fleet.replica_ready(follower).await.then_some(()))
+    })
+    .await?;
+    let update = fleet.fence(follower, fleet.status(follower).await?.revision).await?;
+    Ok(update.nodes.iter().find(|line| line.node == UNKNOWN_BROKERS.0).map(FenceNode::state))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgraded_follower_checks_the_fence_of_an_older_leader_with_releases() -> Result<()> {
+    let fleet = start_with_a_forgotten_node(3).await?;
+    assert_eq!(state_at_an_upgraded_follower(&fleet).await?, Some(FenceState::Unconfirmed));
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fences_wait_for_a_node_whose_fence_was_pruned_with_releases() -> Result<()> {
-    let fleet = start_with_a_forgotten_node().await?;
+    let fleet = start_with_a_forgotten_node(1).await?;
     prune_with_the_third_release_and_upgrade(&fleet).await?;
     assert_eq!(state_without_a_change(&fleet, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
     waits_for_unknown_brokers_once_final(&fleet).await

@@ -257,6 +257,11 @@ impl LeaseTracker {
         self.removed.iter().filter_map(|id| Some(self.nodes.get(id)?.removed?.revision)).min()
     }
 
+    /// Returns whether a [recalled](LeaseTracker::recall_removed) node may still be serving.
+    pub fn has_unproven_removal(&self) -> bool {
+        self.removed.iter().filter_map(|id| self.nodes.get(id)?.removed).any(|removal| removal.is_unproven)
+    }
+
     /// Returns how long a node can serve after its removal at `revision`, or `None` if there is no bound.
     pub fn serving_time_max(&self, now: MonotonicTime, revision: u64) -> Option<Duration> {
         match self.terms.grace_until(revision) {

@@ -3,6 +3,7 @@
 pub mod applied;
 pub mod lease;
 pub mod leaving_brokers;
+mod older_leader;
 mod progress;
 pub(crate) mod relay;
 mod status;

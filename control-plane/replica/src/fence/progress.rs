@@ -15,8 +15,8 @@ use tonic::{Code, Status};
 use tracing::debug;
 
 use crate::error::Error;
-use crate::fence::Fencing;
 use crate::fence::stored::stored_fence;
+use crate::fence::{Fencing, older_leader};
 
 /// How long a fence waits for a leader before it gives up.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,7 +85,7 @@ fn is_retryable(status: &Status) -> bool {
 }
 
 /// Returns the stored fence, or else follows it at the leader, waiting for an election if necessary.
-async fn open_updates(fencing: &Fencing, revision: u64) -> Result<FenceUpdateStream, Status> {
+async fn open_updates(fencing: &Arc<Fencing>, revision: u64) -> Result<FenceUpdateStream, Status> {
     if let Some(over) = stored_fence(&fencing.state, revision)? {
         return Ok(Box::pin(once(ready(Ok(over)))));
     }
@@ -108,12 +108,19 @@ async fn open_updates(fencing: &Fencing, revision: u64) -> Result<FenceUpdateStr
     }
 }
 
-async fn at_leader(fencing: &Fencing, revision: u64) -> Result<FenceUpdateStream, Status> {
+async fn at_leader(fencing: &Arc<Fencing>, revision: u64) -> Result<FenceUpdateStream, Status> {
     let leadership = fencing.state.group.leadership().borrow().clone();
     if leadership.is_leader {
         return Ok(Box::pin(fencing.leases.fence(revision).await?));
     }
     let address = leadership.leader_address.ok_or_else(|| Status::unavailable("no leader is known"))?;
     let updates = fencing.state.peers.client(&address)?.fence(v1::PeerFenceRequest { revision }).await?;
-    Ok(Box::pin(updates.into_inner()))
+    if !older_leader::is_older(fencing, &address).await? {
+        return Ok(Box::pin(updates.into_inner()));
+    }
+    let fencing = Arc::clone(fencing);
+    Ok(Box::pin(updates.into_inner().then(move |update| {
+        let fencing = Arc::clone(&fencing);
+        async move { older_leader::check(&fencing, update?).await }
+    })))
 }

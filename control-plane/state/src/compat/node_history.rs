@@ -9,12 +9,16 @@ use std::time::Duration;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
 use revoq_credentials::{
-    AuditEntry, LeaseGracePeriod, Millis, NodeFence, NodeFencing, NodeId, Revision, Settings,
+    AuditEntry, Feature, LeaseGracePeriod, Millis, NodeFence, NodeFencing, NodeId, Revision, Settings,
 };
 use revoq_rows::{ReadError, Reader};
 
+use super::unknown_brokers::time_at;
 use crate::cluster::epoch::{self, PastSetting, ReplacedSetting};
 use crate::query;
+
+/// A presumed end that follows every entry.
+const UNCOMMITTED: (Revision, Millis) = (Revision(u64::MAX), Millis(u64::MAX));
 
 /// What the audit log records about nodes and their lease settings.
 #[derive(Clone, Debug, Default)]
@@ -62,19 +66,31 @@ impl NodeHistory {
 
     /// Reads the new entries, and returns whether a node may still serve although no fence waits for it.
     ///
-    /// `has_elapsed` tells whether a duration has certainly passed since a time.
+    /// `expired` are nodes that a leader presumes to have stopped, even if it has not committed that. `has_elapsed` tells
+    /// whether a duration has certainly passed since a time.
     pub fn has_unknown_brokers(
         &mut self,
         reader: &dyn Reader,
+        expired: &[NodeId],
         has_elapsed: impl Fn(Millis, Duration) -> bool,
     ) -> Result<bool, ReadError> {
         self.catch_up(reader)?;
-        let settings = self.lease_settings(reader)?;
         let is_fenced_in_gap =
             |row: &NodeFence| row.state == NodeFencing::Fenced && row.joined < self.pruned_until;
-        Ok(self.has_untraced_removal
-            || query::node_fences(reader)?.iter().any(is_fenced_in_gap)
-            || self.nodes.values().any(|node| node.may_outlast_its_end(&settings, &has_elapsed)))
+        if self.has_untraced_removal || query::node_fences(reader)?.iter().any(is_fenced_in_gap) {
+            return Ok(true);
+        }
+        let settings = self.lease_settings(reader)?;
+        let expired = expired.iter().map(|id| {
+            let node = self.nodes.get(id).copied().unwrap_or_default();
+            NodeLifetime { presumed_end: node.presumed_end.or(Some(UNCOMMITTED)), ..node }
+        });
+        for node in self.nodes.values().copied().chain(expired) {
+            if node.may_outlast_its_end(reader, &settings, &has_elapsed)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn catch_up(&mut self, reader: &dyn Reader) -> Result<(), ReadError> {
@@ -123,26 +139,35 @@ impl NodeLifetime {
     /// Whether a setting was lowered between the join and the presumed end, and the longer values have yet to expire.
     fn may_outlast_its_end(
         &self,
+        reader: &dyn Reader,
         history: &[PastSetting],
         has_elapsed: impl Fn(Millis, Duration) -> bool,
-    ) -> bool {
-        let Some((end, time)) = self.presumed_end.filter(|_| !self.is_declared_dead) else { return false };
-        let (mut settings, mut is_lowered) = (Settings::default(), false);
+    ) -> Result<bool, ReadError> {
+        let Some((end, ended)) = self.presumed_end.filter(|_| !self.is_declared_dead) else {
+            return Ok(false);
+        };
+        let (mut settings, mut decrease) = (Settings::default(), None);
         let (mut lease_max, mut grace_max) = (Duration::ZERO, LeaseGracePeriod::Bounded(Duration::ZERO));
         for past in history.iter().take_while(|past| past.revision <= end) {
             let (lease, grace) = (settings.lease, settings.stale_grace);
             _ = settings.set(&past.key, Some(&past.value));
             if past.revision > self.joined.unwrap_or_default() {
-                is_lowered |= settings.lease < lease || settings.stale_grace < grace;
+                if settings.lease < lease || settings.stale_grace < grace {
+                    decrease = Some(past.revision);
+                }
                 lease_max = lease_max.max(lease).max(settings.lease);
                 grace_max = grace_max.max(grace).max(settings.stale_grace);
             }
         }
-        is_lowered
-            && match grace_max {
-                LeaseGracePeriod::Bounded(grace) => !has_elapsed(time, lease_max + grace),
-                LeaseGracePeriod::Never => true,
-            }
+        let Some(decrease) = decrease else { return Ok(false) };
+        let LeaseGracePeriod::Bounded(grace_max) = grace_max else { return Ok(true) };
+        if has_elapsed(ended, lease_max + grace_max) {
+            return Ok(false);
+        }
+        // A node that has missed the decrease gets no further lease. Cluster time began with node fencing, so an
+        // earlier time may come from a clock that was behind.
+        let since = query::in_use_since(reader, Feature::NodeFencing)?.unwrap_or_default().max(decrease);
+        Ok(!time_at(reader, since)?.is_some_and(|time| has_elapsed(time, lease_max + grace_max)))
     }
 }
 

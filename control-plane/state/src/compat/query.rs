@@ -70,7 +70,7 @@ pub fn has_format_4(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(format_4_progress(reader)?.is_complete)
 }
 
-/// Whether a node has joined and has no row of any kind, as after a removal before node fencing was in use.
+/// Whether an id is taken, but has no row of any kind, as after a removal before node fencing was in use.
 pub fn has_left_no_row(reader: &dyn Reader, id: NodeId) -> Result<bool, ReadError> {
     Ok(id <= counts(reader)?.last_node && node(reader, id)?.is_none() && node_fence(reader, id)?.is_none())
 }

@@ -1,8 +1,8 @@
-//! Broker nodes that may still serve, although the pruned entries of the audit log were the only record of that.
+//! Broker nodes that may still serve, although only the audit log has a record of that, or had one before it was pruned.
 
 use std::ops::Range;
 
-use revoq_credentials::{Feature, NodeFencing, NodeKind};
+use revoq_credentials::{Feature, Millis, NodeFencing, NodeKind, Revision};
 use revoq_rows::{ReadError, Reader};
 
 use crate::query;
@@ -14,6 +14,12 @@ const FIRST_REMOVAL: u64 = 5;
 /// The revisions at which the removal of a broker node has left no row.
 pub fn unfenced_revisions(reader: &dyn Reader) -> Result<Range<u64>, ReadError> {
     Ok(FIRST_REMOVAL..query::in_use_since(reader, Feature::NodeFencing)?.map_or(u64::MAX, |since| since.0))
+}
+
+/// The time of the first audit entry at or after a revision.
+pub fn time_at(reader: &dyn Reader, revision: Revision) -> Result<Option<Millis>, ReadError> {
+    let before = query::last_audit_where(reader, |entry| entry.revision < revision)?;
+    Ok(query::audit(reader, before, 1)?.pop().map(|entry| entry.time))
 }
 
 /// Whether a broker node that is not declared dead may have a view from the time of the pruned entries.

@@ -10,18 +10,28 @@ use revoq_state::*;
 use crate::apply_admin::{join, token};
 use crate::support::*;
 
-/// Runs steps such as `join` and `lease=3s` in format 3. Returns the verdict after `elapsed`, both of a replica that
-/// starts afterwards and of one that has followed every step.
-fn verdicts(steps: &str, elapsed: Duration) -> (bool, bool) {
+const HOUR: u64 = 3_600;
+
+/// A clock that shows this many seconds after the first step.
+fn clock_at(seconds: u64) -> impl Fn(Millis, Duration) -> bool {
+    move |since, time| since.plus(time.as_secs() * 1_000) <= START.plus(seconds * 1_000)
+}
+
+fn read(plane: &TestControlPlane) -> NodeHistory {
+    NodeHistory::read(&plane.store).expect("reads").expect("is in format 3")
+}
+
+/// Runs steps such as `join` and `lease=3s` in format 3. Also returns the history of a replica that has followed every
+/// step, and the node.
+fn run(steps: &str) -> (TestControlPlane, NodeHistory, NodeId) {
     let mut plane = TestControlPlane::new();
     plane.run_unchecked(Operation::Repair {}).expect("migrates to format 3");
-    let read =
-        |plane: &TestControlPlane| NodeHistory::read(&plane.store).expect("reads").expect("is in format 3");
-    let verdict = |history: &mut NodeHistory, plane: &TestControlPlane| {
-        history.has_unknown_brokers(&plane.store, |_, time| time <= elapsed).expect("reads")
-    };
-    let (mut follower, mut node) = (read(&plane), NodeId(0));
+    let (mut follower, mut node, mut now) = (read(&plane), NodeId(0), START);
     for step in steps.split(' ') {
+        if step == "wait" {
+            now = now.plus(HOUR * 1_000);
+            continue;
+        }
         let fence = |step| Operation::FenceNode { node, step };
         let (actor, operation) = match step {
             "join" => {
@@ -45,20 +55,49 @@ fn verdicts(steps: &str, elapsed: Duration) -> (bool, bool) {
                 ("alice", Operation::set_setting(key.to_owned(), Some(value.to_owned()), None))
             }
         };
-        node = plane.run_command(&Command::new(actor, START, operation)).expect(step).node.unwrap_or(node);
-        verdict(&mut follower, &plane);
+        node = plane.run_command(&Command::new(actor, now, operation)).expect(step).node.unwrap_or(node);
+        follower.has_unknown_brokers(&plane.store, &[], |_, _| false).expect("reads");
     }
-    (verdict(&mut read(&plane), &plane), verdict(&mut follower, &plane))
+    (plane, follower, node)
+}
+
+/// The verdicts after `elapsed` seconds, of a replica that starts after the steps and of one that has followed them.
+fn verdicts(steps: &str, elapsed: u64) -> (bool, bool) {
+    let (plane, follower, _) = run(steps);
+    let verdict = |mut history: NodeHistory| {
+        history.has_unknown_brokers(&plane.store, &[], clock_at(elapsed)).expect("reads")
+    };
+    (verdict(read(&plane)), verdict(follower))
+}
+
+#[test]
+fn an_expiry_that_is_not_committed_yet_is_checked_like_a_fence() {
+    for (steps, elapsed, expected) in [
+        ("join stale_grace=2s", 304, true),
+        ("join stale_grace=2s", 305, false),
+        ("join lease=3s begin", 0, true),
+        ("join prune", HOUR, true),
+        ("stale_grace=2s join", 0, false),
+        ("join stale_grace=1h", 0, false),
+        ("join begin complete stale_grace=2s", 0, false),
+    ] {
+        let (plane, _, node) = run(steps);
+        let verdict = read(&plane).has_unknown_brokers(&plane.store, &[node], clock_at(elapsed));
+        assert_eq!(verdict, Ok(expected), "{steps}, after {elapsed} s");
+    }
 }
 
 #[test]
 fn a_fence_after_a_decrease_is_no_proof_until_the_longer_settings_have_expired() {
-    const HOUR: u64 = 3_600;
     for (steps, elapsed, is_unknown) in [
         ("stale_grace=1h join stale_grace=2s begin complete", HOUR + 4, true),
         ("stale_grace=1h join stale_grace=2s begin complete", HOUR + 5, false),
         ("stale_grace=1h join stale_grace=2s begin complete remove complete", HOUR, true),
         ("stale_grace=1h join stale_grace=2s remove complete", HOUR, true),
+        ("stale_grace=1h join wait stale_grace=2s begin complete", 2 * HOUR + 4, true),
+        ("join begin return stale_grace=2s wait begin complete", HOUR, false),
+        // Without node fencing, there was no cluster time.
+        ("join stale_grace=2s wait begin complete", HOUR, true),
         ("stale_grace=1h join stale_grace=2s begin", 0, false),
         ("stale_grace=1h stale_grace=2s join begin complete", 0, false),
         ("stale_grace=1h join begin complete stale_grace=2s", 0, false),
@@ -73,7 +112,7 @@ fn a_fence_after_a_decrease_is_no_proof_until_the_longer_settings_have_expired()
         ("stale_grace=never join stale_grace=2s begin complete declare forget", 0, false),
         ("stale_grace=never join stale_grace=2s declare return begin complete", 0, true),
     ] {
-        let verdicts = verdicts(steps, Duration::from_secs(elapsed));
+        let verdicts = verdicts(steps, elapsed);
         assert_eq!(verdicts, (is_unknown, is_unknown), "{steps}, after {elapsed} s");
     }
 }
@@ -93,7 +132,7 @@ fn pruned_entries_may_have_recorded_any_grace_period() {
         ("lease=9s prune join begin complete forget", false),
     ] {
         // The replica that has followed every step knows that no setting was lowered.
-        assert_eq!(verdicts(steps, Duration::MAX), (is_unknown, false), "{steps}");
+        assert_eq!(verdicts(steps, 1_000 * HOUR), (is_unknown, false), "{steps}");
     }
 }
 

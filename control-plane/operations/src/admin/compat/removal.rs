@@ -1,6 +1,7 @@
-//! Removal of a broker node before [`Feature::NodeFencing`](revoq_credentials::Feature) is in use.
+//! Broker nodes that have no row, because an earlier release removed them or must still be able to read the state.
 
 use revoq_credentials::NodeId;
+use revoq_credentials::records::node_fence::{UNKNOWN_BROKERS, UNKNOWN_BROKERS_ADVICE};
 use revoq_replica::Error;
 use revoq_replica::fence::may_serve;
 use revoq_rows::Reader;
@@ -20,6 +21,13 @@ impl AdminOperations {
             "broker node {node} may still serve clients, and fences cannot wait for a removed node until the upgrade \
              is final; stop the node, finalize the upgrade, or wait until `revoqctl cluster status` shows it as fenced"
         )))
+    }
+
+    /// Warns of unknown broker nodes until the migration to format 4 has given them a row.
+    pub(crate) fn lost_brokers_warning(&self, state: &dyn Reader) -> Result<Option<String>, Error> {
+        let is_due = query::has_left_no_row(state, UNKNOWN_BROKERS)?
+            && self.fencing.leases.has_unknown_brokers(state)?;
+        Ok(is_due.then(|| format!("{UNKNOWN_BROKERS_ADVICE}, after `revoqctl cluster finalize-upgrade`")))
     }
 }
 

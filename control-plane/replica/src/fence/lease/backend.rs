@@ -78,7 +78,7 @@ impl LeaseBackend for Group<CredentialStateMachine> {
     ) -> Result<(u64, Vec<BrokerNodeRow>), Error> {
         let reader = self.reader()?;
         let mut fences = query::node_fences(&reader)?;
-        if has_unknown_brokers(history, &reader, clock)? {
+        if has_unknown_brokers(history, &reader, clock, &[])? {
             // A stored row takes precedence.
             fences.insert(0, NodeFence::without_row(UNKNOWN_BROKERS, Revision(0)));
         }

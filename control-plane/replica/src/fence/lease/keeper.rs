@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_credentials::Settings;
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
+use revoq_credentials::{NodeId, Settings};
 use revoq_lease::{
     IncarnationId, LeaseRenewal, LeaseTerms, LeaseTracker, RenewalBatch, RenewalError, RevisionAck,
     SessionCutReport,
@@ -404,10 +404,20 @@ impl LeaseKeeper {
     }
 
     /// See [`NodeHistory::has_unknown_brokers`].
-    pub(crate) fn has_unknown_brokers(&self, state: &dyn Reader) -> Result<bool, Error> {
+    pub fn has_unknown_brokers(&self, state: &dyn Reader) -> Result<bool, Error> {
         let mut table = self.table.lock();
         self.catch_up(&mut table)?;
-        Ok(has_unknown_brokers(&mut table.node_history, state, &self.clock)?)
+        Ok(has_unknown_brokers(&mut table.node_history, state, &self.clock, &[])?)
+    }
+
+    /// Whether a node may still serve, although a leader of an earlier release has completed a fence. That leader
+    /// found that the lease and grace period of the `expired` nodes had ended.
+    pub(crate) fn may_be_overlooked(&self, state: &dyn Reader, expired: &[NodeId]) -> Result<bool, Error> {
+        let mut table = self.table.lock();
+        self.catch_up(&mut table)?;
+        table.leases.forget_removed(moment());
+        Ok(table.leases.has_unproven_removal()
+            || has_unknown_brokers(&mut table.node_history, state, &self.clock, expired)?)
     }
 
     /// The length of a lease.

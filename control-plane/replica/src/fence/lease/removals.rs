@@ -7,11 +7,11 @@ use std::ops::{Range, RangeInclusive};
 
 use revoq_api::is_broker_node;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
-use revoq_credentials::{AuditEntry, Millis, Revision};
+use revoq_credentials::{AuditEntry, Millis, NodeId, Revision};
 use revoq_lease::{LeaseTracker, with_margin};
 use revoq_rows::{ReadError, Reader};
 use revoq_state::compat::NodeHistory;
-use revoq_state::compat::unknown_brokers::unfenced_revisions;
+use revoq_state::compat::unknown_brokers::{time_at, unfenced_revisions};
 use revoq_state::query;
 
 use crate::clock::{millis, moment};
@@ -50,13 +50,12 @@ impl RemovalSearch<'_> {
     /// Whether node fencing has been in use for longer than a removed node can serve. The time of a removal proves
     /// nothing, because it may predate cluster time and come from a clock that was behind.
     fn all_have_stopped(&self, reader: &dyn Reader, fenced_from: u64) -> Result<bool, ReadError> {
-        let unfenced = query::last_audit_where(reader, |entry| entry.revision.0 < fenced_from)?;
-        let Some(fenced) = query::audit(reader, unfenced, 1)?.pop() else { return Ok(false) };
+        let Some(fenced) = time_at(reader, Revision(fenced_from))? else { return Ok(false) };
         let now = earliest_now(reader, self.clock)?;
         Ok(self
             .leases
             .serving_time_max(moment(), fenced_from)
-            .is_some_and(|time| fenced.time.plus(millis(time)) < now))
+            .is_some_and(|time| fenced.plus(millis(time)) < now))
     }
 }
 
@@ -65,13 +64,14 @@ pub(super) fn has_unknown_brokers(
     history: &mut Option<NodeHistory>,
     reader: &dyn Reader,
     clock: &ClusterClock,
+    expired: &[NodeId],
 ) -> Result<bool, ReadError> {
     if query::has_format_4(reader)? {
         *history = None;
     }
     let Some(history) = history else { return Ok(false) };
     let now = earliest_now(reader, clock)?;
-    history.has_unknown_brokers(reader, |since, time| since.plus(millis(with_margin(time))) < now)
+    history.has_unknown_brokers(reader, expired, |since, time| since.plus(millis(with_margin(time))) < now)
 }
 
 /// A time that has certainly been reached. The local wall clock may be ahead.
