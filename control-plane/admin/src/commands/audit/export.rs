@@ -112,13 +112,15 @@ impl Evidence {
         let files: Vec<_> =
             exports(path, ARCHIVE_PREFIX)?.into_iter().chain(exports(path, AUDIT_PREFIX)?).collect();
         let archive = Archive::open(&Location::Directory(path.to_owned()))?;
-        let catalog = archive.catalog().await?;
-        if files.is_empty() && catalog.bases.iter().all(Base::is_continuous) {
+        let catalog = archive.catalog().await;
+        if files.is_empty()
+            && catalog.as_ref().is_ok_and(|catalog| catalog.bases.iter().all(Base::is_continuous))
+        {
             let text = "it was written by neither `cluster backup --keep` nor `audit export`; name the exported files, or \
                         restore from it and run `revoqctl cluster open` if it is a continuous archive";
             return Err(Error::file("read", path)(io::Error::other(text)));
         }
-        match archive.last_audit_entry(&catalog).await {
+        match async { archive.last_audit_entry(&catalog?).await }.await {
             Ok(None) => {}
             Ok(Some(last)) => {
                 let text = format!(
