@@ -340,24 +340,70 @@ async fn fences_wait_for_a_node_that_may_have_been_fenced_early_with_releases() 
     waits_for_unknown_brokers_once_final(&fleet).await
 }
 
-/// Upgrades a follower, and returns the state of the unknown broker nodes in a fence that it relays.
-async fn state_at_an_upgraded_follower(fleet: &ProcessFleet) -> Result<Option<FenceState>> {
+async fn upgrade_a_follower(fleet: &ProcessFleet) -> Result<usize> {
     let follower = (fleet.leader().await? + 1) % fleet.replicas();
     fleet.replica_process(follower).terminate(TIMEOUT).await?;
     fleet.replica_process(follower).replace_binary(binary("revoq-control")?).await;
     fleet.start_replica(follower).await?;
-    until("the follower is ready", TIMEOUT, || async {
-        Ok(fleet.replica_ready(follower).await.then_some(()))
-    })
-    .await?;
-    let update = fleet.fence(follower, fleet.status(follower).await?.revision).await?;
+    let is_ready = || async { Ok(fleet.replica_ready(follower).await.then_some(follower)) };
+    until("the follower is ready", TIMEOUT, is_ready).await
+}
+
+/// Returns the state of the unknown broker nodes in the fence that a replica reports.
+async fn unknown_brokers_at(
+    fleet: &ProcessFleet,
+    replica: usize,
+    revision: u64,
+) -> Result<Option<FenceState>> {
+    let update = fleet.fence(replica, revision).await?;
     Ok(update.nodes.iter().find(|line| line.node == UNKNOWN_BROKERS.0).map(FenceNode::state))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgraded_follower_checks_the_fence_of_an_older_leader_with_releases() -> Result<()> {
     let fleet = start_with_a_forgotten_node(3).await?;
-    assert_eq!(state_at_an_upgraded_follower(&fleet).await?, Some(FenceState::Unconfirmed));
+    let follower = upgrade_a_follower(&fleet).await?;
+    let revision = fleet.status(follower).await?.revision;
+    assert_eq!(unknown_brokers_at(&fleet, follower, revision).await?, Some(FenceState::Unconfirmed));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgraded_follower_knows_of_a_removal_that_an_older_leader_forgot_with_releases() -> Result<()> {
+    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..3, 0..1);
+    let settings = vec![("stale_grace", "1h")];
+    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(3, 1) }).await?;
+    let node = only_node(&fleet, "broker-1", 0).await?;
+    fleet.broker_process(0).kill().await?;
+    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
+    for n in 0..fleet.replicas() {
+        fleet.replica_process(n).terminate(TIMEOUT).await?;
+    }
+    restart_replicas(&fleet).await?;
+    let follower = upgrade_a_follower(&fleet).await?;
+    let revision = fleet.status(follower).await?.revision;
+    assert_eq!(unknown_brokers_at(&fleet, follower, revision).await?, Some(FenceState::Unconfirmed));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fence_that_an_older_leader_stored_is_checked_again_with_releases() -> Result<()> {
+    let fleet = start_with_a_forgotten_node(1).await?;
+    // This makes the leader store fences. It does so in order, and nothing else commits without a request.
+    fleet.revoqctl_ok(&["api-token", "create", "reader", "--role", "auditor"]).await?;
+    let revision = suspend(&fleet, "device").await?;
+    for device in ["second", "third", "fourth"] {
+        let later = suspend(&fleet, device).await?;
+        let is_stored = || async { Ok((fleet.status(0).await?.revision > later).then_some(())) };
+        until("a batch of fences is stored", TIMEOUT, is_stored).await?;
+    }
+    restart_ahead(&fleet, binary("revoq-control")?, 0).await?;
+    assert_eq!(unknown_brokers_at(&fleet, 0, revision).await?, Some(FenceState::Unconfirmed));
+    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
+    assert_eq!(unknown_brokers_at(&fleet, 0, revision).await?, Some(FenceState::Unconfirmed));
+    declare_dead(&fleet, UNKNOWN_BROKERS.0).await?;
+    // A fence that is evaluated anew would list the declaration.
+    assert_eq!(unknown_brokers_at(&fleet, 0, revision).await?, None);
     Ok(())
 }
 

@@ -87,7 +87,7 @@ fn is_retryable(status: &Status) -> bool {
 /// Returns the stored fence, or else follows it at the leader, waiting for an election if necessary.
 async fn open_updates(fencing: &Arc<Fencing>, revision: u64) -> Result<FenceUpdateStream, Status> {
     if let Some(over) = stored_fence(&fencing.state, revision)? {
-        return Ok(Box::pin(once(ready(Ok(over)))));
+        return Ok(Box::pin(once(ready(Ok(older_leader::check_stored(fencing, over)?)))));
     }
     let lost = epoch::lost_by(&fencing.state.stale_read()?, Revision(revision)).map_err(Error::from)?;
     if let Some(epoch::Epoch { time, kept, .. }) = lost {
@@ -121,6 +121,6 @@ async fn at_leader(fencing: &Arc<Fencing>, revision: u64) -> Result<FenceUpdateS
     let fencing = Arc::clone(fencing);
     Ok(Box::pin(updates.into_inner().then(move |update| {
         let fencing = Arc::clone(&fencing);
-        async move { older_leader::check(&fencing, update?).await }
+        async move { older_leader::check_relayed(&fencing, update?).await }
     })))
 }

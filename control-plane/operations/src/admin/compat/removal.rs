@@ -26,7 +26,7 @@ impl AdminOperations {
     /// Warns of unknown broker nodes until the migration to format 4 has given them a row.
     pub(crate) fn lost_brokers_warning(&self, state: &dyn Reader) -> Result<Option<String>, Error> {
         let is_due = query::has_left_no_row(state, UNKNOWN_BROKERS)?
-            && self.fencing.leases.has_unknown_brokers(state)?;
+            && self.fencing.leases.has_unknown_brokers(state, &[])?;
         Ok(is_due.then(|| format!("{UNKNOWN_BROKERS_ADVICE}, after `revoqctl cluster finalize-upgrade`")))
     }
 }

@@ -88,7 +88,7 @@ impl Cluster {
 
     /// Takes one step of the migration to format 4. Fails if a node does not support it.
     pub async fn step_to_format_4(&self) -> Result<(), Error> {
-        let has_unknown_brokers = self.fencing.leases.has_unknown_brokers(&self.state.read().await?)?;
+        let has_unknown_brokers = self.fencing.leases.has_unknown_brokers(&self.state.read().await?, &[])?;
         self.propose(ACTOR, Operation::MigrateToFormat4 { has_unknown_brokers }).await??;
         Ok(())
     }

@@ -404,20 +404,18 @@ impl LeaseKeeper {
     }
 
     /// See [`NodeHistory::has_unknown_brokers`].
-    pub fn has_unknown_brokers(&self, state: &dyn Reader) -> Result<bool, Error> {
+    pub fn has_unknown_brokers(&self, state: &dyn Reader, expired: &[NodeId]) -> Result<bool, Error> {
         let mut table = self.table.lock();
         self.catch_up(&mut table)?;
-        Ok(has_unknown_brokers(&mut table.node_history, state, &self.clock, &[])?)
+        Ok(has_unknown_brokers(&mut table.node_history, state, &self.clock, expired)?)
     }
 
-    /// Whether a node may still serve, although a leader of an earlier release has completed a fence. That leader
-    /// found that the lease and grace period of the `expired` nodes had ended.
-    pub(crate) fn may_be_overlooked(&self, state: &dyn Reader, expired: &[NodeId]) -> Result<bool, Error> {
-        let mut table = self.table.lock();
-        self.catch_up(&mut table)?;
-        table.leases.forget_removed(moment());
-        Ok(table.leases.has_unproven_removal()
-            || has_unknown_brokers(&mut table.node_history, state, &self.clock, expired)?)
+    /// See [`LeaseTracker::has_unproven_removal`].
+    pub(crate) fn has_unproven_removal(&self) -> Result<bool, Status> {
+        self.leases(|leases| {
+            leases.forget_removed(moment());
+            leases.has_unproven_removal()
+        })
     }
 
     /// The length of a lease.
