@@ -402,7 +402,7 @@ async fn a_fence_that_an_older_leader_stored_is_checked_again_with_releases() ->
     fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
     assert_eq!(unknown_brokers_at(&fleet, 0, revision).await?, Some(FenceState::Unconfirmed));
     declare_dead(&fleet, UNKNOWN_BROKERS.0).await?;
-    // A fence that is evaluated anew would list the declaration.
+    // Unlike a stored fence, a recomputed one would list the declaration.
     assert_eq!(unknown_brokers_at(&fleet, 0, revision).await?, None);
     Ok(())
 }

@@ -39,7 +39,7 @@ pub(crate) struct SettingChange {
     pub value: String,
 }
 
-/// What preceded the start of this replica, or its last snapshot.
+/// The history of lease settings and nodes, as of the start of this replica or its last snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaseHistory {
     pub revision: u64,

@@ -20,7 +20,7 @@ use crate::query;
 /// A presumed end that follows every entry.
 const UNCOMMITTED: (Revision, Millis) = (Revision(u64::MAX), Millis(u64::MAX));
 
-/// What the audit log records about nodes and their lease settings.
+/// The joins, fences and removals of nodes, and the changes of lease settings, read from the audit log.
 #[derive(Clone, Debug, Default)]
 pub struct NodeHistory {
     /// The number of the last entry that was read.

@@ -85,7 +85,7 @@ impl MergedExports {
     }
 }
 
-/// What the files show about the end of the log. Each text names a file and a remedy.
+/// Evidence of audit entries beyond the exports, with a warning message for each item.
 #[derive(Default)]
 pub(crate) struct Evidence {
     /// The last entry that could be read.
