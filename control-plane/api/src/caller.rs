@@ -2,12 +2,10 @@
 
 use std::fmt;
 
+use revoq_credentials::audit::{BROKER_ACTOR_PREFIX, CONTROL_PLANE_ACTOR};
 use revoq_credentials::{
     Administrator, AdministratorName, Fingerprint, NodeId, NodeKind, NodeName, Role, TenantName,
 };
-
-/// The prefix of a broker node's name in the audit log.
-const BROKER: &str = "broker ";
 
 /// An authenticated caller.
 #[expect(missing_docs, reason = "the names say it")]
@@ -135,10 +133,10 @@ impl fmt::Display for AuthenticatedCaller {
                 write!(f, "{tenant}/{name}")
             }
             AuthenticatedCaller::Person { name, .. } => f.write_str(&person_actor(name)),
-            AuthenticatedCaller::Broker { name, .. } => write!(f, "{BROKER}{name}"),
+            AuthenticatedCaller::Broker { name, .. } => write!(f, "{BROKER_ACTOR_PREFIX}{name}"),
             AuthenticatedCaller::Replica { name, .. } => write!(f, "replica {name}"),
             AuthenticatedCaller::Joining { kind, name } => write!(f, "joining {kind} {name}"),
-            AuthenticatedCaller::Local => f.write_str("control-plane"),
+            AuthenticatedCaller::Local => f.write_str(CONTROL_PLANE_ACTOR),
         }
     }
 }
@@ -146,11 +144,6 @@ impl fmt::Display for AuthenticatedCaller {
 /// The actor of a person in the audit log. No administrator's name has a space.
 pub fn person_actor(name: &str) -> String {
     format!("sso {name}")
-}
-
-/// Whether an actor in the audit log is a broker node. No administrator's name has a space.
-pub fn is_broker_node(actor: &str) -> bool {
-    actor.starts_with(BROKER)
 }
 
 /// Whether a caller has the role `needed` or a higher one. The process itself has every role. Anyone with a

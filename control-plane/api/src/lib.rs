@@ -25,7 +25,7 @@ mod uploads;
 pub mod view;
 
 pub use backend::{AuditVerification, BrowserSession, WebBackend};
-pub use caller::{AuthenticatedCaller, has_role, is_broker_node, person_actor};
+pub use caller::{AuthenticatedCaller, has_role, person_actor};
 pub use device_queries::{DeviceQueries, OnlineDevices};
 pub use error::{ApiError, ErrorCode, ErrorDetails, shortened};
 pub use operation::{AdminAction, Api, ApiFuture, Operations, Route, Scope};

@@ -26,6 +26,17 @@ pub const GENESIS: [u8; 32] = [0; 32];
 /// The action of an entry that records a pruning.
 pub const PRUNE_ACTION: &str = "audit.prune";
 
+/// The actor of commands that the control plane issues itself.
+pub const CONTROL_PLANE_ACTOR: &str = "control-plane";
+
+/// Precedes the name of a broker node in its actor. No administrator's name has a space.
+pub const BROKER_ACTOR_PREFIX: &str = "broker ";
+
+/// Whether an actor is a broker node.
+pub fn is_broker_node(actor: &str) -> bool {
+    actor.starts_with(BROKER_ACTOR_PREFIX)
+}
+
 /// The detail of the entry that records a pruning up to and including `last`. The text is frozen.
 pub fn prune_detail(last: AuditHead) -> String {
     format!("up to entry {}, hash {}", last.number, hex::encode(last.hash))

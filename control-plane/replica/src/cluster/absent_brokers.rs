@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_credentials::{Millis, NodeKind};
 use revoq_rows::{ReadError, Reader};
+use revoq_state::compat::NodeRemoval;
 use revoq_state::query;
-
-use crate::fence::lease::departure;
 
 /// How long an absent broker node postpones the features of a new release.
 pub(super) const ABSENCE_MINUTES: u64 = 5;
@@ -46,8 +45,10 @@ impl AbsentBrokers {
             after = after.saturating_sub(AUDIT_PAGE.into()).max(oldest);
             let entries = query::audit(reader, after, AUDIT_PAGE.into())?;
             for entry in &entries {
-                if let Some((node, name)) = departure(entry) {
-                    self.record_absence(node, name, entry.time.min(now));
+                if let Some(NodeRemoval { node, kind: NodeKind::Broker, name, .. }) =
+                    NodeRemoval::from_audit(entry)
+                {
+                    self.record_absence(node.0, name, entry.time.min(now));
                 }
             }
             if entries.first().is_none_or(|entry| entry.time.plus(ABSENCE_MS) <= now) {

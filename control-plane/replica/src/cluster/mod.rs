@@ -31,9 +31,10 @@ use revoq_state::{Command, IdempotentRequest, Operation, query};
 
 use crate::error::Error;
 use crate::fence::Fencing;
-pub use crate::state::ACTOR;
 use crate::state::CredentialState;
 use crate::state::machine::decode_response;
+
+pub use revoq_credentials::audit::CONTROL_PLANE_ACTOR as ACTOR;
 
 /// The version of the commands that this binary writes.
 const COMMAND_VERSION: u16 = 1;

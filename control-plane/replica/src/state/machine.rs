@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
-use revoq_api::is_broker_node;
 use revoq_consensus::{Applied, Features, Machine};
+use revoq_credentials::audit::is_broker_node;
 use revoq_credentials::records::node_fence::NODE_FENCE_ACTION;
 use revoq_credentials::{Change, Event, Feature, Outcome, Refusal, Revision, SealedTicketKeys};
 use revoq_lease::MonotonicTime;
@@ -40,7 +40,7 @@ pub(crate) struct SettingChange {
 }
 
 /// The history of lease settings and nodes, as of the start of this replica or its last snapshot.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct LeaseHistory {
     pub revision: u64,
     /// Every value that the lease settings may have had.
@@ -58,7 +58,7 @@ pub struct ChangeTracker {
     ticket_keys: AtomicU64,
     /// How often the whole state was replaced by a snapshot.
     restored: AtomicU64,
-    lease_history: Mutex<LeaseHistory>,
+    lease_history: Mutex<Option<LeaseHistory>>,
     settings: Mutex<VecDeque<SettingChange>>,
     /// Broker nodes that are removed and have stopped serving.
     gone: Mutex<Vec<u64>>,
@@ -84,8 +84,9 @@ impl ChangeTracker {
         self.restored.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn lease_history(&self) -> LeaseHistory {
-        self.lease_history.lock().clone()
+    /// Returns the history if the state was loaded or replaced since the last call.
+    pub(crate) fn take_lease_history(&self) -> Option<LeaseHistory> {
+        self.lease_history.lock().take()
     }
 
     /// Returns the setting changes since the last call, in order.
@@ -237,7 +238,7 @@ impl Machine for CredentialStateMachine {
         let settings = nodes
             .as_ref()
             .map_or_else(|| epoch::lease_settings(state), |nodes| nodes.lease_settings(state))?;
-        *self.marks.lease_history.lock() = LeaseHistory { revision: applied, settings, nodes };
+        *self.marks.lease_history.lock() = Some(LeaseHistory { revision: applied, settings, nodes });
         self.marks.nodes.send_replace(applied);
         self.marks.restored.fetch_add(1, Ordering::SeqCst);
         self.feed.restored(applied);

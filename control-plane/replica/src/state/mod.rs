@@ -27,9 +27,6 @@ pub const GROUP: u32 = 0;
 /// The ID of the message log among the Raft groups of a process.
 pub const MESSAGES_GROUP: u32 = 1;
 
-/// The actor of commands that the control plane issues itself.
-pub const ACTOR: &str = "control-plane";
-
 /// Why a restored cluster is closed, and how to open it.
 pub const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and accepts no device until it is opened: \
      with a replica's data directory as the context, run `revoqctl cluster open`, or `revoqctl audit replay` if \

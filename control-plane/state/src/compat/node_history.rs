@@ -9,10 +9,12 @@ use std::time::Duration;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
 use revoq_credentials::{
-    AuditEntry, Feature, LeaseGracePeriod, Millis, NodeFence, NodeFencing, NodeId, Revision, Settings,
+    AuditEntry, Feature, LeaseGracePeriod, Millis, NodeFence, NodeFencing, NodeId, NodeKind, Revision,
+    Settings,
 };
 use revoq_rows::{ReadError, Reader};
 
+use super::node_removal::{NodeRemoval, RemovedBy, node_id};
 use super::unknown_brokers::time_at;
 use crate::cluster::epoch::{self, PastSetting, ReplacedSetting};
 use crate::query;
@@ -112,21 +114,23 @@ impl NodeHistory {
     fn record(&mut self, entry: &AuditEntry) {
         self.settings.extend(ReplacedSetting::from_audit(entry));
         let is_join = entry.action == "node.join";
-        let Some(id) = node_id(if is_join { &entry.detail } else { &entry.subject }) else { return };
+        let id = node_id(if is_join { &entry.detail } else { &entry.subject });
+        let Some(id) = id.filter(|id| *id != UNKNOWN_BROKERS) else { return };
         let (node, now) = (self.nodes.entry(id).or_default(), (entry.revision, entry.time));
-        match (entry.before.split(' ').next().unwrap_or_default(), entry.after.as_str()) {
+        match (entry.before.as_str(), entry.after.as_str(), NodeRemoval::from_audit(entry)) {
             _ if is_join => node.joined = Some(entry.revision),
-            ("fencing", "fenced" | "stopped") => node.presumed_end = Some(now),
-            (_, "unfenced") => (node.presumed_end, node.is_declared_dead) = (None, false),
-            (_, "declared dead") => node.is_declared_dead = true,
-            // A broker node removes itself or its predecessor once that has stopped.
-            (kind @ ("broker" | "replica"), _) if kind == "replica" || entry.actor.starts_with("broker ") => {
+            ("fencing", "fenced" | "stopped", _) => node.presumed_end = Some(now),
+            (_, "unfenced", _) => (node.presumed_end, node.is_declared_dead) = (None, false),
+            (_, "declared dead", _) => node.is_declared_dead = true,
+            (.., Some(removal))
+                if removal.kind == NodeKind::Replica || removal.by == RemovedBy::BrokerNode =>
+            {
                 self.nodes.remove(&id);
                 self.traced_removals += 1;
             }
-            ("broker", _) => {
+            (.., Some(removal)) => {
                 self.traced_removals += u64::from(node.joined.is_some() || node.is_declared_dead);
-                if entry.actor == "control-plane" {
+                if removal.by == RemovedBy::ControlPlane {
                     node.presumed_end.get_or_insert(now);
                 }
             }
@@ -169,10 +173,4 @@ impl NodeLifetime {
         let since = query::in_use_since(reader, Feature::NodeFencing)?.unwrap_or_default().max(decrease);
         Ok(!time_at(reader, since)?.is_some_and(|time| has_elapsed(time, lease_max + grace_max)))
     }
-}
-
-/// Parses the start of `node 7` or `node 7, fingerprint …`.
-fn node_id(text: &str) -> Option<NodeId> {
-    let id = text.strip_prefix("node ")?.split(',').next()?.parse().ok().map(NodeId);
-    id.filter(|id| *id != UNKNOWN_BROKERS)
 }

@@ -6,6 +6,7 @@
 use revoq_credentials::{AuditEntry, Feature, NodeId, NodeKind};
 use revoq_rows::{ReadError, Reader};
 
+use super::{NodeRemoval, RemovedBy};
 use crate::cluster::epoch;
 use crate::limits::PAGE_SIZE_MAX;
 use crate::query;
@@ -43,14 +44,12 @@ pub(super) fn follows_gap(reader: &dyn Reader, entry: &AuditEntry) -> Result<boo
         let is_restore_pruned = restored.is_some_and(|restored| restored < entry.revision);
         return Ok(is_restore_pruned || lost_replica_bound(reader)?.is_some());
     }
-    if entry.action != "node.remove"
-        || entry.actor != "control-plane"
-        || !entry.before.starts_with("replica ")
-    {
-        return Ok(false);
+    match NodeRemoval::from_audit(entry) {
+        Some(NodeRemoval { node, kind: NodeKind::Replica, by: RemovedBy::ControlPlane, .. }) => {
+            Ok(Some(node) < lost_replica_bound(reader)?)
+        }
+        _ => Ok(false),
     }
-    let removed = entry.subject.strip_prefix("node ").and_then(|id| id.parse().ok()).map(NodeId);
-    Ok(removed < lost_replica_bound(reader)?)
 }
 
 /// An id above that of every replica that a forced recovery has removed; `None` if no node below it is missing.

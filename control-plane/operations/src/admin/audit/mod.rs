@@ -164,9 +164,9 @@ impl AdminOperations {
 fn is_routine(entry: &AuditEntry) -> bool {
     match entry.action.as_str() {
         // The control plane writes the initial settings, and creates join tokens for its own nodes.
-        "setting.set" | "token.create" => entry.actor == revoq_replica::cluster::ACTOR,
+        "setting.set" | "token.create" => entry.actor == audit::CONTROL_PLANE_ACTOR,
         // A broker node leaves and joins at every restart.
-        "node.remove" => revoq_api::is_broker_node(&entry.actor),
+        "node.remove" => audit::is_broker_node(&entry.actor),
         action => ROUTINE_ACTIONS.contains(&action),
     }
 }

@@ -311,7 +311,9 @@ impl LeaseKeeper {
         if table.restored != restored {
             // A broker may still use an earlier value of a setting, if it has not received the change yet.
             self.backend.each_event_after(table.settings_at, &mut |event| self.marks.record(event))?;
-            table.record_history(self.marks.lease_history());
+            if let Some(history) = self.marks.take_lease_history() {
+                table.record_history(history);
+            }
             self.take_settings(table);
             let (revision, settings) = self.backend.settings()?;
             table.leases.set_terms(moment(), revision, LeaseTerms::from(&settings));

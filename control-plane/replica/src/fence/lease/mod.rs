@@ -11,5 +11,4 @@ pub(crate) use backend::LeaseBackend;
 pub(crate) use fences::wall_at;
 pub(crate) use keeper::LeaseKeeper;
 pub(crate) use leader_tasks::{DueLeaderTasks, run_leader_tasks};
-pub(crate) use removals::departure;
 pub(crate) use served::LeaseGrantSink;

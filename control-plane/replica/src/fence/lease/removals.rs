@@ -5,17 +5,15 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use revoq_api::is_broker_node;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
-use revoq_credentials::{AuditEntry, Millis, NodeId, Revision};
+use revoq_credentials::{AuditEntry, Millis, NodeId, NodeKind, Revision};
 use revoq_lease::{LeaseTracker, with_margin};
 use revoq_rows::{ReadError, Reader};
-use revoq_state::compat::NodeHistory;
 use revoq_state::compat::unknown_brokers::{time_at, unfenced_revisions};
+use revoq_state::compat::{NodeHistory, NodeRemoval, RemovedBy};
 use revoq_state::query;
 
 use crate::clock::{millis, moment};
-use crate::state::ACTOR;
 use crate::state::cluster_clock::ClusterClock;
 
 /// The removals to look for.
@@ -41,8 +39,8 @@ impl RemovalSearch<'_> {
             let entries = query::audit(reader, after, PAGE_SIZE_MAX)?;
             after =
                 entries.last().filter(|entry| entry.revision.0 <= last).map_or(head, |entry| entry.number);
-            let unproven = entries.iter().filter(|entry| entry.revision.0 <= last && !is_proven(entry));
-            found.extend(unproven.filter_map(|entry| Some((departure(entry)?.0, entry.revision))));
+            found
+                .extend(entries.iter().filter(|entry| entry.revision.0 <= last).filter_map(unproven_removal));
         }
         Ok(found)
     }
@@ -81,12 +79,8 @@ fn earliest_now(reader: &dyn Reader, clock: &ClusterClock) -> Result<Millis, Rea
     Ok(clock.verified().unwrap_or_else(|| clock.now().min(latest)))
 }
 
-/// A node removes itself or its predecessor once that has stopped. [`NodeHistory`] checks the leader's removals.
-fn is_proven(removal: &AuditEntry) -> bool {
-    is_broker_node(&removal.actor) || removal.actor == ACTOR
-}
-
-/// Returns the id and name of the broker node whose removal an entry records.
-pub(crate) fn departure(entry: &AuditEntry) -> Option<(u64, &str)> {
-    Some((entry.subject.strip_prefix("node ")?.parse().ok()?, entry.before.strip_prefix("broker ")?))
+/// The broker node that an entry removes without proof that it has stopped. [`NodeHistory`] checks the leader's removals.
+fn unproven_removal(entry: &AuditEntry) -> Option<(u64, Revision)> {
+    let NodeRemoval { node, kind, by, .. } = NodeRemoval::from_audit(entry)?;
+    (kind == NodeKind::Broker && by == RemovedBy::Other).then_some((node.0, entry.revision))
 }

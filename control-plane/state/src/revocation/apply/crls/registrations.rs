@@ -1,5 +1,6 @@
 //! Matches new certificates and authorities against the stored entries.
 
+use revoq_credentials::audit::CONTROL_PLANE_ACTOR;
 use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{Authority, CertificateId, Feature, Refusal, TenantName, Transition};
 use revoq_rows::{ReadError, Reader};
@@ -92,7 +93,8 @@ fn record_revocation(
         entries::enforce(transaction, source.clone(), &batch)?;
         let step = CrlStep::Recall { batch };
         super::note_record(transaction, &step);
-        let command = Command::new("control-plane", transaction.time, step.on(&source.tenant, &source.name));
+        let command =
+            Command::new(CONTROL_PLANE_ACTOR, transaction.time, step.on(&source.tenant, &source.name));
         audit::apply::entries::append(transaction, &command)?;
         transaction.entries = outer;
     }
