@@ -13,6 +13,7 @@ use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, UnpackedRelease, r
 use crate::successor::{TIMEOUT, expect_waiting, has_status, only_node, suspend};
 
 const PRUNE: [&str; 5] = ["audit", "prune", "archive", "--older-than", "1h"];
+const CREATE_API_TOKEN: [&str; 5] = ["api-token", "create", "reader", "--role", "auditor"];
 
 /// Starts three replicas and two broker nodes, and returns the id of the first broker node.
 async fn start(stale_grace: &'static str, config: FleetConfig) -> Result<(ProcessFleet, u64)> {
@@ -342,21 +343,18 @@ async fn fences_wait_for_a_node_that_may_have_been_fenced_early_with_releases() 
 
 async fn upgrade_a_follower(fleet: &ProcessFleet) -> Result<usize> {
     let follower = (fleet.leader().await? + 1) % fleet.replicas();
-    fleet.replica_process(follower).terminate(TIMEOUT).await?;
-    fleet.replica_process(follower).replace_binary(binary("revoq-control")?).await;
-    fleet.start_replica(follower).await?;
-    let is_ready = || async { Ok(fleet.replica_ready(follower).await.then_some(follower)) };
-    until("the follower is ready", TIMEOUT, is_ready).await
+    fleet.upgrade_replica(follower).await.map(|()| follower)
 }
 
-/// Returns the state of the unknown broker nodes in the fence that a replica reports.
-async fn unknown_brokers_at(
+/// Returns the state of a node in the completed fence that a replica reports.
+async fn state_at(
     fleet: &ProcessFleet,
     replica: usize,
     revision: u64,
+    node: u64,
 ) -> Result<Option<FenceState>> {
     let update = fleet.fence(replica, revision).await?;
-    Ok(update.nodes.iter().find(|line| line.node == UNKNOWN_BROKERS.0).map(FenceNode::state))
+    Ok(update.nodes.iter().find(|line| line.node == node).map(FenceNode::state))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -364,15 +362,16 @@ async fn an_upgraded_follower_checks_the_fence_of_an_older_leader_with_releases(
     let fleet = start_with_a_forgotten_node(3).await?;
     let follower = upgrade_a_follower(&fleet).await?;
     let revision = fleet.status(follower).await?.revision;
-    assert_eq!(unknown_brokers_at(&fleet, follower, revision).await?, Some(FenceState::Unconfirmed));
+    assert_eq!(state_at(&fleet, follower, revision, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgraded_follower_knows_of_a_removal_that_an_older_leader_forgot_with_releases() -> Result<()> {
-    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..3, 0..1);
+/// Starts release 0.2.0, removes its only broker node, and restarts the replicas, which then no longer wait for it.
+async fn start_with_a_forgotten_removal(replicas: usize) -> Result<(ProcessFleet, u64)> {
+    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..replicas, 0..1);
     let settings = vec![("stale_grace", "1h")];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(3, 1) }).await?;
+    let fleet =
+        ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(replicas, 1) }).await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
     fleet.broker_process(0).kill().await?;
     fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
@@ -380,30 +379,61 @@ async fn an_upgraded_follower_knows_of_a_removal_that_an_older_leader_forgot_wit
         fleet.replica_process(n).terminate(TIMEOUT).await?;
     }
     restart_replicas(&fleet).await?;
+    Ok((fleet, node))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgraded_follower_knows_of_a_removal_that_an_older_leader_forgot_with_releases() -> Result<()> {
+    let (fleet, node) = start_with_a_forgotten_removal(3).await?;
     let follower = upgrade_a_follower(&fleet).await?;
     let revision = fleet.status(follower).await?.revision;
-    assert_eq!(unknown_brokers_at(&fleet, follower, revision).await?, Some(FenceState::Unconfirmed));
+    assert_eq!(state_at(&fleet, follower, revision, node).await?, Some(FenceState::Unconfirmed));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stored_fence_lists_a_removal_that_an_older_leader_forgot_with_releases() -> Result<()> {
+    let (fleet, node) = start_with_a_forgotten_removal(1).await?;
+    fleet.revoqctl_ok(&CREATE_API_TOKEN).await?;
+    let revision = fleet.store_a_fence().await?;
+    fleet.upgrade_replica(0).await?;
+    assert_eq!(state_at(&fleet, 0, revision, node).await?, Some(FenceState::Unconfirmed));
+    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
+    assert_eq!(state_at(&fleet, 0, revision, node).await?, Some(FenceState::Unconfirmed));
+    declare_dead(&fleet, node).await?;
+    assert_eq!(state_at(&fleet, 0, revision, node).await?, None);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fence_that_an_older_leader_stored_is_checked_again_with_releases() -> Result<()> {
     let fleet = start_with_a_forgotten_node(1).await?;
-    // This makes the leader store fences. It does so in order, and nothing else commits without a request.
-    fleet.revoqctl_ok(&["api-token", "create", "reader", "--role", "auditor"]).await?;
-    let revision = suspend(&fleet, "device").await?;
-    for device in ["second", "third", "fourth"] {
-        let later = suspend(&fleet, device).await?;
-        let is_stored = || async { Ok((fleet.status(0).await?.revision > later).then_some(())) };
-        until("a batch of fences is stored", TIMEOUT, is_stored).await?;
-    }
-    restart_ahead(&fleet, binary("revoq-control")?, 0).await?;
-    assert_eq!(unknown_brokers_at(&fleet, 0, revision).await?, Some(FenceState::Unconfirmed));
+    fleet.revoqctl_ok(&CREATE_API_TOKEN).await?;
+    stored_fence_waits_for_unknown_brokers(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_expiry_that_only_a_stored_fence_records_is_checked_again_with_releases() -> Result<()> {
+    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..1);
+    let settings = vec![("lease", "3s"), ("stale_grace", "never")];
+    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 1) }).await?;
+    fleet.revoqctl_ok(&CREATE_API_TOKEN).await?;
+    // The audit log does not show that the node has confirmed this.
+    fleet.revoqctl_ok(&["setting", "set", "stale_grace", "1s", "--wait"]).await?;
+    fleet.broker_process(0).kill().await?;
+    stored_fence_waits_for_unknown_brokers(&fleet).await
+}
+
+/// Upgrades the only replica after it has stored a fence.
+async fn stored_fence_waits_for_unknown_brokers(fleet: &ProcessFleet) -> Result<()> {
+    let revision = fleet.store_a_fence().await?;
+    fleet.upgrade_replica(0).await?;
+    assert_eq!(state_at(fleet, 0, revision, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
     fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
-    assert_eq!(unknown_brokers_at(&fleet, 0, revision).await?, Some(FenceState::Unconfirmed));
-    declare_dead(&fleet, UNKNOWN_BROKERS.0).await?;
+    assert_eq!(state_at(fleet, 0, revision, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
+    declare_dead(fleet, UNKNOWN_BROKERS.0).await?;
     // Unlike a stored fence, a recomputed one would list the declaration.
-    assert_eq!(unknown_brokers_at(&fleet, 0, revision).await?, None);
+    assert_eq!(state_at(fleet, 0, revision, UNKNOWN_BROKERS.0).await?, None);
     Ok(())
 }
 

@@ -320,6 +320,23 @@ impl ProcessFleet {
         self.wait_ready().await
     }
 
+    /// Suspends a new device, and returns the revision once replica 0 has stored its fence. Needs the feature `access`.
+    pub async fn store_a_fence(&self) -> Result<u64> {
+        let suspend = async |device| {
+            let selector = self.issue(device).await?.selector();
+            let revision = self.transition(0, v1::Transition::Suspend, selector, false).await?.revision;
+            self.fence(0, revision).await.map(|_| revision)
+        };
+        let revision = suspend("device").await?;
+        // Fences are stored in order. Besides them, only a node's fence or a device's activation can be committed.
+        for device in ["second", "third", "fourth"] {
+            let later = suspend(device).await?;
+            let is_stored = || async { Ok((self.status(0).await?.revision > later).then_some(())) };
+            until("a batch of fences is stored", START_TIMEOUT, is_stored).await?;
+        }
+        Ok(revision)
+    }
+
     /// Restarts broker `n` with the current binary, and waits until it is ready.
     pub async fn upgrade_broker(&self, n: usize) -> Result<()> {
         self.broker_process(n).terminate(START_TIMEOUT).await?;

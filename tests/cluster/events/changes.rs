@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use revoq_proto::v1::Transition;
-use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet};
+use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease, released, until};
 use serde_json::Value;
 
 use super::{TIMEOUT, connect, disconnect, lab, next, prepare, prepare_acme, run, session, set_events};
@@ -76,6 +76,40 @@ async fn changes_do_not_wait_for_their_events_which_survive_a_leader_change() ->
         ensure!(fences.len() <= changes.len(), "{event} precedes its change");
     }
     ensure!(changes == revisions && fences == revisions, "{changes:?} and {fences:?}, not {revisions:?}");
+    Ok(())
+}
+
+/// Release 0.3.0 stores a fence while events are paused. The audit log does not show that the expired node had received
+/// the shorter grace period.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fence_event_waits_for_a_node_that_an_older_leader_overlooked_with_releases() -> Result<()> {
+    let binaries = UnpackedRelease::find(released::THIRD)?.binaries(0..1, 0..2);
+    let settings = vec![("lease", "3s"), ("stale_grace", "never"), ("sessions", "replicated")];
+    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 2) }).await?;
+    fleet.wait_message_log().await?;
+    let (monitor, _) = prepare(&fleet).await?;
+    disconnect(connect(&fleet, (0, &monitor), session("m", true)?, &CHANGES).await?).await?;
+    run(&fleet, "setting set sessions node").await?;
+    run(&fleet, "api-token create reader --role auditor").await?;
+    run(&fleet, "setting set stale_grace 1s --wait").await?;
+    fleet.broker_process(0).kill().await?;
+    let revision = fleet.store_a_fence().await?;
+
+    fleet.upgrade_replica(0).await?;
+    run(&fleet, "setting set sessions replicated").await?;
+    fleet.upgrade_broker(1).await?;
+    let mut subscriber = connect(&fleet, (1, &monitor), session("m", true)?, &[]).await?;
+    run(&fleet, "device create marker").await?;
+    let is_fence = |event: &Value| event["type"] == "fence.completed" && event["revision"] == revision;
+    let mut event = Value::Null;
+    while event["device"] != "marker" {
+        event = next_change(&mut subscriber).await?;
+        ensure!(!is_fence(&event), "{event}");
+    }
+    run(&fleet, "cluster finalize-upgrade --yes").await?;
+    let declare = || async { Ok(run(&fleet, "node declare-dead 0 --yes").await.ok()) };
+    until("the unknown nodes are declared dead", TIMEOUT, declare).await?;
+    while !is_fence(&next_change(&mut subscriber).await?) {}
     Ok(())
 }
 

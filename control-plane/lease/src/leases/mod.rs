@@ -257,9 +257,12 @@ impl LeaseTracker {
         self.removed.iter().filter_map(|id| Some(self.nodes.get(id)?.removed?.revision)).min()
     }
 
-    /// Returns whether a [recalled](LeaseTracker::recall_removed) node may still be serving.
-    pub fn has_unproven_removal(&self) -> bool {
-        self.removed.iter().filter_map(|id| self.nodes.get(id)?.removed).any(|removal| removal.is_unproven)
+    /// Iterates over the [recalled](LeaseTracker::recall_removed) nodes that may still be serving.
+    pub fn unproven_removals(&self) -> impl Iterator<Item = u64> + '_ {
+        let is_unproven = |id: &u64| {
+            self.nodes.get(id).and_then(|node| node.removed).is_some_and(|removal| removal.is_unproven)
+        };
+        self.removed.iter().copied().filter(is_unproven)
     }
 
     /// Returns how long a node can serve after its removal at `revision`, or `None` if there is no bound.

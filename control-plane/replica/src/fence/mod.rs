@@ -1,9 +1,9 @@
 //! Streams changes to broker nodes, grants their leases, and tracks fences.
 
 pub mod applied;
+pub(crate) mod compat;
 pub mod lease;
 pub mod leaving_brokers;
-mod older_leader;
 mod progress;
 pub(crate) mod relay;
 mod status;

@@ -15,8 +15,9 @@ use tonic::{Code, Status};
 use tracing::debug;
 
 use crate::error::Error;
+use crate::fence::Fencing;
+use crate::fence::compat::older_leader;
 use crate::fence::stored::stored_fence;
-use crate::fence::{Fencing, older_leader};
 
 /// How long a fence waits for a leader before it gives up.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -17,16 +17,24 @@ use revoq_rows::{ReadError, Reader};
 use super::node_removal::{NodeRemoval, RemovedBy, node_id};
 use super::unknown_brokers::time_at;
 use crate::cluster::epoch::{self, PastSetting, ReplacedSetting};
-use crate::query;
+use crate::{FenceEnd, KeptFenceNode, query};
 
-/// A presumed end that follows every entry.
-const UNCOMMITTED: (Revision, Millis) = (Revision(u64::MAX), Millis(u64::MAX));
+/// The revision of a presumed end that has no audit entry.
+const UNCOMMITTED: Revision = Revision(u64::MAX);
 
-/// The joins, fences and removals of nodes, and the changes of lease settings, read from the audit log.
-#[derive(Clone, Debug, Default)]
+/// A time since which no duration has elapsed.
+const UNKNOWN_TIME: Millis = Millis(u64::MAX);
+
+/// A stored fence lists every broker node, so few of them are read at a time.
+const FENCES_PER_READ: usize = 100;
+
+/// The joins, fences and removals of nodes, and the changes of lease settings, read from the audit log and the stored fences.
+#[derive(Debug, Default)]
 pub struct NodeHistory {
     /// The number of the last entry that was read.
     last_entry: u64,
+    /// The revision of the last stored fence that was read.
+    last_fence: Revision,
     /// The revision of the first entry after those that were pruned before they could be read.
     pruned_until: Option<Revision>,
     settings: Vec<ReplacedSetting>,
@@ -43,11 +51,16 @@ struct NodeLifetime {
     joined: Option<Revision>,
     /// When a leader concluded from the lease settings that the node had stopped.
     presumed_end: Option<(Revision, Millis)>,
+    /// The revision and the time of the expiry, if the node's latest stored fence lists it as expired. Without node
+    /// fencing, that is the only record of a presumed end.
+    stored_expiry: Option<(Revision, Millis)>,
+    /// The latest reversal of the node's fence.
+    returned: Revision,
     is_declared_dead: bool,
 }
 
 impl NodeHistory {
-    /// Reads the whole audit log. Returns `None` in format 4, whose migration has recorded the result.
+    /// Reads the whole history. Returns `None` in format 4, whose migration has recorded the result.
     pub fn read(reader: &dyn Reader) -> Result<Option<NodeHistory>, ReadError> {
         if query::has_format_4(reader)? {
             return Ok(None);
@@ -85,7 +98,7 @@ impl NodeHistory {
         let settings = self.lease_settings(reader)?;
         let expired = expired.iter().map(|id| {
             let node = self.nodes.get(id).copied().unwrap_or_default();
-            NodeLifetime { presumed_end: node.presumed_end.or(Some(UNCOMMITTED)), ..node }
+            NodeLifetime { presumed_end: node.presumed_end.or(Some((UNCOMMITTED, UNKNOWN_TIME))), ..node }
         });
         for node in self.nodes.values().copied().chain(expired) {
             if node.may_outlast_its_end(reader, &settings, &has_elapsed)? {
@@ -96,6 +109,11 @@ impl NodeHistory {
     }
 
     fn catch_up(&mut self, reader: &dyn Reader) -> Result<(), ReadError> {
+        self.read_audit_log(reader)?;
+        self.read_stored_fences(reader)
+    }
+
+    fn read_audit_log(&mut self, reader: &dyn Reader) -> Result<(), ReadError> {
         loop {
             let entries = query::audit(reader, self.last_entry, PAGE_SIZE_MAX)?;
             let (Some(first), Some(last)) = (entries.first(), entries.last()) else { break };
@@ -111,6 +129,32 @@ impl NodeHistory {
         Ok(())
     }
 
+    fn read_stored_fences(&mut self, reader: &dyn Reader) -> Result<(), ReadError> {
+        loop {
+            let fences = query::kept_fences_after(reader, self.last_fence, FENCES_PER_READ)?;
+            let Some(last) = fences.last() else { return Ok(()) };
+            for fence in &fences {
+                fence.nodes.iter().try_for_each(|line| self.record_fence(reader, fence.revision, line))?;
+            }
+            self.last_fence = last.revision;
+        }
+    }
+
+    fn record_fence(
+        &mut self,
+        reader: &dyn Reader,
+        revision: Revision,
+        line: &KeptFenceNode,
+    ) -> Result<(), ReadError> {
+        let has_expired = line.end == FenceEnd::Fenced && line.declared_dead_by.is_none();
+        let expiry = has_expired.then_some((revision, line.until.unwrap_or(UNKNOWN_TIME)));
+        // A node without an entry has either left, or joined in the pruned part of the log.
+        if self.nodes.contains_key(&line.node) || has_expired && query::node(reader, line.node)?.is_some() {
+            self.nodes.entry(line.node).or_default().stored_expiry = expiry;
+        }
+        Ok(())
+    }
+
     fn record(&mut self, entry: &AuditEntry) {
         self.settings.extend(ReplacedSetting::from_audit(entry));
         let is_join = entry.action == "node.join";
@@ -120,7 +164,9 @@ impl NodeHistory {
         match (entry.before.as_str(), entry.after.as_str(), NodeRemoval::from_audit(entry)) {
             _ if is_join => node.joined = Some(entry.revision),
             ("fencing", "fenced" | "stopped", _) => node.presumed_end = Some(now),
-            (_, "unfenced", _) => (node.presumed_end, node.is_declared_dead) = (None, false),
+            (_, "unfenced", _) => {
+                (node.presumed_end, node.is_declared_dead, node.returned) = (None, false, entry.revision);
+            }
             (_, "declared dead", _) => node.is_declared_dead = true,
             (.., Some(removal))
                 if removal.kind == NodeKind::Replica || removal.by == RemovedBy::BrokerNode =>
@@ -147,7 +193,9 @@ impl NodeLifetime {
         history: &[PastSetting],
         has_elapsed: impl Fn(Millis, Duration) -> bool,
     ) -> Result<bool, ReadError> {
-        let Some((end, ended)) = self.presumed_end.filter(|_| !self.is_declared_dead) else {
+        let stored = self.stored_expiry.filter(|(fence, _)| *fence > self.returned);
+        let end = self.presumed_end.or(stored.map(|(_, time)| (UNCOMMITTED, time)));
+        let Some((end, ended)) = end.filter(|_| !self.is_declared_dead) else {
             return Ok(false);
         };
         let (mut settings, mut decrease) = (Settings::default(), None);

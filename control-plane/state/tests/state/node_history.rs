@@ -21,11 +21,28 @@ fn read(plane: &TestControlPlane) -> NodeHistory {
     NodeHistory::read(&plane.store).expect("reads").expect("is in format 3")
 }
 
+/// Stores the fence of the latest audit entry. The node has confirmed it, unless its grace period has expired.
+fn store_fence(plane: &TestControlPlane, node: NodeId, expiry: Option<Millis>) -> Operation {
+    let line = KeptFenceNode {
+        node,
+        name: "b1".to_owned(),
+        end: if expiry.is_some() { FenceEnd::Fenced } else { FenceEnd::Confirmed },
+        sessions_cut: 0,
+        gate_micros: 0,
+        confirmed_micros: 0,
+        until: expiry,
+        declared_dead_by: None,
+    };
+    let revision = plane.last_entry().revision;
+    Operation::KeepFences { fences: vec![KeptFence { revision, nodes: vec![line] }], until: revision }
+}
+
 /// Runs steps such as `join` and `lease=3s` in format 3. Also returns the history of a replica that has followed every
 /// step, and the node.
 fn run(steps: &str) -> (TestControlPlane, NodeHistory, NodeId) {
     let mut plane = TestControlPlane::new();
     plane.run_unchecked(Operation::Repair {}).expect("migrates to format 3");
+    plane.run_unchecked(Operation::UseFeature { name: Feature::Access.to_string() }).expect("stores fences");
     let (mut follower, mut node, mut now) = (read(&plane), NodeId(0), START);
     for step in steps.split(' ') {
         if step == "wait" {
@@ -49,6 +66,8 @@ fn run(steps: &str) -> (TestControlPlane, NodeHistory, NodeId) {
             "leave" => ("broker b1", Operation::RemoveNode { node }),
             "remove" => ("alice", fence(NodeFenceStep::Remove)),
             "declare" => ("alice", fence(NodeFenceStep::DeclareDead("alice".to_owned()))),
+            "expire" => ("control-plane", store_fence(&plane, node, Some(now))),
+            "confirm" => ("control-plane", store_fence(&plane, node, None)),
             "prune" => ("alice", Operation::PruneAudit { until: plane.last_entry().number }),
             setting => {
                 let (key, value) = setting.split_once('=').expect("is a setting");
@@ -114,6 +133,24 @@ fn a_fence_after_a_decrease_is_no_proof_until_the_longer_settings_have_expired()
     ] {
         let verdicts = verdicts(steps, elapsed);
         assert_eq!(verdicts, (is_unknown, is_unknown), "{steps}, after {elapsed} s");
+    }
+}
+
+#[test]
+fn an_expiry_in_a_stored_fence_is_checked_like_a_committed_one() {
+    for (steps, elapsed, expected) in [
+        ("stale_grace=never join stale_grace=2s expire", 1_000 * HOUR, (true, true)),
+        ("stale_grace=1h join stale_grace=2s expire", HOUR + 4, (true, true)),
+        ("stale_grace=1h join stale_grace=2s expire", HOUR + 5, (false, false)),
+        ("stale_grace=2s join expire", 0, (false, false)),
+        ("stale_grace=never join stale_grace=2s expire lease=9s confirm", 0, (false, false)),
+        ("stale_grace=never join stale_grace=2s expire begin complete return", 0, (false, false)),
+        ("stale_grace=never join stale_grace=2s begin return lease=9s expire", 0, (true, true)),
+        ("stale_grace=never join stale_grace=2s expire leave", 0, (false, false)),
+        ("stale_grace=never join stale_grace=2s expire declare", 0, (false, false)),
+        ("join prune expire", 1_000 * HOUR, (true, false)),
+    ] {
+        assert_eq!(verdicts(steps, elapsed), expected, "{steps}, after {elapsed} s");
     }
 }
 

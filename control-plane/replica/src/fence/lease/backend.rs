@@ -8,8 +8,8 @@ use revoq_lease::{BrokerNodeRow, LeadershipProof};
 use revoq_state::compat::NodeHistory;
 use revoq_state::query;
 
-use super::removals::{RemovalSearch, has_unknown_brokers};
 use crate::error::Error;
+use crate::fence::compat::removals::{RemovalSearch, has_unknown_brokers};
 use crate::state::cluster_clock::ClusterClock;
 use crate::state::machine::CredentialStateMachine;
 

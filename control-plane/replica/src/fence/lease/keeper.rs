@@ -23,11 +23,11 @@ use tonic::Status;
 use tracing::{debug, warn};
 
 use super::backend::LeaseBackend;
-use super::removals::{RemovalSearch, has_unknown_brokers};
 use super::served::{BrokerRenewalInfo, LeaseGrantSink};
 use crate::clock::{millis, moment};
 use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
+use crate::fence::compat::removals::{RemovalSearch, has_unknown_brokers};
 use crate::state::cluster_clock::ClusterClock;
 use crate::state::feed::EventFeed;
 use crate::state::machine::{ChangeTracker, LeaseHistory};
@@ -412,12 +412,16 @@ impl LeaseKeeper {
         Ok(has_unknown_brokers(&mut table.node_history, state, &self.clock, expired)?)
     }
 
-    /// See [`LeaseTracker::has_unproven_removal`].
-    pub(crate) fn has_unproven_removal(&self) -> Result<bool, Status> {
-        self.leases(|leases| {
-            leases.forget_removed(moment());
-            leases.has_unproven_removal()
-        })
+    /// See [`LeaseTracker::unproven_removals`]. Includes the removals up to `revision`, even if their events are not
+    /// published yet.
+    pub(crate) fn unproven_removals(&self, revision: u64) -> Result<Vec<NodeId>, Error> {
+        let mut table = self.table.lock();
+        self.catch_up(&mut table)?;
+        if table.rows_at < revision {
+            self.read_rows(&mut table)?;
+        }
+        table.leases.forget_removed(moment());
+        Ok(table.leases.unproven_removals().map(NodeId).collect())
     }
 
     /// The length of a lease.

@@ -3,7 +3,6 @@ mod backend;
 mod fences;
 mod keeper;
 mod leader_tasks;
-mod removals;
 mod served;
 mod status;
 

@@ -3,7 +3,7 @@
 //! Both are durable already, so a credential change does no extra work, and never waits for its event.
 
 use revoq_credentials::settings::events::EventSettings;
-use revoq_credentials::{AuditEntry, Millis, audit};
+use revoq_credentials::{AuditEntry, Millis, Revision, audit};
 use revoq_message_log::events::{
     AuditCursor, CompletedFence, CredentialChange, EVENTS_MAX, EventBatch, EventBody, TenantEvent,
 };
@@ -14,11 +14,12 @@ use revoq_state::query;
 const ENTRIES_MAX: usize = EVENTS_MAX / 2;
 
 /// Returns the events after a cursor, from the credential state and its `settings`. Returns `None` if the
-/// cursor cannot advance, or if no tenant has events enabled.
+/// cursor cannot advance, or if no tenant has events enabled. Fences are reported up to the revision `completed`.
 pub(super) fn next_batch(
     state: &dyn Reader,
     settings: &EventSettings,
     from: AuditCursor,
+    completed: Revision,
     now: Millis,
 ) -> Result<Option<EventBatch>, ReadError> {
     let Some(first) = settings.values().flatten().min() else { return Ok(None) };
@@ -27,7 +28,7 @@ pub(super) fn next_batch(
     let [credentials, fences] = [from.credentials, from.fences].map(|number| number.max(*first).min(last));
     let mut batch = EventBatch { from, to: AuditCursor { credentials, fences }, events: Vec::new() };
     add_credential_changes(state, &mut batch)?;
-    add_fences(state, &mut batch, now)?;
+    add_fences(state, &mut batch, completed, now)?;
     Ok((batch.to != from).then_some(batch))
 }
 
@@ -47,8 +48,12 @@ fn add_credential_changes(state: &dyn Reader, batch: &mut EventBatch) -> Result<
 }
 
 /// Adds a fence at the last audit entry of its revision, so that it follows all of its credential events.
-fn add_fences(state: &dyn Reader, batch: &mut EventBatch, now: Millis) -> Result<(), ReadError> {
-    let completed = query::kept_fences(state)?.until;
+fn add_fences(
+    state: &dyn Reader,
+    batch: &mut EventBatch,
+    completed: Revision,
+    now: Millis,
+) -> Result<(), ReadError> {
     let entries = query::audit(state, batch.to.fences, ENTRIES_MAX + 1)?;
     for (index, entry) in entries.iter().enumerate().take(ENTRIES_MAX) {
         if entry.revision > completed || entry.number > batch.to.credentials {

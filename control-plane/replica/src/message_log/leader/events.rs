@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use revoq_consensus::StateReader;
 use revoq_credentials::settings::events::EventSettings;
-use revoq_credentials::{Feature, SessionStorageMode};
+use revoq_credentials::{Feature, Revision, SessionStorageMode};
+use revoq_message_log::events::AuditCursor;
 use revoq_message_log::query;
 use revoq_rows::Reader;
 use revoq_state::cluster::epoch;
@@ -15,9 +17,13 @@ use tokio::time::sleep;
 use super::{LeaderCommand, LeaderContext, audit_events};
 use crate::blocking::run_blocking;
 use crate::error::Error;
+use crate::fence::compat::older_leader;
 
 /// The minimum time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The maximum time between two checks while work remains. The wait for a broker node can end without a commit.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows the credential state. Each check starts from the state of both logs, and its commands are
 /// idempotent, so a new leader needs nothing from its predecessor.
@@ -37,7 +43,7 @@ pub(super) async fn follow(
             let context = Arc::clone(&context);
             work = run_blocking(move || check(&context)).await?;
         }
-        let waits_for_log = work.is_some();
+        let is_behind = work.is_some();
         for command in work.into_iter().flatten() {
             // Sending fails only after the driver has stopped, which also cancels this task.
             let _ = commands.send(command).await;
@@ -45,7 +51,8 @@ pub(super) async fn follow(
         sleep(CHECK_INTERVAL).await;
         tokio::select! {
             _ = state.changed() => {}
-            _ = log.changed(), if waits_for_log => {}
+            _ = log.changed(), if is_behind => {}
+            () = sleep(RECHECK_INTERVAL), if is_behind => {}
         }
     }
 }
@@ -63,12 +70,27 @@ fn check(context: &LeaderContext) -> Result<Option<Vec<LeaderCommand>>, Error> {
     }
     let settings = credentials::event_settings(&state)?;
     let mut commands = setting_changes(&log, &settings)?;
+    let mut is_postponed = false;
     if credentials::settings(&state)?.sessions == SessionStorageMode::Replicated {
         let Some(cursor) = query::audit_cursor(&log)? else { return Ok(Some(commands)) };
-        let batch = audit_events::next_batch(&state, &settings, cursor, context.cluster.state.clock.now())?;
+        is_postponed =
+            settings.values().any(Option::is_some) && is_next_fence_unconfirmed(context, &state, cursor)?;
+        let completed = if is_postponed { Revision(0) } else { credentials::kept_fences(&state)?.until };
+        let now = context.cluster.state.clock.now();
+        let batch = audit_events::next_batch(&state, &settings, cursor, completed, now)?;
         commands.extend(batch.map(LeaderCommand::PublishEvents));
     }
-    Ok(Some(commands).filter(|commands| !commands.is_empty()))
+    Ok(Some(commands).filter(|commands| is_postponed || !commands.is_empty()))
+}
+
+/// Whether the next fence event must wait for a broker node that an older leader may have overlooked.
+fn is_next_fence_unconfirmed(
+    context: &LeaderContext,
+    state: &StateReader,
+    cursor: AuditCursor,
+) -> Result<bool, Error> {
+    let Some(next) = credentials::audit(state, cursor.fences, 1)?.pop() else { return Ok(false) };
+    Ok(!older_leader::missing_from_stored(&context.cluster.fencing, state, next.revision)?.is_empty())
 }
 
 /// The cluster's value comes after the tenants' values, so that it never applies to a tenant that has its own.

@@ -24,7 +24,7 @@ pub(crate) fn store(
     }
     kept.until = kept.until.max(until);
     if kept.nodes > KEPT_FENCE_NODES_MAX {
-        for old in query::oldest_kept_fences(transaction, PRUNE_MAX)? {
+        for old in query::kept_fences_after(transaction, Revision(0), PRUNE_MAX)? {
             transaction.delete(keys::kept_fence(old.revision));
             kept.nodes = kept.nodes.saturating_sub(old.nodes.len() as u64);
             if kept.nodes <= KEPT_FENCE_NODES_MAX {

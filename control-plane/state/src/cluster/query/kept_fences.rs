@@ -1,11 +1,11 @@
 //! Reads the results of completed fences.
 
 use revoq_credentials::{Feature, Revision};
-use revoq_rows::{ReadError, Reader};
+use revoq_rows::{ReadError, Reader, decode_row};
 
 use crate::cluster::kept_fence::{KeptFence, StoredFenceRange};
 use crate::keys;
-use crate::query::{row, rows};
+use crate::query::row;
 
 /// The range of stored fence results. It starts at the revision at which the cluster began to support them.
 pub fn kept_fences(reader: &dyn Reader) -> Result<StoredFenceRange, ReadError> {
@@ -21,6 +21,13 @@ pub fn kept_fence(reader: &dyn Reader, revision: Revision) -> Result<Option<Kept
     row(reader, &keys::kept_fence(revision))
 }
 
-pub(crate) fn oldest_kept_fences(reader: &dyn Reader, limit: usize) -> Result<Vec<KeptFence>, ReadError> {
-    rows(reader, keys::table(keys::KEPT_FENCES), limit)
+/// The oldest stored fences after a revision.
+pub(crate) fn kept_fences_after(
+    reader: &dyn Reader,
+    Revision(after): Revision,
+    limit: usize,
+) -> Result<Vec<KeptFence>, ReadError> {
+    let (_, to) = revoq_rows::prefix(keys::table(keys::KEPT_FENCES));
+    let rows = reader.scan(&keys::kept_fence(Revision(after + 1)), &to, limit)?;
+    rows.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
 }

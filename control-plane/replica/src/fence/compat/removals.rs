@@ -25,7 +25,7 @@ pub struct RemovalSearch<'a> {
 
 impl RemovalSearch<'_> {
     /// Returns the id of each node, with the revision of its removal.
-    pub(super) fn run(&self, reader: &dyn Reader) -> Result<Vec<(u64, Revision)>, ReadError> {
+    pub(crate) fn run(&self, reader: &dyn Reader) -> Result<Vec<(u64, Revision)>, ReadError> {
         let Range { start, end: fenced_from } = unfenced_revisions(reader)?;
         let (first, last) =
             (start.max(*self.revisions.start()), fenced_from.saturating_sub(1).min(*self.revisions.end()));
@@ -58,7 +58,7 @@ impl RemovalSearch<'_> {
 }
 
 /// See [`NodeHistory::has_unknown_brokers`]. Discards the history once the migration has recorded the result.
-pub(super) fn has_unknown_brokers(
+pub(crate) fn has_unknown_brokers(
     history: &mut Option<NodeHistory>,
     reader: &dyn Reader,
     clock: &ClusterClock,
