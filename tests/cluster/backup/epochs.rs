@@ -447,6 +447,55 @@ async fn a_denial_fails_after_a_forced_recovery_by_an_earlier_release_with_relea
     Ok(())
 }
 
+/// Starts only the replicas of release 0.3.0. A broker node whose join is lost leaves no trace either.
+async fn start_released_replicas(plan: FleetConfig) -> Result<ProcessFleet> {
+    let binaries = UnpackedRelease::find(THIRD)?.binaries(0..plan.replicas, 0..0);
+    ProcessFleet::start(FleetConfig { binaries, brokers: 0, ..plan }).await
+}
+
+/// Upgrades the only replica of a cluster that an earlier release has recovered.
+async fn upgrade_waits_for_unknown_brokers(fleet: &ProcessFleet) -> Result<()> {
+    fleet.replica_process(SURVIVOR).terminate(RESTORE_TIMEOUT).await?;
+    fleet.replica_process(SURVIVOR).replace_binary(revoq_tests::process::binary("revoq-control")?).await;
+    start_survivor(fleet).await?;
+    let change = "setting set anonymous refuse --wait";
+    for step in ["cluster finalize-upgrade --yes", NO_UNKNOWN_BROKERS] {
+        let fence = run(fleet, change).await?;
+        ensure!(fence.code == 7 && fence.out.contains("unknown-brokers"), "before `{step}`: {fence:?}");
+        until(step, RESTORE_TIMEOUT, || async { Ok(succeed(fleet, step).await.ok()) }).await?;
+    }
+    succeed(fleet, change).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fences_wait_for_nodes_that_an_earlier_release_lost_in_a_forced_recovery_with_releases() -> Result<()>
+{
+    let fleet = start_released_replicas(FleetConfig::default()).await?;
+    stop_survivor(&fleet).await?;
+    force_recovery(&fleet).await?;
+    upgrade_waits_for_unknown_brokers(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fences_wait_for_nodes_that_an_earlier_release_lost_in_a_restore_with_releases() -> Result<()> {
+    let fleet = start_released_replicas(single_replica_plan()).await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    restore_without_log(&fleet).await?;
+    upgrade_waits_for_unknown_brokers(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restoring_the_backup_of_an_earlier_release_needs_no_declaration_with_releases() -> Result<()> {
+    let fleet = start_released_replicas(single_replica_plan()).await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    fleet.upgrade_replica(0).await?;
+    restore_without_log(&fleet).await?;
+    let update = fleet.first_fence_update(0, fleet.status(0).await?.revision).await?;
+    let unknown = update.nodes.iter().find(|line| line.node == 0).map(v1::FenceNode::state);
+    ensure!(unknown == Some(v1::FenceState::Waiting) && !update.complete, "{update:?}");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_denial_is_not_confirmed_while_a_lost_registration_can_defeat_it() -> Result<()> {
     let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
 use revoq_credentials::{Feature, Millis, NodeFencing, NodeKind, Revision};
 use revoq_rows::{ReadError, Reader};
 
@@ -20,6 +21,12 @@ pub fn unfenced_revisions(reader: &dyn Reader) -> Result<Range<u64>, ReadError> 
 pub fn time_at(reader: &dyn Reader, revision: Revision) -> Result<Option<Millis>, ReadError> {
     let before = query::last_audit_where(reader, |entry| entry.revision < revision)?;
     Ok(query::audit(reader, before, 1)?.pop().map(|entry| entry.time))
+}
+
+/// Whether an administrator has declared the unknown broker nodes dead.
+pub(super) fn are_declared_dead(reader: &dyn Reader) -> Result<bool, ReadError> {
+    let row = query::node_fence(reader, UNKNOWN_BROKERS)?;
+    Ok(row.is_some_and(|row| matches!(row.state, NodeFencing::DeclaredDead(_))))
 }
 
 /// Whether a broker node that is not declared dead may have a view from the time of the pruned entries.

@@ -174,6 +174,31 @@ fn pruned_entries_may_have_recorded_any_grace_period() {
 }
 
 #[test]
+fn only_a_shrink_to_one_replica_by_the_control_plane_may_be_a_forced_recovery() {
+    for (actor, removed, expected) in [
+        ("control-plane", &[2, 3][..], true),
+        ("control-plane", &[1, 3], true),
+        ("control-plane", &[1], false),
+        ("alice", &[2, 3], false),
+    ] {
+        let mut plane = TestControlPlane::new();
+        let token = token(1, NodeKind::Replica, Some(3));
+        plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
+        let replica = |id: u8| join(1, &format!("r{id}"), NodeKind::Replica, 10 + id);
+        for id in [2, 3] {
+            plane.run(replica(id)).expect("joins");
+        }
+        for &id in removed {
+            let removal = Command::new(actor, START, Operation::RemoveNode { node: NodeId(id) });
+            plane.run_command(&removal).expect("removes");
+        }
+        plane.run(replica(4)).expect("joins");
+        let verdict = read(&plane).has_unknown_brokers(&plane.store, &[], clock_at(1_000 * HOUR));
+        assert_eq!(verdict, Ok(expected), "{actor} removes {removed:?}");
+    }
+}
+
+#[test]
 fn the_migration_records_the_verdict() {
     for has_unknown_brokers in [false, true] {
         let mut plane = TestControlPlane::new();

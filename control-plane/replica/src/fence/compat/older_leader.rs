@@ -2,7 +2,7 @@
 
 use revoq_consensus::StateReader;
 use revoq_credentials::records::node_fence::{UNKNOWN_BROKERS, former_name};
-use revoq_credentials::{Feature, NodeFencing, NodeId, Revision};
+use revoq_credentials::{Feature, NodeFence, NodeFencing, NodeId, Revision};
 use revoq_proto::v1::{FenceNode, FenceState, FenceUpdate, PeerFeaturesRequest};
 use revoq_state::query;
 use tonic::{Code, Status};
@@ -58,10 +58,9 @@ fn overlooked_nodes(
     state: &StateReader,
     expired: &[NodeId],
 ) -> Result<Vec<NodeId>, Error> {
-    let has_unknown_brokers = match query::node_fence(state, UNKNOWN_BROKERS)? {
-        Some(row) => row.state == NodeFencing::Pending && row.has_unknown_terms(),
-        None => fencing.leases.has_unknown_brokers(state, expired)?,
-    };
+    let needs_declaration = |row: NodeFence| row.state == NodeFencing::Pending && row.has_unknown_terms();
+    let has_unknown_brokers = query::node_fence(state, UNKNOWN_BROKERS)?.is_some_and(needs_declaration)
+        || fencing.leases.has_unknown_brokers(state, expired)?;
     let mut nodes = fencing.leases.unproven_removals(state.applied())?;
     nodes.extend(has_unknown_brokers.then_some(UNKNOWN_BROKERS));
     Ok(nodes)

@@ -79,8 +79,8 @@ impl LeaseBackend for Group<CredentialStateMachine> {
         let reader = self.reader()?;
         let mut fences = query::node_fences(&reader)?;
         if has_unknown_brokers(history, &reader, clock, &[])? {
-            // A stored row takes precedence.
-            fences.insert(0, NodeFence::without_row(UNKNOWN_BROKERS, Revision(0)));
+            // This takes precedence over the row of a restore, whose wait is bounded.
+            fences.push(NodeFence::without_row(UNKNOWN_BROKERS, Revision(0)));
         }
         Ok((reader.applied(), BrokerNodeRow::all(query::nodes(&reader)?, &fences)))
     }

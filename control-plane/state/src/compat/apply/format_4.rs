@@ -3,15 +3,15 @@
 //! Each pass visits one table, [`REPAIR_MAX`] rows per command, so that a revocation never waits for long.
 //! Commands that run in between already write the new rows, so every visit must be idempotent.
 
+use revoq_credentials::NodeFence;
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
-use revoq_credentials::{NodeFence, NodeFencing};
 use revoq_rows::{ReadError, Reader};
 
 use super::{format_4_crls, format_4_history, format_4_jwts};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::lost_certificates;
-use crate::compat::unknown_brokers::may_be_hidden_by_pruning;
+use crate::compat::unknown_brokers::{are_declared_dead, may_be_hidden_by_pruning};
 use crate::error::Error;
 use crate::keys;
 use crate::limits::REPAIR_MAX;
@@ -77,7 +77,7 @@ pub(crate) fn step(
 
 /// Makes fences wait for a declaration, unless there is one.
 fn await_unknown_brokers(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
-    if query::node_fence(transaction, UNKNOWN_BROKERS)?.is_none_or(|row| row.state == NodeFencing::Pending) {
+    if !are_declared_dead(transaction)? {
         transaction.put(
             keys::node_fence(UNKNOWN_BROKERS),
             &NodeFence::without_row(UNKNOWN_BROKERS, transaction.revision),
