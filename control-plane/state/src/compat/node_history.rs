@@ -16,8 +16,9 @@ use revoq_rows::{ReadError, Reader};
 
 use super::node_removal::{NodeRemoval, RemovedBy, node_id};
 use super::unknown_brokers::{are_declared_dead, time_at};
+use super::unrecorded_recovery::RecoverySearch;
 use crate::cluster::epoch::{self, PastSetting, ReplacedSetting};
-use crate::{FenceEnd, KeptFenceNode, keys, query};
+use crate::{FenceEnd, KeptFenceNode, query};
 
 /// The revision of a presumed end that has no audit entry.
 const UNCOMMITTED: Revision = Revision(u64::MAX);
@@ -43,10 +44,8 @@ pub struct NodeHistory {
     traced_removals: u64,
     /// Whether the pruned entries may have recorded the removal of a node that still serves.
     has_untraced_removal: bool,
-    /// A lower bound on the number of replicas besides the first.
-    other_replicas: u64,
-    /// Whether a recovery that began no epoch may have lost the join of a node, and an increase of the settings.
-    may_be_recovered: bool,
+    /// A recovery that began no epoch may have lost the join of a node, and an increase of the settings.
+    recovery: RecoverySearch,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -99,7 +98,7 @@ impl NodeHistory {
         }
         let is_fenced_in_gap =
             |row: &NodeFence| row.state == NodeFencing::Fenced && row.joined < self.pruned_until;
-        if self.may_be_recovered
+        if self.recovery.is_found
             || self.has_untraced_removal
             || query::node_fences(reader)?.iter().any(is_fenced_in_gap)
         {
@@ -133,28 +132,13 @@ impl NodeHistory {
             self.last_entry = last.number;
             for entry in entries.iter().filter(|entry| entry.outcome == "ok") {
                 self.record(entry);
-                self.may_be_recovered |=
-                    self.count_replicas(entry) && reader.get(&keys::epoch(entry.revision))?.is_none();
+                self.recovery.record(reader, entry)?;
             }
         }
         let counts = query::counts(reader)?;
         self.has_untraced_removal |=
             self.pruned_until.is_some() && counts.last_node.0 > counts.nodes + self.traced_removals;
         Ok(())
-    }
-
-    /// Returns whether the entry leaves a single replica in the way that a restore or a forced recovery does.
-    fn count_replicas(&mut self, entry: &AuditEntry) -> bool {
-        if let Some(NodeRemoval { kind: NodeKind::Replica, by, .. }) = NodeRemoval::from_audit(entry) {
-            self.other_replicas = self.other_replicas.saturating_sub(1);
-            return self.other_replicas == 0 && by == RemovedBy::ControlPlane;
-        }
-        match entry.action.as_str() {
-            "node.join" if entry.subject.starts_with("replica ") => self.other_replicas += 1,
-            "restore" => self.other_replicas = 0,
-            _ => {}
-        }
-        entry.action == "restore"
     }
 
     fn read_stored_fences(&mut self, reader: &dyn Reader) -> Result<(), ReadError> {
