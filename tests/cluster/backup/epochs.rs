@@ -450,7 +450,7 @@ async fn a_denial_fails_after_a_forced_recovery_by_an_earlier_release_with_relea
 /// Starts only the replicas of release 0.3.0. A broker node whose join is lost leaves no trace either.
 async fn start_released_replicas(plan: FleetConfig) -> Result<ProcessFleet> {
     let binaries = UnpackedRelease::find(THIRD)?.binaries(0..plan.replicas, 0..0);
-    ProcessFleet::start(FleetConfig { binaries, brokers: 0, ..plan }).await
+    ProcessFleet::start(FleetConfig { binaries, brokers: 0, ..patient(plan) }).await
 }
 
 /// Upgrades the only replica of a cluster that an earlier release has recovered.
@@ -468,8 +468,7 @@ async fn upgrade_waits_for_unknown_brokers(fleet: &ProcessFleet) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fences_wait_for_nodes_that_an_earlier_release_lost_in_a_forced_recovery_with_releases() -> Result<()>
-{
+async fn fences_wait_for_nodes_that_an_earlier_release_lost_in_a_recovery_with_releases() -> Result<()> {
     let fleet = start_released_replicas(FleetConfig::default()).await?;
     stop_survivor(&fleet).await?;
     force_recovery(&fleet).await?;
