@@ -1,9 +1,12 @@
 //! Credential and fence events.
 
-use anyhow::{Result, ensure};
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
 use revoq_proto::v1::Transition;
 use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease, released, until};
 use serde_json::Value;
+use tokio::time::sleep;
 
 use super::{TIMEOUT, connect, disconnect, lab, next, prepare, prepare_acme, run, session, set_events};
 
@@ -45,6 +48,28 @@ async fn a_change_and_its_fence_reach_only_their_tenant() -> Result<()> {
     ensure!(first["subject"] == "device acme/after", "{first}");
     lab.cluster.shutdown().await;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_steady_flow_of_changes_does_not_hold_back_fence_events() -> Result<()> {
+    let lab = lab(1, 1).await?;
+    let (monitor, pump) = prepare(&lab).await?;
+    let mut subscriber = connect(&lab, (0, &monitor), session("m", false)?, &CHANGES[1..]).await?;
+    // These are too few to fill a batch of stored fences.
+    let changes = async {
+        for transition in [Transition::Suspend, Transition::Reactivate].repeat(400) {
+            lab.change(0, transition, pump.selector()).await?;
+            sleep(Duration::from_millis(10)).await;
+        }
+        bail!("no fence event arrived before the last change")
+    };
+    let fence = async {
+        while next(&mut subscriber).await?["action"] != "suspend" {}
+        Ok(())
+    };
+    let result: Result<()> = tokio::select! { failure = changes => failure, result = fence => result };
+    lab.cluster.shutdown().await;
+    result
 }
 
 /// Without a broker node, the first event stays unconfirmed, so the others are left to the next leader. They

@@ -9,7 +9,7 @@ use revoq_credentials::{Feature, NodeId, Revision};
 use revoq_proto::convert::values::optional_time;
 use revoq_proto::v1::{FenceNode, FenceState, FenceUpdate};
 use revoq_state::{FenceEnd, KeptFence, KeptFenceNode, Operation, query};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -51,7 +51,7 @@ async fn store_fences(cluster: &Arc<Cluster>) -> Result<(), Error> {
     let mut events = pin!(cluster.fencing.events(after));
     let mut batch = CompletedFenceBatch::default();
     loop {
-        let wait = if batch.fences.is_empty() { Duration::MAX } else { BATCH_WINDOW };
+        let wait = batch.deadline.map_or(Duration::MAX, |due| due.saturating_duration_since(Instant::now()));
         let Ok(event) = timeout(wait, events.next()).await else {
             batch.flush(cluster).await?;
             continue;
@@ -67,7 +67,10 @@ async fn store_fences(cluster: &Arc<Cluster>) -> Result<(), Error> {
                     ending.await?
                 }
             };
-            batch.fences.extend(fence);
+            if let Some(fence) = fence {
+                batch.fences.push(fence);
+                batch.deadline.get_or_insert(Instant::now() + BATCH_WINDOW);
+            }
         }
         batch.until = event.revision;
         batch.events += 1;
@@ -83,6 +86,8 @@ struct CompletedFenceBatch {
     fences: Vec<KeptFence>,
     until: Revision,
     events: usize,
+    /// Counts from the first fence, so that a steady flow of changes does not postpone the batch.
+    deadline: Option<Instant>,
 }
 
 impl CompletedFenceBatch {
@@ -92,7 +97,7 @@ impl CompletedFenceBatch {
     }
 
     async fn flush(&mut self, cluster: &Cluster) -> Result<(), Error> {
-        let CompletedFenceBatch { fences, until, events } = std::mem::take(self);
+        let CompletedFenceBatch { fences, until, events, .. } = std::mem::take(self);
         if events == 0 {
             return Ok(());
         }
