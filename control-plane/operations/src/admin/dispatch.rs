@@ -20,7 +20,11 @@ macro_rules! dispatch {
                     let mut request = request;
                     request.$field.default_to(caller.scope());
                 )?
-                Box::pin(async move { Self::[<$Action:snake>](self, &caller, request).await.map_err(Into::into) })
+                Box::pin(async move {
+                    let operations = AdminOperations { committed: Default::default(), ..self.clone() };
+                    let result = Self::[<$Action:snake>](&operations, &caller, request).await;
+                    result.map_err(|error| operations.committed.correct(error.into()))
+                })
             })*)*
 
             fn with_idempotency_key(&self, caller: &AuthenticatedCaller, key: &str, request: &[u8]) -> Api {

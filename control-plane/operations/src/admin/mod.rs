@@ -9,6 +9,7 @@ mod authorities;
 mod bridges;
 mod certificates;
 mod cluster;
+mod commit_marker;
 mod compat;
 mod dispatch;
 mod idempotency;
@@ -94,6 +95,8 @@ pub struct AdminOperations {
     audit_searched: Arc<AtomicU64>,
     /// Identifies the current request, if it has an idempotency key.
     once: Option<IdempotentRequest>,
+    /// Set once the current request has changed more than the audit log.
+    committed: commit_marker::CommitMarker,
     /// When the transition that is being replayed first took effect.
     original_time: Option<Millis>,
 }
@@ -128,6 +131,7 @@ impl AdminOperations {
             sso_exchanges: Arc::default(),
             audit_searched: Arc::default(),
             once: None,
+            committed: Default::default(),
             original_time: None,
         }
     }
@@ -162,8 +166,12 @@ impl AdminOperations {
             self.read(permit).await?;
         }
         let original_time = self.original_time.filter(|_| matches!(operation, Operation::Transition { .. }));
+        let is_change = !matches!(operation, Operation::RecordRefusal { .. });
         let (revision, done) =
             self.cluster.propose_once(&permit.caller().to_string(), operation, once, original_time).await?;
+        if is_change && done.is_ok() {
+            self.committed.set();
+        }
         if let Err(Refusal::Limit { name, .. }) = &done {
             self.state.counts.state_limit(name);
         }
