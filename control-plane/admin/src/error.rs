@@ -244,7 +244,8 @@ impl Error {
             Error::Unconfirmed { revision, .. } | Error::FenceUnavailable { revision, .. } => {
                 return Some(format!(
                     "keep waiting with `revoqctl cluster fence {revision}`, or find unreachable nodes with \
-                     `revoqctl cluster nodes`"
+                     `revoqctl cluster nodes`. If you know that an unconfirmed node is not running, a cluster administrator \
+                     can run `revoqctl node declare-dead NODE`"
                 ));
             }
             Error::NotArchived { revision, .. } => {
@@ -367,6 +368,7 @@ fn status_text(status: &Status) -> String {
         // These messages need no prefix: "field `value` is not valid: ...".
         Code::InvalidArgument => return with_flag(status.message()),
         Code::NotFound => "not found",
+        Code::OutOfRange => "out of range",
         Code::AlreadyExists | Code::FailedPrecondition => "refused",
         Code::ResourceExhausted => "limit reached",
         Code::PermissionDenied => "permission denied",

@@ -18,15 +18,15 @@ use crate::names::NodeName;
 /// The audit action of the steps that the control plane takes itself.
 pub const NODE_FENCE_ACTION: &str = "node.fence";
 
-/// Stands for all broker nodes whose join a recovery may have lost, or of which release 0.3.0 lost track.
+/// Stands for all broker nodes whose join a recovery may have lost, or of which an earlier release lost track.
 /// It is a removed node that never confirms, so fences wait for a whole lease and grace period, or for a declaration.
 /// Real ids start at 1.
 pub const UNKNOWN_BROKERS: NodeId = NodeId(0);
 
 /// Explains why fences wait for [`UNKNOWN_BROKERS`], and how to proceed.
 pub const UNKNOWN_BROKERS_ADVICE: &str = "broker nodes that the cluster does not know may still be serving, \
-    because it was recovered or release 0.3.0 may have lost track of them, so fences wait for them (unknown-brokers, node 0). \
-    Stop every broker process that `revoqctl cluster nodes` does not list as fresh. A cluster administrator can then \
+    because it was recovered or an earlier release may have lost track of them, so fences wait for them (unknown-brokers, \
+    node 0). Stop every broker process that `revoqctl cluster nodes` does not list as fresh. A cluster administrator can then \
     end the wait with `revoqctl node declare-dead 0`";
 
 /// The name under which fences list a node that has left no row.
