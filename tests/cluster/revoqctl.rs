@@ -1,6 +1,6 @@
 //! Runs `revoqctl` with a command line whose arguments are separated by single spaces.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use revoq_tests::ClusterAccess;
 use revoq_tests::process::ProcessOutput;
 use serde_json::Value;
@@ -32,4 +32,13 @@ pub(crate) async fn fails(cluster: &ClusterAccess, line: &str, cause: &str) -> R
     let done = run(cluster, line).await?;
     ensure!(done.code != 0 && done.err.contains(cause), "{line} should fail with {cause:?}: {done:?}");
     Ok(())
+}
+
+/// The revision of the first audit entry with this action whose subject contains `subject`.
+pub(crate) async fn revision_of(cluster: &ClusterAccess, action: &str, subject: &str) -> Result<u64> {
+    let entries = json(cluster, "audit list --all").await?;
+    let matches =
+        |entry: &&Value| entry["action"] == action && entry["subject"].to_string().contains(subject);
+    let found = entries["items"].as_array().into_iter().flatten().filter(matches);
+    found.filter_map(|entry| entry["revision"].as_u64()).min().context("no such audit entry")
 }

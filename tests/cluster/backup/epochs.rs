@@ -7,6 +7,7 @@ use revoq_tests::released::{THIRD, UnpackedRelease};
 
 use super::replay::export;
 use super::*;
+use crate::revoqctl::{fails, revision_of};
 
 /// The replica that survives.
 const SURVIVOR: usize = 0;
@@ -78,6 +79,8 @@ async fn revoke_behind_a_broker(fleet: &ProcessFleet) -> Result<()> {
     let done = fleet.transition(SURVIVOR, v1::Transition::Revoke, stolen.selector(), false).await;
     let revision = match done {
         Err(error) if !is_migrated && format!("{error:?}").contains("is committed") => {
+            // That denial has no fence of its own.
+            fleet.issue("next").await?;
             fleet.status(SURVIVOR).await?.revision
         }
         done => done?.revision,
@@ -99,16 +102,15 @@ async fn a_broker_that_is_ahead_of_the_survivor_takes_a_snapshot() -> Result<()>
     revoke_behind_a_broker(&ProcessFleet::start(patient(FleetConfig::default())).await?).await
 }
 
-/// Starts release 0.3.0.
-async fn start_released(plan: FleetConfig) -> Result<ProcessFleet> {
-    let released = UnpackedRelease::find(THIRD)?;
-    let binaries = released.binaries(0..plan.replicas, 0..1);
-    ProcessFleet::start(FleetConfig { binaries, ..patient(plan) }).await
+/// Starts release 0.3.0 with `brokers` broker nodes.
+async fn start_released(plan: FleetConfig, brokers: usize) -> Result<ProcessFleet> {
+    let binaries = UnpackedRelease::find(THIRD)?.binaries(0..plan.replicas, 0..brokers);
+    ProcessFleet::start(FleetConfig { binaries, brokers, ..patient(plan) }).await
 }
 
 /// Starts release 0.3.0, and upgrades only the replicas.
 async fn with_old_broker(plan: FleetConfig) -> Result<ProcessFleet> {
-    let fleet = start_released(plan).await?;
+    let fleet = start_released(plan, 1).await?;
     for n in 0..fleet.replicas() {
         fleet.upgrade_replica(n).await?;
     }
@@ -435,7 +437,7 @@ async fn a_restarted_broker_waits_for_the_report_of_a_running_one() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_denial_fails_after_a_forced_recovery_by_an_earlier_release_with_releases() -> Result<()> {
-    let fleet = start_released(FleetConfig::default()).await?;
+    let fleet = start_released(FleetConfig::default(), 1).await?;
     fleet.issue("meter").await?;
     stop_survivor(&fleet).await?;
     force_recovery(&fleet).await?;
@@ -447,13 +449,8 @@ async fn a_denial_fails_after_a_forced_recovery_by_an_earlier_release_with_relea
     Ok(())
 }
 
-/// Starts only the replicas of release 0.3.0. A broker node whose join is lost leaves no trace either.
-async fn start_released_replicas(plan: FleetConfig) -> Result<ProcessFleet> {
-    let binaries = UnpackedRelease::find(THIRD)?.binaries(0..plan.replicas, 0..0);
-    ProcessFleet::start(FleetConfig { binaries, brokers: 0, ..patient(plan) }).await
-}
-
-/// Upgrades the only replica of a cluster that an earlier release has recovered.
+/// Upgrades the only replica of a cluster that an earlier release has recovered. The cluster needs no broker node,
+/// because one whose join is lost leaves no trace either.
 async fn upgrade_waits_for_unknown_brokers(fleet: &ProcessFleet) -> Result<()> {
     fleet.replica_process(SURVIVOR).terminate(RESTORE_TIMEOUT).await?;
     fleet.replica_process(SURVIVOR).replace_binary(revoq_tests::process::binary("revoq-control")?).await;
@@ -469,7 +466,7 @@ async fn upgrade_waits_for_unknown_brokers(fleet: &ProcessFleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fences_wait_for_nodes_that_an_earlier_release_lost_in_a_recovery_with_releases() -> Result<()> {
-    let fleet = start_released_replicas(FleetConfig::default()).await?;
+    let fleet = start_released(FleetConfig::default(), 0).await?;
     stop_survivor(&fleet).await?;
     force_recovery(&fleet).await?;
     upgrade_waits_for_unknown_brokers(&fleet).await
@@ -477,7 +474,7 @@ async fn fences_wait_for_nodes_that_an_earlier_release_lost_in_a_recovery_with_r
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fences_wait_for_nodes_that_an_earlier_release_lost_in_a_restore_with_releases() -> Result<()> {
-    let fleet = start_released_replicas(single_replica_plan()).await?;
+    let fleet = start_released(single_replica_plan(), 0).await?;
     succeed(&fleet, "cluster backup state.backup").await?;
     restore_without_log(&fleet).await?;
     upgrade_waits_for_unknown_brokers(&fleet).await
@@ -485,7 +482,7 @@ async fn fences_wait_for_nodes_that_an_earlier_release_lost_in_a_restore_with_re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restoring_the_backup_of_an_earlier_release_needs_no_declaration_with_releases() -> Result<()> {
-    let fleet = start_released_replicas(single_replica_plan()).await?;
+    let fleet = start_released(single_replica_plan(), 0).await?;
     succeed(&fleet, "cluster backup state.backup").await?;
     fleet.upgrade_replica(0).await?;
     restore_without_log(&fleet).await?;
@@ -518,6 +515,10 @@ async fn a_denial_is_not_confirmed_while_a_lost_registration_can_defeat_it() -> 
     let withheld = run(fleet, "device suspend pump --wait").await?;
     ensure!(withheld.code != 0 && withheld.err.contains("is committed, but"), "{withheld:?}");
     ensure!(warnings(fleet).await?.contains("lost registrations"), "the operator is not told");
+    let revision = revision_of(fleet, "suspend", "device default/pump").await?;
+    fails(fleet, &format!("cluster fence {revision}"), "lost registrations").await?;
+    let absent = run(fleet, "device delete absent --yes").await?;
+    ensure!(absent.code == 3 && !absent.err.contains("cluster fence"), "{absent:?}");
     succeed(fleet, "certificate register pump stolen.der").await?;
     succeed(fleet, "authority registration plant on-first-use").await?;
     ensure!(!warnings(fleet).await?.contains("lost registrations"), "the warning stays");

@@ -3,14 +3,32 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use revoq_mqtt::{Packet, PacketId, QoS};
 use revoq_proto::v1::Transition;
-use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease, released, until};
+use revoq_tests::{
+    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease,
+    packets, released, until,
+};
 use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{TIMEOUT, connect, disconnect, lab, next, prepare, prepare_acme, run, session, set_events};
+use crate::released::HOLD;
+use crate::revoqctl::fails;
 
 const CHANGES: [&str; 2] = ["$revoq/events/credential/#", "$revoq/events/fence/#"];
+
+async fn subscribe_to_changes(
+    cluster: &ClusterAccess,
+    monitor: &DeviceWithCertificate,
+    is_persistent: bool,
+) -> Result<MqttTestClient> {
+    let mut client = connect(cluster, (0, monitor), session("m", is_persistent)?, &[]).await?;
+    client.send(&packets::subscribe(PacketId::FIRST, CHANGES, QoS::AtLeastOnce)?).await?;
+    // The monitor's own activation can precede SUBACK (section 3.8.4).
+    while !matches!(client.receive().await?, Packet::SubAck(_)) {}
+    Ok(client)
+}
 
 /// Skips activations, which follow a first connection at any time.
 async fn next_change(subscriber: &mut MqttTestClient) -> Result<Value> {
@@ -26,8 +44,8 @@ async fn next_change(subscriber: &mut MqttTestClient) -> Result<Value> {
 async fn a_change_and_its_fence_reach_only_their_tenant() -> Result<()> {
     let lab = lab(1, 2).await?;
     let ((monitor, pump), (stranger, _)) = (prepare(&lab).await?, prepare_acme(&lab).await?);
-    let mut own = connect(&lab, (0, &monitor), session("m", false)?, &CHANGES).await?;
-    let mut other = connect(&lab, (0, &stranger), session("m", false)?, &CHANGES).await?;
+    let mut own = subscribe_to_changes(&lab, &monitor, false).await?;
+    let mut other = subscribe_to_changes(&lab, &stranger, false).await?;
     run(&lab, "device create before --tenant acme").await?;
     set_events(&lab, &["on", "--tenant=acme"]).await?;
 
@@ -81,7 +99,7 @@ async fn changes_do_not_wait_for_their_events_which_survive_a_leader_change() ->
     let fleet = ProcessFleet::start(config).await?;
     fleet.wait_message_log().await?;
     let (monitor, pump) = prepare(&fleet).await?;
-    disconnect(connect(&fleet, (0, &monitor), session("m", true)?, &CHANGES).await?).await?;
+    disconnect(subscribe_to_changes(&fleet, &monitor, true).await?).await?;
     fleet.broker_process(0).kill().await?;
     let mut revisions = Vec::new();
     for transition in [Transition::Suspend, Transition::Reactivate].repeat(70) {
@@ -104,6 +122,21 @@ async fn changes_do_not_wait_for_their_events_which_survive_a_leader_change() ->
     Ok(())
 }
 
+/// Creates a device, skips the events up to that change, and fails if the fence event of `revision` is among them.
+async fn expect_no_fence(fleet: &ProcessFleet, subscriber: &mut MqttTestClient, revision: u64) -> Result<()> {
+    run(fleet, "device create marker").await?;
+    let mut event = Value::Null;
+    while event["device"] != "marker" {
+        event = next_change(subscriber).await?;
+        ensure!(!is_fence_of(&event, revision), "{event}");
+    }
+    Ok(())
+}
+
+fn is_fence_of(event: &Value, revision: u64) -> bool {
+    event["type"] == "fence.completed" && event["revision"] == revision
+}
+
 /// Release 0.3.0 stores a fence while events are paused. The audit log does not show that the expired node had received
 /// the shorter grace period.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,7 +146,7 @@ async fn a_fence_event_waits_for_a_node_that_an_older_leader_overlooked_with_rel
     let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 2) }).await?;
     fleet.wait_message_log().await?;
     let (monitor, _) = prepare(&fleet).await?;
-    disconnect(connect(&fleet, (0, &monitor), session("m", true)?, &CHANGES).await?).await?;
+    disconnect(subscribe_to_changes(&fleet, &monitor, true).await?).await?;
     run(&fleet, "setting set sessions node").await?;
     run(&fleet, "api-token create reader --role auditor").await?;
     run(&fleet, "setting set stale_grace 1s --wait").await?;
@@ -124,17 +157,64 @@ async fn a_fence_event_waits_for_a_node_that_an_older_leader_overlooked_with_rel
     run(&fleet, "setting set sessions replicated").await?;
     fleet.upgrade_broker(1).await?;
     let mut subscriber = connect(&fleet, (1, &monitor), session("m", true)?, &[]).await?;
-    run(&fleet, "device create marker").await?;
-    let is_fence = |event: &Value| event["type"] == "fence.completed" && event["revision"] == revision;
-    let mut event = Value::Null;
-    while event["device"] != "marker" {
-        event = next_change(&mut subscriber).await?;
-        ensure!(!is_fence(&event), "{event}");
-    }
+    expect_no_fence(&fleet, &mut subscriber, revision).await?;
     run(&fleet, "cluster finalize-upgrade --yes").await?;
     let declare = || async { Ok(run(&fleet, "node declare-dead 0 --yes").await.ok()) };
     until("the unknown nodes are declared dead", TIMEOUT, declare).await?;
-    while !is_fence(&next_change(&mut subscriber).await?) {}
+    while !is_fence_of(&next_change(&mut subscriber).await?, revision) {}
+    Ok(())
+}
+
+/// Upgrades one replica and `brokers` nodes from release 0.3.0, with a hold. Returns the devices of [`prepare`].
+async fn upgrade_on_hold(
+    brokers: usize,
+) -> Result<(ProcessFleet, DeviceWithCertificate, DeviceWithCertificate)> {
+    let binaries = UnpackedRelease::find(released::THIRD)?.binaries(0..1, 0..brokers);
+    let settings = vec![("stale_grace", "1h"), ("sessions", "replicated")];
+    let mut config = FleetConfig { binaries, settings, ..FleetConfig::sized(1, brokers) };
+    config.replica_environment.push(HOLD);
+    let fleet = ProcessFleet::start(config).await?;
+    fleet.wait_message_log().await?;
+    let (monitor, pump) = prepare(&fleet).await?;
+    fleet.upgrade_replica(0).await?;
+    for n in 0..brokers {
+        fleet.upgrade_broker(n).await?;
+    }
+    Ok((fleet, monitor, pump))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_that_may_miss_a_certificate_has_no_fence_event_with_releases() -> Result<()> {
+    let (fleet, monitor, pump) = upgrade_on_hold(1).await?;
+    run(&fleet, "renewal enable").await?;
+    fleet.create_authority("second").await?;
+    fleet.issue_by("second", "valve").await?;
+    let mut subscriber = connect(&fleet, (0, &monitor), session("m", false)?, &CHANGES[1..]).await?;
+    let by_time = "certificate suspend --authority second --issued-before now --yes";
+    fails(&fleet, by_time, "is committed, but").await?;
+    let complete = fleet.change(0, Transition::Revoke, pump.selector()).await?.revision;
+    let mut event = Value::Null;
+    while !is_fence_of(&event, complete) {
+        event = next(&mut subscriber).await?;
+        ensure!(event["action"] != "suspend", "{event}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fence_event_waits_until_every_node_has_the_migration_with_releases() -> Result<()> {
+    let (fleet, monitor, _) = upgrade_on_hold(2).await?;
+    disconnect(subscribe_to_changes(&fleet, &monitor, true).await?).await?;
+    // This pauses events.
+    run(&fleet, "setting set sessions node").await?;
+    let revision = fleet.store_a_fence().await?;
+    fleet.broker_process(0).pause().await?;
+    run(&fleet, "cluster finalize-upgrade --yes").await?;
+    run(&fleet, "setting set sessions replicated").await?;
+    let mut subscriber = connect(&fleet, (1, &monitor), session("m", true)?, &[]).await?;
+    expect_no_fence(&fleet, &mut subscriber, revision).await?;
+    fleet.broker_process(0).resume().await?;
+    while !is_fence_of(&next_change(&mut subscriber).await?, revision) {}
     Ok(())
 }
 

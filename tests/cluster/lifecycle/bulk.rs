@@ -12,6 +12,7 @@ use revoq_tests::{ClusterAccess, FleetConfig, InProcessTestCluster, LeafCertific
 use serde_json::Value;
 
 use super::crls::write;
+use crate::revoqctl::revision_of;
 
 fn bundle<'a>(leaves: impl IntoIterator<Item = &'a LeafCertificate>) -> String {
     leaves.into_iter().map(|leaf| pem::encode_certificates(&leaf.chain[..1])).collect()
@@ -101,6 +102,9 @@ async fn serial_numbers_revoke_registered_unseen_and_ca_certificates() -> Result
     ensure!(json(&lab, &format!("{revoke} CN=plant --dry-run")).await?["live_sessions"] == 2);
     let done = json(&lab, &format!("{revoke} root.pem --wait")).await?;
     ensure!(done["credentials"] == 3 && done["unregistered"] == 2, "{done}");
+    let (of_ca, of_batch) =
+        (revision_of(&lab, "revoke", "serial").await?, revision_of(&lab, "revoke", "m-known").await?);
+    ensure!(of_ca < of_batch, "the fence of the batch does not cover the certificates below the CA");
     for leaf in [&known, &unseen, &below] {
         ensure!(lab.connect_leaf(0, leaf, "").await?.is_none());
     }

@@ -13,11 +13,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::commands::words;
-use super::{TIMEOUT, current, start_released};
+use super::{HOLD, TIMEOUT, current, start_released};
 use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore, single_replica_plan};
 use crate::revoqctl::{fails, succeed};
 
-const HOLD: (&str, &str) = ("REVOQ_CONTROL_UPGRADE_HOLD", "true");
 const FINALIZE: &str = "cluster finalize-upgrade --yes";
 const NEW_FEATURES: [&str; 3] = ["derived-denials", "incremental-maintenance", "complete-delivery"];
 /// Lets the leaders try to enable features, which they do once a second.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::Result;
 use revoq_tests::{FleetConfig, ProcessFleet, UnpackedRelease};
 
+pub(crate) const HOLD: (&str, &str) = ("REVOQ_CONTROL_UPGRADE_HOLD", "true");
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster of current binaries with one broker node and the product's default settings.

@@ -25,7 +25,6 @@ mod tenants;
 mod web;
 mod webhooks;
 
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -91,8 +90,6 @@ pub struct AdminOperations {
     console: Arc<OnceLock<String>>,
     /// Limits the sign-ins that wait for the identity provider.
     sso_exchanges: Arc<logins::sso::SsoExchanges>,
-    /// The audit entries up to this number show no recovery by an earlier release.
-    audit_searched: Arc<AtomicU64>,
     /// Identifies the current request, if it has an idempotency key.
     once: Option<IdempotentRequest>,
     /// Set once the current request has changed more than the audit log.
@@ -129,7 +126,6 @@ impl AdminOperations {
             secret,
             console,
             sso_exchanges: Arc::default(),
-            audit_searched: Arc::default(),
             once: None,
             committed: Default::default(),
             original_time: None,

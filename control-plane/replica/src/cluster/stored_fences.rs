@@ -57,7 +57,7 @@ async fn store_fences(cluster: &Arc<Cluster>) -> Result<(), Error> {
             continue;
         };
         let Some(event) = event.transpose().map_err(unavailable)? else { return Ok(()) };
-        if event.is_awaited() {
+        if event.is_awaited() || ends_migration(cluster, event.revision)? {
             let mut ending = pin!(await_fence(cluster, event.revision));
             let fence = match timeout(BATCH_WINDOW, &mut ending).await {
                 Ok(fence) => fence?,
@@ -104,6 +104,11 @@ impl CompletedFenceBatch {
         cluster.propose(ACTOR, Operation::KeepFences { fences, until }).await??;
         Ok(())
     }
+}
+
+/// The fences of earlier revisions [depend](query::unfenced_migration) on the fence of this one.
+fn ends_migration(cluster: &Cluster, revision: Revision) -> Result<bool, Error> {
+    Ok(query::migration_end(&cluster.state.stale_read()?)? == Some(revision))
 }
 
 /// Returns the revision to resume after. Compacted changes are skipped.

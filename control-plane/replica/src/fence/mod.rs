@@ -2,6 +2,7 @@
 
 pub mod applied;
 pub(crate) mod compat;
+mod doubts;
 pub mod lease;
 pub mod leaving_brokers;
 mod progress;
@@ -11,6 +12,7 @@ pub mod stored;
 pub mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use futures_util::stream::Stream;
 use revoq_credentials::{Event, NodeId};
@@ -41,6 +43,8 @@ pub struct Fencing {
     pub watchers: Arc<WatcherRegistry>,
     pub links: Arc<WatchContext>,
     pub tasks: Tasks,
+    /// The audit entries up to this number show no recovery by an earlier release.
+    audit_searched: AtomicU64,
 }
 
 impl Fencing {
@@ -73,7 +77,15 @@ impl Fencing {
             counts: counts.clone(),
             features: Arc::clone(features),
         });
-        Fencing { state: state.clone(), feed, leases, watchers, links, tasks }
+        Fencing {
+            state: state.clone(),
+            feed,
+            leases,
+            watchers,
+            links,
+            tasks,
+            audit_searched: AtomicU64::new(0),
+        }
     }
 
     /// Serves the watch stream of a broker node.

@@ -52,6 +52,10 @@ pub(crate) fn exchanged(tenant: &TenantName, issuer: &[u8]) -> Vec<u8> {
     RowKeyBuilder(exchanged_in(tenant)).bytes(&Sha256::digest(issuer)).end()
 }
 
+pub(crate) fn renewed_elsewhere_in(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(b"ya").text(tenant).end()
+}
+
 pub(crate) fn renewed_elsewhere(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
-    RowKeyBuilder::of(b"ya").text(tenant).text(authority).end()
+    RowKeyBuilder(renewed_elsewhere_in(tenant)).text(authority).end()
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::{Millis, NodeId, TenantName};
+use revoq_credentials::{Millis, NodeId, Revision, TenantName};
 use revoq_rows::{ReadError, Reader};
 
 use crate::keys;
-use crate::query::{counts, horizon, jwt, node, node_fence, row};
+use crate::query::{counts, horizon, jwt, kept_fences_after, node, node_fence, row};
 
 /// The progress of the repair.
 #[derive(Debug, Encode, Decode)]
@@ -54,6 +54,9 @@ pub(crate) struct MigrationProgress {
     pub(crate) next: Vec<u8>,
     #[n(2)]
     pub(crate) is_complete: bool,
+    /// The revision that completed it.
+    #[n(3)]
+    pub(crate) end: Option<Revision>,
 }
 
 pub(crate) fn format_4_progress(reader: &dyn Reader) -> Result<MigrationProgress, ReadError> {
@@ -68,6 +71,23 @@ pub fn derives_denials(reader: &dyn Reader) -> Result<bool, ReadError> {
 /// Whether the migration to format 4 is complete.
 pub fn has_format_4(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(format_4_progress(reader)?.is_complete)
+}
+
+/// Whether the migration to format 4 has begun, and is not complete.
+pub fn is_migrating(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(derives_denials(reader)? && !has_format_4(reader)?)
+}
+
+/// The revision that completed the migration to format 4.
+pub fn migration_end(reader: &dyn Reader) -> Result<Option<Revision>, ReadError> {
+    Ok(format_4_progress(reader)?.end)
+}
+
+/// The [`migration_end`], if it follows `revision` and no stored fence covers it. The migration applies earlier
+/// denials to the credentials that they missed, so the fence of `revision` needs that fence too.
+pub fn unfenced_migration(reader: &dyn Reader, revision: Revision) -> Result<Option<Revision>, ReadError> {
+    let Some(end) = migration_end(reader)?.filter(|end| revision < *end) else { return Ok(None) };
+    Ok(kept_fences_after(reader, Revision(end.0 - 1), 1)?.is_empty().then_some(end))
 }
 
 /// Whether an id is taken, but has no row of any kind, as after a removal before node fencing was in use.

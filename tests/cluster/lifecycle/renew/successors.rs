@@ -8,7 +8,8 @@ use revoq_tests::{FleetConfig, InProcessTestCluster, ProcessFleet};
 
 use super::*;
 use crate::lifecycle::crls::write;
-use crate::revoqctl::{fails, json};
+use crate::released::HOLD;
+use crate::revoqctl::{fails, json, revision_of, run};
 
 async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<MqttTestClient> {
     until("the certificate is accepted", TIMEOUT, || connect(cluster, leaf)).await
@@ -203,22 +204,27 @@ async fn an_upgrade_cuts_only_the_successors_of_compromised_manufacturers_with_r
     let retired = Manufacturer::exchanged(&fleet, "retired").await?;
     let listed = Manufacturer::exchanged(&fleet, "listed").await?;
     write(&fleet, "line.pem", listed.line.pem())?;
-    write(&fleet, "list.crl", listed.line.crl(1, [(1, KeyCompromise)])?)?;
+    write(&fleet, "leaf.crl", listed.line.crl(1, [(1, KeyCompromise)])?)?;
     listed.delete_birth(&fleet).await?;
-    ctl(&fleet, "crl import listed list.crl --issuer line.pem --wait").await?;
+    ctl(&fleet, "crl import listed leaf.crl --issuer line.pem --wait").await?;
     ctl(&fleet, "authority revoke retired --yes --wait").await?;
 
     fleet.upgrade_replica(0).await?;
     let revoke = "authority revoke stolen --reason ca-compromise --yes --wait";
     fails(&fleet, revoke, "not every node is upgraded").await?;
     write(&fleet, "list.crl", stolen.root.crl(1, [(7, CertificateHold)])?)?;
-    fails(&fleet, "crl import stolen list.crl --wait", "not every node is upgraded").await?;
+    fails(&fleet, "crl import listed leaf.crl --wait", "not every node is upgraded").await?;
+    for _ in 0..2 {
+        fails(&fleet, "crl import stolen list.crl --wait", "not every node is upgraded").await?;
+    }
     fleet.upgrade_broker(0).await?;
     let is_reported =
         async || Ok(fleet.status(0).await?.warnings.concat().contains("default/retired (1)").then_some(()));
     until("the retired authority is reported", TIMEOUT, &is_reported).await?;
     fleet.fence(0, fleet.status(0).await?.revision).await?;
     session(&fleet, &retired.successor).await?;
+    let retirement = revision_of(&fleet, "revoke", "authority default/retired").await?;
+    fails(&fleet, &format!("cluster fence {retirement}"), "default/retired (1)").await?;
     ensure!(
         connect(&fleet, &stolen.successor).await?.is_none()
             && connect(&fleet, &listed.successor).await?.is_none()
@@ -226,4 +232,31 @@ async fn an_upgrade_cuts_only_the_successors_of_compromised_manufacturers_with_r
     cuts(&fleet, &retired.successor, "authority revoke retired --yes").await?;
     ensure!(is_reported().await?.is_none());
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_has_no_fence_until_every_node_has_the_migration_with_releases() -> Result<()> {
+    let binaries = UnpackedRelease::find(THIRD)?.binaries(0..1, 0..1);
+    let mut config = FleetConfig { binaries, settings: vec![("stale_grace", "1h")], ..single_node() };
+    config.replica_environment.push(HOLD);
+    let fleet = ProcessFleet::start(config).await?;
+    ctl(&fleet, "renewal enable --accept-external").await?;
+    let stolen = Manufacturer::exchanged(&fleet, "stolen").await?;
+    fleet.upgrade_replica(0).await?;
+    fleet.upgrade_broker(0).await?;
+    fails(&fleet, "authority revoke stolen --reason ca-compromise --yes", "is committed, but").await?;
+    let fence = format!("cluster fence {}", revision_of(&fleet, "revoke", "authority default/stolen").await?);
+    let live = session(&fleet, &stolen.successor).await?;
+    fails(&fleet, &fence, "obtained by renewal").await?;
+
+    // The node thereby confirms the denial's own revision.
+    fleet.set("anonymous", "refuse").await?;
+    fleet.broker_process(0).pause().await?;
+    ctl(&fleet, "cluster finalize-upgrade --yes").await?;
+    let blocked = run(&fleet, &format!("{fence} --wait-timeout 2s")).await?;
+    ensure!(blocked.code == 7, "the paused node still serves the successor: {blocked:?}");
+    fleet.broker_process(0).resume().await?;
+    ctl(&fleet, &fence).await?;
+    ensure!(connect(&fleet, &stolen.successor).await?.is_none(), "the successor is accepted");
+    live.ended().await.map(drop)
 }

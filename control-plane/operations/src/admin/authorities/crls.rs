@@ -6,18 +6,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::settings::format_duration;
-use revoq_credentials::{Event, Millis, Refusal, x509};
+use revoq_credentials::{Event, Millis, Refusal, Revision, x509};
 use revoq_proto::convert::parse;
 use revoq_proto::{input, pem, v1};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::crl_sources::{CrlJob, CrlOutcome, default_config, problems};
 use revoq_replica::outbound::parse_url;
+use revoq_state::plan::DenialTarget;
 use revoq_state::revocation::crl::{CrlHeader, CrlSource, CrlSourceConfig, CrlStep};
 use revoq_state::revocation::crl_import::CrlImportReport;
 use revoq_state::{Operation, plan, query};
 
 use crate::access::AuthorizationProof;
+use crate::admin::revocation::doubts::withhold_success;
 use crate::admin::revocation::successors;
 use crate::admin::revocation::transitions::denied_session_filters;
 use crate::admin::{AdminOperations, DAY_MS, YEAR_MS, changed, ensure_tenant_exists};
@@ -174,9 +176,7 @@ impl AdminOperations {
         job: CrlJob,
         file: Option<Bytes>,
     ) -> Result<v1::CrlImportResponse, Error> {
-        let (tenant, dry_run) = (job.tenant.clone(), job.dry_run);
-        let had_format_4 = query::has_format_4(&self.state.stale_read()?)?;
-        let may_miss = self.precedes_migration()?;
+        let (tenant, name, dry_run) = (job.tenant.clone(), job.name.clone(), job.dry_run);
         let CrlOutcome { reports, changes, warnings, .. } = self.crls.load_for_request(job, file).await?;
         let mut response = v1::CrlImportResponse { warnings, ..totals(&reports) };
         if dry_run {
@@ -189,14 +189,14 @@ impl AdminOperations {
             response.revision = 0;
             response.sessions = self.count_for_dry_run(permit, filters, &mut response.warnings).await;
         } else {
-            self.ensure_issuers_match(permit, tenant.clone()).await?;
-            if response.issuers > 0 && !had_format_4 {
-                response.revision = self.ensure_successors_reached(&tenant).await?.0;
-            }
+            self.committed.set();
         }
-        if may_miss && response.entries > 0 {
-            response.warnings.extend(self.check_lost_certificates(dry_run).await?);
-        }
+        // A repeated import proves no more than the first one.
+        let imported =
+            query::crls::source(&self.state.stale_read()?, &tenant, &name)?.and_then(|of| of.imported);
+        let revision = imported.map_or(Revision(response.revision), |(revision, _)| revision);
+        let doubts = Box::pin(self.doubts(vec![DenialTarget::Crl(tenant, name)], revision, dry_run)).await?;
+        response.warnings.extend(withhold_success(&doubts, dry_run)?);
         Ok(response)
     }
 }

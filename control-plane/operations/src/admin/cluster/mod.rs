@@ -70,9 +70,7 @@ impl AdminOperations {
         warnings.extend(overload::warnings(&brokers, &shed));
         warnings.extend(warnings::of_drained(&reader)?);
         warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
-        warnings.extend(super::revocation::successors::status_warning(&reader, caller.scope())?);
-        warnings
-            .extend(super::revocation::lost_certificates::registrations_warning(&reader, caller.scope())?);
+        warnings.extend(super::revocation::doubts::status_warnings(&reader, caller.scope())?);
         warnings.extend(self.state.clock_warnings());
         warnings.extend(summaries.iter().filter_map(expiry::warning));
         let mut nodes = replicas(&query::nodes(&reader)?, &survey.credentials, &group);

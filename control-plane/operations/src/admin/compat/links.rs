@@ -5,17 +5,16 @@
 //! certificate through explicit links, whose number is limited.
 
 use revoq_credentials::limits::LINKED_PER_AUTHORITY_MAX;
-use revoq_credentials::{Authority, Feature, Selector, TenantName, Transition};
+use revoq_credentials::{Authority, Feature, TenantName};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::plan::{self, MissingAuthorityLink};
-use revoq_state::{Operation, query};
+use revoq_state::query;
 
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
-use crate::admin::certificates::serials::format_certificates;
 
 impl AdminOperations {
     /// Returns the links that older broker nodes still need, before an authority is trusted or changes state.
@@ -94,27 +93,6 @@ impl AdminOperations {
         self.has_durable_revocation(permit).await
     }
 
-    /// Fails after a denial by issuer if the unfinished upgrade to format 4 would make its fence false.
-    pub(crate) async fn ensure_issuers_match(
-        &self,
-        permit: AuthorizationProof<'_>,
-        tenant: TenantName,
-    ) -> Result<(), Error> {
-        if query::has_format_4(&self.state.stale_read()?)? {
-            return Ok(());
-        }
-        let reader = self.read(permit).await?;
-        let missed = run_blocking(move || Ok(plan::denied_only_in_format_4(&reader, &tenant)?)).await?;
-        if missed.is_empty() {
-            return Ok(());
-        }
-        Err(Error::Precondition(format!(
-            "the change is committed, but until every node is upgraded and the state is migrated, denials by \
-             issuer miss {}: suspend or revoke those by id, or finish the upgrade, and then repeat this command",
-            format_certificates(missed.iter())
-        )))
-    }
-
     /// Runs the migration, if needed, before a denial by authority. A cluster that an earlier release
     /// restored may have certificates without their contents, and only the migration finds them.
     pub(crate) async fn find_incomplete_certificates(
@@ -150,16 +128,6 @@ impl AdminOperations {
             )),
             other => other,
         })
-    }
-}
-
-/// The tenant in which an operation denies certificates by their issuer.
-pub(crate) fn tenant_of_issuer_denial(operation: &Operation) -> Option<TenantName> {
-    match operation {
-        Operation::Transition { transition: Transition::Reactivate, .. } => None,
-        Operation::Transition { selector: Selector::Authority { tenant, .. }, .. } => Some(tenant.clone()),
-        Operation::RevokeSerial { serial, .. } => Some(serial.tenant.clone()),
-        _ => None,
     }
 }
 

@@ -5,5 +5,5 @@ mod precautions;
 mod removal;
 mod replay;
 
-pub(super) use links::{is_linking, tenant_of_issuer_denial};
+pub(super) use links::is_linking;
 pub(super) use removal::check_declarable;

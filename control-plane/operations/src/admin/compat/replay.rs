@@ -8,12 +8,14 @@ use revoq_proto::v1;
 use revoq_proto::v1::replay_response::Unfinished;
 use revoq_replica::Error;
 use revoq_state::compat::replay::{self, ReplayAction, action_for, missing_device, original_time};
+use revoq_state::plan::DenialDoubt;
 use revoq_state::{Operation, ReplayProgress, query};
 
 use super::precautions;
 use crate::access::AuthorizationProof;
 use crate::admin::cluster::open::PendingRecovery;
 use crate::admin::cluster::upgrade;
+use crate::admin::revocation::doubts::withhold_success;
 use crate::admin::{AdminOperations, RequestedSelector};
 
 const LACKS_DATA: &str = "the audit log lacks its data: repeat it manually";
@@ -181,7 +183,17 @@ impl AdminOperations {
                     .await
                 {
                     Err(Error::NothingToDelete { cause, .. }) => Err(*cause),
-                    done => done.map(drop),
+                    Err(error) => Err(error),
+                    Ok(mut done) => {
+                        // These hold for any denial after a recovery, so they do not make an entry unfinished.
+                        done.doubts.retain(|doubt| {
+                            !matches!(
+                                doubt,
+                                DenialDoubt::LostCertificates | DenialDoubt::LostRegistrations(_)
+                            )
+                        });
+                        withhold_success(&done.doubts, false).map(drop)
+                    }
                 }
             }
             Operation::RotateKey { .. } => {

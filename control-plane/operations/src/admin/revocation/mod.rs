@@ -2,9 +2,10 @@
 
 mod affected_sessions;
 mod discarded_sessions;
+pub(super) mod doubts;
 pub(super) mod effective_state;
 mod explain;
-pub(super) mod lost_certificates;
+mod fences;
 pub(super) mod repeats;
 pub(super) mod successors;
 pub(super) mod transitions;

@@ -3,8 +3,9 @@
 //! The caller may have lost the first response. A fence covers every earlier revision, so the caller can use
 //! the current revision to wait for the original change.
 
-use revoq_credentials::{Refusal, Revision, State, Transition};
+use revoq_credentials::{Refusal, Revision, Selector, State, Transition};
 use revoq_replica::Error;
+use revoq_state::plan::DenialTarget;
 
 use super::transitions::TransitionOutcome;
 use crate::access::AuthorizationProof;
@@ -29,23 +30,31 @@ impl AdminOperations {
         }
     }
 
-    /// Adds the current revision to the error for deleting something that does not exist. Most deletions
-    /// leave no record, so a repeat is indistinguishable from a wrong name and remains an error.
+    /// Adds the current revision to the error for deleting something that does not exist, unless its fence would
+    /// prove too little. Most deletions leave no record, so a repeat is indistinguishable from a wrong name and
+    /// remains an error.
     pub(super) async fn or_nothing_to_delete(
         &self,
         permit: AuthorizationProof<'_>,
-        transition: Transition,
-        dry_run: bool,
+        deleted: Option<Selector>,
         result: Result<TransitionOutcome, Error>,
     ) -> Result<TransitionOutcome, Error> {
-        match result {
-            Err(error @ (Error::NotFound { .. } | Error::Refused(Refusal::NotFound { .. })))
-                if transition == Transition::Delete && !dry_run =>
-            {
+        match (result, deleted) {
+            (
+                Err(error @ (Error::NotFound { .. } | Error::Refused(Refusal::NotFound { .. }))),
+                Some(selector),
+            ) => {
                 let revision = Revision(self.read(permit).await?.applied());
-                Err(Error::NothingToDelete { cause: Box::new(error), revision })
+                let target = DenialTarget::Selected(selector, Transition::Delete);
+                // The first attempt may have had any revision.
+                let is_in_doubt = !self.doubts(vec![target], Revision(0), false).await?.is_empty();
+                Err(if is_in_doubt {
+                    error
+                } else {
+                    Error::NothingToDelete { cause: Box::new(error), revision }
+                })
             }
-            result => result,
+            (result, _) => result,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! State transitions, the fence, and the event stream.
+//! State transitions, and the event stream.
 
 use std::sync::Arc;
 
@@ -15,16 +15,17 @@ use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
-use revoq_state::plan::MissingAuthorityLink;
+use revoq_state::plan::{DenialDoubt, DenialTarget, MissingAuthorityLink};
 use revoq_state::{Operation, query};
 use tracing::warn;
 
-use super::{lost_certificates, successors};
+use super::doubts::withhold_success;
+use super::successors;
 use crate::access::AuthorizationProof;
 use crate::admin::authorities::overlaps;
 use crate::admin::certificates::serials::parse_selector;
 use crate::admin::cluster::warnings;
-use crate::admin::{AdminOperations, RequestedSelector, audit};
+use crate::admin::{AdminOperations, RequestedSelector};
 
 /// The result of a transition.
 #[derive(Default)]
@@ -42,6 +43,8 @@ pub(crate) struct TransitionOutcome {
     pub(crate) serial: Option<Serial>,
     /// Consequences that the caller may not expect. Every front end shows them, also for a dry run.
     pub(crate) warnings: Vec<String>,
+    /// The reasons why a denial may have missed a certificate.
+    pub(crate) doubts: Vec<DenialDoubt>,
     /// Set if the single selected resource was already in the requested state. The fence of `revision` covers
     /// the earlier change.
     pub(crate) repeat: Option<Refusal>,
@@ -63,16 +66,8 @@ impl AdminOperations {
         let selector = parse_selector(request.selector.unwrap_or_default())?;
         let transition = transition(request.transition, request.reason)?;
         let (comment, dry_run) = (request.comment, request.dry_run);
-        let may_miss = lost_certificates::may_be_denied_by(&selector.selector, transition)
-            && self.precedes_migration()?;
-        let registered_in = lost_certificates::denies_by_registration(&selector.selector, transition);
         let mut done = self.apply_transition(caller, selector, transition, comment, dry_run).await?;
-        if may_miss {
-            done.warnings.extend(self.check_lost_certificates(dry_run).await?);
-        }
-        if let Some(tenant) = registered_in {
-            done.warnings.extend(self.check_lost_registrations(&tenant, dry_run).await?);
-        }
+        done.warnings.extend(withhold_success(&done.doubts, dry_run)?);
         let response = v1::TransitionResponse {
             revision: done.revision.0,
             credentials: done.credentials,
@@ -99,13 +94,14 @@ impl AdminOperations {
     ) -> Result<TransitionOutcome, Error> {
         let permit = self.access.permit_transition(caller, &requested.selector)?;
         check_comment(&comment)?;
+        let deleted = (transition == Transition::Delete && !dry_run).then(|| requested.selector.clone());
         let (serial, done) = match self.operation(permit, requested, transition, comment, dry_run).await {
             Ok((serial, operation)) => {
                 (serial, Box::pin(self.change_with_successors(permit, operation, dry_run)).await)
             }
             Err(error) => (None, Err(error)),
         };
-        let mut done = self.or_nothing_to_delete(permit, transition, dry_run, done).await?;
+        let mut done = self.or_nothing_to_delete(permit, deleted, done).await?;
         done.warnings.extend(warnings::of_transition(transition));
         Ok(TransitionOutcome { serial, ..done })
     }
@@ -130,27 +126,6 @@ impl AdminOperations {
             false => self.resolve_selector_for_change(permit, &transition.to_string(), requested).await?,
         };
         Ok((resolved.serial, Operation::Transition { selector: resolved.selector, transition, comment }))
-    }
-
-    /// Streams updates until each node has confirmed a revision or is fenced. A scoped call can wait for any
-    /// revision, but sees session counts only for changes to its own tenant.
-    pub(crate) async fn fence(
-        &self,
-        caller: &AuthenticatedCaller,
-        request: v1::FenceRequest,
-    ) -> Result<ResponseStream<v1::FenceUpdate>, ApiError> {
-        let permit = self.access.permit(caller, AdminAction::Fence)?;
-        let revision = Revision(request.revision);
-        let updates = self.fencing.fence(revision).await?;
-        let shows_counts = match permit.tenant() {
-            Some(scope) => {
-                audit::is_revision_of(&self.read(permit).await?, revision, scope).map_err(Error::from)?
-            }
-            None => true,
-        };
-        let updates =
-            updates.map(move |update| if shows_counts { update } else { update.map(without_counts) });
-        Ok(ResponseStream::new(updates))
     }
 
     /// Streams the events after a revision, by default the current one. The stream ends when the caller's
@@ -182,7 +157,8 @@ impl AdminOperations {
         operation: Operation,
         dry_run: bool,
     ) -> Result<TransitionOutcome, Error> {
-        let is_reachable = self.prepare_successors(&operation, dry_run).await?;
+        let targets = Vec::from_iter(DenialTarget::of(&operation));
+        self.prepare_successors(&targets, dry_run).await?;
         let concerns_ca = matches!(
             operation,
             Operation::Transition { selector: Selector::Authority { .. }, .. }
@@ -192,15 +168,8 @@ impl AdminOperations {
         let before =
             if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
         let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
-        match (is_reachable, dry_run) {
-            (false, false) => return Err(successors::not_reached()),
-            (false, true) => done.warnings.push(successors::NOT_REACHED.to_owned()),
-            (true, false) => {
-                done.revision = self.reach_successors(done.revision, query::has_format_4(&before)?).await?;
-            }
-            (true, true) => {}
-        }
         // Done afterwards, so that it does not delay the change.
+        done.doubts = Box::pin(self.doubts(targets, done.revision, dry_run)).await?;
         if is_counted {
             let (event, mut cut) = (self.dry_run_operation(&before, permit, operation)?.event, Vec::new());
             let count = successors::count(&before, event.as_ref(), &mut cut)?;
@@ -234,7 +203,6 @@ impl AdminOperations {
         let precautions =
             if is_denial { self.precautions_warning(permit, &operation, dry_run).await? } else { None };
         let denied = external.as_ref().filter(|_| is_denial).map(|external| external.authority.clone());
-        let by_issuer = crate::admin::compat::tenant_of_issuer_denial(&operation).filter(|_| !dry_run);
         let done = if dry_run {
             let links = external.map(|external| external.links).unwrap_or_default();
             self.dry_run_transition(permit, operation, links, &mut warnings).await
@@ -251,9 +219,6 @@ impl AdminOperations {
             }
         };
         // Done afterwards, so that it does not delay the change.
-        if let Some(tenant) = by_issuer {
-            self.ensure_issuers_match(permit, tenant).await?;
-        }
         if let Some(authority) = denied {
             let reader = self.state.stale_read()?;
             warnings
@@ -302,14 +267,23 @@ impl AdminOperations {
         let is_authority =
             matches!(operation, Operation::Transition { selector: Selector::Authority { .. }, .. });
         let links = external.as_ref().map_or(&[][..], |external| &external.links);
+        // Linked first, so that the fence of the denial's own revision covers these certificates.
+        let early = match external.as_ref().filter(|_| is_denial && !links.is_empty()) {
+            Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
+            None => AuthorityLinkingResult::default(),
+        };
         let outcome = match self.change_idempotently(permit, operation).await {
-            Err(Error::Refused(refusal)) => accept_repeat_with_pending_links(refusal, links)?,
+            Err(Error::Refused(refusal)) => Outcome {
+                revision: early.revision,
+                changed: early.certificates,
+                ..accept_repeat_with_pending_links(refusal, links)?
+            },
             changed => changed?,
         };
         if is_authority && is_denial {
             self.invalidate_tls_tickets(permit).await;
         }
-        // Done afterwards, so that it does not delay the change.
+        // Certificates may have been registered meanwhile.
         let linked = match &external {
             Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
             None => AuthorityLinkingResult::default(),
@@ -418,13 +392,4 @@ pub(crate) fn denied_session_filters(event: &Event) -> Vec<(SessionFilter, bool)
         }
     }
     filters
-}
-
-/// Removes the number of sessions cut, and also the time taken to cut them, because that time would reveal the
-/// approximate number.
-fn without_counts(mut update: v1::FenceUpdate) -> v1::FenceUpdate {
-    for node in &mut update.nodes {
-        (node.sessions_cut, node.gate_micros) = (0, 0);
-    }
-    update
 }

@@ -55,12 +55,15 @@ fn add_fences(
     now: Millis,
 ) -> Result<(), ReadError> {
     let entries = query::audit(state, batch.to.fences, ENTRIES_MAX + 1)?;
+    // Its fence is stored, but belongs to no tenant's change.
+    let migration_end = query::migration_end(state)?;
     for (index, entry) in entries.iter().enumerate().take(ENTRIES_MAX) {
         if entry.revision > completed || entry.number > batch.to.credentials {
             break;
         }
         batch.to.fences = entry.number;
         if entries.get(index + 1).is_none_or(|next| next.revision != entry.revision)
+            && Some(entry.revision) != migration_end
             && let Some(tenant) = recipient(state, entry)?
             && let Some(fence) = query::kept_fence(state, entry.revision)?
         {

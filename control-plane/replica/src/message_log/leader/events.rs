@@ -6,7 +6,7 @@ use std::time::Duration;
 use revoq_consensus::StateReader;
 use revoq_credentials::settings::events::EventSettings;
 use revoq_credentials::{Feature, Revision, SessionStorageMode};
-use revoq_message_log::events::AuditCursor;
+use revoq_message_log::events::{AuditCursor, EventBody, TenantEvent};
 use revoq_message_log::query;
 use revoq_rows::Reader;
 use revoq_state::cluster::epoch;
@@ -78,19 +78,44 @@ fn check(context: &LeaderContext) -> Result<Option<Vec<LeaderCommand>>, Error> {
         let completed = if is_postponed { Revision(0) } else { credentials::kept_fences(&state)?.until };
         let now = context.cluster.state.clock.now();
         let batch = audit_events::next_batch(&state, &settings, cursor, completed, now)?;
-        commands.extend(batch.map(LeaderCommand::PublishEvents));
+        if let Some(mut batch) = batch {
+            batch.events = without_doubtful_fences(context, &state, batch.events)?;
+            commands.push(LeaderCommand::PublishEvents(batch));
+        }
     }
     Ok(Some(commands).filter(|commands| is_postponed || !commands.is_empty()))
 }
 
-/// Whether the next fence event must wait for a broker node that an older leader may have overlooked.
+/// Whether the next fence event must wait for the migration to format 4, or for a broker node that an older leader
+/// may have overlooked.
 fn is_next_fence_unconfirmed(
     context: &LeaderContext,
     state: &StateReader,
     cursor: AuditCursor,
 ) -> Result<bool, Error> {
     let Some(next) = credentials::audit(state, cursor.fences, 1)?.pop() else { return Ok(false) };
-    Ok(!older_leader::missing_from_stored(&context.cluster.fencing, state, next.revision)?.is_empty())
+    Ok(credentials::is_migrating(state)?
+        || credentials::unfenced_migration(state, next.revision)?.is_some()
+        || !older_leader::missing_from_stored(&context.cluster.fencing, state, next.revision)?.is_empty())
+}
+
+/// Drops the fence events of denials that may have missed a certificate.
+fn without_doubtful_fences(
+    context: &LeaderContext,
+    state: &StateReader,
+    events: Vec<TenantEvent>,
+) -> Result<Vec<TenantEvent>, Error> {
+    let mut kept = Vec::with_capacity(events.len());
+    for event in events {
+        let is_in_doubt = match &event.body {
+            EventBody::Fence(fence) => {
+                !context.cluster.fencing.doubts_at(state, Revision(fence.revision))?.is_empty()
+            }
+            _ => false,
+        };
+        kept.extend((!is_in_doubt).then_some(event));
+    }
+    Ok(kept)
 }
 
 /// The cluster's value comes after the tenants' values, so that it never applies to a tenant that has its own.

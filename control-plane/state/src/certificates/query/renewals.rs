@@ -69,7 +69,7 @@ pub fn successors(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<Certifi
 }
 
 /// Before format 4, whether a certificate below this authority was ever renewed by another authority.
-pub fn has_successors_elsewhere(
+pub(crate) fn has_successors_elsewhere(
     reader: &dyn Reader,
     tenant: &TenantName,
     authority: &AuthorityName,
@@ -77,9 +77,13 @@ pub fn has_successors_elsewhere(
     Ok(reader.get(&keys::renewed_elsewhere(tenant, authority))?.is_some())
 }
 
-/// Before format 4, whether any certificate of a tenant has a successor from another issuer.
-pub fn has_exchanged_certificates(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
-    Ok(!reader.scan_prefix(keys::exchanged_in(tenant), 1)?.is_empty())
+/// Before format 4, whether any certificate of a tenant has, or is known to have had, a successor from another issuer.
+pub(crate) fn has_exchanged_certificates(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+) -> Result<bool, ReadError> {
+    Ok(!reader.scan_prefix(keys::exchanged_in(tenant), 1)?.is_empty()
+        || !reader.scan_prefix(keys::renewed_elsewhere_in(tenant), 1)?.is_empty())
 }
 
 pub(crate) fn ancestry(reader: &dyn Reader, id: &CertificateId) -> Result<Ancestry, ReadError> {

@@ -62,17 +62,15 @@ pub(crate) fn step(
         }
     }
     let completes = !progress.is_complete && progress.passes == PASSES.len();
-    progress.is_complete |= completes;
+    if completes {
+        (progress.is_complete, progress.end) = (true, Some(transaction.revision));
+    }
     transaction.put(keys::format_4(), &progress);
-    let needs_declaration = completes && (has_unknown_brokers || may_be_hidden_by_pruning(transaction)?);
-    if needs_declaration {
+    if completes && (has_unknown_brokers || may_be_hidden_by_pruning(transaction)?) {
         await_unknown_brokers(transaction)?;
     }
     lost_certificates::announce_gaps(transaction)?;
-    Ok(OperationResult {
-        announce: needs_declaration || !transaction.changes.is_empty(),
-        ..OperationResult::one()
-    })
+    Ok(OperationResult { announce: completes || !transaction.changes.is_empty(), ..OperationResult::one() })
 }
 
 /// Makes fences wait for a declaration, unless there is one.

@@ -77,7 +77,7 @@ fn migrated(
     Ok((hierarchy, sources))
 }
 
-fn listing<'a>(
+pub(super) fn listing<'a>(
     reader: &dyn Reader,
     sources: &'a [CrlSource],
     der: &[u8],

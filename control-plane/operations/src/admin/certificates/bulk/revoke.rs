@@ -2,6 +2,7 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::DISTINGUISHED_NAME_BYTES_MAX;
@@ -17,7 +18,7 @@ use revoq_proto::v1::bulk_revoke_request::entry::Target;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
-use revoq_state::plan::{self, SerialIssuer};
+use revoq_state::plan::{self, DenialTarget, SerialIssuer};
 use revoq_state::query::{self, SelectorMatches};
 use revoq_state::{Command, Operation};
 
@@ -25,6 +26,7 @@ use super::BulkPlan;
 use crate::access::AuthorizationProof;
 use crate::admin::certificates::serials;
 use crate::admin::cluster::warnings;
+use crate::admin::revocation::doubts::withhold_success;
 use crate::admin::revocation::successors;
 use crate::admin::revocation::transitions::{check_comment, denied_session_filters};
 use crate::admin::{AdminOperations, ensure_tenant_exists};
@@ -45,10 +47,6 @@ impl AdminOperations {
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
         self.cluster.require_feature_for_change(Feature::Batches, dry_run).await?;
-        let names_device = entries.iter().any(|entry| matches!(entry.target, Some(Target::Device(_))));
-        let may_miss =
-            (names_device || reason != RevocationReason::Superseded) && self.precedes_migration()?;
-        let registered_in = names_device.then(|| tenant.clone());
         let (plan, unseen, external) = Default::default();
         let mut planner = RevocationPlanner { tenant, reason, comment, issuers, external, plan, unseen };
         let planner = run_blocking(move || {
@@ -71,16 +69,13 @@ impl AdminOperations {
             let operation = Operation::RevokeUnseenSerial { serial: serial.clone(), comment: String::new() };
             response.warnings.extend(self.precautions_warning(permit, &operation, dry_run).await?);
         }
+        let targets: Vec<_> = planner.plan.batches.iter().flatten().filter_map(DenialTarget::of).collect();
         let mut response = match dry_run {
             true => Box::pin(self.count_revocations(permit, planner, response)).await,
-            false => Box::pin(self.commit_revocations(permit, planner, response)).await,
+            false => Box::pin(self.commit_revocations(permit, planner, &targets, response)).await,
         }?;
-        if may_miss {
-            response.warnings.extend(self.check_lost_certificates(dry_run).await?);
-        }
-        if let Some(tenant) = registered_in.filter(|_| response.rejected.is_empty()) {
-            response.warnings.extend(self.check_lost_registrations(&tenant, dry_run).await?);
-        }
+        let doubts = Box::pin(self.doubts(targets, Revision(response.revision), dry_run)).await?;
+        response.warnings.extend(withhold_success(&doubts, dry_run)?);
         Ok(response)
     }
 
@@ -88,34 +83,46 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
         mut planner: RevocationPlanner,
+        targets: &[DenialTarget],
         mut response: v1::BulkRevokeResponse,
     ) -> Result<v1::BulkRevokeResponse, Error> {
-        let had_format_4 = query::has_format_4(&self.state.stale_read()?)?;
-        let plan = std::mem::take(&mut planner.plan);
+        let (plan, planner, mut revoked) = (std::mem::take(&mut planner.plan), Arc::new(planner), Vec::new());
+        if plan.rejected.is_empty() {
+            self.prepare_successors(targets, false).await?;
+            // These come first, so that the fence of each batch covers the certificates below them.
+            self.revoke_cas(permit, &planner, &mut revoked).await?;
+        }
         let done = self.commit_plan(permit, &planner.tenant, "revoke", plan).await?;
         (response.revision, response.credentials, response.unchanged) =
             (done.revision.0, done.changed, done.unchanged);
-        if planner.unseen.is_empty() {
-            response.revision = self.reach_successors(done.revision, had_format_4).await?.0;
-            return Ok(response);
+        // From now on, no further CA certificate with one of these numbers can be added.
+        if self.revoke_cas(permit, &planner, &mut revoked).await? {
+            response.revision = self.read(permit).await?.applied();
         }
-        // Read after the commit, when no further CA certificate with one of these numbers can be added.
-        let (reader, tenant) = (self.read(permit).await?, planner.tenant.clone());
-        let mut misses_successors = false;
+        response.warnings.extend(revoked.iter().map(ca_warning));
+        Ok(response)
+    }
+
+    /// Commits the revocations of CA certificates that are not in `revoked` yet. Returns whether there were any.
+    async fn revoke_cas(
+        &self,
+        permit: AuthorizationProof<'_>,
+        planner: &Arc<RevocationPlanner>,
+        revoked: &mut Vec<Operation>,
+    ) -> Result<bool, Error> {
+        if planner.unseen.is_empty() {
+            return Ok(false);
+        }
+        let (reader, planner, before) = (self.read(permit).await?, Arc::clone(planner), revoked.len());
         for operation in run_blocking(move || planner.ca_revocations(&reader)).await? {
-            misses_successors |= !self.prepare_successors(&operation, false).await?;
-            response.warnings.push(ca_warning(&operation));
-            match self.change(permit, operation).await {
-                Ok(_) | Err(Error::Refused(Refusal::Illegal { .. })) => {}
-                Err(error) => return Err(error),
+            if !revoked.contains(&operation) {
+                match self.change(permit, operation.clone()).await {
+                    Ok(_) | Err(Error::Refused(Refusal::Illegal { .. })) => revoked.push(operation),
+                    Err(error) => return Err(error),
+                }
             }
         }
-        self.ensure_issuers_match(permit, tenant).await?;
-        if misses_successors {
-            return Err(successors::not_reached());
-        }
-        self.reach_successors(done.revision, false).await?;
-        Ok(v1::BulkRevokeResponse { revision: self.read(permit).await?.applied(), ..response })
+        Ok(revoked.len() > before)
     }
 
     async fn count_revocations(

@@ -1,0 +1,115 @@
+//! Keeps a denial from reporting success while it may miss a certificate.
+
+use std::sync::Arc;
+
+use revoq_consensus::StateReader;
+use revoq_credentials::{Authority, Feature, Revision, TenantName};
+use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
+use revoq_rows::{ReadError, Reader};
+use revoq_state::cluster::epoch;
+use revoq_state::plan::{self, DenialDoubt, DenialTarget};
+use revoq_state::query;
+
+use crate::admin::AdminOperations;
+use crate::admin::certificates::serials::format_certificates;
+use crate::admin::cluster::warnings::format_truncated_list;
+
+impl AdminOperations {
+    /// The doubts about a denial that was committed at `revision`. Finishes a running migration first. For a dry
+    /// run, these are the doubts that the current state shows.
+    pub(crate) async fn doubts(
+        &self,
+        targets: Vec<DenialTarget>,
+        revision: Revision,
+        dry_run: bool,
+    ) -> Result<Vec<DenialDoubt>, Error> {
+        let mut state = self.state.stale_read()?;
+        let revision = if dry_run { Revision(state.applied() + 1) } else { revision };
+        if targets.is_empty()
+            || !plan::may_be_in_doubt(&state, revision)?
+            || (dry_run && self.needs_migration(&targets, true).await?)
+        {
+            return Ok(Vec::new());
+        }
+        if !dry_run {
+            state = self.settled_state(revision).await?;
+        }
+        let fencing = Arc::clone(&self.fencing);
+        run_blocking(move || Ok(fencing.doubts(&state, &targets, revision)?)).await
+    }
+
+    /// Returns a state that includes `revision`, and in which the migration to format 4 is not running.
+    pub(super) async fn settled_state(&self, revision: Revision) -> Result<StateReader, Error> {
+        let mut state = self.state.stale_read()?;
+        // The local state keeps a round trip out of the fence time.
+        if state.applied() < revision.0 {
+            state = self.state.read().await?;
+        }
+        if query::is_migrating(&state)? {
+            drop(state);
+            self.cluster.migrate_to_format_4().await?;
+            state = self.state.stale_read()?;
+        }
+        Ok(state)
+    }
+}
+
+/// Turns doubts into an error, or into the warnings of a dry run.
+pub(crate) fn withhold_success(doubts: &[DenialDoubt], dry_run: bool) -> Result<Vec<String>, Error> {
+    let reasons: Vec<_> = doubts.iter().map(describe).collect();
+    if dry_run || reasons.is_empty() {
+        return Ok(reasons);
+    }
+    Err(Error::Precondition(format!("the change is committed, but {}", reasons.join(". Also, "))))
+}
+
+/// The doubts that `cluster status` reports.
+pub(crate) fn status_warnings(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+) -> Result<Vec<String>, ReadError> {
+    let mut warnings = Vec::new();
+    if query::has_format_4(reader)? {
+        let spared = query::lineages::spared_by_upgrade(reader, scope)?;
+        warnings.extend((!spared.is_empty()).then(|| describe(&DenialDoubt::SparedByUpgrade(spared))));
+    } else if query::is_in_use(reader, Feature::Renewal)? {
+        let text = "denials of CAs, also by a CRL, do not reach renewed certificates from other authorities until \
+                    every node is upgraded and the data is migrated";
+        warnings.push(text.to_owned());
+    }
+    let rules = epoch::unconfirmed_rules(reader, scope)?;
+    warnings.extend((!rules.is_empty()).then(|| describe(&DenialDoubt::LostRegistrations(rules))));
+    Ok(warnings)
+}
+
+fn describe(doubt: &DenialDoubt) -> String {
+    match doubt {
+        DenialDoubt::Successors => "a denial like this can miss the certificates that devices have obtained by \
+            renewal while not every node is upgraded or the upgrade is not final; deny those devices, or repeat \
+            the denial after the upgrade and check `revoqctl cluster status`"
+            .to_owned(),
+        DenialDoubt::LostCertificates => "the denial does not reach any certificate that was lost in a restore or \
+            forced recovery, so a device may still connect; upgrade every node, run `revoqctl cluster \
+            finalize-upgrade`, and repeat the denial"
+            .to_owned(),
+        DenialDoubt::UnmatchedIssuers(missed) => format!(
+            "until every node is upgraded and the state is migrated, denials by issuer miss {}: suspend or revoke \
+             those by id, or finish the upgrade, and then repeat the denial",
+            format_certificates(missed.iter())
+        ),
+        DenialDoubt::SparedByUpgrade(spared) => format!(
+            "these were denied before the upgrade to 0.4.0, and the renewed certificates that descend from them \
+             are still accepted: {}. Revoke each CA again, with `--reason superseded` to keep those \
+             certificates, or with another reason to cut them",
+            format_truncated_list(spared.iter().map(|(subject, count)| format!("{subject} ({count})")))
+        ),
+        DenialDoubt::LostRegistrations(rules) => format!(
+            "a denial by device, label or time cannot be confirmed: a recovery may have lost registrations, and \
+             these authorities accept such a certificate as a new one: {}. Register again or revoke the lost \
+             certificates that you had registered manually, run `revoqctl authority registration NAME \
+             on-first-use` for each authority, and repeat any denial that failed",
+            format_truncated_list(rules.iter().map(|Authority { tenant, name, .. }| format!("{tenant}/{name}")))
+        ),
+    }
+}
