@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode};
 use futures_util::StreamExt as _;
 use maud::{Markup, html};
+use revoq_api::view::Fence;
 use revoq_proto::v1;
 
 use super::response::HtmlResult;
@@ -90,7 +91,7 @@ pub(super) async fn accept_tokens(browser: ConsoleSession, headers: HeaderMap) -
 pub(super) async fn await_fence(browser: &ConsoleSession, revision: u64) -> Markup {
     let completion = async {
         let mut updates = browser.api().fence(browser.caller(), v1::FenceRequest { revision }).await.ok()?;
-        while !updates.next().await?.ok()?.complete {}
+        while !Fence::from(updates.next().await?.ok()?).effective {}
         Some(())
     };
     let is_complete = tokio::time::timeout(FENCE_TIMEOUT, completion).await == Ok(Some(()));
