@@ -241,12 +241,15 @@ impl Error {
             Error::Context { remedy, .. } => remedy.as_str(),
             Error::NotFound { remedy, .. } => remedy,
             Error::Status(status) => return refusal_remedy(status),
-            Error::Unconfirmed { revision, .. } | Error::FenceUnavailable { revision, .. } => {
+            Error::Unconfirmed { revision, .. } => {
                 return Some(format!(
                     "keep waiting with `revoqctl cluster fence {revision}`, or find unreachable nodes with \
                      `revoqctl cluster nodes`. If you know that an unconfirmed node is not running, a cluster administrator \
                      can run `revoqctl node declare-dead NODE`"
                 ));
+            }
+            Error::FenceUnavailable { revision, .. } => {
+                return Some(format!("wait again with `revoqctl cluster fence {revision}`"));
             }
             Error::NotArchived { revision, .. } => {
                 return Some(format!(
@@ -331,7 +334,8 @@ fn status_remedy(code: Code) -> Option<&'static str> {
              endpoints are correct: `revoqctl context show`"
         }
         Code::DeadlineExceeded | Code::Unknown | Code::Cancelled => {
-            "the change may have been made: check with a `show` or `list` command before you retry"
+            "the change may have been made: repeat a denial, but check any other change with a `show` or `list` \
+             command before you retry"
         }
         Code::Unimplemented => "the replica is older than this revoqctl",
         _ => return None,

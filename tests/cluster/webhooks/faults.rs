@@ -6,12 +6,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use revoq_mqtt::Packet;
+use revoq_proto::v1;
 use revoq_tests::{DeviceWithCertificate, FleetConfig, ProcessFleet, TestClusterHost, mqtt, until};
 use tokio::time::sleep;
 
 use super::{Receiver, TIMEOUT, allow, create, payload, succeed, wait_for_error, wait_for_status};
 use crate::backup::{destroy_all_replicas, restore, single_replica_plan};
 use crate::lifecycle::crls::restore::lose_and_restore;
+use crate::revoqctl::revision_of;
 
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -205,4 +207,38 @@ async fn a_message_that_blocks_a_webhook_can_be_seen_and_skipped() -> Result<()>
     fleet.set("message_access", "refuse").await?;
     ensure!(succeed(&fleet, "webhook backlog hook").await.is_err(), "message_access is ignored");
     receiver.expect(&["a", "b", "end"]).await
+}
+
+/// A paused broker node cannot confirm the subscription, so the request tries to delete the webhook again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn losing_the_quorum_after_a_commit_is_reported_as_an_unknown_outcome() -> Result<()> {
+    let settings = vec![("lease", "15s")];
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(3, 1) }).await?;
+    let address = fleet.hosts().listener(TestClusterHost::Test, 8080).await?.reached;
+    allow(&fleet, &address.ip().to_string()).await?;
+    fleet.wait_message_log().await?;
+    fleet.broker_process(0).pause().await?;
+    let [tenant, name, filter] = ["default", "hook", "data/#"].map(str::to_owned);
+    let request = v1::CreateWebhookRequest {
+        tenant,
+        name,
+        filter,
+        url: format!("http://{address}"),
+        ..Default::default()
+    };
+    let mut client = v1::webhooks_client::WebhooksClient::new(fleet.channel(0)?);
+    let lose_quorum = async {
+        let is_committed = || async { Ok(revision_of(&fleet, "webhook.create", "hook").await.ok()) };
+        let revision = until("the webhook is committed", TIMEOUT, is_committed).await?;
+        // The replica must have learned of the commit.
+        let is_known = || async { Ok((fleet.status(0).await?.revision >= revision).then_some(())) };
+        until("the replica has applied it", TIMEOUT, is_known).await?;
+        fleet.replica_process(1).kill().await?;
+        fleet.replica_process(2).kill().await
+    };
+    let (created, lost) = tokio::join!(client.create(request), lose_quorum);
+    lost?;
+    let status = created.err().context("the webhook was created without a quorum")?;
+    ensure!(status.code() == tonic::Code::Unknown && status.message().contains("is committed"), "{status:?}");
+    Ok(())
 }

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use revoq_api::{ApiError, ErrorCode};
 
-const INTERRUPTED: &str = "a change is committed, but the replicas became unavailable before the request had finished; \
-    a denial is complete only after you repeat it";
+const INTERRUPTED: &str =
+    "a change is committed, but the replicas became unavailable before the request had finished";
 
 /// Records whether a request has changed the state. Clones share the record.
 #[derive(Clone, Debug, Default)]
@@ -17,8 +17,8 @@ impl CommitMarker {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the error that the caller gets.
-    pub(super) fn correct(&self, error: ApiError) -> ApiError {
+    /// Replaces `UNAVAILABLE` with `UNKNOWN` if the request has committed a change.
+    pub(super) fn report_outcome(&self, error: ApiError) -> ApiError {
         if error.code() == ErrorCode::Unavailable && self.0.load(Ordering::Relaxed) {
             return ApiError::new(ErrorCode::Unknown, INTERRUPTED);
         }
@@ -35,7 +35,7 @@ mod tests {
         let marker = CommitMarker::default();
         let codes = || {
             [ErrorCode::Unavailable, ErrorCode::NotFound]
-                .map(|code| marker.correct(ApiError::new(code, "")).code())
+                .map(|code| marker.report_outcome(ApiError::new(code, "")).code())
         };
         assert_eq!(codes(), [ErrorCode::Unavailable, ErrorCode::NotFound]);
         marker.set();

@@ -23,7 +23,7 @@ macro_rules! dispatch {
                 Box::pin(async move {
                     let operations = AdminOperations { committed: Default::default(), ..self.clone() };
                     let result = Self::[<$Action:snake>](&operations, &caller, request).await;
-                    result.map_err(|error| operations.committed.correct(error.into()))
+                    result.map_err(|error| operations.committed.report_outcome(error.into()))
                 })
             })*)*
 
