@@ -54,9 +54,12 @@ pub(crate) struct MigrationProgress {
     pub(crate) next: Vec<u8>,
     #[n(2)]
     pub(crate) is_complete: bool,
-    /// The revision that completed it.
+    /// The revision of the last step.
     #[n(3)]
     pub(crate) end: Option<Revision>,
+    /// The revision of the first step. The feature can be in use earlier.
+    #[n(4)]
+    pub(crate) start: Option<Revision>,
 }
 
 pub(crate) fn format_4_progress(reader: &dyn Reader) -> Result<MigrationProgress, ReadError> {

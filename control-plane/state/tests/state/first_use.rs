@@ -319,3 +319,27 @@ fn each_recovery_puts_rules_in_doubt_until_they_are_set_again() {
     trust(&mut plane, "later", Some(rule(false)));
     assert_eq!(in_doubt(&plane), 0);
 }
+
+#[test]
+fn neither_pruning_nor_confirming_a_rule_ends_the_doubt_about_a_denial_by_time() {
+    let mut plane = migrated();
+    trust(&mut plane, "factory", Some(rule(false)));
+    plane.add("pump", 1, None);
+    force(&mut plane);
+    let (tenant, time) = (TenantName::default(), plane.time.plus(1_000));
+    let by_time = Selector::IssuedBefore { tenant: tenant.clone(), authority: None, time };
+    let [by_time, by_device] = [(by_time, Transition::Suspend), (device("pump"), Transition::Suspend)]
+        .map(|(selector, transition)| plane.transition(selector, transition).expect("denies").revision);
+    let doubts = |plane: &TestControlPlane, revision, scope| {
+        let targets = plan::DenialTarget::at(&plane.store, revision, scope).expect("reads");
+        plan::denial_doubts(&plane.store, &targets, revision, &mut 0).expect("reads").len()
+    };
+    let (other, mut pruned) = (name("other"), copy(&plane));
+    pruned.run(Operation::PruneAudit { until: pruned.last_entry().number }).expect("prunes");
+    for (plane, after_confirmation) in [(&mut plane, [1, 0]), (&mut pruned, [1, 1])] {
+        assert_eq!([None, Some(&tenant), Some(&other)].map(|scope| doubts(plane, by_time, scope)), [1, 1, 0]);
+        let (tenant, authority, first_use) = (tenant.clone(), name("factory"), Some(rule(false)));
+        plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("confirms");
+        assert_eq!([by_time, by_device].map(|revision| doubts(plane, revision, None)), after_confirmation);
+    }
+}

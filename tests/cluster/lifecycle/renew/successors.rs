@@ -225,6 +225,14 @@ async fn an_upgrade_cuts_only_the_successors_of_compromised_manufacturers_with_r
     session(&fleet, &retired.successor).await?;
     let retirement = revision_of(&fleet, "revoke", "authority default/retired").await?;
     fails(&fleet, &format!("cluster fence {retirement}"), "default/retired (1)").await?;
+    ctl(
+        &fleet,
+        &format!("cluster fence {}", revision_of(&fleet, "revoke", "authority default/stolen").await?),
+    )
+    .await?;
+    ctl(&fleet, "authority delete retired --yes").await?;
+    let repeated = run(&fleet, "authority delete retired --yes").await?;
+    ensure!(repeated.code == 3 && !repeated.err.contains("cluster fence"), "{repeated:?}");
     ensure!(
         connect(&fleet, &stolen.successor).await?.is_none()
             && connect(&fleet, &listed.successor).await?.is_none()
@@ -248,6 +256,16 @@ async fn a_denial_has_no_fence_until_every_node_has_the_migration_with_releases(
     let fence = format!("cluster fence {}", revision_of(&fleet, "revoke", "authority default/stolen").await?);
     let live = session(&fleet, &stolen.successor).await?;
     fails(&fleet, &fence, "obtained by renewal").await?;
+    fails(&fleet, "authority revoke stolen --reason ca-compromise --yes", "is committed, but").await?;
+    let repeat = json(&fleet, "audit list --all").await?["items"]
+        .as_array()
+        .context("a list")?
+        .iter()
+        .filter(|entry| entry["action"] == "revoke")
+        .filter_map(|entry| entry["revision"].as_u64())
+        .max()
+        .context("an entry")?;
+    fails(&fleet, &format!("cluster fence {repeat}"), "obtained by renewal").await?;
 
     // The node thereby confirms the denial's own revision.
     fleet.set("anonymous", "refuse").await?;

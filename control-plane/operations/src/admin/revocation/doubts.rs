@@ -85,9 +85,18 @@ pub(crate) fn status_warnings(
 
 fn describe(doubt: &DenialDoubt) -> String {
     match doubt {
-        DenialDoubt::Successors => "a denial like this can miss the certificates that devices have obtained by \
-            renewal while not every node is upgraded or the upgrade is not final; deny those devices, or repeat \
-            the denial after the upgrade and check `revoqctl cluster status`"
+        DenialDoubt::Successors => "the denial does not reach the certificates that devices have obtained by \
+            renewal, because not every node is upgraded or the upgrade is not final; deny those devices, or finish \
+            the upgrade and then deny again each CA that `revoqctl cluster status` lists"
+            .to_owned(),
+        DenialDoubt::EarlySuspensionByTime => "a suspension by time of issue misses the certificates that devices \
+            have obtained by renewal, unless the upgrade to 0.4.0 was final by then; repeat it after the upgrade"
+            .to_owned(),
+        DenialDoubt::Pruned => "it preceded the end of the upgrade to 0.4.0 and its audit entry was pruned, so it is \
+            unknown whether it missed a certificate; if it was a denial, repeat it after the upgrade"
+            .to_owned(),
+        DenialDoubt::LaterRule => "it followed a recovery and a first-use rule was confirmed later, so it may have \
+            missed a lost registration; if it was a denial by label or time, repeat it"
             .to_owned(),
         DenialDoubt::LostCertificates => "the denial does not reach any certificate that was lost in a restore or \
             forced recovery, so a device may still connect; upgrade every node, run `revoqctl cluster \
@@ -101,7 +110,7 @@ fn describe(doubt: &DenialDoubt) -> String {
         DenialDoubt::SparedByUpgrade(spared) => format!(
             "these were denied before the upgrade to 0.4.0, and the renewed certificates that descend from them \
              are still accepted: {}. Revoke each CA again, with `--reason superseded` to keep those \
-             certificates, or with another reason to cut them",
+             certificates, or with another reason to cut them. A suspension can be repeated instead",
             format_truncated_list(spared.iter().map(|(subject, count)| format!("{subject} ({count})")))
         ),
         DenialDoubt::LostRegistrations(rules) => format!(

@@ -6,7 +6,7 @@ use futures_util::future::ready;
 use futures_util::stream::{Stream, StreamExt as _, TryStreamExt as _, iter, once};
 use revoq_api::view::Fence;
 use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ResponseStream};
-use revoq_credentials::Revision;
+use revoq_credentials::{Revision, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
@@ -27,19 +27,18 @@ impl AdminOperations {
         let permit = self.access.permit(caller, AdminAction::Fence)?;
         let revision = Revision(request.revision);
         let updates = self.fencing.fence(revision).await?;
-        let is_visible = match permit.tenant() {
+        let shows_counts = match permit.tenant() {
             Some(scope) => {
                 audit::is_revision_of(&self.read(permit).await?, revision, scope).map_err(Error::from)?
             }
             None => true,
         };
         // A migration can take longer than the timeout of a request, so the stream waits for it.
-        let operations = self.clone();
-        let prerequisites =
-            once(async move { Box::pin(operations.prerequisites(revision, is_visible)).await });
+        let (operations, scope) = (self.clone(), permit.tenant().cloned());
+        let prerequisites = once(async move { Box::pin(operations.prerequisites(revision, scope)).await });
         let updates = in_sequence(prerequisites.try_flatten(), updates).map_ok(move |update| {
             let update = v1::FenceUpdate { revision: revision.0, ..update };
-            if is_visible { update } else { without_counts(update) }
+            if shows_counts { update } else { without_counts(update) }
         });
         Ok(ResponseStream::new(updates))
     }
@@ -49,15 +48,13 @@ impl AdminOperations {
     async fn prerequisites(
         &self,
         revision: Revision,
-        is_visible: bool,
+        scope: Option<TenantName>,
     ) -> Result<impl Stream<Item = Result<v1::FenceUpdate, Status>> + use<>, Status> {
         let mut migration = None;
         if plan::may_be_in_doubt(&self.state.stale_read()?, revision).map_err(Error::from)? {
             let (state, fencing) = (self.settled_state(revision).await?, Arc::clone(&self.fencing));
             let check = move || {
-                if is_visible {
-                    withhold_success(&fencing.doubts_at(&state, revision)?, false)?;
-                }
+                withhold_success(&fencing.doubts_at(&state, revision, scope.as_ref())?, false)?;
                 Ok(plan::awaited_migration(&state, revision)?)
             };
             migration = run_blocking(check).await?;

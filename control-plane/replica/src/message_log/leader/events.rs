@@ -109,7 +109,7 @@ fn without_doubtful_fences(
     for event in events {
         let is_in_doubt = match &event.body {
             EventBody::Fence(fence) => {
-                !context.cluster.fencing.doubts_at(state, Revision(fence.revision))?.is_empty()
+                !context.cluster.fencing.doubts_at(state, Revision(fence.revision), None)?.is_empty()
             }
             _ => false,
         };

@@ -29,3 +29,21 @@ pub fn unconfirmed_rules(
     }
     Ok(found)
 }
+
+/// Whether `revision` follows a recovery, and a rule was set after it. That rule may have been unconfirmed then.
+pub fn has_later_rule(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+    revision: Revision,
+) -> Result<bool, ReadError> {
+    if query::lineages::gaps(reader)?.first().is_none_or(|gap| revision < gap.revision) {
+        return Ok(false);
+    }
+    let prefix = scope.map_or_else(|| keys::table(keys::AUTHORITIES), keys::authorities);
+    for Authority { tenant, name, .. } in query::rows(reader, prefix, usize::MAX)? {
+        if query::row(reader, &keys::confirmed_rule(&tenant, &name))? > Some(revision) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -45,6 +45,7 @@ pub(crate) fn step(
 ) -> Result<OperationResult, Error> {
     let mut progress = query::format_4_progress(transaction)?;
     if !query::derives_denials(transaction)? {
+        progress.start = Some(transaction.revision);
         transaction.put(keys::format_4(), &progress);
         exemptions::exempt_earlier_denials(transaction)?;
     }

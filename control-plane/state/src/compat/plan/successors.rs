@@ -59,7 +59,8 @@ fn check(
                 return Ok(!(is_retired && *transition == Transition::Delete)
                     && renewals::has_successors_elsewhere(reader, tenant, name)?);
             }
-            DenialTarget::Selected(..) => {}
+            DenialTarget::Selected(..) | DenialTarget::Pruned(_) => {}
+            DenialTarget::Unstated(tenant) => return renewals::has_exchanged_certificates(reader, tenant),
             DenialTarget::Serial(RevokedSerial { tenant, issuer, serial, .. }) => {
                 denied.revoked.insert((name_id(issuer), serial.clone()));
                 denied_in = Some(tenant);
