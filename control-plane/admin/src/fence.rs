@@ -175,9 +175,13 @@ pub(crate) fn rows_of_batches(fence: &Fence) -> String {
 /// Fails with exit code 7 if the fence shows that the change is not effective everywhere, or not archived.
 ///
 /// # Errors
-/// [`Error::Unconfirmed`], [`Error::NotArchived`].
+/// [`Error::Unconfirmed`], [`Error::NotArchived`], or [`Error::FenceUnavailable`] if no update has arrived.
 pub fn require_effective(fence: Option<&Fence>) -> Result<(), Error> {
     match fence {
+        Some(fence) if !fence.effective && fence.nodes.is_empty() => Err(Error::FenceUnavailable {
+            revision: fence.revision,
+            status: Box::new(Status::deadline_exceeded("a fence waits for an election or a data migration")),
+        }),
         Some(fence) if !fence.effective => Err(Error::Unconfirmed {
             revision: fence.revision,
             unconfirmed: fence.unsettled(),
