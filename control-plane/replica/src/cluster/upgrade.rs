@@ -22,7 +22,7 @@ use crate::state::machine::decode_response;
 const HOLD: &str = "upgrade-hold";
 
 /// The features of this release that need no migration of the credential state, and that finalizing enables.
-const FINAL_FEATURES: [Feature; 2] = [Feature::IncrementalMaintenance, Feature::CompleteDelivery];
+pub const FINAL_FEATURES: [Feature; 2] = [Feature::IncrementalMaintenance, Feature::CompleteDelivery];
 
 /// One replica's reasons to postpone the features of a new release.
 pub struct UpgradeGate {

@@ -6,6 +6,7 @@ use revoq_credentials::features::Release;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::features::NodeFeatures;
+use revoq_replica::cluster::upgrade::FINAL_FEATURES;
 use revoq_state::query;
 
 use crate::admin::AdminOperations;
@@ -40,7 +41,12 @@ impl AdminOperations {
         _: v1::FinalizeUpgradeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::FinalizeUpgrade)?;
-        if Box::pin(self.cluster.finalize_upgrade()).await? {
+        let finalized = Box::pin(self.cluster.finalize_upgrade()).await;
+        // Even an interrupted attempt may have made a rollback impossible.
+        if finalized.is_ok() || FINAL_FEATURES.into_iter().any(|feature| self.state.is_in_use(feature)) {
+            self.committed.set();
+        }
+        if finalized? {
             self.audit(permit, FINALIZE_ACTION, "cluster".to_owned(), String::new()).await?;
         }
         Box::pin(self.cluster.migrate_to_format_4()).await?;
