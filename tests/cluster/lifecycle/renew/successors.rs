@@ -252,6 +252,9 @@ async fn a_denial_has_no_fence_until_every_node_has_the_migration_with_releases(
     let stolen = Manufacturer::exchanged(&fleet, "stolen").await?;
     fleet.upgrade_replica(0).await?;
     fleet.upgrade_broker(0).await?;
+    ctl(&fleet, "renewal disable").await?;
+    fails(&fleet, "certificate suspend --authority stolen --issued-before now --yes", "by time of issue")
+        .await?;
     fails(&fleet, "authority revoke stolen --reason ca-compromise --yes", "is committed, but").await?;
     let fence = format!("cluster fence {}", revision_of(&fleet, "revoke", "authority default/stolen").await?);
     let live = session(&fleet, &stolen.successor).await?;

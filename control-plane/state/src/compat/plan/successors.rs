@@ -13,7 +13,7 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader};
 
-use super::unmigrated::listing;
+use super::unmigrated::{for_each_certificate, listing};
 use crate::command::Operation;
 use crate::compat::replay;
 use crate::keys;
@@ -24,7 +24,20 @@ use crate::revocation::crl::CrlSource;
 
 /// Whether a denial that precedes the migration may miss successors. The `targets` belong to one tenant.
 pub(crate) fn misses_successors(reader: &dyn Reader, targets: &[DenialTarget]) -> Result<bool, ReadError> {
-    check(reader, targets, |denied, tenant| denied.may_miss_successors(reader, tenant))
+    if check(reader, targets, |denied, tenant| denied.may_miss_successors(reader, tenant))? {
+        return Ok(true);
+    }
+    // A tenant keeps its successors when it disables renewal.
+    let mut has_successors = false;
+    if let [DenialTarget::Selected(Selector::IssuedBefore { tenant, .. }, Transition::Suspend)] = targets
+        && query::is_in_use(reader, Feature::Renewal)?
+    {
+        for_each_certificate(reader, tenant, |certificate| {
+            has_successors |= renewals::succession(reader, &certificate.id)?.is_some();
+            Ok(())
+        })?;
+    }
+    Ok(has_successors)
 }
 
 /// Whether the migration should begin before a denial. This reads only a few rows, so that the denial is not delayed.
@@ -85,14 +98,11 @@ struct DeniedSerials {
 impl DeniedSerials {
     /// Whether they include a CA or a deleted predecessor. This can read the whole audit log.
     fn may_miss_successors(&self, reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
-        if renewals::has_exchanged_certificates(reader, tenant)? {
-            if self.sources.iter().any(|source| source.is_locked_out)
-                || self.include_any(reader, &listable_issuers(reader, tenant)?)?
-            {
-                return Ok(true);
-            }
-        } else if !renewals::policy(reader, tenant)?.is_some_and(|policy| policy.accepts_external) {
-            return Ok(false);
+        if renewals::has_exchanged_certificates(reader, tenant)?
+            && (self.sources.iter().any(|source| source.is_locked_out)
+                || self.include_any(reader, &listable_issuers(reader, tenant)?)?)
+        {
+            return Ok(true);
         }
         let mut after = 0;
         while let page = query::audit(reader, after, PAGE_SIZE_MAX)?

@@ -113,7 +113,7 @@ pub fn unindexed_links(
     Ok(links)
 }
 
-fn for_each_certificate(
+pub(super) fn for_each_certificate(
     reader: &dyn Reader,
     tenant: &TenantName,
     mut visit: impl FnMut(Certificate) -> Result<(), ReadError>,
