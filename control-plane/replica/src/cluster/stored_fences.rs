@@ -70,6 +70,9 @@ async fn store_fences(cluster: &Arc<Cluster>) -> Result<(), Error> {
             if let Some(fence) = fence {
                 batch.fences.push(fence);
                 batch.deadline.get_or_insert(Instant::now() + BATCH_WINDOW);
+            } else if ends_migration(cluster, event.revision)? {
+                // Fence events wait for this fence, so the next attempt evaluates it again.
+                return batch.flush(cluster).await;
             }
         }
         batch.until = event.revision;
