@@ -124,7 +124,7 @@ fn may_be_exempt(
 }
 
 /// The end of the migration to format 4, if the fence of `revision` must [wait for it](query::unfenced_migration).
-/// Of the changes before the migration, only the denials that it can complete must wait.
+/// For a revision that precedes the migration, this applies only to denials that the migration may extend.
 pub fn awaited_migration(reader: &dyn Reader, revision: Revision) -> Result<Option<Revision>, ReadError> {
     let end = query::unfenced_migration(reader, revision)?;
     if end.is_none() || !precedes_migration(reader, revision)? {
