@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use revoq_mqtt::{Packet, PacketId, QoS};
+use revoq_mqtt::{Packet, PacketId, QoS, ReasonCode};
 use revoq_proto::v1::Transition;
 use revoq_tests::{
     ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease,
-    packets, released, until,
+    packets, released,
 };
 use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{TIMEOUT, connect, disconnect, lab, next, prepare, prepare_acme, run, session, set_events};
 use crate::released::HOLD;
-use crate::revoqctl::fails;
+use crate::revoqctl::{self, fails};
 
 const CHANGES: [&str; 2] = ["$revoq/events/credential/#", "$revoq/events/fence/#"];
 
@@ -25,9 +25,15 @@ async fn subscribe_to_changes(
 ) -> Result<MqttTestClient> {
     let mut client = connect(cluster, (0, monitor), session("m", is_persistent)?, &[]).await?;
     client.send(&packets::subscribe(PacketId::FIRST, CHANGES, QoS::AtLeastOnce)?).await?;
-    // The monitor's own activation can precede SUBACK (section 3.8.4).
-    while !matches!(client.receive().await?, Packet::SubAck(_)) {}
-    Ok(client)
+    loop {
+        match client.receive().await? {
+            Packet::SubAck(ack) if ack.reasons == [ReasonCode::GrantedQos1; 2] => return Ok(client),
+            // The monitor's own activation can precede SUBACK (section 3.8.4).
+            Packet::Publish(event)
+                if serde_json::from_slice::<Value>(&event.payload)?["action"] == "activate" => {}
+            other => bail!("SUBACK expected, not {other:?}"),
+        }
+    }
 }
 
 /// Skips activations, which follow a first connection at any time.
@@ -123,10 +129,15 @@ async fn changes_do_not_wait_for_their_events_which_survive_a_leader_change() ->
 }
 
 /// Creates a device, skips the events up to that change, and fails if the fence event of `revision` is among them.
-async fn expect_no_fence(fleet: &ProcessFleet, subscriber: &mut MqttTestClient, revision: u64) -> Result<()> {
-    run(fleet, "device create marker").await?;
+async fn expect_no_fence(
+    fleet: &ProcessFleet,
+    subscriber: &mut MqttTestClient,
+    revision: u64,
+    device: &str,
+) -> Result<()> {
+    run(fleet, &format!("device create {device}")).await?;
     let mut event = Value::Null;
-    while event["device"] != "marker" {
+    while event["device"] != device {
         event = next_change(subscriber).await?;
         ensure!(!is_fence_of(&event, revision), "{event}");
     }
@@ -157,10 +168,13 @@ async fn a_fence_event_waits_for_a_node_that_an_older_leader_overlooked_with_rel
     run(&fleet, "setting set sessions replicated").await?;
     fleet.upgrade_broker(1).await?;
     let mut subscriber = connect(&fleet, (1, &monitor), session("m", true)?, &[]).await?;
-    expect_no_fence(&fleet, &mut subscriber, revision).await?;
-    run(&fleet, "cluster finalize-upgrade --yes").await?;
-    let declare = || async { Ok(run(&fleet, "node declare-dead 0 --yes").await.ok()) };
-    until("the unknown nodes are declared dead", TIMEOUT, declare).await?;
+    expect_no_fence(&fleet, &mut subscriber, revision, "before").await?;
+    let finalized = revoqctl::json(&fleet, "cluster finalize-upgrade --yes").await?;
+    // The leader's first attempt to store the fence of the migration ends likewise.
+    let fence = revoqctl::run(&fleet, &format!("cluster fence {}", finalized["revision"])).await?;
+    ensure!(fence.code == 7 && fence.out.contains("unconfirmed"), "{fence:?}");
+    expect_no_fence(&fleet, &mut subscriber, revision, "after").await?;
+    run(&fleet, "node declare-dead 0 --yes").await?;
     while !is_fence_of(&next_change(&mut subscriber).await?, revision) {}
     Ok(())
 }
@@ -212,7 +226,7 @@ async fn a_fence_event_waits_until_every_node_has_the_migration_with_releases() 
     run(&fleet, "cluster finalize-upgrade --yes").await?;
     run(&fleet, "setting set sessions replicated").await?;
     let mut subscriber = connect(&fleet, (1, &monitor), session("m", true)?, &[]).await?;
-    expect_no_fence(&fleet, &mut subscriber, revision).await?;
+    expect_no_fence(&fleet, &mut subscriber, revision, "marker").await?;
     fleet.broker_process(0).resume().await?;
     while !is_fence_of(&next_change(&mut subscriber).await?, revision) {}
     Ok(())

@@ -50,6 +50,7 @@ async fn store_fences(cluster: &Arc<Cluster>) -> Result<(), Error> {
     let after = resume_revision(cluster)?;
     let mut events = pin!(cluster.fencing.events(after));
     let mut batch = CompletedFenceBatch::default();
+    let mut migration_end = None;
     loop {
         let wait = batch.deadline.map_or(Duration::MAX, |due| due.saturating_duration_since(Instant::now()));
         let Ok(event) = timeout(wait, events.next()).await else {
@@ -57,7 +58,12 @@ async fn store_fences(cluster: &Arc<Cluster>) -> Result<(), Error> {
             continue;
         };
         let Some(event) = event.transpose().map_err(unavailable)? else { return Ok(()) };
-        if event.is_awaited() || ends_migration(cluster, event.revision)? {
+        if migration_end.is_none() {
+            migration_end = query::migration_end(&cluster.state.stale_read()?)?;
+        }
+        // The fences of earlier revisions may depend on the fence of this one.
+        let ends_migration = migration_end == Some(event.revision);
+        if event.is_awaited() || ends_migration {
             let mut ending = pin!(await_fence(cluster, event.revision));
             let fence = match timeout(BATCH_WINDOW, &mut ending).await {
                 Ok(fence) => fence?,
@@ -70,7 +76,7 @@ async fn store_fences(cluster: &Arc<Cluster>) -> Result<(), Error> {
             if let Some(fence) = fence {
                 batch.fences.push(fence);
                 batch.deadline.get_or_insert(Instant::now() + BATCH_WINDOW);
-            } else if ends_migration(cluster, event.revision)? {
+            } else if ends_migration {
                 // Fence events wait for this fence, so the next attempt evaluates it again.
                 return batch.flush(cluster).await;
             }
@@ -107,11 +113,6 @@ impl CompletedFenceBatch {
         cluster.propose(ACTOR, Operation::KeepFences { fences, until }).await??;
         Ok(())
     }
-}
-
-/// The fences of earlier revisions [depend](query::unfenced_migration) on the fence of this one.
-fn ends_migration(cluster: &Cluster, revision: Revision) -> Result<bool, Error> {
-    Ok(query::migration_end(&cluster.state.stale_read()?)? == Some(revision))
 }
 
 /// Returns the revision to resume after. Compacted changes are skipped.

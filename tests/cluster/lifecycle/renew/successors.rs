@@ -9,7 +9,7 @@ use revoq_tests::{FleetConfig, InProcessTestCluster, ProcessFleet};
 use super::*;
 use crate::lifecycle::crls::write;
 use crate::released::HOLD;
-use crate::revoqctl::{fails, json, revision_of, run};
+use crate::revoqctl::{fails, json, revision_of, revisions_of, run};
 
 async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<MqttTestClient> {
     until("the certificate is accepted", TIMEOUT, || connect(cluster, leaf)).await
@@ -260,14 +260,7 @@ async fn a_denial_has_no_fence_until_every_node_has_the_migration_with_releases(
     let live = session(&fleet, &stolen.successor).await?;
     fails(&fleet, &fence, "obtained by renewal").await?;
     fails(&fleet, "authority revoke stolen --reason ca-compromise --yes", "is committed, but").await?;
-    let repeat = json(&fleet, "audit list --all").await?["items"]
-        .as_array()
-        .context("a list")?
-        .iter()
-        .filter(|entry| entry["action"] == "revoke")
-        .filter_map(|entry| entry["revision"].as_u64())
-        .max()
-        .context("an entry")?;
+    let repeat = revisions_of(&fleet, "revoke", "default/stolen").await?.pop_last().context("an entry")?;
     fails(&fleet, &format!("cluster fence {repeat}"), "obtained by renewal").await?;
 
     // The node thereby confirms the denial's own revision.
