@@ -1,7 +1,7 @@
 //! Queries about the audit log.
 
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{AuditEntry, audit};
+use revoq_credentials::{AuditEntry, Revision, audit};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use crate::keys;
@@ -25,6 +25,23 @@ pub fn audit(reader: &dyn Reader, after: u64, limit: usize) -> Result<Vec<AuditE
     let (_, to) = revoq_rows::prefix(keys::table(keys::AUDIT));
     let rows = reader.scan(&from, &to, limit.min(PAGE_SIZE_MAX))?;
     rows.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
+}
+
+/// The first audit entries of the command at `revision`, at most `limit`.
+pub fn audit_at(reader: &dyn Reader, revision: Revision, limit: usize) -> Result<Vec<AuditEntry>, ReadError> {
+    let mut after = last_audit_where(reader, |entry| entry.revision < revision)?;
+    let mut found = Vec::new();
+    loop {
+        // Only a batch has many entries, so the pages start small.
+        let page = audit(reader, after, (found.len() + 2).min(limit - found.len()))?;
+        let Some(last) = page.last() else { return Ok(found) };
+        let has_more = last.revision == revision;
+        after = last.number;
+        found.extend(page.into_iter().take_while(|entry| entry.revision == revision));
+        if !has_more || found.len() == limit {
+            return Ok(found);
+        }
+    }
 }
 
 /// The number of the last audit entry that matches, or else of the last pruned one. The matching entries must

@@ -130,7 +130,7 @@ impl AdminOperations {
         revision: Revision,
     ) -> Result<Vec<AuditEntry>, Error> {
         let permit = self.access.permit(caller, AdminAction::ListAudit)?;
-        let entries = entries_at(&self.read(permit).await?, revision)?;
+        let entries = query::audit_at(&self.read(permit).await?, revision, ENTRIES_PER_COMMAND_MAX)?;
         Ok(entries.into_iter().filter_map(|entry| visible(entry, permit.tenant())).collect())
     }
 
@@ -188,16 +188,8 @@ pub(super) fn is_revision_of(
     revision: Revision,
     tenant: &TenantName,
 ) -> Result<bool, ReadError> {
-    let entries = entries_at(reader, revision)?;
+    let entries = query::audit_at(reader, revision, ENTRIES_PER_COMMAND_MAX)?;
     Ok(!entries.is_empty() && entries.iter().all(|entry| audit::tenant(entry).as_ref() == Some(tenant)))
-}
-
-/// Finds the first entries of the command at `revision` by binary search: revisions grow with entry numbers.
-fn entries_at(reader: &dyn Reader, revision: Revision) -> Result<Vec<AuditEntry>, ReadError> {
-    let before = query::last_audit_where(reader, |entry| entry.revision < revision)?;
-    let mut entries = query::audit(reader, before, ENTRIES_PER_COMMAND_MAX)?;
-    entries.retain(|entry| entry.revision == revision);
-    Ok(entries)
 }
 
 /// Returns the newest entries below `before` that `filter` accepts, and the number at which the scan stopped.

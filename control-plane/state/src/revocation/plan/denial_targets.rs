@@ -8,7 +8,6 @@ use revoq_rows::{ReadError, Reader};
 
 use crate::command::Operation;
 use crate::compat::replay;
-use crate::limits::PAGE_SIZE_MAX;
 use crate::query;
 
 /// The credentials that a change denies.
@@ -47,25 +46,18 @@ impl DenialTarget {
         revision: Revision,
         scope: Option<&TenantName>,
     ) -> Result<Vec<DenialTarget>, ReadError> {
-        let mut after = query::last_audit_where(reader, |entry| entry.revision < revision)?;
-        if after > 0 && after == query::audit_pruned(reader)?.number {
+        if query::audit_pruned(reader)?.number > 0
+            && query::audit(reader, 0, 1)?.first().is_none_or(|oldest| revision <= oldest.revision)
+        {
             return Ok(vec![DenialTarget::Pruned(scope.cloned())]);
         }
-        let (mut targets, mut limit) = (Vec::new(), 2);
-        loop {
-            let page = query::audit(reader, after, limit)?;
-            for entry in &page {
-                if entry.revision != revision {
-                    return Ok(targets);
-                }
-                if scope.is_none() || audit::tenant(entry).as_ref() == scope {
-                    targets.extend(DenialTarget::from_audit(reader, entry)?);
-                }
+        let mut targets = Vec::new();
+        for entry in query::audit_at(reader, revision, usize::MAX)? {
+            if scope.is_none() || audit::tenant(&entry).as_ref() == scope {
+                targets.extend(DenialTarget::from_audit(reader, &entry)?);
             }
-            let Some(last) = page.last() else { return Ok(targets) };
-            // Only a batch has many entries.
-            (after, limit) = (last.number, PAGE_SIZE_MAX);
         }
+        Ok(targets)
     }
 
     fn from_audit(reader: &dyn Reader, entry: &AuditEntry) -> Result<Option<DenialTarget>, ReadError> {
