@@ -10,10 +10,11 @@ use revoq_message_log::events::{AuditCursor, EventBody, TenantEvent};
 use revoq_message_log::query;
 use revoq_rows::Reader;
 use revoq_state::cluster::epoch;
-use revoq_state::query as credentials;
+use revoq_state::{plan, query as credentials};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use super::fence_doubts::{FenceDoubts, Verdicts};
 use super::{LeaderCommand, LeaderContext, audit_events};
 use crate::blocking::run_blocking;
 use crate::error::Error;
@@ -25,6 +26,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum time between two checks while work remains. The wait for a broker node can end without a commit.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The result of a check that found the message log behind.
+#[derive(Default)]
+struct PendingWork {
+    commands: Vec<LeaderCommand>,
+    /// The revisions whose fence events wait for a verdict.
+    unevaluated: Vec<Revision>,
+}
+
 /// Follows the credential state. Each check starts from the state of both logs, and its commands are
 /// idempotent, so a new leader needs nothing from its predecessor.
 ///
@@ -35,21 +44,25 @@ pub(super) async fn follow(
     commands: mpsc::Sender<LeaderCommand>,
 ) -> Result<(), Error> {
     let (mut state, mut log) = (context.cluster.state.group.applied(), context.group.applied());
+    let mut doubts = FenceDoubts::default();
     loop {
         state.mark_unchanged();
         log.mark_unchanged();
         let mut work = None;
         if context.cluster.state.is_in_use(Feature::Events) && context.cluster.state.is_open() {
-            let context = Arc::clone(&context);
-            work = run_blocking(move || check(&context)).await?;
+            let (context, verdicts) = (Arc::clone(&context), Arc::clone(&doubts.verdicts));
+            work = run_blocking(move || check(&context, &verdicts)).await?;
         }
         let is_behind = work.is_some();
-        for command in work.into_iter().flatten() {
+        let PendingWork { commands: ready, unevaluated } = work.unwrap_or_default();
+        doubts.request(&context.cluster, unevaluated);
+        for command in ready {
             // Sending fails only after the driver has stopped, which also cancels this task.
             let _ = commands.send(command).await;
         }
         sleep(CHECK_INTERVAL).await;
         tokio::select! {
+            updated = doubts.updated() => updated?,
             _ = state.changed() => {}
             _ = log.changed(), if is_behind => {}
             () = sleep(RECHECK_INTERVAL), if is_behind => {}
@@ -57,33 +70,46 @@ pub(super) async fn follow(
     }
 }
 
-/// Returns the commands to submit, or `None` if the message log is up to date.
-fn check(context: &LeaderContext) -> Result<Option<Vec<LeaderCommand>>, Error> {
+/// Returns `None` if the message log is up to date.
+fn check(context: &LeaderContext, verdicts: &Verdicts) -> Result<Option<PendingWork>, Error> {
     let (log, state) = (context.group.reader()?, context.cluster.state.stale_read()?);
+    let mut work = PendingWork::default();
     if !query::compat::has_events(&log)? {
-        return Ok(Some(Vec::new()));
+        return Ok(Some(work));
     }
     if let Some(epoch) = epoch::current(&state)?.filter(|epoch| epoch.first.0 <= log.applied())
         && let Some(batch) = query::rewind_audit_cursor(&log, epoch.first.0, epoch.last_entry)?
     {
-        return Ok(Some(vec![LeaderCommand::PublishEvents(batch)]));
+        work.commands.push(LeaderCommand::PublishEvents(batch));
+        return Ok(Some(work));
     }
     let settings = credentials::event_settings(&state)?;
-    let mut commands = setting_changes(&log, &settings)?;
+    work.commands = setting_changes(&log, &settings)?;
     let mut is_postponed = false;
     if credentials::settings(&state)?.sessions == SessionStorageMode::Replicated {
-        let Some(cursor) = query::audit_cursor(&log)? else { return Ok(Some(commands)) };
+        let Some(cursor) = query::audit_cursor(&log)? else { return Ok(Some(work)) };
         is_postponed =
             settings.values().any(Option::is_some) && is_next_fence_unconfirmed(context, &state, cursor)?;
         let completed = if is_postponed { Revision(0) } else { credentials::kept_fences(&state)?.until };
         let now = context.cluster.state.clock.now();
-        let batch = audit_events::next_batch(&state, &settings, cursor, completed, now)?;
+        let next_batch = |completed| audit_events::next_batch(&state, &settings, cursor, completed, now);
+        let mut batch = next_batch(completed)?;
+        for revision in batch.iter().flat_map(|batch| &batch.events).filter_map(fenced_revision) {
+            if !verdicts.contains_key(&revision) && plan::may_be_in_doubt(&state, revision)? {
+                work.unevaluated.push(revision);
+            }
+        }
+        if let Some(first) = work.unevaluated.first() {
+            (batch, is_postponed) = (next_batch(Revision(first.0 - 1))?, true);
+        }
         if let Some(mut batch) = batch {
-            batch.events = without_doubtful_fences(context, &state, batch.events)?;
-            commands.push(LeaderCommand::PublishEvents(batch));
+            batch
+                .events
+                .retain(|event| fenced_revision(event).is_none_or(|of| verdicts.get(&of) != Some(&true)));
+            work.commands.push(LeaderCommand::PublishEvents(batch));
         }
     }
-    Ok(Some(commands).filter(|commands| is_postponed || !commands.is_empty()))
+    Ok(Some(work).filter(|work| is_postponed || !work.commands.is_empty()))
 }
 
 /// Whether the next fence event must wait for the migration to format 4, or for a broker node that an older leader
@@ -99,23 +125,11 @@ fn is_next_fence_unconfirmed(
         || !older_leader::missing_from_stored(&context.cluster.fencing, state, next.revision)?.is_empty())
 }
 
-/// Drops the fence events of denials that may have missed a certificate.
-fn without_doubtful_fences(
-    context: &LeaderContext,
-    state: &StateReader,
-    events: Vec<TenantEvent>,
-) -> Result<Vec<TenantEvent>, Error> {
-    let mut kept = Vec::with_capacity(events.len());
-    for event in events {
-        let is_in_doubt = match &event.body {
-            EventBody::Fence(fence) => {
-                !context.cluster.fencing.doubts_at(state, Revision(fence.revision), None)?.is_empty()
-            }
-            _ => false,
-        };
-        kept.extend((!is_in_doubt).then_some(event));
+fn fenced_revision(event: &TenantEvent) -> Option<Revision> {
+    match &event.body {
+        EventBody::Fence(fence) => Some(Revision(fence.revision)),
+        _ => None,
     }
-    Ok(kept)
 }
 
 /// The cluster's value comes after the tenants' values, so that it never applies to a tenant that has its own.

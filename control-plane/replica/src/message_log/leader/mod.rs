@@ -16,6 +16,7 @@ mod disks;
 mod driver;
 mod drops;
 mod events;
+mod fence_doubts;
 mod frames;
 mod purges;
 mod quotas;
