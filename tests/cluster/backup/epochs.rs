@@ -520,9 +520,41 @@ async fn a_denial_is_not_confirmed_while_a_lost_registration_can_defeat_it() -> 
     let absent = run(fleet, "device delete absent --yes").await?;
     ensure!(absent.code == 3 && !absent.err.contains("cluster fence"), "{absent:?}");
     succeed(fleet, "certificate register pump stolen.der").await?;
+    succeed(fleet, "authority registration plant required").await?;
+    fails(fleet, &format!("cluster fence {revision}"), "lost registrations").await?;
     succeed(fleet, "authority registration plant on-first-use").await?;
     ensure!(!warnings(fleet).await?.contains("lost registrations"), "the warning stays");
     succeed(fleet, "device delete pump --yes --wait").await?;
     ensure!(connect(&stolen).await?.is_none() && connect(&old).await?.is_none(), "the device is back");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_by_time_reaches_registrations_that_a_restore_lost() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
+    let [returned, absent] = [root.leaf("pump", 1)?, root.leaf("valve", 2)?];
+    let connect = |leaf| async move {
+        let tls = fleet.tls(Some(leaf))?;
+        anyhow::Ok(MqttTestClient::connect(fleet.broker(0), tls, Version::V5, "").await?.ok())
+    };
+    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
+    succeed(fleet, "authority trust plant --certificate plant.pem --registration on-first-use").await?;
+    succeed(fleet, "cluster backup state.backup").await?;
+    for leaf in [&returned, &absent] {
+        until("first use", RESTORE_TIMEOUT, || connect(leaf)).await?;
+    }
+    let denial = format!(
+        "certificate revoke --issued-before {} --yes --wait",
+        revoq_credentials::Millis(revoq_tests::wait::now_ms()?)
+    );
+    restore_without_log(fleet).await?;
+    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
+    fleet.set("anonymous", "refuse").await?;
+    let live = until("the rule registers it again", RESTORE_TIMEOUT, || connect(&returned)).await?;
+
+    succeed(fleet, "authority registration plant on-first-use").await?;
+    succeed(fleet, &denial).await?;
+    ensure!(connect(&returned).await?.is_none() && connect(&absent).await?.is_none(), "a device is back");
+    live.ended().await.map(drop)
 }

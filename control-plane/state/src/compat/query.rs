@@ -52,13 +52,11 @@ pub(crate) struct MigrationProgress {
     /// The next key of the current pass.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub(crate) next: Vec<u8>,
-    #[n(2)]
-    pub(crate) is_complete: bool,
     /// The revision of the last step.
-    #[n(3)]
+    #[n(2)]
     pub(crate) end: Option<Revision>,
     /// The revision of the first step. The feature can be in use earlier.
-    #[n(4)]
+    #[n(3)]
     pub(crate) start: Option<Revision>,
 }
 
@@ -73,7 +71,7 @@ pub fn derives_denials(reader: &dyn Reader) -> Result<bool, ReadError> {
 
 /// Whether the migration to format 4 is complete.
 pub fn has_format_4(reader: &dyn Reader) -> Result<bool, ReadError> {
-    Ok(format_4_progress(reader)?.is_complete)
+    Ok(migration_end(reader)?.is_some())
 }
 
 /// Whether the migration to format 4 has begun, and is not complete.
@@ -87,7 +85,7 @@ pub fn migration_end(reader: &dyn Reader) -> Result<Option<Revision>, ReadError>
 }
 
 /// The [`migration_end`], if it follows `revision` and no stored fence covers it. The migration applies earlier
-/// denials to the credentials that they missed, so the fence of `revision` needs that fence too.
+/// denials to the credentials that they missed, so the fence of `revision` may need that fence too.
 pub fn unfenced_migration(reader: &dyn Reader, revision: Revision) -> Result<Option<Revision>, ReadError> {
     let Some(end) = migration_end(reader)?.filter(|end| revision < *end) else { return Ok(None) };
     Ok(kept_fences_after(reader, Revision(end.0 - 1), 1)?.is_empty().then_some(end))

@@ -308,7 +308,11 @@ impl ModelTestRun {
         }
         self.trace.push(format!("leaf {leaf} with {given} intermediates is added to {owner:?}"));
         self.cluster.write_links(plan::missing_links(&self.cluster.store, &id).expect(READ_SUCCEEDS));
-        self.reference.add(ModelCredentialId::Leaf(leaf), owner, given, self.cluster.time);
+        // Every leaf predates the first restore.
+        let gap = query::lineages::gaps(&self.cluster.store).expect(READ_SUCCEEDS).into_iter().next();
+        let is_backdated = is_first_use && query::derives_denials(&self.cluster.store).expect(READ_SUCCEEDS);
+        let issued = gap.filter(|_| is_backdated).map_or(self.cluster.time, |gap| gap.from.min(gap.until));
+        self.reference.add(ModelCredentialId::Leaf(leaf), owner, given, issued);
         self.broker.sessions.remove(&ModelCredentialId::Leaf(leaf));
         if is_first_use && self.reference.sources_on_path(leaf).iter().any(|(_, source)| !source.is_loaded) {
             return Err(format!("leaf {leaf} was registered on first use before its list was loaded"));

@@ -28,6 +28,15 @@ fn trust(plane: &mut TestControlPlane, named: &str, first_use: Option<FirstUse>)
     plane.run(Operation::CreateAuthority { authority: external }).expect("trusts");
 }
 
+fn set_rule(plane: &mut TestControlPlane, first_use: Option<FirstUse>) {
+    let (tenant, authority) = (TenantName::default(), name("factory"));
+    plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("sets the rule");
+}
+
+fn in_doubt(plane: &TestControlPlane) -> usize {
+    epoch::unconfirmed_rules(&plane.store, None).expect("reads").len()
+}
+
 fn newcomer(
     plane: &TestControlPlane,
     device: &str,
@@ -278,8 +287,9 @@ fn a_lost_registration_does_not_outlive_the_denial_of_its_device() {
     {
         let mut plane = migrated();
         trust(&mut plane, "factory", Some(rule(false)));
-        let [kept, lost, unrelated] = [("pump", 1), ("pump", 2), ("valve", 3)]
+        let [kept, lost, mut unrelated] = [("pump", 1), ("pump", 2), ("valve", 3)]
             .map(|(of, number)| newcomer(&plane, of, number, "factory", false));
+        unrelated.taken.as_mut().expect("has a rule").labels.clear();
         register(&mut plane, &kept).expect("registers");
         force(&mut plane);
         plane.transition(selector.clone(), transition).expect("denies");
@@ -298,9 +308,109 @@ fn a_lost_registration_does_not_outlive_the_denial_of_its_device() {
 }
 
 #[test]
+fn a_denial_by_time_or_label_reaches_a_device_that_a_recovery_lost() {
+    let (tenant, time) = (TenantName::default(), START.plus(30_000));
+    let by_time = |authority| Selector::IssuedBefore { tenant: tenant.clone(), authority, time };
+    let by_label = Selector::Label { tenant: tenant.clone(), key: name("site"), value: name("north") };
+    for selector in [by_time(None), by_time(Some(name("factory"))), by_label] {
+        for transition in [REVOKE, Transition::Suspend] {
+            let mut plane = migrated();
+            trust(&mut plane, "factory", Some(rule(false)));
+            let [returned, absent] = [("pump", 1), ("valve", 2)]
+                .map(|(of, number)| newcomer(&plane, of, number, "factory", false));
+            force(&mut plane);
+            set_rule(&mut plane, Some(rule(false)));
+            register(&mut plane, &returned).expect("nothing is denied yet");
+            plane.transition(selector.clone(), transition).expect("denies");
+            assert!(plane.state(&returned).is_denied(), "{selector}");
+            refused(&mut plane, &absent, "predates a recovery");
+
+            plane.time = plane.time.plus(1);
+            let newer = newcomer(&plane, "fan", 3, "factory", false);
+            register(&mut plane, &newer).expect("it is newer than the recovery");
+            if transition == Transition::Suspend {
+                plane.transition(selector.clone(), Transition::Reactivate).expect("reactivates");
+                register(&mut plane, &absent).expect("the suspension has ended");
+                assert!(!plane.state(&returned).is_denied(), "{selector}");
+            } else {
+                set_rule(&mut plane, Some(rule(true)));
+                let taken = absent.taken.clone().map(|taken| Taken { needs_approval: true, ..taken });
+                register(&mut plane, &NewCertificate { taken, ..absent.clone() }).expect("registers");
+                assert!(awaits_approval(&plane, &absent));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_possibly_lost_registration_counts_from_the_last_change_that_survived() {
+    let mut plane = migrated();
+    let old = newcomer(&plane, "pump", 1, "factory", false);
+    plane.time = plane.time.plus(1_000);
+    trust(&mut plane, "factory", Some(rule(false)));
+    let survived = plane.last_entry().time;
+    force(&mut plane);
+    let mut replayed = restore(&copy(&plane));
+    plane.time = plane.time.plus(1);
+    let newer = newcomer(&plane, "valve", 2, "factory", false);
+    plane.time = plane.time.plus(1_000);
+    for new in [&old, &newer] {
+        register(&mut plane, new).expect("registers");
+    }
+    let registered = plane.last_entry().time;
+    replay(&mut replayed, &plane);
+    for plane in [&plane, &replayed] {
+        let times = [&old, &newer].map(|new| plane.certificate(new).expect("exists").issued);
+        assert_eq!(times, [survived, registered]);
+    }
+}
+
+#[test]
+fn ending_a_rule_does_not_end_the_doubt_about_what_it_has_registered() {
+    let change = |first_use| {
+        vec![Operation::SetFirstUse { tenant: TenantName::default(), authority: name("factory"), first_use }]
+    };
+    let deny = |transition| change_state(authority_selector("factory"), transition);
+    let retire = deny(Transition::Revoke(RevocationReason::Superseded));
+    for ending in
+        [change(None), change(Some(rule(true))), vec![retire.clone()], vec![retire, deny(Transition::Delete)]]
+    {
+        for has_registered in [false, true] {
+            let mut plane = migrated();
+            trust(&mut plane, "factory", Some(rule(false)));
+            let lost = newcomer(&plane, "pump", 1, "factory", false);
+            force(&mut plane);
+            if has_registered {
+                register(&mut plane, &lost).expect("registers");
+            }
+            for operation in &ending {
+                plane.run(operation.clone()).expect("ends the rule");
+            }
+            assert_eq!(in_doubt(&plane), usize::from(has_registered), "{ending:?}");
+            if has_registered {
+                set_rule(&mut plane, None);
+                assert_eq!(in_doubt(&plane), 0, "{ending:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_migration_finds_a_removed_rule_that_has_registered_after_a_restore() {
+    let mut lost = plane(false);
+    let new = newcomer(&lost, "pump", 1, "factory", false);
+    lost.run_unchecked(Operation::Repair {}).expect("repairs");
+    let mut plane = restore(&copy(&lost));
+    let until = query::restored(&plane.store).expect("reads").expect("is closed").replayed;
+    plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("opens");
+    register(&mut plane, &new).expect("registers");
+    set_rule(&mut plane, None);
+    plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
+    assert_eq!(in_doubt(&plane), 1);
+}
+
+#[test]
 fn each_recovery_puts_rules_in_doubt_until_they_are_set_again() {
-    let in_doubt =
-        |plane: &TestControlPlane| epoch::unconfirmed_rules(&plane.store, None).expect("reads").len();
     let mut plane = migrated();
     let backup = copy(&plane);
     trust(&mut plane, "factory", Some(rule(false)));
@@ -312,8 +422,7 @@ fn each_recovery_puts_rules_in_doubt_until_they_are_set_again() {
     for _ in 0..2 {
         force(&mut plane);
         assert_eq!(in_doubt(&plane), 1);
-        let (tenant, authority, first_use) = (TenantName::default(), name("factory"), Some(rule(false)));
-        plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("confirms");
+        set_rule(&mut plane, Some(rule(false)));
         assert_eq!(in_doubt(&plane), 0);
     }
     trust(&mut plane, "later", Some(rule(false)));
@@ -338,8 +447,7 @@ fn neither_pruning_nor_confirming_a_rule_ends_the_doubt_about_a_denial_by_time()
     pruned.run(Operation::PruneAudit { until: pruned.last_entry().number }).expect("prunes");
     for (plane, after_confirmation) in [(&mut plane, [1, 0]), (&mut pruned, [1, 1])] {
         assert_eq!([None, Some(&tenant), Some(&other)].map(|scope| doubts(plane, by_time, scope)), [1, 1, 0]);
-        let (tenant, authority, first_use) = (tenant.clone(), name("factory"), Some(rule(false)));
-        plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("confirms");
+        set_rule(plane, Some(rule(false)));
         assert_eq!([by_time, by_device].map(|revision| doubts(plane, revision, None)), after_confirmation);
     }
 }

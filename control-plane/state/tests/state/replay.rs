@@ -14,7 +14,7 @@ const REVISION: u64 = 1_000_000_000;
 
 /// Restores a cluster from a backup of `backup` at its latest revision.
 pub(crate) fn restore(backup: &TestControlPlane) -> TestControlPlane {
-    let (store, revision) = (backup.store.clone(), Revision(REVISION));
+    let (store, revision) = (backup.store.clone(), backup.revision.max(Revision(REVISION)));
     let view = snapshot_view(&store, revision);
     let mut plane =
         TestControlPlane { store, view, revision, time: backup.time, event: None, affected: Vec::new() };

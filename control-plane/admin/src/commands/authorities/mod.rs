@@ -208,7 +208,11 @@ fn acceptance_note(registration: RegistrationMode) -> &'static str {
 
 async fn registration(app: &mut CommandContext<'_>, arguments: RegistrationArgs) -> Result<(), Error> {
     let RegistrationArgs { name, registration, naming, wait } = arguments;
-    let before = find(app, &name).await?.first_use;
+    let before = match registration {
+        // This mode has no templates to keep, and also confirms the rule of a deleted authority.
+        RegistrationMode::Required => None,
+        _ => find(app, &name).await?.first_use,
+    };
     let request = v1::SetFirstUseRequest {
         tenant: app.tenant().await?.to_string(),
         name: name.name.to_string(),

@@ -4,8 +4,8 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::Operation;
 use revoq_state::cluster::epoch;
-use revoq_state::{Operation, query};
 
 use crate::admin::{AdminOperations, changed};
 
@@ -21,7 +21,7 @@ impl AdminOperations {
         let first_use = request.first_use.map(TryInto::try_into).transpose()?;
         let permit = self.access.permit_in(caller, AdminAction::SetFirstUse, &tenant)?;
         let reader = self.read(permit).await?;
-        let before = query::authority(&reader, &tenant, &authority)?;
+        let before = epoch::authority_of_rule(&reader, &tenant, &authority)?;
         let before = before
             .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{authority}") })?;
         let confirms =

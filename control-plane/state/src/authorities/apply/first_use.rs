@@ -9,7 +9,8 @@ use revoq_rows::ReadError;
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::NewCertificate;
-use crate::certificates::apply::lost_certificates::pending;
+use crate::certificates::apply::lost_certificates::registrations;
+use crate::cluster::epoch;
 use crate::error::Error;
 use crate::query::{self, expect_found};
 use crate::{keys, tenants};
@@ -22,12 +23,17 @@ pub(crate) fn set(
     first_use: Option<&FirstUse>,
 ) -> Result<OperationResult, Error> {
     let path = format!("{tenant}/{name}");
-    let before = expect_found(query::authority(transaction, tenant, name)?, "authority", &path)?;
+    let before = expect_found(epoch::authority_of_rule(transaction, tenant, name)?, "authority", &path)?;
     let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
     check_rule(&authority)?;
-    transaction.put(keys::authority(tenant, name), &authority);
-    confirm_rule(transaction, &authority)?;
-    transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
+    if authority.status.state != State::Deleted {
+        transaction.put(keys::authority(tenant, name), &authority);
+        transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
+    }
+    // An operator who only stops the rule has not dealt with the certificates that it has registered.
+    if epoch::accepts_unknown(&authority) || !epoch::accepts_unknown(&before) {
+        confirm_rule(transaction, &authority)?;
+    }
     transaction
         .audit(format!("authority {path}"))
         .before(FirstUse::text(before.first_use.as_ref()))
@@ -36,12 +42,12 @@ pub(crate) fn set(
 }
 
 /// Records that an operator has set a rule since the latest recovery, which [ends the
-/// doubt](crate::epoch::unconfirmed_rules). A replayed rule predates that recovery.
+/// doubt](epoch::unconfirmed_rules). A replayed rule predates that recovery.
 pub(super) fn confirm_rule(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
 ) -> Result<(), ReadError> {
-    if authority.first_use.is_some()
+    if (authority.first_use.is_some() || epoch::was_used_unconfirmed(transaction, authority)?)
         && query::derives_denials(transaction)?
         && query::restored(transaction)?.is_none()
     {
@@ -80,9 +86,9 @@ pub(crate) fn check(
     }
     tenants::apply::check_labels(labels)?;
     check_not_seen_before(transaction, new, twin.as_ref())?;
-    if pending::may_have_missed_denial(transaction, new)? {
+    if registrations::may_have_missed_denial(transaction, new)? {
         let subject = format!("certificate {}", new.fingerprint);
-        let problem = "predates a recovery, and the credentials of its device were denied since";
+        let problem = "predates a recovery, and a later denial may have selected its lost registration";
         let remedy = format!("to accept it: {}", register_command(new));
         return Err(Refusal::precondition(subject, problem, remedy).into());
     }

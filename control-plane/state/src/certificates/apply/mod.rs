@@ -129,7 +129,8 @@ fn insert(
     certificate: &Certificate,
 ) -> Result<OperationResult, Error> {
     let status = recovery::take_lost_denial(transaction, &certificate.fingerprint, certificate.status)?;
-    let certificate = &Certificate { status, ..certificate.clone() };
+    let certificate = &mut Certificate { status, ..certificate.clone() };
+    lost_certificates::registrations::backdate(transaction, new, certificate)?;
     let mut device = match query::device(transaction, &new.tenant, &new.device)? {
         Some(device) => device,
         None => add_device(transaction, new)?,

@@ -1,14 +1,18 @@
 //! Finds the first-use rules that can accept a certificate whose registration a recovery has lost.
 
-use revoq_credentials::{Authority, Revision, State, TenantName};
+use revoq_credentials::{Authority, AuthorityName, Revision, State, TenantName};
 use revoq_rows::{ReadError, Reader};
 
 use crate::{keys, query};
 
-/// The authorities that register certificates without approval, by a rule that predates the latest recovery.
+/// Takes the place of the revision that confirmed a rule, once the rule has registered a certificate without one.
+pub(crate) const USED_UNCONFIRMED: Revision = Revision(0);
+
+/// The authorities that register certificates without approval by a rule that predates the latest recovery, or that
+/// have registered one by such a rule.
 ///
-/// Only its lost registration tied such a certificate to a device, to labels and to a time, so a denial that
-/// selects by those can miss it. An operator ends the doubt by setting the rule again.
+/// Only its lost registration tied such a certificate to a device and its labels, so a denial that selects by
+/// registration can miss it. An operator ends the doubt by setting the rule again.
 pub fn unconfirmed_rules(
     reader: &dyn Reader,
     scope: Option<&TenantName>,
@@ -19,11 +23,11 @@ pub fn unconfirmed_rules(
     }
     let prefix = scope.map_or_else(|| keys::table(keys::AUTHORITIES), keys::authorities);
     for authority in query::rows::<Authority>(reader, prefix, usize::MAX)? {
-        if authority.status.state < State::Revoked
-            && authority.first_use.as_ref().is_some_and(|rule| !rule.needs_approval())
-            && query::row::<Revision>(reader, &keys::confirmed_rule(&authority.tenant, &authority.name))?
-                < recovered
-        {
+        let is_unconfirmed = match confirmed(reader, &authority)? {
+            Some(USED_UNCONFIRMED) => query::tenant(reader, &authority.tenant)?.is_some(),
+            confirmed => confirmed < recovered && accepts_unknown(&authority),
+        };
+        if is_unconfirmed {
             found.push(authority);
         }
     }
@@ -40,10 +44,36 @@ pub fn has_later_rule(
         return Ok(false);
     }
     let prefix = scope.map_or_else(|| keys::table(keys::AUTHORITIES), keys::authorities);
-    for Authority { tenant, name, .. } in query::rows(reader, prefix, usize::MAX)? {
-        if query::row(reader, &keys::confirmed_rule(&tenant, &name))? > Some(revision) {
+    for authority in query::rows(reader, prefix, usize::MAX)? {
+        if confirmed(reader, &authority)? > Some(revision) {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// The authority whose rule can be set. A deleted one qualifies until its rule is confirmed.
+pub fn authority_of_rule(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &AuthorityName,
+) -> Result<Option<Authority>, ReadError> {
+    let Some(found) = query::row::<Authority>(reader, &keys::authority(tenant, name))? else {
+        return Ok(None);
+    };
+    Ok((found.status.state != State::Deleted || was_used_unconfirmed(reader, &found)?).then_some(found))
+}
+
+/// Whether an authority registers certificates without approval.
+pub(crate) fn accepts_unknown(authority: &Authority) -> bool {
+    authority.status.state < State::Revoked
+        && authority.first_use.as_ref().is_some_and(|rule| !rule.needs_approval())
+}
+
+pub(crate) fn was_used_unconfirmed(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
+    Ok(confirmed(reader, authority)? == Some(USED_UNCONFIRMED))
+}
+
+fn confirmed(reader: &dyn Reader, authority: &Authority) -> Result<Option<Revision>, ReadError> {
+    query::row(reader, &keys::confirmed_rule(&authority.tenant, &authority.name))
 }

@@ -62,9 +62,9 @@ pub(crate) fn step(
             (progress.passes, progress.next) = (progress.passes + 1, Vec::new());
         }
     }
-    let completes = !progress.is_complete && progress.passes == PASSES.len();
+    let completes = progress.end.is_none() && progress.passes == PASSES.len();
     if completes {
-        (progress.is_complete, progress.end) = (true, Some(transaction.revision));
+        progress.end = Some(transaction.revision);
     }
     transaction.put(keys::format_4(), &progress);
     if completes && (has_unknown_brokers || may_be_hidden_by_pruning(transaction)?) {

@@ -10,7 +10,7 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, decode_row};
 
 use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::lost_certificates::{self, pending};
+use crate::certificates::apply::lost_certificates::{self, pending, registrations};
 use crate::certificates::apply::{ancestry, lineages};
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
 use crate::certificates::{self, NewCertificate};
@@ -127,6 +127,7 @@ pub(super) fn certificate(
     let certificate: Certificate = decode_row(key, bytes)?;
     lineages::pass_on(transaction, &certificate)?;
     ancestry::refresh_successors(transaction, &certificate.id)?;
+    registrations::migrate(transaction, &certificate)?;
     lost_certificates::mark_if_needed(transaction, &certificate)
 }
 

@@ -6,6 +6,7 @@
 mod marker;
 pub(crate) mod pending;
 mod predecessors;
+pub(crate) mod registrations;
 
 use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, LineageChange, LineageId};
 use revoq_credentials::{

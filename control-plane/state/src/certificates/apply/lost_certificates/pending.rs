@@ -3,7 +3,8 @@
 use minicbor::{Decode, Encode};
 use revoq_credentials::lineage::HistoryGap;
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceName, Fingerprint, Millis, Revision, Selector, TenantName, Transition,
+    AuthorityName, Certificate, DeviceName, Fingerprint, LabelKey, LabelValue, Millis, Revision, Selector,
+    TenantName, Transition,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
@@ -22,6 +23,9 @@ enum Selection {
     Uncertain,
     #[n(2)]
     IssuedBefore(#[n(0)] Option<AuthorityName>, #[n(1)] Millis),
+    /// Those whose first-use rule derives this label.
+    #[n(3)]
+    Label(#[n(0)] LabelKey, #[n(1)] LabelValue),
 }
 
 #[derive(Encode, Decode)]
@@ -70,6 +74,7 @@ pub(crate) fn note(
             for (key, device) in &devices {
                 pending(Selection::All).store(transaction, tenant, Some(&decode_row(key, device)?));
             }
+            pending(Selection::Label(key.clone(), value.clone())).store(transaction, tenant, None);
             Ok(!devices.is_empty())
         }
         Selector::IssuedBefore { tenant, authority, time } if start < *time => {
@@ -98,28 +103,6 @@ pub(crate) fn note_deletion(
     Ok(())
 }
 
-/// Whether a recovery may have lost the registration of an external certificate, and all credentials of its
-/// device were denied since.
-pub(crate) fn may_have_missed_denial(
-    reader: &dyn Reader,
-    external: &NewCertificate,
-) -> Result<bool, ReadError> {
-    let gap = gaps(reader)?.into_iter().find(|gap| external.not_before <= gap.until.max(gap.from));
-    let Some(gap) = gap else { return Ok(false) };
-    let (mut suspended, mut reactivated) = (None, None);
-    let prefix = keys::pending_transitions(&external.tenant, Some(&external.device));
-    for pending in query::rows::<PendingTransition>(reader, prefix, usize::MAX)? {
-        let PendingTransition { selection, transition, at: (revision, _) } = pending;
-        match transition {
-            _ if revision < gap.revision || !matches!(selection, Selection::All) => {}
-            Transition::Suspend => suspended = Some(revision),
-            Transition::Reactivate => reactivated = Some(revision),
-            Transition::Revoke(_) | Transition::Delete => return Ok(true),
-        }
-    }
-    Ok(suspended > reactivated)
-}
-
 /// The transitions that a lost certificate has missed, in order.
 pub(super) fn transitions(
     reader: &dyn Reader,
@@ -127,6 +110,12 @@ pub(super) fn transitions(
     (issued, gap): (Millis, Option<HistoryGap>),
     is_uncertain: bool,
 ) -> Result<Vec<Transition>, ReadError> {
+    let is_below = |name: &AuthorityName| {
+        lost.authority.as_ref() == Some(name)
+            || lost.registration.iter().any(|of| of.authorities.contains(name))
+    };
+    // An operator decides about such a certificate, unless its own device was denied.
+    let needs_approval = lost.taken.as_ref().is_some_and(|taken| taken.needs_approval);
     let mut missed = Vec::new();
     for device in [None, Some(&lost.device)] {
         for (key, bytes) in reader.scan_prefix(keys::pending_transitions(&lost.tenant, device), usize::MAX)? {
@@ -134,9 +123,13 @@ pub(super) fn transitions(
             let is_selected = match selection {
                 Selection::All => true,
                 Selection::Uncertain => is_uncertain,
+                Selection::IssuedBefore(..) | Selection::Label(..) if needs_approval => false,
+                Selection::Label(key, value) => {
+                    lost.taken.as_ref().is_some_and(|taken| taken.labels.get(&key) == Some(&value))
+                }
                 Selection::IssuedBefore(authority, before) => {
                     let may_descend = is_uncertain && transition != Transition::Reactivate;
-                    issued < before && (authority.is_none() || authority == lost.authority || may_descend)
+                    issued < before && (authority.as_ref().is_none_or(is_below) || may_descend)
                 }
             };
             let came_first = gap.is_some_and(|gap| time < issued.min(gap.until));

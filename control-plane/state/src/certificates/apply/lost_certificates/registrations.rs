@@ -1,0 +1,78 @@
+//! External certificates whose registration a recovery may have lost.
+//!
+//! A first-use rule cannot tell such a certificate from one that was never presented, so it treats every
+//! certificate that predates the recovery as lost.
+
+use revoq_credentials::lineage::HistoryGap;
+use revoq_credentials::{Certificate, Millis, Transition};
+use revoq_rows::{ReadError, Reader};
+
+use super::pending;
+use crate::apply::transaction::CommandTransaction;
+use crate::certificates::command::NewCertificate;
+use crate::cluster::epoch::USED_UNCONFIRMED;
+use crate::query::lineages::gaps;
+use crate::{keys, query};
+
+/// The first gap in which a certificate may have been registered, and the earliest time of that.
+fn earliest(reader: &dyn Reader, not_before: Millis) -> Result<Option<(Millis, HistoryGap)>, ReadError> {
+    let mut all = gaps(reader)?;
+    // A replayed registration precedes the recovery that replays it.
+    if !all.is_empty() && query::restored(reader)?.is_some() {
+        all.pop();
+    }
+    let gap = all.into_iter().find(|gap| not_before <= gap.until.max(gap.from));
+    Ok(gap.map(|gap| (not_before.max(gap.from.min(gap.until)), gap)))
+}
+
+/// Whether a denial that is still in force may have selected the lost registration of a certificate.
+pub(crate) fn may_have_missed_denial(reader: &dyn Reader, new: &NewCertificate) -> Result<bool, ReadError> {
+    let Some((registered, gap)) = earliest(reader, new.not_before)? else { return Ok(false) };
+    let missed = pending::transitions(reader, new, (registered, Some(gap)), false)?;
+    Ok(missed.last() == Some(&Transition::Suspend)
+        || missed.iter().any(|transition| matches!(transition, Transition::Revoke(_) | Transition::Delete)))
+}
+
+/// Dates back a certificate that a rule accepts without approval, so that a denial by time selects it whenever it
+/// would have selected the lost registration.
+pub(crate) fn backdate(
+    transaction: &mut CommandTransaction<'_>,
+    new: &NewCertificate,
+    certificate: &mut Certificate,
+) -> Result<(), ReadError> {
+    if new.taken.as_ref().is_some_and(|taken| !taken.needs_approval)
+        && query::derives_denials(transaction)?
+        && let Some((registered, _)) = earliest(transaction, certificate.not_before)?
+    {
+        certificate.issued = certificate.issued.min(registered);
+        note_use_of_rule(transaction, certificate)?;
+    }
+    Ok(())
+}
+
+/// Finds a certificate that a rule has registered between a recovery and the migration to format 4.
+pub(crate) fn migrate(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    let Certificate { tenant, device, authority, not_before, issued, .. } = certificate;
+    if earliest(transaction, *not_before)?.is_some_and(|(_, gap)| gap.until <= *issued)
+        && query::device(transaction, tenant, device)?.is_some_and(|device| device.made_by == *authority)
+    {
+        note_use_of_rule(transaction, certificate)?;
+    }
+    Ok(())
+}
+
+/// Keeps an unconfirmed rule [in doubt](crate::cluster::epoch::unconfirmed_rules), even if it ends.
+fn note_use_of_rule(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    let Some(authority) = &certificate.authority else { return Ok(()) };
+    let key = keys::confirmed_rule(&certificate.tenant, authority);
+    if query::row(transaction, &key)? < gaps(transaction)?.last().map(|gap| gap.revision) {
+        transaction.put(key, &USED_UNCONFIRMED);
+    }
+    Ok(())
+}
