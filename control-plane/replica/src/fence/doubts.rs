@@ -16,10 +16,7 @@ impl Fencing {
         targets: &[DenialTarget],
         revision: Revision,
     ) -> Result<Vec<DenialDoubt>, ReadError> {
-        let mut searched = self.audit_searched.load(Ordering::Relaxed);
-        let doubts = plan::denial_doubts(state, targets, revision, &mut searched)?;
-        self.audit_searched.fetch_max(searched, Ordering::Relaxed);
-        Ok(doubts)
+        self.resume_search(|searched| plan::denial_doubts(state, targets, revision, searched))
     }
 
     /// The doubts about the command at `revision`, which `state` must include, as far as it is within `scope`.
@@ -33,5 +30,22 @@ impl Fencing {
             return Ok(Vec::new());
         }
         self.doubts(state, &DenialTarget::at(state, revision, scope)?, revision)
+    }
+
+    /// See [`plan::depends_on_migration`].
+    pub fn depends_on_migration(
+        &self,
+        state: &dyn Reader,
+        targets: &[DenialTarget],
+    ) -> Result<bool, ReadError> {
+        self.resume_search(|searched| plan::depends_on_migration(state, targets, searched))
+    }
+
+    /// Lets `decide` skip the audit entries that are known to show no recovery.
+    fn resume_search<T>(&self, decide: impl FnOnce(&mut u64) -> T) -> T {
+        let mut searched = self.audit_searched.load(Ordering::Relaxed);
+        let decision = decide(&mut searched);
+        self.audit_searched.fetch_max(searched, Ordering::Relaxed);
+        decision
     }
 }

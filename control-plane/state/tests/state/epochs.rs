@@ -336,3 +336,20 @@ fn a_forced_recovery_by_an_earlier_release_is_recognized() {
         }
     }
 }
+
+#[test]
+fn only_denials_that_the_migration_can_extend_depend_on_it() {
+    let lost = TestControlPlane::new();
+    let password = Selector::Password { tenant: TenantName::default(), username: name("pump") };
+    let targets = [password, device("pump"), authority_selector("ca")]
+        .map(|selector| [plan::DenialTarget::Selected(selector, REVOKE)]);
+    for (mut plane, expected) in [(copy(&lost), [false, false, true]), (restore(&lost), [false, true, true])]
+    {
+        for operation in [Operation::Repair {}, Operation::MigrateToFormat4 { has_unknown_brokers: false }] {
+            plane.run_unchecked(operation).expect("migrates");
+            let depends =
+                |targets: &[_; 1]| plan::depends_on_migration(&plane.store, targets, &mut 0).expect("reads");
+            assert_eq!(targets.each_ref().map(depends), expected);
+        }
+    }
+}

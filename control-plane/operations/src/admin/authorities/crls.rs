@@ -197,6 +197,9 @@ impl AdminOperations {
         let revision = imported.map_or(Revision(response.revision), |(revision, _)| revision);
         let doubts = Box::pin(self.doubts(vec![DenialTarget::Crl(tenant, name)], revision, dry_run)).await?;
         response.warnings.extend(withhold_success(&doubts, dry_run)?);
+        if !dry_run && revision.0 != response.revision {
+            response.revision = self.covering_migration(Revision(response.revision))?.0;
+        }
         Ok(response)
     }
 }

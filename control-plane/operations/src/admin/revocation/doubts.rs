@@ -16,8 +16,8 @@ use crate::admin::certificates::serials::format_certificates;
 use crate::admin::cluster::warnings::format_truncated_list;
 
 impl AdminOperations {
-    /// The doubts about a denial that was committed at `revision`. Finishes a running migration first. For a dry
-    /// run, these are the doubts that the current state shows.
+    /// The doubts about a denial that was committed at `revision`. Finishes a running migration first, if the denial
+    /// depends on it. For a dry run, these are the doubts that the current state shows.
     pub(crate) async fn doubts(
         &self,
         targets: Vec<DenialTarget>,
@@ -33,25 +33,45 @@ impl AdminOperations {
             return Ok(Vec::new());
         }
         if !dry_run {
-            state = self.settled_state(revision).await?;
+            drop(state);
+            (state, _) = self.settle(self.state_at(revision).await?, targets.clone()).await?;
         }
         let fencing = Arc::clone(&self.fencing);
         run_blocking(move || Ok(fencing.doubts(&state, &targets, revision)?)).await
     }
 
-    /// Returns a state that includes `revision`, and in which the migration to format 4 is not running.
-    pub(super) async fn settled_state(&self, revision: Revision) -> Result<StateReader, Error> {
-        let mut state = self.state.stale_read()?;
+    /// Returns a state that includes `revision`.
+    pub(super) async fn state_at(&self, revision: Revision) -> Result<StateReader, Error> {
+        let state = self.state.stale_read()?;
         // The local state keeps a round trip out of the fence time.
-        if state.applied() < revision.0 {
-            state = self.state.read().await?;
+        if state.applied() < revision.0 { self.state.read().await } else { Ok(state) }
+    }
+
+    /// Finishes a running migration to format 4 if the denial of `targets` depends on it. Returns the state afterwards,
+    /// and whether the denial depends on a migration that has begun.
+    pub(super) async fn settle(
+        &self,
+        state: StateReader,
+        targets: Vec<DenialTarget>,
+    ) -> Result<(StateReader, bool), Error> {
+        let fencing = Arc::clone(&self.fencing);
+        let check = move || {
+            let depends =
+                query::derives_denials(&state)? && fencing.depends_on_migration(&state, &targets)?;
+            Ok((state, depends))
+        };
+        let (state, depends) = run_blocking(check).await?;
+        if !depends || query::has_format_4(&state)? {
+            return Ok((state, depends));
         }
-        if query::is_migrating(&state)? {
-            drop(state);
-            self.cluster.migrate_to_format_4().await?;
-            state = self.state.stale_read()?;
-        }
-        Ok(state)
+        drop(state);
+        self.cluster.migrate_to_format_4().await?;
+        Ok((self.state.stale_read()?, true))
+    }
+
+    /// Raises a revision that stands for earlier denials to the end of the migration, which may have extended them.
+    pub(crate) fn covering_migration(&self, revision: Revision) -> Result<Revision, Error> {
+        Ok(query::migration_end(&self.state.stale_read()?)?.map_or(revision, |end| end.max(revision)))
     }
 }
 
@@ -115,9 +135,10 @@ fn describe(doubt: &DenialDoubt) -> String {
         ),
         DenialDoubt::LostRegistrations(rules) => format!(
             "a denial by device, label or time cannot be confirmed: a recovery may have lost registrations, and \
-             these authorities accept such a certificate as a new one: {}. Register again or revoke the lost \
-             certificates that you had registered manually, run `revoqctl authority registration NAME \
-             on-first-use` for each authority, and repeat any denial that failed",
+             these authorities accept such a certificate as a new one, or have done so: {}. Register again or \
+             revoke the lost certificates that you had registered manually, run `revoqctl authority registration \
+             NAME MODE` with each authority's current mode (`required` if it is deleted), and repeat any denial \
+             that failed",
             format_truncated_list(rules.iter().map(|Authority { tenant, name, .. }| format!("{tenant}/{name}")))
         ),
     }

@@ -10,7 +10,8 @@ use revoq_credentials::{Revision, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_state::plan;
+use revoq_state::plan::{self, DenialTarget};
+use revoq_state::query;
 use tonic::Status;
 
 use super::doubts::withhold_success;
@@ -52,10 +53,13 @@ impl AdminOperations {
     ) -> Result<impl Stream<Item = Result<v1::FenceUpdate, Status>> + use<>, Status> {
         let mut migration = None;
         if plan::may_be_in_doubt(&self.state.stale_read()?, revision).map_err(Error::from)? {
-            let (state, fencing) = (self.settled_state(revision).await?, Arc::clone(&self.fencing));
+            let state = self.state_at(revision).await?;
+            let targets = DenialTarget::at(&state, revision, None).map_err(Error::from)?;
+            let (state, depends) = self.settle(state, targets).await?;
+            let fencing = Arc::clone(&self.fencing);
             let check = move || {
                 withhold_success(&fencing.doubts_at(&state, revision, scope.as_ref())?, false)?;
-                Ok(plan::awaited_migration(&state, revision)?)
+                Ok(query::unfenced_migration(&state, revision)?.filter(|_| depends))
             };
             migration = run_blocking(check).await?;
         }

@@ -51,7 +51,10 @@ impl AdminOperations {
                 Err(if is_in_doubt {
                     error
                 } else {
-                    Error::NothingToDelete { cause: Box::new(error), revision }
+                    Error::NothingToDelete {
+                        cause: Box::new(error),
+                        revision: self.covering_migration(revision)?,
+                    }
                 })
             }
             (result, _) => result,

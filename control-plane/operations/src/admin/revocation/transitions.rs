@@ -170,6 +170,9 @@ impl AdminOperations {
         let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
         // Done afterwards, so that it does not delay the change.
         done.doubts = Box::pin(self.doubts(targets, done.revision, dry_run)).await?;
+        if done.repeat.is_some() && !dry_run {
+            done.revision = self.covering_migration(done.revision)?;
+        }
         if is_counted {
             let (event, mut cut) = (self.dry_run_operation(&before, permit, operation)?.event, Vec::new());
             let count = successors::count(&before, event.as_ref(), &mut cut)?;

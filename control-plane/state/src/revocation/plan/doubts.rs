@@ -41,8 +41,8 @@ pub fn may_be_in_doubt(reader: &dyn Reader, revision: Revision) -> Result<bool, 
         || !query::lineages::gaps(reader)?.is_empty())
 }
 
-/// The doubts about the denial of `targets` at `revision`. They are incomplete while the migration to format 4
-/// runs. See [`may_be_recovered`] for `searched`.
+/// The doubts about the denial of `targets` at `revision`. If it [depends](depends_on_migration) on a running
+/// migration, they are incomplete. See [`may_be_recovered`] for `searched`.
 pub fn denial_doubts(
     reader: &dyn Reader,
     targets: &[DenialTarget],
@@ -123,20 +123,23 @@ fn may_be_exempt(
         .is_some_and(|of| of.is_from_upgrade))
 }
 
-/// The end of the migration to format 4, if the fence of `revision` must [wait for it](query::unfenced_migration).
-/// For a revision that precedes the migration, this applies only to denials that the migration may extend.
-pub fn awaited_migration(reader: &dyn Reader, revision: Revision) -> Result<Option<Revision>, ReadError> {
-    let end = query::unfenced_migration(reader, revision)?;
-    if end.is_none() || !precedes_migration(reader, revision)? {
-        return Ok(end);
+/// Whether the migration to format 4 may apply an earlier denial of `targets` to more certificates. The command and
+/// the fence of such a denial wait for the migration. See [`may_be_recovered`] for `searched`.
+pub fn depends_on_migration(
+    reader: &dyn Reader,
+    targets: &[DenialTarget],
+    searched: &mut u64,
+) -> Result<bool, ReadError> {
+    if targets.iter().any(|target| matches!(target, DenialTarget::Pruned(_)) || target.by_issuer().is_some())
+    {
+        return Ok(true);
     }
-    let was_recovered = !query::lineages::gaps(reader)?.is_empty();
-    let is_completed = |target: &DenialTarget| {
-        matches!(target, DenialTarget::Pruned(_))
-            || target.by_issuer().is_some()
-            || (was_recovered && target.is_indirect())
-    };
-    Ok(if DenialTarget::at(reader, revision, None)?.iter().any(is_completed) { end } else { None })
+    if !targets.iter().any(DenialTarget::is_indirect) {
+        return Ok(false);
+    }
+    // A running migration may not have found every gap yet.
+    Ok(!query::lineages::gaps(reader)?.is_empty()
+        || (!query::has_format_4(reader)? && may_be_recovered(reader, searched)?))
 }
 
 fn precedes_migration(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {

@@ -76,6 +76,9 @@ impl AdminOperations {
         }?;
         let doubts = Box::pin(self.doubts(targets, Revision(response.revision), dry_run)).await?;
         response.warnings.extend(withhold_success(&doubts, dry_run)?);
+        if response.revision > 0 {
+            response.revision = self.covering_migration(Revision(response.revision))?.0;
+        }
         Ok(response)
     }
 
