@@ -492,6 +492,13 @@ async fn restoring_the_backup_of_an_earlier_release_needs_no_declaration_with_re
     Ok(())
 }
 
+async fn try_connect(
+    fleet: &ProcessFleet,
+    leaf: &revoq_tests::LeafCertificate,
+) -> Result<Option<MqttTestClient>> {
+    Ok(MqttTestClient::connect(fleet.broker(0), fleet.tls(Some(leaf))?, Version::V5, "").await?.ok())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_denial_is_not_confirmed_while_a_lost_registration_can_defeat_it() -> Result<()> {
     let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
@@ -506,10 +513,7 @@ async fn a_denial_is_not_confirmed_while_a_lost_registration_can_defeat_it() -> 
     restore_without_log(fleet).await?;
     succeed(fleet, NO_UNKNOWN_BROKERS).await?;
     fleet.set("anonymous", "refuse").await?;
-    let connect = |leaf| async move {
-        let tls = fleet.tls(Some(leaf))?;
-        anyhow::Ok(MqttTestClient::connect(fleet.broker(0), tls, Version::V5, "").await?.ok())
-    };
+    let connect = |leaf| try_connect(fleet, leaf);
     until("first use continues", RESTORE_TIMEOUT, || connect(&honest)).await?;
 
     let withheld = run(fleet, "device suspend pump --wait").await?;
@@ -534,10 +538,7 @@ async fn a_denial_by_time_reaches_registrations_that_a_restore_lost() -> Result<
     let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
     let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
     let [returned, absent] = [root.leaf("pump", 1)?, root.leaf("valve", 2)?];
-    let connect = |leaf| async move {
-        let tls = fleet.tls(Some(leaf))?;
-        anyhow::Ok(MqttTestClient::connect(fleet.broker(0), tls, Version::V5, "").await?.ok())
-    };
+    let connect = |leaf| try_connect(fleet, leaf);
     std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
     succeed(fleet, "authority trust plant --certificate plant.pem --registration on-first-use").await?;
     succeed(fleet, "cluster backup state.backup").await?;
@@ -557,4 +558,38 @@ async fn a_denial_by_time_reaches_registrations_that_a_restore_lost() -> Result<
     succeed(fleet, &denial).await?;
     ensure!(connect(&returned).await?.is_none() && connect(&absent).await?.is_none(), "a device is back");
     live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn other_templates_do_not_lift_the_denial_of_a_lost_registration() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
+    let leaves = [root.leaf("a", 1)?, root.leaf("b", 2)?, root.leaf("c", 3)?];
+    let honest = root.leaf("d", 4)?;
+    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
+    let rule = "--registration on-first-use --device-name pump-${cn} --label unit=${cn}";
+    succeed(fleet, &format!("authority trust plant --certificate plant.pem {rule}")).await?;
+    succeed(fleet, "cluster backup state.backup").await?;
+    restore_without_log(fleet).await?;
+    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
+    fleet.set("anonymous", "refuse").await?;
+    for command in [
+        "authority registration plant on-first-use",
+        "certificate revoke --label unit=a --yes --wait",
+        "device create pump-b",
+        "device suspend pump-b --wait",
+        "device create pump-c",
+        "device delete pump-c --yes --wait",
+    ] {
+        succeed(fleet, command).await?;
+    }
+
+    let removed = run(fleet, "authority registration plant required").await?;
+    ensure!(removed.code == 0 && removed.err.contains("device pump-${cn}, label unit=${cn}"), "{removed:?}");
+    succeed(fleet, "authority registration plant on-first-use --wait").await?;
+    until("first use continues", RESTORE_TIMEOUT, || try_connect(fleet, &honest)).await?;
+    for (number, leaf) in leaves.iter().enumerate() {
+        ensure!(try_connect(fleet, leaf).await?.is_none(), "certificate {number} is accepted");
+    }
+    Ok(())
 }

@@ -26,10 +26,13 @@
 //! | `yz` | tenant, time of issue, id | –; deleted certificates that are kept for their successors |
 //! | `gp` | | the [gaps](revoq_credentials::lineage::HistoryGap) in the history |
 //! | `gj` | tenant, device (empty: any), SHA-256 of the selection | a transition that awaits lost certificates |
+//! | `gl` | tenant, label key and value, SHA-256 of the selection | a transition that awaits lost devices with that label |
 
 use revoq_credentials::lineage::{LineageChange, LineageId};
 use revoq_credentials::x509::{CrlPartition, name_id};
-use revoq_credentials::{AuthorityName, CertificateId, DeviceName, Fingerprint, Millis, Serial, TenantName};
+use revoq_credentials::{
+    AuthorityName, CertificateId, DeviceName, Fingerprint, LabelKey, LabelValue, Millis, Serial, TenantName,
+};
 use sha2::{Digest, Sha256};
 
 use crate::keys::{RowKeyBuilder, table};
@@ -196,6 +199,10 @@ pub(crate) fn history_gaps() -> Vec<u8> {
 
 pub(crate) fn pending_transitions(tenant: &TenantName, device: Option<&DeviceName>) -> Vec<u8> {
     RowKeyBuilder::of(b"gj").text(tenant).text(device.map_or("", DeviceName::as_str)).end()
+}
+
+pub(crate) fn pending_label_transitions(tenant: &TenantName, key: &LabelKey, value: &LabelValue) -> Vec<u8> {
+    RowKeyBuilder::of(b"gl").text(tenant).text(key).text(value).end()
 }
 
 pub(crate) fn succession(id: &CertificateId) -> Vec<u8> {

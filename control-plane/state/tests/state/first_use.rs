@@ -343,6 +343,30 @@ fn a_denial_by_time_or_label_reaches_a_device_that_a_recovery_lost() {
 }
 
 #[test]
+fn a_denial_by_label_succeeds_if_only_lost_devices_can_have_the_label() {
+    let label = |key| Selector::Label { tenant: TenantName::default(), key: name(key), value: name("north") };
+    let mut plane = migrated();
+    trust(&mut plane, "factory", Some(rule(false)));
+    let lost = newcomer(&plane, "pump", 1, "factory", false);
+    force(&mut plane);
+    plane.transition(label("other"), REVOKE).expect_err("no rule derives this label");
+    plane.transition(label("site"), REVOKE).expect("denies");
+    refused(&mut plane, &lost, "predates a recovery");
+}
+
+#[test]
+fn repeated_denials_by_time_do_not_accumulate_after_a_recovery() {
+    let mut plane = migrated();
+    force(&mut plane);
+    let rows = [1, 2].map(|days| {
+        let (tenant, time) = (TenantName::default(), plane.time.plus(days * DAY));
+        plane.transition(Selector::IssuedBefore { tenant, authority: None, time }, REVOKE).expect("denies");
+        revoq_rows::Reader::scan(&plane.store, b"gj", b"gk", usize::MAX).expect("reads").len()
+    });
+    assert_eq!(rows, [1, 1]);
+}
+
+#[test]
 fn a_possibly_lost_registration_counts_from_the_last_change_that_survived() {
     let mut plane = migrated();
     let old = newcomer(&plane, "pump", 1, "factory", false);

@@ -41,8 +41,8 @@ pub enum AuthorityCommand {
     Trust(TrustAuthorityArgs),
     /// Change how an external authority's certificates are registered
     ///
-    /// If you omit --device-name or --label, its current value is kept. Existing devices keep their names and
-    /// labels.
+    /// If you omit --device-name or --label, its current value is kept. The mode `required` discards both.
+    /// Existing devices keep their names and labels.
     Registration(RegistrationArgs),
     /// List the authorities of a tenant
     List,
@@ -208,19 +208,20 @@ fn acceptance_note(registration: RegistrationMode) -> &'static str {
 
 async fn registration(app: &mut CommandContext<'_>, arguments: RegistrationArgs) -> Result<(), Error> {
     let RegistrationArgs { name, registration, naming, wait } = arguments;
-    let before = match registration {
-        // This mode has no templates to keep, and also confirms the rule of a deleted authority.
-        RegistrationMode::Required => None,
-        _ => find(app, &name).await?.first_use,
+    // A deleted authority is not listed, but its rule may need to be confirmed after a recovery.
+    let before = list(app).await?.authorities.into_iter().find(|one| one.name == name.name.as_str());
+    let note = match &before {
+        Some(before) if before.state() != v1::State::Revoked => acceptance_note(registration),
+        _ => "The authority is revoked or deleted, so it registers no certificates.",
     };
     let request = v1::SetFirstUseRequest {
         tenant: app.tenant().await?.to_string(),
         name: name.name.to_string(),
-        first_use: registration.rule(naming, before)?,
+        first_use: registration.rule(naming, before.and_then(|before| before.first_use))?,
     };
     let api = app.api()?;
     let change = CommittedChange::from(api.change(request, rpc!(AuthoritiesClient::set_first_use)).await?);
-    changed::show(app, &api, change, wait, format!("{}\n", acceptance_note(registration))).await
+    changed::show(app, &api, change, wait, format!("{note}\n")).await
 }
 
 async fn list(app: &CommandContext<'_>) -> Result<v1::ListAuthoritiesResponse, Error> {

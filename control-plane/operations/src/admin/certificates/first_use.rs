@@ -1,6 +1,7 @@
 //! The rules by which external authorities register certificates on first use.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_credentials::{FirstUse, Template};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -31,7 +32,18 @@ impl AdminOperations {
             return Ok(v1::ChangeResponse { revision: reader.applied(), warnings: Vec::new() });
         }
         drop(reader);
+        let discarded = before.first_use.filter(|rule| {
+            first_use.is_none() && (*rule.device() != Template::common_name() || !rule.labels().is_empty())
+        });
         let operation = Operation::SetFirstUse { tenant, authority, first_use };
-        self.change_idempotently(permit, operation).await.map(changed)
+        let mut response = changed(self.change_idempotently(permit, operation).await?);
+        response.warnings.extend(discarded.map(|rule| {
+            format!(
+                "this discards the templates of the rule ({}); give them again with a later rule, or devices get \
+                 other names and labels, to which earlier denials do not apply",
+                FirstUse::text(Some(&rule))
+            )
+        }));
+        Ok(response)
     }
 }

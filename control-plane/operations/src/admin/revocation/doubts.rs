@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use revoq_consensus::StateReader;
-use revoq_credentials::{Authority, Feature, Revision, TenantName};
+use revoq_credentials::{Authority, Feature, FirstUse, Revision, TenantName};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
@@ -137,9 +137,10 @@ fn describe(doubt: &DenialDoubt) -> String {
             "a denial by device, label or time cannot be confirmed: a recovery may have lost registrations, and \
              these authorities accept such a certificate as a new one, or have done so: {}. Register again or \
              revoke the lost certificates that you had registered manually, run `revoqctl authority registration \
-             NAME MODE` with each authority's current mode (`required` if it is deleted), and repeat any denial \
-             that failed",
-            format_truncated_list(rules.iter().map(|Authority { tenant, name, .. }| format!("{tenant}/{name}")))
+             NAME MODE` for each authority with the listed mode, and repeat any denial that failed",
+            format_truncated_list(rules.iter().map(|Authority { tenant, name, first_use, .. }| {
+                format!("{tenant}/{name} ({})", FirstUse::kind(first_use.as_ref()))
+            }))
         ),
     }
 }

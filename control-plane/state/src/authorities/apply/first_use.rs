@@ -26,6 +26,12 @@ pub(crate) fn set(
     let before = expect_found(epoch::authority_of_rule(transaction, tenant, name)?, "authority", &path)?;
     let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
     check_rule(&authority)?;
+    if let Some(earlier) = &before.first_use
+        && epoch::predates_recovery(transaction, tenant, name)?
+    {
+        let hash = Fingerprint::of(&revoq_rows::encode(earlier));
+        transaction.put([&keys::earlier_rules(tenant, name)[..], &hash.0].concat(), earlier);
+    }
     if authority.status.state != State::Deleted {
         transaction.put(keys::authority(tenant, name), &authority);
         transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
@@ -86,7 +92,7 @@ pub(crate) fn check(
     }
     tenants::apply::check_labels(labels)?;
     check_not_seen_before(transaction, new, twin.as_ref())?;
-    if registrations::may_have_missed_denial(transaction, new)? {
+    if registrations::may_have_missed_denial(transaction, new, (by, taken))? {
         let subject = format!("certificate {}", new.fingerprint);
         let problem = "predates a recovery, and a later denial may have selected its lost registration";
         let remedy = format!("to accept it: {}", register_command(new));

@@ -1,19 +1,19 @@
 //! Transitions that would have selected a lost certificate, kept until a device presents it.
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::lineage::HistoryGap;
+use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap};
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceName, Fingerprint, LabelKey, LabelValue, Millis, Revision, Selector,
-    TenantName, Transition,
+    AuthorityName, Certificate, DeviceName, Fingerprint, Millis, Revision, Selector, Transition,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::command::NewCertificate;
+use crate::cluster::epoch;
 use crate::query::lineages::gaps;
 use crate::{keys, query};
 
-/// Which certificates of a device, or of a whole tenant, a transition selects.
+/// Which certificates of a device, of a label or of a whole tenant a transition selects.
 #[derive(Encode, Decode)]
 enum Selection {
     #[n(0)]
@@ -23,9 +23,6 @@ enum Selection {
     Uncertain,
     #[n(2)]
     IssuedBefore(#[n(0)] Option<AuthorityName>, #[n(1)] Millis),
-    /// Those whose first-use rule derives this label.
-    #[n(3)]
-    Label(#[n(0)] LabelKey, #[n(1)] LabelValue),
 }
 
 #[derive(Encode, Decode)]
@@ -41,14 +38,9 @@ struct PendingTransition {
 
 impl PendingTransition {
     /// Replaces an earlier transition of the same kind.
-    fn store(
-        &self,
-        transaction: &mut CommandTransaction<'_>,
-        tenant: &TenantName,
-        device: Option<&DeviceName>,
-    ) {
+    fn store(&self, transaction: &mut CommandTransaction<'_>, prefix: &[u8]) {
         let kind = Fingerprint::of(&revoq_rows::encode(&(&self.selection, self.transition)));
-        transaction.put([&keys::pending_transitions(tenant, device)[..], &kind.0].concat(), self);
+        transaction.put([prefix, &kind.0].concat(), self);
     }
 }
 
@@ -59,28 +51,38 @@ pub(crate) fn note(
     transition: Transition,
     at: (Revision, Millis),
 ) -> Result<bool, ReadError> {
-    let Some(start) = gaps(transaction)?.iter().map(HistoryGap::start).min() else { return Ok(false) };
+    let all = gaps(transaction)?;
+    let Some(start) = all.iter().map(HistoryGap::start).min() else { return Ok(false) };
     if !query::derives_denials(transaction)? {
         return Ok(false);
     }
     let pending = |selection| PendingTransition { selection, transition, at };
     match selector {
         Selector::Device { tenant, name } if transition == Transition::Delete => {
-            pending(Selection::All).store(transaction, tenant, Some(name));
+            pending(Selection::All).store(transaction, &keys::pending_transitions(tenant, Some(name)));
             Ok(true)
         }
         Selector::Label { tenant, key, value } => {
             let devices = transaction.scan_prefix(keys::labelled(tenant, key, value), usize::MAX)?;
             for (key, device) in &devices {
-                pending(Selection::All).store(transaction, tenant, Some(&decode_row(key, device)?));
+                let device: DeviceName = decode_row(key, device)?;
+                pending(Selection::All).store(transaction, &keys::pending_transitions(tenant, Some(&device)));
             }
-            pending(Selection::Label(key.clone(), value.clone())).store(transaction, tenant, None);
-            Ok(!devices.is_empty())
+            let is_derived = epoch::derives_label(transaction, tenant, key)?;
+            if is_derived {
+                pending(Selection::All)
+                    .store(transaction, &keys::pending_label_transitions(tenant, key, value));
+            }
+            Ok(is_derived || !devices.is_empty())
         }
         Selector::IssuedBefore { tenant, authority, time } if start < *time => {
             let scope =
                 authority.as_ref().map_or_else(|| keys::tenant(tenant), |name| keys::authority(tenant, name));
-            pending(Selection::IssuedBefore(authority.clone(), *time)).store(transaction, tenant, None);
+            // All later times select the same lost certificates, so they share a row.
+            let end = all.iter().map(|gap| gap.until.max(gap.from).plus(BACKDATED_MS + 1)).max();
+            let selection =
+                Selection::IssuedBefore(authority.clone(), end.map_or(*time, |end| end.min(*time)));
+            pending(selection).store(transaction, &keys::pending_transitions(tenant, None));
             transaction.exists(&scope)
         }
         _ => Ok(false),
@@ -98,7 +100,7 @@ pub(crate) fn note_deletion(
         let transition = reason.map_or(Transition::Suspend, Transition::Revoke);
         let at = (transaction.revision, transaction.effective_time);
         let pending = PendingTransition { selection: Selection::Uncertain, transition, at };
-        pending.store(transaction, &deleted.tenant, Some(&deleted.device));
+        pending.store(transaction, &keys::pending_transitions(&deleted.tenant, Some(&deleted.device)));
     }
     Ok(())
 }
@@ -114,19 +116,20 @@ pub(super) fn transitions(
         lost.authority.as_ref() == Some(name)
             || lost.registration.iter().any(|of| of.authorities.contains(name))
     };
-    // An operator decides about such a certificate, unless its own device was denied.
-    let needs_approval = lost.taken.as_ref().is_some_and(|taken| taken.needs_approval);
+    let mut prefixes = vec![keys::pending_transitions(&lost.tenant, Some(&lost.device))];
+    // An operator decides about a certificate that needs approval, unless its own device was denied.
+    if lost.taken.as_ref().is_none_or(|taken| !taken.needs_approval) {
+        prefixes.push(keys::pending_transitions(&lost.tenant, None));
+        let labels = lost.taken.iter().flat_map(|taken| &taken.labels);
+        prefixes.extend(labels.map(|(key, value)| keys::pending_label_transitions(&lost.tenant, key, value)));
+    }
     let mut missed = Vec::new();
-    for device in [None, Some(&lost.device)] {
-        for (key, bytes) in reader.scan_prefix(keys::pending_transitions(&lost.tenant, device), usize::MAX)? {
+    for prefix in prefixes {
+        for (key, bytes) in reader.scan_prefix(prefix, usize::MAX)? {
             let PendingTransition { selection, transition, at: (revision, time) } = decode_row(&key, &bytes)?;
             let is_selected = match selection {
                 Selection::All => true,
                 Selection::Uncertain => is_uncertain,
-                Selection::IssuedBefore(..) | Selection::Label(..) if needs_approval => false,
-                Selection::Label(key, value) => {
-                    lost.taken.as_ref().is_some_and(|taken| taken.labels.get(&key) == Some(&value))
-                }
                 Selection::IssuedBefore(authority, before) => {
                     let may_descend = is_uncertain && transition != Transition::Reactivate;
                     issued < before && (authority.as_ref().is_none_or(is_below) || may_descend)

@@ -3,14 +3,16 @@
 //! A first-use rule cannot tell such a certificate from one that was never presented, so it treats every
 //! certificate that predates the recovery as lost.
 
+use std::collections::BTreeSet;
+
 use revoq_credentials::lineage::HistoryGap;
-use revoq_credentials::{Certificate, Millis, Transition};
+use revoq_credentials::{AuthorityName, Certificate, Millis, Taken, Transition};
 use revoq_rows::{ReadError, Reader};
 
 use super::pending;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::command::NewCertificate;
-use crate::cluster::epoch::USED_UNCONFIRMED;
+use crate::cluster::epoch::{self, USED_UNCONFIRMED};
 use crate::query::lineages::gaps;
 use crate::{keys, query};
 
@@ -25,15 +27,42 @@ fn earliest(reader: &dyn Reader, not_before: Millis) -> Result<Option<(Millis, H
     Ok(gap.map(|gap| (not_before.max(gap.from.min(gap.until)), gap)))
 }
 
-/// Whether a denial that is still in force may have selected the lost registration of a certificate.
-pub(crate) fn may_have_missed_denial(reader: &dyn Reader, new: &NewCertificate) -> Result<bool, ReadError> {
+/// Whether a denial that is still in force may have selected the lost registration of a certificate. An earlier rule
+/// of the authority may have registered it under another name, or with other labels.
+pub(crate) fn may_have_missed_denial(
+    reader: &dyn Reader,
+    new: &NewCertificate,
+    (authority, taken): (&AuthorityName, &Taken),
+) -> Result<bool, ReadError> {
     let Some((registered, gap)) = earliest(reader, new.not_before)? else { return Ok(false) };
-    let missed = pending::transitions(reader, new, (registered, Some(gap)), false)?;
-    Ok(missed.last() == Some(&Transition::Suspend)
-        || missed.iter().any(|transition| matches!(transition, Transition::Revoke(_) | Transition::Delete)))
+    let rules = epoch::earlier_rules(reader, &new.tenant, authority)?;
+    let mut identities = BTreeSet::from_iter(rules.iter().filter_map(|rule| rule.describe(&new.der).ok()));
+    identities.insert((new.device.clone(), taken.labels.clone()));
+    for (name, mut labels) in identities {
+        if let Some(device) = query::device(reader, &new.tenant, &name)? {
+            if name != new.device && device.status.state.is_denied() {
+                return Ok(true);
+            }
+            // A denial by label finds a device that survived by the labels that it has.
+            if device.created < gap.from {
+                labels.clear();
+            }
+        }
+        let lost =
+            NewCertificate { device: name, taken: Some(Taken { labels, ..taken.clone() }), ..new.clone() };
+        let missed = pending::transitions(reader, &lost, (registered, Some(gap)), false)?;
+        if missed.last() == Some(&Transition::Suspend)
+            || missed
+                .iter()
+                .any(|transition| matches!(transition, Transition::Revoke(_) | Transition::Delete))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
-/// Dates back a certificate that a rule accepts without approval, so that a denial by time selects it whenever it
+/// Backdates a certificate that a rule accepts without approval, so that a denial by time selects it whenever it
 /// would have selected the lost registration.
 pub(crate) fn backdate(
     transaction: &mut CommandTransaction<'_>,
@@ -64,15 +93,14 @@ pub(crate) fn migrate(
     Ok(())
 }
 
-/// Keeps an unconfirmed rule [in doubt](crate::cluster::epoch::unconfirmed_rules), even if it ends.
+/// Keeps an unconfirmed rule [in doubt](epoch::unconfirmed_rules), even if it ends.
 fn note_use_of_rule(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
     let Some(authority) = &certificate.authority else { return Ok(()) };
-    let key = keys::confirmed_rule(&certificate.tenant, authority);
-    if query::row(transaction, &key)? < gaps(transaction)?.last().map(|gap| gap.revision) {
-        transaction.put(key, &USED_UNCONFIRMED);
+    if epoch::predates_recovery(transaction, &certificate.tenant, authority)? {
+        transaction.put(keys::confirmed_rule(&certificate.tenant, authority), &USED_UNCONFIRMED);
     }
     Ok(())
 }
