@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use rcgen::RevocationReason::KeyCompromise;
 use revoq_mqtt::{Packet, PacketId, QoS, ReasonCode};
 use revoq_proto::v1::Transition;
 use revoq_tests::{
@@ -13,6 +14,8 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{TIMEOUT, connect, disconnect, lab, next, prepare, prepare_acme, run, session, set_events};
+use crate::lifecycle::crls::write;
+use crate::lifecycle::renew::successors::Manufacturer;
 use crate::released::HOLD;
 use crate::revoqctl::{self, fails};
 
@@ -212,6 +215,29 @@ async fn a_denial_that_may_miss_a_certificate_has_no_fence_event_with_releases()
         event = next(&mut subscriber).await?;
         ensure!(event["action"] != "suspend", "{event}");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crl_has_a_fence_event_during_a_hold_unless_it_misses_a_successor_with_releases() -> Result<()> {
+    let (fleet, monitor, pump) = upgrade_on_hold(1).await?;
+    run(&fleet, "renewal enable --accept-external").await?;
+    let (sound, stolen) =
+        (Manufacturer::exchanged(&fleet, "sound").await?, Manufacturer::exchanged(&fleet, "stolen").await?);
+    write(&fleet, "sound.crl", sound.root.crl(1, [(99, KeyCompromise)])?)?;
+    write(&fleet, "stolen.crl", stolen.root.crl(1, [(7, KeyCompromise)])?)?;
+    let mut subscriber = connect(&fleet, (0, &monitor), session("m", false)?, &CHANGES[1..]).await?;
+    let imported = revoqctl::json(&fleet, "crl import sound sound.crl").await?;
+    fails(&fleet, "crl import stolen stolen.crl", "is committed, but").await?;
+    let last = fleet.change(0, Transition::Revoke, pump.selector()).await?.revision;
+    let (mut event, mut of_crls) = (Value::Null, Vec::new());
+    while !is_fence_of(&event, last) {
+        event = next(&mut subscriber).await?;
+        if event["action"] == "crl.import" {
+            of_crls.push(event["revision"].clone());
+        }
+    }
+    ensure!(of_crls == [imported["revision"].clone()], "{of_crls:?} after {imported}");
     Ok(())
 }
 

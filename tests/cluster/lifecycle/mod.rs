@@ -7,5 +7,5 @@ pub(crate) mod crls;
 mod expiry;
 mod jwts;
 mod publish;
-mod renew;
+pub(crate) mod renew;
 mod rotate;

@@ -19,7 +19,7 @@ use crate::revoqctl::{fails, json as ctl};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) fn write(cluster: &ClusterAccess, name: &str, content: impl AsRef<[u8]>) -> Result<()> {
+pub(crate) fn write(cluster: &ClusterAccess, name: &str, content: impl AsRef<[u8]>) -> Result<()> {
     Ok(std::fs::write(cluster.directory().join(name), content)?)
 }
 

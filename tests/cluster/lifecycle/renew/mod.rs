@@ -2,7 +2,7 @@
 
 mod est;
 mod mqtt;
-mod successors;
+pub(crate) mod successors;
 
 use std::time::Duration;
 

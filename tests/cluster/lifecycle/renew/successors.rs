@@ -29,8 +29,8 @@ async fn cuts(cluster: &ClusterAccess, leaf: &LeafCertificate, command: &str) ->
 }
 
 /// A trusted root, its intermediate with the serial number 7, and a device with the serial number 1.
-struct Manufacturer {
-    root: ExternalAuthority,
+pub(crate) struct Manufacturer {
+    pub(crate) root: ExternalAuthority,
     line: ExternalAuthority,
     birth: LeafCertificate,
     successor: LeafCertificate,
@@ -51,7 +51,7 @@ impl Manufacturer {
         Ok(Manufacturer { root, line, birth, successor })
     }
 
-    async fn exchanged(cluster: &ClusterAccess, name: &str) -> Result<Manufacturer> {
+    pub(crate) async fn exchanged(cluster: &ClusterAccess, name: &str) -> Result<Manufacturer> {
         let maker = Manufacturer::new(cluster, name).await?;
         session(cluster, &maker.successor).await?;
         wait_until_superseded(cluster, &maker.birth).await.map(|()| maker)

@@ -22,7 +22,7 @@ pub fn kept_fence(reader: &dyn Reader, revision: Revision) -> Result<Option<Kept
 }
 
 /// The oldest stored fences after a revision.
-pub(crate) fn kept_fences_after(
+pub fn kept_fences_after(
     reader: &dyn Reader,
     Revision(after): Revision,
     limit: usize,

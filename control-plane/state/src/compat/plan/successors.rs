@@ -73,7 +73,11 @@ fn check(
                     && renewals::has_successors_elsewhere(reader, tenant, name)?);
             }
             DenialTarget::Selected(..) | DenialTarget::Pruned(_) => {}
-            DenialTarget::Unstated(tenant) => return renewals::has_exchanged_certificates(reader, tenant),
+            DenialTarget::Unstated(tenant) => {
+                if renewals::has_exchanged_certificates(reader, tenant)? {
+                    return Ok(true);
+                }
+            }
             DenialTarget::Serial(RevokedSerial { tenant, issuer, serial, .. }) => {
                 denied.revoked.insert((name_id(issuer), serial.clone()));
                 denied_in = Some(tenant);
