@@ -290,7 +290,8 @@ impl Replica {
         };
         if timeout(CATCH_UP_TIMEOUT, arrived).await.is_err() {
             warn!(
-                "joined, but the cluster has not sent its state yet: can the other replicas reach this one?"
+                "joined, but the cluster has not sent its state yet: check that the other replicas can reach this \
+                 one. A single replica that grows to three or more waits until two have joined"
             );
         }
     }
