@@ -5,7 +5,7 @@ use revoq_rows::{ReadError, Reader};
 
 use crate::{keys, query};
 
-/// Takes the place of the revision that confirmed a rule, once the rule has registered a certificate without one.
+/// Stored instead of the revision of a confirmation, once an unconfirmed rule has registered a certificate.
 pub(crate) const USED_UNCONFIRMED: Revision = Revision(0);
 
 /// The authorities that register certificates without approval by a rule that predates the latest recovery, or that
@@ -23,7 +23,7 @@ pub fn unconfirmed_rules(
     }
     let prefix = scope.map_or_else(|| keys::table(keys::AUTHORITIES), keys::authorities);
     for authority in query::rows::<Authority>(reader, prefix, usize::MAX)? {
-        let is_unconfirmed = match confirmed(reader, &authority)? {
+        let is_unconfirmed = match confirmed(reader, &authority.tenant, &authority.name)? {
             Some(USED_UNCONFIRMED) => query::tenant(reader, &authority.tenant)?.is_some(),
             confirmed => confirmed < recovered && accepts_unknown(&authority),
         };
@@ -44,8 +44,8 @@ pub fn has_later_rule(
         return Ok(false);
     }
     let prefix = scope.map_or_else(|| keys::table(keys::AUTHORITIES), keys::authorities);
-    for authority in query::rows(reader, prefix, usize::MAX)? {
-        if confirmed(reader, &authority)? > Some(revision) {
+    for Authority { tenant, name, .. } in query::rows(reader, prefix, usize::MAX)? {
+        if confirmed(reader, &tenant, &name)? > Some(revision) {
             return Ok(true);
         }
     }
@@ -77,8 +77,7 @@ pub(crate) fn predates_recovery(
     name: &AuthorityName,
 ) -> Result<bool, ReadError> {
     let recovered = query::lineages::gaps(reader)?.last().map(|gap| gap.revision);
-    Ok(query::row(reader, &keys::confirmed_rule(tenant, name))? < recovered
-        && query::derives_denials(reader)?)
+    Ok(confirmed(reader, tenant, name)? < recovered && query::derives_denials(reader)?)
 }
 
 /// The rules that an authority had before its recoveries. The current rule may be missing until it is confirmed.
@@ -106,9 +105,13 @@ pub(crate) fn derives_label(
 }
 
 pub(crate) fn was_used_unconfirmed(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
-    Ok(confirmed(reader, authority)? == Some(USED_UNCONFIRMED))
+    Ok(confirmed(reader, &authority.tenant, &authority.name)? == Some(USED_UNCONFIRMED))
 }
 
-fn confirmed(reader: &dyn Reader, authority: &Authority) -> Result<Option<Revision>, ReadError> {
-    query::row(reader, &keys::confirmed_rule(&authority.tenant, &authority.name))
+fn confirmed(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &AuthorityName,
+) -> Result<Option<Revision>, ReadError> {
+    query::row(reader, &keys::confirmed_rule(tenant, name))
 }
