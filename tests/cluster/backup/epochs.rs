@@ -561,35 +561,57 @@ async fn a_denial_by_time_reaches_registrations_that_a_restore_lost() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_templates_do_not_lift_the_denial_of_a_lost_registration() -> Result<()> {
+async fn other_rules_do_not_lift_the_denial_of_a_lost_registration() -> Result<()> {
     let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
     let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
-    let leaves = [root.leaf("a", 1)?, root.leaf("b", 2)?, root.leaf("c", 3)?];
-    let honest = root.leaf("d", 4)?;
+    let line = root.intermediate("Line")?;
+    let issue = |(name, serial): (&str, u64)| {
+        let mut leaf = line.leaf(name, serial)?;
+        leaf.chain.push(line.chain[0].clone());
+        anyhow::Ok(leaf)
+    };
+    let names = ["a", "b", "c", "d", "e", "f", "g"];
+    let leaves = names.into_iter().zip(1..).map(issue).collect::<Result<Vec<_>>>()?;
+    let (denied, honest) = leaves.split_at(4);
     std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
-    let rule = "--registration on-first-use --device-name pump-${cn} --label unit=${cn}";
-    succeed(fleet, &format!("authority trust plant --certificate plant.pem {rule}")).await?;
+    std::fs::write(fleet.directory().join("line.pem"), line.pem())?;
+    let trust = |name: &str, file: &str| {
+        format!("authority trust {name} --certificate {file} --registration on-first-use")
+    };
+    succeed(fleet, &(trust("plant", "plant.pem") + " --device-name pump-${cn} --label unit=${cn}")).await?;
     succeed(fleet, "cluster backup state.backup").await?;
     restore_without_log(fleet).await?;
     succeed(fleet, NO_UNKNOWN_BROKERS).await?;
     fleet.set("anonymous", "refuse").await?;
     for command in [
-        "authority registration plant on-first-use",
+        "authority registration plant on-first-use --label other=${cn}",
         "certificate revoke --label unit=a --yes --wait",
-        "device create pump-b",
-        "device suspend pump-b --wait",
+        "certificate revoke --label other=b --yes --wait",
         "device create pump-c",
-        "device delete pump-c --yes --wait",
+        "device suspend pump-c --wait",
+        "device create pump-d",
+        "device delete pump-d --yes --wait",
     ] {
         succeed(fleet, command).await?;
     }
 
     let removed = run(fleet, "authority registration plant required").await?;
-    ensure!(removed.code == 0 && removed.err.contains("device pump-${cn}, label unit=${cn}"), "{removed:?}");
-    succeed(fleet, "authority registration plant on-first-use --wait").await?;
-    until("first use continues", RESTORE_TIMEOUT, || try_connect(fleet, &honest)).await?;
-    for (number, leaf) in leaves.iter().enumerate() {
-        ensure!(try_connect(fleet, leaf).await?.is_none(), "certificate {number} is accepted");
+    ensure!(removed.code == 0 && removed.err.contains("device pump-${cn}, label other=${cn}"), "{removed:?}");
+    let changes = [
+        vec!["authority registration plant on-first-use".to_owned()],
+        vec![trust("line", "line.pem")],
+        vec!["authority delete plant --yes".to_owned(), trust("again", "plant.pem")],
+    ];
+    for (change, honest) in changes.iter().zip(honest) {
+        for command in change {
+            succeed(fleet, command).await?;
+        }
+        // This makes the broker node forget its rejections.
+        succeed(fleet, "certificate reactivate --label unit=none --wait").await?;
+        until("first use continues", RESTORE_TIMEOUT, || try_connect(fleet, honest)).await?;
+        for (name, leaf) in names.iter().zip(denied) {
+            ensure!(try_connect(fleet, leaf).await?.is_none(), "{name} is accepted after {change:?}");
+        }
     }
     Ok(())
 }

@@ -13,7 +13,7 @@
 //! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
 //! | `er` | tenant, authority | the confirmation of a first-use rule after a recovery |
-//! | `eo` | tenant, authority, SHA-256 of the row | a first-use rule that was in force before a recovery |
+//! | `eo` | tenant, authority (empty: deleted), SHA-256 of the templates | a first-use rule that was replaced after a recovery |
 //! | `na` | tenant, authority | certificates of an authority |
 
 use revoq_credentials::x509::CertificateSummary;
@@ -101,8 +101,8 @@ pub(crate) fn linking_restarted(tenant: &TenantName) -> Vec<u8> {
     RowKeyBuilder::of(b"lq").text(tenant).end()
 }
 
-pub(crate) fn earlier_rules(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
-    RowKeyBuilder::of(b"eo").text(tenant).text(authority).end()
+pub(crate) fn past_rules(tenant: &TenantName, authority: Option<&AuthorityName>) -> Vec<u8> {
+    RowKeyBuilder::of(b"eo").text(tenant).text(authority.map_or("", AuthorityName::as_str)).end()
 }
 
 pub(crate) fn confirmed_rule(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {

@@ -351,7 +351,29 @@ fn a_denial_by_label_succeeds_if_only_lost_devices_can_have_the_label() {
     force(&mut plane);
     plane.transition(label("other"), REVOKE).expect_err("no rule derives this label");
     plane.transition(label("site"), REVOKE).expect("denies");
+    assert!(plane.event.is_some(), "broker nodes are not told");
     refused(&mut plane, &lost, "predates a recovery");
+}
+
+#[test]
+fn too_many_changes_of_templates_end_the_first_use_of_certificates_that_predate_a_recovery() {
+    let mut plane = migrated();
+    trust(&mut plane, "factory", Some(rule(false)));
+    let [first, second] = [1, 2].map(|number| newcomer(&plane, "pump", number, "factory", false));
+    force(&mut plane);
+    let change = |plane: &mut TestControlPlane, number: usize| {
+        let device = format!("{number}-${{cn}}").parse().expect("a template");
+        set_rule(plane, Some(FirstUse::new(false, device, BTreeMap::new()).expect("a rule")));
+    };
+    (0..32).for_each(|number| change(&mut plane, number));
+    register(&mut plane, &first).expect("this is the limit");
+    change(&mut plane, 32);
+    refused(&mut plane, &second, "more than 32 sets of templates");
+    change(&mut plane, 33);
+    assert_eq!(revoq_rows::Reader::scan(&plane.store, b"eo", b"ep", usize::MAX).expect("reads").len(), 33);
+    plane.time = plane.time.plus(1);
+    let newer = newcomer(&plane, "pump", 3, "factory", false);
+    register(&mut plane, &newer).expect("it is newer than the recovery");
 }
 
 #[test]

@@ -32,18 +32,21 @@ impl AdminOperations {
             return Ok(v1::ChangeResponse { revision: reader.applied(), warnings: Vec::new() });
         }
         drop(reader);
-        let discarded = before.first_use.filter(|rule| {
-            first_use.is_none() && (*rule.device() != Template::common_name() || !rule.labels().is_empty())
-        });
+        let discarded =
+            before.first_use.filter(|rule| has_templates(rule) && !first_use.iter().any(has_templates));
         let operation = Operation::SetFirstUse { tenant, authority, first_use };
         let mut response = changed(self.change_idempotently(permit, operation).await?);
         response.warnings.extend(discarded.map(|rule| {
             format!(
-                "this discards the templates of the rule ({}); give them again with a later rule, or devices get \
-                 other names and labels, to which earlier denials do not apply",
+                "this discards the templates of the rule ({}); unless you give them again, new certificates get \
+                 other device names and labels, to which earlier denials do not apply",
                 FirstUse::text(Some(&rule))
             )
         }));
         Ok(response)
     }
+}
+
+fn has_templates(rule: &FirstUse) -> bool {
+    *rule.device() != Template::common_name() || !rule.labels().is_empty()
 }

@@ -9,7 +9,7 @@ use revoq_rows::ReadError;
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::NewCertificate;
-use crate::certificates::apply::lost_certificates::registrations;
+use crate::certificates::apply::lost_certificates::{past_rules, registrations};
 use crate::cluster::epoch;
 use crate::error::Error;
 use crate::query::{self, expect_found};
@@ -26,12 +26,7 @@ pub(crate) fn set(
     let before = expect_found(epoch::authority_of_rule(transaction, tenant, name)?, "authority", &path)?;
     let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
     check_rule(&authority)?;
-    if let Some(earlier) = &before.first_use
-        && epoch::predates_recovery(transaction, tenant, name)?
-    {
-        let hash = Fingerprint::of(&revoq_rows::encode(earlier));
-        transaction.put([&keys::earlier_rules(tenant, name)[..], &hash.0].concat(), earlier);
-    }
+    past_rules::keep(transaction, &before)?;
     if authority.status.state != State::Deleted {
         transaction.put(keys::authority(tenant, name), &authority);
         transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
@@ -92,9 +87,9 @@ pub(crate) fn check(
     }
     tenants::apply::check_labels(labels)?;
     check_not_seen_before(transaction, new, twin.as_ref())?;
-    if registrations::may_have_missed_denial(transaction, new, (by, taken))? {
+    if let Some(reason) = registrations::objection(transaction, new, taken)? {
         let subject = format!("certificate {}", new.fingerprint);
-        let problem = "predates a recovery, and a later denial may have selected its lost registration";
+        let problem = format!("predates a recovery, and {reason}");
         let remedy = format!("to accept it: {}", register_command(new));
         return Err(Refusal::precondition(subject, problem, remedy).into());
     }

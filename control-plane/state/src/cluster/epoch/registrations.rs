@@ -1,6 +1,6 @@
 //! Finds the first-use rules that can accept a certificate whose registration a recovery has lost.
 
-use revoq_credentials::{Authority, AuthorityName, FirstUse, LabelKey, Revision, State, TenantName};
+use revoq_credentials::{Authority, AuthorityName, Revision, State, TenantName};
 use revoq_rows::{ReadError, Reader};
 
 use crate::{keys, query};
@@ -78,30 +78,6 @@ pub(crate) fn predates_recovery(
 ) -> Result<bool, ReadError> {
     let recovered = query::lineages::gaps(reader)?.last().map(|gap| gap.revision);
     Ok(confirmed(reader, tenant, name)? < recovered && query::derives_denials(reader)?)
-}
-
-/// The rules that an authority had before its recoveries. The current rule may be missing until it is confirmed.
-pub(crate) fn earlier_rules(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    name: &AuthorityName,
-) -> Result<Vec<FirstUse>, ReadError> {
-    query::rows(reader, keys::earlier_rules(tenant, name), usize::MAX)
-}
-
-/// Whether a current or earlier rule of a tenant gives devices a label with this key.
-pub(crate) fn derives_label(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    key: &LabelKey,
-) -> Result<bool, ReadError> {
-    for authority in query::rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)? {
-        let earlier = earlier_rules(reader, tenant, &authority.name)?;
-        if earlier.iter().chain(&authority.first_use).any(|rule| rule.labels().contains_key(key)) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 pub(crate) fn was_used_unconfirmed(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {

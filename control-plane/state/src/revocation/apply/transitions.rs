@@ -13,7 +13,7 @@ use super::{compromised, crls, device_denials, exemptions};
 use crate::apply::transaction::{AuditEntryDraft, CommandTransaction};
 use crate::apply::{OperationResult, check_length};
 use crate::authorities::apply::subordinates;
-use crate::certificates::apply::lost_certificates::pending;
+use crate::certificates::apply::lost_certificates::{past_rules, pending};
 use crate::certificates::apply::{ancestry, enrolment_tokens};
 use crate::cluster::apply::settings;
 use crate::compat::apply::format_2_links;
@@ -34,7 +34,10 @@ pub(crate) fn change(
     if transition == Transition::Delete && comment == IMPORT_REMOVAL_COMMENT {
         check_password_not_denied(transaction, selector)?;
     }
-    let (done, mut draft) = match resolve(transaction, selector, transition)? {
+    let found = select(transaction, selector);
+    let is_pending =
+        pending::note(transaction, selector, transition, (transaction.revision, transaction.effective_time))?;
+    let (mut done, mut draft) = match resolve(transaction, selector, transition, found, is_pending)? {
         SelectorMatches::Tenant(tenant) => change_tenant(transaction, tenant, transition)?,
         SelectorMatches::Authority(authority) => change_authority(transaction, *authority, transition)?,
         SelectorMatches::Credentials { device: Some(device), credentials } => {
@@ -44,6 +47,8 @@ pub(crate) fn change(
             change_credentials(transaction, selector, credentials, transition)?
         }
     };
+    // The event makes broker nodes forget that they have rejected a lost certificate.
+    done.announce |= is_pending;
     jwt::identities::record_without_issuer(transaction, selector, transition)?;
     draft.detail = detail(transition, &done, comment);
     transaction.entries.push(draft);
@@ -64,16 +69,15 @@ fn check_password_not_denied(transaction: &CommandTransaction<'_>, selector: &Se
     Ok(())
 }
 
-/// Resolves a selector. A transition can also reach what a query does not find: lost certificates, and the
-/// successors that outlived a deleted authority.
+/// Completes the matches that a query has `found`. A transition can also reach lost certificates, if it `is_pending`,
+/// and the successors that outlived a deleted authority.
 fn resolve(
-    transaction: &mut CommandTransaction<'_>,
+    transaction: &CommandTransaction<'_>,
     selector: &Selector,
     transition: Transition,
+    found: Result<SelectorMatches, Error>,
+    is_pending: bool,
 ) -> Result<SelectorMatches, Error> {
-    let found = select(transaction, selector);
-    let is_pending =
-        pending::note(transaction, selector, transition, (transaction.revision, transaction.effective_time))?;
     match selector {
         _ if !matches!(found, Err(Error::Refused(Refusal::NotFound { .. }))) => found,
         Selector::Label { .. } | Selector::IssuedBefore { .. } if is_pending => {
@@ -205,6 +209,7 @@ fn change_authority(
     }
     let below = query::authority_count(transaction, &authority.tenant, &authority.name)?;
     if state == State::Deleted && before != State::Deleted {
+        past_rules::keep_for_tenant(transaction, &authority)?;
         authority.sealed_key = None;
         transaction.delete(keys::authority_fingerprint(&authority.fingerprint));
         transaction.count(|counts| counts.authorities -= 1)?;

@@ -4,6 +4,7 @@
 //! no row, it gets one, with the denials that it would have received if the row had never been lost.
 
 mod marker;
+pub(crate) mod past_rules;
 pub(crate) mod pending;
 mod predecessors;
 pub(crate) mod registrations;

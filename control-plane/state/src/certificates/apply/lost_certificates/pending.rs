@@ -7,9 +7,9 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
+use super::past_rules;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::command::NewCertificate;
-use crate::cluster::epoch;
 use crate::query::lineages::gaps;
 use crate::{keys, query};
 
@@ -68,7 +68,7 @@ pub(crate) fn note(
                 let device: DeviceName = decode_row(key, device)?;
                 pending(Selection::All).store(transaction, &keys::pending_transitions(tenant, Some(&device)));
             }
-            let is_derived = epoch::derives_label(transaction, tenant, key)?;
+            let is_derived = past_rules::derive_label(transaction, tenant, key)?;
             if is_derived {
                 pending(Selection::All)
                     .store(transaction, &keys::pending_label_transitions(tenant, key, value));

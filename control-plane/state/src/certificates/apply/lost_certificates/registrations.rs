@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 
 use revoq_credentials::lineage::HistoryGap;
-use revoq_credentials::{AuthorityName, Certificate, Millis, Taken, Transition};
+use revoq_credentials::{Certificate, Millis, Taken, Transition};
 use revoq_rows::{ReadError, Reader};
 
+use super::past_rules::{self, PAST_RULES_MAX};
 use super::pending;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::command::NewCertificate;
@@ -27,21 +28,24 @@ fn earliest(reader: &dyn Reader, not_before: Millis) -> Result<Option<(Millis, H
     Ok(gap.map(|gap| (not_before.max(gap.from.min(gap.until)), gap)))
 }
 
-/// Whether a denial that is still in force may have selected the lost registration of a certificate. An earlier rule
-/// of the authority may have registered it under another name, or with other labels.
-pub(crate) fn may_have_missed_denial(
+/// The reason to reject the first use of a certificate, if a denial that is still in force may have selected its lost
+/// registration. That denial may have used the name or the labels that another rule derives.
+pub(crate) fn objection(
     reader: &dyn Reader,
     new: &NewCertificate,
-    (authority, taken): (&AuthorityName, &Taken),
-) -> Result<bool, ReadError> {
-    let Some((registered, gap)) = earliest(reader, new.not_before)? else { return Ok(false) };
-    let rules = epoch::earlier_rules(reader, &new.tenant, authority)?;
+    taken: &Taken,
+) -> Result<Option<String>, ReadError> {
+    let Some((registered, gap)) = earliest(reader, new.not_before)? else { return Ok(None) };
+    let Some(rules) = past_rules::of_certificate(reader, new)? else {
+        return Ok(Some(format!("more than {PAST_RULES_MAX} sets of templates have been replaced since")));
+    };
+    let denied = || Ok(Some("a later denial may have selected its lost registration".to_owned()));
     let mut identities = BTreeSet::from_iter(rules.iter().filter_map(|rule| rule.describe(&new.der).ok()));
     identities.insert((new.device.clone(), taken.labels.clone()));
     for (name, mut labels) in identities {
         if let Some(device) = query::device(reader, &new.tenant, &name)? {
             if name != new.device && device.status.state.is_denied() {
-                return Ok(true);
+                return denied();
             }
             // A denial by label finds a device that survived by the labels that it has.
             if device.created < gap.from {
@@ -56,10 +60,10 @@ pub(crate) fn may_have_missed_denial(
                 .iter()
                 .any(|transition| matches!(transition, Transition::Revoke(_) | Transition::Delete))
         {
-            return Ok(true);
+            return denied();
         }
     }
-    Ok(false)
+    Ok(None)
 }
 
 /// Backdates a certificate that a rule accepts without approval, so that a denial by time selects it whenever it
