@@ -135,17 +135,25 @@ async fn a_missing_intermediate_is_taken_from_other_registrations_or_reported() 
     let lab = InProcessTestCluster::start(1, 1).await?;
     let root = ExternalAuthority::root("Root")?;
     let line = root.intermediate("Line")?;
+    let unknown = root.intermediate("Unknown")?;
     let [before, whole, after] = [line.leaf("before", 1)?, line.leaf("whole", 2)?, line.leaf("after", 3)?];
+    let alone = unknown.leaf("alone", 1)?;
     trust(&lab, "root", &root, "").await?;
+    register(&lab, "alone", &[&alone.chain[0]]).await?;
     register(&lab, "before", &[&before.chain[0]]).await?;
     register(&lab, "whole", &[&whole.chain[0], &line.chain[0]]).await?;
     register(&lab, "after", &[&after.chain[0]]).await?;
-    let (reported, cut) = (session(&lab, &before).await?, session(&lab, &after).await?);
+    let cut = [session(&lab, &before).await?, session(&lab, &after).await?];
+    let mut reported = session(&lab, &alone).await?;
 
+    // The leader may or may not have linked `before` to the root by now.
     let done = succeed(&lab, "authority revoke root --yes --wait").await?;
-    cut.ended().await?;
-    ensure!(done.err.contains("unknown issuer") && done.err.contains("`CN=Line`"), "{done:?}");
-    trust(&lab, "line", &line, "").await?;
+    for session in cut {
+        session.ended().await?;
+    }
+    ensure!(done.err.contains("not affected: `CN=Unknown`. If"), "{done:?}");
+    reported.ping().await?;
+    trust(&lab, "unknown", &unknown, "").await?;
     reported.ended().await?;
     lab.cluster.shutdown().await;
     Ok(())

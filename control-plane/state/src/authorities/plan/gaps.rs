@@ -7,6 +7,7 @@ use revoq_credentials::{PathCertificate, TenantName, x509};
 use revoq_rows::{ReadError, Reader};
 
 use super::all_authorities;
+use super::intermediates::add_announced;
 use crate::{keys, query};
 
 /// The unknown issuers of a tenant's certificates and authorities that are not denied.
@@ -22,27 +23,29 @@ pub struct UnknownIssuers {
 pub fn gaps(reader: &dyn Reader, tenant: &TenantName, below: &[u8]) -> Result<UnknownIssuers, ReadError> {
     let index = all_authorities(reader)?;
     let unknown_issuer = |der: &[u8]| {
-        let certificate = PathCertificate::new(der).filter(|one| !one.outline().is_self_issued())?;
-        let is_known = !index.above(&certificate, &[], Some(tenant)).is_empty();
-        x509::parse(der).ok().filter(|_| !is_known).map(|parsed| parsed.issuer_text)
+        let Some(certificate) = PathCertificate::new(der) else { return Ok(None) };
+        let mut announced = Vec::new();
+        add_announced(reader, &index, tenant, &certificate, &mut announced)?;
+        let path = index.above(&certificate, &announced, Some(tenant));
+        let top = path.intermediates.last().copied().unwrap_or(&certificate);
+        let is_known = top.outline().is_self_issued() || !index.above(top, &[], Some(tenant)).is_empty();
+        Ok::<_, ReadError>(x509::parse(top.der()).ok().filter(|_| !is_known).map(|parsed| parsed.issuer_text))
     };
     let mut issuers = BTreeSet::new();
     for authority in query::list_authorities(reader, tenant)? {
         if !authority.status.state.is_denied() {
-            issuers.extend(unknown_issuer(&authority.der));
+            issuers.extend(unknown_issuer(&authority.der)?);
         }
     }
+    // This index also has the certificates that are not linked to their authorities yet.
     let page = query::indexed(reader, keys::of_authority(tenant, None), None)?;
     for certificate in &page.items {
         if certificate.issuer_text == certificate.subject_text || certificate.status.state.is_denied() {
             continue;
         }
         let top = query::registration(reader, &certificate.id)?.unwrap_or_default().companions.pop();
-        match top {
-            Some(top) => issuers.extend(unknown_issuer(&top.der)),
-            None if certificate.issuer.is_empty() => {}
-            None => drop(issuers.insert(certificate.issuer_text.clone())),
-        }
+        let top = top.map_or_else(|| query::certificate_der(reader, &certificate.id), |top| Ok(top.der))?;
+        issuers.extend(unknown_issuer(&top)?);
     }
     if let Ok(parsed) = x509::parse(below) {
         issuers.retain(|name| *name != parsed.issuer_text && *name != parsed.subject_text);
