@@ -102,6 +102,13 @@ impl ExternalAuthority {
     pub fn pem(&self) -> String {
         pem::encode(pem::CERTIFICATE, &self.chain[0])
     }
+
+    /// Another self-signed certificate for the key of the root `name`.
+    pub fn renewed_root_pem(&self, name: &str) -> Result<String> {
+        let (mut params, _) = authority(name)?;
+        params.serial_number = Some(SerialNumber::from(2));
+        Ok(pem::encode(pem::CERTIFICATE, params.self_signed(self.issuer.key())?.der()))
+    }
 }
 
 fn authority(name: &str) -> Result<(CertificateParams, KeyPair)> {

@@ -127,6 +127,9 @@ pub const LINK_MAX: usize = 10_000;
 pub const LINKED_PER_AUTHORITY_MAX: usize = 50_000;
 /// The maximum number of authorities per tenant including deleted ones, which stay in every view.
 pub const AUTHORITIES_WITH_DELETED_MAX: usize = 1_000;
+/// The maximum number of sets of first-use templates that a CA can have had since a recovery. The first use of a
+/// certificate that predates the recovery evaluates them all.
+pub const PAST_RULES_MAX: usize = 32;
 /// The maximum number of revoked serial numbers per tenant that matched no registered certificate.
 pub const REVOKED_SERIALS_PER_TENANT_MAX: u64 = 10_000;
 /// The maximum number of serial numbers per tenant that were revoked in bulk and matched no certificate.

@@ -615,3 +615,64 @@ async fn other_rules_do_not_lift_the_denial_of_a_lost_registration() -> Result<(
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_by_label_fails_if_a_renewed_ca_has_given_a_lost_device_other_labels() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
+    let [returned, absent] = [root.leaf("pump", 1)?, root.leaf("valve", 2)?];
+    let connect = |leaf| try_connect(fleet, leaf);
+    std::fs::write(fleet.directory().join("old.pem"), root.pem())?;
+    std::fs::write(fleet.directory().join("new.pem"), root.renewed_root_pem("Plant")?)?;
+    let trust = |name: &str| {
+        format!(
+            "authority trust {name} --certificate {name}.pem --registration on-first-use --label {name}=${{cn}}"
+        )
+    };
+    succeed(fleet, &trust("old")).await?;
+    succeed(fleet, "cluster backup state.backup").await?;
+    restore_without_log(fleet).await?;
+    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
+    fleet.set("anonymous", "refuse").await?;
+    succeed(fleet, &trust("new")).await?;
+    succeed(fleet, "authority delete old --yes --wait").await?;
+    let live = until("first use", RESTORE_TIMEOUT, || connect(&returned)).await?;
+
+    let unmatched = run(fleet, "certificate revoke --label old=valve --yes --wait").await?;
+    ensure!(unmatched.code == 0 && unmatched.err.contains("matches no credential"), "{unmatched:?}");
+    ensure!(connect(&absent).await?.is_none(), "the absent device is back");
+    let denial = "certificate revoke --label old=pump --yes --wait";
+    fails(fleet, denial, "others: default/pump").await?;
+    let revision = revision_of(fleet, "revoke", "old=pump").await?;
+    fails(fleet, &format!("cluster fence {revision}"), "default/pump").await?;
+    succeed(fleet, "certificate revoke --label new=pump --yes --wait").await?;
+    succeed(fleet, denial).await?;
+    live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_by_label_fails_if_a_device_has_returned_before_its_lost_templates() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
+    let leaf = root.leaf("pump", 1)?;
+    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
+    succeed(fleet, "authority trust plant --certificate plant.pem --registration on-first-use").await?;
+    succeed(fleet, "cluster backup state.backup").await?;
+    let change = "authority registration plant on-first-use --label unit=${cn}";
+    succeed(fleet, change).await?;
+    restore_without_log(fleet).await?;
+    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
+    fleet.set("anonymous", "refuse").await?;
+    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
+
+    succeed(fleet, change).await?;
+    let denial = "certificate suspend --label unit=pump --yes --wait";
+    fails(fleet, denial, "others: default/pump").await?;
+    let hold = root.crl(1, [(1, rcgen::RevocationReason::CertificateHold)])?;
+    std::fs::write(fleet.directory().join("plant.crl"), hold)?;
+    succeed(fleet, "crl import plant plant.crl").await?;
+    fails(fleet, denial, "others: default/pump").await?;
+    succeed(fleet, "device suspend pump").await?;
+    succeed(fleet, denial).await?;
+    live.ended().await.map(drop)
+}

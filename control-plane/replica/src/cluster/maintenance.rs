@@ -88,8 +88,11 @@ impl Cluster {
             linked.revision = linked.revision.max(self.write_links(actor, links).await?);
         }
         if linked.is_complete && self.state.has_link_indexes() {
-            let (tenant, authority) = (authority.tenant.clone(), authority.name.clone());
-            self.propose(actor, Operation::FinishLinking { tenant, authority, scanned }).await??;
+            let (tenant, name) = (authority.tenant.clone(), authority.name.clone());
+            let finish = Operation::FinishLinking { tenant, authority: name, scanned };
+            while self.propose(actor, finish.clone()).await??.changed > 0
+                && query::has_alias_update(&self.state.stale_read()?, authority)?
+            {}
         }
         Ok(linked)
     }

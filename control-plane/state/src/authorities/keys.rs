@@ -13,7 +13,8 @@
 //! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
 //! | `er` | tenant, authority | the confirmation of a first-use rule after a recovery |
-//! | `eo` | tenant, authority (empty: deleted), SHA-256 of the templates | a first-use rule that was replaced after a recovery |
+//! | `eo` | tenant, subject name, SHA-256 of the templates | a first-use rule that ended after a recovery |
+//! | `eq` | tenant, authority | the key in `ca` from which certificates lack the aliases of new templates |
 //! | `na` | tenant, authority | certificates of an authority |
 
 use revoq_credentials::x509::CertificateSummary;
@@ -101,8 +102,16 @@ pub(crate) fn linking_restarted(tenant: &TenantName) -> Vec<u8> {
     RowKeyBuilder::of(b"lq").text(tenant).end()
 }
 
-pub(crate) fn past_rules(tenant: &TenantName, authority: Option<&AuthorityName>) -> Vec<u8> {
-    RowKeyBuilder::of(b"eo").text(tenant).text(authority.map_or("", AuthorityName::as_str)).end()
+pub(crate) fn past_rules(tenant: &TenantName, subject: Option<&Fingerprint>) -> Vec<u8> {
+    subject.iter().fold(RowKeyBuilder::of(b"eo").text(tenant), |key, subject| key.bytes(&subject.0)).end()
+}
+
+pub(crate) fn alias_updates(tenant: Option<&TenantName>) -> Vec<u8> {
+    tenant.iter().fold(RowKeyBuilder::of(b"eq"), |key, tenant| key.text(*tenant)).end()
+}
+
+pub(crate) fn alias_update(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
+    RowKeyBuilder(alias_updates(Some(tenant))).text(authority).end()
 }
 
 pub(crate) fn confirmed_rule(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {

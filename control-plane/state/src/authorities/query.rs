@@ -69,6 +69,11 @@ pub fn next_to_link(
     row(reader, &keys::authority(&tenant, &name))
 }
 
+/// Whether certificates below an authority may still lack the aliases of its new templates.
+pub fn has_alias_update(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
+    Ok(reader.get(&keys::alias_update(&authority.tenant, &authority.name))?.is_some())
+}
+
 /// Whether linking is complete for a tenant: every registered certificate is linked to the tenant's
 /// authorities above it.
 pub fn is_linked(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {

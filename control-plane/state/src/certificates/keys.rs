@@ -27,6 +27,8 @@
 //! | `gp` | | the [gaps](revoq_credentials::lineage::HistoryGap) in the history |
 //! | `gj` | tenant, device (empty: any), SHA-256 of the selection | a transition that awaits lost certificates |
 //! | `gl` | tenant, label key and value, SHA-256 of the selection | a transition that awaits lost devices with that label |
+//! | `ga` | tenant, kind, device name or label or time of issue, id | [`Alias`](crate::certificates::Alias) |
+//! | `gb` | tenant, device with an alias | the revision that last added an alias, or changed the denial of one of its certificates |
 
 use revoq_credentials::lineage::{LineageChange, LineageId};
 use revoq_credentials::x509::{CrlPartition, name_id};
@@ -203,6 +205,26 @@ pub(crate) fn pending_transitions(tenant: &TenantName, device: Option<&DeviceNam
 
 pub(crate) fn pending_label_transitions(tenant: &TenantName, key: &LabelKey, value: &LabelValue) -> Vec<u8> {
     RowKeyBuilder::of(b"gl").text(tenant).text(key).text(value).end()
+}
+
+pub(crate) fn aliases(tenant: Option<&TenantName>) -> Vec<u8> {
+    tenant.iter().fold(RowKeyBuilder::of(b"ga"), |key, tenant| key.text(*tenant)).end()
+}
+
+pub(crate) fn name_aliases(tenant: &TenantName, name: Option<&DeviceName>) -> Vec<u8> {
+    name.iter().fold(RowKeyBuilder(aliases(Some(tenant))).text("name"), |key, name| key.text(*name)).end()
+}
+
+pub(crate) fn label_aliases(tenant: &TenantName, key: &LabelKey, value: &LabelValue) -> Vec<u8> {
+    RowKeyBuilder(aliases(Some(tenant))).text("label").text(key).text(value).end()
+}
+
+pub(crate) fn time_aliases(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder(aliases(Some(tenant))).text("time").end()
+}
+
+pub(crate) fn aliased_device(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {
+    RowKeyBuilder::of(b"gb").text(tenant).text(device).end()
 }
 
 pub(crate) fn succession(id: &CertificateId) -> Vec<u8> {

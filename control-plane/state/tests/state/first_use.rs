@@ -23,14 +23,41 @@ fn plane(needs_approval: bool) -> TestControlPlane {
     plane
 }
 
+/// A self-signed DER certificate.
+fn der(common_name: &str) -> Vec<u8> {
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, common_name);
+    params.self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("signs").der().to_vec()
+}
+
 fn trust(plane: &mut TestControlPlane, named: &str, first_use: Option<FirstUse>) {
-    let external = Authority { sealed_key: None, first_use, ..authority("default", named) };
+    trust_as(plane, named, named, first_use);
+}
+
+fn trust_as(plane: &mut TestControlPlane, named: &str, common_name: &str, first_use: Option<FirstUse>) {
+    let (der, row) = (der(common_name), authority("default", named));
+    let external = Authority { sealed_key: None, first_use, fingerprint: Fingerprint::of(&der), der, ..row };
     plane.run(Operation::CreateAuthority { authority: external }).expect("trusts");
+    update_aliases(plane, named);
 }
 
 fn set_rule(plane: &mut TestControlPlane, first_use: Option<FirstUse>) {
     let (tenant, authority) = (TenantName::default(), name("factory"));
     plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("sets the rule");
+    update_aliases(plane, "factory");
+}
+
+/// Does the leader's work after new templates in a recovered cluster, and returns the number of commands.
+fn update_aliases(plane: &mut TestControlPlane, named: &str) -> usize {
+    let (row, mut commands) = (authority("default", named), 0);
+    while query::has_alias_update(&plane.store, &row).expect("reads") {
+        let (tenant, authority) = (TenantName::default(), name(named));
+        plane
+            .run_unchecked(Operation::FinishLinking { tenant, authority, scanned: None })
+            .expect("takes a step");
+        commands += 1;
+    }
+    commands
 }
 
 fn in_doubt(plane: &TestControlPlane) -> usize {
@@ -335,8 +362,7 @@ fn a_denial_by_time_or_label_reaches_a_device_that_a_recovery_lost() {
             } else {
                 set_rule(&mut plane, Some(rule(true)));
                 let taken = absent.taken.clone().map(|taken| Taken { needs_approval: true, ..taken });
-                register(&mut plane, &NewCertificate { taken, ..absent.clone() }).expect("registers");
-                assert!(awaits_approval(&plane, &absent));
+                refused(&mut plane, &NewCertificate { taken, ..absent }, "predates a recovery");
             }
         }
     }
@@ -355,25 +381,203 @@ fn a_denial_by_label_succeeds_if_only_lost_devices_can_have_the_label() {
     refused(&mut plane, &lost, "predates a recovery");
 }
 
+fn numbered_rule(number: usize) -> Option<FirstUse> {
+    Some(rule_with(&format!("{number}-${{cn}}"), "site"))
+}
+
 #[test]
-fn too_many_changes_of_templates_end_the_first_use_of_certificates_that_predate_a_recovery() {
+fn a_recovered_cluster_limits_the_templates_of_an_authority() {
+    let mut plane = recovered(numbered_rule(0));
+    let lost = newcomer(&plane, "pump", 1, "factory", false);
+    (1..limits::PAST_RULES_MAX).for_each(|number| set_rule(&mut plane, numbered_rule(number)));
+    let (tenant, authority) = (TenantName::default(), name("factory"));
+    let excess =
+        Operation::SetFirstUse { tenant, authority, first_use: numbered_rule(limits::PAST_RULES_MAX) };
+    let refusal = plane.run(excess).expect_err("exceeds the limit").to_string();
+    assert!(refusal.contains("past_rules_max"), "{refusal}");
+    set_rule(&mut plane, None);
+    set_rule(&mut plane, numbered_rule(0));
+    register(&mut plane, &lost).expect("first use continues");
+    plane.transition(authority_selector("factory"), Transition::Delete).expect("deletes");
+}
+
+#[test]
+fn the_templates_of_a_deleted_authority_apply_only_to_its_ca() {
+    for (common_name, is_rejected) in [("factory", true), ("unrelated", false)] {
+        let own = rule_with("${cn}", "site");
+        let mut plane = recovered(Some(own.clone()));
+        trust_as(&mut plane, "retired", common_name, Some(rule_with("${cn}", "vendor")));
+        plane.transition(authority_selector("retired"), Transition::Delete).expect("deletes");
+        plane.transition(north("vendor"), REVOKE).expect("denies");
+        let lost = pump(&plane, &own);
+        assert_eq!(register(&mut plane, &lost).is_err(), is_rejected, "{common_name}");
+    }
+}
+
+#[test]
+fn new_templates_give_aliases_to_the_certificates_that_have_registered_again() {
+    let old = rule_with("${cn}", "site");
+    let mut plane = recovered(Some(old.clone()));
+    let template = pump(&plane, &old);
+    // The certificates with a fake DER fill the first page.
+    for number in 2..limits::REPAIR_MAX as u32 + 2 {
+        let filler = newcomer(&plane, &format!("filler-{number}"), number, "factory", false);
+        register(&mut plane, &NewCertificate { not_before: START, ..filler }).expect("registers");
+    }
+    register(&mut plane, &NewCertificate { id: CertificateId([255; 16]), ..template }).expect("registers");
+    let (tenant, authority) = (TenantName::default(), name("factory"));
+    let first_use = Some(rule_with("${cn}", "region"));
+    plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("sets the rule");
+    let revision = plane.transition(north("region"), REVOKE).expect("denies").revision;
+    let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
+    let doubts = plan::denial_doubts(&plane.store, &targets, revision, &mut 0).expect("reads");
+    assert!(matches!(doubts[..], [plan::DenialDoubt::AliasUpdate]), "{doubts:?}");
+    assert_eq!(update_aliases(&mut plane, "factory"), 2);
+    assert_eq!(missed_at(&plane, revision), ["pump"]);
+}
+
+#[test]
+fn awaiting_approval_does_not_stand_in_for_the_suspension_of_a_device() {
+    let new = FirstUse::new(true, "new-${cn}".parse().expect("a template"), BTreeMap::new()).expect("a rule");
+    let mut plane = recovered(Some(rule(true)));
+    set_rule(&mut plane, Some(new.clone()));
+    let lost = pump(&plane, &new);
+    register(&mut plane, &lost).expect("nothing is denied yet");
+    plane.run(create_device("default", "pump", &[])).expect("creates");
+    assert_eq!(missed_by(&mut plane, &device("pump"), Transition::Suspend), ["new-pump"]);
+    plane.transition(device("pump"), Transition::Reactivate).expect("reactivates");
+    plane.transition(device("new-pump"), Transition::Suspend).expect("suspends");
+    assert_eq!(missed_by(&mut plane, &device("pump"), Transition::Suspend), [""; 0]);
+}
+
+#[test]
+fn a_replay_repeats_more_changes_of_templates_than_the_limit() {
+    let mut lost = migrated();
+    trust(&mut lost, "factory", None);
+    let mut restored = restore(&copy(&lost));
+    (0..=limits::PAST_RULES_MAX).for_each(|number| set_rule(&mut lost, numbered_rule(number)));
+    assert_eq!(replay(&mut restored, &lost), [""; 0]);
+}
+
+/// A rule that gives each device a label with the value `north`.
+fn rule_with(device: &str, label: &str) -> FirstUse {
+    let labels = [(name(label), "north".parse().expect("a template"))].into();
+    FirstUse::new(false, device.parse().expect("a template"), labels).expect("a rule")
+}
+
+/// A control plane whose authority `factory` has a confirmed rule.
+fn recovered(first_use: Option<FirstUse>) -> TestControlPlane {
     let mut plane = migrated();
-    trust(&mut plane, "factory", Some(rule(false)));
-    let [first, second] = [1, 2].map(|number| newcomer(&plane, "pump", number, "factory", false));
+    trust(&mut plane, "factory", first_use.clone());
     force(&mut plane);
-    let change = |plane: &mut TestControlPlane, number: usize| {
-        let device = format!("{number}-${{cn}}").parse().expect("a template");
-        set_rule(plane, Some(FirstUse::new(false, device, BTreeMap::new()).expect("a rule")));
-    };
-    (0..32).for_each(|number| change(&mut plane, number));
-    register(&mut plane, &first).expect("this is the limit");
-    change(&mut plane, 32);
-    refused(&mut plane, &second, "more than 32 sets of templates");
-    change(&mut plane, 33);
-    assert_eq!(revoq_rows::Reader::scan(&plane.store, b"eo", b"ep", usize::MAX).expect("reads").len(), 33);
+    set_rule(&mut plane, first_use);
+    plane
+}
+
+/// A real certificate with the common name `pump`, as a rule registers it. It predates every recovery.
+fn pump(plane: &TestControlPlane, rule: &FirstUse) -> NewCertificate {
+    let der = der("pump");
+    let (device, labels) = rule.describe(&der).expect("has a common name");
+    let taken = Some(Taken { needs_approval: rule.needs_approval(), labels, twin: None });
+    let new = newcomer(plane, device.as_str(), 1, "factory", false);
+    NewCertificate { fingerprint: Fingerprint::of(&der), der, taken, not_before: START, ..new }
+}
+
+fn north(key: &str) -> Selector {
+    Selector::Label { tenant: TenantName::default(), key: name(key), value: name("north") }
+}
+
+/// Commits a denial, and returns the devices whose aliases put it in doubt.
+fn missed_by(plane: &mut TestControlPlane, selector: &Selector, transition: Transition) -> Vec<String> {
+    let revision = plane.transition(selector.clone(), transition).expect("denies").revision;
+    missed_at(plane, revision)
+}
+
+fn missed_at(plane: &TestControlPlane, revision: Revision) -> Vec<String> {
+    let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
+    match &plan::denial_doubts(&plane.store, &targets, revision, &mut 0).expect("reads")[..] {
+        [] => Vec::new(),
+        [plan::DenialDoubt::Aliases(devices)] => devices.iter().map(|(_, name)| name.to_string()).collect(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_denial_by_a_past_label_is_in_doubt_until_the_device_is_denied_as_strongly() {
+    let (mut plane, new) = (recovered(Some(rule_with("${cn}", "site"))), rule_with("${cn}", "region"));
+    set_rule(&mut plane, Some(new.clone()));
+    let lost = pump(&plane, &new);
+    register(&mut plane, &lost).expect("nothing is denied yet");
+    assert_eq!(missed_by(&mut plane, &north("site"), Transition::Suspend), ["pump"]);
+    assert_eq!(missed_by(&mut plane, &north("region"), Transition::Suspend), [""; 0]);
+    assert_eq!(missed_by(&mut plane, &north("site"), Transition::Suspend), [""; 0]);
+    assert_eq!(missed_by(&mut plane, &north("site"), REVOKE), ["pump"]);
+    let incomplete = plane.revision;
+    for transition in [REVOKE, Transition::Delete] {
+        plane.transition(device("pump"), transition).expect("denies");
+        assert_eq!(missed_at(&plane, incomplete), ["pump"], "its fence does not cover the later denial");
+        assert_eq!(missed_by(&mut plane, &north("site"), REVOKE), [""; 0]);
+    }
     plane.time = plane.time.plus(1);
-    let newer = newcomer(&plane, "pump", 3, "factory", false);
-    register(&mut plane, &newer).expect("it is newer than the recovery");
+    plane.add("pump", 2, None);
+    assert_eq!(missed_by(&mut plane, &north("site"), REVOKE), [""; 0], "this is another device");
+}
+
+#[test]
+fn a_denial_of_a_device_is_in_doubt_if_its_lost_certificate_has_another_name_now() {
+    let (mut plane, new) = (recovered(Some(rule_with("${cn}", "site"))), rule_with("new-${cn}", "site"));
+    set_rule(&mut plane, Some(new.clone()));
+    let lost = pump(&plane, &new);
+    register(&mut plane, &lost).expect("nothing is denied yet");
+    plane.run(create_device("default", "pump", &[("row", "north")])).expect("creates");
+    assert_eq!(missed_by(&mut plane, &north("row"), REVOKE), ["new-pump"]);
+    assert_eq!(missed_by(&mut plane, &device("pump"), REVOKE), ["new-pump"]);
+}
+
+#[test]
+fn a_denial_by_time_is_in_doubt_if_it_misses_a_registration_that_needs_approval() {
+    let mut plane = recovered(Some(rule(true)));
+    trust(&mut plane, "other", None);
+    let between = plane.time.plus(1_000);
+    plane.time = plane.time.plus(2_000);
+    let lost = pump(&plane, &rule(true));
+    register(&mut plane, &lost).expect("nothing is denied yet");
+    let before = |authority: &str, time| Selector::IssuedBefore {
+        tenant: TenantName::default(),
+        authority: Some(name(authority)),
+        time,
+    };
+    plane.transition(before("factory", between), Transition::Reactivate).expect("selects nothing");
+    assert!(awaits_approval(&plane, &lost));
+    assert_eq!(missed_by(&mut plane, &before("other", between), REVOKE), [""; 0]);
+    assert_eq!(missed_by(&mut plane, &before("factory", between), REVOKE), ["pump"]);
+    let now = plane.time.plus(1);
+    assert_eq!(missed_by(&mut plane, &before("factory", now), REVOKE), [""; 0]);
+}
+
+#[test]
+fn the_migration_finds_the_templates_and_registrations_since_a_restore() {
+    let options = FirstUseOptions { existing_devices: true, direct_only: true };
+    let (old, new) = (rule_with("${cn}", "site").with_options(options), rule_with("${cn}", "region"));
+    let mut lost = TestControlPlane::new();
+    trust(&mut lost, "factory", Some(old));
+    trust_as(&mut lost, "retired", "factory", Some(rule_with("${cn}", "line")));
+    lost.run_unchecked(Operation::Repair {}).expect("repairs");
+    let mut plane = restore(&copy(&lost));
+    let until = query::restored(&plane.store).expect("reads").expect("is closed").replayed;
+    plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("opens");
+    set_rule(&mut plane, Some(new.clone()));
+    plane.transition(authority_selector("retired"), Transition::Delete).expect("deletes");
+    let time = plane.time.plus(1_000);
+    plane.time = plane.time.plus(2_000);
+    let returned = pump(&plane, &new);
+    register(&mut plane, &returned).expect("registers");
+    plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
+    set_rule(&mut plane, Some(new));
+    let by_time = Selector::IssuedBefore { tenant: TenantName::default(), authority: None, time };
+    for selector in [north("site"), north("line"), by_time] {
+        assert_eq!(missed_by(&mut plane, &selector, REVOKE), ["pump"], "{selector}");
+    }
 }
 
 #[test]

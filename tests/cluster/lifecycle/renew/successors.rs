@@ -1,6 +1,9 @@
 //! A denial reaches renewed certificates: across authorities, after a restore, and after an upgrade.
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rcgen::RevocationReason::{CaCompromise, CertificateHold, KeyCompromise, Superseded};
+use revoq_proto::v1;
+use revoq_tests::access::change_state;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::fleet::SECRET;
 use revoq_tests::released::{THIRD, UnpackedRelease};
@@ -272,5 +275,46 @@ async fn a_denial_has_no_fence_until_every_node_has_the_migration_with_releases(
     fleet.broker_process(0).resume().await?;
     ctl(&fleet, &fence).await?;
     ensure!(connect(&fleet, &stolen.successor).await?.is_none(), "the successor is accepted");
+    live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_that_is_repeated_during_the_migration_waits_for_it_with_releases() -> Result<()> {
+    let binaries = UnpackedRelease::find(THIRD)?.binaries(0..1, 0..1);
+    let mut config = FleetConfig { binaries, ..single_node() };
+    config.replica_environment.push(HOLD);
+    let fleet = ProcessFleet::start(config).await?;
+    ctl(&fleet, "renewal enable --accept-external").await?;
+    let stolen = Manufacturer::exchanged(&fleet, "stolen").await?;
+    // The migration reads their audit entries first, in several commands.
+    let devices = v1::devices_client::DevicesClient::new(fleet.channel(0)?);
+    let create = async |number| {
+        let (tenant, name) = ("default".to_owned(), format!("filler-{number}"));
+        devices.clone().create(v1::CreateDeviceRequest { tenant, name, ..Default::default() }).await.map(drop)
+    };
+    stream::iter(0..3_000).map(create).buffer_unordered(64).try_collect::<()>().await?;
+    fleet.upgrade_replica(0).await?;
+    fleet.upgrade_broker(0).await?;
+    fails(&fleet, "authority revoke stolen --reason ca-compromise --yes", "is committed, but").await?;
+    let live = session(&fleet, &stolen.successor).await?;
+
+    let repeat = async {
+        let authority = v1::AuthorityName { tenant: "default".to_owned(), name: "stolen".to_owned() };
+        let selector = v1::selector::Selector::Authority(authority);
+        // Without a pause, one of the repeats arrives while the migration is running.
+        let revision = loop {
+            let result =
+                change_state(fleet.channel(0)?, v1::Transition::Revoke, selector.clone(), false).await;
+            let refusal = result.err().context("the authority is revoked twice")?;
+            match refusal.metadata().get("revoq-revision") {
+                Some(revision) => break revision.to_str()?.parse()?,
+                None => ensure!(refusal.message().contains("is committed, but"), "{refusal}"),
+            }
+        };
+        fleet.fence(0, revision).await?;
+        ensure!(connect(&fleet, &stolen.successor).await?.is_none(), "the successor is accepted");
+        Ok(())
+    };
+    tokio::try_join!(ctl(&fleet, "cluster finalize-upgrade --yes"), repeat)?;
     live.ended().await.map(drop)
 }

@@ -208,8 +208,11 @@ fn acceptance_note(registration: RegistrationMode) -> &'static str {
 
 async fn registration(app: &mut CommandContext<'_>, arguments: RegistrationArgs) -> Result<(), Error> {
     let RegistrationArgs { name, registration, naming, wait } = arguments;
-    // A deleted authority is not listed, but its rule may need to be confirmed after a recovery.
-    let before = list(app).await?.authorities.into_iter().find(|one| one.name == name.name.as_str());
+    let before = match find(app, &name).await {
+        // A deleted authority is not listed, but its rule may need to be confirmed after a recovery.
+        Err(Error::NotFound { .. }) => None,
+        found => Some(found?),
+    };
     let note = match &before {
         Some(before) if before.state() != v1::State::Revoked => acceptance_note(registration),
         _ => "The authority is revoked or deleted, so it registers no certificates.",

@@ -195,11 +195,10 @@ impl AdminOperations {
         let imported =
             query::crls::source(&self.state.stale_read()?, &tenant, &name)?.and_then(|of| of.imported);
         let revision = imported.map_or(Revision(response.revision), |(revision, _)| revision);
-        let doubts = Box::pin(self.doubts(vec![DenialTarget::Crl(tenant, name)], revision, dry_run)).await?;
-        response.warnings.extend(withhold_success(&doubts, dry_run)?);
-        if !dry_run && revision.0 != response.revision {
-            response.revision = self.covering_migration(Revision(response.revision))?.0;
-        }
+        let targets = vec![DenialTarget::Crl(tenant, name)];
+        let assessment = Box::pin(self.assess_denial(targets, revision, dry_run)).await?;
+        response.warnings.extend(withhold_success(&assessment.doubts, dry_run)?);
+        response.revision = response.revision.max(assessment.extended_at.0);
         Ok(response)
     }
 }

@@ -5,8 +5,8 @@ use revoq_credentials::{FirstUse, Template};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_state::Operation;
 use revoq_state::cluster::epoch;
+use revoq_state::{Operation, query};
 
 use crate::admin::{AdminOperations, changed};
 
@@ -32,10 +32,19 @@ impl AdminOperations {
             return Ok(v1::ChangeResponse { revision: reader.applied(), warnings: Vec::new() });
         }
         drop(reader);
-        let discarded =
-            before.first_use.filter(|rule| has_templates(rule) && !first_use.iter().any(has_templates));
+        let discarded = before
+            .first_use
+            .clone()
+            .filter(|rule| has_templates(rule) && !first_use.iter().any(has_templates));
         let operation = Operation::SetFirstUse { tenant, authority, first_use };
         let mut response = changed(self.change_idempotently(permit, operation).await?);
+        if query::has_alias_update(&self.read(permit).await?, &before)?
+            && !Box::pin(self.link(permit, &before)).await?.is_complete
+        {
+            let warning = "the leader is applying the templates to the certificates that predate a recovery; until it \
+                           has finished, a denial by device, label or time in this tenant is committed but fails";
+            response.warnings.push(warning.to_owned());
+        }
         response.warnings.extend(discarded.map(|rule| {
             format!(
                 "this discards the templates of the rule ({}); unless you give them again, new certificates get \

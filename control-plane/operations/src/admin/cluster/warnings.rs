@@ -46,6 +46,21 @@ pub(crate) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
     })
 }
 
+/// The warning for a transition by label or time that has succeeded without a match, as it can after a recovery.
+pub(crate) fn of_empty_selection(operation: &Operation) -> Option<String> {
+    let Operation::Transition {
+        selector: selector @ (Selector::Label { .. } | Selector::IssuedBefore { .. }),
+        ..
+    } = operation
+    else {
+        return None;
+    };
+    Some(format!(
+        "the selection ({selector}) matches no credential, so check it: the change applies only to certificates that \
+         a recovery may have lost"
+    ))
+}
+
 /// Warns that a denial of an external authority cannot reach certificates through an unknown intermediate.
 pub(crate) fn of_unknown_issuers(
     reader: &dyn Reader,

@@ -185,11 +185,14 @@ impl AdminOperations {
                     Err(Error::NothingToDelete { cause, .. }) => Err(*cause),
                     Err(error) => Err(error),
                     Ok(mut done) => {
-                        // These hold for any denial after a recovery, so they do not make an entry unfinished.
+                        // These follow from a recovery and not from the replay, so they do not make an entry unfinished.
                         done.doubts.retain(|doubt| {
                             !matches!(
                                 doubt,
-                                DenialDoubt::LostCertificates | DenialDoubt::LostRegistrations(_)
+                                DenialDoubt::LostCertificates
+                                    | DenialDoubt::LostRegistrations(_)
+                                    | DenialDoubt::Aliases(_)
+                                    | DenialDoubt::AliasUpdate
                             )
                         });
                         withhold_success(&done.doubts, false).map(drop)

@@ -15,29 +15,45 @@ use crate::admin::AdminOperations;
 use crate::admin::certificates::serials::format_certificates;
 use crate::admin::cluster::warnings::format_truncated_list;
 
+/// The extent to which the fence of a denial proves it.
+#[derive(Default)]
+pub(crate) struct DenialAssessment {
+    pub(crate) doubts: Vec<DenialDoubt>,
+    /// The end of the migration to format 4 if that may have extended the denial, and otherwise zero. A revision that
+    /// stands for the denial, such as that of a repeat, must not be lower.
+    pub(crate) extended_at: Revision,
+}
+
 impl AdminOperations {
-    /// The doubts about a denial that was committed at `revision`. Finishes a running migration first, if the denial
-    /// depends on it. For a dry run, these are the doubts that the current state shows.
-    pub(crate) async fn doubts(
+    /// Assesses a denial that was committed at `revision`. Finishes a running migration first, if the denial depends on
+    /// it. For a dry run, the doubts are those that the current state shows.
+    pub(crate) async fn assess_denial(
         &self,
         targets: Vec<DenialTarget>,
         revision: Revision,
         dry_run: bool,
-    ) -> Result<Vec<DenialDoubt>, Error> {
+    ) -> Result<DenialAssessment, Error> {
         let mut state = self.state.stale_read()?;
         let revision = if dry_run { Revision(state.applied() + 1) } else { revision };
         if targets.is_empty()
             || !plan::may_be_in_doubt(&state, revision)?
             || (dry_run && self.needs_migration(&targets, true).await?)
         {
-            return Ok(Vec::new());
+            return Ok(DenialAssessment::default());
         }
         if !dry_run {
             drop(state);
-            (state, _) = self.settle(self.state_at(revision).await?, targets.clone()).await?;
+            state = Box::pin(self.await_migration(revision, targets.clone())).await?;
         }
         let fencing = Arc::clone(&self.fencing);
-        run_blocking(move || Ok(fencing.doubts(&state, &targets, revision)?)).await
+        run_blocking(move || {
+            let extended_at = match query::migration_end(&state)? {
+                Some(end) if revision < end && fencing.depends_on_migration(&state, &targets)? => end,
+                _ => Revision(0),
+            };
+            Ok(DenialAssessment { doubts: fencing.doubts(&state, &targets, revision)?, extended_at })
+        })
+        .await
     }
 
     /// Returns a state that includes `revision`.
@@ -47,31 +63,23 @@ impl AdminOperations {
         if state.applied() < revision.0 { self.state.read().await } else { Ok(state) }
     }
 
-    /// Finishes a running migration to format 4 if the denial of `targets` depends on it. Returns the state afterwards,
-    /// and whether the denial depends on a migration that has begun.
-    pub(super) async fn settle(
+    /// Returns a state that includes `revision`, and in which no migration is running that can extend its denial.
+    async fn await_migration(
         &self,
-        state: StateReader,
+        revision: Revision,
         targets: Vec<DenialTarget>,
-    ) -> Result<(StateReader, bool), Error> {
-        let fencing = Arc::clone(&self.fencing);
-        let check = move || {
-            let depends =
-                query::derives_denials(&state)? && fencing.depends_on_migration(&state, &targets)?;
-            Ok((state, depends))
-        };
-        let (state, depends) = run_blocking(check).await?;
-        if !depends || query::has_format_4(&state)? {
-            return Ok((state, depends));
+    ) -> Result<StateReader, Error> {
+        let state = self.state_at(revision).await?;
+        if !query::is_migrating(&state)? {
+            return Ok(state);
         }
-        drop(state);
+        let fencing = Arc::clone(&self.fencing);
+        let check = move || Ok((!fencing.depends_on_migration(&state, &targets)?).then_some(state));
+        if let Some(unaffected) = run_blocking(check).await? {
+            return Ok(unaffected);
+        }
         self.cluster.migrate_to_format_4().await?;
-        Ok((self.state.stale_read()?, true))
-    }
-
-    /// Raises a revision that stands for earlier denials to the end of the migration, which may have extended them.
-    pub(crate) fn covering_migration(&self, revision: Revision) -> Result<Revision, Error> {
-        Ok(query::migration_end(&self.state.stale_read()?)?.map_or(revision, |end| end.max(revision)))
+        self.state.stale_read()
     }
 }
 
@@ -116,7 +124,16 @@ fn describe(doubt: &DenialDoubt) -> String {
             unknown whether it missed a certificate; if it was a denial, repeat it after the upgrade"
             .to_owned(),
         DenialDoubt::LaterRule => "it followed a recovery and a first-use rule was confirmed later, so it may have \
-            missed a lost registration; if it was a denial by label or time, repeat it"
+            missed a lost registration; if it was a denial, repeat it"
+            .to_owned(),
+        DenialDoubt::Aliases(devices) => format!(
+            "it may have selected a registration that a recovery lost, and it misses the new registration, which has \
+            another device name, label or time. Give these devices the same state, and repeat the denial to find any \
+            others: {}",
+            format_truncated_list(devices.iter().map(|(tenant, device)| format!("{tenant}/{device}")))
+        ),
+        DenialDoubt::AliasUpdate => "it may have missed a registration that a recovery lost, because the leader is \
+            still applying new first-use templates to such certificates; repeat it shortly"
             .to_owned(),
         DenialDoubt::LostCertificates => "the denial does not reach any certificate that was lost in a restore or \
             forced recovery, so a device may still connect; upgrade every node, run `revoqctl cluster \

@@ -1,7 +1,5 @@
 //! The fence of a revision, as an administrator sees it.
 
-use std::sync::Arc;
-
 use futures_util::future::ready;
 use futures_util::stream::{Stream, StreamExt as _, TryStreamExt as _, iter, once};
 use revoq_api::view::Fence;
@@ -14,7 +12,7 @@ use revoq_state::plan::{self, DenialTarget};
 use revoq_state::query;
 use tonic::Status;
 
-use super::doubts::withhold_success;
+use super::doubts::{DenialAssessment, withhold_success};
 use crate::admin::{AdminOperations, audit};
 
 impl AdminOperations {
@@ -54,14 +52,13 @@ impl AdminOperations {
         let mut migration = None;
         if plan::may_be_in_doubt(&self.state.stale_read()?, revision).map_err(Error::from)? {
             let state = self.state_at(revision).await?;
-            let targets = DenialTarget::at(&state, revision, None).map_err(Error::from)?;
-            let (state, depends) = self.settle(state, targets).await?;
-            let fencing = Arc::clone(&self.fencing);
-            let check = move || {
-                withhold_success(&fencing.doubts_at(&state, revision, scope.as_ref())?, false)?;
-                Ok(query::unfenced_migration(&state, revision)?.filter(|_| depends))
-            };
-            migration = run_blocking(check).await?;
+            let targets =
+                run_blocking(move || Ok(DenialTarget::at(&state, revision, scope.as_ref())?)).await?;
+            let DenialAssessment { doubts, extended_at } =
+                self.assess_denial(targets, revision, false).await?;
+            withhold_success(&doubts, false)?;
+            let unfenced = query::unfenced_migration(&self.state.stale_read()?, revision);
+            migration = unfenced.map_err(Error::from)?.filter(|end| *end == extended_at);
         }
         let updates = match migration {
             Some(end) => Some(self.fencing.fence(end).await?),

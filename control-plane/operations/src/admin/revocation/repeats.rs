@@ -7,6 +7,7 @@ use revoq_credentials::{Refusal, Revision, Selector, State, Transition};
 use revoq_replica::Error;
 use revoq_state::plan::DenialTarget;
 
+use super::doubts::DenialAssessment;
 use super::transitions::TransitionOutcome;
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
@@ -47,14 +48,13 @@ impl AdminOperations {
                 let revision = Revision(self.read(permit).await?.applied());
                 let target = DenialTarget::Selected(selector, Transition::Delete);
                 // The first attempt may have had any revision.
-                let is_in_doubt = !self.doubts(vec![target], Revision(0), false).await?.is_empty();
-                Err(if is_in_doubt {
-                    error
-                } else {
-                    Error::NothingToDelete {
-                        cause: Box::new(error),
-                        revision: self.covering_migration(revision)?,
+                let DenialAssessment { doubts, extended_at } =
+                    self.assess_denial(vec![target], Revision(0), false).await?;
+                Err(match doubts.is_empty() {
+                    true => {
+                        Error::NothingToDelete { cause: Box::new(error), revision: revision.max(extended_at) }
                     }
+                    false => error,
                 })
             }
             (result, _) => result,

@@ -169,10 +169,14 @@ impl AdminOperations {
             if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
         let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
         // Done afterwards, so that it does not delay the change.
-        done.doubts = Box::pin(self.doubts(targets, done.revision, dry_run)).await?;
-        if done.repeat.is_some() && !dry_run {
-            done.revision = self.covering_migration(done.revision)?;
+        let assessment = Box::pin(self.assess_denial(targets, done.revision, dry_run)).await?;
+        done.doubts = assessment.doubts;
+        if done.repeat.is_some() {
+            done.revision = done.revision.max(assessment.extended_at);
         }
+        done.warnings.extend(
+            warnings::of_empty_selection(&operation).filter(|_| done.credentials + done.unchanged == 0),
+        );
         if is_counted {
             let (event, mut cut) = (self.dry_run_operation(&before, permit, operation)?.event, Vec::new());
             let count = successors::count(&before, event.as_ref(), &mut cut)?;

@@ -6,6 +6,7 @@ use revoq_credentials::{
 };
 use revoq_rows::ReadError;
 
+use super::links;
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::NewCertificate;
@@ -26,8 +27,11 @@ pub(crate) fn set(
     let before = expect_found(epoch::authority_of_rule(transaction, tenant, name)?, "authority", &path)?;
     let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
     check_rule(&authority)?;
-    past_rules::keep(transaction, &before)?;
+    if before.first_use.is_some() {
+        past_rules::keep(transaction, &before, before.first_use.as_ref())?;
+    }
     if authority.status.state != State::Deleted {
+        admit_templates(transaction, &authority, before.first_use.as_ref())?;
         transaction.put(keys::authority(tenant, name), &authority);
         transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
     }
@@ -40,6 +44,24 @@ pub(crate) fn set(
         .before(FirstUse::text(before.first_use.as_ref()))
         .after(FirstUse::text(first_use));
     Ok(OperationResult::one())
+}
+
+/// In a recovered cluster, has the leader [update the aliases](registrations::update_aliases) if a rule has other
+/// templates than `before`. It links the certificates below the authority first.
+pub(super) fn admit_templates(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+    before: Option<&FirstUse>,
+) -> Result<(), Error> {
+    if let Some(rule) = &authority.first_use
+        && before.is_none_or(|before| (before.device(), before.labels()) != (rule.device(), rule.labels()))
+        && past_rules::are_kept(transaction)?
+    {
+        past_rules::check_limit(transaction, authority)?;
+        transaction.put_index_entry(keys::alias_update(&authority.tenant, &authority.name));
+        links::queue(transaction, authority)?;
+    }
+    Ok(())
 }
 
 /// Records that an operator has set a rule since the latest recovery, which [ends the
@@ -87,9 +109,9 @@ pub(crate) fn check(
     }
     tenants::apply::check_labels(labels)?;
     check_not_seen_before(transaction, new, twin.as_ref())?;
-    if let Some(reason) = registrations::objection(transaction, new, taken)? {
+    if registrations::may_be_denied(transaction, new, taken)? {
         let subject = format!("certificate {}", new.fingerprint);
-        let problem = format!("predates a recovery, and {reason}");
+        let problem = "predates a recovery, and a later denial may have selected its lost registration";
         let remedy = format!("to accept it: {}", register_command(new));
         return Err(Refusal::precondition(subject, problem, remedy).into());
     }

@@ -9,6 +9,7 @@ use revoq_rows::{ReadError, Reader};
 use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length};
 use crate::certificates::apply::lineages;
+use crate::certificates::apply::lost_certificates::registrations;
 use crate::certificates::{self, Registration};
 use crate::compat::apply::format_2_links;
 use crate::compat::format_3;
@@ -189,6 +190,7 @@ pub(crate) fn queue_again(
     queue(transaction, authority)
 }
 
+/// Removes an authority from the queue, unless the aliases of its certificates need another step.
 pub(crate) fn finish(
     transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
@@ -199,7 +201,9 @@ pub(crate) fn finish(
     if scanned.is_some() && scanned < restarted {
         return Ok(OperationResult::one_if(false));
     }
-    transaction.delete(keys::linking(tenant, name));
+    if !registrations::update_aliases(transaction, tenant, name)? {
+        transaction.delete(keys::linking(tenant, name));
+    }
     Ok(OperationResult { changed: 1, ..OperationResult::default() })
 }
 

@@ -35,6 +35,7 @@ pub(crate) fn create_authority(
     transaction.count(|counts| counts.authorities += 1)?;
     transaction.count_tenant(tenant, |counts| counts.authorities += 1)?;
     first_use::confirm_rule(transaction, &authority)?;
+    first_use::admit_templates(transaction, &authority, None)?;
     links::queue(transaction, &authority)?;
     transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
     created(transaction, format!("authority {tenant}/{name}"), format!("fingerprint {fingerprint}"));

@@ -130,11 +130,11 @@ fn insert(
 ) -> Result<OperationResult, Error> {
     let status = recovery::take_lost_denial(transaction, &certificate.fingerprint, certificate.status)?;
     let certificate = &mut Certificate { status, ..certificate.clone() };
-    lost_certificates::registrations::backdate(transaction, new, certificate)?;
     let mut device = match query::device(transaction, &new.tenant, &new.device)? {
         Some(device) => device,
         None => add_device(transaction, new)?,
     };
+    lost_certificates::registrations::reconcile(transaction, new, certificate, &device)?;
     device.certificates += 1;
     transaction.put(keys::device(&device.tenant, &device.name), &device);
     link(transaction, certificate, &new.der)?;
@@ -445,6 +445,9 @@ fn update_denial(
     let above = format_2_links::inherited_status(transaction, certificate, device)?;
     let is_changed =
         denials::set(transaction, fingerprint, denials::denial(fingerprint, own, above, not_after))?;
+    if is_changed {
+        lost_certificates::registrations::note_denial(transaction, certificate)?;
+    }
     if lineage.is_some() {
         lineages::announce(transaction, certificate, lineage)?;
     }

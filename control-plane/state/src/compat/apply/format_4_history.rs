@@ -5,12 +5,12 @@
 
 use revoq_credentials::lineage::HistoryGap;
 use revoq_credentials::{
-    AuditEntry, Certificate, Device, Feature, Fingerprint, Selector, State, Status, Transition,
+    AuditEntry, Authority, Certificate, Device, Feature, Fingerprint, Selector, State, Status, Transition,
 };
 use revoq_rows::{ReadError, decode_row};
 
 use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::lost_certificates::{self, pending, registrations};
+use crate::certificates::apply::lost_certificates::{self, past_rules, pending, registrations};
 use crate::certificates::apply::{ancestry, lineages};
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
 use crate::certificates::{self, NewCertificate};
@@ -38,6 +38,12 @@ pub(super) fn audit_entry(
             HistoryGap { revision: entry.revision, from, until: entry.time },
         )?;
     }
+    if let Some((tenant, authority, rule)) = replay::replaced_rule(&entry)
+        && follows_recovery(transaction, &entry)?
+        && let Some(authority) = row(transaction, &keys::authority(&tenant, &authority))?
+    {
+        past_rules::keep(transaction, &authority, Some(&rule))?;
+    }
     match operation(&entry) {
         Some(Operation::Transition { selector, transition, .. }) => {
             past_transition(transaction, &entry, &selector, transition)
@@ -60,14 +66,25 @@ fn operation(entry: &AuditEntry) -> Option<Operation> {
     replay::action_for(entry).ok()?.operation
 }
 
+fn follows_recovery(transaction: &CommandTransaction<'_>, entry: &AuditEntry) -> Result<bool, ReadError> {
+    Ok(query::lineages::gaps(transaction)?.first().is_some_and(|gap| gap.revision < entry.revision))
+}
+
 fn past_transition(
     transaction: &mut CommandTransaction<'_>,
     entry: &AuditEntry,
     selector: &Selector,
     transition: Transition,
 ) -> Result<(), ReadError> {
-    if query::lineages::gaps(transaction)?.first().is_some_and(|gap| gap.revision < entry.revision)
-        && pending::note(transaction, selector, transition, (entry.revision, replay::original_time(entry)))?
+    if !follows_recovery(transaction, entry)? {
+        return Ok(());
+    }
+    if let (Selector::Authority { tenant, name }, Transition::Delete) = (selector, transition)
+        && let Some(deleted) = row::<Authority>(transaction, &keys::authority(tenant, name))?
+    {
+        past_rules::keep(transaction, &deleted, deleted.first_use.as_ref())?;
+    }
+    if pending::note(transaction, selector, transition, (entry.revision, replay::original_time(entry)))?
         && let Selector::Device { tenant, name } = selector
         && query::device(transaction, tenant, name)?.is_none()
         && let Ok(deleted) = Status::ACTIVE.apply(transition)

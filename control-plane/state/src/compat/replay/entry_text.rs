@@ -4,8 +4,8 @@
 //! often its authority; [`plan::precautions`](crate::plan::precautions) compensates for that.
 
 use revoq_credentials::{
-    Administrator, AuditEntry, Fingerprint, Issuer, Labels, Millis, NodeId, RevocationReason, Role, Selector,
-    Shown, State, TenantName, Transition,
+    Administrator, AuditEntry, AuthorityName, Fingerprint, FirstUse, Issuer, Labels, Millis, NodeId,
+    RevocationReason, Role, Selector, Shown, State, TenantName, Transition,
 };
 
 use crate::cluster::{RecalledCertificate, audit_credential_label};
@@ -58,6 +58,23 @@ pub(crate) fn operation(entry: &AuditEntry) -> Option<Operation> {
         "node.remove" => Operation::RemoveNode { node: NodeId(subject.strip_prefix("node ")?.parse().ok()?) },
         _ => return None,
     })
+}
+
+/// The first-use rule that an entry has replaced, as [`FirstUse::text`] writes it, without its mode and options.
+pub(crate) fn replaced_rule(entry: &AuditEntry) -> Option<(TenantName, AuthorityName, FirstUse)> {
+    let subject = selector(&entry.subject).filter(|_| entry.action == "authority.registration");
+    let Selector::Authority { tenant, name } = subject.filter(|_| entry.outcome == "ok")? else {
+        return None;
+    };
+    let (_, text) = entry.before.split_once(", device ")?;
+    let text = text.strip_suffix(", direct only").unwrap_or(text);
+    let mut parts = text.strip_suffix(", existing devices").unwrap_or(text).split(", label ");
+    let device = parts.next()?.parse().ok()?;
+    let label = |text: &str| {
+        let (key, template) = text.split_once('=')?;
+        Some((key.parse().ok()?, template.parse().ok()?))
+    };
+    Some((tenant, name, FirstUse::new(false, device, parts.filter_map(label).collect()).ok()?))
 }
 
 fn transition(subject: &str, transition: Transition) -> Option<Operation> {

@@ -209,7 +209,7 @@ fn change_authority(
     }
     let below = query::authority_count(transaction, &authority.tenant, &authority.name)?;
     if state == State::Deleted && before != State::Deleted {
-        past_rules::keep_for_tenant(transaction, &authority)?;
+        past_rules::keep(transaction, &authority, authority.first_use.as_ref())?;
         authority.sealed_key = None;
         transaction.delete(keys::authority_fingerprint(&authority.fingerprint));
         transaction.count(|counts| counts.authorities -= 1)?;

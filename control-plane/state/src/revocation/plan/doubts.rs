@@ -4,14 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use revoq_credentials::{Authority, Certificate, Feature, Revision, Selector, TenantName};
+use revoq_credentials::{Authority, Certificate, DeviceName, Feature, Revision, Selector, TenantName};
 use revoq_rows::{ReadError, Reader};
 
-use super::DenialTarget;
+use super::{DenialTarget, aliases};
 use crate::cluster::epoch;
 use crate::compat::may_be_recovered;
 use crate::compat::plan::{denied_only_in_format_4, misses_successors};
-use crate::query;
+use crate::{keys, query};
 
 /// A reason why a denial may have missed a certificate.
 #[derive(Debug)]
@@ -32,6 +32,11 @@ pub enum DenialDoubt {
     LostRegistrations(Vec<Authority>),
     /// See [`epoch::has_later_rule`].
     LaterRule,
+    /// The denial may have selected the lost registrations of these devices, and possibly of more. It does not select
+    /// their new ones.
+    Aliases(BTreeSet<(TenantName, DeviceName)>),
+    /// See [`query::has_alias_update`].
+    AliasUpdate,
 }
 
 /// Whether a denial at `revision` can be in doubt or await the migration. A replica that has not applied the revision
@@ -49,22 +54,23 @@ pub fn denial_doubts(
     revision: Revision,
     searched: &mut u64,
 ) -> Result<Vec<DenialDoubt>, ReadError> {
-    let mut doubts = Vec::new();
-    if precedes_migration(reader, revision)? {
+    let (mut doubts, is_early) = (Vec::new(), precedes_migration(reader, revision)?);
+    if is_early {
         doubts = doubts_of_format_3(reader, targets, searched)?;
     }
     let pruned = targets.iter().filter_map(|target| match target {
         DenialTarget::Pruned(scope) => Some(scope.as_ref()),
         _ => None,
     });
-    // Only the denial of a device reaches a certificate that is registered afterwards.
-    let is_of_devices = targets.iter().all(|target| {
-        !matches!(
-            target,
-            DenialTarget::Selected(Selector::Label { .. } | Selector::IssuedBefore { .. }, _)
-                | DenialTarget::Pruned(_)
-        )
-    });
+    // Only the denial of a device in format 4 reaches a certificate that is registered afterwards.
+    let is_of_devices = !is_early
+        && targets.iter().all(|target| {
+            !matches!(
+                target,
+                DenialTarget::Selected(Selector::Label { .. } | Selector::IssuedBefore { .. }, _)
+                    | DenialTarget::Pruned(_)
+            )
+        });
     for scope in
         BTreeSet::from_iter(targets.iter().filter_map(DenialTarget::by_registration).map(Some).chain(pruned))
     {
@@ -73,8 +79,12 @@ pub fn denial_doubts(
             doubts.push(DenialDoubt::LostRegistrations(rules));
         } else if !is_of_devices && epoch::has_later_rule(reader, scope, revision)? {
             doubts.push(DenialDoubt::LaterRule);
+        } else if !reader.scan_prefix(keys::alias_updates(scope), 1)?.is_empty() {
+            doubts.push(DenialDoubt::AliasUpdate);
         }
     }
+    let devices = aliases::missed_devices(reader, targets, revision)?;
+    doubts.extend((!devices.is_empty()).then_some(DenialDoubt::Aliases(devices)));
     Ok(doubts)
 }
 

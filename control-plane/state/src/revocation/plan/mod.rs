@@ -1,5 +1,6 @@
 //! The reads that prepare commands about denials and revocation lists.
 
+mod aliases;
 mod coverage;
 mod denial_targets;
 mod doubts;

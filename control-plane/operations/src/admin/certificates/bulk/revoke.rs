@@ -74,10 +74,10 @@ impl AdminOperations {
             true => Box::pin(self.count_revocations(permit, planner, response)).await,
             false => Box::pin(self.commit_revocations(permit, planner, &targets, response)).await,
         }?;
-        let doubts = Box::pin(self.doubts(targets, Revision(response.revision), dry_run)).await?;
-        response.warnings.extend(withhold_success(&doubts, dry_run)?);
+        let assessment = Box::pin(self.assess_denial(targets, Revision(response.revision), dry_run)).await?;
+        response.warnings.extend(withhold_success(&assessment.doubts, dry_run)?);
         if response.revision > 0 {
-            response.revision = self.covering_migration(Revision(response.revision))?.0;
+            response.revision = response.revision.max(assessment.extended_at.0);
         }
         Ok(response)
     }

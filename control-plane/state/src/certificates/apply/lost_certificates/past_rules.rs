@@ -1,83 +1,128 @@
 //! The first-use rules that authorities have had since a recovery.
 //!
 //! A denial of a lost certificate names the device or the label that a rule derives for it. The rule is therefore kept
-//! when it is replaced, so that the denial still applies.
+//! when it is replaced, so that the denial still applies. It is kept under the name of its CA, because no new certificate
+//! is linked to a deleted authority.
 
-use revoq_credentials::{Authority, AuthorityName, Fingerprint, FirstUse, LabelKey, TenantName};
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+use revoq_credentials::x509::CertificateSummary;
+use revoq_credentials::{
+    Authority, AuthorityName, Fingerprint, FirstUse, FirstUseOptions, LabelKey, Refusal, TenantName,
+};
 use revoq_rows::{ReadError, Reader};
 
 use crate::apply::transaction::CommandTransaction;
-use crate::certificates::command::NewCertificate;
+use crate::error::Error;
+use crate::limits::PAST_RULES_MAX;
 use crate::{keys, query};
 
-/// The maximum number of past rules of one authority, and of a tenant's deleted authorities together. Each first use
-/// evaluates them. One more is stored, to show that the limit is exceeded.
-pub(crate) const PAST_RULES_MAX: usize = 32;
-
-/// Keeps the rule of an authority before it is replaced.
-pub(crate) fn keep(transaction: &mut CommandTransaction<'_>, authority: &Authority) -> Result<(), ReadError> {
-    let prefix = keys::past_rules(&authority.tenant, Some(&authority.name));
-    authority.first_use.iter().try_for_each(|rule| store(transaction, &prefix, rule))
+#[derive(Encode, Decode)]
+struct PastRule {
+    /// The name id of the CA's issuer, whose past rules may apply too.
+    #[n(0)]
+    issuer: Fingerprint,
+    /// `None` if the authority was deleted without a rule.
+    #[n(1)]
+    rule: Option<FirstUse>,
 }
 
-/// Applies the rules of a deleted authority to the whole tenant, because no new certificate is linked to it.
-pub(crate) fn keep_for_tenant(
+impl PastRule {
+    fn key(&self, prefix: &[u8]) -> Vec<u8> {
+        let templates = self.rule.as_ref().map(|rule| (rule.device(), rule.labels()));
+        [prefix, &Fingerprint::of(&revoq_rows::encode(&(self.issuer, templates))).0].concat()
+    }
+}
+
+/// Whether the cluster has been recovered, and has format 4.
+pub(crate) fn are_kept(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(!query::lineages::gaps(reader)?.is_empty() && query::derives_denials(reader)?)
+}
+
+/// The key prefix and the row for a rule of an authority, if rules are kept.
+fn row(
+    reader: &dyn Reader,
+    authority: &Authority,
+    rule: Option<&FirstUse>,
+) -> Result<Option<(Vec<u8>, PastRule)>, ReadError> {
+    if !are_kept(reader)? {
+        return Ok(None);
+    }
+    // An option can only reject a name.
+    let rule = rule.map(|rule| rule.clone().with_options(FirstUseOptions::default()));
+    Ok(CertificateSummary::of(&authority.der).map(|CertificateSummary { subject, issuer, .. }| {
+        (keys::past_rules(&authority.tenant, Some(&subject)), PastRule { issuer, rule })
+    }))
+}
+
+/// Keeps a rule that an authority has had until it was replaced, or until the authority was deleted.
+pub(crate) fn keep(
     transaction: &mut CommandTransaction<'_>,
-    deleted: &Authority,
+    authority: &Authority,
+    rule: Option<&FirstUse>,
 ) -> Result<(), ReadError> {
-    let prefix = keys::past_rules(&deleted.tenant, None);
-    let past = stored(transaction, &deleted.tenant, Some(&deleted.name))?;
-    past.iter().chain(&deleted.first_use).try_for_each(|rule| store(transaction, &prefix, rule))
-}
-
-fn store(transaction: &mut CommandTransaction<'_>, prefix: &[u8], rule: &FirstUse) -> Result<(), ReadError> {
-    if !query::lineages::gaps(transaction)?.is_empty()
-        && query::derives_denials(transaction)?
-        && transaction.scan_prefix(prefix.to_vec(), usize::MAX)?.len() <= PAST_RULES_MAX
-    {
-        let templates = Fingerprint::of(&revoq_rows::encode(&(rule.device(), rule.labels())));
-        transaction.put([prefix, &templates.0].concat(), rule);
+    if let Some((prefix, past)) = row(transaction, authority, rule)? {
+        transaction.put(past.key(&prefix), &past);
     }
     Ok(())
 }
 
-fn stored(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    authority: Option<&AuthorityName>,
-) -> Result<Vec<FirstUse>, ReadError> {
-    query::rows(reader, keys::past_rules(tenant, authority), usize::MAX)
+/// Refuses the rule of an authority if its templates exceed the limit. They count at once, so that a rule can always be
+/// removed and an authority deleted.
+pub(crate) fn check_limit(reader: &dyn Reader, authority: &Authority) -> Result<(), Error> {
+    let Some((prefix, new)) = row(reader, authority, authority.first_use.as_ref())? else { return Ok(()) };
+    if reader.get(&new.key(&prefix))?.is_some() {
+        return Ok(());
+    }
+    let kept = query::rows::<PastRule>(reader, prefix, usize::MAX)?;
+    // A replay must repeat every change.
+    if kept.iter().filter(|past| past.rule.is_some()).count() >= PAST_RULES_MAX
+        && query::restored(reader)?.is_none()
+    {
+        let remedy = "a recovered cluster keeps the templates that a CA has had; give one of those sets, which \
+                      `revoqctl audit list` shows";
+        return Err(Refusal::limit("past_rules_max", PAST_RULES_MAX as u64, remedy).into());
+    }
+    Ok(())
 }
 
-/// The current and past rules that may have applied to a certificate, or `None` if not all of them were kept.
-pub(super) fn of_certificate(
+/// The current and past rules that may have applied to a DER certificate `chain` below these authorities.
+pub(super) fn of_certificate<'a>(
     reader: &dyn Reader,
-    new: &NewCertificate,
-) -> Result<Option<Vec<FirstUse>>, ReadError> {
-    let above = new.authority.iter().chain(new.registration.iter().flat_map(|of| &of.authorities));
-    let mut rules = Vec::new();
-    for name in above.map(Some).chain([None]) {
-        let past = stored(reader, &new.tenant, name)?;
-        if past.len() > PAST_RULES_MAX {
-            return Ok(None);
+    tenant: &TenantName,
+    authorities: impl Iterator<Item = &'a AuthorityName>,
+    chain: impl Iterator<Item = &'a [u8]>,
+) -> Result<Vec<FirstUse>, ReadError> {
+    let mut names = Vec::from_iter(chain.filter_map(CertificateSummary::of).map(|one| one.issuer));
+    let (mut rules, mut searched) = (Vec::new(), BTreeSet::new());
+    for name in authorities {
+        if let Some(Authority { der, first_use, .. }) = query::authority(reader, tenant, name)? {
+            names.extend(CertificateSummary::of(&der).iter().flat_map(|ca| [ca.subject, ca.issuer]));
+            rules.extend(first_use);
         }
-        let authority = name.map(|name| query::authority(reader, &new.tenant, name)).transpose()?.flatten();
-        rules.extend(past.into_iter().chain(authority.and_then(|authority| authority.first_use)));
     }
-    Ok(Some(rules))
+    while let Some(name) = names.pop() {
+        if searched.insert(name) {
+            for PastRule { issuer, rule } in
+                query::rows(reader, keys::past_rules(tenant, Some(&name)), usize::MAX)?
+            {
+                names.push(issuer);
+                rules.extend(rule);
+            }
+        }
+    }
+    Ok(rules)
 }
 
 /// Whether a current or past rule of a tenant gives devices a label with this key.
-pub(super) fn derive_label(
+pub(super) fn any_derives_label(
     reader: &dyn Reader,
     tenant: &TenantName,
     key: &LabelKey,
 ) -> Result<bool, ReadError> {
-    for authority in query::rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)? {
-        let past = stored(reader, tenant, Some(&authority.name))?;
-        if past.iter().chain(&authority.first_use).any(|rule| rule.labels().contains_key(key)) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    let current = query::list_authorities(reader, tenant)?.into_iter().map(|authority| authority.first_use);
+    let past = query::rows::<PastRule>(reader, keys::past_rules(tenant, None), usize::MAX)?;
+    let mut rules = current.chain(past.into_iter().map(|past| past.rule)).flatten();
+    Ok(rules.any(|rule| rule.labels().contains_key(key)))
 }

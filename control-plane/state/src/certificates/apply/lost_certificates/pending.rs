@@ -68,12 +68,8 @@ pub(crate) fn note(
                 let device: DeviceName = decode_row(key, device)?;
                 pending(Selection::All).store(transaction, &keys::pending_transitions(tenant, Some(&device)));
             }
-            let is_derived = past_rules::derive_label(transaction, tenant, key)?;
-            if is_derived {
-                pending(Selection::All)
-                    .store(transaction, &keys::pending_label_transitions(tenant, key, value));
-            }
-            Ok(is_derived || !devices.is_empty())
+            pending(Selection::All).store(transaction, &keys::pending_label_transitions(tenant, key, value));
+            Ok(!devices.is_empty() || past_rules::any_derives_label(transaction, tenant, key)?)
         }
         Selector::IssuedBefore { tenant, authority, time } if start < *time => {
             let scope =
@@ -116,13 +112,10 @@ pub(super) fn transitions(
         lost.authority.as_ref() == Some(name)
             || lost.registration.iter().any(|of| of.authorities.contains(name))
     };
-    let mut prefixes = vec![keys::pending_transitions(&lost.tenant, Some(&lost.device))];
-    // An operator decides about a certificate that needs approval, unless its own device was denied.
-    if lost.taken.as_ref().is_none_or(|taken| !taken.needs_approval) {
-        prefixes.push(keys::pending_transitions(&lost.tenant, None));
-        let labels = lost.taken.iter().flat_map(|taken| &taken.labels);
-        prefixes.extend(labels.map(|(key, value)| keys::pending_label_transitions(&lost.tenant, key, value)));
-    }
+    let mut prefixes =
+        Vec::from([Some(&lost.device), None].map(|device| keys::pending_transitions(&lost.tenant, device)));
+    let labels = lost.taken.iter().flat_map(|taken| &taken.labels);
+    prefixes.extend(labels.map(|(key, value)| keys::pending_label_transitions(&lost.tenant, key, value)));
     let mut missed = Vec::new();
     for prefix in prefixes {
         for (key, bytes) in reader.scan_prefix(prefix, usize::MAX)? {

@@ -1,0 +1,147 @@
+//! Finds the devices that a denial selects only by an [`Alias`].
+
+use std::collections::BTreeSet;
+
+use revoq_credentials::{
+    AuthorityName, Certificate, DeviceName, Revision, Selector, State, TenantName, Transition,
+};
+use revoq_rows::{ReadError, Reader, decode_row};
+
+use super::DenialTarget;
+use crate::authorities::plan::links::is_linked;
+use crate::certificates::Alias;
+use crate::keys;
+use crate::limits::PAGE_SIZE_MAX;
+use crate::query::{self, SELECTOR_MATCH_MAX, successor};
+
+/// About a page of the devices that `targets` select only by an alias, and that `revision` does not deny as strongly.
+pub(super) fn missed_devices(
+    reader: &dyn Reader,
+    targets: &[DenialTarget],
+    revision: Revision,
+) -> Result<BTreeSet<(TenantName, DeviceName)>, ReadError> {
+    let mut search = AliasSearch { reader, revision, needed: Needed::Revocation, found: BTreeSet::new() };
+    for target in targets {
+        search.needed = match target {
+            DenialTarget::Selected(Selector::Device { .. }, Transition::Suspend) => Needed::SuspendedDevice,
+            DenialTarget::Selected(_, Transition::Suspend) => Needed::Suspension,
+            _ => Needed::Revocation,
+        };
+        match target {
+            DenialTarget::Selected(selector, _) => search.by_selector(selector)?,
+            // A bulk revocation selects by neither label nor time.
+            DenialTarget::Unstated(tenant) => search.by_prefix(keys::name_aliases(tenant, None))?,
+            DenialTarget::Pruned(scope) => search.by_prefix(keys::aliases(scope.as_ref()))?,
+            DenialTarget::Serial(_) | DenialTarget::Crl(..) => {}
+        }
+    }
+    Ok(search.found)
+}
+
+/// The weakest denial of a certificate that can stand in for the denial that has missed it. A CRL hold cannot, because
+/// its CA lifts it.
+#[derive(Clone, Copy)]
+enum Needed {
+    /// Of the certificate or its device.
+    Suspension,
+    /// Approving or reactivating the certificate must not admit it.
+    SuspendedDevice,
+    Revocation,
+}
+
+/// Collects the devices that have a certificate without the `needed` denial at `revision`.
+struct AliasSearch<'a> {
+    reader: &'a dyn Reader,
+    revision: Revision,
+    needed: Needed,
+    found: BTreeSet<(TenantName, DeviceName)>,
+}
+
+impl AliasSearch<'_> {
+    /// Follows the aliases that a selector matches.
+    fn by_selector(&mut self, selector: &Selector) -> Result<(), ReadError> {
+        let reader = self.reader;
+        match selector {
+            Selector::Device { tenant, name } => self.by_prefix(keys::name_aliases(tenant, Some(name))),
+            Selector::Label { tenant, key, value } => {
+                if !reader.scan_prefix(keys::name_aliases(tenant, None), 1)?.is_empty() {
+                    for name in query::rows(reader, keys::labelled(tenant, key, value), SELECTOR_MATCH_MAX)? {
+                        self.by_prefix(keys::name_aliases(tenant, Some(&name)))?;
+                    }
+                }
+                self.by_prefix(keys::label_aliases(tenant, key, value))
+            }
+            Selector::IssuedBefore { tenant, authority, time } => {
+                let (prefix, end) = revoq_rows::prefix(keys::time_aliases(tenant));
+                self.by_range(keys::issued(prefix, *time), &end, |alias| {
+                    Ok(alias.time < *time
+                        && authority.as_ref().map_or(Ok(true), |name| may_be_below(reader, alias, name))?)
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Follows the aliases below a key prefix.
+    fn by_prefix(&mut self, prefix: Vec<u8>) -> Result<(), ReadError> {
+        let (from, to) = revoq_rows::prefix(prefix);
+        self.by_range(from, &to, |_| Ok(true))
+    }
+
+    fn by_range(
+        &mut self,
+        mut from: Vec<u8>,
+        to: &[u8],
+        is_selected: impl Fn(&Alias) -> Result<bool, ReadError>,
+    ) -> Result<(), ReadError> {
+        while self.found.len() < PAGE_SIZE_MAX
+            && let page = self.reader.scan(&from, to, PAGE_SIZE_MAX)?
+            && let Some((last, _)) = page.last()
+        {
+            from = successor(last);
+            for (key, bytes) in &page {
+                let alias: Alias = decode_row(key, bytes)?;
+                if is_selected(&alias)? && !self.is_denied(&alias)? {
+                    self.found.insert(alias.device);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_denied(&self, Alias { device: (tenant, name), created, .. }: &Alias) -> Result<bool, ReadError> {
+        let reader = self.reader;
+        // The fence of the revision does not cover a later denial.
+        if query::row(reader, &keys::aliased_device(tenant, name))? > Some(self.revision) {
+            return Ok(false);
+        }
+        let Some(device) = query::device(reader, tenant, name)?.filter(|device| device.created == *created)
+        else {
+            return Ok(true);
+        };
+        for Certificate { fingerprint, not_after, status, .. } in query::rows_of_device(reader, tenant, name)?
+        {
+            let is_suspended = match self.needed {
+                Needed::Suspension => device.status.state.is_denied() || status.state.is_denied(),
+                Needed::SuspendedDevice => device.status.state.is_denied(),
+                Needed::Revocation => false,
+            };
+            // The denial of an expired certificate may be pruned.
+            if !is_suspended
+                && query::denied(reader, &fingerprint)?.is_none_or(|denial| denial.state < State::Revoked)
+                && not_after >= query::horizon(reader)?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// The links of a deleted certificate are unknown, but its successors may still be valid.
+fn may_be_below(reader: &dyn Reader, alias: &Alias, authority: &AuthorityName) -> Result<bool, ReadError> {
+    match query::row::<Certificate>(reader, &keys::certificate(&alias.certificate))? {
+        Some(row) if row.status.state != State::Deleted => is_linked(reader, &row, &row.tenant, authority),
+        _ => Ok(true),
+    }
+}
