@@ -30,9 +30,10 @@ pub fn event_settings(reader: &dyn Reader) -> Result<BTreeMap<String, bool>, Rea
     Ok(all)
 }
 
-/// Returns the cursor for the next [`crate::LogCommand::PublishEvents`], or `None` until the previous batch
-/// has reached every broker node. Batches may pass through different nodes, and must not overtake each other.
-pub fn audit_cursor(reader: &dyn Reader) -> Result<Option<AuditCursor>, ReadError> {
+/// Returns the cursor for the next [`crate::LogCommand::PublishEvents`] and the last position of the previous batch,
+/// or `None` until that batch has reached every broker node. Batches may pass through different nodes, and must not
+/// overtake each other.
+pub fn audit_cursor(reader: &dyn Reader) -> Result<Option<(AuditCursor, Position)>, ReadError> {
     let (cursor, last): (AuditCursor, Position) = row(reader, &keys::audit_cursor())?.unwrap_or_default();
-    Ok(reader.get(&keys::unconfirmed_will(last))?.is_none().then_some(cursor))
+    Ok(reader.get(&keys::unconfirmed_will(last))?.is_none().then_some((cursor, last)))
 }

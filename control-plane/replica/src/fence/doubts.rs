@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use revoq_credentials::{Revision, TenantName};
+use revoq_credentials::Revision;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::plan::{self, DenialDoubt, DenialTarget};
 
@@ -17,19 +17,6 @@ impl Fencing {
         revision: Revision,
     ) -> Result<Vec<DenialDoubt>, ReadError> {
         self.resume_search(|searched| plan::denial_doubts(state, targets, revision, searched))
-    }
-
-    /// The doubts about the command at `revision`, which `state` must include, as far as it is within `scope`.
-    pub fn doubts_at(
-        &self,
-        state: &dyn Reader,
-        revision: Revision,
-        scope: Option<&TenantName>,
-    ) -> Result<Vec<DenialDoubt>, ReadError> {
-        if !plan::may_be_in_doubt(state, revision)? {
-            return Ok(Vec::new());
-        }
-        self.doubts(state, &DenialTarget::at(state, revision, scope)?, revision)
     }
 
     /// See [`plan::depends_on_migration`].

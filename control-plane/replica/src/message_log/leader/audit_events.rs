@@ -13,23 +13,23 @@ use revoq_state::query;
 /// The audit entries that one batch examines for each kind of event.
 const ENTRIES_MAX: usize = EVENTS_MAX / 2;
 
-/// Returns the events after a cursor, from the credential state and its `settings`. Returns `None` if the
-/// cursor cannot advance, or if no tenant has events enabled. Fences are reported up to the revision `completed`.
-pub(super) fn next_batch(
+/// Returns the next events after a cursor and the cursor after them, from the credential state and its `settings`.
+/// Fences are reported up to the revision `completed`.
+pub(super) fn after(
     state: &dyn Reader,
     settings: &EventSettings,
     from: AuditCursor,
     completed: Revision,
     now: Millis,
-) -> Result<Option<EventBatch>, ReadError> {
-    let Some(first) = settings.values().flatten().min() else { return Ok(None) };
+) -> Result<(AuditCursor, Vec<TenantEvent>), ReadError> {
+    let Some(first) = settings.values().flatten().min() else { return Ok((from, Vec::new())) };
     // The audit log of a restored cluster may end before the cursor.
     let last = query::audit_head(state)?.map_or(0, |head| head.number);
     let [credentials, fences] = [from.credentials, from.fences].map(|number| number.max(*first).min(last));
     let mut batch = EventBatch { from, to: AuditCursor { credentials, fences }, events: Vec::new() };
     add_credential_changes(state, &mut batch)?;
     add_fences(state, &mut batch, completed, now)?;
-    Ok((batch.to != from).then_some(batch))
+    Ok((batch.to, batch.events))
 }
 
 fn add_credential_changes(state: &dyn Reader, batch: &mut EventBatch) -> Result<(), ReadError> {

@@ -6,15 +6,16 @@ use std::time::Duration;
 use revoq_consensus::StateReader;
 use revoq_credentials::settings::events::EventSettings;
 use revoq_credentials::{Feature, Revision, SessionStorageMode};
-use revoq_message_log::events::{AuditCursor, EventBody, TenantEvent};
-use revoq_message_log::query;
+use revoq_message_log::events::{AuditCursor, EventBatch};
+use revoq_message_log::{Position, query};
 use revoq_rows::Reader;
 use revoq_state::cluster::epoch;
 use revoq_state::{plan, query as credentials};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::fence_doubts::{FenceDoubts, Verdicts};
+use super::fence_doubts::FenceDoubts;
+use super::held_fences::HeldFences;
 use super::{LeaderCommand, LeaderContext, audit_events};
 use crate::blocking::run_blocking;
 use crate::error::Error;
@@ -26,16 +27,19 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum time between two checks while work remains. The wait for a broker node can end without a commit.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The result of a check that found the message log behind.
+/// The progress of this leader that the stored cursor does not show.
 #[derive(Default)]
-struct PendingWork {
-    commands: Vec<LeaderCommand>,
-    /// The revisions whose fence events wait for a verdict.
-    unevaluated: Vec<Revision>,
+struct EventProgress {
+    /// The last audit entry whose fence event is held or published.
+    examined: u64,
+    held: HeldFences,
+    /// The stored cursor that the last batch continues. The driver applies every command, or cancels this task.
+    sent_at: Option<(AuditCursor, Position)>,
+    /// Whether fence events [must wait](is_next_fence_unconfirmed).
+    is_postponed: bool,
 }
 
-/// Follows the credential state. Each check starts from the state of both logs, and its commands are
-/// idempotent, so a new leader needs nothing from its predecessor.
+/// Follows the credential state. A new leader continues at the stored cursor, and needs nothing from its predecessor.
 ///
 /// # Errors
 /// The state cannot be read. Otherwise the task runs until the driver stops.
@@ -44,25 +48,27 @@ pub(super) async fn follow(
     commands: mpsc::Sender<LeaderCommand>,
 ) -> Result<(), Error> {
     let (mut state, mut log) = (context.cluster.state.group.applied(), context.group.applied());
-    let mut doubts = FenceDoubts::default();
+    let (mut progress, mut doubts) = (EventProgress::default(), FenceDoubts::default());
     loop {
         state.mark_unchanged();
         log.mark_unchanged();
         let mut work = None;
         if context.cluster.state.is_in_use(Feature::Events) && context.cluster.state.is_open() {
-            let (context, verdicts) = (Arc::clone(&context), Arc::clone(&doubts.verdicts));
-            work = run_blocking(move || check(&context, &verdicts)).await?;
+            let context = Arc::clone(&context);
+            (work, progress) = run_blocking(move || Ok((check(&context, &mut progress)?, progress))).await?;
         }
         let is_behind = work.is_some();
-        let PendingWork { commands: ready, unevaluated } = work.unwrap_or_default();
-        doubts.request(&context.cluster, unevaluated);
-        for command in ready {
+        for (tenant, revisions) in progress.held.unevaluated().into_iter().filter(|_| !progress.is_postponed)
+        {
+            doubts.request(&context.cluster, tenant, revisions);
+        }
+        for command in work.into_iter().flatten() {
             // Sending fails only after the driver has stopped, which also cancels this task.
             let _ = commands.send(command).await;
         }
         sleep(CHECK_INTERVAL).await;
         tokio::select! {
-            updated = doubts.updated() => updated?,
+            verdicts = doubts.next() => progress.held.handle_verdicts(&verdicts?),
             _ = state.changed() => {}
             _ = log.changed(), if is_behind => {}
             () = sleep(RECHECK_INTERVAL), if is_behind => {}
@@ -70,66 +76,73 @@ pub(super) async fn follow(
     }
 }
 
-/// Returns `None` if the message log is up to date.
-fn check(context: &LeaderContext, verdicts: &Verdicts) -> Result<Option<PendingWork>, Error> {
+/// Returns the commands that are due, or `None` if the message log is up to date.
+fn check(context: &LeaderContext, progress: &mut EventProgress) -> Result<Option<Vec<LeaderCommand>>, Error> {
     let (log, state) = (context.group.reader()?, context.cluster.state.stale_read()?);
-    let mut work = PendingWork::default();
     if !query::compat::has_events(&log)? {
-        return Ok(Some(work));
+        return Ok(Some(Vec::new()));
     }
     if let Some(epoch) = epoch::current(&state)?.filter(|epoch| epoch.first.0 <= log.applied())
         && let Some(batch) = query::rewind_audit_cursor(&log, epoch.first.0, epoch.last_entry)?
     {
-        work.commands.push(LeaderCommand::PublishEvents(batch));
-        return Ok(Some(work));
+        *progress = EventProgress::default();
+        return Ok(Some(vec![LeaderCommand::PublishEvents(batch)]));
     }
     let settings = credentials::event_settings(&state)?;
-    work.commands = setting_changes(&log, &settings)?;
-    let mut is_postponed = false;
+    let mut commands = setting_changes(&log, &settings)?;
+    let mut is_waiting = false;
     if credentials::settings(&state)?.sessions == SessionStorageMode::Replicated {
-        let Some(cursor) = query::audit_cursor(&log)? else { return Ok(Some(work)) };
-        is_postponed =
-            settings.values().any(Option::is_some) && is_next_fence_unconfirmed(context, &state, cursor)?;
-        let completed = if is_postponed { Revision(0) } else { credentials::kept_fences(&state)?.until };
-        let now = context.cluster.state.clock.now();
-        let next_batch = |completed| audit_events::next_batch(&state, &settings, cursor, completed, now);
-        let mut batch = next_batch(completed)?;
-        for revision in batch.iter().flat_map(|batch| &batch.events).filter_map(fenced_revision) {
-            if !verdicts.contains_key(&revision) && plan::may_be_in_doubt(&state, revision)? {
-                work.unevaluated.push(revision);
-            }
+        let stored = query::audit_cursor(&log)?.filter(|stored| Some(*stored) != progress.sent_at);
+        let Some((cursor, position)) = stored else { return Ok(Some(commands)) };
+        let batch = next_batch(context, &state, &settings, cursor, progress)?;
+        if batch.to != cursor || !batch.events.is_empty() {
+            progress.sent_at = Some((cursor, position));
+            commands.push(LeaderCommand::PublishEvents(batch));
         }
-        if let Some(first) = work.unevaluated.first() {
-            (batch, is_postponed) = (next_batch(Revision(first.0 - 1))?, true);
-        }
-        if let Some(mut batch) = batch {
-            batch
-                .events
-                .retain(|event| fenced_revision(event).is_none_or(|of| verdicts.get(&of) != Some(&true)));
-            work.commands.push(LeaderCommand::PublishEvents(batch));
-        }
+        is_waiting = progress.is_postponed || progress.held.oldest().is_some();
     }
-    Ok(Some(work).filter(|work| is_postponed || !work.commands.is_empty()))
+    Ok(Some(commands).filter(|commands| is_waiting || !commands.is_empty()))
 }
 
-/// Whether the next fence event must wait for the migration to format 4, or for a broker node that an older leader
-/// may have overlooked.
+/// The credential events after the stored cursor, and the fence events that are due.
+fn next_batch(
+    context: &LeaderContext,
+    state: &StateReader,
+    settings: &EventSettings,
+    stored: AuditCursor,
+    progress: &mut EventProgress,
+) -> Result<EventBatch, Error> {
+    let EventProgress { examined, held, is_postponed, .. } = progress;
+    let from = AuditCursor { fences: stored.fences.max(*examined), ..stored };
+    *is_postponed = settings.values().any(Option::is_some)
+        && (is_next_fence_unconfirmed(context, state, from.fences)?
+            || (from != stored && is_next_fence_unconfirmed(context, state, stored.fences)?));
+    let completed =
+        if *is_postponed || held.is_full() { Revision(0) } else { credentials::kept_fences(state)?.until };
+    let now = context.cluster.state.clock.now();
+    let (mut to, mut events) = audit_events::after(state, settings, from, completed, now)?;
+    *examined = to.fences;
+    held.hold(&mut events, |revision| plan::may_be_in_doubt(state, revision))?;
+    if !*is_postponed {
+        held.release(&mut events, now);
+    }
+    if let Some(oldest) = held.oldest() {
+        to.fences = credentials::last_audit_where(state, |entry| entry.revision < oldest)?.min(to.fences);
+    }
+    Ok(EventBatch { from: stored, to, events })
+}
+
+/// Whether the fence event after an audit entry must wait for the migration to format 4, or for a broker node that an
+/// older leader may have overlooked.
 fn is_next_fence_unconfirmed(
     context: &LeaderContext,
     state: &StateReader,
-    cursor: AuditCursor,
+    after: u64,
 ) -> Result<bool, Error> {
-    let Some(next) = credentials::audit(state, cursor.fences, 1)?.pop() else { return Ok(false) };
+    let Some(next) = credentials::audit(state, after, 1)?.pop() else { return Ok(false) };
     Ok(credentials::is_migrating(state)?
         || credentials::unfenced_migration(state, next.revision)?.is_some()
         || !older_leader::missing_from_stored(&context.cluster.fencing, state, next.revision)?.is_empty())
-}
-
-fn fenced_revision(event: &TenantEvent) -> Option<Revision> {
-    match &event.body {
-        EventBody::Fence(fence) => Some(Revision(fence.revision)),
-        _ => None,
-    }
 }
 
 /// The cluster's value comes after the tenants' values, so that it never applies to a tenant that has its own.

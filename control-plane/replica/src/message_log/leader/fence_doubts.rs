@@ -1,95 +1,74 @@
 //! Driver: finds the denials that get no fence event, because they may have missed a certificate.
 //!
-//! Before format 4, this can read a whole tenant. It runs in the background, so that it delays no credential event.
+//! Before format 4, this can read a whole tenant. Each tenant's denials are therefore evaluated in a task of their own.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 
-use revoq_credentials::{Revision, RevokedSerial, TenantName};
-use revoq_message_log::events::EVENTS_MAX;
-use revoq_rows::Reader;
+use revoq_credentials::Revision;
 use revoq_state::plan::DenialTarget;
-use revoq_state::{KeptFence, query};
+use revoq_state::query;
 use tokio::task::JoinSet;
 
+use super::held_fences::Verdicts;
 use crate::blocking::run_blocking;
 use crate::cluster::Cluster;
 use crate::error::Error;
 
-/// Enough for one evaluation, and for the batches of events that are not committed yet.
-const VERDICTS_MAX: usize = 4 * EVENTS_MAX;
+/// The maximum number of concurrent evaluations. Each uses a thread.
+const EVALUATIONS_MAX: usize = 16;
 
-/// Whether the change at each revision is in doubt.
-pub(super) type Verdicts = BTreeMap<Revision, bool>;
-
-/// The verdicts on the latest revisions.
+/// The running evaluations.
 #[derive(Default)]
 pub(super) struct FenceDoubts {
-    pub(super) verdicts: Arc<Verdicts>,
-    evaluation: JoinSet<Result<Verdicts, Error>>,
+    tenants: BTreeSet<String>,
+    tasks: JoinSet<(String, Result<Verdicts, Error>)>,
 }
 
 impl FenceDoubts {
-    /// Starts an evaluation, unless one is running.
-    pub(super) fn request(&mut self, cluster: &Arc<Cluster>, revisions: Vec<Revision>) {
-        if self.evaluation.is_empty() && !revisions.is_empty() {
-            let cluster = Arc::clone(cluster);
-            self.evaluation.spawn(run_blocking(move || evaluate(&cluster, revisions)));
+    /// Starts an evaluation, unless the tenant has one.
+    pub(super) fn request(&mut self, cluster: &Arc<Cluster>, tenant: &str, revisions: Vec<Revision>) {
+        if self.tenants.len() < EVALUATIONS_MAX && self.tenants.insert(tenant.to_owned()) {
+            let (cluster, tenant) = (Arc::clone(cluster), tenant.to_owned());
+            self.tasks
+                .spawn(async move { (tenant, run_blocking(move || evaluate(&cluster, revisions)).await) });
         }
     }
 
     /// Waits for an evaluation to end. This is cancel safe.
-    pub(super) async fn updated(&mut self) -> Result<(), Error> {
-        let Some(Ok(evaluated)) = self.evaluation.join_next().await else { return pending().await };
-        let verdicts = Arc::make_mut(&mut self.verdicts);
-        verdicts.extend(evaluated?);
-        while verdicts.len() > VERDICTS_MAX {
-            verdicts.pop_first();
-        }
-        Ok(())
+    pub(super) async fn next(&mut self) -> Result<Verdicts, Error> {
+        let Some(joined) = self.tasks.join_next().await else { return pending().await };
+        let (tenant, verdicts) = joined.map_err(|error| Error::Unavailable(error.to_string()))?;
+        self.tenants.remove(&tenant);
+        verdicts
     }
 }
 
+/// Evaluates the ascending `revisions` of one tenant.
 fn evaluate(cluster: &Cluster, revisions: Vec<Revision>) -> Result<Verdicts, Error> {
-    let state = cluster.state.stale_read()?;
+    let (state, mut verdicts) = (cluster.state.stale_read()?, Verdicts::new());
     // The doubts would be incomplete. Fence events wait for the migration, and then request them again.
     if query::is_migrating(&state)? {
-        return Ok(Verdicts::new());
+        return Ok(verdicts);
     }
-    let mut verdicts = match revisions.first() {
-        Some(first) if !query::derives_denials(&state)? => evaluate_lists(cluster, &state, *first)?,
-        _ => Verdicts::new(),
+    let is_in_doubt = |targets: &[DenialTarget], revision| {
+        cluster.fencing.doubts(&state, targets, revision).map(|doubts| !doubts.is_empty())
     };
+    let mut lists = Vec::new();
     for revision in revisions {
-        if let Entry::Vacant(verdict) = verdicts.entry(revision) {
-            verdict.insert(!cluster.fencing.doubts_at(&state, revision, None)?.is_empty());
+        let targets = DenialTarget::at(&state, revision, None)?;
+        if targets.iter().any(|target| matches!(target, DenialTarget::Serial(_) | DenialTarget::Crl(..))) {
+            lists.push((revision, targets));
+        } else {
+            verdicts.insert(revision, is_in_doubt(&targets, revision)?);
         }
     }
-    Ok(verdicts)
-}
-
-/// A CRL or a bulk revocation takes many revisions. Evaluates those from `first` on together, once for each tenant,
-/// and returns those that are not in doubt.
-fn evaluate_lists(cluster: &Cluster, state: &dyn Reader, first: Revision) -> Result<Verdicts, Error> {
-    let mut lists: BTreeMap<TenantName, (Vec<Revision>, Vec<DenialTarget>)> = BTreeMap::new();
-    for KeptFence { revision, .. } in query::kept_fences_after(state, Revision(first.0 - 1), EVENTS_MAX)? {
-        let targets = DenialTarget::at(state, revision, None)?;
-        let tenant = targets.iter().find_map(|target| match target {
-            DenialTarget::Serial(RevokedSerial { tenant, .. }) | DenialTarget::Crl(tenant, _) => Some(tenant),
-            _ => None,
-        });
-        if let Some((revisions, all)) = tenant.map(|tenant| lists.entry(tenant.clone()).or_default()) {
-            revisions.push(revision);
-            all.extend(targets);
-        }
-    }
-    let mut verdicts = Verdicts::new();
-    for (revisions, targets) in lists.into_values() {
-        if cluster.fencing.doubts(state, &targets, first)?.is_empty() {
-            verdicts.extend(revisions.into_iter().map(|revision| (revision, false)));
-        }
+    // A CRL or a bulk revocation takes many revisions, and one read of the tenant can clear them all.
+    let all = Vec::from_iter(lists.iter().flat_map(|(_, targets)| targets.clone()));
+    let are_clear = lists.len() > 1 && !query::derives_denials(&state)? && !is_in_doubt(&all, lists[0].0)?;
+    for (revision, targets) in lists {
+        verdicts.insert(revision, !are_clear && is_in_doubt(&targets, revision)?);
     }
     Ok(verdicts)
 }

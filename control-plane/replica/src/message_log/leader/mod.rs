@@ -18,6 +18,7 @@ mod drops;
 mod events;
 mod fence_doubts;
 mod frames;
+mod held_fences;
 mod purges;
 mod quotas;
 mod reads;
