@@ -665,7 +665,8 @@ async fn a_denial_by_label_fails_if_a_device_has_returned_before_its_lost_templa
     fleet.set("anonymous", "refuse").await?;
     let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
 
-    succeed(fleet, change).await?;
+    let repeated = run(fleet, change).await?;
+    ensure!(repeated.code == 0 && repeated.err.contains("repeat every denial"), "{repeated:?}");
     let denial = "certificate suspend --label unit=pump --yes --wait";
     fails(fleet, denial, "others: default/pump").await?;
     let hold = root.crl(1, [(1, rcgen::RevocationReason::CertificateHold)])?;
@@ -673,6 +674,8 @@ async fn a_denial_by_label_fails_if_a_device_has_returned_before_its_lost_templa
     succeed(fleet, "crl import plant plant.crl").await?;
     fails(fleet, denial, "others: default/pump").await?;
     succeed(fleet, "device suspend pump").await?;
+    fails(fleet, denial, "others: default/pump").await?;
+    succeed(fleet, "device label pump unit=pump").await?;
     succeed(fleet, denial).await?;
     live.ended().await.map(drop)
 }

@@ -1,13 +1,14 @@
 //! Queries about authorities.
 
 use revoq_credentials::{
-    Authority, AuthorityName, AuthorityView, ExternalAuthorities, Fingerprint, PathDenial, State, TenantName,
+    Authority, AuthorityName, AuthorityView, ExternalAuthorities, Fingerprint, FirstUse, PathDenial, State,
+    TenantName,
 };
 use revoq_rows::{ReadError, Reader};
 
 use super::rows::AuthorityRequest;
 use crate::keys;
-use crate::query::{AdmissionEvaluator, is_migrated, row, rows};
+use crate::query::{AdmissionEvaluator, derives_denials, is_migrated, lineages, row, rows};
 
 /// The number of an authority's certificates, excluding deleted ones.
 pub fn authority_count(
@@ -67,6 +68,22 @@ pub fn next_to_link(
         return Ok(None);
     };
     row(reader, &keys::authority(&tenant, &name))
+}
+
+/// Whether the cluster has been recovered, and has format 4.
+pub(crate) fn keeps_past_rules(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(!lineages::gaps(reader)?.is_empty() && derives_denials(reader)?)
+}
+
+/// Whether the rule of an authority in a recovered cluster has other templates than `before`.
+pub fn has_new_templates(
+    reader: &dyn Reader,
+    authority: &Authority,
+    before: Option<&FirstUse>,
+) -> Result<bool, ReadError> {
+    let Some(rule) = &authority.first_use else { return Ok(false) };
+    Ok(before.is_none_or(|before| (before.device(), before.labels()) != (rule.device(), rule.labels()))
+        && keeps_past_rules(reader)?)
 }
 
 /// Whether certificates below an authority may still lack the aliases of its new templates.

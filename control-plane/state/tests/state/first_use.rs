@@ -420,7 +420,7 @@ fn new_templates_give_aliases_to_the_certificates_that_have_registered_again() {
     let mut plane = recovered(Some(old.clone()));
     let template = pump(&plane, &old);
     // The certificates with a fake DER fill the first page.
-    for number in 2..limits::REPAIR_MAX as u32 + 2 {
+    for number in (2..).take(limits::REPAIR_MAX) {
         let filler = newcomer(&plane, &format!("filler-{number}"), number, "factory", false);
         register(&mut plane, &NewCertificate { not_before: START, ..filler }).expect("registers");
     }

@@ -318,3 +318,25 @@ async fn a_denial_that_is_repeated_during_the_migration_waits_for_it_with_releas
     tokio::try_join!(ctl(&fleet, "cluster finalize-upgrade --yes"), repeat)?;
     live.ended().await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_templates_apply_to_the_successor_of_a_deleted_certificate() -> Result<()> {
+    let fleet =
+        ProcessFleet::start(FleetConfig { settings: vec![("stale_grace", "1h")], ..single_node() }).await?;
+    ctl(&fleet, "renewal enable --accept-external").await?;
+    ctl(&fleet, "cluster backup state.backup").await?;
+    let context =
+        crate::revocation::restore::restore(&fleet, revoq_tests::process::binary("revoq-control")?).await?;
+    ctl(&fleet, &format!("{context} audit replay --finish")).await?;
+    ctl(&fleet, crate::backup::NO_UNKNOWN_BROKERS).await?;
+    fleet.wait_ready().await?;
+    let maker = Manufacturer::exchanged(&fleet, "maker").await?;
+    maker.delete_birth(&fleet).await?;
+    write(&fleet, "line.pem", maker.line.pem())?;
+    ctl(&fleet, "authority trust line --certificate line.pem --registration on-first-use --label unit=${cn}")
+        .await?;
+    let denial = "certificate revoke --label unit=maker --yes";
+    fails(&fleet, denial, "others: default/maker").await?;
+    ctl(&fleet, "device label maker unit=maker").await?;
+    cuts(&fleet, &maker.successor, denial).await
+}

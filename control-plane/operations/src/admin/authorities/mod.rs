@@ -23,6 +23,7 @@ use revoq_state::{Operation, plan, query};
 use super::cluster::warnings;
 use super::{AdminOperations, TTL_MAX_MS, YEAR_MS, common_name, ttl};
 use crate::access::AuthorizationProof;
+use crate::admin::certificates::first_use::new_templates_warning;
 
 const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
 /// The name of the authority that is created automatically for a tenant that has none.
@@ -126,7 +127,9 @@ impl AdminOperations {
         }
         // Count again, because the leader may have linked some certificates in the background.
         let Authority { tenant, name, .. } = &authority;
-        let count = query::authority_count(&self.read(permit).await?, tenant, name)?;
+        let reader = self.read(permit).await?;
+        let count = query::authority_count(&reader, tenant, name)?;
+        warnings.extend(new_templates_warning(&reader, &authority, None)?);
         let revision = added.revision.max(linked.revision.0);
         Ok(v1::CreateAuthorityResponse { linked: count, revision, warnings, ..added })
     }

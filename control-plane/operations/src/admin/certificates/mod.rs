@@ -2,7 +2,7 @@
 
 mod bulk;
 pub(super) mod expiry;
-mod first_use;
+pub(super) mod first_use;
 mod renewals;
 pub(super) mod serials;
 

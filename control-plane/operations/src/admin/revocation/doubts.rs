@@ -128,8 +128,8 @@ fn describe(doubt: &DenialDoubt) -> String {
             .to_owned(),
         DenialDoubt::Aliases(devices) => format!(
             "it may have selected a registration that a recovery lost, and it misses the new registration, which has \
-            another device name, label or time. Give these devices the same state, and repeat the denial to find any \
-            others: {}",
+            another device name, label or time. Deny these devices in the same way or revoke them, and repeat the \
+            denial to find any others: {}",
             format_truncated_list(devices.iter().map(|(tenant, device)| format!("{tenant}/{device}")))
         ),
         DenialDoubt::AliasUpdate => "it may have missed a registration that a recovery lost, because the leader is \

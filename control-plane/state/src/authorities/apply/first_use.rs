@@ -53,11 +53,9 @@ pub(super) fn admit_templates(
     authority: &Authority,
     before: Option<&FirstUse>,
 ) -> Result<(), Error> {
-    if let Some(rule) = &authority.first_use
-        && before.is_none_or(|before| (before.device(), before.labels()) != (rule.device(), rule.labels()))
-        && past_rules::are_kept(transaction)?
-    {
+    if query::has_new_templates(transaction, authority, before)? {
         past_rules::check_limit(transaction, authority)?;
+        past_rules::keep(transaction, authority, authority.first_use.as_ref())?;
         transaction.put_index_entry(keys::alias_update(&authority.tenant, &authority.name));
         links::queue(transaction, authority)?;
     }

@@ -20,12 +20,15 @@ pub(super) fn missed_devices(
     targets: &[DenialTarget],
     revision: Revision,
 ) -> Result<BTreeSet<(TenantName, DeviceName)>, ReadError> {
-    let mut search = AliasSearch { reader, revision, needed: Needed::Revocation, found: BTreeSet::new() };
+    let mut search =
+        AliasSearch { reader, revision, substitute: Substitute::Revocation, found: BTreeSet::new() };
     for target in targets {
-        search.needed = match target {
-            DenialTarget::Selected(Selector::Device { .. }, Transition::Suspend) => Needed::SuspendedDevice,
-            DenialTarget::Selected(_, Transition::Suspend) => Needed::Suspension,
-            _ => Needed::Revocation,
+        search.substitute = match target {
+            DenialTarget::Selected(Selector::Device { .. }, Transition::Suspend) => {
+                Substitute::SuspendedDevice
+            }
+            DenialTarget::Selected(_, Transition::Suspend) => Substitute::SuspendedCertificate,
+            _ => Substitute::Revocation,
         };
         match target {
             DenialTarget::Selected(selector, _) => search.by_selector(selector)?,
@@ -38,22 +41,20 @@ pub(super) fn missed_devices(
     Ok(search.found)
 }
 
-/// The weakest denial of a certificate that can stand in for the denial that has missed it. A CRL hold cannot, because
-/// its CA lifts it.
+/// The denial that can stand in for one that has missed a certificate. A suspension of another kind, such as a CRL
+/// hold, cannot, because another command lifts it. A revocation always can.
 #[derive(Clone, Copy)]
-enum Needed {
-    /// Of the certificate or its device.
-    Suspension,
-    /// Approving or reactivating the certificate must not admit it.
+enum Substitute {
+    SuspendedCertificate,
     SuspendedDevice,
     Revocation,
 }
 
-/// Collects the devices that have a certificate without the `needed` denial at `revision`.
+/// Collects the devices that have a certificate without the `substitute` at `revision`.
 struct AliasSearch<'a> {
     reader: &'a dyn Reader,
     revision: Revision,
-    needed: Needed,
+    substitute: Substitute,
     found: BTreeSet<(TenantName, DeviceName)>,
 }
 
@@ -121,10 +122,10 @@ impl AliasSearch<'_> {
         };
         for Certificate { fingerprint, not_after, status, .. } in query::rows_of_device(reader, tenant, name)?
         {
-            let is_suspended = match self.needed {
-                Needed::Suspension => device.status.state.is_denied() || status.state.is_denied(),
-                Needed::SuspendedDevice => device.status.state.is_denied(),
-                Needed::Revocation => false,
+            let is_suspended = match self.substitute {
+                Substitute::SuspendedCertificate => status.state.is_denied(),
+                Substitute::SuspendedDevice => device.status.state.is_denied(),
+                Substitute::Revocation => false,
             };
             // The denial of an expired certificate may be pruned.
             if !is_suspended

@@ -1,8 +1,7 @@
 //! The first-use rules that authorities have had since a recovery.
 //!
-//! A denial of a lost certificate names the device or the label that a rule derives for it. The rule is therefore kept
-//! when it is replaced, so that the denial still applies. It is kept under the name of its CA, because no new certificate
-//! is linked to a deleted authority.
+//! A denial of a lost certificate names the device or the label that a rule derives for it, so it must outlast the rule.
+//! Rules are kept under the name of their CA, because deleted authorities and deleted certificates get no new links.
 
 use std::collections::BTreeSet;
 
@@ -35,18 +34,13 @@ impl PastRule {
     }
 }
 
-/// Whether the cluster has been recovered, and has format 4.
-pub(crate) fn are_kept(reader: &dyn Reader) -> Result<bool, ReadError> {
-    Ok(!query::lineages::gaps(reader)?.is_empty() && query::derives_denials(reader)?)
-}
-
 /// The key prefix and the row for a rule of an authority, if rules are kept.
 fn row(
     reader: &dyn Reader,
     authority: &Authority,
     rule: Option<&FirstUse>,
 ) -> Result<Option<(Vec<u8>, PastRule)>, ReadError> {
-    if !are_kept(reader)? {
+    if !query::keeps_past_rules(reader)? {
         return Ok(None);
     }
     // An option can only reject a name.
@@ -56,7 +50,7 @@ fn row(
     }))
 }
 
-/// Keeps a rule that an authority has had until it was replaced, or until the authority was deleted.
+/// Keeps a rule of an authority.
 pub(crate) fn keep(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
@@ -68,8 +62,7 @@ pub(crate) fn keep(
     Ok(())
 }
 
-/// Refuses the rule of an authority if its templates exceed the limit. They count at once, so that a rule can always be
-/// removed and an authority deleted.
+/// Refuses the rule of an authority if its templates would exceed the limit.
 pub(crate) fn check_limit(reader: &dyn Reader, authority: &Authority) -> Result<(), Error> {
     let Some((prefix, new)) = row(reader, authority, authority.first_use.as_ref())? else { return Ok(()) };
     if reader.get(&new.key(&prefix))?.is_some() {

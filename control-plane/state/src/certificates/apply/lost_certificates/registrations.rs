@@ -202,9 +202,14 @@ pub(crate) fn update_aliases(
 ) -> Result<bool, ReadError> {
     let progress = keys::alias_update(tenant, authority);
     let Some(next) = transaction.get(&progress)? else { return Ok(false) };
-    let (index, end) = revoq_rows::prefix(keys::of_authority(tenant, Some(authority)));
     let start = gaps(transaction)?.iter().map(|gap| gap.from.min(gap.until)).min().unwrap_or_default();
-    let page = transaction.scan(&keys::issued(index, start).max(next.to_vec()), &end, REPAIR_MAX)?;
+    let mut page = Vec::new();
+    // A deleted certificate may have left its device a successor. The indexes are in key order.
+    for index in [keys::of_authority(tenant, Some(authority)), keys::deleted_predecessors(tenant)] {
+        let (index, end) = revoq_rows::prefix(index);
+        let from = keys::issued(index, start).max(next.to_vec());
+        page.extend(transaction.scan(&from, &end, REPAIR_MAX - page.len())?);
+    }
     for (key, _) in &page {
         let certificate = query::row_by_id(transaction, &query::id_from_index_key(key)?)?;
         let time_alias =
