@@ -58,7 +58,7 @@ pub enum Error {
     #[error(transparent)]
     Proto(#[from] revoq_proto::Error),
     /// The control plane refused to let this node join.
-    #[error("the control plane refused the join token: {0}; create a new one with `revoqctl cluster join`")]
+    #[error("the control plane refused the join token: {0}")]
     Join(String),
     /// The control plane refused the node's `join_secret`.
     #[error(

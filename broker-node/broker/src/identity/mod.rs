@@ -143,7 +143,9 @@ async fn join(
         }
     }
     if response.cluster_authority[..] != token.authority_der[..] {
-        return Err(Error::Join("the cluster's CA certificate differs from the one in the token".to_owned()));
+        let problem = "the cluster's CA certificate differs from the one in the token; create a new one with \
+                       `revoqctl cluster join`";
+        return Err(Error::Join(problem.to_owned()));
     }
     tracing::info!(node = response.node, cluster = %response.cluster, "joined");
     let identity = Identity {
