@@ -17,6 +17,7 @@ pub struct MessageLogMetrics {
     pub entries: Counter<u64, AtomicU64>,
     pub commands: Counter<u64, AtomicU64>,
     pub(crate) streams: Gauge<i64, AtomicI64>,
+    pub(crate) held_fences: Gauge<i64, AtomicI64>,
     pub(crate) full_transfers: Counter<u64, AtomicU64>,
     pub(crate) takeover_timeouts: Counter<u64, AtomicU64>,
     pub evicted: Counter<u64, AtomicU64>,
@@ -60,6 +61,8 @@ impl MessageLogMetrics {
         );
         let help = "Session takeovers that this leader ended without a report from the previous node";
         registry.register("messages_takeover_timeouts", help, self.takeover_timeouts.clone());
+        let help = "Fence events that this leader holds until their denials are checked";
+        registry.register("messages_held_fence_events", help, self.held_fences.clone());
         registry.register("messages_entries", "Message log entries applied as leader", entries.clone());
         registry.register(
             "messages_commands",

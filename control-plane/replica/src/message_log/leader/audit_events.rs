@@ -13,23 +13,40 @@ use revoq_state::query;
 /// The audit entries that one batch examines for each kind of event.
 const ENTRIES_MAX: usize = EVENTS_MAX / 2;
 
-/// Returns the next events after a cursor and the cursor after them, from the credential state and its `settings`.
-/// Fences are reported up to the revision `completed`.
-pub(super) fn after(
+/// Returns the next events after a cursor, from the credential state and its `settings`. The batch starts later if
+/// events were not enabled at the cursor. Fences are reported up to the revision `completed`.
+pub(super) fn next_events(
     state: &dyn Reader,
     settings: &EventSettings,
-    from: AuditCursor,
+    cursor: AuditCursor,
     completed: Revision,
     now: Millis,
-) -> Result<(AuditCursor, Vec<TenantEvent>), ReadError> {
-    let Some(first) = settings.values().flatten().min() else { return Ok((from, Vec::new())) };
+) -> Result<EventBatch, ReadError> {
+    let Some(first) = settings.values().flatten().min() else {
+        return Ok(EventBatch { from: cursor, to: cursor, events: Vec::new() });
+    };
     // The audit log of a restored cluster may end before the cursor.
     let last = query::audit_head(state)?.map_or(0, |head| head.number);
-    let [credentials, fences] = [from.credentials, from.fences].map(|number| number.max(*first).min(last));
-    let mut batch = EventBatch { from, to: AuditCursor { credentials, fences }, events: Vec::new() };
+    let [credentials, fences] =
+        [cursor.credentials, cursor.fences].map(|number| number.max(*first).min(last));
+    let from = AuditCursor { credentials, fences };
+    let mut batch = EventBatch { from, to: from, events: Vec::new() };
     add_credential_changes(state, &mut batch)?;
     add_fences(state, &mut batch, completed, now)?;
-    Ok((batch.to, batch.events))
+    Ok(batch)
+}
+
+/// Reads the fence events of a page of entries again. Returns them with the last entry of the page, unless no entry up
+/// to `last` remains.
+pub(super) fn reread_fences(
+    state: &dyn Reader,
+    (after, last): (u64, u64),
+    now: Millis,
+) -> Result<(Vec<TenantEvent>, Option<u64>), ReadError> {
+    let from = AuditCursor { credentials: last, fences: after };
+    let mut batch = EventBatch { from, to: from, events: Vec::new() };
+    add_fences(state, &mut batch, Revision(u64::MAX), now)?;
+    Ok((batch.events, Some(batch.to.fences).filter(|end| after < *end && *end < last)))
 }
 
 fn add_credential_changes(state: &dyn Reader, batch: &mut EventBatch) -> Result<(), ReadError> {

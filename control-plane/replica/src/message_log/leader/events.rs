@@ -30,7 +30,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The progress of this leader that the stored cursor does not show.
 #[derive(Default)]
 struct EventProgress {
-    /// The last audit entry whose fence event is held or published.
+    /// The last audit entry whose fence event is held, deferred or published.
     examined: u64,
     held: HeldFences,
     /// The stored cursor that the last batch continues. The driver applies every command, or cancels this task.
@@ -58,6 +58,8 @@ pub(super) async fn follow(
             (work, progress) = run_blocking(move || Ok((check(&context, &mut progress)?, progress))).await?;
         }
         let is_behind = work.is_some();
+        let held = i64::try_from(progress.held.len()).unwrap_or(i64::MAX);
+        context.cluster.state.counts.messages.held_fences.set(held);
         for (tenant, revisions) in progress.held.unevaluated().into_iter().filter(|_| !progress.is_postponed)
         {
             doubts.request(&context.cluster, tenant, revisions);
@@ -99,7 +101,7 @@ fn check(context: &LeaderContext, progress: &mut EventProgress) -> Result<Option
             progress.sent_at = Some((cursor, position));
             commands.push(LeaderCommand::PublishEvents(batch));
         }
-        is_waiting = progress.is_postponed || progress.held.oldest().is_some();
+        is_waiting = progress.is_postponed || !progress.held.is_empty();
     }
     Ok(Some(commands).filter(|commands| is_waiting || !commands.is_empty()))
 }
@@ -117,18 +119,21 @@ fn next_batch(
     *is_postponed = settings.values().any(Option::is_some)
         && (is_next_fence_unconfirmed(context, state, from.fences)?
             || (from != stored && is_next_fence_unconfirmed(context, state, stored.fences)?));
-    let completed =
-        if *is_postponed || held.is_full() { Revision(0) } else { credentials::kept_fences(state)?.until };
+    let completed = if *is_postponed { Revision(0) } else { credentials::kept_fences(state)?.until };
     let now = context.cluster.state.clock.now();
-    let (mut to, mut events) = audit_events::after(state, settings, from, completed, now)?;
+    let needs_verdict = |revision| plan::may_be_in_doubt(state, revision);
+    let EventBatch { from, mut to, mut events } =
+        audit_events::next_events(state, settings, from, completed, now)?;
     *examined = to.fences;
-    held.hold(&mut events, |revision| plan::may_be_in_doubt(state, revision))?;
+    held.hold(&mut events, from.fences, needs_verdict)?;
+    held.resume(|after| audit_events::reread_fences(state, (after, to.fences), now), needs_verdict)?;
     if !*is_postponed {
         held.release(&mut events, now);
     }
     if let Some(oldest) = held.oldest() {
         to.fences = credentials::last_audit_where(state, |entry| entry.revision < oldest)?.min(to.fences);
     }
+    to.fences = held.deferred_after().fold(to.fences, u64::min);
     Ok(EventBatch { from: stored, to, events })
 }
 
