@@ -642,7 +642,7 @@ async fn a_denial_by_label_fails_if_a_renewed_ca_has_given_a_lost_device_other_l
     ensure!(unmatched.code == 0 && unmatched.err.contains("matches no credential"), "{unmatched:?}");
     ensure!(connect(&absent).await?.is_none(), "the absent device is back");
     let denial = "certificate revoke --label old=pump --yes --wait";
-    fails(fleet, denial, "others: default/pump").await?;
+    fails(fleet, denial, "denial: default/pump").await?;
     let revision = revision_of(fleet, "revoke", "old=pump").await?;
     fails(fleet, &format!("cluster fence {revision}"), "default/pump").await?;
     succeed(fleet, "certificate revoke --label new=pump --yes --wait").await?;
@@ -666,16 +666,44 @@ async fn a_denial_by_label_fails_if_a_device_has_returned_before_its_lost_templa
     let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
 
     let repeated = run(fleet, change).await?;
-    ensure!(repeated.code == 0 && repeated.err.contains("repeat every denial"), "{repeated:?}");
+    ensure!(repeated.code == 0 && repeated.err.contains("the device is denied too"), "{repeated:?}");
     let denial = "certificate suspend --label unit=pump --yes --wait";
-    fails(fleet, denial, "others: default/pump").await?;
+    fails(fleet, denial, "denial: default/pump").await?;
     let hold = root.crl(1, [(1, rcgen::RevocationReason::CertificateHold)])?;
     std::fs::write(fleet.directory().join("plant.crl"), hold)?;
     succeed(fleet, "crl import plant plant.crl").await?;
-    fails(fleet, denial, "others: default/pump").await?;
+    fails(fleet, denial, "denial: default/pump").await?;
     succeed(fleet, "device suspend pump").await?;
-    fails(fleet, denial, "others: default/pump").await?;
+    fails(fleet, denial, "denial: default/pump").await?;
     succeed(fleet, "device label pump unit=pump").await?;
     succeed(fleet, denial).await?;
     live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_templates_cut_the_devices_whose_lost_names_were_denied() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
+    let [stolen, honest] = [root.leaf("pump", 1)?, root.leaf("valve", 2)?];
+    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
+    succeed(fleet, "authority trust plant --certificate plant.pem --registration on-first-use").await?;
+    succeed(fleet, "cluster backup state.backup").await?;
+    let change = "authority registration plant on-first-use --device-name new-${cn}";
+    succeed(fleet, change).await?;
+    restore_without_log(fleet).await?;
+    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
+    fleet.set("anonymous", "refuse").await?;
+    until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &honest)).await?;
+    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &stolen)).await?;
+    succeed(fleet, "authority registration plant on-first-use").await?;
+    succeed(fleet, "device create new-pump").await?;
+    succeed(fleet, "device revoke new-pump --wait").await?;
+
+    succeed(fleet, change).await?;
+    live.ended().await?;
+    let revision = revision_of(fleet, "revoke", "device default/pump").await?;
+    succeed(fleet, &format!("cluster fence {revision}")).await?;
+    ensure!(try_connect(fleet, &stolen).await?.is_none(), "the denied device is back");
+    ensure!(try_connect(fleet, &honest).await?.is_some(), "another device is denied");
+    Ok(())
 }

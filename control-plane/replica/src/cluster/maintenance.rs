@@ -3,10 +3,12 @@
 //! The leader migrates the rows of earlier releases, and links certificates to the authorities that were trusted
 //! after them. An operation that depends on either task completes that task first.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::{Authority, Revision};
+use parking_lot::Mutex;
+use revoq_credentials::{Authority, Revision, TenantName};
 use revoq_state::plan::{self, MissingAuthorityLink, MissingLinkScan};
 use revoq_state::{Operation, query};
 use tokio::time::sleep;
@@ -29,6 +31,18 @@ pub struct AuthorityLinkingResult {
     pub revision: Revision,
     /// Every certificate was examined.
     pub is_complete: bool,
+}
+
+/// Lets one request of each tenant at a time apply new first-use templates, so that the others do not repeat its scan.
+#[derive(Default)]
+pub struct TemplateLocks(Mutex<BTreeMap<TenantName, Arc<tokio::sync::Mutex<()>>>>);
+
+impl TemplateLocks {
+    fn of(&self, tenant: &TenantName) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = self.0.lock();
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        Arc::clone(locks.entry(tenant.clone()).or_default())
+    }
 }
 
 /// Runs until `stop`.
@@ -95,6 +109,15 @@ impl Cluster {
             {}
         }
         Ok(linked)
+    }
+
+    /// Applies the new first-use templates of an authority, without waiting for the leader's work for other tenants.
+    pub async fn apply_templates(&self, authority: &Authority) -> Result<(), Error> {
+        let _guard = self.template_locks.of(&authority.tenant).lock_owned().await;
+        if query::has_alias_update(&self.state.read().await?, authority)? {
+            self.link(ACTOR, authority, usize::MAX).await?;
+        }
+        Ok(())
     }
 
     pub async fn link_scan(&self, authority: &Authority) -> Result<MissingLinkScan, Error> {

@@ -106,12 +106,8 @@ pub(crate) fn past_rules(tenant: &TenantName, subject: Option<&Fingerprint>) -> 
     subject.iter().fold(RowKeyBuilder::of(b"eo").text(tenant), |key, subject| key.bytes(&subject.0)).end()
 }
 
-pub(crate) fn alias_updates(tenant: Option<&TenantName>) -> Vec<u8> {
-    tenant.iter().fold(RowKeyBuilder::of(b"eq"), |key, tenant| key.text(*tenant)).end()
-}
-
 pub(crate) fn alias_update(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
-    RowKeyBuilder(alias_updates(Some(tenant))).text(authority).end()
+    RowKeyBuilder::of(b"eq").text(tenant).text(authority).end()
 }
 
 pub(crate) fn confirmed_rule(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {

@@ -71,7 +71,7 @@ pub fn next_to_link(
 }
 
 /// Whether the cluster has been recovered, and has format 4.
-pub(crate) fn keeps_past_rules(reader: &dyn Reader) -> Result<bool, ReadError> {
+pub(crate) fn tracks_lost_certificates(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(!lineages::gaps(reader)?.is_empty() && derives_denials(reader)?)
 }
 
@@ -83,12 +83,26 @@ pub fn has_new_templates(
 ) -> Result<bool, ReadError> {
     let Some(rule) = &authority.first_use else { return Ok(false) };
     Ok(before.is_none_or(|before| (before.device(), before.labels()) != (rule.device(), rule.labels()))
-        && keeps_past_rules(reader)?)
+        && tracks_lost_certificates(reader)?)
 }
 
 /// Whether certificates below an authority may still lack the aliases of its new templates.
 pub fn has_alias_update(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
     Ok(reader.get(&keys::alias_update(&authority.tenant, &authority.name))?.is_some())
+}
+
+/// The first authority for which [`has_alias_update`] holds, in one tenant or in all.
+pub(crate) fn next_alias_update(
+    reader: &dyn Reader,
+    tenant: Option<&TenantName>,
+) -> Result<Option<Authority>, ReadError> {
+    let prefix = tenant.map_or_else(|| keys::table(keys::LINKING), keys::linking_in);
+    for (tenant, name) in rows::<(TenantName, AuthorityName)>(reader, prefix, usize::MAX)? {
+        if reader.get(&keys::alias_update(&tenant, &name))?.is_some() {
+            return row(reader, &keys::authority(&tenant, &name));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether linking is complete for a tenant: every registered certificate is linked to the tenant's

@@ -28,7 +28,8 @@
 //! | `gj` | tenant, device (empty: any), SHA-256 of the selection | a transition that awaits lost certificates |
 //! | `gl` | tenant, label key and value, SHA-256 of the selection | a transition that awaits lost devices with that label |
 //! | `ga` | tenant, kind, device name or label or time of issue, id | [`Alias`](crate::certificates::Alias) |
-//! | `gb` | tenant, device with an alias | the revision that last added an alias, or changed the denial of one of its certificates |
+//! | `gb` | tenant, device with an alias | [`AliasedDevice`](crate::certificates::AliasedDevice) |
+//! | `gc` | fingerprint | the names and labels that rules derive for a certificate whose registration may have been lost |
 
 use revoq_credentials::lineage::{LineageChange, LineageId};
 use revoq_credentials::x509::{CrlPartition, name_id};
@@ -225,6 +226,10 @@ pub(crate) fn time_aliases(tenant: &TenantName) -> Vec<u8> {
 
 pub(crate) fn aliased_device(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {
     RowKeyBuilder::of(b"gb").text(tenant).text(device).end()
+}
+
+pub(crate) fn reregistration(fingerprint: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(b"gc").bytes(&fingerprint.0).end()
 }
 
 pub(crate) fn succession(id: &CertificateId) -> Vec<u8> {

@@ -10,5 +10,5 @@ mod rows;
 
 pub(crate) use command::certificate_subject;
 pub use command::{ExpiryCommand, NewCertificate, RENEW_REPLICA_ACTION};
-pub(crate) use rows::Alias;
+pub(crate) use rows::{Alias, AliasedDevice};
 pub use rows::{Companion, Registration};

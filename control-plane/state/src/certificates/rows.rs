@@ -26,6 +26,14 @@ pub struct Registration {
     pub registered_at: Option<Revision>,
 }
 
+/// A certificate's own authority, and those that it is linked to.
+pub(crate) fn authorities_above<'a>(
+    own: Option<&'a AuthorityName>,
+    registration: Option<&'a Registration>,
+) -> impl Iterator<Item = &'a AuthorityName> {
+    own.into_iter().chain(registration.into_iter().flat_map(|of| &of.authorities))
+}
+
 /// An intermediate certificate that was registered with a leaf.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Companion {
@@ -40,14 +48,14 @@ pub struct Companion {
 /// A device name, label or time by which a denial may have selected a registration that a recovery lost, but does not
 /// select the certificate's new registration.
 ///
-/// It is unknown whether the lost registration ever existed. An alias therefore denies nothing, but puts such a denial
+/// It is unknown whether the lost registration ever existed. A later denial therefore does not follow an alias, but is
 /// in doubt until the device is denied too.
 #[derive(Encode, Decode)]
 pub(crate) struct Alias {
     /// The device of the new registration.
     #[n(0)]
     pub(crate) device: (TenantName, DeviceName),
-    /// When that device was created. The alias outlasts it, and does not apply to a later device with its name.
+    /// When that device was created. The alias can outlast it, and does not apply to a later device with its name.
     #[n(1)]
     pub(crate) created: Millis,
     #[n(2)]
@@ -55,4 +63,15 @@ pub(crate) struct Alias {
     /// The earliest time of the lost registration.
     #[n(3)]
     pub(crate) time: Millis,
+}
+
+/// A device name that aliases refer to.
+#[derive(Encode, Decode)]
+pub(crate) struct AliasedDevice {
+    /// The revision that last added an alias, or changed the denial of one of the device's certificates.
+    #[n(0)]
+    pub(crate) changed: Revision,
+    /// The number of aliases.
+    #[n(1)]
+    pub(crate) aliases: u64,
 }

@@ -6,7 +6,7 @@
 //! | `jm` | tenant, issuer | its `iss` at the audit entry that the migration to format 4 has reached |
 //! | `ya` | tenant, authority | –; before format 4: another authority has renewed a certificate below this one |
 //! | `yx` | tenant, SHA-256 of the issuer's DER, id | –; before format 4: certificates with a successor from another issuer, until they are revoked with it |
-//! | `ym` | fingerprint | during the migration to format 4, the audit entry of a certificate without a row |
+//! | `ym` | fingerprint, or SHA-256 of an audit subject | during the migration to format 4, the audit entry of a certificate without a row, or of an authority's rule |
 //! | `rp` | | progress of the migration to format 3 |
 //! | `r4` | | progress of the migration to format 4 |
 
@@ -36,10 +36,10 @@ pub(crate) fn repair() -> Vec<u8> {
     table(*b"rp")
 }
 
-pub(crate) const AUDITED_CERTIFICATES: [u8; 2] = *b"ym";
+pub(crate) const AUDITED: [u8; 2] = *b"ym";
 
-pub(crate) fn audited_certificate(fingerprint: &Fingerprint) -> Vec<u8> {
-    RowKeyBuilder::of(&AUDITED_CERTIFICATES).bytes(&fingerprint.0).end()
+pub(crate) fn audited(digest: &Fingerprint) -> Vec<u8> {
+    RowKeyBuilder::of(&AUDITED).bytes(&digest.0).end()
 }
 
 pub(crate) const EXCHANGED: [u8; 2] = *b"yx";

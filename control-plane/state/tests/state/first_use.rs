@@ -415,7 +415,7 @@ fn the_templates_of_a_deleted_authority_apply_only_to_its_ca() {
 }
 
 #[test]
-fn new_templates_give_aliases_to_the_certificates_that_have_registered_again() {
+fn a_denial_waits_for_new_templates_and_then_has_reached_their_aliases() {
     let old = rule_with("${cn}", "site");
     let mut plane = recovered(Some(old.clone()));
     let template = pump(&plane, &old);
@@ -430,10 +430,102 @@ fn new_templates_give_aliases_to_the_certificates_that_have_registered_again() {
     plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("sets the rule");
     let revision = plane.transition(north("region"), REVOKE).expect("denies").revision;
     let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
-    let doubts = plan::denial_doubts(&plane.store, &targets, revision, &mut 0).expect("reads");
-    assert!(matches!(doubts[..], [plan::DenialDoubt::AliasUpdate]), "{doubts:?}");
+    let waits = |plane: &TestControlPlane| plan::awaited_templates(&plane.store, &targets).expect("reads");
+    assert!(waits(&plane).is_some());
     assert_eq!(update_aliases(&mut plane, "factory"), 2);
-    assert_eq!(missed_at(&plane, revision), ["pump"]);
+    assert!(waits(&plane).is_none());
+    assert_eq!(device_row(&plane, "pump").status.state, State::Revoked);
+    assert_eq!(missed_at(&plane, revision), ["pump"], "its fence does not cover the later denial");
+    assert_eq!(missed_by(&mut plane, &north("region"), REVOKE), [""; 0]);
+}
+
+#[test]
+fn new_templates_apply_the_denials_of_the_names_and_labels_that_they_derive() {
+    use Transition::{Delete, Reactivate, Suspend};
+    let cases: [(Selector, &[Transition], State); 8] = [
+        (device("new-pump"), &[REVOKE], State::Revoked),
+        (device("new-pump"), &[Delete], State::Revoked),
+        (device("new-pump"), &[Suspend], State::Suspended),
+        (device("new-pump"), &[Suspend, Reactivate], State::Active),
+        (north("region"), &[REVOKE], State::Revoked),
+        (north("region"), &[Suspend], State::Suspended),
+        (north("region"), &[Suspend, Reactivate], State::Active),
+        (north("row"), &[REVOKE], State::Revoked),
+    ];
+    for (selector, transitions, expected) in cases {
+        let old = rule_with("${cn}", "site");
+        let mut plane = recovered(Some(old.clone()));
+        let returned = pump(&plane, &old);
+        register(&mut plane, &returned).expect("registers");
+        plane.run(create_device("default", "new-pump", &[("row", "north")])).expect("creates");
+        plane.run(create_device("default", "other", &[("region", "north")])).expect("creates");
+        for transition in transitions {
+            plane.transition(selector.clone(), *transition).expect("changes");
+        }
+        // A label that is given after its denial does not apply the denial.
+        let (tenant, set) = (TenantName::default(), [(name("region"), name("north"))].into());
+        plane
+            .run(Operation::SetLabels { tenant, name: name("pump"), set, remove: [].into() })
+            .expect("labels");
+        assert_eq!(plane.verdict(&returned), AdmissionVerdict::Allow);
+        let backup = copy(&plane);
+
+        set_rule(&mut plane, Some(rule_with("new-${cn}", "region")));
+        assert_eq!(device_row(&plane, "pump").status.state, expected, "{selector} {transitions:?}");
+        assert_eq!(plane.verdict(&returned) != AdmissionVerdict::Allow, expected.is_denied());
+        let mut restored = restore(&backup);
+        assert_eq!(replay(&mut restored, &plane), [""; 0]);
+        assert_eq!(device_row(&restored, "pump").status.state, expected);
+    }
+}
+
+#[test]
+fn new_templates_do_not_repeat_a_suspension_that_was_lifted_for_one_device() {
+    let old = rule_with("${cn}", "site");
+    let mut plane = recovered(Some(old.clone()));
+    let returned = pump(&plane, &old);
+    register(&mut plane, &returned).expect("registers");
+    for key in ["site", "region"] {
+        set_rule(&mut plane, Some(rule_with("${cn}", key)));
+        plane.transition(north(key), Transition::Suspend).expect("suspends");
+    }
+    plane.transition(Selector::Id(returned.id), Transition::Reactivate).expect("reactivates");
+    set_rule(&mut plane, Some(rule_with("new-${cn}", "site")));
+    assert_eq!(plane.verdict(&returned), AdmissionVerdict::Allow);
+}
+
+#[test]
+fn aliases_are_removed_with_the_denial_of_their_deleted_certificate() {
+    let (mut plane, new) = (recovered(Some(rule_with("${cn}", "site"))), rule_with("new-${cn}", "region"));
+    set_rule(&mut plane, Some(new.clone()));
+    let rows = |plane: &TestControlPlane| {
+        revoq_rows::Reader::scan(&plane.store, b"ga", b"gd", usize::MAX).expect("reads").len()
+    };
+    let lost = pump(&plane, &new);
+    register(&mut plane, &lost).expect("registers");
+    let stored = rows(&plane);
+    plane.transition(device("new-pump"), Transition::Delete).expect("deletes");
+    assert!(stored > 0 && rows(&plane) == stored);
+    plane.time = lost.not_after.plus(limits::DENIED_AFTER_EXPIRY_MS + 1);
+    plane.add("valve", 2, None);
+    assert_eq!(rows(&plane), 0);
+}
+
+#[test]
+fn a_denial_by_label_finds_every_alias_among_any_number_of_devices() {
+    let (mut plane, new) = (recovered(Some(rule_with("${cn}", "site"))), rule_with("new-${cn}", "site"));
+    set_rule(&mut plane, Some(new.clone()));
+    let lost_names = Vec::from_iter((0..=limits::PAGE_SIZE_MAX).map(|number| format!("pump-{number}")));
+    for (number, common_name) in (1..).zip(&lost_names) {
+        let lost = returning(&plane, &new, common_name, number);
+        plane.run_unchecked(add_certificate(&lost)).expect("registers");
+    }
+    // These have no credentials, and precede the others in the label's index.
+    let empty = (0..SELECTOR_MATCH_MAX).map(|number| format!("a-{number}"));
+    for named in empty.chain(lost_names.iter().cloned()) {
+        plane.run_unchecked(create_device("default", &named, &[("row", "north")])).expect("creates");
+    }
+    assert_eq!(missed_by(&mut plane, &north("row"), REVOKE).len(), lost_names.len());
 }
 
 #[test]
@@ -476,10 +568,14 @@ fn recovered(first_use: Option<FirstUse>) -> TestControlPlane {
 
 /// A real certificate with the common name `pump`, as a rule registers it. It predates every recovery.
 fn pump(plane: &TestControlPlane, rule: &FirstUse) -> NewCertificate {
-    let der = der("pump");
+    returning(plane, rule, "pump", 1)
+}
+
+fn returning(plane: &TestControlPlane, rule: &FirstUse, common_name: &str, number: u32) -> NewCertificate {
+    let der = der(common_name);
     let (device, labels) = rule.describe(&der).expect("has a common name");
     let taken = Some(Taken { needs_approval: rule.needs_approval(), labels, twin: None });
-    let new = newcomer(plane, device.as_str(), 1, "factory", false);
+    let new = newcomer(plane, device.as_str(), number, "factory", false);
     NewCertificate { fingerprint: Fingerprint::of(&der), der, taken, not_before: START, ..new }
 }
 
@@ -578,6 +674,23 @@ fn the_migration_finds_the_templates_and_registrations_since_a_restore() {
     for selector in [north("site"), north("line"), by_time] {
         assert_eq!(missed_by(&mut plane, &selector, REVOKE), ["pump"], "{selector}");
     }
+}
+
+#[test]
+fn the_migration_takes_an_ambiguous_template_from_its_record() {
+    let (old, new) = (rule_with("${cn}, label a=b", "site"), rule_with("${cn}", "site"));
+    let mut lost = TestControlPlane::new();
+    lost.run_unchecked(Operation::Repair {}).expect("repairs");
+    trust(&mut lost, "factory", Some(old));
+    let mut plane = restore(&copy(&lost));
+    let until = query::restored(&plane.store).expect("reads").expect("is closed").replayed;
+    plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("opens");
+    set_rule(&mut plane, Some(new.clone()));
+    plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
+    plane.run(create_device("default", "pump, label a=b", &[])).expect("creates");
+    plane.transition(device("pump, label a=b"), REVOKE).expect("denies");
+    let returned = pump(&plane, &new);
+    refused(&mut plane, &returned, "predates a recovery");
 }
 
 #[test]

@@ -336,7 +336,7 @@ async fn lost_templates_apply_to_the_successor_of_a_deleted_certificate() -> Res
     ctl(&fleet, "authority trust line --certificate line.pem --registration on-first-use --label unit=${cn}")
         .await?;
     let denial = "certificate revoke --label unit=maker --yes";
-    fails(&fleet, denial, "others: default/maker").await?;
+    fails(&fleet, denial, "denial: default/maker").await?;
     ctl(&fleet, "device label maker unit=maker").await?;
     cuts(&fleet, &maker.successor, denial).await
 }

@@ -23,7 +23,7 @@ use revoq_state::{Operation, plan, query};
 use super::cluster::warnings;
 use super::{AdminOperations, TTL_MAX_MS, YEAR_MS, common_name, ttl};
 use crate::access::AuthorizationProof;
-use crate::admin::certificates::first_use::new_templates_warning;
+use crate::admin::certificates::first_use::new_templates_warnings;
 
 const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
 /// The name of the authority that is created automatically for a tenant that has none.
@@ -129,7 +129,7 @@ impl AdminOperations {
         let Authority { tenant, name, .. } = &authority;
         let reader = self.read(permit).await?;
         let count = query::authority_count(&reader, tenant, name)?;
-        warnings.extend(new_templates_warning(&reader, &authority, None)?);
+        warnings.extend(new_templates_warnings(&reader, &authority, None)?);
         let revision = added.revision.max(linked.revision.0);
         Ok(v1::CreateAuthorityResponse { linked: count, revision, warnings, ..added })
     }

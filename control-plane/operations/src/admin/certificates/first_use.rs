@@ -30,7 +30,6 @@ impl AdminOperations {
             epoch::unconfirmed_rules(&reader, Some(&tenant))?.iter().any(|of| of.name == authority);
         let mut response = v1::ChangeResponse { revision: reader.applied(), warnings: Vec::new() };
         let after = Authority { first_use: first_use.clone(), ..before.clone() };
-        let warning = new_templates_warning(&reader, &after, before.first_use.as_ref())?;
         drop(reader);
         let discarded = before
             .first_use
@@ -41,14 +40,14 @@ impl AdminOperations {
             let operation = Operation::SetFirstUse { tenant, authority, first_use };
             response = changed(self.change_idempotently(permit, operation).await?);
         }
-        response.warnings.extend(warning);
-        if query::has_alias_update(&self.read(permit).await?, &before)?
-            && !Box::pin(self.link(permit, &before)).await?.is_complete
-        {
-            let warning = "the leader is applying the templates to the certificates that predate a recovery; until it \
-                           has finished, a denial by device, label or time in this tenant is committed but fails";
-            response.warnings.push(warning.to_owned());
+        if query::has_alias_update(&self.read(permit).await?, &after)? {
+            Box::pin(self.link(permit, &after)).await?;
         }
+        response.warnings.extend(new_templates_warnings(
+            &self.read(permit).await?,
+            &after,
+            before.first_use.as_ref(),
+        )?);
         response.warnings.extend(discarded.map(|rule| {
             format!(
                 "this discards the templates of the rule ({}); unless you give them again, new certificates get \
@@ -60,17 +59,31 @@ impl AdminOperations {
     }
 }
 
-/// Warns that the rule of an authority in a recovered cluster can reveal what earlier denials have missed.
-pub(crate) fn new_templates_warning(
+/// States the effect of new templates in a recovered cluster, and whether the leader is still applying them.
+pub(crate) fn new_templates_warnings(
     reader: &dyn Reader,
     authority: &Authority,
     before: Option<&FirstUse>,
-) -> Result<Option<String>, ReadError> {
-    let is_relevant = query::has_new_templates(reader, authority, before)?
-        && query::authority_count(reader, &authority.tenant, &authority.name)? > 0;
-    let warning = "if these templates repeat a change that a recovery lost, repeat every denial by device or label \
-                   since that recovery, because devices may have registered again under other names and labels";
-    Ok(is_relevant.then(|| warning.to_owned()))
+) -> Result<Vec<String>, ReadError> {
+    let mut warnings = Vec::new();
+    if query::has_new_templates(reader, authority, before)?
+        && query::authority_count(reader, &authority.tenant, &authority.name)? > 0
+    {
+        warnings.push(
+            "these templates may repeat a change that a recovery lost, so they also apply to the certificates that \
+             have registered again: if they derive a denied name or label, the device is denied too. \
+             `revoqctl audit list` shows any such device"
+                .to_owned(),
+        );
+    }
+    if query::has_alias_update(reader, authority)? {
+        warnings.push(
+            "the leader is still applying the templates; until it has finished, a denial by device, label or time \
+             in this tenant takes effect but waits for its fence"
+                .to_owned(),
+        );
+    }
+    Ok(warnings)
 }
 
 fn has_templates(rule: &FirstUse) -> bool {

@@ -192,7 +192,6 @@ impl AdminOperations {
                                 DenialDoubt::LostCertificates
                                     | DenialDoubt::LostRegistrations(_)
                                     | DenialDoubt::Aliases(_)
-                                    | DenialDoubt::AliasUpdate
                             )
                         });
                         withhold_success(&done.doubts, false).map(drop)

@@ -25,8 +25,8 @@ pub(crate) struct DenialAssessment {
 }
 
 impl AdminOperations {
-    /// Assesses a denial that was committed at `revision`. Finishes a running migration first, if the denial depends on
-    /// it. For a dry run, the doubts are those that the current state shows.
+    /// Assesses a denial that was committed at `revision`. First finishes a running migration and applies new first-use
+    /// templates, if the denial depends on them. For a dry run, the doubts are those that the current state shows.
     pub(crate) async fn assess_denial(
         &self,
         targets: Vec<DenialTarget>,
@@ -44,6 +44,11 @@ impl AdminOperations {
         if !dry_run {
             drop(state);
             state = Box::pin(self.await_migration(revision, targets.clone())).await?;
+            while let Some(authority) = plan::awaited_templates(&state, &targets)? {
+                drop(state);
+                Box::pin(self.cluster.apply_templates(&authority)).await?;
+                state = self.state.read().await?;
+            }
         }
         let fencing = Arc::clone(&self.fencing);
         run_blocking(move || {
@@ -129,12 +134,9 @@ fn describe(doubt: &DenialDoubt) -> String {
         DenialDoubt::Aliases(devices) => format!(
             "it may have selected a registration that a recovery lost, and it misses the new registration, which has \
             another device name, label or time. Deny these devices in the same way or revoke them, and repeat the \
-            denial to find any others: {}",
+            denial: {}",
             format_truncated_list(devices.iter().map(|(tenant, device)| format!("{tenant}/{device}")))
         ),
-        DenialDoubt::AliasUpdate => "it may have missed a registration that a recovery lost, because the leader is \
-            still applying new first-use templates to such certificates; repeat it shortly"
-            .to_owned(),
         DenialDoubt::LostCertificates => "the denial does not reach any certificate that was lost in a restore or \
             forced recovery, so a device may still connect; upgrade every node, run `revoqctl cluster \
             finalize-upgrade`, and repeat the denial"

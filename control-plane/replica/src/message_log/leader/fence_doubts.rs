@@ -7,7 +7,7 @@ use std::future::pending;
 use std::sync::Arc;
 
 use revoq_credentials::Revision;
-use revoq_state::plan::DenialTarget;
+use revoq_state::plan::{self, DenialTarget};
 use revoq_state::query;
 use tokio::task::JoinSet;
 
@@ -15,9 +15,6 @@ use super::held_fences::Verdicts;
 use crate::blocking::run_blocking;
 use crate::cluster::Cluster;
 use crate::error::Error;
-
-/// The maximum number of concurrent evaluations. Each uses a thread.
-const EVALUATIONS_MAX: usize = 16;
 
 /// The running evaluations.
 #[derive(Default)]
@@ -29,7 +26,7 @@ pub(super) struct FenceDoubts {
 impl FenceDoubts {
     /// Starts an evaluation, unless the tenant has one.
     pub(super) fn request(&mut self, cluster: &Arc<Cluster>, tenant: &str, revisions: Vec<Revision>) {
-        if self.tenants.len() < EVALUATIONS_MAX && self.tenants.insert(tenant.to_owned()) {
+        if self.tenants.insert(tenant.to_owned()) {
             let (cluster, tenant) = (Arc::clone(cluster), tenant.to_owned());
             self.tasks
                 .spawn(async move { (tenant, run_blocking(move || evaluate(&cluster, revisions)).await) });
@@ -58,6 +55,10 @@ fn evaluate(cluster: &Cluster, revisions: Vec<Revision>) -> Result<Verdicts, Err
     let mut lists = Vec::new();
     for revision in revisions {
         let targets = DenialTarget::at(&state, revision, None)?;
+        // The event waits, and so do the tenant's later ones.
+        if plan::awaited_templates(&state, &targets)?.is_some() {
+            break;
+        }
         if targets.iter().any(|target| matches!(target, DenialTarget::Serial(_) | DenialTarget::Crl(..))) {
             lists.push((revision, targets));
         } else {

@@ -10,7 +10,8 @@ use super::links;
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::NewCertificate;
-use crate::certificates::apply::lost_certificates::{past_rules, registrations};
+use crate::certificates::apply::lost_certificates::past_rules;
+use crate::certificates::apply::lost_certificates::registrations::LostRegistration;
 use crate::cluster::epoch;
 use crate::error::Error;
 use crate::query::{self, expect_found};
@@ -31,7 +32,9 @@ pub(crate) fn set(
         past_rules::keep(transaction, &before, before.first_use.as_ref())?;
     }
     if authority.status.state != State::Deleted {
-        admit_templates(transaction, &authority, before.first_use.as_ref())?;
+        if admit_templates(transaction, &authority, before.first_use.as_ref())? {
+            links::queue(transaction, &authority)?;
+        }
         transaction.put(keys::authority(tenant, name), &authority);
         transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
     }
@@ -46,20 +49,20 @@ pub(crate) fn set(
     Ok(OperationResult::one())
 }
 
-/// In a recovered cluster, has the leader [update the aliases](registrations::update_aliases) if a rule has other
-/// templates than `before`. It links the certificates below the authority first.
+/// In a recovered cluster, requests an update of the aliases if a rule has other templates than `before`, and returns
+/// whether it did. That update is the [last step of linking](links::finish), so the caller must queue the authority.
 pub(super) fn admit_templates(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
     before: Option<&FirstUse>,
-) -> Result<(), Error> {
-    if query::has_new_templates(transaction, authority, before)? {
+) -> Result<bool, Error> {
+    let are_new = query::has_new_templates(transaction, authority, before)?;
+    if are_new {
         past_rules::check_limit(transaction, authority)?;
         past_rules::keep(transaction, authority, authority.first_use.as_ref())?;
         transaction.put_index_entry(keys::alias_update(&authority.tenant, &authority.name));
-        links::queue(transaction, authority)?;
     }
-    Ok(())
+    Ok(are_new)
 }
 
 /// Records that an operator has set a rule since the latest recovery, which [ends the
@@ -94,6 +97,7 @@ pub(crate) fn check(
     new: &NewCertificate,
     taken: &Taken,
     device: Option<&Device>,
+    lost: Option<&LostRegistration>,
 ) -> Result<(), Error> {
     let Taken { needs_approval, labels, twin } = taken;
     let by = new.authority.as_ref().ok_or_else(|| {
@@ -107,7 +111,9 @@ pub(crate) fn check(
     }
     tenants::apply::check_labels(labels)?;
     check_not_seen_before(transaction, new, twin.as_ref())?;
-    if registrations::may_be_denied(transaction, new, taken)? {
+    if let Some(lost) = lost
+        && lost.may_be_denied(transaction, new)?
+    {
         let subject = format!("certificate {}", new.fingerprint);
         let problem = "predates a recovery, and a later denial may have selected its lost registration";
         let remedy = format!("to accept it: {}", register_command(new));

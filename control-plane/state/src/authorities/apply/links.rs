@@ -9,7 +9,7 @@ use revoq_rows::{ReadError, Reader};
 use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length};
 use crate::certificates::apply::lineages;
-use crate::certificates::apply::lost_certificates::registrations;
+use crate::certificates::apply::lost_certificates::aliases;
 use crate::certificates::{self, Registration};
 use crate::compat::apply::format_2_links;
 use crate::compat::format_3;
@@ -201,10 +201,14 @@ pub(crate) fn finish(
     if scanned.is_some() && scanned < restarted {
         return Ok(OperationResult::one_if(false));
     }
-    if !registrations::update_aliases(transaction, tenant, name)? {
+    if !aliases::update(transaction, tenant, name)? {
         transaction.delete(keys::linking(tenant, name));
     }
-    Ok(OperationResult { changed: 1, ..OperationResult::default() })
+    Ok(OperationResult {
+        changed: 1,
+        announce: !transaction.changes.is_empty(),
+        ..OperationResult::default()
+    })
 }
 
 /// Updates the counts of the linked authorities, except the one in the certificate's row, which is counted

@@ -30,6 +30,8 @@ use crate::query::renewals::deleted_predecessor_key;
 use crate::query::{self, expect_found};
 use crate::revocation::apply::{compromised, crls, denials};
 use crate::{keys, tenants};
+use lost_certificates::aliases;
+use lost_certificates::registrations::LostRegistration;
 
 pub(crate) fn add(
     transaction: &mut CommandTransaction<'_>,
@@ -45,12 +47,13 @@ pub(crate) fn add(
     compromised::check(transaction, &new.tenant, &new.der)?;
     crls::check_certificate(transaction, new)?;
     let device = query::device(transaction, &new.tenant, &new.device)?;
+    let lost = LostRegistration::of_first_use(transaction, new)?;
     if let Some(taken) = &new.taken {
-        first_use::check(transaction, new, taken, device.as_ref())?;
+        first_use::check(transaction, new, taken, device.as_ref(), lost.as_ref())?;
     }
     device.as_ref().map_or(Ok(()), check_device)?;
     let certificate = row(transaction, new, first_use::status(new));
-    insert(transaction, new, &certificate)
+    insert(transaction, new, &certificate, lost)
 }
 
 /// Adds a certificate that the lost cluster had added at the time `issued`. Its DER may be missing.
@@ -117,7 +120,8 @@ fn insert_and_match(
     certificate: &Certificate,
 ) -> Result<OperationResult, Error> {
     crls::learn_from_registration(transaction, new)?;
-    let done = insert(transaction, new, certificate)?;
+    let lost = LostRegistration::of_first_use(transaction, new)?;
+    let done = insert(transaction, new, certificate, lost)?;
     crls::match_certificate(transaction, &certificate.id, new)?;
     Ok(done)
 }
@@ -127,6 +131,7 @@ fn insert(
     transaction: &mut CommandTransaction<'_>,
     new: &NewCertificate,
     certificate: &Certificate,
+    lost: Option<LostRegistration>,
 ) -> Result<OperationResult, Error> {
     let status = recovery::take_lost_denial(transaction, &certificate.fingerprint, certificate.status)?;
     let certificate = &mut Certificate { status, ..certificate.clone() };
@@ -134,7 +139,9 @@ fn insert(
         Some(device) => device,
         None => add_device(transaction, new)?,
     };
-    lost_certificates::registrations::reconcile(transaction, new, certificate, &device)?;
+    if let Some((lost, taken)) = lost.zip(new.taken.as_ref()) {
+        aliases::add_for_first_use(transaction, &lost, taken, certificate, &device)?;
+    }
     device.certificates += 1;
     transaction.put(keys::device(&device.tenant, &device.name), &device);
     link(transaction, certificate, &new.der)?;
@@ -446,7 +453,7 @@ fn update_denial(
     let is_changed =
         denials::set(transaction, fingerprint, denials::denial(fingerprint, own, above, not_after))?;
     if is_changed {
-        lost_certificates::registrations::note_denial(transaction, certificate)?;
+        aliases::note_denial(transaction, certificate)?;
     }
     if lineage.is_some() {
         lineages::announce(transaction, certificate, lineage)?;
@@ -531,5 +538,5 @@ pub(crate) fn remove_rows(
     for key in serial_keys(certificate) {
         transaction.delete(key);
     }
-    Ok(())
+    aliases::remove_unused(transaction, &certificate.fingerprint)
 }

@@ -25,7 +25,7 @@ type Visit = fn(&mut CommandTransaction<'_>, &[u8], &[u8]) -> Result<(), ReadErr
 /// The stored progress counts these passes, so their order is part of the format.
 const PASSES: &[([u8; 2], Visit)] = &[
     (keys::AUDIT, format_4_history::audit_entry),
-    (keys::AUDITED_CERTIFICATES, format_4_history::discard),
+    (keys::AUDITED, format_4_history::discard),
     (keys::EXCHANGED, format_4_history::discard),
     (keys::CERTIFICATES, format_4_history::certificate),
     (keys::DEVICES, format_4_history::device),

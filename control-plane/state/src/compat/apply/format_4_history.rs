@@ -10,7 +10,7 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, decode_row};
 
 use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::lost_certificates::{self, past_rules, pending, registrations};
+use crate::certificates::apply::lost_certificates::{self, aliases, past_rules, pending};
 use crate::certificates::apply::{ancestry, lineages};
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
 use crate::certificates::{self, NewCertificate};
@@ -38,13 +38,12 @@ pub(super) fn audit_entry(
             HistoryGap { revision: entry.revision, from, until: entry.time },
         )?;
     }
-    if let Some((tenant, authority, rule)) = replay::replaced_rule(&entry)
-        && follows_recovery(transaction, &entry)?
-        && let Some(authority) = row(transaction, &keys::authority(&tenant, &authority))?
-    {
-        past_rules::keep(transaction, &authority, Some(&rule))?;
-    }
+    keep_replaced_rule(transaction, &entry)?;
     match operation(&entry) {
+        Some(Operation::SetFirstUse { .. } | Operation::CreateAuthority { .. }) => {
+            transaction.put(keys::audited(&Fingerprint::of(entry.subject.as_bytes())), &entry.number);
+            Ok(())
+        }
         Some(Operation::Transition { selector, transition, .. }) => {
             past_transition(transaction, &entry, &selector, transition)
         }
@@ -54,7 +53,7 @@ pub(super) fn audit_entry(
                 Some(known) if known.status.state != State::Deleted => {
                     restore_predecessors(transaction, known, predecessor)?;
                 }
-                _ => transaction.put(keys::audited_certificate(&new.fingerprint), &entry.number),
+                _ => transaction.put(keys::audited(&new.fingerprint), &entry.number),
             }
             Ok(())
         }
@@ -64,6 +63,35 @@ pub(super) fn audit_entry(
 
 fn operation(entry: &AuditEntry) -> Option<Operation> {
     replay::action_for(entry).ok()?.operation
+}
+
+/// The audit entry that this pass has noted under a digest.
+fn earlier_entry(
+    transaction: &CommandTransaction<'_>,
+    digest: &Fingerprint,
+) -> Result<Option<AuditEntry>, ReadError> {
+    let Some(number) = row(transaction, &keys::audited(digest))? else { return Ok(None) };
+    row(transaction, &keys::audit(number))
+}
+
+/// Keeps the first-use rule that an entry has replaced after a recovery. The record of the entry that set the rule is
+/// exact, whereas the text can be ambiguous or truncated.
+fn keep_replaced_rule(transaction: &mut CommandTransaction<'_>, entry: &AuditEntry) -> Result<(), ReadError> {
+    if let Some((tenant, name)) = replay::authority_of_rule(entry)
+        && follows_recovery(transaction, entry)?
+        && let Some(authority) = row(transaction, &keys::authority(&tenant, &name))?
+    {
+        let earlier = earlier_entry(transaction, &Fingerprint::of(entry.subject.as_bytes()))?;
+        let rule = match earlier.as_ref().and_then(operation) {
+            Some(Operation::SetFirstUse { first_use, .. }) => first_use,
+            Some(Operation::CreateAuthority { authority }) => authority.first_use,
+            _ => replay::rule_from_text(&entry.before),
+        };
+        if rule.is_some() {
+            past_rules::keep(transaction, &authority, rule.as_ref())?;
+        }
+    }
+    Ok(())
 }
 
 fn follows_recovery(transaction: &CommandTransaction<'_>, entry: &AuditEntry) -> Result<bool, ReadError> {
@@ -113,9 +141,7 @@ fn restore_predecessors(
     mut next: Option<Fingerprint>,
 ) -> Result<(), ReadError> {
     while let Some(fingerprint) = next.take() {
-        let number: Option<u64> = row(transaction, &keys::audited_certificate(&fingerprint))?;
-        let entry: Option<AuditEntry> =
-            number.map(|of| row(transaction, &keys::audit(of))).transpose()?.flatten();
+        let entry = earlier_entry(transaction, &fingerprint)?;
         let audited = entry.and_then(|entry| Some((added_certificate(operation(&entry)?)?, entry.time)));
         let predecessor = match audited {
             Some(((old, earlier), issued)) if old.tenant == successor.tenant => {
@@ -144,7 +170,7 @@ pub(super) fn certificate(
     let certificate: Certificate = decode_row(key, bytes)?;
     lineages::pass_on(transaction, &certificate)?;
     ancestry::refresh_successors(transaction, &certificate.id)?;
-    registrations::migrate(transaction, &certificate)?;
+    aliases::migrate(transaction, &certificate)?;
     lost_certificates::mark_if_needed(transaction, &certificate)
 }
 

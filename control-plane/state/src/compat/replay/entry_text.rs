@@ -3,6 +3,8 @@
 //! Releases before format 3 wrote this text, so it never changes. The text lacks a certificate's DER and
 //! often its authority; [`plan::precautions`](crate::plan::precautions) compensates for that.
 
+use std::collections::BTreeMap;
+
 use revoq_credentials::{
     Administrator, AuditEntry, AuthorityName, Fingerprint, FirstUse, Issuer, Labels, Millis, NodeId,
     RevocationReason, Role, Selector, Shown, State, TenantName, Transition,
@@ -60,21 +62,31 @@ pub(crate) fn operation(entry: &AuditEntry) -> Option<Operation> {
     })
 }
 
-/// The first-use rule that an entry has replaced, as [`FirstUse::text`] writes it, without its mode and options.
-pub(crate) fn replaced_rule(entry: &AuditEntry) -> Option<(TenantName, AuthorityName, FirstUse)> {
-    let subject = selector(&entry.subject).filter(|_| entry.action == "authority.registration");
-    let Selector::Authority { tenant, name } = subject.filter(|_| entry.outcome == "ok")? else {
-        return None;
-    };
-    let (_, text) = entry.before.split_once(", device ")?;
+/// The authority whose first-use rule an entry has set.
+pub(crate) fn authority_of_rule(entry: &AuditEntry) -> Option<(TenantName, AuthorityName)> {
+    let is_rule = entry.action == "authority.registration" && entry.outcome == "ok";
+    match is_rule.then(|| selector(&entry.subject))?? {
+        Selector::Authority { tenant, name } => Some((tenant, name)),
+        _ => None,
+    }
+}
+
+/// A first-use rule as [`FirstUse::text`] writes it, without its mode and options.
+pub(crate) fn rule(text: &str) -> Option<FirstUse> {
+    let (_, text) = text.split_once(", device ")?;
     let text = text.strip_suffix(", direct only").unwrap_or(text);
-    let mut parts = text.strip_suffix(", existing devices").unwrap_or(text).split(", label ");
-    let device = parts.next()?.parse().ok()?;
-    let label = |text: &str| {
-        let (key, template) = text.split_once('=')?;
-        Some((key.parse().ok()?, template.parse().ok()?))
-    };
-    Some((tenant, name, FirstUse::new(false, device, parts.filter_map(label).collect()).ok()?))
+    let text = text.strip_suffix(", existing devices").unwrap_or(text);
+    let (mut end, mut labels) = (text.len(), BTreeMap::new());
+    // A separator that no label follows is part of a template.
+    for (start, separator) in text.rmatch_indices(", label ") {
+        if let Some((key, template)) = text[start + separator.len()..end].split_once('=')
+            && let (Ok(key), Ok(template)) = (key.parse(), template.parse())
+        {
+            labels.insert(key, template);
+            end = start;
+        }
+    }
+    FirstUse::new(false, text[..end].parse().ok()?, labels).ok()
 }
 
 fn transition(subject: &str, transition: Transition) -> Option<Operation> {
@@ -198,5 +210,19 @@ fn named_administrator(subject: &str) -> Option<(Option<TenantName>, &str)> {
     match name.split_once('/') {
         Some((tenant, name)) => Some((Some(tenant.parse().ok()?), name)),
         None => Some((None, name)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_template_may_contain_the_separator_of_labels() {
+        let template = |text: &str| text.parse().expect("a template");
+        let labels = [("a", "x, label ${cn}"), ("b", "${dn.L}")];
+        let labels = labels.map(|(key, text)| (key.parse().expect("a key"), template(text)));
+        let given = FirstUse::new(false, template("${cn}, label printer"), labels.into()).expect("a rule");
+        assert_eq!(rule(&FirstUse::text(Some(&given))), Some(given));
     }
 }

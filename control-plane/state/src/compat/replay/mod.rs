@@ -17,7 +17,9 @@ use crate::cluster::{ControlSettingChange, EventSettingChange, SwitchChange};
 use crate::command::Operation;
 use crate::command::declarations::Replay;
 use crate::{limits, query};
-pub(crate) use entry_text::{denied as denial_from_text, operation as operation_from_text, replaced_rule};
+pub(crate) use entry_text::{
+    authority_of_rule, denied as denial_from_text, operation as operation_from_text, rule as rule_from_text,
+};
 pub use saved_log::{kept_predecessor, lost_intermediates, only_denial, precaution_for_labels};
 
 /// The comment of replayed transitions in the audit log.

@@ -5,6 +5,7 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::transitions;
 use crate::apply::transaction::CommandTransaction;
+use crate::certificates::apply::lost_certificates::aliases;
 use crate::compat::format_3;
 use crate::limits::{DENIED_AFTER_EXPIRY_MS, REPAIR_MAX};
 use crate::query::{self, effective_state};
@@ -87,6 +88,7 @@ pub(crate) fn prune(transaction: &mut CommandTransaction<'_>, limit: usize) -> R
     }
     for Denial { fingerprint, .. } in pruned {
         set(transaction, fingerprint, None)?;
+        aliases::remove_unused(transaction, &fingerprint)?;
         let certificate = query::row_by_fingerprint(transaction, &fingerprint)?;
         if let Some(certificate) = certificate
             && !query::renewals::is_deniable(transaction, &certificate)?

@@ -9,12 +9,12 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::DenialTarget;
 use crate::authorities::plan::links::is_linked;
-use crate::certificates::Alias;
+use crate::certificates::{Alias, AliasedDevice};
 use crate::keys;
 use crate::limits::PAGE_SIZE_MAX;
-use crate::query::{self, SELECTOR_MATCH_MAX, successor};
+use crate::query::{self, successor};
 
-/// About a page of the devices that `targets` select only by an alias, and that `revision` does not deny as strongly.
+/// The devices that `targets` select only by an alias, and that `revision` does not deny as strongly.
 pub(super) fn missed_devices(
     reader: &dyn Reader,
     targets: &[DenialTarget],
@@ -66,7 +66,7 @@ impl AliasSearch<'_> {
             Selector::Device { tenant, name } => self.by_prefix(keys::name_aliases(tenant, Some(name))),
             Selector::Label { tenant, key, value } => {
                 if !reader.scan_prefix(keys::name_aliases(tenant, None), 1)?.is_empty() {
-                    for name in query::rows(reader, keys::labelled(tenant, key, value), SELECTOR_MATCH_MAX)? {
+                    for name in query::rows(reader, keys::labelled(tenant, key, value), usize::MAX)? {
                         self.by_prefix(keys::name_aliases(tenant, Some(&name)))?;
                     }
                 }
@@ -95,8 +95,7 @@ impl AliasSearch<'_> {
         to: &[u8],
         is_selected: impl Fn(&Alias) -> Result<bool, ReadError>,
     ) -> Result<(), ReadError> {
-        while self.found.len() < PAGE_SIZE_MAX
-            && let page = self.reader.scan(&from, to, PAGE_SIZE_MAX)?
+        while let page = self.reader.scan(&from, to, PAGE_SIZE_MAX)?
             && let Some((last, _)) = page.last()
         {
             from = successor(last);
@@ -113,7 +112,8 @@ impl AliasSearch<'_> {
     fn is_denied(&self, Alias { device: (tenant, name), created, .. }: &Alias) -> Result<bool, ReadError> {
         let reader = self.reader;
         // The fence of the revision does not cover a later denial.
-        if query::row(reader, &keys::aliased_device(tenant, name))? > Some(self.revision) {
+        let aliased: Option<AliasedDevice> = query::row(reader, &keys::aliased_device(tenant, name))?;
+        if aliased.is_some_and(|device| device.changed > self.revision) {
             return Ok(false);
         }
         let Some(device) = query::device(reader, tenant, name)?.filter(|device| device.created == *created)

@@ -11,7 +11,7 @@ use super::{DenialTarget, aliases};
 use crate::cluster::epoch;
 use crate::compat::may_be_recovered;
 use crate::compat::plan::{denied_only_in_format_4, misses_successors};
-use crate::{keys, query};
+use crate::query;
 
 /// A reason why a denial may have missed a certificate.
 #[derive(Debug)]
@@ -32,11 +32,8 @@ pub enum DenialDoubt {
     LostRegistrations(Vec<Authority>),
     /// See [`epoch::has_later_rule`].
     LaterRule,
-    /// The denial may have selected the lost registrations of these devices, and possibly of more. It does not select
-    /// their new ones.
+    /// The denial may have selected the lost registrations of these devices. It does not select their new ones.
     Aliases(BTreeSet<(TenantName, DeviceName)>),
-    /// See [`query::has_alias_update`].
-    AliasUpdate,
 }
 
 /// Whether a denial at `revision` can be in doubt or await the migration. A replica that has not applied the revision
@@ -47,7 +44,7 @@ pub fn may_be_in_doubt(reader: &dyn Reader, revision: Revision) -> Result<bool, 
 }
 
 /// The doubts about the denial of `targets` at `revision`. If it [depends](depends_on_migration) on a running
-/// migration, they are incomplete. See [`may_be_recovered`] for `searched`.
+/// migration, or [awaits templates](awaited_templates), they are incomplete. See [`may_be_recovered`] for `searched`.
 pub fn denial_doubts(
     reader: &dyn Reader,
     targets: &[DenialTarget],
@@ -58,10 +55,6 @@ pub fn denial_doubts(
     if is_early {
         doubts = doubts_of_format_3(reader, targets, searched)?;
     }
-    let pruned = targets.iter().filter_map(|target| match target {
-        DenialTarget::Pruned(scope) => Some(scope.as_ref()),
-        _ => None,
-    });
     // Only the denial of a device in format 4 reaches a certificate that is registered afterwards.
     let is_of_devices = !is_early
         && targets.iter().all(|target| {
@@ -71,21 +64,36 @@ pub fn denial_doubts(
                     | DenialTarget::Pruned(_)
             )
         });
-    for scope in
-        BTreeSet::from_iter(targets.iter().filter_map(DenialTarget::by_registration).map(Some).chain(pruned))
-    {
+    for scope in scopes_by_registration(targets) {
         let rules = epoch::unconfirmed_rules(reader, scope)?;
         if !rules.is_empty() {
             doubts.push(DenialDoubt::LostRegistrations(rules));
         } else if !is_of_devices && epoch::has_later_rule(reader, scope, revision)? {
             doubts.push(DenialDoubt::LaterRule);
-        } else if !reader.scan_prefix(keys::alias_updates(scope), 1)?.is_empty() {
-            doubts.push(DenialDoubt::AliasUpdate);
         }
     }
     let devices = aliases::missed_devices(reader, targets, revision)?;
     doubts.extend((!devices.is_empty()).then_some(DenialDoubt::Aliases(devices)));
     Ok(doubts)
+}
+
+/// An authority whose new templates must be applied before the denial of `targets` can be assessed.
+pub fn awaited_templates(
+    reader: &dyn Reader,
+    targets: &[DenialTarget],
+) -> Result<Option<Authority>, ReadError> {
+    let mut found =
+        scopes_by_registration(targets).into_iter().map(|scope| query::next_alias_update(reader, scope));
+    found.find_map(Result::transpose).transpose()
+}
+
+/// The tenants in which `targets` may select certificates by their registration. `None` stands for all.
+fn scopes_by_registration(targets: &[DenialTarget]) -> BTreeSet<Option<&TenantName>> {
+    let scopes = targets.iter().filter_map(|target| match target {
+        DenialTarget::Pruned(scope) => Some(scope.as_ref()),
+        _ => target.by_registration().map(Some),
+    });
+    scopes.collect()
 }
 
 /// The doubts about a denial that precedes the migration to format 4.

@@ -3,6 +3,7 @@
 //! Broker nodes reject such a certificate until it is marked as recorded. When a device presents one that has
 //! no row, it gets one, with the denials that it would have received if the row had never been lost.
 
+pub(crate) mod aliases;
 mod marker;
 pub(crate) mod past_rules;
 pub(crate) mod pending;
@@ -11,7 +12,7 @@ pub(crate) mod registrations;
 
 use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, LineageChange, LineageId};
 use revoq_credentials::{
-    AuditEntry, Certificate, Denial, Fingerprint, Millis, Refusal, RevocationReason, State, Status,
+    AuditEntry, Certificate, Denial, Fingerprint, Labels, Millis, Refusal, RevocationReason, State, Status,
     Transition, x509,
 };
 use revoq_rows::{ReadError, Reader};
@@ -112,7 +113,10 @@ pub(crate) fn record(
     let origin = Origin::of(transaction, new, gap)?;
     let mut status = origin.initial_status(transaction, new)?;
     let mut is_held = status.state == State::Suspended;
-    for transition in pending::transitions(transaction, new, (issued, gap), origin.is_uncertain())? {
+    let identity = (&new.device, &Labels::new());
+    for transition in
+        pending::of_certificate(transaction, new, identity, (issued, gap), origin.is_uncertain())?
+    {
         is_held = transition == Transition::Suspend || (is_held && transition != Transition::Reactivate);
         status = transitions::next(transaction, status, transition)?.unwrap_or(status);
     }

@@ -35,12 +35,12 @@ impl PastRule {
 }
 
 /// The key prefix and the row for a rule of an authority, if rules are kept.
-fn row(
+fn prefix_and_row(
     reader: &dyn Reader,
     authority: &Authority,
     rule: Option<&FirstUse>,
 ) -> Result<Option<(Vec<u8>, PastRule)>, ReadError> {
-    if !query::keeps_past_rules(reader)? {
+    if !query::tracks_lost_certificates(reader)? {
         return Ok(None);
     }
     // An option can only reject a name.
@@ -56,7 +56,7 @@ pub(crate) fn keep(
     authority: &Authority,
     rule: Option<&FirstUse>,
 ) -> Result<(), ReadError> {
-    if let Some((prefix, past)) = row(transaction, authority, rule)? {
+    if let Some((prefix, past)) = prefix_and_row(transaction, authority, rule)? {
         transaction.put(past.key(&prefix), &past);
     }
     Ok(())
@@ -64,7 +64,9 @@ pub(crate) fn keep(
 
 /// Refuses the rule of an authority if its templates would exceed the limit.
 pub(crate) fn check_limit(reader: &dyn Reader, authority: &Authority) -> Result<(), Error> {
-    let Some((prefix, new)) = row(reader, authority, authority.first_use.as_ref())? else { return Ok(()) };
+    let Some((prefix, new)) = prefix_and_row(reader, authority, authority.first_use.as_ref())? else {
+        return Ok(());
+    };
     if reader.get(&new.key(&prefix))?.is_some() {
         return Ok(());
     }

@@ -3,13 +3,15 @@
 use minicbor::{Decode, Encode};
 use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap};
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceName, Fingerprint, Millis, Revision, Selector, Transition,
+    AuthorityName, Certificate, DeviceName, Fingerprint, Labels, Millis, Revision, Selector, TenantName,
+    Transition,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::past_rules;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::command::NewCertificate;
+use crate::certificates::rows::authorities_above;
 use crate::query::lineages::gaps;
 use crate::{keys, query};
 
@@ -51,11 +53,10 @@ pub(crate) fn note(
     transition: Transition,
     at: (Revision, Millis),
 ) -> Result<bool, ReadError> {
-    let all = gaps(transaction)?;
-    let Some(start) = all.iter().map(HistoryGap::start).min() else { return Ok(false) };
-    if !query::derives_denials(transaction)? {
+    if !query::tracks_lost_certificates(transaction)? {
         return Ok(false);
     }
+    let all = gaps(transaction)?;
     let pending = |selection| PendingTransition { selection, transition, at };
     match selector {
         Selector::Device { tenant, name } if transition == Transition::Delete => {
@@ -71,7 +72,7 @@ pub(crate) fn note(
             pending(Selection::All).store(transaction, &keys::pending_label_transitions(tenant, key, value));
             Ok(!devices.is_empty() || past_rules::any_derives_label(transaction, tenant, key)?)
         }
-        Selector::IssuedBefore { tenant, authority, time } if start < *time => {
+        Selector::IssuedBefore { tenant, authority, time } if all.iter().any(|gap| gap.start() < *time) => {
             let scope =
                 authority.as_ref().map_or_else(|| keys::tenant(tenant), |name| keys::authority(tenant, name));
             // All later times select the same lost certificates, so they share a row.
@@ -101,37 +102,56 @@ pub(crate) fn note_deletion(
     Ok(())
 }
 
-/// The transitions that a lost certificate has missed, in order.
-pub(super) fn transitions(
+/// The transitions that a lost certificate has missed, in order, if it had this device and these labels.
+pub(super) fn of_certificate(
     reader: &dyn Reader,
     lost: &NewCertificate,
+    (device, labels): (&DeviceName, &Labels),
     (issued, gap): (Millis, Option<HistoryGap>),
     is_uncertain: bool,
 ) -> Result<Vec<Transition>, ReadError> {
     let is_below = |name: &AuthorityName| {
-        lost.authority.as_ref() == Some(name)
-            || lost.registration.iter().any(|of| of.authorities.contains(name))
+        authorities_above(lost.authority.as_ref(), lost.registration.as_ref()).any(|above| above == name)
     };
-    let mut prefixes =
-        Vec::from([Some(&lost.device), None].map(|device| keys::pending_transitions(&lost.tenant, device)));
-    let labels = lost.taken.iter().flat_map(|taken| &taken.labels);
-    prefixes.extend(labels.map(|(key, value)| keys::pending_label_transitions(&lost.tenant, key, value)));
-    let mut missed = Vec::new();
-    for prefix in prefixes {
-        for (key, bytes) in reader.scan_prefix(prefix, usize::MAX)? {
-            let PendingTransition { selection, transition, at: (revision, time) } = decode_row(&key, &bytes)?;
-            let is_selected = match selection {
-                Selection::All => true,
-                Selection::Uncertain => is_uncertain,
-                Selection::IssuedBefore(authority, before) => {
-                    let may_descend = is_uncertain && transition != Transition::Reactivate;
-                    issued < before && (authority.as_ref().is_none_or(is_below) || may_descend)
-                }
-            };
-            let came_first = gap.is_some_and(|gap| time < issued.min(gap.until));
-            missed.extend((is_selected && !came_first).then_some((revision, transition)));
+    let mut missed = find(reader, &lost.tenant, &[Some(device), None], labels, (issued, gap))?;
+    missed.retain(|PendingTransition { selection, transition, .. }| match selection {
+        Selection::All => true,
+        Selection::Uncertain => is_uncertain,
+        Selection::IssuedBefore(authority, before) => {
+            let may_descend = is_uncertain && *transition != Transition::Reactivate;
+            issued < *before && (authority.as_ref().is_none_or(is_below) || may_descend)
         }
+    });
+    Ok(missed.into_iter().map(|pending| pending.transition).collect())
+}
+
+/// Like [`of_certificate`], but only the transitions that select by the device or by one of the labels.
+pub(super) fn of_identity(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    (device, labels): (Option<&DeviceName>, &Labels),
+    (issued, gap): (Millis, HistoryGap),
+) -> Result<Vec<Transition>, ReadError> {
+    let mut missed = find(reader, tenant, device.map(Some).as_slice(), labels, (issued, Some(gap)))?;
+    missed.retain(|pending| matches!(pending.selection, Selection::All));
+    Ok(missed.into_iter().map(|pending| pending.transition).collect())
+}
+
+/// The transitions of devices and labels that followed the time of issue, in order. `None` stands for any device.
+fn find(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    devices: &[Option<&DeviceName>],
+    labels: &Labels,
+    (issued, gap): (Millis, Option<HistoryGap>),
+) -> Result<Vec<PendingTransition>, ReadError> {
+    let devices = devices.iter().map(|device| keys::pending_transitions(tenant, *device));
+    let labels = labels.iter().map(|(key, value)| keys::pending_label_transitions(tenant, key, value));
+    let mut found: Vec<PendingTransition> = Vec::new();
+    for prefix in devices.chain(labels) {
+        found.extend(query::rows(reader, prefix, usize::MAX)?);
     }
-    missed.sort_by_key(|(revision, _)| *revision);
-    Ok(missed.into_iter().map(|(_, transition)| transition).collect())
+    found.retain(|pending| gap.is_none_or(|gap| issued.min(gap.until) <= pending.at.1));
+    found.sort_by_key(|pending| pending.at.0);
+    Ok(found)
 }
