@@ -97,7 +97,7 @@ impl Cluster {
     }
 }
 
-fn is_leader_change(error: &Error) -> bool {
+pub(crate) fn is_leader_change(error: &Error) -> bool {
     use ConsensusError::{Late, NoLeader, NotLeader, Unknown};
     matches!(error, Error::Consensus(NoLeader | NotLeader { .. } | Unknown(_) | Late { .. }))
 }

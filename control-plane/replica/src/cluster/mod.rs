@@ -5,7 +5,7 @@ mod authority;
 pub mod backup;
 pub mod bootstrap;
 mod compat;
-mod crl_import;
+pub(crate) mod crl_import;
 pub mod features;
 pub mod join;
 pub mod keys;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use revoq_consensus::Error as ConsensusError;
 use revoq_credentials::limits::AUDIT_TEXT_BYTES_MAX;
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
 use revoq_credentials::x509::CrlScope;
@@ -18,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tracing::{debug, info, warn};
 
 use crate::blocking::run_blocking;
+use crate::cluster::crl_import::is_leader_change;
 use crate::cluster::{ACTOR, Cluster};
 use crate::counts::LimitKind;
 use crate::error::{Error, STOPPED};
@@ -66,6 +68,8 @@ pub struct CrlOutcome {
     pub warnings: Vec<String>,
     /// The delta URL that the last CRL named.
     delta_url: Option<String>,
+    /// Whether a command may have been proposed.
+    has_begun: bool,
 }
 
 /// A CRL file in memory.
@@ -110,7 +114,13 @@ impl CrlLoader {
         {
             debug!(%error, "cannot record the status of a CRL source");
         }
-        result.map(|()| outcome)
+        match result {
+            // These errors state that nothing was changed.
+            Err(error) if outcome.has_begun && is_leader_change(&error) => {
+                Err(ConsensusError::Unknown("the import was interrupted".to_owned()).into())
+            }
+            result => result.map(|()| outcome),
+        }
     }
 
     async fn import_urls(&self, job: &mut CrlJob, outcome: &mut CrlOutcome) -> Result<(), Error> {
@@ -206,6 +216,7 @@ impl CrlLoader {
             let (reader, at) = self.cluster.read_for_crl().await?;
             run_blocking(move || Ok(trial.check(&reader, at, config)?)).await?;
         }
+        outcome.has_begun = true;
         // The importer needs the issuer. Other changes wait until it has accepted the CRL.
         if job.stored.as_ref().is_none_or(|stored| stored.issuer != job.config.issuer) {
             self.store_config(job).await?;

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::server::FileServer;
 use super::{TIMEOUT, connect, ctl, session, trust, wait_for_source, write};
+use crate::revoqctl::fails;
 
 fn entries() -> u64 {
     if is_long() { 1_000_000 } else { 100_000 }
@@ -44,6 +45,22 @@ async fn an_upload_completes_after_the_leader_is_killed() -> Result<()> {
     check_complete(&fleet, &root).await?;
     fleet.start_replica(leader).await?;
     fleet.wait_for_agreement(TIMEOUT).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_that_loses_the_quorum_has_an_unknown_outcome() -> Result<()> {
+    let fleet = ProcessFleet::start(FleetConfig { settings: Vec::new(), ..FleetConfig::sized(3, 1) }).await?;
+    let root = ExternalAuthority::root("Plant")?;
+    trust(&fleet, "plant", &root.pem()).await?;
+    write(&fleet, "ca.crl", large_crl(&root)?)?;
+    let (client, leader) = (session(&fleet, &root.leaf("pump", 7)?).await?, fleet.leader().await?);
+    let kill = async {
+        client.ended().await?;
+        let [first, second] = [1, 2].map(|offset| fleet.replica_process((leader + offset) % 3));
+        tokio::try_join!(first.kill(), second.kill())
+    };
+    let import = format!("--context {} crl import plant ca.crl --timeout 2s", fleet.data(leader).display());
+    tokio::try_join!(fails(&fleet, &import, "the import was interrupted"), kill).map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
