@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::archiver::{ArchiveSettings, Archiver};
 use crate::brokers::BrokerNodes;
-use crate::cluster::maintenance::TemplateLocks;
+use crate::cluster::maintenance::LinkingLocks;
 use crate::cluster::upgrade::UpgradeGate;
 use crate::cluster::{Cluster, keys, maintenance, membership, mesh, node_fencing, removal, stored_fences};
 use crate::counts::ReplicaCounters;
@@ -116,7 +116,7 @@ impl ControlPlane {
             seal,
             secrets,
             upgrade: UpgradeGate::new(upgrade_hold),
-            template_locks: TemplateLocks::default(),
+            linking: LinkingLocks::default(),
         });
         let plane = Arc::new(ControlPlane {
             archiver: Arc::new(Archiver::new(state.clone(), cluster.seal.clone(), archive)),

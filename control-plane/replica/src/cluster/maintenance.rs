@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use revoq_credentials::{Authority, Revision, TenantName};
 use revoq_state::plan::{self, MissingAuthorityLink, MissingLinkScan};
 use revoq_state::{Operation, query};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -33,15 +34,26 @@ pub struct AuthorityLinkingResult {
     pub is_complete: bool,
 }
 
-/// Lets one request of each tenant at a time apply new first-use templates, so that the others do not repeat its scan.
+/// Orders the linking that a replica does for each tenant.
 #[derive(Default)]
-pub struct TemplateLocks(Mutex<BTreeMap<TenantName, Arc<tokio::sync::Mutex<()>>>>);
+pub struct LinkingLocks {
+    /// Held while new first-use templates are applied, so that other requests do not repeat the scan.
+    templates: TenantLocks,
+    /// Held for one page of certificates, so that concurrent requests do not fill the log ahead of other tenants' changes.
+    commands: TenantLocks,
+}
 
-impl TemplateLocks {
-    fn of(&self, tenant: &TenantName) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.0.lock();
-        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-        Arc::clone(locks.entry(tenant.clone()).or_default())
+#[derive(Default)]
+struct TenantLocks(Mutex<BTreeMap<TenantName, Arc<tokio::sync::Mutex<()>>>>);
+
+impl TenantLocks {
+    async fn lock(&self, tenant: &TenantName) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.0.lock();
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(locks.entry(tenant.clone()).or_default())
+        };
+        lock.lock_owned().await
     }
 }
 
@@ -99,21 +111,29 @@ impl Cluster {
             };
             linked.certificates +=
                 links.iter().filter(|link| link.leads_to(authority) && !link.is_overlap()).count() as u64;
-            linked.revision = linked.revision.max(self.write_links(actor, links).await?);
+            if !links.is_empty() {
+                let _guard = self.linking.commands.lock(&authority.tenant).await;
+                linked.revision = linked.revision.max(self.write_links(actor, links).await?);
+            }
         }
         if linked.is_complete && self.state.has_link_indexes() {
             let (tenant, name) = (authority.tenant.clone(), authority.name.clone());
             let finish = Operation::FinishLinking { tenant, authority: name, scanned };
-            while self.propose(actor, finish.clone()).await??.changed > 0
-                && query::has_alias_update(&self.state.stale_read()?, authority)?
-            {}
+            loop {
+                let _guard = self.linking.commands.lock(&authority.tenant).await;
+                if self.propose(actor, finish.clone()).await??.changed == 0
+                    || !query::has_alias_update(&self.state.stale_read()?, authority)?
+                {
+                    break;
+                }
+            }
         }
         Ok(linked)
     }
 
     /// Applies the new first-use templates of an authority, without waiting for the leader's work for other tenants.
     pub async fn apply_templates(&self, authority: &Authority) -> Result<(), Error> {
-        let _guard = self.template_locks.of(&authority.tenant).lock_owned().await;
+        let _guard = self.linking.templates.lock(&authority.tenant).await;
         if query::has_alias_update(&self.state.read().await?, authority)? {
             self.link(ACTOR, authority, usize::MAX).await?;
         }

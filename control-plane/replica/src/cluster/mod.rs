@@ -57,7 +57,7 @@ pub struct Cluster {
     /// The shared secrets that this replica accepts.
     pub secrets: v1::SecretDigests,
     pub upgrade: upgrade::UpgradeGate,
-    pub template_locks: maintenance::TemplateLocks,
+    pub linking: maintenance::LinkingLocks,
 }
 
 impl Cluster {

@@ -92,7 +92,7 @@ pub fn has_alias_update(reader: &dyn Reader, authority: &Authority) -> Result<bo
 }
 
 /// The first authority for which [`has_alias_update`] holds, in one tenant or in all.
-pub(crate) fn next_alias_update(
+pub fn next_alias_update(
     reader: &dyn Reader,
     tenant: Option<&TenantName>,
 ) -> Result<Option<Authority>, ReadError> {

@@ -419,10 +419,11 @@ fn a_denial_waits_for_new_templates_and_then_has_reached_their_aliases() {
     let old = rule_with("${cn}", "site");
     let mut plane = recovered(Some(old.clone()));
     let template = pump(&plane, &old);
-    // The certificates with a fake DER fill the first page.
+    // These come first, and take ten commands.
     for number in (2..).take(limits::REPAIR_MAX) {
         let filler = newcomer(&plane, &format!("filler-{number}"), number, "factory", false);
-        register(&mut plane, &NewCertificate { not_before: START, ..filler }).expect("registers");
+        let filler = NewCertificate { not_before: START, ..filler };
+        plane.run_unchecked(add_certificate(&filler)).expect("registers");
     }
     register(&mut plane, &NewCertificate { id: CertificateId([255; 16]), ..template }).expect("registers");
     let (tenant, authority) = (TenantName::default(), name("factory"));
@@ -432,7 +433,7 @@ fn a_denial_waits_for_new_templates_and_then_has_reached_their_aliases() {
     let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
     let waits = |plane: &TestControlPlane| plan::awaited_templates(&plane.store, &targets).expect("reads");
     assert!(waits(&plane).is_some());
-    assert_eq!(update_aliases(&mut plane, "factory"), 2);
+    assert_eq!(update_aliases(&mut plane, "factory"), 11);
     assert!(waits(&plane).is_none());
     assert_eq!(device_row(&plane, "pump").status.state, State::Revoked);
     assert_eq!(missed_at(&plane, revision), ["pump"], "its fence does not cover the later denial");

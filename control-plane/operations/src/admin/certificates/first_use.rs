@@ -9,6 +9,7 @@ use revoq_rows::{ReadError, Reader};
 use revoq_state::cluster::epoch;
 use revoq_state::{Operation, query};
 
+use crate::admin::revocation::doubts::awaited_templates_warning;
 use crate::admin::{AdminOperations, changed};
 
 impl AdminOperations {
@@ -76,13 +77,8 @@ pub(crate) fn new_templates_warnings(
                 .to_owned(),
         );
     }
-    if query::has_alias_update(reader, authority)? {
-        warnings.push(
-            "the leader is still applying the templates; until it has finished, a denial by device, label or time \
-             in this tenant takes effect but waits for its fence"
-                .to_owned(),
-        );
-    }
+    warnings
+        .extend(query::has_alias_update(reader, authority)?.then(|| awaited_templates_warning(authority)));
     Ok(warnings)
 }
 

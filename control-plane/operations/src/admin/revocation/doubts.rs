@@ -113,7 +113,16 @@ pub(crate) fn status_warnings(
     }
     let rules = epoch::unconfirmed_rules(reader, scope)?;
     warnings.extend((!rules.is_empty()).then(|| describe(&DenialDoubt::LostRegistrations(rules))));
+    warnings.extend(query::next_alias_update(reader, scope)?.as_ref().map(awaited_templates_warning));
     Ok(warnings)
+}
+
+/// States that the new first-use templates of an authority are still being applied.
+pub(crate) fn awaited_templates_warning(Authority { tenant, name, .. }: &Authority) -> String {
+    format!(
+        "the leader is still applying the first-use templates of authority {tenant}/{name}; until it has finished, \
+         a denial by device, label or time in that tenant takes effect at once, but its command waits and can time out"
+    )
 }
 
 fn describe(doubt: &DenialDoubt) -> String {

@@ -23,6 +23,9 @@ use crate::query::lineages::gaps;
 use crate::revocation::apply::transitions;
 use crate::{audit, keys, query};
 
+/// The number of certificates that one command updates. Each is parsed, and the commands of other tenants wait.
+const UPDATES_MAX: usize = 100;
+
 /// The comment of a denial that new templates have caused.
 const DENIAL_COMMENT: &str = "new first-use templates derive a denied device name or label";
 
@@ -180,10 +183,15 @@ pub(crate) fn update(
     for index in [keys::of_authority(tenant, Some(authority)), keys::deleted_predecessors(tenant)] {
         let (index, end) = revoq_rows::prefix(index);
         let from = keys::issued(index, start).max(next.to_vec());
-        page.extend(transaction.scan(&from, &end, REPAIR_MAX - page.len())?);
+        page.extend(transaction.scan(&from, &end, REPAIR_MAX + 1 - page.len())?);
     }
-    for (key, _) in &page {
-        let certificate = query::row_by_id(transaction, &query::id_from_index_key(key)?)?;
+    let mut updated = 0;
+    for (examined, (key, _)) in page.into_iter().enumerate() {
+        if examined == REPAIR_MAX || updated == UPDATES_MAX {
+            transaction.put_bytes(progress, key);
+            return Ok(true);
+        }
+        let certificate = query::row_by_id(transaction, &query::id_from_index_key(&key)?)?;
         let known: Option<Reregistration> =
             query::row(transaction, &keys::reregistration(&certificate.fingerprint))?;
         if let Some(known) = known.filter(|known| known.certificate == certificate.id)
@@ -193,13 +201,11 @@ pub(crate) fn update(
                 deny(transaction, &device, denial)?;
             }
             known.store(transaction, &certificate.fingerprint, &lost, &device)?;
+            updated += 1;
         }
     }
-    match page.last().filter(|_| page.len() == REPAIR_MAX) {
-        Some((last, _)) => transaction.put_bytes(progress, query::successor(last)),
-        None => transaction.delete(progress),
-    }
-    Ok(page.len() == REPAIR_MAX)
+    transaction.delete(progress);
+    Ok(false)
 }
 
 /// Denies a whole device, so that no approval and no reactivation by label lifts the denial. The audit entry is that of
