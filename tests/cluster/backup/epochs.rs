@@ -699,10 +699,10 @@ async fn lost_templates_cut_the_devices_whose_lost_names_were_denied() -> Result
     succeed(fleet, "device create new-pump").await?;
     succeed(fleet, "device revoke new-pump --wait").await?;
 
-    succeed(fleet, change).await?;
+    let done = crate::revoqctl::json(fleet, &format!("{change} --wait")).await?;
+    let denied = revision_of(fleet, "revoke", "device default/pump").await?;
+    ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");
     live.ended().await?;
-    let revision = revision_of(fleet, "revoke", "device default/pump").await?;
-    succeed(fleet, &format!("cluster fence {revision}")).await?;
     ensure!(try_connect(fleet, &stolen).await?.is_none(), "the denied device is back");
     ensure!(try_connect(fleet, &honest).await?.is_some(), "another device is denied");
     Ok(())

@@ -130,7 +130,11 @@ impl AdminOperations {
         let reader = self.read(permit).await?;
         let count = query::authority_count(&reader, tenant, name)?;
         warnings.extend(new_templates_warnings(&reader, &authority, None)?);
-        let revision = added.revision.max(linked.revision.0);
+        // The fence must cover the denials that new templates have caused.
+        let revision = match query::has_new_templates(&reader, &authority, None)? {
+            true => reader.applied(),
+            false => added.revision.max(linked.revision.0),
+        };
         Ok(v1::CreateAuthorityResponse { linked: count, revision, warnings, ..added })
     }
 

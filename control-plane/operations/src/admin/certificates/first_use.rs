@@ -31,6 +31,8 @@ impl AdminOperations {
             epoch::unconfirmed_rules(&reader, Some(&tenant))?.iter().any(|of| of.name == authority);
         let mut response = v1::ChangeResponse { revision: reader.applied(), warnings: Vec::new() };
         let after = Authority { first_use: first_use.clone(), ..before.clone() };
+        let applies_templates = query::has_new_templates(&reader, &after, before.first_use.as_ref())?
+            || query::has_alias_update(&reader, &after)?;
         drop(reader);
         let discarded = before
             .first_use
@@ -41,14 +43,13 @@ impl AdminOperations {
             let operation = Operation::SetFirstUse { tenant, authority, first_use };
             response = changed(self.change_idempotently(permit, operation).await?);
         }
-        if query::has_alias_update(&self.read(permit).await?, &after)? {
+        if applies_templates {
             Box::pin(self.link(permit, &after)).await?;
+            let reader = self.read(permit).await?;
+            // The fence must cover the denials that the templates have caused.
+            response.revision = reader.applied();
+            response.warnings.extend(new_templates_warnings(&reader, &after, before.first_use.as_ref())?);
         }
-        response.warnings.extend(new_templates_warnings(
-            &self.read(permit).await?,
-            &after,
-            before.first_use.as_ref(),
-        )?);
         response.warnings.extend(discarded.map(|rule| {
             format!(
                 "this discards the templates of the rule ({}); unless you give them again, new certificates get \
