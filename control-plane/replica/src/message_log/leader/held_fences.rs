@@ -192,6 +192,21 @@ mod tests {
     }
 
     #[test]
+    fn a_full_queue_leaves_in_order_and_in_batches() {
+        let (mut held, mut revisions) = (HeldFences::default(), Vec::new());
+        while held.has_room_for("even") {
+            revisions.push(revisions.len() as u64 + 1);
+            hold(&mut held, ["even", "odd"][revisions.len() % 2], revisions.len() as u64);
+        }
+        assert_eq!(revisions.len(), HELD_MAX);
+        let mut verdicts = Vec::from_iter(revisions.iter().map(|revision| (*revision, false)));
+        for expected in revisions.chunks(EVENTS_MAX) {
+            assert_eq!(release(&mut held, &std::mem::take(&mut verdicts), OVERTAKE_AFTER_MS), expected);
+            assert!(held.has_room_for("even"));
+        }
+    }
+
+    #[test]
     fn a_tenant_that_fills_the_queue_delays_only_its_own_events() {
         const LAST: u64 = 3 * HELD_MAX as u64;
         let tenant = |revision: u64| if revision.is_multiple_of(1_000) { "small" } else { "large" };
