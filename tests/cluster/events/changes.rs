@@ -6,9 +6,10 @@ use anyhow::{Result, bail, ensure};
 use rcgen::RevocationReason::KeyCompromise;
 use revoq_mqtt::{Packet, PacketId, QoS, ReasonCode};
 use revoq_proto::v1::Transition;
+use revoq_tests::faketime::FakeClock;
 use revoq_tests::{
     ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease,
-    packets, released,
+    packets, released, until,
 };
 use serde_json::Value;
 use tokio::time::sleep;
@@ -280,4 +281,33 @@ async fn the_setting_is_inherited_and_needs_the_message_log() -> Result<()> {
     }
     lab.cluster.shutdown().await;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_that_are_pruned_before_their_events_are_counted() -> Result<()> {
+    const SKIPPED: &str = r#"revoq_control_limit_refusals_total{limit="event_backlog"}"#;
+    let mut config = FleetConfig { replicas: 1, brokers: 1, ..FleetConfig::default() };
+    config.settings.push(("sessions", "replicated"));
+    let fleet = ProcessFleet::start(config).await?;
+    let clock = FakeClock::new(&fleet, 0)?;
+    clock.restart(&fleet, 0).await?;
+    fleet.wait_message_log().await?;
+    set_events(&fleet, &["on"]).await?;
+    revoqctl::succeed(&fleet, "device create published").await?;
+    ensure!(!fleet.replica_metrics(0).await?.contains(SKIPPED), "an event is skipped");
+    // Events pause in this mode.
+    fleet.set("sessions", "node").await?;
+    revoqctl::succeed(&fleet, "device create skipped").await?;
+    clock.set(250)?;
+    until("the entry is pruned", TIMEOUT, || async {
+        revoqctl::succeed(&fleet, "cluster accept-clock").await?;
+        revoqctl::succeed(&fleet, "audit prune archive --older-than 2m").await?;
+        Ok((!revoqctl::succeed(&fleet, "audit list --all").await?.out.contains("skipped")).then_some(()))
+    })
+    .await?;
+    fleet.set("sessions", "replicated").await?;
+    until("the entry is counted", TIMEOUT, || async {
+        Ok(fleet.replica_metrics(0).await?.contains(SKIPPED).then_some(()))
+    })
+    .await
 }

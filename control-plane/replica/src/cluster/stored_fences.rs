@@ -115,13 +115,21 @@ impl CompletedFenceBatch {
     }
 }
 
-/// Returns the revision to resume after. Compacted changes are skipped.
+/// Returns the revision to resume after. Compacted changes are skipped, so they get no fence event either.
 fn resume_revision(cluster: &Cluster) -> Result<u64, Error> {
-    let Revision(until) = query::kept_fences(&cluster.state.stale_read()?)?.until;
-    match cluster.state.group.changes(until, 1) {
-        Err(revoq_consensus::Error::Compacted { oldest }) => Ok(until.max(oldest.saturating_sub(1))),
-        changes => Ok(changes.map(|_| until)?),
+    let state = cluster.state.stale_read()?;
+    let until = query::kept_fences(&state)?.until;
+    let oldest = match cluster.state.group.changes(until.0, 1) {
+        Err(revoq_consensus::Error::Compacted { oldest }) => Revision(oldest),
+        changes => return Ok(changes.map(|_| until.0)?),
+    };
+    if let Some(since) = query::event_settings(&state)?.into_values().flatten().min() {
+        let stored = query::last_audit_where(&state, |entry| entry.revision <= until)?.max(since);
+        let skipped =
+            query::last_audit_where(&state, |entry| entry.revision < oldest)?.saturating_sub(stored);
+        cluster.state.counts.skipped_events(skipped, "a compaction or a restore preceded their fences");
     }
+    Ok(until.0.max(oldest.0.saturating_sub(1)))
 }
 
 /// Waits for a fence to complete. Returns `None` if a node with an unlimited grace period may still be

@@ -13,6 +13,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use tracing::warn;
 
 pub(crate) use message_log::MessageLogMetrics;
 
@@ -83,6 +84,8 @@ pub enum LimitKind {
     RevocationConnections,
     /// CRL and OCSP requests above the rate limit.
     RevocationRequests,
+    /// Checks of denials for fence events that waited for those of other tenants.
+    FenceChecks,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -184,9 +187,18 @@ impl ReplicaCounters {
             LimitKind::SsoExchanges => "sso_exchanges",
             LimitKind::RevocationConnections => "revocation_connections",
             LimitKind::RevocationRequests => "revocation_requests",
+            LimitKind::FenceChecks => "fence_checks",
         };
         if times > 0 {
             self.named_limit(name, u64::try_from(times).unwrap_or(u64::MAX));
+        }
+    }
+
+    /// Counts and logs audit entries whose credential or fence events can no longer be derived.
+    pub(crate) fn skipped_events(&self, entries: u64, cause: &str) {
+        if entries > 0 {
+            warn!(entries, cause, "some changes may have no credential or fence event");
+            self.named_limit("event_backlog", entries);
         }
     }
 

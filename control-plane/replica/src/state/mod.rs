@@ -5,6 +5,8 @@ pub mod cluster_clock;
 pub mod data;
 mod disk;
 pub mod feed;
+#[cfg(test)]
+pub(crate) mod fixture;
 pub mod machine;
 
 use std::sync::Arc;

@@ -169,3 +169,22 @@ fn fence_results_are_stored_once_and_only_after_the_feature_is_enabled() {
     let expected = StoredFenceRange { until: Revision(since.0 + 2), nodes: 2 };
     assert_eq!(query::kept_fences(&plane.store).expect("reads"), expected);
 }
+
+#[test]
+fn the_oldest_fences_are_deleted_at_the_limit_and_a_query_shows_it() {
+    let mut plane = TestControlPlane::new();
+    plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
+    let (first, room) = (plane.revision.0 + 1, limits::KEPT_FENCE_NODES_MAX / limits::NODES_MAX);
+    for revision in first..=first + room {
+        let mut fence = fence(revision, FenceEnd::Confirmed);
+        fence.nodes = (0..limits::NODES_MAX).map(|_| fence.nodes[0].clone()).collect();
+        let keep = Operation::KeepFences { fences: vec![fence], until: Revision(revision) };
+        plane.run_unchecked(keep).expect("stores");
+        let expected = match revision + 1 - first {
+            stored if stored < room => None,
+            stored => Some(Revision(first + stored - room)),
+        };
+        assert_eq!(query::deleted_fences_before(&plane.store).expect("reads"), expected);
+    }
+    assert_eq!(query::kept_fence(&plane.store, Revision(first)).expect("reads"), None);
+}

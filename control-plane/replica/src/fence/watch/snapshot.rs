@@ -92,61 +92,20 @@ impl ViewSnapshotReader {
 #[cfg(test)]
 pub(super) mod tests {
     use revoq_credentials::settings::definitions;
-    use revoq_credentials::{Administrator, Fingerprint, Millis, Node, NodeId, NodeKind, Revision, Role};
     use revoq_proto::v1::change::Change;
     use revoq_rows::MemoryStore;
-    use revoq_state::{Cluster, Command, Operation, apply};
+    use revoq_state::Operation;
 
     use super::*;
+    use crate::state::fixture::TestState;
 
     /// Returns the state of a cluster with `tenants` tenants besides the default one.
     pub(in super::super) fn state(tenants: u64) -> MemoryStore {
-        let mut store = MemoryStore::new();
-        let tenant =
-            |number: u64| Operation::CreateTenant { name: format!("t{number}").parse().expect("a name") };
-        for (revision, operation) in (1..).zip(std::iter::once(initialize()).chain((0..tenants).map(tenant)))
-        {
-            let command = Command {
-                version: 1,
-                actor: "test".to_owned(),
-                time: Millis(revision),
-                operation,
-                idempotency: None,
-                original_time: None,
-            };
-            let applied = apply(&store, Revision(revision), &command).expect("readable");
-            applied.result.expect("a valid command");
-            store.commit(&applied.writes);
+        let mut state = TestState::new();
+        for number in 0..tenants {
+            state.run(Operation::CreateTenant { name: format!("t{number}").parse().expect("a name") });
         }
-        store
-    }
-
-    fn initialize() -> Operation {
-        Operation::Initialize {
-            cluster: Cluster {
-                name: "test".to_owned(),
-                authority_der: vec![1],
-                sealed_authority_key: vec![2],
-            },
-            node: Node {
-                id: NodeId(1),
-                name: "replica".parse().expect("a name"),
-                kind: NodeKind::Replica,
-                address: Some("localhost:1".to_owned()),
-                fingerprint: Fingerprint([1; 32]),
-                joined: Millis(1),
-                revision: None,
-            },
-            administrator: Administrator {
-                tenant: None,
-                name: "admin".parse().expect("a name"),
-                role: Role::Administrator,
-                fingerprint: Fingerprint([2; 32]),
-                not_after: Millis(9),
-                shows: None,
-            },
-            ticket_keys: SealedTicketKeys(vec![3]),
-        }
+        state.store
     }
 
     fn chunks(tenants: u64) -> Vec<SnapshotChunk> {

@@ -49,6 +49,14 @@ pub(super) fn reread_fences(
     Ok((batch.events, Some(batch.to.fences).filter(|end| after < *end && *end < last)))
 }
 
+/// The last audit entry that was pruned, or whose stored fence may have been deleted.
+pub(super) fn last_incomplete_entry(state: &dyn Reader) -> Result<u64, ReadError> {
+    match query::deleted_fences_before(state)? {
+        Some(oldest) => query::last_audit_where(state, |entry| entry.revision < oldest),
+        None => Ok(query::audit_pruned(state)?.number),
+    }
+}
+
 fn add_credential_changes(state: &dyn Reader, batch: &mut EventBatch) -> Result<(), ReadError> {
     for entry in query::audit(state, batch.to.credentials, ENTRIES_MAX)? {
         batch.to.credentials = entry.number;
@@ -130,7 +138,81 @@ fn device<'a>(subject: &'a str, tenant: &str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
+    use revoq_credentials::limits::KEPT_FENCE_NODES_MAX;
+    use revoq_credentials::{NodeId, TenantName};
+    use revoq_state::{FenceEnd, KeptFence, KeptFenceNode, Operation};
+
     use super::*;
+    use crate::state::fixture::TestState;
+
+    fn with_events() -> TestState {
+        let mut state = TestState::new();
+        state.run(Operation::KeepFences { fences: Vec::new(), until: Revision(0) });
+        state.run(Operation::FoundMessages { replica: NodeId(1) });
+        for (key, value) in [("sessions", "replicated"), ("events", "on")] {
+            state.run(Operation::set_setting(key.to_owned(), Some(value.to_owned()), None));
+        }
+        state
+    }
+
+    /// Commits a change, stores a fence with this many nodes for it, and returns its revision.
+    fn change(state: &mut TestState, nodes: u64) -> u64 {
+        let name = format!("pump-{}", state.revision).parse().expect("a name");
+        state.run(Operation::CreateDevice { tenant: TenantName::default(), name, labels: [].into() });
+        let node = |id| KeptFenceNode {
+            node: NodeId(id),
+            name: String::new(),
+            end: FenceEnd::Confirmed,
+            sessions_cut: 0,
+            gate_micros: 0,
+            confirmed_micros: 0,
+            until: None,
+            declared_dead_by: None,
+        };
+        let revision = state.revision;
+        let fences = vec![KeptFence { revision, nodes: (0..nodes).map(node).collect() }];
+        state.run(Operation::KeepFences { fences, until: revision });
+        revision.0
+    }
+
+    fn last_entry(state: &TestState) -> u64 {
+        query::audit_head(&state.store).expect("reads").expect("has entries").number
+    }
+
+    /// The revisions of the fence events after an audit entry.
+    fn reread(state: &TestState, after: u64) -> Vec<u64> {
+        let (mut revisions, mut next) = (Vec::new(), Some(after));
+        while let Some(after) = next {
+            let events;
+            (events, next) =
+                reread_fences(&state.store, (after, last_entry(state)), Millis(0)).expect("reads");
+            revisions.extend(events.into_iter().map(|event| match event.body {
+                EventBody::Fence(fence) => fence.revision,
+                other => panic!("{other:?}"),
+            }));
+        }
+        revisions
+    }
+
+    #[test]
+    fn deferred_fence_events_are_read_again_in_pages() {
+        let mut state = with_events();
+        let start = last_entry(&state);
+        let revisions = Vec::from_iter((0..=2 * ENTRIES_MAX).map(|_| change(&mut state, 1)));
+        assert_eq!(reread(&state, start), revisions);
+    }
+
+    #[test]
+    fn the_entry_of_a_deleted_fence_is_incomplete() {
+        let mut state = with_events();
+        let start = last_entry(&state);
+        change(&mut state, 1);
+        let deleted = last_entry(&state);
+        assert_eq!(last_incomplete_entry(&state.store).expect("reads"), 0);
+        let kept = change(&mut state, KEPT_FENCE_NODES_MAX);
+        assert_eq!(reread(&state, start), [kept]);
+        assert_eq!(last_incomplete_entry(&state.store).expect("reads"), deleted);
+    }
 
     #[test]
     fn the_device_is_taken_from_the_subject() {

@@ -14,7 +14,7 @@ use revoq_state::{plan, query as credentials};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::fence_doubts::FenceDoubts;
+use super::fence_doubts::{self, FenceDoubts};
 use super::held_fences::HeldFences;
 use super::{LeaderCommand, LeaderContext, audit_events};
 use crate::blocking::run_blocking;
@@ -32,6 +32,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 struct EventProgress {
     /// The last audit entry whose fence event is held, deferred or published.
     examined: u64,
+    /// The last audit entry that was counted as [incomplete](audit_events::last_incomplete_entry).
+    skipped: u64,
     held: HeldFences,
     /// The stored cursor that the last batch continues. The driver applies every command, or cancels this task.
     sent_at: Option<(AuditCursor, Position)>,
@@ -48,7 +50,8 @@ pub(super) async fn follow(
     commands: mpsc::Sender<LeaderCommand>,
 ) -> Result<(), Error> {
     let (mut state, mut log) = (context.cluster.state.group.applied(), context.group.applied());
-    let (mut progress, mut doubts) = (EventProgress::default(), FenceDoubts::default());
+    let mut progress = EventProgress::default();
+    let mut doubts = FenceDoubts::new(context.cluster.state.counts.clone());
     loop {
         state.mark_unchanged();
         log.mark_unchanged();
@@ -62,7 +65,8 @@ pub(super) async fn follow(
         context.cluster.state.counts.messages.held_fences.set(held);
         for (tenant, revisions) in progress.held.unevaluated().into_iter().filter(|_| !progress.is_postponed)
         {
-            doubts.request(&context.cluster, tenant, revisions);
+            let cluster = Arc::clone(&context.cluster);
+            doubts.request(tenant, move || fence_doubts::evaluate(&cluster, revisions));
         }
         for command in work.into_iter().flatten() {
             // Sending fails only after the driver has stopped, which also cancels this task.
@@ -114,9 +118,10 @@ fn next_batch(
     stored: AuditCursor,
     progress: &mut EventProgress,
 ) -> Result<EventBatch, Error> {
-    let EventProgress { examined, held, is_postponed, .. } = progress;
+    let EventProgress { examined, skipped, held, is_postponed, .. } = progress;
     let from = AuditCursor { fences: stored.fences.max(*examined), ..stored };
-    *is_postponed = settings.values().any(Option::is_some)
+    let is_enabled = settings.values().any(Option::is_some);
+    *is_postponed = is_enabled
         && (is_next_fence_unconfirmed(context, state, from.fences)?
             || (from != stored && is_next_fence_unconfirmed(context, state, stored.fences)?));
     let completed = if *is_postponed { Revision(0) } else { credentials::kept_fences(state)?.until };
@@ -125,6 +130,12 @@ fn next_batch(
     let EventBatch { from, mut to, mut events } =
         audit_events::next_events(state, settings, from, completed, now)?;
     *examined = to.fences;
+    if is_enabled {
+        let read = held.deferred_after().fold(from.fences, u64::min).max(*skipped);
+        *skipped = audit_events::last_incomplete_entry(state)?;
+        let cause = "their audit entries or stored fences were deleted first";
+        context.cluster.state.counts.skipped_events(skipped.saturating_sub(read), cause);
+    }
     held.hold(&mut events, from.fences, needs_verdict)?;
     held.resume(|after| audit_events::reread_fences(state, (after, to.fences), now), needs_verdict)?;
     if !*is_postponed {

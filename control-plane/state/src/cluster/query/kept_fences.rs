@@ -5,6 +5,7 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use crate::cluster::kept_fence::{KeptFence, StoredFenceRange};
 use crate::keys;
+use crate::limits::{KEPT_FENCE_NODES_MAX, NODES_MAX};
 use crate::query::row;
 
 /// The range of stored fence results. It starts at the revision at which the cluster began to support them.
@@ -14,6 +15,15 @@ pub fn kept_fences(reader: &dyn Reader) -> Result<StoredFenceRange, ReadError> {
     }
     let since = super::in_use_since(reader, Feature::Access)?;
     Ok(StoredFenceRange { until: since.unwrap_or_default(), nodes: 0 })
+}
+
+/// The revision before which fences may have been deleted to make room. Returns `None` if none can have been.
+pub fn deleted_fences_before(reader: &dyn Reader) -> Result<Option<Revision>, ReadError> {
+    // Deletion stops at the first fence that makes enough room.
+    if kept_fences(reader)?.nodes + NODES_MAX <= KEPT_FENCE_NODES_MAX {
+        return Ok(None);
+    }
+    Ok(kept_fences_after(reader, Revision(0), 1)?.first().map(|oldest| oldest.revision))
 }
 
 /// The stored result of a fence.

@@ -22,7 +22,7 @@ pub use administrators::{
     sign_ins,
 };
 pub use authority::{authority_renewals, awaits_confirmation, previous_authority_users};
-pub use kept_fences::{kept_fence, kept_fences, kept_fences_after};
+pub use kept_fences::{deleted_fences_before, kept_fence, kept_fences, kept_fences_after};
 pub use nodes::{
     desired_replicas, drained, join_token, join_tokens, message_log_bootstrap_replica, node,
     node_by_fingerprint, node_fence, node_fences, nodes,
