@@ -3,21 +3,19 @@
 //! The leader migrates the rows of earlier releases, and links certificates to the authorities that were trusted
 //! after them. An operation that depends on either task completes that task first.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use revoq_credentials::{Authority, Revision, TenantName};
+use revoq_credentials::{Authority, Revision};
 use revoq_state::plan::{self, MissingAuthorityLink, MissingLinkScan};
 use revoq_state::{Operation, query};
-use tokio::sync::OwnedMutexGuard;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::blocking::run_blocking;
 use crate::cluster::compat::migrations;
+use crate::cluster::tenant_locks::TenantLocks;
 use crate::cluster::{ACTOR, Cluster};
 use crate::error::Error;
 
@@ -41,20 +39,6 @@ pub struct LinkingLocks {
     templates: TenantLocks,
     /// Held for one page of certificates, so that concurrent requests do not fill the log ahead of other tenants' changes.
     commands: TenantLocks,
-}
-
-#[derive(Default)]
-struct TenantLocks(Mutex<BTreeMap<TenantName, Arc<tokio::sync::Mutex<()>>>>);
-
-impl TenantLocks {
-    async fn lock(&self, tenant: &TenantName) -> OwnedMutexGuard<()> {
-        let lock = {
-            let mut locks = self.0.lock();
-            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-            Arc::clone(locks.entry(tenant.clone()).or_default())
-        };
-        lock.lock_owned().await
-    }
 }
 
 /// Runs until `stop`.
@@ -112,7 +96,7 @@ impl Cluster {
             linked.certificates +=
                 links.iter().filter(|link| link.leads_to(authority) && !link.is_overlap()).count() as u64;
             if !links.is_empty() {
-                let _guard = self.linking.commands.lock(&authority.tenant).await;
+                let _guard = self.linking.commands.of(&authority.tenant).lock_owned().await;
                 linked.revision = linked.revision.max(self.write_links(actor, links).await?);
             }
         }
@@ -120,7 +104,7 @@ impl Cluster {
             let (tenant, name) = (authority.tenant.clone(), authority.name.clone());
             let finish = Operation::FinishLinking { tenant, authority: name, scanned };
             loop {
-                let _guard = self.linking.commands.lock(&authority.tenant).await;
+                let _guard = self.linking.commands.of(&authority.tenant).lock_owned().await;
                 if self.propose(actor, finish.clone()).await??.changed == 0
                     || !query::has_alias_update(&self.state.stale_read()?, authority)?
                 {
@@ -133,8 +117,8 @@ impl Cluster {
 
     /// Applies the new first-use templates of an authority, without waiting for the leader's work for other tenants.
     pub async fn apply_templates(&self, authority: &Authority) -> Result<(), Error> {
-        let _guard = self.linking.templates.lock(&authority.tenant).await;
-        if query::has_alias_update(&self.state.read().await?, authority)? {
+        let _guard = self.linking.templates.of(&authority.tenant).lock_owned().await;
+        while query::has_alias_update(&self.state.read().await?, authority)? {
             self.link(ACTOR, authority, usize::MAX).await?;
         }
         Ok(())

@@ -18,6 +18,7 @@ pub(crate) mod removal;
 pub(crate) mod stored_fences;
 mod supersession;
 pub mod survey;
+pub(crate) mod tenant_locks;
 pub mod upgrade;
 mod upkeep;
 
