@@ -142,7 +142,9 @@ async fn metrics(State(pages): State<HttpState>) -> impl IntoResponse {
     gauges.expiry.update(&pages.plane.expiry);
     if let Ok(reader) = pages.plane.state.stale_read()
         && let (Ok(Some(last)), Ok(pruned)) = (query::audit_head(&reader), query::audit_pruned(&reader))
+        && let Ok(aliases) = query::alias_count(&reader)
     {
+        gauges.aliases.set(count(aliases));
         gauges.audit_entries.set(count(last.number - pruned.number));
     }
     gauges.applied.set(count(status.applied));

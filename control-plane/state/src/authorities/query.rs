@@ -71,7 +71,7 @@ pub fn next_to_link(
 }
 
 /// Whether the cluster has been recovered, and has format 4.
-pub(crate) fn tracks_lost_certificates(reader: &dyn Reader) -> Result<bool, ReadError> {
+pub fn tracks_lost_certificates(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(!lineages::gaps(reader)?.is_empty() && derives_denials(reader)?)
 }
 
@@ -84,6 +84,11 @@ pub fn has_new_templates(
     let Some(rule) = &authority.first_use else { return Ok(false) };
     Ok(before.is_none_or(|before| (before.device(), before.labels()) != (rule.device(), rule.labels()))
         && tracks_lost_certificates(reader)?)
+}
+
+/// The number of names, labels and times that are kept because a lost registration may have had them.
+pub fn alias_count(reader: &dyn Reader) -> Result<u64, ReadError> {
+    Ok(row(reader, &keys::alias_count())?.unwrap_or_default())
 }
 
 /// Whether certificates below an authority may still lack the aliases of its new templates.

@@ -30,6 +30,7 @@
 //! | `ga` | tenant, kind, device name or label or time of issue, id | [`Alias`](crate::certificates::Alias) |
 //! | `gb` | tenant, device with an alias | [`AliasedDevice`](crate::certificates::AliasedDevice) |
 //! | `gc` | fingerprint | the names and labels that rules derive for a certificate whose registration may have been lost |
+//! | `gn` | – | the number of rows in `ga` |
 
 use revoq_credentials::lineage::{LineageChange, LineageId};
 use revoq_credentials::x509::{CrlPartition, name_id};
@@ -222,6 +223,10 @@ pub(crate) fn label_aliases(tenant: &TenantName, key: &LabelKey, value: &LabelVa
 
 pub(crate) fn time_aliases(tenant: &TenantName) -> Vec<u8> {
     RowKeyBuilder(aliases(Some(tenant))).text("time").end()
+}
+
+pub(crate) fn alias_count() -> Vec<u8> {
+    table(*b"gn")
 }
 
 pub(crate) fn aliased_device(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {

@@ -433,11 +433,27 @@ fn a_denial_waits_for_new_templates_and_then_has_reached_their_aliases() {
     let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
     let waits = |plane: &TestControlPlane| plan::awaited_templates(&plane.store, &targets).expect("reads");
     assert!(waits(&plane).is_some());
+    let by_time = Selector::IssuedBefore { tenant: TenantName::default(), authority: None, time: START };
+    let by_time = [plan::DenialTarget::Selected(by_time, REVOKE)];
+    assert_eq!(plan::awaited_templates(&plane.store, &by_time).expect("reads"), None);
     assert_eq!(update_aliases(&mut plane, "factory"), 11);
     assert!(waits(&plane).is_none());
     assert_eq!(device_row(&plane, "pump").status.state, State::Revoked);
     assert_eq!(missed_at(&plane, revision), ["pump"], "its fence does not cover the later denial");
     assert_eq!(missed_by(&mut plane, &north("region"), REVOKE), [""; 0]);
+}
+
+#[test]
+fn new_templates_raise_the_reason_of_a_superseded_device() {
+    let old = rule_with("${cn}", "site");
+    let mut plane = recovered(Some(old.clone()));
+    let returned = pump(&plane, &old);
+    register(&mut plane, &returned).expect("registers");
+    plane.transition(device("pump"), Transition::Revoke(RevocationReason::Superseded)).expect("revokes");
+    plane.run(create_device("default", "new-pump", &[])).expect("creates");
+    plane.transition(device("new-pump"), REVOKE).expect("revokes");
+    set_rule(&mut plane, Some(rule_with("new-${cn}", "site")));
+    assert_eq!(device_row(&plane, "pump").status.reason, Some(RevocationReason::default()));
 }
 
 #[test]
@@ -507,9 +523,11 @@ fn aliases_are_removed_with_the_denial_of_their_deleted_certificate() {
     let stored = rows(&plane);
     plane.transition(device("new-pump"), Transition::Delete).expect("deletes");
     assert!(stored > 0 && rows(&plane) == stored);
+    let aliases = revoq_rows::Reader::scan(&plane.store, b"ga", b"gb", usize::MAX).expect("reads").len();
+    assert_eq!(query::alias_count(&plane.store).expect("reads"), aliases as u64);
     plane.time = lost.not_after.plus(limits::DENIED_AFTER_EXPIRY_MS + 1);
     plane.add("valve", 2, None);
-    assert_eq!(rows(&plane), 0);
+    assert_eq!((rows(&plane), query::alias_count(&plane.store).expect("reads")), (0, 0));
 }
 
 #[test]
@@ -692,6 +710,28 @@ fn the_migration_takes_an_ambiguous_template_from_its_record() {
     plane.transition(device("pump, label a=b"), REVOKE).expect("denies");
     let returned = pump(&plane, &new);
     refused(&mut plane, &returned, "predates a recovery");
+}
+
+#[test]
+fn the_migration_leaves_a_doubt_if_a_replaced_rule_has_no_record() {
+    for has_record in [true, false] {
+        let mut lost = TestControlPlane::new();
+        lost.run_unchecked(Operation::Repair {}).expect("repairs");
+        trust(&mut lost, "factory", Some(rule_with("${cn}, label a=b", "site")));
+        let trusted = lost.last_entry().number;
+        lost.run(create_device("default", "other", &[])).expect("creates");
+        if !has_record {
+            lost.run(Operation::PruneAudit { until: trusted }).expect("prunes");
+        }
+        let mut plane = restore(&copy(&lost));
+        let until = query::restored(&plane.store).expect("reads").expect("is closed").replayed;
+        plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("opens");
+        set_rule(&mut plane, None);
+        plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
+        assert_eq!(in_doubt(&plane), usize::from(!has_record));
+        set_rule(&mut plane, Some(rule_with("${cn}, label a=b", "site")));
+        assert_eq!(in_doubt(&plane), 0);
+    }
 }
 
 #[test]

@@ -71,7 +71,7 @@ pub(super) fn confirm_rule(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
 ) -> Result<(), ReadError> {
-    if (authority.first_use.is_some() || epoch::was_used_unconfirmed(transaction, authority)?)
+    if (authority.first_use.is_some() || epoch::needs_confirmation(transaction, authority)?)
         && query::derives_denials(transaction)?
         && query::restored(transaction)?.is_none()
     {

@@ -26,7 +26,7 @@ use super::restored::{RestoreState, RestoredArchive};
 use crate::{keys, query};
 pub use lease_settings::{PastSetting, lease_settings};
 pub(crate) use lease_settings::{ReplacedSetting, past_settings};
-pub(crate) use registrations::{USED_UNCONFIRMED, accepts_unknown, predates_recovery, was_used_unconfirmed};
+pub(crate) use registrations::{NEEDS_CONFIRMATION, accepts_unknown, needs_confirmation, predates_recovery};
 pub use registrations::{authority_of_rule, has_later_rule, unconfirmed_rules};
 pub use reported::{ChangesSinceRecovery, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
 pub use step::RecoveryStep;

@@ -5,11 +5,12 @@ use revoq_rows::{ReadError, Reader};
 
 use crate::{keys, query};
 
-/// Stored instead of the revision of a confirmation, once an unconfirmed rule has registered a certificate.
-pub(crate) const USED_UNCONFIRMED: Revision = Revision(0);
+/// Stored instead of the revision of a confirmation, to keep a rule in doubt even if it ends. That applies once an
+/// unconfirmed rule has registered a certificate, and if the authority's past templates are uncertain.
+pub(crate) const NEEDS_CONFIRMATION: Revision = Revision(0);
 
 /// The authorities that register certificates without approval by a rule that predates the latest recovery, or that
-/// have registered one by such a rule.
+/// have registered one by such a rule, or whose past templates are uncertain.
 ///
 /// Only its lost registration tied such a certificate to a device and its labels, so a denial that selects by
 /// registration can miss it. An operator ends the doubt by setting the rule again.
@@ -24,7 +25,7 @@ pub fn unconfirmed_rules(
     let prefix = scope.map_or_else(|| keys::table(keys::AUTHORITIES), keys::authorities);
     for authority in query::rows::<Authority>(reader, prefix, usize::MAX)? {
         let is_unconfirmed = match confirmed(reader, &authority.tenant, &authority.name)? {
-            Some(USED_UNCONFIRMED) => query::tenant(reader, &authority.tenant)?.is_some(),
+            Some(NEEDS_CONFIRMATION) => query::tenant(reader, &authority.tenant)?.is_some(),
             confirmed => confirmed < recovered && accepts_unknown(&authority),
         };
         if is_unconfirmed {
@@ -61,7 +62,7 @@ pub fn authority_of_rule(
     let Some(found) = query::row::<Authority>(reader, &keys::authority(tenant, name))? else {
         return Ok(None);
     };
-    Ok((found.status.state != State::Deleted || was_used_unconfirmed(reader, &found)?).then_some(found))
+    Ok((found.status.state != State::Deleted || needs_confirmation(reader, &found)?).then_some(found))
 }
 
 /// Whether an authority registers certificates without approval.
@@ -80,8 +81,8 @@ pub(crate) fn predates_recovery(
     Ok(confirmed(reader, tenant, name)? < recovered && query::derives_denials(reader)?)
 }
 
-pub(crate) fn was_used_unconfirmed(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
-    Ok(confirmed(reader, &authority.tenant, &authority.name)? == Some(USED_UNCONFIRMED))
+pub(crate) fn needs_confirmation(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
+    Ok(confirmed(reader, &authority.tenant, &authority.name)? == Some(NEEDS_CONFIRMATION))
 }
 
 fn confirmed(

@@ -5,7 +5,8 @@
 
 use revoq_credentials::lineage::HistoryGap;
 use revoq_credentials::{
-    AuditEntry, Authority, Certificate, Device, Feature, Fingerprint, Selector, State, Status, Transition,
+    AuditEntry, Authority, Certificate, Device, Feature, Fingerprint, FirstUse, Selector, State, Status,
+    Transition,
 };
 use revoq_rows::{ReadError, decode_row};
 
@@ -14,7 +15,7 @@ use crate::certificates::apply::lost_certificates::{self, aliases, past_rules, p
 use crate::certificates::apply::{ancestry, lineages};
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
 use crate::certificates::{self, NewCertificate};
-use crate::cluster::epoch::ReplacedSetting;
+use crate::cluster::epoch::{NEEDS_CONFIRMATION, ReplacedSetting};
 use crate::command::Operation;
 use crate::compat::{follows_gap, replay};
 use crate::keys;
@@ -75,7 +76,7 @@ fn earlier_entry(
 }
 
 /// Keeps the first-use rule that an entry has replaced after a recovery. The record of the entry that set the rule is
-/// exact, whereas the text can be ambiguous or truncated.
+/// exact. The text can be ambiguous or truncated, so without that record an operator must confirm the templates.
 fn keep_replaced_rule(transaction: &mut CommandTransaction<'_>, entry: &AuditEntry) -> Result<(), ReadError> {
     if let Some((tenant, name)) = replay::authority_of_rule(entry)
         && follows_recovery(transaction, entry)?
@@ -85,7 +86,11 @@ fn keep_replaced_rule(transaction: &mut CommandTransaction<'_>, entry: &AuditEnt
         let rule = match earlier.as_ref().and_then(operation) {
             Some(Operation::SetFirstUse { first_use, .. }) => first_use,
             Some(Operation::CreateAuthority { authority }) => authority.first_use,
-            _ => replay::rule_from_text(&entry.before),
+            _ if entry.before == FirstUse::text(None) => None,
+            _ => {
+                transaction.put(keys::confirmed_rule(&tenant, &name), &NEEDS_CONFIRMATION);
+                replay::rule_from_text(&entry.before)
+            }
         };
         if rule.is_some() {
             past_rules::keep(transaction, &authority, rule.as_ref())?;

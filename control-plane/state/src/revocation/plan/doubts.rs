@@ -77,19 +77,24 @@ pub fn denial_doubts(
     Ok(doubts)
 }
 
-/// An authority whose new templates must be applied before the denial of `targets` can be assessed.
+/// An authority whose new templates must be applied before the denial of `targets` can be assessed. Templates derive
+/// names and labels, so a denial by time needs none.
 pub fn awaited_templates(
     reader: &dyn Reader,
     targets: &[DenialTarget],
 ) -> Result<Option<Authority>, ReadError> {
-    let mut found =
-        scopes_by_registration(targets).into_iter().map(|scope| query::next_alias_update(reader, scope));
+    let is_by_time =
+        |target: &DenialTarget| matches!(target, DenialTarget::Selected(Selector::IssuedBefore { .. }, _));
+    let scopes = scopes_by_registration(targets.iter().filter(|target| !is_by_time(target)));
+    let mut found = scopes.into_iter().map(|scope| query::next_alias_update(reader, scope));
     found.find_map(Result::transpose).transpose()
 }
 
 /// The tenants in which `targets` may select certificates by their registration. `None` stands for all.
-fn scopes_by_registration(targets: &[DenialTarget]) -> BTreeSet<Option<&TenantName>> {
-    let scopes = targets.iter().filter_map(|target| match target {
+fn scopes_by_registration<'a>(
+    targets: impl IntoIterator<Item = &'a DenialTarget>,
+) -> BTreeSet<Option<&'a TenantName>> {
+    let scopes = targets.into_iter().filter_map(|target| match target {
         DenialTarget::Pruned(scope) => Some(scope.as_ref()),
         _ => target.by_registration().map(Some),
     });

@@ -15,7 +15,7 @@ use super::pending;
 use super::registrations::{Identity, LostRegistration, denial_in_force};
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::rows::{Alias, AliasedDevice};
-use crate::cluster::epoch::{self, USED_UNCONFIRMED};
+use crate::cluster::epoch::{self, NEEDS_CONFIRMATION};
 use crate::command::{Command, Operation};
 use crate::error::Error;
 use crate::limits::REPAIR_MAX;
@@ -76,6 +76,8 @@ impl Reregistration {
         let earlier = query::row::<AliasedDevice>(transaction, &key)?.map_or(0, |row| row.aliases);
         let (changed, aliases) = (transaction.revision, earlier + prefixes.len() as u64);
         transaction.put(key, &AliasedDevice { changed, aliases });
+        let total = query::alias_count(transaction)? + prefixes.len() as u64;
+        transaction.put(keys::alias_count(), &total);
         let Reregistration { certificate, device: owner, .. } = self;
         let alias = Alias { device: owner, created: device.created, certificate, time: lost.time };
         for prefix in prefixes {
@@ -163,7 +165,7 @@ fn note_use_of_rule(
 ) -> Result<(), ReadError> {
     let Some(authority) = &certificate.authority else { return Ok(()) };
     if epoch::predates_recovery(transaction, &certificate.tenant, authority)? {
-        transaction.put(keys::confirmed_rule(&certificate.tenant, authority), &USED_UNCONFIRMED);
+        transaction.put(keys::confirmed_rule(&certificate.tenant, authority), &NEEDS_CONFIRMATION);
     }
     Ok(())
 }
@@ -215,7 +217,7 @@ fn deny(
     device: &Device,
     transition: Transition,
 ) -> Result<(), Error> {
-    if device.status.apply(transition).is_err() {
+    if transitions::next(transaction, device.status, transition)?.is_err() {
         return Ok(());
     }
     let selector = Selector::Device { tenant: device.tenant.clone(), name: device.name.clone() };
@@ -257,15 +259,17 @@ pub(crate) fn remove_unused(
     transaction.delete(key);
     let device = keys::aliased_device(&tenant, &device);
     let Some(mut row) = query::row::<AliasedDevice>(transaction, &device)? else { return Ok(()) };
+    let mut total = query::alias_count(transaction)?;
     let names = names.iter().map(|name| keys::name_aliases(&tenant, Some(name)));
     let labels = labels.iter().map(|(key, value)| keys::label_aliases(&tenant, key, value));
     for prefix in names.chain(labels).chain([keys::issued(keys::time_aliases(&tenant), issued)]) {
         let alias = keys::with_id(prefix, &certificate);
         if transaction.exists(&alias)? {
             transaction.delete(alias);
-            row.aliases -= 1;
+            (row.aliases, total) = (row.aliases - 1, total.saturating_sub(1));
         }
     }
+    transaction.put(keys::alias_count(), &total);
     match row.aliases {
         0 => transaction.delete(device),
         _ => transaction.put(device, &row),

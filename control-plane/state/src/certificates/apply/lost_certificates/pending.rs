@@ -56,7 +56,6 @@ pub(crate) fn note(
     if !query::tracks_lost_certificates(transaction)? {
         return Ok(false);
     }
-    let all = gaps(transaction)?;
     let pending = |selection| PendingTransition { selection, transition, at };
     match selector {
         Selector::Device { tenant, name } if transition == Transition::Delete => {
@@ -72,7 +71,11 @@ pub(crate) fn note(
             pending(Selection::All).store(transaction, &keys::pending_label_transitions(tenant, key, value));
             Ok(!devices.is_empty() || past_rules::any_derives_label(transaction, tenant, key)?)
         }
-        Selector::IssuedBefore { tenant, authority, time } if all.iter().any(|gap| gap.start() < *time) => {
+        Selector::IssuedBefore { tenant, authority, time } => {
+            let all = gaps(transaction)?;
+            if all.iter().all(|gap| *time <= gap.start()) {
+                return Ok(false);
+            }
             let scope =
                 authority.as_ref().map_or_else(|| keys::tenant(tenant), |name| keys::authority(tenant, name));
             // All later times select the same lost certificates, so they share a row.
