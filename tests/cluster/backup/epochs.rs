@@ -669,6 +669,8 @@ async fn a_denial_by_label_fails_if_a_device_has_returned_before_its_lost_templa
     ensure!(repeated.code == 0 && repeated.err.contains("the device is denied too"), "{repeated:?}");
     let denial = "certificate suspend --label unit=pump --yes --wait";
     fails(fleet, denial, "denial: default/pump").await?;
+    // The fence must not be that of the failed denial, which is the latest change.
+    succeed(fleet, &format!("{change} --wait")).await?;
     let hold = root.crl(1, [(1, rcgen::RevocationReason::CertificateHold)])?;
     std::fs::write(fleet.directory().join("plant.crl"), hold)?;
     succeed(fleet, "crl import plant plant.crl").await?;
@@ -705,5 +707,7 @@ async fn lost_templates_cut_the_devices_whose_lost_names_were_denied() -> Result
     live.ended().await?;
     ensure!(try_connect(fleet, &stolen).await?.is_none(), "the denied device is back");
     ensure!(try_connect(fleet, &honest).await?.is_some(), "another device is denied");
+    let aliases = fleet.replica_metric(0, "revoq_control_registration_aliases").await?;
+    ensure!(aliases >= 2.0, "each device has the alias of its lost name, but there are {aliases}");
     Ok(())
 }

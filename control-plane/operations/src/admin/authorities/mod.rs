@@ -23,7 +23,6 @@ use revoq_state::{Operation, plan, query};
 use super::cluster::warnings;
 use super::{AdminOperations, TTL_MAX_MS, YEAR_MS, common_name, ttl};
 use crate::access::AuthorizationProof;
-use crate::admin::certificates::first_use::new_templates_warnings;
 
 const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
 /// The name of the authority that is created automatically for a tenant that has none.
@@ -114,7 +113,7 @@ impl AdminOperations {
         self.check_overlap(permit, &authority).await?;
         self.needed_links(permit, &authority, false).await?;
         let added = self.add_authority(permit, &authority).await?;
-        let linked = self.link(permit, &authority).await?;
+        let linked = Box::pin(self.link_trusted(permit, &authority)).await?;
         let mut warnings: Vec<String> = warnings::of_key_usage(&(&authority).into()).into_iter().collect();
         if let Some(earlier) = plan::revoked_predecessor(&self.read(permit).await?, &authority)? {
             warnings.push(format!(
@@ -122,20 +121,25 @@ impl AdminOperations {
                  below it are accepted again. If you did not intend that, suspend this authority"
             ));
         }
-        if !linked.is_complete {
-            warnings.push(INDEXING_WARNING.to_owned());
-        }
+        warnings.extend(linked.warnings);
+        let revision = added.revision.max(linked.revision);
         // Count again, because the leader may have linked some certificates in the background.
-        let Authority { tenant, name, .. } = &authority;
-        let reader = self.read(permit).await?;
-        let count = query::authority_count(&reader, tenant, name)?;
-        warnings.extend(new_templates_warnings(&reader, &authority, None)?);
-        // The fence must cover the denials that new templates have caused.
-        let revision = match query::has_new_templates(&reader, &authority, None)? {
-            true => reader.applied(),
-            false => added.revision.max(linked.revision.0),
-        };
+        let count = query::authority_count(&self.read(permit).await?, &authority.tenant, &authority.name)?;
         Ok(v1::CreateAuthorityResponse { linked: count, revision, warnings, ..added })
+    }
+
+    /// Links the certificates below a new authority. In a recovered cluster, its templates need all of them linked.
+    async fn link_trusted(
+        &self,
+        permit: AuthorizationProof<'_>,
+        authority: &Authority,
+    ) -> Result<v1::ChangeResponse, Error> {
+        if let Some(applied) = self.apply_templates(permit, authority, None).await? {
+            return Ok(applied);
+        }
+        let linked = self.link(permit, authority).await?;
+        let warnings = Vec::from_iter((!linked.is_complete).then(|| INDEXING_WARNING.to_owned()));
+        Ok(v1::ChangeResponse { revision: linked.revision.0, warnings })
     }
 
     pub(super) async fn check_overlap(

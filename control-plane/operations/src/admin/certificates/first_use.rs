@@ -5,12 +5,15 @@ use revoq_credentials::{Authority, FirstUse, Template};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_rows::{ReadError, Reader};
 use revoq_state::cluster::epoch;
 use revoq_state::{Operation, query};
 
-use crate::admin::revocation::doubts::awaited_templates_warning;
+use crate::access::AuthorizationProof;
 use crate::admin::{AdminOperations, changed};
+
+const NEW_TEMPLATES_WARNING: &str = "these templates may repeat a change that a recovery lost, so they also apply to \
+    the certificates that have registered again: if they derive a denied name or label, the device is denied too. \
+    `revoqctl audit list` shows any such device";
 
 impl AdminOperations {
     /// Sets the first-use rule of an external authority. With `None`, its certificates must be registered
@@ -29,26 +32,26 @@ impl AdminOperations {
             .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{authority}") })?;
         let confirms =
             epoch::unconfirmed_rules(&reader, Some(&tenant))?.iter().any(|of| of.name == authority);
-        let mut response = v1::ChangeResponse { revision: reader.applied(), warnings: Vec::new() };
         let after = Authority { first_use: first_use.clone(), ..before.clone() };
-        let applies_templates = query::has_new_templates(&reader, &after, before.first_use.as_ref())?
-            || query::has_alias_update(&reader, &after)?;
         drop(reader);
         let discarded = before
             .first_use
             .as_ref()
             .filter(|rule| has_templates(rule) && !first_use.iter().any(has_templates));
         // A no-op does not require the feature.
-        if before.first_use != first_use || confirms {
+        let is_change = before.first_use != first_use || confirms;
+        let mut response = v1::ChangeResponse::default();
+        if is_change {
             let operation = Operation::SetFirstUse { tenant, authority, first_use };
             response = changed(self.change_idempotently(permit, operation).await?);
         }
-        if applies_templates {
-            Box::pin(self.link(permit, &after)).await?;
-            let reader = self.read(permit).await?;
-            // The fence must cover the denials that the templates have caused.
-            response.revision = reader.applied();
-            response.warnings.extend(new_templates_warnings(&reader, &after, before.first_use.as_ref())?);
+        if let Some(applied) =
+            Box::pin(self.apply_templates(permit, &after, before.first_use.as_ref())).await?
+        {
+            response.revision = applied.revision;
+            response.warnings.extend(applied.warnings);
+        } else if !is_change {
+            response.revision = self.covering_revision(permit).await?.0;
         }
         response.warnings.extend(discarded.map(|rule| {
             format!(
@@ -59,28 +62,26 @@ impl AdminOperations {
         }));
         Ok(response)
     }
-}
 
-/// States the effect of new templates in a recovered cluster, and whether the leader is still applying them.
-pub(crate) fn new_templates_warnings(
-    reader: &dyn Reader,
-    authority: &Authority,
-    before: Option<&FirstUse>,
-) -> Result<Vec<String>, ReadError> {
-    let mut warnings = Vec::new();
-    if query::has_new_templates(reader, authority, before)?
-        && query::authority_count(reader, &authority.tenant, &authority.name)? > 0
-    {
-        warnings.push(
-            "these templates may repeat a change that a recovery lost, so they also apply to the certificates that \
-             have registered again: if they derive a denied name or label, the device is denied too. \
-             `revoqctl audit list` shows any such device"
-                .to_owned(),
-        );
+    /// Waits until the templates of an authority are applied, and returns a revision whose fence covers the denials that
+    /// they have caused. Returns `None` unless the authority has a rule and the cluster has been recovered.
+    pub(crate) async fn apply_templates(
+        &self,
+        permit: AuthorizationProof<'_>,
+        authority: &Authority,
+        before: Option<&FirstUse>,
+    ) -> Result<Option<v1::ChangeResponse>, Error> {
+        if authority.first_use.is_none() || !query::tracks_lost_certificates(&self.read(permit).await?)? {
+            return Ok(None);
+        }
+        self.cluster.apply_templates(authority).await?;
+        let revision = self.covering_revision(permit).await?.0;
+        let reader = self.read(permit).await?;
+        let has_effect = query::has_new_templates(&reader, authority, before)?
+            && query::authority_count(&reader, &authority.tenant, &authority.name)? > 0;
+        let warnings = Vec::from_iter(has_effect.then(|| NEW_TEMPLATES_WARNING.to_owned()));
+        Ok(Some(v1::ChangeResponse { revision, warnings }))
     }
-    warnings
-        .extend(query::has_alias_update(reader, authority)?.then(|| awaited_templates_warning(authority)));
-    Ok(warnings)
 }
 
 fn has_templates(rule: &FirstUse) -> bool {

@@ -6,11 +6,13 @@ use revoq_consensus::StateReader;
 use revoq_credentials::{Authority, Feature, FirstUse, Revision, TenantName};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
+use revoq_replica::cluster::ACTOR;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::cluster::epoch;
 use revoq_state::plan::{self, DenialDoubt, DenialTarget};
-use revoq_state::query;
+use revoq_state::{Operation, query};
 
+use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
 use crate::admin::certificates::serials::format_certificates;
 use crate::admin::cluster::warnings::format_truncated_list;
@@ -59,6 +61,19 @@ impl AdminOperations {
             Ok(DenialAssessment { doubts: fencing.doubts(&state, &targets, revision)?, extended_at })
         })
         .await
+    }
+
+    /// Returns a revision whose fence covers every change so far. It is not that of a denial, which may be in doubt.
+    pub(crate) async fn covering_revision(&self, permit: AuthorizationProof<'_>) -> Result<Revision, Error> {
+        let state = self.read(permit).await?;
+        let latest = Revision(state.applied());
+        if !plan::may_be_in_doubt(&state, latest)? || DenialTarget::at(&state, latest, None)?.is_empty() {
+            return Ok(latest);
+        }
+        drop(state);
+        // Every release accepts this command, and it changes nothing.
+        let empty = Operation::RecordUsage { used: Vec::new(), time: self.now() };
+        Ok(self.cluster.propose(ACTOR, empty).await??.revision)
     }
 
     /// Returns a state that includes `revision`.
@@ -121,7 +136,7 @@ pub(crate) fn status_warnings(
 pub(crate) fn awaited_templates_warning(Authority { tenant, name, .. }: &Authority) -> String {
     format!(
         "the leader is still applying the first-use templates of authority {tenant}/{name}; until it has finished, \
-         a denial by device, label or time in that tenant takes effect at once, but its command waits and can time out"
+         a denial by device or label in that tenant takes effect at once, but its command waits and can time out"
     )
 }
 
@@ -165,7 +180,9 @@ fn describe(doubt: &DenialDoubt) -> String {
             "a denial by device, label or time cannot be confirmed: a recovery may have lost registrations, and \
              these authorities accept such a certificate as a new one, or have done so: {}. Register again or \
              revoke the lost certificates that you had registered manually, run `revoqctl authority registration \
-             NAME MODE` for each authority with the listed mode, and repeat any denial that failed",
+            NAME MODE` for each authority with the listed mode, and repeat any denial that failed. If the recovery \
+            lost a change of a rule's templates, or you have replaced them since with release 0.3.0 or earlier, \
+            give those templates first",
             format_truncated_list(rules.iter().map(|Authority { tenant, name, first_use, .. }| {
                 format!("{tenant}/{name} ({})", FirstUse::kind(first_use.as_ref()))
             }))
