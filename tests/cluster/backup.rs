@@ -1,6 +1,6 @@
 //! Restoring a cluster that has lost all its data. Credentials denied after the backup must stay denied.
 
-mod epochs;
+pub(crate) mod epochs;
 mod messages;
 mod replay;
 

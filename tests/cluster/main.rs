@@ -50,6 +50,7 @@ mod reconnects;
 mod released;
 mod replicated;
 mod restart;
+mod retries;
 mod revocation;
 mod revoqctl;
 mod robustness;

@@ -397,7 +397,7 @@ async fn no_fence_relies_on_a_grace_period_whose_increase_may_be_lost() -> Resul
 }
 
 /// Restores `state.backup`, and opens the cluster without replaying anything.
-async fn restore_without_log(fleet: &ProcessFleet) -> Result<()> {
+pub(crate) async fn restore_without_log(fleet: &ProcessFleet) -> Result<()> {
     destroy_all_replicas(fleet).await?;
     let context = restore(fleet, &fleet.directory().join("state.backup")).await?;
     succeed(fleet, &format!("{context} audit replay --finish")).await.map(drop)
@@ -492,7 +492,7 @@ async fn restoring_the_backup_of_an_earlier_release_needs_no_declaration_with_re
     Ok(())
 }
 
-async fn try_connect(
+pub(crate) async fn try_connect(
     fleet: &ProcessFleet,
     leaf: &revoq_tests::LeafCertificate,
 ) -> Result<Option<MqttTestClient>> {

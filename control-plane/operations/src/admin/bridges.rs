@@ -83,6 +83,19 @@ impl AdminOperations {
         Ok(change)
     }
 
+    /// Finishes the retry of a request that has set the rules of a bridge at `revision`.
+    pub(super) async fn finish_bridge(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::BridgeName,
+        revision: Revision,
+    ) -> Result<Revision, Error> {
+        let target = self.bridge_target(caller, AdminAction::UpdateBridge, &request.tenant, &request.name)?;
+        let stored = query::bridge(&self.read(target.permit).await?, &target.tenant, &target.name)?;
+        let check = || self.check_bridge_subscribed(&target, revision);
+        self.finish_subscription("bridge", revision, stored.map(|bridge| bridge.id), check).await
+    }
+
     /// A forced deletion does not depend on the message log.
     pub(super) async fn delete_bridge(
         &self,

@@ -19,9 +19,15 @@ impl CommitMarker {
 
     /// Replaces `UNAVAILABLE` with `UNKNOWN` if the request has committed a change.
     pub(super) fn report_outcome(&self, error: ApiError) -> ApiError {
-        if error.code() == ErrorCode::Unavailable && self.0.load(Ordering::Relaxed) {
-            return ApiError::new(ErrorCode::Unknown, INTERRUPTED);
-        }
+        if self.0.load(Ordering::Relaxed) { after_commit(error) } else { error }
+    }
+}
+
+/// The error to report for a request that has committed a change.
+pub(super) fn after_commit(error: ApiError) -> ApiError {
+    if error.code() == ErrorCode::Unavailable {
+        ApiError::new(ErrorCode::Unknown, INTERRUPTED)
+    } else {
         error
     }
 }

@@ -36,7 +36,8 @@ impl AdminOperations {
         Ok(query::stored_outcome(&self.state.read().await?, once, self.state.clock.stamp())?)
     }
 
-    /// Proposes the requested change under the idempotency key, if there is one.
+    /// Proposes the requested change under the idempotency key, if there is one. A retry skips the rest of the
+    /// operation, so any step that its success depends on also belongs in [`revoq_api::WebBackend::finish_retry`].
     ///
     /// # Errors
     /// [`Error::Repeated`] if the request has already been executed, even concurrently at another replica.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_credentials::TenantName;
+use revoq_credentials::{Revision, SessionStorageMode, TenantName};
 use revoq_message_log::query::webhooks as log;
 use revoq_message_log::webhook::{WebhookCommand, WebhookSubscription};
 use revoq_message_log::{LogCommand, Position};
@@ -12,6 +12,7 @@ use revoq_replica::blocking::run_blocking;
 use revoq_replica::outbound::HttpClient;
 use revoq_replica::webhooks::{http_client, message_id, pause_reason};
 use revoq_rows::Reader;
+use revoq_state::query;
 use tokio::time::{Instant, sleep};
 
 use super::{AdminOperations, ensure_tenant_exists};
@@ -77,6 +78,31 @@ impl AdminOperations {
             )))
         };
         repeat_for(UNSUBSCRIBE_TIMEOUT, check).await
+    }
+
+    /// Waits for the subscription of a retried request that was committed at `revision`. `created` is the revision that
+    /// created the present webhook or bridge of that name. A retry never deletes it, because it may have a backlog.
+    pub(super) async fn finish_subscription(
+        &self,
+        kind: &str,
+        revision: Revision,
+        created: Option<Revision>,
+        check: impl Fn() -> Result<(), Error>,
+    ) -> Result<Revision, Error> {
+        if created.is_none_or(|created| revision < created) {
+            return Err(Error::Precondition(format!(
+                "the {kind} was deleted, or its creation failed; to create it again, use a new idempotency key"
+            )));
+        }
+        let settings = query::settings(&self.state.stale_read()?)?;
+        if settings.sessions == SessionStorageMode::Replicated {
+            until_subscribed(settings.lease, check).await.map_err(|cause| {
+                Error::Precondition(format!(
+                    "the {kind}'s subscription is not in force: {cause}; retry the request"
+                ))
+            })?;
+        }
+        Ok(revision)
     }
 
     /// The request names a message, so repeating it discards no others. `kind` is `webhook` or `bridge`.

@@ -2,7 +2,7 @@
 
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::names::WebhookName;
-use revoq_credentials::{Role, SessionStorageMode, TenantName};
+use revoq_credentials::{Revision, Role, SessionStorageMode, TenantName};
 use revoq_mqtt::TopicFilter;
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
@@ -78,6 +78,20 @@ impl AdminOperations {
             return Err(Error::Precondition(format!("the webhook was not created: {cause}")));
         }
         Ok(change)
+    }
+
+    /// Finishes the retry of a request that has created a webhook at `revision`.
+    pub(super) async fn finish_webhook(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::WebhookName,
+        revision: Revision,
+    ) -> Result<Revision, Error> {
+        let target =
+            self.webhook_target(caller, AdminAction::CreateWebhook, &request.tenant, &request.name)?;
+        let stored = query::webhook(&self.read(target.permit).await?, &target.tenant, &target.name)?;
+        let check = || self.check_subscribed(&target, revision.0);
+        self.finish_subscription("webhook", revision, stored.map(|webhook| webhook.id), check).await
     }
 
     pub(super) async fn update_webhook(

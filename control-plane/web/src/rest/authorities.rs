@@ -2,7 +2,7 @@
 
 use axum::Json;
 use revoq_api::view::{AuthorityCreated, CommittedChange};
-use revoq_api::{AdminAction, Operations};
+use revoq_api::{AdminAction, Operations, RetriedRequest};
 use revoq_credentials::Outcome;
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -85,11 +85,12 @@ async fn add_authority<M>(
     operation: Operation<M, v1::CreateAuthorityResponse>,
     message: M,
 ) -> Result<Made<AuthorityCreated>, Problem> {
-    let v1::AuthorityName { tenant, name } = of;
+    let v1::AuthorityName { tenant, name } = of.clone();
     let recall = async |outcome: Outcome| {
+        let revision = client.finish(RetriedRequest::Authority(of), outcome).await?;
         let all = client.look_up(Operations::list_authorities, v1::ListAuthoritiesRequest { tenant }).await?;
         let authority = all.authorities.into_iter().find(|authority| authority.name == name);
-        Ok(v1::CreateAuthorityResponse { authority, revision: outcome.revision.0, ..Default::default() })
+        Ok(v1::CreateAuthorityResponse { authority, revision, ..Default::default() })
     };
     let made = client.call(operation, message, recall).await?.try_map(AuthorityCreated::new)?;
     Ok(if made.repeated { made.map(|created| AuthorityCreated { linked: None, ..created }) } else { made })

@@ -2,13 +2,13 @@
 
 use axum::Json;
 use revoq_api::view::{Bridge, BridgeRule, CommittedChange, List, SkippedWebhookMessages, WebhookBacklog};
-use revoq_api::{AdminAction, Operations};
+use revoq_api::{AdminAction, Operations, RetriedRequest};
 use revoq_proto::v1;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
 use super::api_client::{ApiClient, TenantParameter};
-use super::post::{IdempotentPost, Made};
+use super::post::{IdempotentPost, Made, Operation};
 use super::response::{RestPathExtractor, RestQueryExtractor};
 use super::texts::NameText;
 use super::webhooks::SkipParameters;
@@ -88,7 +88,7 @@ pub(super) async fn create_bridge(
 ) -> Result<Made<CommittedChange>, Problem> {
     let name = settings.name.take().map(|NameText(name)| name).unwrap_or_default();
     let message = settings.into_request(&client.tenant, name)?;
-    client.change(Operations::create_bridge, message).await
+    configure(&client, Operations::create_bridge, message).await
 }
 
 /// Update a bridge. It keeps its backlog, and reconnects at once.
@@ -98,7 +98,23 @@ pub(super) async fn update_bridge(
     IdempotentPost(client, settings): IdempotentPost<BridgeSettings>,
 ) -> JsonResult<Made<CommittedChange>> {
     let message = settings.into_request(&client.tenant, name)?;
-    Ok(Json(client.change(Operations::update_bridge, message).await?))
+    Ok(Json(configure(&client, Operations::update_bridge, message).await?))
+}
+
+async fn configure(
+    client: &ApiClient,
+    operation: Operation<v1::ConfigureBridgeRequest, v1::ChangeResponse>,
+    message: v1::ConfigureBridgeRequest,
+) -> Result<Made<CommittedChange>, Problem> {
+    if message.rules.is_empty() {
+        return client.change(operation, message).await;
+    }
+    let retried =
+        RetriedRequest::Bridge(v1::BridgeName { tenant: message.tenant.clone(), name: message.name.clone() });
+    let recall = async |outcome| {
+        Ok(v1::ChangeResponse { revision: client.finish(retried, outcome).await?, ..Default::default() })
+    };
+    Ok(client.call(operation, message, recall).await?.map(Into::into))
 }
 
 #[derive(Deserialize, IntoParams)]

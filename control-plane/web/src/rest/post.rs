@@ -6,7 +6,7 @@ use axum::extract::{FromRequest, FromRequestParts as _, Request as HttpRequest};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use revoq_api::view::CommittedChange;
-use revoq_api::{AdminAction, ApiFuture, AuthenticatedCaller, Operations};
+use revoq_api::{AdminAction, ApiFuture, AuthenticatedCaller, Operations, RetriedRequest};
 use revoq_credentials::Outcome;
 use revoq_proto::v1;
 use serde::Serialize;
@@ -113,6 +113,11 @@ impl ApiClient {
             Ok(v1::ChangeResponse { revision: outcome.revision.0, ..Default::default() })
         };
         Ok(self.call(operation, message, recall).await?.map(Into::into))
+    }
+
+    /// Finishes the operation of an earlier request, and returns the revision to wait for.
+    pub(super) async fn finish(&self, request: RetriedRequest, outcome: Outcome) -> Result<u64, Problem> {
+        Ok(self.api.finish_retry(&self.caller, request, outcome.revision).await?.0)
     }
 
     /// Looks up a resource that an earlier request created.

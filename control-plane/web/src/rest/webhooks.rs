@@ -4,7 +4,7 @@ use axum::Json;
 use revoq_api::view::{
     CommittedChange, List, SkippedWebhookMessages, Webhook, WebhookBacklog, WebhookChange,
 };
-use revoq_api::{AdminAction, Operations};
+use revoq_api::{AdminAction, Operations, RetriedRequest};
 use revoq_credentials::Outcome;
 use revoq_proto::v1;
 use serde::Deserialize;
@@ -60,6 +60,11 @@ pub(super) async fn create_webhook(
     IdempotentPost(client, new): IdempotentPost<NewWebhook>,
 ) -> Result<Made<WebhookChange>, Problem> {
     let NewWebhook { name: NameText(name), filter, url, secret, authorization, batch_size } = new;
+    let retried =
+        RetriedRequest::Webhook(v1::WebhookName { tenant: client.tenant.clone(), name: name.clone() });
+    let recall = async |outcome| {
+        Ok(v1::WebhookChange { revision: client.finish(retried, outcome).await?, ..Default::default() })
+    };
     let message =
         v1::CreateWebhookRequest { tenant: client.tenant.clone(), name, filter, url, secret, batch_size };
     let message = v1::CreateAuthorizedWebhookRequest { webhook: Some(message), authorization };
@@ -93,6 +98,8 @@ pub(super) async fn update_webhook(
         (update, client.tenant.clone());
     let message = v1::UpdateWebhookRequest { tenant, name, url, secret, rotate_secret, batch_size };
     let message = v1::UpdateAuthorizedWebhookRequest { webhook: Some(message), authorization };
+    let recall =
+        async |outcome: Outcome| Ok(v1::WebhookChange { revision: outcome.revision.0, ..Default::default() });
     Ok(Json(client.call(Operations::update_authorized_webhook, message, recall).await?.map(Into::into)))
 }
 
@@ -131,8 +138,4 @@ pub(super) async fn skip_webhook_messages(
     let skipped =
         api.skip_webhook_messages(caller, v1::SkipWebhookMessagesRequest { tenant, name, through }).await?;
     Ok(Json(SkippedWebhookMessages { count: skipped.count }))
-}
-
-async fn recall(outcome: Outcome) -> Result<v1::WebhookChange, Problem> {
-    Ok(v1::WebhookChange { revision: outcome.revision.0, ..Default::default() })
 }

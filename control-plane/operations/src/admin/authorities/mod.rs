@@ -8,7 +8,7 @@ mod requests;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::{
-    Authority, AuthorityName, Fingerprint, Millis, Refusal, Role, Status, TenantName, x509,
+    Authority, AuthorityName, Fingerprint, Millis, Refusal, Revision, Role, Status, TenantName, x509,
 };
 use revoq_pki::signer::device::DeviceSigningRequest;
 use revoq_pki::signer::{
@@ -126,6 +126,33 @@ impl AdminOperations {
         // Count again, because the leader may have linked some certificates in the background.
         let count = query::authority_count(&self.read(permit).await?, &authority.tenant, &authority.name)?;
         Ok(v1::CreateAuthorityResponse { linked: count, revision, warnings, ..added })
+    }
+
+    /// Finishes the retry of a request that has added an authority at `revision`.
+    pub(super) async fn finish_authority(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::AuthorityName,
+        revision: Revision,
+    ) -> Result<Revision, Error> {
+        let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
+        let permit = self.access.permit_in(caller, AdminAction::TrustAuthority, &tenant)?;
+        let Some(authority) = self.external_authority(permit, &tenant, &name).await? else {
+            return Ok(revision);
+        };
+        let linked = Box::pin(self.link_trusted(permit, &authority)).await?;
+        Ok(revision.max(Revision(linked.revision)))
+    }
+
+    /// Returns `None` if the authority does not exist, or issues its certificates in this cluster.
+    pub(super) async fn external_authority(
+        &self,
+        permit: AuthorizationProof<'_>,
+        tenant: &TenantName,
+        name: &AuthorityName,
+    ) -> Result<Option<Authority>, Error> {
+        let authority = query::authority(&self.read(permit).await?, tenant, name)?;
+        Ok(authority.filter(|authority| authority.sealed_key.is_none()))
     }
 
     /// Links the certificates below a new authority. In a recovered cluster, its templates need all of them linked.

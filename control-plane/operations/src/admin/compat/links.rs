@@ -5,12 +5,12 @@
 //! certificate through explicit links, whose number is limited.
 
 use revoq_credentials::limits::LINKED_PER_AUTHORITY_MAX;
-use revoq_credentials::{Authority, Feature, TenantName};
+use revoq_credentials::{Authority, Feature, Revision, Selector, TenantName};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
 use revoq_rows::{ReadError, Reader};
-use revoq_state::plan::{self, MissingAuthorityLink};
+use revoq_state::plan::{self, DenialTarget, MissingAuthorityLink};
 use revoq_state::query;
 
 use crate::access::AuthorizationProof;
@@ -74,6 +74,23 @@ impl AdminOperations {
             )));
         }
         Ok(linked)
+    }
+
+    /// Does the same for the retry of a denial. Returns a revision that covers the links of every attempt, or zero if the
+    /// denial needs none.
+    pub(crate) async fn relink_for_older_nodes(
+        &self,
+        permit: AuthorizationProof<'_>,
+        targets: &[DenialTarget],
+    ) -> Result<Revision, Error> {
+        if let [DenialTarget::Selected(Selector::Authority { tenant, name }, _)] = targets
+            && !self.has_durable_revocation(permit).await?
+            && let Some(authority) = self.external_authority(permit, tenant, name).await?
+        {
+            self.link_for_older_nodes(permit, &authority).await?;
+            return self.covering_revision(permit).await;
+        }
+        Ok(Revision(0))
     }
 
     /// Enables the index of links by time of issue if a selector would miss certificates without it. Returns whether

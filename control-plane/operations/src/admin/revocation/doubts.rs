@@ -63,6 +63,19 @@ impl AdminOperations {
         .await
     }
 
+    /// The targets of a committed change within `scope`. Returns none if the change cannot be in doubt.
+    pub(super) async fn targets_to_assess(
+        &self,
+        revision: Revision,
+        scope: Option<TenantName>,
+    ) -> Result<Vec<DenialTarget>, Error> {
+        if !plan::may_be_in_doubt(&self.state.stale_read()?, revision)? {
+            return Ok(Vec::new());
+        }
+        let state = self.state_at(revision).await?;
+        run_blocking(move || Ok(DenialTarget::at(&state, revision, scope.as_ref())?)).await
+    }
+
     /// Returns a revision whose fence covers every change so far. It is not that of a denial, which may be in doubt.
     pub(crate) async fn covering_revision(&self, permit: AuthorizationProof<'_>) -> Result<Revision, Error> {
         let state = self.read(permit).await?;
@@ -77,7 +90,7 @@ impl AdminOperations {
     }
 
     /// Returns a state that includes `revision`.
-    pub(super) async fn state_at(&self, revision: Revision) -> Result<StateReader, Error> {
+    async fn state_at(&self, revision: Revision) -> Result<StateReader, Error> {
         let state = self.state.stale_read()?;
         // The local state keeps a round trip out of the fence time.
         if state.applied() < revision.0 { self.state.read().await } else { Ok(state) }
@@ -133,7 +146,7 @@ pub(crate) fn status_warnings(
 }
 
 /// States that the new first-use templates of an authority are still being applied.
-pub(crate) fn awaited_templates_warning(Authority { tenant, name, .. }: &Authority) -> String {
+fn awaited_templates_warning(Authority { tenant, name, .. }: &Authority) -> String {
     format!(
         "the leader is still applying the first-use templates of authority {tenant}/{name}; until it has finished, \
          a denial by device or label in that tenant takes effect at once, but its command waits and can time out"
@@ -180,9 +193,9 @@ fn describe(doubt: &DenialDoubt) -> String {
             "a denial by device, label or time cannot be confirmed: a recovery may have lost registrations, and \
              these authorities accept such a certificate as a new one, or have done so: {}. Register again or \
              revoke the lost certificates that you had registered manually, run `revoqctl authority registration \
-            NAME MODE` for each authority with the listed mode, and repeat any denial that failed. If the recovery \
-            lost a change of a rule's templates, or you have replaced them since with release 0.3.0 or earlier, \
-            give those templates first",
+             NAME MODE` for each authority with the listed mode, and repeat any denial that failed. If the recovery \
+             lost a change of a rule's templates, or you have replaced them since with release 0.3.0 or earlier, \
+             give those templates first",
             format_truncated_list(rules.iter().map(|Authority { tenant, name, first_use, .. }| {
                 format!("{tenant}/{name} ({})", FirstUse::kind(first_use.as_ref()))
             }))

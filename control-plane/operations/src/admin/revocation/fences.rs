@@ -7,8 +7,6 @@ use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ResponseStream};
 use revoq_credentials::{Revision, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_replica::blocking::run_blocking;
-use revoq_state::plan::{self, DenialTarget};
 use revoq_state::query;
 use tonic::Status;
 
@@ -50,10 +48,8 @@ impl AdminOperations {
         scope: Option<TenantName>,
     ) -> Result<impl Stream<Item = Result<v1::FenceUpdate, Status>> + use<>, Status> {
         let mut migration = None;
-        if plan::may_be_in_doubt(&self.state.stale_read()?, revision).map_err(Error::from)? {
-            let state = self.state_at(revision).await?;
-            let targets =
-                run_blocking(move || Ok(DenialTarget::at(&state, revision, scope.as_ref())?)).await?;
+        let targets = self.targets_to_assess(revision, scope).await?;
+        if !targets.is_empty() {
             let DenialAssessment { doubts, extended_at } =
                 self.assess_denial(targets, revision, false).await?;
             withhold_success(&doubts, false)?;

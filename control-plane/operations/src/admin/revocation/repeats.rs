@@ -3,16 +3,33 @@
 //! The caller may have lost the first response. A fence covers every earlier revision, so the caller can use
 //! the current revision to wait for the original change.
 
+use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::{Refusal, Revision, Selector, State, Transition};
 use revoq_replica::Error;
 use revoq_state::plan::DenialTarget;
 
-use super::doubts::DenialAssessment;
+use super::doubts::{DenialAssessment, withhold_success};
 use super::transitions::TransitionOutcome;
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
 
 impl AdminOperations {
+    /// Finishes the retry of a transition that was committed at `revision`. It fails if that revision has no fence.
+    pub(crate) async fn finish_transition(
+        &self,
+        caller: &AuthenticatedCaller,
+        revision: Revision,
+    ) -> Result<Revision, Error> {
+        let permit = self.access.permit(caller, AdminAction::Fence)?;
+        let targets = self.targets_to_assess(revision, permit.tenant().cloned()).await?;
+        let linked = Box::pin(self.relink_for_older_nodes(permit, &targets)).await?;
+        let assessment = Box::pin(self.assess_denial(targets, revision, false)).await?;
+        withhold_success(&assessment.doubts, false).map_err(|error| {
+            Error::Precondition(format!("{error}. To repeat the denial, use a new idempotency key"))
+        })?;
+        Ok(revision.max(linked))
+    }
+
     /// Passes on the result of a transition, with the current revision if the transition was refused as a
     /// repeat.
     pub(super) async fn or_repeat(

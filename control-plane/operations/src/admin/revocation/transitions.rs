@@ -15,8 +15,8 @@ use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::brokers::sessions::SessionFilter;
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
+use revoq_state::Operation;
 use revoq_state::plan::{DenialDoubt, DenialTarget, MissingAuthorityLink};
-use revoq_state::{Operation, query};
 use tracing::warn;
 
 use super::doubts::withhold_success;
@@ -248,8 +248,7 @@ impl AdminOperations {
         else {
             return Ok(None);
         };
-        let authority = query::authority(&self.read(permit).await?, tenant, name)?;
-        let Some(authority) = authority.filter(|authority| authority.sealed_key.is_none()) else {
+        let Some(authority) = self.external_authority(permit, tenant, name).await? else {
             return Ok(None);
         };
         if !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. }) {

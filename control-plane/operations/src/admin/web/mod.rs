@@ -4,7 +4,9 @@ mod device_queries;
 mod operator_queries;
 
 use async_trait::async_trait;
-use revoq_api::{AdminAction, ApiError, AuditVerification, AuthenticatedCaller, BrowserSession, WebBackend};
+use revoq_api::{
+    AdminAction, ApiError, AuditVerification, AuthenticatedCaller, BrowserSession, RetriedRequest, WebBackend,
+};
 use revoq_credentials::{
     AdmissionVerdict, Device, DeviceCredential, DeviceName, Event, Millis, Outcome, Revision, TenantName,
     Verifier,
@@ -14,8 +16,8 @@ use revoq_replica::counts::LimitKind;
 use revoq_replica::fence::stored;
 use zeroize::Zeroizing;
 
-use super::AdminOperations;
 use super::logins::passwords::new_verifier;
+use super::{AdminOperations, commit_marker};
 
 #[async_trait]
 impl WebBackend for AdminOperations {
@@ -54,6 +56,21 @@ impl WebBackend for AdminOperations {
 
     async fn previous_outcome(&self) -> Result<Option<Outcome>, ApiError> {
         Ok(self.previous_outcome().await?)
+    }
+
+    async fn finish_retry(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: RetriedRequest,
+        revision: Revision,
+    ) -> Result<Revision, ApiError> {
+        let finished = match request {
+            RetriedRequest::Transition => self.finish_transition(caller, revision).await,
+            RetriedRequest::Authority(name) => self.finish_authority(caller, name, revision).await,
+            RetriedRequest::Webhook(name) => self.finish_webhook(caller, name, revision).await,
+            RetriedRequest::Bridge(name) => self.finish_bridge(caller, name, revision).await,
+        };
+        finished.map_err(|error| commit_marker::after_commit(error.into()))
     }
 
     async fn new_verifier(

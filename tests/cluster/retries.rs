@@ -1,0 +1,142 @@
+//! A repeated request claims no more than its first attempt, and returns a revision that has a fence.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::process::run_with;
+use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, until};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use crate::backup::epochs::{restore_without_log, try_connect};
+use crate::backup::{NO_UNKNOWN_BROKERS, single_replica_plan};
+use crate::revoqctl::{revision_of, stdout, succeed};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+struct RestClient<'a> {
+    fleet: &'a ProcessFleet,
+    address: String,
+    token: String,
+}
+
+impl RestClient<'_> {
+    async fn new(fleet: &ProcessFleet) -> Result<RestClient<'_>> {
+        let token = stdout(fleet, "--tenant default api-token create ci --role administrator").await?;
+        let address = stdout(fleet, "console").await?.split('/').nth(2).context("a link")?.to_owned();
+        Ok(RestClient { fleet, address, token })
+    }
+
+    async fn post(&self, path: &str, key: &str, body: &Value) -> Result<Value> {
+        let mut curl = self.fleet.hosts().command(TestClusterHost::Replica(0), "curl");
+        curl.args(["-sS", "--noproxy", "*", "--oauth2-bearer", self.token.trim()]);
+        curl.args(["--header", &format!("Idempotency-Key: {key}"), "--json", &body.to_string()]);
+        let done = run_with(curl.arg(format!("http://{}/api/v1/{path}", self.address))).await?;
+        serde_json::from_str(&done.out).with_context(|| format!("{done:?}"))
+    }
+}
+
+fn is_conflict(response: &Value, cause: &str) -> bool {
+    response["status"] == 409 && response["detail"].to_string().contains(cause)
+}
+
+async fn start(settings: Vec<(&'static str, &'static str)>) -> Result<ProcessFleet> {
+    let mut config = FleetConfig { settings, ..single_replica_plan() };
+    config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
+    ProcessFleet::start(config).await
+}
+
+/// Returns a restored cluster, and the session of the device `pump`, which the unconfirmed rule of `plant` has registered.
+async fn restored(root: &ExternalAuthority) -> Result<(ProcessFleet, MqttTestClient)> {
+    let (fleet, leaf) =
+        (start(vec![("stale_grace", "1h"), ("sessions", "node")]).await?, root.leaf("pump", 1)?);
+    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
+    succeed(&fleet, "authority trust plant --certificate plant.pem --registration on-first-use").await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    restore_without_log(&fleet).await?;
+    succeed(&fleet, NO_UNKNOWN_BROKERS).await?;
+    fleet.set("anonymous", "refuse").await?;
+    let live = until("first use", TIMEOUT, || try_connect(&fleet, &leaf)).await?;
+    Ok((fleet, live))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_a_denial_that_has_missed_a_device_fails_too() -> Result<()> {
+    let (fleet, mut live) = restored(&ExternalAuthority::root("Plant")?).await?;
+    succeed(&fleet, "authority registration plant on-first-use --label unit=${cn}").await?;
+    let rest = RestClient::new(&fleet).await?;
+    let denial = json!({"selector": {"label": "unit=pump"}, "state": "revoked"});
+    for cause in ["denial: default/pump", "use a new idempotency key"] {
+        let response = rest.post("transitions", "first", &denial).await?;
+        ensure!(is_conflict(&response, cause), "{response}");
+    }
+    live.ping().await?;
+
+    succeed(&fleet, "device label pump unit=pump").await?;
+    let done = rest.post("transitions", "second", &denial).await?;
+    let retry = rest.post("transitions", "second", &denial).await?;
+    ensure!(retry["repeated"] == true && retry["revision"] == done["revision"], "{done}, then {retry}");
+    live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_trusting_an_authority_covers_the_denials_of_its_templates() -> Result<()> {
+    let root = ExternalAuthority::root("Plant")?;
+    let (fleet, live) = restored(&root).await?;
+    for command in
+        ["authority registration plant on-first-use", "device create new-pump", "device revoke new-pump"]
+    {
+        succeed(&fleet, command).await?;
+    }
+    let (rest, pem) = (RestClient::new(&fleet).await?, root.renewed_root_pem("Plant")?);
+    let new = json!({"name": "new", "certificate": pem, "registration": "on-first-use", "device_name": "new-${cn}"});
+    for _ in 0..2 {
+        let done = rest.post("authorities/trust", "key", &new).await?;
+        let denied = revision_of(&fleet, "revoke", "device default/pump").await?;
+        ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");
+    }
+    live.ended().await.map(drop)
+}
+
+/// `body` is the request for a destination at the given address.
+async fn retry_waits_for_subscription(kind: &str, deletion: &str, body: fn(String) -> Value) -> Result<()> {
+    let fleet = start(vec![("lease", "1m"), ("sessions", "replicated"), ("message_access", "allow")]).await?;
+    let address = fleet.hosts().listener(TestClusterHost::Test, 8080).await?.reached;
+    fleet.set("outbound_allow", &address.ip().to_string()).await?;
+    fleet.wait_message_log().await?;
+    let (rest, path, body) = (RestClient::new(&fleet).await?, format!("{kind}s"), body(address.to_string()));
+    let create = || rest.post(&path, "key", &body);
+
+    fleet.broker_process(0).pause().await?;
+    let is_committed = || async { Ok(revision_of(&fleet, &format!("{kind}.create"), "out").await.ok()) };
+    let revision = tokio::select! {
+        response = create() => bail!("the paused node has confirmed the subscription: {response:?}"),
+        revision = until("the request is committed", TIMEOUT, is_committed) => revision?,
+    };
+    let early = timeout(Duration::from_secs(2), create()).await;
+    ensure!(early.is_err(), "the paused node would not queue messages yet: {early:?}");
+    fleet.broker_process(0).resume().await?;
+    let retry = create().await?;
+    ensure!(retry["repeated"] == true && retry["revision"] == revision, "{retry}");
+
+    succeed(&fleet, deletion).await?;
+    let retry = create().await?;
+    ensure!(is_conflict(&retry, "was deleted, or its creation failed"), "{retry}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_creating_a_webhook_waits_for_its_subscription() -> Result<()> {
+    let body = |address| json!({"name": "out", "filter": "data/#", "url": format!("http://{address}")});
+    retry_waits_for_subscription("webhook", "webhook delete out", body).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_creating_a_bridge_waits_for_its_subscription() -> Result<()> {
+    retry_waits_for_subscription("bridge", "bridge delete out --force", |address| {
+        let rules = json!([{"direction": "out", "filter": "data/#"}]);
+        json!({"name": "out", "rules": rules, "url": format!("mqtt://{address}")})
+    })
+    .await
+}
