@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::backup::epochs::{restore_without_log, try_connect};
 use crate::backup::{NO_UNKNOWN_BROKERS, single_replica_plan};
-use crate::revoqctl::{revision_of, stdout, succeed};
+use crate::revoqctl::{fails, revision_of, stdout, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -97,6 +97,25 @@ async fn the_retry_of_trusting_an_authority_covers_the_denials_of_its_templates(
         ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");
     }
     live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_command_does_not_inherit_the_doubt_of_another_denial() -> Result<()> {
+    let root = ExternalAuthority::root("Plant")?;
+    let (fleet, _live) = restored(&root).await?;
+    std::fs::write(fleet.directory().join("valve.der"), &root.leaf("valve", 2)?.chain[0])?;
+    std::fs::write(fleet.directory().join("list.csv"), "serial_decimal\n2\n")?;
+    let commands = [
+        "certificate import valve.der --wait",
+        "certificate revoke --from list.csv --issuer plant.pem --wait",
+    ];
+    for (number, command) in commands.into_iter().enumerate() {
+        succeed(&fleet, command).await?;
+        succeed(&fleet, &format!("device create other-{number}")).await?;
+        fails(&fleet, &format!("device suspend other-{number}"), "lost registrations").await?;
+        succeed(&fleet, command).await?;
+    }
+    Ok(())
 }
 
 /// `body` is the request for a destination at the given address.

@@ -50,7 +50,7 @@ impl AdminOperations {
             self.audit(permit, FINALIZE_ACTION, "cluster".to_owned(), String::new()).await?;
         }
         Box::pin(self.cluster.migrate_to_format_4()).await?;
-        Ok(v1::ChangeResponse { revision: self.read(permit).await?.applied(), warnings: Vec::new() })
+        Ok(v1::ChangeResponse { revision: self.covering_revision(permit).await?.0, warnings: Vec::new() })
     }
 
     /// Says why the upgrade is not final, and names the safety fixes that wait for it.

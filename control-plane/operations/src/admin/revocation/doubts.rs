@@ -86,7 +86,7 @@ impl AdminOperations {
         drop(state);
         // Every release accepts this command, and it changes nothing.
         let empty = Operation::RecordUsage { used: Vec::new(), time: self.now() };
-        Ok(self.cluster.propose(ACTOR, empty).await??.revision)
+        Ok(Box::pin(self.cluster.propose(ACTOR, empty)).await??.revision)
     }
 
     /// Returns a state that includes `revision`.

@@ -8,7 +8,7 @@ use revoq_credentials::{Refusal, Revision, Selector, State, Transition};
 use revoq_replica::Error;
 use revoq_state::plan::DenialTarget;
 
-use super::doubts::{DenialAssessment, withhold_success};
+use super::doubts::withhold_success;
 use super::transitions::TransitionOutcome;
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
@@ -62,16 +62,16 @@ impl AdminOperations {
                 Err(error @ (Error::NotFound { .. } | Error::Refused(Refusal::NotFound { .. }))),
                 Some(selector),
             ) => {
-                let revision = Revision(self.read(permit).await?.applied());
+                // The assessment reads the local state, which must include the first attempt.
+                self.read(permit).await?;
                 let target = DenialTarget::Selected(selector, Transition::Delete);
                 // The first attempt may have had any revision.
-                let DenialAssessment { doubts, extended_at } =
-                    self.assess_denial(vec![target], Revision(0), false).await?;
-                Err(match doubts.is_empty() {
-                    true => {
-                        Error::NothingToDelete { cause: Box::new(error), revision: revision.max(extended_at) }
-                    }
-                    false => error,
+                if !self.assess_denial(vec![target], Revision(0), false).await?.doubts.is_empty() {
+                    return Err(error);
+                }
+                Err(Error::NothingToDelete {
+                    cause: Box::new(error),
+                    revision: self.covering_revision(permit).await?,
                 })
             }
             (result, _) => result,

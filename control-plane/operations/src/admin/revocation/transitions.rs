@@ -169,10 +169,9 @@ impl AdminOperations {
             if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
         let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
         // Done afterwards, so that it does not delay the change.
-        let assessment = Box::pin(self.assess_denial(targets, done.revision, dry_run)).await?;
-        done.doubts = assessment.doubts;
-        if done.repeat.is_some() {
-            done.revision = done.revision.max(assessment.extended_at);
+        done.doubts = Box::pin(self.assess_denial(targets, done.revision, dry_run)).await?.doubts;
+        if done.repeat.is_some() && done.doubts.is_empty() && !dry_run {
+            done.revision = self.covering_revision(permit).await?;
         }
         done.warnings.extend(
             warnings::of_empty_selection(&operation).filter(|_| done.credentials + done.unchanged == 0),

@@ -64,7 +64,9 @@ impl AdminOperations {
         let reader = self.read(permit).await?;
         let links = run_blocking(move || Ok(placer.missing_links(&reader, &leaves)?)).await?;
         self.cluster.write_links(&caller.to_string(), links).await?;
-        Ok(v1::ImportCertificatesResponse { revision: done.revision.0.max(read_at), ..response })
+        let Revision(revision) =
+            if done.revision.0 == 0 { self.covering_revision(permit).await? } else { done.revision };
+        Ok(v1::ImportCertificatesResponse { revision, ..response })
     }
 }
 

@@ -77,7 +77,11 @@ impl AdminOperations {
         let assessment = Box::pin(self.assess_denial(targets, Revision(response.revision), dry_run)).await?;
         response.warnings.extend(withhold_success(&assessment.doubts, dry_run)?);
         if response.revision > 0 {
-            response.revision = response.revision.max(assessment.extended_at.0);
+            response.revision = match response.credentials {
+                // The audit entry of a repeat does not state its targets, so its own fence would doubt too much.
+                0 => self.covering_revision(permit).await?.0,
+                _ => response.revision.max(assessment.extended_at.0),
+            };
         }
         Ok(response)
     }
@@ -100,7 +104,7 @@ impl AdminOperations {
             (done.revision.0, done.changed, done.unchanged);
         // From now on, no further CA certificate with one of these numbers can be added.
         if self.revoke_cas(permit, &planner, &mut revoked).await? {
-            response.revision = self.read(permit).await?.applied();
+            response.revision = self.covering_revision(permit).await?.0;
         }
         response.warnings.extend(revoked.iter().map(ca_warning));
         Ok(response)

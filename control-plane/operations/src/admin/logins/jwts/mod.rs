@@ -87,7 +87,7 @@ impl AdminOperations {
         target: &IssuerTarget<'_>,
         dry_run: bool,
     ) -> Result<v1::JwtChangeResponse, Error> {
-        let revision = if dry_run { 0 } else { self.read(target.permit).await?.applied() };
+        let revision = if dry_run { 0 } else { self.covering_revision(target.permit).await?.0 };
         Ok(v1::JwtChangeResponse { revision, ..Default::default() })
     }
 
