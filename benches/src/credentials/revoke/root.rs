@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use rcgen::{BasicConstraints, IsCa, Issuer, KeyPair, SerialNumber};
-use revoq_credentials::{CertificateId, TenantName};
+use revoq_credentials::{CertificateId, Revision, TenantName};
 use revoq_proto::v1;
 use revoq_state::{NewCertificate, Operation, Registration};
 use serde::Serialize;
@@ -119,7 +119,12 @@ async fn register(
 fn certificate(number: usize, der: Vec<u8>) -> Result<NewCertificate> {
     let id = CertificateId((number as u128).to_be_bytes());
     Ok(NewCertificate {
-        registration: Some(Registration { authorities: vec!["root".parse()?], ..Registration::default() }),
+        registration: Some(Registration {
+            authorities: vec!["root".parse()?],
+            // No CA is added later.
+            hierarchy_revision: Some(Revision(u64::MAX)),
+            ..Registration::default()
+        }),
         ..describe_certificate(id, &format!("device-{number}"), "intermediate", der)?
     })
 }

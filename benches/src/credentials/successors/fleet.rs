@@ -34,7 +34,12 @@ impl RenewedFleet {
         let (root, root_issuer) = authority("root", None)?;
         let (line, line_issuer) = authority("line", Some(&root_issuer))?;
         let (own, own_issuer) = authority("own", None)?;
-        let registration = Some(Registration { authorities: vec![root.name.clone()], ..Default::default() });
+        let registration = Some(Registration {
+            authorities: vec![root.name.clone()],
+            // No CA is added later.
+            hierarchy_revision: Some(Revision(u64::MAX)),
+            ..Default::default()
+        });
         Ok(RenewedFleet {
             predecessor: NewCertificate { registration, ..template(&line, &line_issuer)? },
             successor: template(&own, &own_issuer)?,

@@ -9,6 +9,7 @@
 //! | `cs` | subject name of an intermediate, SHA-256 of tenant and intermediate, id | – |
 //! | `ia` | tenant, subject name, fingerprint | [`KnownIntermediate`](revoq_credentials::KnownIntermediate) |
 //! | `lq` | tenant | the revision at which its authorities were last queued for linking again |
+//! | `lv` | tenant | the revision that last added a CA to its hierarchy |
 //! | `cb` | tenant, authority, id | –; registered certificates that are linked to the authority |
 //! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
@@ -100,6 +101,10 @@ pub(crate) fn linking(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8>
 
 pub(crate) fn linking_restarted(tenant: &TenantName) -> Vec<u8> {
     RowKeyBuilder::of(b"lq").text(tenant).end()
+}
+
+pub(crate) fn hierarchy_revision(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(b"lv").text(tenant).end()
 }
 
 pub(crate) fn past_rules(tenant: &TenantName, subject: Option<&Fingerprint>) -> Vec<u8> {

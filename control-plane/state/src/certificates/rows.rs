@@ -24,6 +24,10 @@ pub struct Registration {
     /// [`Feature::DurableRevocation`](revoq_credentials::Feature) was in use then.
     #[n(3)]
     pub registered_at: Option<Revision>,
+    /// In a command, the revision of the last CA that the proposer knew when it chose `authorities`. It is absent before
+    /// format 4, and from the stored row.
+    #[n(4)]
+    pub hierarchy_revision: Option<Revision>,
 }
 
 /// A certificate's own authority, and those that it is linked to.

@@ -159,6 +159,11 @@ impl Site {
     }
 
     fn try_register(&mut self, der: &[u8], chain: &[&Ca]) -> Result<Outcome, Error> {
+        let registration = self.plan_registration(der, chain)?;
+        Ok(self.0.run(registration)?)
+    }
+
+    fn plan_registration(&self, der: &[u8], chain: &[&Ca]) -> Result<Operation, Error> {
         let chain: Vec<_> = chain.iter().map(|ca| ca.der.clone()).collect();
         let placed = plan::place_certificate(&self.0.store, &tenant(), der, &chain)?;
         let x509::ParsedCertificate { fingerprint, serial, issuer, .. } = x509::parse(der).expect("parses");
@@ -172,7 +177,7 @@ impl Site {
             registration: Some(placed.registration),
             ..certificate("default", "pump", number, None, START)
         };
-        Ok(self.0.run(Operation::AddCertificate { certificate: Box::new(new) })?)
+        Ok(Operation::AddCertificate { certificate: Box::new(new) })
     }
 
     /// Returns the principal of a session that begins now.
@@ -447,6 +452,35 @@ fn background_work_does_not_overwrite_a_later_command() {
     site.step("plant", every(1));
     site.run(Operation::FinishLinking { tenant: tenant(), authority: name("root"), scanned });
     assert!(!query::is_linked(&site.0.store, &tenant()).expect("reads"), "the scan lacked the intermediate");
+}
+
+#[test]
+fn a_denial_by_time_reaches_a_registration_that_a_new_ca_has_overtaken() {
+    let root = Ca::new("Root", 9, None);
+    let line = Ca::new("Line", 1, Some(&root));
+    for (start, is_from_crl) in
+        [Site::new, Site::format_3].into_iter().flat_map(|of| [(of, false), (of, true)])
+    {
+        let mut site = start();
+        site.trust("root", &root.der);
+        let planned = site.plan_registration(&line.leaf(5), &[]).expect("plans");
+        match is_from_crl {
+            true => _ = site.import("line", &line, &[]),
+            false => site.trust("line", &line.der),
+        }
+        site.maintain();
+        site.run(planned);
+        site.maintain();
+        let selector = Selector::IssuedBefore {
+            tenant: tenant(),
+            authority: Some(name("root")),
+            time: site.0.time.plus(1_000),
+        };
+        assert_eq!(site.0.transition(selector, Transition::Suspend).expect("suspends").changed, 1);
+
+        site.register(&line.leaf(6), &[]);
+        assert!(query::is_linked(&site.0.store, &tenant()).expect("reads"), "a current plan needs no scan");
+    }
 }
 
 #[test]

@@ -140,6 +140,7 @@ impl AdminOperations {
         // Without an authority, the intermediates matter only if one is trusted later. The first release does
         // not store them.
         let is_stored = authority.is_some()
+            || registration.hierarchy_revision.is_some()
             || (!registration.companions.is_empty()
                 && self.cluster.require_feature(Feature::LinkedCertificates).await.is_ok());
         let registration = is_stored.then_some(registration);

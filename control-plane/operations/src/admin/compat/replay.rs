@@ -201,10 +201,20 @@ impl AdminOperations {
             Operation::RotateKey { .. } => {
                 self.rotate_key(permit.caller(), v1::RotateKeyRequest {}).await.map(drop)
             }
-            operation => match self.change(permit, operation).await?.certificate {
-                Some(id) => self.link_certificate(permit, id).await,
-                None => Ok(()),
-            },
+            operation => {
+                let added = match (self.change(permit, operation.clone()).await, operation) {
+                    // An interrupted replay may have restored it without its links.
+                    (
+                        Err(Error::Refused(Refusal::Exists { .. })),
+                        Operation::RestoreCertificate { certificate, .. },
+                    ) => Some(certificate.id),
+                    (done, _) => done?.certificate,
+                };
+                match added {
+                    Some(id) => self.link_certificate(permit, id).await,
+                    None => Ok(()),
+                }
+            }
         }
     }
 }

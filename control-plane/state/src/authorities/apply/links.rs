@@ -10,7 +10,7 @@ use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length};
 use crate::certificates::apply::lineages;
 use crate::certificates::apply::lost_certificates::aliases;
-use crate::certificates::{self, Registration};
+use crate::certificates::{self, NewCertificate, Registration};
 use crate::compat::apply::format_2_links;
 use crate::compat::format_3;
 use crate::error::Error;
@@ -185,6 +185,37 @@ pub(crate) fn queue_again(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
 ) -> Result<(), ReadError> {
+    note_new_ca(transaction, &authority.tenant);
+    restart(transaction, authority)
+}
+
+/// Records that the registrations which have been planned so far may lack a link.
+pub(super) fn note_new_ca(transaction: &mut CommandTransaction<'_>, tenant: &TenantName) {
+    let revision = transaction.revision;
+    transaction.put(keys::hierarchy_revision(tenant), &revision);
+}
+
+/// Queues the tenant's authorities if a CA was added after a registration had been planned. The scan for that CA may
+/// have ended, and the proposer may fail before it writes the missing link.
+pub(crate) fn queue_if_outdated(
+    transaction: &mut CommandTransaction<'_>,
+    new: &NewCertificate,
+) -> Result<(), ReadError> {
+    let is_issued_here = new.registration.is_none() && new.authority.is_some();
+    let known = new.registration.as_ref().and_then(|registration| registration.hierarchy_revision);
+    if !is_issued_here
+        && known < row(transaction, &keys::hierarchy_revision(&new.tenant))?
+        // Once is enough for a batch.
+        && row(transaction, &keys::linking_restarted(&new.tenant))? != Some(transaction.revision)
+    {
+        for authority in query::list_authorities(transaction, &new.tenant)? {
+            restart(transaction, &authority)?;
+        }
+    }
+    Ok(())
+}
+
+fn restart(transaction: &mut CommandTransaction<'_>, authority: &Authority) -> Result<(), ReadError> {
     let revision = transaction.revision;
     transaction.put(keys::linking_restarted(&authority.tenant), &revision);
     queue(transaction, authority)

@@ -37,6 +37,9 @@ pub(crate) fn create_authority(
     first_use::confirm_rule(transaction, &authority)?;
     first_use::admit_templates(transaction, &authority, None)?;
     links::queue(transaction, &authority)?;
+    if authority.sealed_key.is_none() && query::derives_denials(transaction)? {
+        links::note_new_ca(transaction, tenant);
+    }
     transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
     created(transaction, format!("authority {tenant}/{name}"), format!("fingerprint {fingerprint}"));
     Ok(OperationResult::one())

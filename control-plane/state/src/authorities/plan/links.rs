@@ -2,7 +2,8 @@
 //!
 //! Links are an index for lists, counts, `--issued-before` and the overlap report. Admission does not depend
 //! on them being complete. They are created whichever is added first: a registration looks for
-//! [`missing_links`] after it is committed, and trusting an authority starts a [`MissingLinkScan`].
+//! [`missing_links`] after it is committed, and trusting an authority starts a [`MissingLinkScan`]. So does a registration
+//! that was planned before the latest CA was added.
 
 use revoq_credentials::authority_path::AuthorityIndex;
 use revoq_credentials::ids::PageToken;

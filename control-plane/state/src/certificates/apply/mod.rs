@@ -40,6 +40,7 @@ pub(crate) fn add(
     check_fields(new)?;
     check_validity(transaction, new)?;
     check_owners(transaction, new)?;
+    links::queue_if_outdated(transaction, new)?;
     if let Some(known) = incomplete::completed_by(transaction, new)? {
         return complete(transaction, new, &known);
     }
@@ -165,7 +166,8 @@ fn registration(
     transaction: &CommandTransaction<'_>,
     new: &NewCertificate,
 ) -> Result<Option<Registration>, ReadError> {
-    let mut registration = new.registration.clone();
+    let mut registration =
+        new.registration.clone().map(|planned| Registration { hierarchy_revision: None, ..planned });
     if first_use::status(new) != Status::INACTIVE {
         registration.get_or_insert_default().suspended_at = Some(transaction.revision);
     }

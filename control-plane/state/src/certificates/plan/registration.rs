@@ -14,6 +14,7 @@ use crate::authorities::plan::intermediates::{KnownIntermediates, add_announced}
 use crate::authorities::plan::links::links_of;
 use crate::certificates::rows::{Companion, Registration};
 use crate::error::Error;
+use crate::keys;
 use crate::limits::COMPANIONS_MAX;
 use crate::plan::{MissingAuthorityLink, all_authorities};
 use crate::query::{self, AdmissionEvaluator};
@@ -49,6 +50,7 @@ pub struct CertificatePlacer {
     tenant: TenantName,
     index: AuthorityIndex,
     hierarchy: AuthorityHierarchy,
+    hierarchy_revision: Option<Revision>,
     /// By the leaf's issuer and the certificates that were supplied with it.
     candidates: HashMap<(Fingerprint, Vec<Vec<u8>>), IntermediateCandidates>,
     /// Whether an authority of another tenant is above one of the leaves.
@@ -92,6 +94,7 @@ impl CertificatePlacer {
             tenant: tenant.clone(),
             index,
             hierarchy,
+            hierarchy_revision: query::row(reader, &keys::hierarchy_revision(tenant))?,
             candidates: HashMap::new(),
             has_overlap: false,
         })
@@ -156,7 +159,8 @@ impl CertificatePlacer {
             // Intermediates from earlier registrations must not make this registration exceed a limit.
             above = index.above(leaf, offered, Some(tenant));
         }
-        let mut registration = Registration::default();
+        let mut registration =
+            Registration { hierarchy_revision: self.hierarchy_revision, ..Registration::default() };
         for certificate in above.intermediates {
             let parsed = x509::parse(certificate.der()).map_err(Refusal::from)?;
             let is_trusted = above.authorities.iter().any(|node| node.has_subject_of(certificate));

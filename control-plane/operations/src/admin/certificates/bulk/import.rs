@@ -147,7 +147,7 @@ impl ImportPlanner {
             });
         }
         let registration =
-            (authority.is_some() || !registration.companions.is_empty()).then_some(registration);
+            (authority.is_some() || registration != Default::default()).then_some(registration);
         let new =
             NewCertificate { registration, ..device::describe(self.tenant.clone(), name, authority, der)? };
         operations.push(Operation::AddCertificate { certificate: Box::new(new) });
