@@ -118,6 +118,24 @@ async fn a_repeated_command_does_not_inherit_the_doubt_of_another_denial() -> Re
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_a_request_that_changed_nothing_does_not_undo_a_suspension() -> Result<()> {
+    let fleet = start(Vec::new()).await?;
+    let (device, rest) = (fleet.issue("pump").await?, RestClient::new(&fleet).await?);
+    let change = async |state: &str| {
+        rest.post("transitions", "key", &json!({"selector": {"device": "pump"}, "state": state})).await
+    };
+    let mut expected = change("active").await?;
+    ensure!(expected["unchanged"] == 1, "{expected}");
+    succeed(&fleet, "device suspend pump --wait").await?;
+    expected["repeated"] = true.into();
+    assert_eq!(change("active").await?, expected);
+    ensure!(try_connect(&fleet, &device.leaf).await?.is_none(), "the device is active again");
+    let other = change("revoked").await?;
+    ensure!(is_conflict(&other, "another request"), "{other}");
+    Ok(())
+}
+
 /// `body` is the request for a destination at the given address.
 async fn retry_waits_for_subscription(kind: &str, deletion: &str, body: fn(String) -> Value) -> Result<()> {
     let fleet = start(vec![("lease", "1m"), ("sessions", "replicated"), ("message_access", "allow")]).await?;

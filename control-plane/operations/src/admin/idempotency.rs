@@ -1,7 +1,7 @@
 //! Idempotency: a request that is retried after a lost response takes effect only once.
 
 use revoq_api::AuthenticatedCaller;
-use revoq_credentials::Outcome;
+use revoq_credentials::{Fingerprint, Outcome, Revision};
 use revoq_replica::Error;
 use revoq_state::{IdempotentRequest, Operation, query};
 
@@ -34,6 +34,20 @@ impl AdminOperations {
     pub(crate) async fn previous_outcome(&self) -> Result<Option<Outcome>, Error> {
         let Some(once) = &self.once else { return Ok(None) };
         Ok(query::stored_outcome(&self.state.read().await?, once, self.state.clock.stamp())?)
+    }
+
+    /// Stores the idempotency key of a request that has succeeded although its command was refused as a repeat. A retry
+    /// would otherwise undo a later change. Returns the revision of the stored outcome, if it had to be stored.
+    pub(super) async fn store_unchanged_outcome(
+        &self,
+        permit: AuthorizationProof<'_>,
+    ) -> Result<Option<Revision>, Error> {
+        if self.once.is_none() || self.previous_outcome().await?.is_some() {
+            return Ok(None);
+        }
+        // Every release accepts this command, and counts the unknown credential as unchanged.
+        let operation = Operation::RecordUsage { used: vec![Fingerprint([0; 32])], time: self.now() };
+        Ok(Some(self.change_idempotently(permit, operation).await?.revision))
     }
 
     /// Proposes the requested change under the idempotency key, if there is one. A retry skips the rest of the

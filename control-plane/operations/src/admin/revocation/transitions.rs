@@ -170,8 +170,12 @@ impl AdminOperations {
         let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
         // Done afterwards, so that it does not delay the change.
         done.doubts = Box::pin(self.assess_denial(targets, done.revision, dry_run)).await?.doubts;
-        if done.repeat.is_some() && done.doubts.is_empty() && !dry_run {
-            done.revision = self.covering_revision(permit).await?;
+        if done.doubts.is_empty() && !dry_run {
+            done.revision = match self.store_unchanged_outcome(permit).await? {
+                Some(stored) => stored,
+                None if done.repeat.is_some() => self.covering_revision(permit).await?,
+                None => done.revision,
+            };
         }
         done.warnings.extend(
             warnings::of_empty_selection(&operation).filter(|_| done.credentials + done.unchanged == 0),
