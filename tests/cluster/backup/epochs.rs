@@ -711,3 +711,32 @@ async fn lost_templates_cut_the_devices_whose_lost_names_were_denied() -> Result
     ensure!(aliases >= 2.0, "each device has the alias of its lost name, but there are {aliases}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_intermediate_connects_a_device_to_the_templates_of_its_root() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
+    let hall = root.intermediate("Hall")?;
+    let line = hall.intermediate("Line")?;
+    let mut leaf = line.leaf("pump", 1)?;
+    leaf.chain.truncate(1);
+    for (name, ca) in [("plant.pem", &root), ("hall.pem", &hall), ("line.pem", &line)] {
+        std::fs::write(fleet.directory().join(name), ca.pem())?;
+    }
+    succeed(fleet, "cluster backup state.backup").await?;
+    restore_without_log(fleet).await?;
+    for command in [
+        NO_UNKNOWN_BROKERS,
+        "authority trust plant --certificate plant.pem --registration on-first-use --device-name old-${cn}",
+        "authority trust line --certificate line.pem --registration on-first-use",
+        "device create old-pump",
+        "device revoke old-pump --wait",
+    ] {
+        succeed(fleet, command).await?;
+    }
+    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
+    let done = crate::revoqctl::json(fleet, "authority trust hall --certificate hall.pem").await?;
+    let denied = revision_of(fleet, "revoke", "device default/pump").await?;
+    ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");
+    live.ended().await.map(drop)
+}

@@ -117,6 +117,9 @@ impl Cluster {
 
     /// Applies the new first-use templates of an authority, without waiting for the leader's work for other tenants.
     pub async fn apply_templates(&self, authority: &Authority) -> Result<(), Error> {
+        if !query::has_alias_update(&self.state.read().await?, authority)? {
+            return Ok(());
+        }
         let _guard = self.linking.templates.of(&authority.tenant).lock_owned().await;
         while query::has_alias_update(&self.state.read().await?, authority)? {
             self.link(ACTOR, authority, usize::MAX).await?;

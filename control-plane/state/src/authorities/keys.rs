@@ -15,7 +15,7 @@
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
 //! | `er` | tenant, authority | the confirmation of a first-use rule after a recovery |
 //! | `eo` | tenant, subject name, SHA-256 of the templates | a first-use rule that a CA has had since a recovery |
-//! | `eq` | tenant, authority | the key in `ca` or `yz` from which certificates lack the aliases of new templates |
+//! | `eq` | tenant, authority | the key in `ca`, `cn` or `yz` from which certificates lack the aliases of new templates |
 //! | `na` | tenant, authority | certificates of an authority |
 
 use revoq_credentials::x509::CertificateSummary;

@@ -35,10 +35,14 @@ fn trust(plane: &mut TestControlPlane, named: &str, first_use: Option<FirstUse>)
 }
 
 fn trust_as(plane: &mut TestControlPlane, named: &str, common_name: &str, first_use: Option<FirstUse>) {
+    add_authority(plane, named, common_name, first_use);
+    update_aliases(plane, named);
+}
+
+fn add_authority(plane: &mut TestControlPlane, named: &str, common_name: &str, first_use: Option<FirstUse>) {
     let (der, row) = (der(common_name), authority("default", named));
     let external = Authority { sealed_key: None, first_use, fingerprint: Fingerprint::of(&der), der, ..row };
     plane.run(Operation::CreateAuthority { authority: external }).expect("trusts");
-    update_aliases(plane, named);
 }
 
 fn set_rule(plane: &mut TestControlPlane, first_use: Option<FirstUse>) {
@@ -412,6 +416,18 @@ fn the_templates_of_a_deleted_authority_apply_only_to_its_ca() {
         let lost = pump(&plane, &own);
         assert_eq!(register(&mut plane, &lost).is_err(), is_rejected, "{common_name}");
     }
+}
+
+#[test]
+fn templates_apply_if_their_authority_is_deleted_before_its_certificates_are_linked() {
+    let own = rule_with("${cn}", "site");
+    let mut plane = recovered(Some(own.clone()));
+    let returned = pump(&plane, &own);
+    register(&mut plane, &returned).expect("registers");
+    add_authority(&mut plane, "renewed", "factory", Some(rule_with("${cn}", "vendor")));
+    plane.transition(authority_selector("renewed"), Transition::Delete).expect("deletes");
+    update_aliases(&mut plane, "renewed");
+    assert_eq!(missed_by(&mut plane, &north("vendor"), REVOKE), ["pump"]);
 }
 
 #[test]

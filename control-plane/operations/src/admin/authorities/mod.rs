@@ -161,12 +161,14 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         authority: &Authority,
     ) -> Result<v1::ChangeResponse, Error> {
-        if let Some(applied) = self.apply_templates(permit, authority, None).await? {
-            return Ok(applied);
-        }
+        let applied = match self.apply_templates(permit, authority, None).await? {
+            Some(applied) if authority.first_use.is_some() => return Ok(applied),
+            // Without a rule, there may have been nothing to apply, and so no linking.
+            applied => applied.unwrap_or_default(),
+        };
         let linked = self.link(permit, authority).await?;
         let warnings = Vec::from_iter((!linked.is_complete).then(|| INDEXING_WARNING.to_owned()));
-        Ok(v1::ChangeResponse { revision: linked.revision.0, warnings })
+        Ok(v1::ChangeResponse { revision: applied.revision.max(linked.revision.0), warnings })
     }
 
     pub(super) async fn check_overlap(

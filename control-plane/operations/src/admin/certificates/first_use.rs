@@ -64,14 +64,14 @@ impl AdminOperations {
     }
 
     /// Waits until the templates of an authority are applied, and returns a revision whose fence covers the denials that
-    /// they have caused. Returns `None` unless the authority has a rule and the cluster has been recovered.
+    /// they have caused. Returns `None` unless the cluster has been recovered.
     pub(crate) async fn apply_templates(
         &self,
         permit: AuthorizationProof<'_>,
         authority: &Authority,
         before: Option<&FirstUse>,
     ) -> Result<Option<v1::ChangeResponse>, Error> {
-        if authority.first_use.is_none() || !query::tracks_lost_certificates(&self.read(permit).await?)? {
+        if !query::tracks_lost_certificates(&self.read(permit).await?)? {
             return Ok(None);
         }
         self.cluster.apply_templates(authority).await?;

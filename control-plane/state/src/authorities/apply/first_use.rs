@@ -49,9 +49,23 @@ pub(crate) fn set(
     Ok(OperationResult::one())
 }
 
+/// Records the rule of a new authority, and requests an update of the aliases if more templates apply below it now.
+pub(super) fn admit_authority(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+) -> Result<(), Error> {
+    confirm_rule(transaction, authority)?;
+    if !admit_templates(transaction, authority, None)?
+        && past_rules::may_be_extended_by(transaction, authority)?
+    {
+        transaction.put_index_entry(keys::alias_update(&authority.tenant, &authority.name));
+    }
+    Ok(())
+}
+
 /// In a recovered cluster, requests an update of the aliases if a rule has other templates than `before`, and returns
 /// whether it did. That update is the [last step of linking](links::finish), so the caller must queue the authority.
-pub(super) fn admit_templates(
+fn admit_templates(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
     before: Option<&FirstUse>,
@@ -67,10 +81,7 @@ pub(super) fn admit_templates(
 
 /// Records that an operator has set a rule since the latest recovery, which [ends the
 /// doubt](epoch::unconfirmed_rules). A replayed rule predates that recovery.
-pub(super) fn confirm_rule(
-    transaction: &mut CommandTransaction<'_>,
-    authority: &Authority,
-) -> Result<(), ReadError> {
+fn confirm_rule(transaction: &mut CommandTransaction<'_>, authority: &Authority) -> Result<(), ReadError> {
     if (authority.first_use.is_some() || epoch::needs_confirmation(transaction, authority)?)
         && query::derives_denials(transaction)?
         && query::restored(transaction)?.is_none()

@@ -34,8 +34,7 @@ pub(crate) fn create_authority(
     transaction.put(keys::authority_fingerprint(fingerprint), &(tenant, name));
     transaction.count(|counts| counts.authorities += 1)?;
     transaction.count_tenant(tenant, |counts| counts.authorities += 1)?;
-    first_use::confirm_rule(transaction, &authority)?;
-    first_use::admit_templates(transaction, &authority, None)?;
+    first_use::admit_authority(transaction, &authority)?;
     links::queue(transaction, &authority)?;
     if authority.sealed_key.is_none() && query::derives_denials(transaction)? {
         links::note_new_ca(transaction, tenant);

@@ -181,8 +181,14 @@ pub(crate) fn update(
     let Some(next) = transaction.get(&progress)? else { return Ok(false) };
     let start = gaps(transaction)?.iter().map(|gap| gap.from.min(gap.until)).min().unwrap_or_default();
     let mut page = Vec::new();
+    let below = match query::authority(transaction, tenant, authority)? {
+        Some(_) => keys::of_authority(tenant, Some(authority)),
+        // It may have been deleted before all certificates were linked. This index sorts after the authority's, so the
+        // update starts again.
+        None => keys::of_tenant(tenant),
+    };
     // A deleted certificate may have left its device a successor. The indexes are in key order.
-    for index in [keys::of_authority(tenant, Some(authority)), keys::deleted_predecessors(tenant)] {
+    for index in [below, keys::deleted_predecessors(tenant)] {
         let (index, end) = revoq_rows::prefix(index);
         let from = keys::issued(index, start).max(next.to_vec());
         page.extend(transaction.scan(&from, &end, REPAIR_MAX + 1 - page.len())?);

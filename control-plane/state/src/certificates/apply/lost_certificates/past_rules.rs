@@ -116,8 +116,19 @@ pub(super) fn any_derives_label(
     tenant: &TenantName,
     key: &LabelKey,
 ) -> Result<bool, ReadError> {
+    Ok(of_tenant(reader, tenant)?.iter().any(|rule| rule.labels().contains_key(key)))
+}
+
+/// Whether a new authority may connect registered certificates to a rule above it.
+pub(crate) fn may_be_extended_by(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
+    Ok(authority.sealed_key.is_none()
+        && query::tracks_lost_certificates(reader)?
+        && CertificateSummary::of(&authority.der).is_some_and(|ca| !ca.is_self_issued())
+        && !of_tenant(reader, &authority.tenant)?.is_empty())
+}
+
+fn of_tenant(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<FirstUse>, ReadError> {
     let current = query::list_authorities(reader, tenant)?.into_iter().map(|authority| authority.first_use);
     let past = query::rows::<PastRule>(reader, keys::past_rules(tenant, None), usize::MAX)?;
-    let mut rules = current.chain(past.into_iter().map(|past| past.rule)).flatten();
-    Ok(rules.any(|rule| rule.labels().contains_key(key)))
+    Ok(current.chain(past.into_iter().map(|past| past.rule)).flatten().collect())
 }
