@@ -431,6 +431,23 @@ fn templates_apply_if_their_authority_is_deleted_before_its_certificates_are_lin
 }
 
 #[test]
+fn only_the_first_confirmation_of_a_rule_doubts_earlier_denials() {
+    let mut plane = migrated();
+    trust(&mut plane, "factory", Some(rule(false)));
+    force(&mut plane);
+    let early = plane.transition(north("site"), Transition::Suspend).expect("denies").revision;
+    set_rule(&mut plane, Some(rule(false)));
+    let confirmed = plane.transition(north("site"), REVOKE).expect("denies").revision;
+    set_rule(&mut plane, Some(rule(true)));
+    trust(&mut plane, "unrelated", Some(rule(false)));
+    trust(&mut plane, "manual", None);
+    let (tenant, authority, first_use) = (TenantName::default(), name("manual"), Some(rule(false)));
+    plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("sets the rule");
+    let is_doubted = |revision| epoch::has_later_rule(&plane.store, None, revision).expect("reads");
+    assert_eq!(([early, confirmed].map(is_doubted), in_doubt(&plane)), ([true, false], 0));
+}
+
+#[test]
 fn a_denial_waits_for_new_templates_and_then_has_reached_their_aliases() {
     let old = rule_with("${cn}", "site");
     let mut plane = recovered(Some(old.clone()));

@@ -40,7 +40,7 @@ pub(crate) fn set(
     }
     // An operator who only stops the rule has not dealt with the certificates that it has registered.
     if epoch::accepts_unknown(&authority) || !epoch::accepts_unknown(&before) {
-        confirm_rule(transaction, &authority)?;
+        confirm_rule(transaction, &authority, Some(&before))?;
     }
     transaction
         .audit(format!("authority {path}"))
@@ -54,7 +54,7 @@ pub(super) fn admit_authority(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
 ) -> Result<(), Error> {
-    confirm_rule(transaction, authority)?;
+    confirm_rule(transaction, authority, None)?;
     if !admit_templates(transaction, authority, None)?
         && past_rules::may_be_extended_by(transaction, authority)?
     {
@@ -81,14 +81,29 @@ fn admit_templates(
 
 /// Records that an operator has set a rule since the latest recovery, which [ends the
 /// doubt](epoch::unconfirmed_rules). A replayed rule predates that recovery.
-fn confirm_rule(transaction: &mut CommandTransaction<'_>, authority: &Authority) -> Result<(), ReadError> {
-    if (authority.first_use.is_some() || epoch::needs_confirmation(transaction, authority)?)
-        && query::derives_denials(transaction)?
-        && query::restored(transaction)?.is_none()
+fn confirm_rule(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+    before: Option<&Authority>,
+) -> Result<(), ReadError> {
+    let (Authority { tenant, name, .. }, now) = (authority, transaction.revision);
+    let is_needed = epoch::needs_confirmation(transaction, authority)?;
+    if (authority.first_use.is_none() && !is_needed)
+        || !query::derives_denials(transaction)?
+        || query::restored(transaction)?.is_some()
     {
-        let revision = transaction.revision;
-        transaction.put(keys::confirmed_rule(&authority.tenant, &authority.name), &revision);
+        return Ok(());
     }
+    // Denials before this revision have no fence; see `epoch::has_later_rule`.
+    let since = match query::lineages::gaps(transaction)?.last() {
+        Some(_) if !epoch::predates_recovery(transaction, tenant, name)? => return Ok(()),
+        // No doubt ends, but only a denial in format 4 reaches the certificates that the rule will register.
+        Some(gap) if !is_needed && !before.is_some_and(epoch::accepts_unknown) => {
+            gap.revision.max(query::migration_end(transaction)?.unwrap_or(now))
+        }
+        _ => now,
+    };
+    transaction.put(keys::confirmed_rule(tenant, name), &since);
     Ok(())
 }
 

@@ -35,7 +35,7 @@ pub fn unconfirmed_rules(
     Ok(found)
 }
 
-/// Whether `revision` follows a recovery, and a rule was set after it. That rule may have been unconfirmed then.
+/// Whether `revision` follows a recovery, and a rule that was unconfirmed then has been confirmed since.
 pub fn has_later_rule(
     reader: &dyn Reader,
     scope: Option<&TenantName>,
