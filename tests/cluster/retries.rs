@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::try_join_all;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::run_with;
 use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, until};
@@ -125,7 +126,10 @@ async fn the_retry_of_a_request_that_changed_nothing_does_not_undo_a_suspension(
     let change = async |state: &str| {
         rest.post("transitions", "key", &json!({"selector": {"device": "pump"}, "state": state})).await
     };
-    let mut expected = change("active").await?;
+    let mut first = try_join_all((0..8).map(|_| change("active"))).await?;
+    first.retain(|response| response["repeated"] != true);
+    ensure!(first.len() == 1, "{first:?}");
+    let mut expected = first.remove(0);
     ensure!(expected["unchanged"] == 1, "{expected}");
     succeed(&fleet, "device suspend pump --wait").await?;
     expected["repeated"] = true.into();

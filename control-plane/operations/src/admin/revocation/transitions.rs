@@ -171,7 +171,7 @@ impl AdminOperations {
         // Done afterwards, so that it does not delay the change.
         done.doubts = Box::pin(self.assess_denial(targets, done.revision, dry_run)).await?.doubts;
         if done.doubts.is_empty() && !dry_run {
-            done.revision = match self.store_unchanged_outcome(permit).await? {
+            done.revision = match self.store_unchanged_outcome(permit, done.repeat.is_some()).await? {
                 Some(stored) => stored,
                 None if done.repeat.is_some() => self.covering_revision(permit).await?,
                 None => done.revision,
