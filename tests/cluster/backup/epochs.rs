@@ -712,14 +712,16 @@ async fn lost_templates_cut_the_devices_whose_lost_names_were_denied() -> Result
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_intermediate_connects_a_device_to_the_templates_of_its_root() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+/// Restores a cluster, and connects a device whose name under the root's rule is revoked. The cluster lacks the
+/// intermediate `hall.pem`, which would show that. `other.pem` is another device's chain.
+async fn connect_below_unknown_intermediate(fleet: &ProcessFleet) -> Result<MqttTestClient> {
     let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
     let hall = root.intermediate("Hall")?;
     let line = hall.intermediate("Line")?;
     let mut leaf = line.leaf("pump", 1)?;
     leaf.chain.truncate(1);
+    let other = revoq_proto::pem::encode(revoq_proto::pem::CERTIFICATE, &hall.leaf("valve", 2)?.chain[0]);
+    std::fs::write(fleet.directory().join("other.pem"), other + &hall.pem())?;
     for (name, ca) in [("plant.pem", &root), ("hall.pem", &hall), ("line.pem", &line)] {
         std::fs::write(fleet.directory().join(name), ca.pem())?;
     }
@@ -734,7 +736,24 @@ async fn a_lost_intermediate_connects_a_device_to_the_templates_of_its_root() ->
     ] {
         succeed(fleet, command).await?;
     }
-    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
+    until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_intermediate_from_another_chain_connects_a_device_to_the_templates_of_its_root() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let live = connect_below_unknown_intermediate(fleet).await?;
+    succeed(fleet, "certificate register valve other.pem").await?;
+    // The registration leaves the templates to the leader, so this denial has to wait for them.
+    succeed(fleet, "device suspend valve --wait").await?;
+    revision_of(fleet, "revoke", "device default/pump").await?;
+    live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trusted_intermediate_connects_a_device_to_the_templates_of_its_root() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let live = connect_below_unknown_intermediate(fleet).await?;
     let done = crate::revoqctl::json(fleet, "authority trust hall --certificate hall.pem").await?;
     let denied = revision_of(fleet, "revoke", "device default/pump").await?;
     ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");

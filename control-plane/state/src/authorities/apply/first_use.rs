@@ -56,9 +56,31 @@ pub(super) fn admit_authority(
 ) -> Result<(), Error> {
     confirm_rule(transaction, authority, None)?;
     if !admit_templates(transaction, authority, None)?
-        && past_rules::may_be_extended_by(transaction, authority)?
+        && authority.sealed_key.is_none()
+        && past_rules::may_be_extended_by(transaction, &authority.tenant, &authority.der)?
     {
         transaction.put_index_entry(keys::alias_update(&authority.tenant, &authority.name));
+    }
+    Ok(())
+}
+
+/// Requests an update of a tenant's aliases if an untrusted DER intermediate may connect certificates to more templates.
+pub(crate) fn admit_intermediate(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<(), ReadError> {
+    if !past_rules::may_be_extended_by(transaction, tenant, der)? {
+        return Ok(());
+    }
+    let all = query::rows::<Authority>(transaction, keys::authorities(tenant), usize::MAX)?;
+    let external = all.iter().filter(|authority| authority.sealed_key.is_none());
+    let (deleted, present): (Vec<_>, Vec<_>) =
+        external.partition(|authority| authority.status.state == State::Deleted);
+    // The update of a deleted authority reads the whole tenant, so one stands for all.
+    for Authority { name, .. } in present.iter().chain(deleted.first()) {
+        transaction.put_index_entry(keys::alias_update(tenant, name));
+        transaction.put(keys::linking(tenant, name), &(tenant, name));
     }
     Ok(())
 }

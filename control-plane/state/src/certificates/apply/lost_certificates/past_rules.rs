@@ -99,6 +99,8 @@ pub(super) fn of_certificate<'a>(
     }
     while let Some(name) = names.pop() {
         if searched.insert(name) {
+            let announced = query::crls::announced(reader, tenant, Some(&name))?;
+            names.extend(announced.iter().filter_map(|der| CertificateSummary::of(der)).map(|ca| ca.issuer));
             for PastRule { issuer, rule } in
                 query::rows(reader, keys::past_rules(tenant, Some(&name)), usize::MAX)?
             {
@@ -119,12 +121,15 @@ pub(super) fn any_derives_label(
     Ok(of_tenant(reader, tenant)?.iter().any(|rule| rule.labels().contains_key(key)))
 }
 
-/// Whether a new authority may connect registered certificates to a rule above it.
-pub(crate) fn may_be_extended_by(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
-    Ok(authority.sealed_key.is_none()
-        && query::tracks_lost_certificates(reader)?
-        && CertificateSummary::of(&authority.der).is_some_and(|ca| !ca.is_self_issued())
-        && !of_tenant(reader, &authority.tenant)?.is_empty())
+/// Whether a new DER CA certificate may connect registered certificates to a rule above it.
+pub(crate) fn may_be_extended_by(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<bool, ReadError> {
+    Ok(query::tracks_lost_certificates(reader)?
+        && CertificateSummary::of(der).is_some_and(|ca| !ca.is_self_issued())
+        && !of_tenant(reader, tenant)?.is_empty())
 }
 
 fn of_tenant(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<FirstUse>, ReadError> {
