@@ -77,7 +77,7 @@ pub(crate) fn admit_intermediate(
     let external = all.iter().filter(|authority| authority.sealed_key.is_none());
     let (deleted, present): (Vec<_>, Vec<_>) =
         external.partition(|authority| authority.status.state == State::Deleted);
-    // The update of a deleted authority reads the whole tenant, so one stands for all.
+    // The update of a deleted authority reads the whole tenant, so one such update is enough.
     for Authority { name, .. } in present.iter().chain(deleted.first()) {
         transaction.put_index_entry(keys::alias_update(tenant, name));
         transaction.put(keys::linking(tenant, name), &(tenant, name));
@@ -119,7 +119,7 @@ fn confirm_rule(
     // Denials before this revision have no fence; see `epoch::has_later_rule`.
     let since = match query::lineages::gaps(transaction)?.last() {
         Some(_) if !epoch::predates_recovery(transaction, tenant, name)? => return Ok(()),
-        // No doubt ends, but only a denial in format 4 reaches the certificates that the rule will register.
+        // The rule is not in doubt, but only a denial in format 4 reaches the certificates that the rule will register.
         Some(gap) if !is_needed && !before.is_some_and(epoch::accepts_unknown) => {
             gap.revision.max(query::migration_end(transaction)?.unwrap_or(now))
         }

@@ -78,7 +78,7 @@ impl AdminOperations {
         response.warnings.extend(withhold_success(&assessment.doubts, dry_run)?);
         if response.revision > 0 {
             response.revision = match response.credentials {
-                // The audit entry of a repeat does not state its targets, so its own fence would doubt too much.
+                // The audit entry of a repeat does not state its targets, so unrelated doubts could withhold its fence.
                 0 => self.covering_revision(permit).await?.0,
                 _ => response.revision.max(assessment.extended_at.0),
             };
