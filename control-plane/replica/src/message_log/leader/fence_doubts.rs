@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use revoq_credentials::Revision;
+use revoq_rows::{ReadError, Reader};
 use revoq_state::plan::{self, DenialTarget};
 use revoq_state::query;
 use tokio::sync::Semaphore;
@@ -67,19 +68,28 @@ impl FenceDoubts {
 
 /// Evaluates the ascending `revisions` of one tenant, as many as fit in a [`TURN`].
 pub(super) fn evaluate(cluster: &Cluster, revisions: Vec<Revision>) -> Result<Verdicts, Error> {
-    let (state, mut verdicts) = (cluster.state.stale_read()?, Verdicts::new());
-    // The doubts would be incomplete. Fence events wait for the migration, and then request them again.
-    if query::is_migrating(&state)? {
-        return Ok(verdicts);
-    }
+    let (state, end) = (cluster.state.stale_read()?, Instant::now() + TURN);
     let is_in_doubt = |targets: &[DenialTarget], revision| {
         cluster.fencing.doubts(&state, targets, revision).map(|doubts| !doubts.is_empty())
     };
-    let (mut lists, end) = (Vec::new(), Instant::now() + TURN);
+    Ok(evaluate_until(&state, revisions, is_in_doubt, || Instant::now() > end)?)
+}
+
+fn evaluate_until(
+    state: &dyn Reader,
+    revisions: Vec<Revision>,
+    is_in_doubt: impl Fn(&[DenialTarget], Revision) -> Result<bool, ReadError>,
+    is_over: impl Fn() -> bool,
+) -> Result<Verdicts, ReadError> {
+    let (mut verdicts, mut lists) = (Verdicts::new(), Vec::new());
+    // The doubts would be incomplete. Fence events wait for the migration, and then request them again.
+    if query::is_migrating(state)? {
+        return Ok(verdicts);
+    }
     for revision in revisions {
-        let targets = DenialTarget::at(&state, revision, None)?;
+        let targets = DenialTarget::at(state, revision, None)?;
         // The event waits, and so do the tenant's later ones.
-        if plan::awaited_templates(&state, &targets)?.is_some() {
+        if plan::awaited_templates(state, &targets)?.is_some() {
             break;
         }
         if targets.iter().any(|target| matches!(target, DenialTarget::Serial(_) | DenialTarget::Crl(..))) {
@@ -87,16 +97,16 @@ pub(super) fn evaluate(cluster: &Cluster, revisions: Vec<Revision>) -> Result<Ve
         } else {
             verdicts.insert(revision, is_in_doubt(&targets, revision)?);
         }
-        if Instant::now() > end {
+        if is_over() {
             break;
         }
     }
     // A CRL or a bulk revocation takes many revisions, and one read of the tenant can clear them all.
     let all = Vec::from_iter(lists.iter().flat_map(|(_, targets)| targets.clone()));
-    let are_clear = lists.len() > 1 && !query::derives_denials(&state)? && !is_in_doubt(&all, lists[0].0)?;
+    let are_clear = lists.len() > 1 && !query::derives_denials(state)? && !is_in_doubt(&all, lists[0].0)?;
     for (revision, targets) in lists {
         verdicts.insert(revision, !are_clear && is_in_doubt(&targets, revision)?);
-        if !are_clear && Instant::now() > end {
+        if !are_clear && is_over() {
             break;
         }
     }
@@ -108,6 +118,16 @@ mod tests {
     use tokio::sync::{mpsc, oneshot};
 
     use super::*;
+    use crate::state::fixture::TestState;
+
+    #[test]
+    fn an_evaluation_past_its_turn_decides_only_the_oldest_revision() -> Result<(), ReadError> {
+        let (state, revisions) = (TestState::new(), [1, 2, 3].map(Revision));
+        let evaluate = |is_over| evaluate_until(&state.store, revisions.into(), |_, _| Ok(true), || is_over);
+        assert_eq!(evaluate(true)?, [(revisions[0], true)].into());
+        assert_eq!(evaluate(false)?.len(), revisions.len());
+        Ok(())
+    }
 
     #[tokio::test]
     async fn an_evaluation_beyond_the_limit_waits_for_a_thread() {
