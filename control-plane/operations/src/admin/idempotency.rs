@@ -37,16 +37,15 @@ impl AdminOperations {
     }
 
     /// Stores the idempotency key of a request that has succeeded although its command was refused as a repeat. A retry
-    /// would otherwise undo a later change. Returns the revision of the stored outcome, if it had to be stored.
+    /// would otherwise undo a later change. Returns the revision of the stored outcome, if the request has a key.
     ///
     /// # Errors
-    /// [`Error::Repeated`] if the request `is_repeat`, and a concurrent attempt has stored its outcome first.
+    /// [`Error::Repeated`] if a concurrent attempt has stored its outcome first.
     pub(super) async fn store_unchanged_outcome(
         &self,
         permit: AuthorizationProof<'_>,
-        is_repeat: bool,
     ) -> Result<Option<Revision>, Error> {
-        if self.once.is_none() || (!is_repeat && self.previous_outcome().await?.is_some()) {
+        if self.once.is_none() {
             return Ok(None);
         }
         // Every release accepts this command, and counts the unknown credential as unchanged.

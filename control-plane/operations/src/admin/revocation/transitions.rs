@@ -48,6 +48,8 @@ pub(crate) struct TransitionOutcome {
     /// Set if the single selected resource was already in the requested state. The fence of `revision` covers
     /// the earlier change.
     pub(crate) repeat: Option<Refusal>,
+    /// Whether the command was accepted, and so has stored the request's idempotency key.
+    pub(super) is_committed: bool,
 }
 
 /// An external authority that changes its state.
@@ -170,8 +172,8 @@ impl AdminOperations {
         let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
         // Done afterwards, so that it does not delay the change.
         done.doubts = Box::pin(self.assess_denial(targets, done.revision, dry_run)).await?.doubts;
-        if done.doubts.is_empty() && !dry_run {
-            done.revision = match self.store_unchanged_outcome(permit, done.repeat.is_some()).await? {
+        if done.doubts.is_empty() && !dry_run && !done.is_committed {
+            done.revision = match self.store_unchanged_outcome(permit).await? {
                 Some(stored) => stored,
                 None if done.repeat.is_some() => self.covering_revision(permit).await?,
                 None => done.revision,
@@ -281,7 +283,9 @@ impl AdminOperations {
             Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
             None => AuthorityLinkingResult::default(),
         };
-        let outcome = match self.change_idempotently(permit, operation).await {
+        let result = self.change_idempotently(permit, operation).await;
+        let is_committed = result.is_ok();
+        let outcome = match result {
             Err(Error::Refused(refusal)) => Outcome {
                 revision: early.revision,
                 changed: early.certificates,
@@ -299,6 +303,7 @@ impl AdminOperations {
         };
         Ok(TransitionOutcome {
             revision: outcome.revision.max(linked.revision),
+            is_committed,
             credentials: outcome.changed + linked.certificates,
             unchanged: outcome.unchanged,
             ..Default::default()
