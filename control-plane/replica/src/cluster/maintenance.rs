@@ -3,10 +3,11 @@
 //! The leader migrates the rows of earlier releases, and links certificates to the authorities that were trusted
 //! after them. An operation that depends on either task completes that task first.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_credentials::{Authority, Revision};
+use revoq_credentials::{Authority, Revision, TenantName};
 use revoq_state::plan::{self, MissingAuthorityLink, MissingLinkScan};
 use revoq_state::{Operation, query};
 use tokio::time::sleep;
@@ -69,7 +70,11 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
     let Some(authority) = query::next_to_link(&cluster.state.stale_read()?, None)? else {
         return migrations::after_linking(cluster).await;
     };
-    cluster.link(ACTOR, &authority, usize::MAX).await?;
+    if query::has_alias_update(&cluster.state.stale_read()?, &authority)? {
+        cluster.apply_templates(&authority).await?;
+    } else {
+        cluster.link(ACTOR, &authority, usize::MAX).await?;
+    }
     Ok(true)
 }
 
@@ -83,7 +88,7 @@ impl Cluster {
     ) -> Result<AuthorityLinkingResult, Error> {
         let mut linked = AuthorityLinkingResult::default();
         self.finish_migration().await?;
-        let scanned = Some(Revision(self.state.read().await?.applied()));
+        let scanned = Revision(self.state.read().await?.applied());
         let mut scan = self.link_scan(authority).await?;
         for _ in 0..pages_max {
             let reader = self.state.read().await?;
@@ -101,18 +106,32 @@ impl Cluster {
             }
         }
         if linked.is_complete && self.state.has_link_indexes() {
-            let (tenant, name) = (authority.tenant.clone(), authority.name.clone());
-            let finish = Operation::FinishLinking { tenant, authority: name, scanned };
-            loop {
-                let _guard = self.linking.commands.of(&authority.tenant).lock_owned().await;
-                if self.propose(actor, finish.clone()).await??.changed == 0
-                    || !query::has_alias_update(&self.state.stale_read()?, authority)?
-                {
-                    break;
-                }
-            }
+            self.finish_linking(actor, authority, scanned).await?;
         }
         Ok(linked)
+    }
+
+    /// Reports a complete scan, which also applies new templates to the next certificates. Returns whether the scan is current.
+    async fn finish_linking(&self, actor: &str, of: &Authority, scanned: Revision) -> Result<bool, Error> {
+        let (tenant, authority, scanned) = (of.tenant.clone(), of.name.clone(), Some(scanned));
+        let _guard = self.linking.commands.of(&tenant).lock_owned().await;
+        Ok(self.propose(actor, Operation::FinishLinking { tenant, authority, scanned }).await??.changed > 0)
+    }
+
+    /// Links all certificates of a tenant, without waiting for new first-use templates.
+    pub async fn link_tenant(&self, tenant: &TenantName) -> Result<(), Error> {
+        let mut scanned = BTreeMap::new();
+        loop {
+            let state = self.state.read().await?;
+            let restarted = query::linking_restarted(&state, tenant)?;
+            let mut queued = query::queued_for_linking(&state, tenant)?.into_iter();
+            drop(state);
+            let Some(next) = queued.find(|of| scanned.get(&of.name) != Some(&restarted)) else {
+                return Ok(());
+            };
+            self.link(ACTOR, &next, usize::MAX).await?;
+            scanned.insert(next.name, restarted);
+        }
     }
 
     /// Applies the new first-use templates of an authority, without waiting for the leader's work for other tenants.
@@ -122,7 +141,11 @@ impl Cluster {
         }
         let _guard = self.linking.templates.of(&authority.tenant).lock_owned().await;
         while query::has_alias_update(&self.state.read().await?, authority)? {
+            let scanned = Revision(self.state.stale_read()?.applied());
             self.link(ACTOR, authority, usize::MAX).await?;
+            while query::has_alias_update(&self.state.stale_read()?, authority)?
+                && self.finish_linking(ACTOR, authority, scanned).await?
+            {}
         }
         Ok(())
     }

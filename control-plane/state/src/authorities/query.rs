@@ -1,8 +1,8 @@
 //! Queries about authorities.
 
 use revoq_credentials::{
-    Authority, AuthorityName, AuthorityView, ExternalAuthorities, Fingerprint, FirstUse, PathDenial, State,
-    TenantName,
+    Authority, AuthorityName, AuthorityView, ExternalAuthorities, Fingerprint, FirstUse, PathDenial,
+    Revision, State, TenantName,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -68,6 +68,17 @@ pub fn next_to_link(
         return Ok(None);
     };
     row(reader, &keys::authority(&tenant, &name))
+}
+
+/// A tenant's authorities that are queued for linking, including deleted ones.
+pub fn queued_for_linking(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Authority>, ReadError> {
+    let queued = rows::<(TenantName, AuthorityName)>(reader, keys::linking_in(tenant), usize::MAX)?;
+    queued.iter().filter_map(|(_, name)| row(reader, &keys::authority(tenant, name)).transpose()).collect()
+}
+
+/// The revision before which scans of a tenant's certificates may have missed a link.
+pub fn linking_restarted(reader: &dyn Reader, tenant: &TenantName) -> Result<Option<Revision>, ReadError> {
+    row(reader, &keys::linking_restarted(tenant))
 }
 
 /// Whether the cluster has been recovered, and has format 4.

@@ -4,7 +4,7 @@ use revoq_credentials::{Authority, CertificateId};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
-use revoq_state::{plan, query};
+use revoq_state::plan;
 
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
@@ -42,12 +42,7 @@ impl AdminOperations {
         let (reader, target) = (self.read(permit).await?, authority.clone());
         let links = run_blocking(move || Ok(plan::unindexed_links(&reader, &target)?)).await?;
         self.cluster.write_links(revoq_replica::cluster::ACTOR, links).await?;
-        loop {
-            let Some(next) = query::next_to_link(&self.read(permit).await?, Some(&authority.tenant))? else {
-                return Ok(());
-            };
-            self.cluster.link(revoq_replica::cluster::ACTOR, &next, usize::MAX).await?;
-        }
+        self.cluster.link_tenant(&authority.tenant).await
     }
 
     /// Links a certificate that was just registered. An authority may have been trusted concurrently, and

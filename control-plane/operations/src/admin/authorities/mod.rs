@@ -18,6 +18,7 @@ use revoq_proto::convert::parse;
 use revoq_proto::{pem, v1};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
+use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
 use revoq_state::{Operation, plan, query};
 
 use super::cluster::warnings;
@@ -155,20 +156,19 @@ impl AdminOperations {
         Ok(authority.filter(|authority| authority.sealed_key.is_none()))
     }
 
-    /// Links the certificates below a new authority. In a recovered cluster, its templates need all of them linked.
+    /// Links the certificates below a new authority. In a recovered cluster, applying its templates does that.
     async fn link_trusted(
         &self,
         permit: AuthorizationProof<'_>,
         authority: &Authority,
     ) -> Result<v1::ChangeResponse, Error> {
-        let applied = match self.apply_templates(permit, authority, None).await? {
-            Some(applied) if authority.first_use.is_some() => return Ok(applied),
-            // Without a rule, there may have been nothing to apply, and so no linking.
-            applied => applied.unwrap_or_default(),
-        };
-        let linked = self.link(permit, authority).await?;
-        let warnings = Vec::from_iter((!linked.is_complete).then(|| INDEXING_WARNING.to_owned()));
-        Ok(v1::ChangeResponse { revision: applied.revision.max(linked.revision.0), warnings })
+        let mut linked = AuthorityLinkingResult { is_complete: true, ..Default::default() };
+        if !query::has_alias_update(&self.read(permit).await?, authority)? {
+            linked = self.link(permit, authority).await?;
+        }
+        let mut done = self.apply_templates(permit, authority, None).await?.unwrap_or_default();
+        done.warnings.extend((!linked.is_complete).then(|| INDEXING_WARNING.to_owned()));
+        Ok(v1::ChangeResponse { revision: done.revision.max(linked.revision.0), ..done })
     }
 
     pub(super) async fn check_overlap(
