@@ -40,6 +40,8 @@ macro_rules! for_each_operation {
             Restores {
                 rpc Open as OpenCluster(OpenClusterRequest) -> OpenClusterResponse
                     [Administrator, Cluster] dry_run;
+                rpc ConfirmIssuers as ConfirmIssuers(AuthorityName) -> ChangeResponse
+                    [Administrator, Tenant(tenant), PUT "/authorities/{name}/issuer-confirmation"];
             }
             Upgrades {
                 rpc Finalize as FinalizeUpgrade(FinalizeUpgradeRequest) -> ChangeResponse

@@ -732,11 +732,37 @@ async fn connect_below_unknown_intermediate(fleet: &ProcessFleet) -> Result<Mqtt
         "authority trust plant --certificate plant.pem --registration on-first-use --device-name old-${cn}",
         "authority trust line --certificate line.pem --registration on-first-use",
         "device create old-pump",
-        "device revoke old-pump --wait",
     ] {
         succeed(fleet, command).await?;
     }
-    until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await
+    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
+    fails(fleet, "device revoke old-pump --wait", "that were lost: default/line.").await?;
+    Ok(live)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn confirming_the_issuers_of_an_authority_ends_the_doubt_and_cuts_nothing() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let mut live = connect_below_unknown_intermediate(fleet).await?;
+    let repeated = run(fleet, "authority registration line on-first-use").await?;
+    ensure!(repeated.err.contains("confirm-issuers"), "{repeated:?}");
+    ensure!(warnings(fleet).await?.contains("confirm-issuers"));
+    succeed(fleet, "authority confirm-issuers line").await?;
+    ensure!(!warnings(fleet).await?.contains("confirm-issuers"));
+    let denial = revision_of(fleet, "revoke", "device default/old-pump").await?;
+    succeed(fleet, &format!("cluster fence {denial}")).await?;
+    live.ping().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removing_a_rule_waits_for_the_templates_that_are_being_applied() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let live = connect_below_unknown_intermediate(fleet).await?;
+    succeed(fleet, "certificate register valve other.pem").await?;
+    let done = crate::revoqctl::json(fleet, "authority registration line required").await?;
+    let denied = revision_of(fleet, "revoke", "device default/pump").await?;
+    ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");
+    live.ended().await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -369,6 +369,8 @@ fn certificates(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>,
             OwnOnly,
             message!(SetFirstUseRequest, tenant: tenant, name: "plant", first_use: first_use),
         ),
+        // The cluster is not recovered.
+        rpc("Restores.ConfirmIssuers", Refused, message!(AuthorityName, tenant: tenant, name: "plant")),
         rpc("Authorities.List", OwnOnly, message!(ListAuthoritiesRequest, tenant: tenant)),
         rpc("Authorities.Root", OwnOnly, message!(AuthorityName, tenant: tenant, name: "factory")),
         rpc("Devices.Create", OwnOnly, message!(CreateDeviceRequest, tenant: tenant, name: fresh)),

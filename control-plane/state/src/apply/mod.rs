@@ -22,6 +22,7 @@ use revoq_rows::{ReadError, Reader, Write};
 use crate::audit::apply::entries::record_refusal;
 use crate::authorities::apply::{first_use, links, subordinates};
 pub use crate::certificates::apply::lost_certificates::GapMarker;
+use crate::certificates::apply::lost_certificates::unknown_issuers;
 use crate::certificates::apply::{expiry, lost_certificates, renewals, usage};
 use crate::cluster::apply::{
     administrators, authority, drain, idempotency, kept_fences, key_rotation, node_fences, nodes, recovery,
@@ -159,6 +160,7 @@ fn dispatch(txn: &mut CommandTransaction<'_>, operation: &Operation) -> Result<O
         ApplyPolicy { .. } | SetAttachment { .. } | SetTopicMap { .. } | DeletePolicy { .. } => {
             dispatch_policy(txn, operation)
         }
+        ConfirmIssuers { tenant, authority } => unknown_issuers::confirm(txn, tenant, authority),
         SetFirstUse { tenant, authority: ca, first_use: to } => first_use::set(txn, tenant, ca, to.as_ref()),
         FoundMessages { replica } => nodes::bootstrap_message_log(txn, *replica),
         Restore { .. } | Recall { .. } | RestoreCertificate { .. } | NoteReplay { .. } => {

@@ -14,6 +14,7 @@
 //! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
 //! | `er` | tenant, authority | the confirmation of a first-use rule after a recovery |
+//! | `eu` | tenant, authority | whether its issuers are confirmed after a recovery |
 //! | `eo` | tenant, subject name, SHA-256 of the templates | a first-use rule that a CA has had since a recovery |
 //! | `eq` | tenant, authority | the key in `ca`, `cn` or `yz` from which certificates lack the aliases of new templates |
 //! | `na` | tenant, authority | certificates of an authority |
@@ -117,6 +118,10 @@ pub(crate) fn alias_update(tenant: &TenantName, authority: &AuthorityName) -> Ve
 
 pub(crate) fn confirmed_rule(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
     RowKeyBuilder::of(b"er").text(tenant).text(authority).end()
+}
+
+pub(crate) fn issuer_confirmation(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
+    RowKeyBuilder::of(b"eu").text(tenant).text(authority).end()
 }
 
 pub(crate) fn authority_count(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {

@@ -84,6 +84,8 @@ declare! {
     Self::SetFirstUse { tenant, authority, first_use } =>
         "authority.registration", format!("authority {tenant}/{authority}"),
         [for_rule_labels(first_use), FirstUse, for_options(first_use)], Itself;
+    Self::ConfirmIssuers { tenant, authority } =>
+        "authority.confirm-issuers", format!("authority {tenant}/{authority}"), [DerivedDenials], Itself;
     Self::LinkCertificates { tenant, authority, .. } =>
         "authority.link", format!("authority {tenant}/{authority}"), [LinkedCertificates], Never;
     Self::FinishLinking { tenant, authority, .. } =>

@@ -157,6 +157,16 @@ pub enum Operation {
         #[n(2)]
         first_use: Option<FirstUse>,
     },
+    /// Confirms an authority's issuers; see [`unconfirmed_issuers`](crate::cluster::epoch::unconfirmed_issuers).
+    #[n(461)]
+    ConfirmIssuers {
+        /// The tenant.
+        #[n(0)]
+        tenant: TenantName,
+        /// The authority.
+        #[n(1)]
+        authority: AuthorityName,
+    },
     /// Links registered certificates to an authority on their path. The proposer has verified the signatures.
     #[n(16)]
     LinkCertificates {

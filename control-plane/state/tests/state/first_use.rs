@@ -430,6 +430,71 @@ fn templates_apply_if_their_authority_is_deleted_before_its_certificates_are_lin
     assert_eq!(missed_by(&mut plane, &north("vendor"), REVOKE), ["pump"]);
 }
 
+/// A recovered cluster that has trusted the authority `later`, and an older certificate of that authority.
+fn with_later_authority(rule: &FirstUse) -> (TestControlPlane, NewCertificate) {
+    let mut plane = recovered(Some(rule_with("old-${cn}", "vendor")));
+    trust(&mut plane, "later", Some(rule.clone()));
+    let returned = NewCertificate { authority: Some(name("later")), ..pump(&plane, rule) };
+    (plane, returned)
+}
+
+fn confirm_issuers(plane: &mut TestControlPlane, named: &str) -> Result<Outcome, Refusal> {
+    plane.run(Operation::ConfirmIssuers { tenant: TenantName::default(), authority: name(named) })
+}
+
+fn doubts_issuers(plane: &TestControlPlane, revision: Revision) -> bool {
+    let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
+    let doubts = plan::denial_doubts(&plane.store, &targets, revision, &mut 0).expect("reads");
+    doubts.iter().any(|doubt| matches!(doubt, plan::DenialDoubt::UnconfirmedIssuers(_)))
+}
+
+#[test]
+fn a_later_authority_rejects_what_other_templates_deny_until_its_issuers_are_confirmed() {
+    let (mut plane, returned) = with_later_authority(&rule_with("${cn}", "site"));
+    let denial = plane.transition(north("vendor"), REVOKE).expect("denies").revision;
+    refused(&mut plane, &returned, "revoqctl authority confirm-issuers later");
+    assert!(!doubts_issuers(&plane, denial));
+    confirm_issuers(&mut plane, "later").expect("confirms");
+    register(&mut plane, &returned).expect("registers");
+    assert_eq!(missed_by(&mut plane, &north("vendor"), REVOKE), [""; 0]);
+}
+
+#[test]
+fn denials_after_a_registration_by_a_later_authority_are_in_doubt_until_its_issuers_are_confirmed() {
+    let own = rule_with("${cn}", "site");
+    let (mut plane, returned) = with_later_authority(&own);
+    let south = Selector::Label { tenant: TenantName::default(), key: name("vendor"), value: name("south") };
+    let early = plane.transition(south, REVOKE).expect("denies").revision;
+    register(&mut plane, &returned).expect("registers");
+    let late = plane.transition(north("vendor"), REVOKE).expect("denies").revision;
+    let (tenant, authority) = (TenantName::default(), name("later"));
+    plane.run(Operation::SetFirstUse { tenant, authority, first_use: Some(own) }).expect("sets the rule");
+    plane.transition(authority_selector("later"), Transition::Delete).expect("deletes");
+    assert_eq!([early, late].map(|revision| doubts_issuers(&plane, revision)), [false, true]);
+    confirm_issuers(&mut plane, "later").expect("confirms");
+    assert!(!doubts_issuers(&plane, late));
+}
+
+#[test]
+fn issuers_need_no_confirmation_while_all_templates_are_the_same() {
+    let (mut plane, returned) = with_later_authority(&rule_with("old-${cn}", "vendor"));
+    register(&mut plane, &returned).expect("registers");
+    let denial = plane.transition(north("vendor"), Transition::Suspend).expect("denies").revision;
+    assert!(!doubts_issuers(&plane, denial));
+    trust(&mut plane, "lost", Some(rule_with("${cn}", "site")));
+    assert!(doubts_issuers(&plane, denial));
+}
+
+#[test]
+fn only_a_recovered_cluster_accepts_a_confirmation_of_issuers() {
+    let mut plane = migrated();
+    trust(&mut plane, "factory", None);
+    assert!(matches!(confirm_issuers(&mut plane, "factory"), Err(Refusal::Precondition { .. })));
+    force(&mut plane);
+    assert!(matches!(confirm_issuers(&mut plane, "other"), Err(Refusal::NotFound { .. })));
+    confirm_issuers(&mut plane, "factory").expect("confirms");
+}
+
 #[test]
 fn only_the_first_confirmation_of_a_rule_doubts_earlier_denials() {
     let mut plane = migrated();

@@ -170,3 +170,12 @@ pub(super) async fn put_registration(
     let answer = api.set_first_use(caller, message).await?;
     Ok(Json(answer.into()))
 }
+
+/// After a recovery, confirm that no unknown CA certificate places an authority below another one.
+#[utoipa::path(put, path = AdminAction::ConfirmIssuers.path(), params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = CommittedChange)))]
+pub(super) async fn confirm_issuers(
+    ApiClient { api, caller, tenant }: ApiClient,
+    RestPathExtractor(name): RestPathExtractor<String>,
+) -> JsonResult<CommittedChange> {
+    Ok(Json(api.confirm_issuers(caller, v1::AuthorityName { tenant, name }).await?.into()))
+}

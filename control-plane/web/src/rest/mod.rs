@@ -107,7 +107,7 @@ fn routes() -> OpenApiRouter<RestState> {
         renewals: renewal, enable_renewal, disable_renewal, enrolment_tokens, create_enrolment_token,
             delete_enrolment_token;
         issue: issue_certificate, register_certificate;
-        authorities: create_authority, trust_authority, put_registration;
+        authorities: create_authority, trust_authority, put_registration, confirm_issuers;
         api_tokens: programs, create_access, remove_access;
         policies: policies, apply_policy, policy, delete_policy, attach_policy, detach_policy;
         settings: settings, setting, put_setting, delete_setting;

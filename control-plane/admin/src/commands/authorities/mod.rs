@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use revoq_credentials::{AuthorityName, Selector, Transition};
 use revoq_proto::v1::authorities_client::AuthoritiesClient;
+use revoq_proto::v1::restores_client::RestoresClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
@@ -44,6 +45,11 @@ pub enum AuthorityCommand {
     /// If you omit --device-name or --label, its current value is kept. The mode `required` discards both.
     /// Existing devices keep their names and labels.
     Registration(RegistrationArgs),
+    /// After a recovery, confirm that no unknown CA certificate places an authority below another one
+    ///
+    /// The other authority's rule may have registered the same certificates under other names and labels. If such a
+    /// CA certificate exists, trust it first. Otherwise denials by those names and labels miss the devices.
+    ConfirmIssuers(AuthorityNameArgs),
     /// List the authorities of a tenant
     List,
     /// Show an authority
@@ -132,6 +138,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: AuthorityCommand) -> Res
         AuthorityCommand::Issuing(command) => issuing::run(app, command).await,
         AuthorityCommand::Trust(arguments) => trust(app, arguments).await,
         AuthorityCommand::Registration(arguments) => registration(app, arguments).await,
+        AuthorityCommand::ConfirmIssuers(arguments) => confirm_issuers(app, &arguments).await,
         AuthorityCommand::List => {
             let response = list(app).await?;
             app.output.list(&List::<Authority>::new(response.revision, response.authorities))
@@ -225,6 +232,15 @@ async fn registration(app: &mut CommandContext<'_>, arguments: RegistrationArgs)
     let api = app.api()?;
     let change = CommittedChange::from(api.change(request, rpc!(AuthoritiesClient::set_first_use)).await?);
     changed::show(app, &api, change, wait, format!("{note}\n")).await
+}
+
+async fn confirm_issuers(app: &mut CommandContext<'_>, of: &AuthorityNameArgs) -> Result<(), Error> {
+    let request = v1::AuthorityName { tenant: app.tenant().await?.to_string(), name: of.name.to_string() };
+    let change =
+        CommittedChange::from(app.api()?.change(request, rpc!(RestoresClient::confirm_issuers)).await?);
+    app.output.document_or_text(&change, || {
+        format!("The issuers of authority {} are confirmed. Repeat any denial that failed.\n", of.name)
+    })
 }
 
 async fn list(app: &CommandContext<'_>) -> Result<v1::ListAuthoritiesResponse, Error> {

@@ -191,6 +191,7 @@ impl AdminOperations {
                                 doubt,
                                 DenialDoubt::LostCertificates
                                     | DenialDoubt::LostRegistrations(_)
+                                    | DenialDoubt::UnconfirmedIssuers(_)
                                     | DenialDoubt::Aliases(_)
                             )
                         });

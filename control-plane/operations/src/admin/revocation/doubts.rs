@@ -78,12 +78,10 @@ impl AdminOperations {
 
     /// Returns a revision whose fence covers every change so far. It is not that of a denial, which may be in doubt.
     pub(crate) async fn covering_revision(&self, permit: AuthorizationProof<'_>) -> Result<Revision, Error> {
-        let state = self.read(permit).await?;
-        let latest = Revision(state.applied());
-        if !plan::may_be_in_doubt(&state, latest)? || DenialTarget::at(&state, latest, None)?.is_empty() {
+        let latest = Revision(self.read(permit).await?.applied());
+        if self.targets_to_assess(latest, None).await?.is_empty() {
             return Ok(latest);
         }
-        drop(state);
         // Every release accepts this command, and it changes nothing.
         let empty = Operation::RecordUsage { used: Vec::new(), time: self.now() };
         Ok(Box::pin(self.cluster.propose(ACTOR, empty)).await??.revision)
@@ -141,6 +139,8 @@ pub(crate) fn status_warnings(
     }
     let rules = epoch::unconfirmed_rules(reader, scope)?;
     warnings.extend((!rules.is_empty()).then(|| describe(&DenialDoubt::LostRegistrations(rules))));
+    let issuers = epoch::unconfirmed_issuers(reader, scope, Revision(u64::MAX))?;
+    warnings.extend((!issuers.is_empty()).then(|| describe(&DenialDoubt::UnconfirmedIssuers(issuers))));
     warnings.extend(query::next_alias_update(reader, scope)?.as_ref().map(awaited_templates_warning));
     Ok(warnings)
 }
@@ -188,6 +188,13 @@ fn describe(doubt: &DenialDoubt) -> String {
              are still accepted: {}. Revoke each CA again, with `--reason superseded` to keep those \
              certificates, or with another reason to cut them. A suspension can be repeated instead",
             format_truncated_list(spared.iter().map(|(subject, count)| format!("{subject} ({count})")))
+        ),
+        DenialDoubt::UnconfirmedIssuers(authorities) => format!(
+            "a denial by device or label cannot be confirmed: these authorities were trusted after a recovery, and \
+             another authority may have registered their certificates under names or labels that were lost: {}. \
+             Trust any intermediate or cross-certificate that places one of them below another authority, run \
+             `revoqctl authority confirm-issuers NAME` for each, and repeat any denial that failed",
+            format_truncated_list(authorities.iter().map(|of| format!("{}/{}", of.tenant, of.name)))
         ),
         DenialDoubt::LostRegistrations(rules) => format!(
             "a denial by device, label or time cannot be confirmed: a recovery may have lost registrations, and \

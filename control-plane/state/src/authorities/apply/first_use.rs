@@ -32,9 +32,7 @@ pub(crate) fn set(
         past_rules::keep(transaction, &before, before.first_use.as_ref())?;
     }
     if authority.status.state != State::Deleted {
-        if admit_templates(transaction, &authority, before.first_use.as_ref())? {
-            links::queue(transaction, &authority)?;
-        }
+        admit_templates(transaction, &authority, before.first_use.as_ref())?;
         transaction.put(keys::authority(tenant, name), &authority);
         transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
     }
@@ -55,11 +53,11 @@ pub(super) fn admit_authority(
     authority: &Authority,
 ) -> Result<(), Error> {
     confirm_rule(transaction, authority, None)?;
-    if !admit_templates(transaction, authority, None)?
-        && authority.sealed_key.is_none()
+    admit_templates(transaction, authority, None)?;
+    if authority.sealed_key.is_none()
         && past_rules::may_be_extended_by(transaction, &authority.tenant, &authority.der)?
     {
-        transaction.put_index_entry(keys::alias_update(&authority.tenant, &authority.name));
+        links::queue_alias_update(transaction, authority);
     }
     Ok(())
 }
@@ -78,27 +76,24 @@ pub(crate) fn admit_intermediate(
     let (deleted, present): (Vec<_>, Vec<_>) =
         external.partition(|authority| authority.status.state == State::Deleted);
     // The update of a deleted authority reads the whole tenant, so one such update is enough.
-    for Authority { name, .. } in present.iter().chain(deleted.first()) {
-        transaction.put_index_entry(keys::alias_update(tenant, name));
-        transaction.put(keys::linking(tenant, name), &(tenant, name));
+    for authority in present.iter().chain(deleted.first()) {
+        links::queue_alias_update(transaction, authority);
     }
     Ok(())
 }
 
-/// In a recovered cluster, requests an update of the aliases if a rule has other templates than `before`, and returns
-/// whether it did. That update is the [last step of linking](links::finish), so the caller must queue the authority.
+/// In a recovered cluster, requests an update of the aliases if a rule has other templates than `before`.
 fn admit_templates(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
     before: Option<&FirstUse>,
-) -> Result<bool, Error> {
-    let are_new = query::has_new_templates(transaction, authority, before)?;
-    if are_new {
+) -> Result<(), Error> {
+    if query::has_new_templates(transaction, authority, before)? {
         past_rules::check_limit(transaction, authority)?;
         past_rules::keep(transaction, authority, authority.first_use.as_ref())?;
-        transaction.put_index_entry(keys::alias_update(&authority.tenant, &authority.name));
+        links::queue_alias_update(transaction, authority);
     }
-    Ok(are_new)
+    Ok(())
 }
 
 /// Records that an operator has set a rule since the latest recovery, which [ends the
@@ -159,13 +154,8 @@ pub(crate) fn check(
     }
     tenants::apply::check_labels(labels)?;
     check_not_seen_before(transaction, new, twin.as_ref())?;
-    if let Some(lost) = lost
-        && lost.may_be_denied(transaction, new)?
-    {
-        let subject = format!("certificate {}", new.fingerprint);
-        let problem = "predates a recovery, and a later denial may have selected its lost registration";
-        let remedy = format!("to accept it: {}", register_command(new));
-        return Err(Refusal::precondition(subject, problem, remedy).into());
+    if let Some(lost) = lost {
+        check_not_denied(transaction, new, by, lost)?;
     }
     let is_accepted = |device: &Device| {
         authority.first_use.iter().any(|rule| rule.accepts_existing(labels, &device.labels))
@@ -179,6 +169,26 @@ pub(crate) fn check(
         }
         _ => Ok(()),
     }
+}
+
+fn check_not_denied(
+    transaction: &CommandTransaction<'_>,
+    new: &NewCertificate,
+    by: &AuthorityName,
+    lost: &LostRegistration,
+) -> Result<(), Error> {
+    let remedy = if lost.may_be_denied(transaction, new)? {
+        format!("to accept it: {}", register_command(new))
+    } else if lost.may_be_denied_by_other_templates(transaction, new, by)? {
+        let tenant = tenant_flag(&new.tenant);
+        format!(
+            "if no other authority can have registered it: `revoqctl authority confirm-issuers {by}{tenant}`"
+        )
+    } else {
+        return Ok(());
+    };
+    let problem = "predates a recovery, and a later denial may have selected its lost registration";
+    Err(Refusal::precondition(format!("certificate {}", new.fingerprint), problem, remedy).into())
 }
 
 /// Prevents automatic registration of a deleted certificate, or of the twin of a known or deleted one.
@@ -205,11 +215,11 @@ fn check_not_seen_before(
 }
 
 fn register_command(new: &NewCertificate) -> String {
-    let tenant = match &new.tenant {
-        tenant if *tenant == TenantName::default() => String::new(),
-        tenant => format!(" --tenant {tenant}"),
-    };
-    format!("`revoqctl certificate register '{}' FILE{tenant}`", new.device)
+    format!("`revoqctl certificate register '{}' FILE{}`", new.device, tenant_flag(&new.tenant))
+}
+
+fn tenant_flag(tenant: &TenantName) -> String {
+    if *tenant == TenantName::default() { String::new() } else { format!(" --tenant {tenant}") }
 }
 
 /// The initial status of a certificate.

@@ -173,11 +173,21 @@ pub(crate) fn queue(
     transaction: &mut CommandTransaction<'_>,
     authority: &Authority,
 ) -> Result<(), ReadError> {
-    let Authority { tenant, name, sealed_key, status, .. } = authority;
+    let Authority { sealed_key, status, .. } = authority;
     if sealed_key.is_none() && status.state != State::Deleted && format_3::has_link_indexes(transaction)? {
-        transaction.put(keys::linking(tenant, name), &(tenant, name));
+        enqueue(transaction, authority);
     }
     Ok(())
+}
+
+/// Queues an authority, even a deleted one, for an update of its aliases. That is the [last step of linking](finish).
+pub(super) fn queue_alias_update(transaction: &mut CommandTransaction<'_>, authority: &Authority) {
+    transaction.put_index_entry(keys::alias_update(&authority.tenant, &authority.name));
+    enqueue(transaction, authority);
+}
+
+fn enqueue(transaction: &mut CommandTransaction<'_>, Authority { tenant, name, .. }: &Authority) {
+    transaction.put(keys::linking(tenant, name), &(tenant, name));
 }
 
 /// Queues an authority because more paths lead to it now. Scans that are already running may miss those.
@@ -206,7 +216,7 @@ pub(crate) fn queue_if_outdated(
     if !is_issued_here
         && known < row(transaction, &keys::hierarchy_revision(&new.tenant))?
         // Once is enough for a batch.
-        && row(transaction, &keys::linking_restarted(&new.tenant))? != Some(transaction.revision)
+        && query::linking_restarted(transaction, &new.tenant)? != Some(transaction.revision)
     {
         for authority in query::list_authorities(transaction, &new.tenant)? {
             restart(transaction, &authority)?;
@@ -228,8 +238,7 @@ pub(crate) fn finish(
     name: &AuthorityName,
     scanned: Option<Revision>,
 ) -> Result<OperationResult, Error> {
-    let restarted: Option<Revision> = row(transaction, &keys::linking_restarted(tenant))?;
-    if scanned.is_some() && scanned < restarted {
+    if scanned.is_some() && scanned < query::linking_restarted(transaction, tenant)? {
         return Ok(OperationResult::one_if(false));
     }
     if !aliases::update(transaction, tenant, name)? {

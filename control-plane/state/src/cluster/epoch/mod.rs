@@ -23,6 +23,9 @@ use revoq_credentials::{AuditEntry, Millis, NodeFencing, Revision};
 use revoq_rows::{ReadError, Reader};
 
 use super::restored::{RestoreState, RestoredArchive};
+pub use crate::certificates::apply::lost_certificates::unknown_issuers::{
+    has_unconfirmed_issuers, unconfirmed_issuers,
+};
 use crate::{keys, query};
 pub use lease_settings::{PastSetting, lease_settings};
 pub(crate) use lease_settings::{ReplacedSetting, past_settings};

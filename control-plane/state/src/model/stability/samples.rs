@@ -40,6 +40,7 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
         single_sign_on(SealingKeyId(800)),
         bridge_steps(),
         vec![Operation::set_setting("publisher_identity".into(), Some("on".into()), None)],
+        vec![Operation::ConfirmIssuers { tenant: t(), authority: name("ca") }],
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
 }

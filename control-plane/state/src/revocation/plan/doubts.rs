@@ -30,6 +30,8 @@ pub enum DenialDoubt {
     Pruned,
     /// See [`epoch::unconfirmed_rules`].
     LostRegistrations(Vec<Authority>),
+    /// See [`epoch::unconfirmed_issuers`].
+    UnconfirmedIssuers(Vec<Authority>),
     /// See [`epoch::has_later_rule`].
     LaterRule,
     /// The denial may have selected the lost registrations of these devices. It does not select their new ones.
@@ -72,22 +74,30 @@ pub fn denial_doubts(
             doubts.push(DenialDoubt::LaterRule);
         }
     }
+    for scope in scopes_by_template(targets) {
+        let authorities = epoch::unconfirmed_issuers(reader, scope, revision)?;
+        doubts.extend((!authorities.is_empty()).then_some(DenialDoubt::UnconfirmedIssuers(authorities)));
+    }
     let devices = aliases::missed_devices(reader, targets, revision)?;
     doubts.extend((!devices.is_empty()).then_some(DenialDoubt::Aliases(devices)));
     Ok(doubts)
 }
 
-/// An authority whose new templates must be applied before the denial of `targets` can be assessed. Templates derive
-/// names and labels, so a denial by time needs none.
+/// An authority whose new templates must be applied before the denial of `targets` can be assessed.
 pub fn awaited_templates(
     reader: &dyn Reader,
     targets: &[DenialTarget],
 ) -> Result<Option<Authority>, ReadError> {
+    let mut found =
+        scopes_by_template(targets).into_iter().map(|scope| query::next_alias_update(reader, scope));
+    found.find_map(Result::transpose).transpose()
+}
+
+/// Like [`scopes_by_registration`], but only for the names and labels that templates derive.
+fn scopes_by_template(targets: &[DenialTarget]) -> BTreeSet<Option<&TenantName>> {
     let is_by_time =
         |target: &DenialTarget| matches!(target, DenialTarget::Selected(Selector::IssuedBefore { .. }, _));
-    let scopes = scopes_by_registration(targets.iter().filter(|target| !is_by_time(target)));
-    let mut found = scopes.into_iter().map(|scope| query::next_alias_update(reader, scope));
-    found.find_map(Result::transpose).transpose()
+    scopes_by_registration(targets.iter().filter(|target| !is_by_time(target)))
 }
 
 /// The tenants in which `targets` may select certificates by their registration. `None` stands for all.

@@ -11,8 +11,8 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader};
 
-use super::pending;
 use super::registrations::{Identity, LostRegistration, denial_in_force};
+use super::{pending, unknown_issuers};
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::rows::{Alias, AliasedDevice};
 use crate::cluster::epoch::{self, NEEDS_CONFIRMATION};
@@ -146,6 +146,7 @@ fn add(
     certificate: &Certificate,
     device: &Device,
 ) -> Result<(), ReadError> {
+    unknown_issuers::note_registration(transaction, certificate, lost.gap)?;
     let Certificate { id, fingerprint, issued, .. } = *certificate;
     let known = query::row::<Reregistration>(transaction, &keys::reregistration(&fingerprint))?;
     let row = known.unwrap_or_else(|| Reregistration {

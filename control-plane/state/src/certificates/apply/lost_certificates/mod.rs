@@ -9,6 +9,7 @@ pub(crate) mod past_rules;
 pub(crate) mod pending;
 mod predecessors;
 pub(crate) mod registrations;
+pub(crate) mod unknown_issuers;
 
 use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, LineageChange, LineageId};
 use revoq_credentials::{

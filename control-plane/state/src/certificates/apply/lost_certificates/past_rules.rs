@@ -3,7 +3,7 @@
 //! A denial of a lost certificate names the device or the label that a rule derives for it, so it must outlast the rule.
 //! Rules are kept under the name of their CA, because deleted authorities and deleted certificates get no new links.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::x509::CertificateSummary;
@@ -89,7 +89,32 @@ pub(super) fn of_certificate<'a>(
     authorities: impl Iterator<Item = &'a AuthorityName>,
     chain: impl Iterator<Item = &'a [u8]>,
 ) -> Result<Vec<FirstUse>, ReadError> {
-    let mut names = Vec::from_iter(chain.filter_map(CertificateSummary::of).map(|one| one.issuer));
+    above(
+        reader,
+        tenant,
+        authorities,
+        chain.filter_map(CertificateSummary::of).map(|one| one.issuer).collect(),
+    )
+}
+
+/// Whether all templates of a tenant apply to the certificates of a DER CA certificate below these authorities.
+pub(super) fn all_apply_below<'a>(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    authorities: impl Iterator<Item = &'a AuthorityName>,
+    ca: &[u8],
+) -> Result<bool, ReadError> {
+    let name = Vec::from_iter(CertificateSummary::of(ca).map(|ca| ca.subject));
+    Ok(distinct(above(reader, tenant, authorities, name)?).len() == of_tenant(reader, tenant)?.len())
+}
+
+/// The rules of the authorities, of the CAs with these `names`, and of the CAs above them.
+fn above<'a>(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    authorities: impl Iterator<Item = &'a AuthorityName>,
+    mut names: Vec<Fingerprint>,
+) -> Result<Vec<FirstUse>, ReadError> {
     let (mut rules, mut searched) = (Vec::new(), BTreeSet::new());
     for name in authorities {
         if let Some(Authority { der, first_use, .. }) = query::authority(reader, tenant, name)? {
@@ -121,7 +146,7 @@ pub(super) fn any_derives_label(
     Ok(of_tenant(reader, tenant)?.iter().any(|rule| rule.labels().contains_key(key)))
 }
 
-/// Whether a new DER CA certificate may connect registered certificates to a rule above it.
+/// Whether a new DER CA certificate may connect registered certificates to other templates above it.
 pub(crate) fn may_be_extended_by(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -129,11 +154,24 @@ pub(crate) fn may_be_extended_by(
 ) -> Result<bool, ReadError> {
     Ok(query::tracks_lost_certificates(reader)?
         && CertificateSummary::of(der).is_some_and(|ca| !ca.is_self_issued())
-        && !of_tenant(reader, tenant)?.is_empty())
+        && differ(reader, tenant)?)
 }
 
-fn of_tenant(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<FirstUse>, ReadError> {
+/// Whether a tenant has had more than one set of templates.
+pub(super) fn differ(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(of_tenant(reader, tenant)?.len() > 1)
+}
+
+/// One rule for each current or past set of templates.
+pub(super) fn of_tenant(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<FirstUse>, ReadError> {
     let current = query::list_authorities(reader, tenant)?.into_iter().map(|authority| authority.first_use);
     let past = query::rows::<PastRule>(reader, keys::past_rules(tenant, None), usize::MAX)?;
-    Ok(current.chain(past.into_iter().map(|past| past.rule)).flatten().collect())
+    Ok(distinct(current.chain(past.into_iter().map(|past| past.rule)).flatten()))
+}
+
+fn distinct(rules: impl IntoIterator<Item = FirstUse>) -> Vec<FirstUse> {
+    let entry = |rule: FirstUse| {
+        (revoq_rows::encode(&(rule.device(), rule.labels())), rule.with_options(FirstUseOptions::default()))
+    };
+    BTreeMap::from_iter(rules.into_iter().map(entry)).into_values().collect()
 }

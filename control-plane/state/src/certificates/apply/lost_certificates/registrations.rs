@@ -13,7 +13,7 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader};
 
-use super::{past_rules, pending};
+use super::{past_rules, pending, unknown_issuers};
 use crate::certificates::command::NewCertificate;
 use crate::certificates::rows::{Registration, authorities_above};
 use crate::query;
@@ -59,14 +59,7 @@ impl LostRegistration {
         let companions = registration.into_iter().flat_map(|of| &of.companions).map(|one| &*one.der);
         let rules = past_rules::of_certificate(reader, tenant, authorities, companions.chain([der]))?;
         let derived = rules.iter().filter_map(|rule| rule.describe(der).ok()).chain(own);
-        let mut identities = Vec::new();
-        for (name, mut labels) in BTreeSet::from_iter(derived) {
-            let device = query::device(reader, tenant, &name)?;
-            if device.as_ref().is_some_and(|device| device.created < gap.from) {
-                labels.clear();
-            }
-            identities.push(Identity { name, labels, state: device.map(|device| device.status.state) });
-        }
+        let identities = identities(reader, tenant, gap, derived)?;
         Ok(Some(LostRegistration { gap, time: not_before.max(gap.from.min(gap.until)), identities }))
     }
 
@@ -99,7 +92,31 @@ impl LostRegistration {
 
     /// Whether a denial that is still in force may have selected it. `new` is the new registration.
     pub(crate) fn may_be_denied(&self, reader: &dyn Reader, new: &NewCertificate) -> Result<bool, ReadError> {
-        for Identity { name, labels, state } in &self.identities {
+        self.is_any_denied(reader, new, &self.identities)
+    }
+
+    /// Whether that would hold if one of its [`unknown_issuers`] led to another rule of the tenant.
+    pub(crate) fn may_be_denied_by_other_templates(
+        &self,
+        reader: &dyn Reader,
+        new: &NewCertificate,
+        authority: &AuthorityName,
+    ) -> Result<bool, ReadError> {
+        if !unknown_issuers::are_possible(reader, &new.tenant, authority, self.gap)? {
+            return Ok(false);
+        }
+        let rules = past_rules::of_tenant(reader, &new.tenant)?;
+        let derived = rules.iter().filter_map(|rule| rule.describe(&new.der).ok());
+        self.is_any_denied(reader, new, &identities(reader, &new.tenant, self.gap, derived)?)
+    }
+
+    fn is_any_denied(
+        &self,
+        reader: &dyn Reader,
+        new: &NewCertificate,
+        identities: &[Identity],
+    ) -> Result<bool, ReadError> {
+        for Identity { name, labels, state } in identities {
             let missed =
                 pending::of_certificate(reader, new, (name, labels), (self.time, Some(self.gap)), false)?;
             if denial_in_force(state.filter(|_| *name != new.device), &missed).is_some() {
@@ -108,6 +125,23 @@ impl LostRegistration {
         }
         Ok(false)
     }
+}
+
+fn identities(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    gap: HistoryGap,
+    derived: impl Iterator<Item = (DeviceName, Labels)>,
+) -> Result<Vec<Identity>, ReadError> {
+    let mut identities = Vec::new();
+    for (name, mut labels) in BTreeSet::from_iter(derived) {
+        let device = query::device(reader, tenant, &name)?;
+        if device.as_ref().is_some_and(|device| device.created < gap.from) {
+            labels.clear();
+        }
+        identities.push(Identity { name, labels, state: device.map(|device| device.status.state) });
+    }
+    Ok(identities)
 }
 
 /// The denial that results from the state of a device and from the transitions that a certificate has missed.
