@@ -49,6 +49,7 @@ mod real_networks;
 mod reconnects;
 mod released;
 mod replicated;
+mod rest_client;
 mod restart;
 mod retries;
 mod revocation;

@@ -2,41 +2,20 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join_all;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::process::run_with;
+use revoq_tests::released::{SECOND, UnpackedRelease};
 use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, until};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::backup::epochs::{restore_without_log, try_connect};
 use crate::backup::{NO_UNKNOWN_BROKERS, single_replica_plan};
-use crate::revoqctl::{fails, revision_of, stdout, succeed};
+use crate::rest_client::RestClient;
+use crate::revoqctl::{fails, revision_of, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-
-struct RestClient<'a> {
-    fleet: &'a ProcessFleet,
-    address: String,
-    token: String,
-}
-
-impl RestClient<'_> {
-    async fn new(fleet: &ProcessFleet) -> Result<RestClient<'_>> {
-        let token = stdout(fleet, "--tenant default api-token create ci --role administrator").await?;
-        let address = stdout(fleet, "console").await?.split('/').nth(2).context("a link")?.to_owned();
-        Ok(RestClient { fleet, address, token })
-    }
-
-    async fn post(&self, path: &str, key: &str, body: &Value) -> Result<Value> {
-        let mut curl = self.fleet.hosts().command(TestClusterHost::Replica(0), "curl");
-        curl.args(["-sS", "--noproxy", "*", "--oauth2-bearer", self.token.trim()]);
-        curl.args(["--header", &format!("Idempotency-Key: {key}"), "--json", &body.to_string()]);
-        let done = run_with(curl.arg(format!("http://{}/api/v1/{path}", self.address))).await?;
-        serde_json::from_str(&done.out).with_context(|| format!("{done:?}"))
-    }
-}
 
 fn is_conflict(response: &Value, cause: &str) -> bool {
     response["status"] == 409 && response["detail"].to_string().contains(cause)
@@ -66,7 +45,7 @@ async fn restored(root: &ExternalAuthority) -> Result<(ProcessFleet, MqttTestCli
 async fn the_retry_of_a_denial_that_has_missed_a_device_fails_too() -> Result<()> {
     let (fleet, mut live) = restored(&ExternalAuthority::root("Plant")?).await?;
     succeed(&fleet, "authority registration plant on-first-use --label unit=${cn}").await?;
-    let rest = RestClient::new(&fleet).await?;
+    let rest = RestClient::administrator(&fleet).await?;
     let denial = json!({"selector": {"label": "unit=pump"}, "state": "revoked"});
     for cause in ["denial: default/pump", "use a new idempotency key"] {
         let response = rest.post("transitions", "first", &denial).await?;
@@ -90,7 +69,7 @@ async fn the_retry_of_trusting_an_authority_covers_the_denials_of_its_templates(
     {
         succeed(&fleet, command).await?;
     }
-    let (rest, pem) = (RestClient::new(&fleet).await?, root.renewed_root_pem("Plant")?);
+    let (rest, pem) = (RestClient::administrator(&fleet).await?, root.renewed_root_pem("Plant")?);
     let new = json!({"name": "new", "certificate": pem, "registration": "on-first-use", "device_name": "new-${cn}"});
     for _ in 0..2 {
         let done = rest.post("authorities/trust", "key", &new).await?;
@@ -122,7 +101,7 @@ async fn a_repeated_command_does_not_inherit_the_doubt_of_another_denial() -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_retry_of_a_request_that_changed_nothing_does_not_undo_a_suspension() -> Result<()> {
     let fleet = start(Vec::new()).await?;
-    let (device, rest) = (fleet.issue("pump").await?, RestClient::new(&fleet).await?);
+    let (device, rest) = (fleet.issue("pump").await?, RestClient::administrator(&fleet).await?);
     let change = async |state: &str| {
         rest.post("transitions", "key", &json!({"selector": {"device": "pump"}, "state": state})).await
     };
@@ -140,13 +119,59 @@ async fn the_retry_of_a_request_that_changed_nothing_does_not_undo_a_suspension(
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_confirming_issuers_succeeds_only_within_the_tenant() -> Result<()> {
+    let (fleet, _live) = restored(&ExternalAuthority::root("Plant")?).await?;
+    std::fs::write(fleet.directory().join("other.pem"), ExternalAuthority::root("Other")?.pem())?;
+    succeed(&fleet, "tenant create acme").await?;
+    succeed(&fleet, "--tenant acme authority trust plant --certificate other.pem").await?;
+    let rest = RestClient::administrator(&fleet).await?;
+    for (tenant, is_allowed) in [("default", true), ("default", true), ("acme", false)] {
+        let done =
+            rest.call("PUT", &format!("authorities/plant/issuer-confirmation?tenant={tenant}")).await?;
+        ensure!(done["revision"].is_u64() == is_allowed, "{tenant}: {done}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_denying_an_authority_covers_later_links_for_old_nodes_with_releases() -> Result<()> {
+    let binaries = UnpackedRelease::find(SECOND)?.binaries(0..1, 0..1);
+    let mut config = FleetConfig { binaries, settings: Vec::new(), ..FleetConfig::sized(1, 1) };
+    config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
+    let (fleet, root) = (ProcessFleet::start(config).await?, ExternalAuthority::root("Plant")?);
+    fleet.upgrade_replica(0).await?;
+    let line = root.intermediate("Line")?;
+    let mut leaf = line.leaf("pump", 1)?;
+    leaf.chain.truncate(1);
+    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
+    std::fs::write(fleet.directory().join("line.pem"), line.pem())?;
+    succeed(&fleet, "authority trust plant --certificate plant.pem").await?;
+    fleet.register("pump", &leaf.chain[0]).await?;
+    let live = until("the device connects", TIMEOUT, || try_connect(&fleet, &leaf)).await?;
+
+    let rest = RestClient::administrator(&fleet).await?;
+    let denial = json!({"selector": {"authority": "plant"}, "state": "suspended"});
+    let first = rest.post("transitions", "key", &denial).await?;
+    succeed(&fleet, "authority trust line --certificate line.pem").await?;
+    let retry = rest.post("transitions", "key", &denial).await?;
+    let linked = Some(revision_of(&fleet, "authority.link", "authority default/plant").await?);
+    ensure!(
+        first["revision"].as_u64() < linked && linked <= retry["revision"].as_u64(),
+        "{first}, then {retry}"
+    );
+    ensure!(retry["repeated"] == true, "{retry}");
+    live.ended().await.map(drop)
+}
+
 /// `body` is the request for a destination at the given address.
 async fn retry_waits_for_subscription(kind: &str, deletion: &str, body: fn(String) -> Value) -> Result<()> {
     let fleet = start(vec![("lease", "1m"), ("sessions", "replicated"), ("message_access", "allow")]).await?;
     let address = fleet.hosts().listener(TestClusterHost::Test, 8080).await?.reached;
     fleet.set("outbound_allow", &address.ip().to_string()).await?;
     fleet.wait_message_log().await?;
-    let (rest, path, body) = (RestClient::new(&fleet).await?, format!("{kind}s"), body(address.to_string()));
+    let (rest, path, body) =
+        (RestClient::administrator(&fleet).await?, format!("{kind}s"), body(address.to_string()));
     let create = || rest.post(&path, "key", &body);
 
     fleet.broker_process(0).pause().await?;

@@ -8,13 +8,14 @@ use revoq_archive::{Archive, Location};
 use revoq_proto::v1;
 use revoq_proto::v1::archiving_client::ArchivingClient;
 use revoq_tests::disk::SmallDisk;
-use revoq_tests::process::{self, run_with};
-use revoq_tests::{ProcessFleet, TestClusterHost, until};
+use revoq_tests::process;
+use revoq_tests::{ProcessFleet, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{TIMEOUT, archiving, expect_valid, files, restore_and_open, wait_archived};
 use crate::backup::destroy_all_replicas;
+use crate::rest_client::RestClient;
 use crate::revoqctl::{fails, json, run, stdout, succeed};
 
 const ARCHIVE: &str = "REVOQ_CONTROL_ARCHIVE";
@@ -360,13 +361,7 @@ async fn a_tenant_waits_for_the_archive_without_learning_its_location() -> Resul
     let tenant = stdout(&fleet, "--context ann.toml api-token create ci --role auditor").await?;
     let cluster = stdout(&fleet, "api-token create all --role auditor").await?;
     let link = stdout(&fleet, "console").await?;
-    let address = link.split('/').nth(2).context("a link")?;
-    let get = async |token: &str, path: &str| {
-        let mut curl = fleet.hosts().command(TestClusterHost::Replica(0), "curl");
-        curl.args(["-sS", "--noproxy", "*", "--oauth2-bearer", token.trim()]);
-        let done = run_with(curl.arg(format!("http://{address}/api/v1/{path}"))).await?;
-        serde_json::from_str::<Value>(&done.out).with_context(|| format!("{done:?}"))
-    };
+    let get = async |token: &str, path: &str| RestClient::new(&fleet, &link, token)?.call("GET", path).await;
     assert_eq!(get(&tenant, "archived/0?wait=60").await?["archived"], true);
 
     begin_outage(&fleet, archive).await?;

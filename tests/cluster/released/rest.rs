@@ -1,14 +1,15 @@
 //! Released REST routes respond as they did: with the same status and at least the same fields.
 
 use anyhow::{Context, Result, ensure};
+use revoq_tests::ProcessFleet;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{OutputFollower, run_with};
 use revoq_tests::released::{SECOND, THIRD, UnpackedRelease};
-use revoq_tests::{ProcessFleet, TestClusterHost};
 use serde_json::Value;
 
 use super::commands::words;
 use super::{TIMEOUT, current, start_released};
+use crate::rest_client::RestClient;
 
 /// One call per line: the method, the route below `/api/v1` with its query, and the body.
 ///
@@ -19,19 +20,16 @@ const THIRD_CALLS: &str = include_str!("third_calls.txt");
 const PARAMETERS: [(&str, &str); 4] =
     [("{name}", "example"), ("{username}", "example"), ("{key}", "stale_grace"), ("{revision}", "1")];
 
-struct RestClient {
-    fleet: ProcessFleet,
-    origin: String,
-    token: String,
+struct ScriptedClient<'a> {
+    rest: RestClient<'a>,
     id: String,
 }
 
-impl RestClient {
-    async fn new(release: &UnpackedRelease, fleet: ProcessFleet) -> Result<RestClient> {
-        let token = release.revoqctl_ok(&fleet, &words("access create test --role administrator")).await?;
-        let link = release.revoqctl_ok(&fleet, &["console"]).await?;
-        let origin = format!("http://{}", link.split('/').nth(2).context("`console` printed no link")?);
-        Ok(RestClient { fleet, origin, token: token.trim().to_owned(), id: String::new() })
+impl<'a> ScriptedClient<'a> {
+    async fn new(release: &UnpackedRelease, fleet: &'a ProcessFleet) -> Result<ScriptedClient<'a>> {
+        let token = release.revoqctl_ok(fleet, &words("access create test --role administrator")).await?;
+        let link = release.revoqctl_ok(fleet, &["console"]).await?;
+        Ok(ScriptedClient { rest: RestClient::new(fleet, &link, &token)?, id: String::new() })
     }
 
     /// Makes a call that must succeed, and returns the status and body. An event stream has no body here.
@@ -40,11 +38,8 @@ impl RestClient {
         let parameters = PARAMETERS.into_iter().chain([("{id}", &*self.id), ("{pem}", &*pem)]);
         let line = parameters.fold(line.to_owned(), |line, (name, value)| line.replace(name, value));
         let parts: Vec<_> = line.splitn(3, ' ').collect();
-        // Without a certificate, the replica listens only on the loopback address of its host.
-        let mut curl = self.fleet.hosts().command(TestClusterHost::Replica(0), "curl");
-        curl.args(words("--silent --show-error --fail-with-body --noproxy * --dump-header -"));
-        curl.args(["--oauth2-bearer", &self.token, "--request", parts[0]]);
-        curl.arg(format!("{}/api/v1{}", self.origin, parts[1]));
+        let mut curl = self.rest.curl(parts[0], parts[1].trim_start_matches('/'));
+        curl.args(words("--fail-with-body --dump-header -"));
         if let Some(body) = parts.get(2) {
             curl.args(["--header", "Content-Type: application/json", "--data", body]);
         }
@@ -100,10 +95,11 @@ async fn compare(commit: &str, calls: &str) -> Result<Vec<(String, String)>> {
     let (release, mut config) = (UnpackedRelease::find(commit)?, current(1));
     config.settings.extend([("sessions", "replicated"), ("message_access", "allow")]);
     config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
-    let mut old = RestClient::new(&release, start_released(&release, config.clone()).await?).await?;
-    let mut new = RestClient::new(&release, ProcessFleet::start(config).await?).await?;
+    let fleets = (start_released(&release, config.clone()).await?, ProcessFleet::start(config).await?);
+    let mut old = ScriptedClient::new(&release, &fleets.0).await?;
+    let mut new = ScriptedClient::new(&release, &fleets.1).await?;
     let live = async |fleet: &ProcessFleet| fleet.connect(0, &fleet.issue("live").await?, "live").await;
-    let _sessions = (live(&old.fleet).await?, live(&new.fleet).await?);
+    let _sessions = (live(&fleets.0).await?, live(&fleets.1).await?);
 
     let (then, now) = (old.call("GET /openapi.json").await?.1, new.call("GET /openapi.json").await?.1);
     let mut routes = Vec::new();
