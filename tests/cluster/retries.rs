@@ -127,8 +127,9 @@ async fn the_retry_of_confirming_issuers_succeeds_only_within_the_tenant() -> Re
     succeed(&fleet, "--tenant acme authority trust plant --certificate other.pem").await?;
     let rest = RestClient::administrator(&fleet).await?;
     for (tenant, is_allowed) in [("default", true), ("default", true), ("acme", false)] {
-        let done =
-            rest.call("PUT", &format!("authorities/plant/issuer-confirmation?tenant={tenant}")).await?;
+        let done = rest
+            .post(&format!("authorities/plant/confirm-issuers?tenant={tenant}"), tenant, &json!({}))
+            .await?;
         ensure!(done["revision"].is_u64() == is_allowed, "{tenant}: {done}");
     }
     Ok(())

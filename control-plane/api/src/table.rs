@@ -41,7 +41,7 @@ macro_rules! for_each_operation {
                 rpc Open as OpenCluster(OpenClusterRequest) -> OpenClusterResponse
                     [Administrator, Cluster] dry_run;
                 rpc ConfirmIssuers as ConfirmIssuers(AuthorityName) -> ChangeResponse
-                    [Administrator, Tenant(tenant), PUT "/authorities/{name}/issuer-confirmation"];
+                    [Administrator, Tenant(tenant), POST "/authorities/{name}/confirm-issuers"];
             }
             Upgrades {
                 rpc Finalize as FinalizeUpgrade(FinalizeUpgradeRequest) -> ChangeResponse

@@ -712,9 +712,8 @@ async fn lost_templates_cut_the_devices_whose_lost_names_were_denied() -> Result
     Ok(())
 }
 
-/// Restores a cluster, and connects a device whose name under the root's rule is revoked. The cluster lacks the
-/// intermediate `hall.pem`, which would show that. `other.pem` is another device's chain.
-async fn connect_below_unknown_intermediate(fleet: &ProcessFleet) -> Result<MqttTestClient> {
+/// Restores a cluster that lacks the intermediate between the authorities `plant` and `line`, and returns a leaf of `line`.
+async fn restore_without_intermediate(fleet: &ProcessFleet) -> Result<revoq_tests::LeafCertificate> {
     let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
     let hall = root.intermediate("Hall")?;
     let line = hall.intermediate("Line")?;
@@ -735,8 +734,14 @@ async fn connect_below_unknown_intermediate(fleet: &ProcessFleet) -> Result<Mqtt
     ] {
         succeed(fleet, command).await?;
     }
+    Ok(leaf)
+}
+
+/// Also connects the device, and revokes the name that it has under the rule of `plant`.
+async fn connect_below_unknown_intermediate(fleet: &ProcessFleet) -> Result<MqttTestClient> {
+    let leaf = restore_without_intermediate(fleet).await?;
     let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
-    fails(fleet, "device revoke old-pump --wait", "that were lost: default/line.").await?;
+    fails(fleet, "device revoke old-pump --wait", "by another authority: default/line.").await?;
     Ok(live)
 }
 
@@ -783,5 +788,45 @@ async fn a_trusted_intermediate_connects_a_device_to_the_templates_of_its_root()
     let done = crate::revoqctl::json(fleet, "authority trust hall --certificate hall.pem").await?;
     let denied = revision_of(fleet, "revoke", "device default/pump").await?;
     ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");
+    live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trusted_intermediate_connects_a_deleted_predecessor_to_the_templates_of_its_root() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let leaf = restore_without_intermediate(fleet).await?;
+    for command in ["authority create own", "renewal enable --accept-external --authority own"] {
+        succeed(fleet, command).await?;
+    }
+    let successor = crate::released::rolling::renew(fleet, &leaf).await?;
+    let mut live =
+        until("the successor connects", RESTORE_TIMEOUT, || try_connect(fleet, &successor)).await?;
+    let old = revoq_credentials::Fingerprint::of(&leaf.chain[0]);
+    let show = format!("certificate show --fingerprint {old}");
+    until("the predecessor is superseded", RESTORE_TIMEOUT, || async {
+        Ok(succeed(fleet, &show).await?.out.contains("revoked").then_some(()))
+    })
+    .await?;
+    succeed(fleet, &format!("certificate delete --fingerprint {old} --wait")).await?;
+    fails(fleet, "device revoke old-pump", "confirm-issuers").await?;
+    live.ping().await?;
+    succeed(fleet, "authority trust hall --certificate hall.pem").await?;
+    revision_of(fleet, "revoke", "device default/pump").await?;
+    live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_by_time_above_an_unknown_intermediate_has_no_fence_until_it_is_repeated() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let leaf = restore_without_intermediate(fleet).await?;
+    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
+    let denial = "certificate revoke --authority plant --issued-before now --wait";
+    fails(fleet, denial, "confirm-issuers").await?;
+    let first = revision_of(fleet, "revoke", "plant").await?;
+    for command in ["authority trust hall --certificate hall.pem", "authority confirm-issuers line"] {
+        succeed(fleet, command).await?;
+        fails(fleet, &format!("cluster fence {first}"), "a CA became known later").await?;
+    }
+    succeed(fleet, denial).await?;
     live.ended().await.map(drop)
 }

@@ -7,7 +7,7 @@ mod commands;
 mod data;
 mod hold;
 mod rest;
-mod rolling;
+pub(crate) mod rolling;
 
 use std::time::Duration;
 

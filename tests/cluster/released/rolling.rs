@@ -58,7 +58,7 @@ async fn manufacture(
     Ok((authority, devices))
 }
 
-async fn renew(fleet: &ProcessFleet, leaf: &LeafCertificate) -> Result<LeafCertificate> {
+pub(crate) async fn renew(fleet: &ProcessFleet, leaf: &LeafCertificate) -> Result<LeafCertificate> {
     let key = KeyPair::generate()?;
     let csr = CertificateParams::default().serialize_request(&key)?.pem()?;
     let response = until("the renewal is answered", TIMEOUT, || async {

@@ -111,7 +111,7 @@ impl Cluster {
         Ok(linked)
     }
 
-    /// Reports a complete scan, which also applies new templates to the next certificates. Returns whether the scan is current.
+    /// Reports a complete scan, which also applies new templates to the next certificates. Returns false if that needs a later scan.
     async fn finish_linking(&self, actor: &str, of: &Authority, scanned: Revision) -> Result<bool, Error> {
         let (tenant, authority, scanned) = (of.tenant.clone(), of.name.clone(), Some(scanned));
         let _guard = self.linking.commands.of(&tenant).lock_owned().await;

@@ -14,9 +14,9 @@
 //! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
 //! | `er` | tenant, authority | the confirmation of a first-use rule after a recovery |
-//! | `eu` | tenant, authority | whether its issuers are confirmed after a recovery |
+//! | `eu` | tenant, authority | when a confirmation of its issuers was needed and given |
 //! | `eo` | tenant, subject name, SHA-256 of the templates | a first-use rule that a CA has had since a recovery |
-//! | `eq` | tenant, authority | the key in `ca`, `cn` or `yz` from which certificates lack the aliases of new templates |
+//! | `eq` | tenant, authority | the revision of new templates, and the key in `ca`, `cn` or `yz` from which certificates lack their aliases |
 //! | `na` | tenant, authority | certificates of an authority |
 
 use revoq_credentials::x509::CertificateSummary;

@@ -23,11 +23,19 @@ fn plane(needs_approval: bool) -> TestControlPlane {
     plane
 }
 
-/// A self-signed DER certificate.
-fn der(common_name: &str) -> Vec<u8> {
+fn params(common_name: &str) -> rcgen::CertificateParams {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, common_name);
-    params.self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("signs").der().to_vec()
+    params
+}
+
+/// A self-signed DER certificate.
+fn der(common_name: &str) -> Vec<u8> {
+    params(common_name)
+        .self_signed(&rcgen::KeyPair::generate().expect("a key"))
+        .expect("signs")
+        .der()
+        .to_vec()
 }
 
 fn trust(plane: &mut TestControlPlane, named: &str, first_use: Option<FirstUse>) {
@@ -476,13 +484,73 @@ fn denials_after_a_registration_by_a_later_authority_are_in_doubt_until_its_issu
 }
 
 #[test]
-fn issuers_need_no_confirmation_while_all_templates_are_the_same() {
+fn a_denial_by_label_needs_no_confirmed_issuers_while_all_templates_are_the_same() {
     let (mut plane, returned) = with_later_authority(&rule_with("old-${cn}", "vendor"));
     register(&mut plane, &returned).expect("registers");
     let denial = plane.transition(north("vendor"), Transition::Suspend).expect("denies").revision;
     assert!(!doubts_issuers(&plane, denial));
     trust(&mut plane, "lost", Some(rule_with("${cn}", "site")));
     assert!(doubts_issuers(&plane, denial));
+}
+
+fn by_authority(plane: &TestControlPlane, named: &str, is_by_time: bool) -> Selector {
+    let (tenant, authority, time) = (TenantName::default(), Some(name(named)), plane.time.plus(60_000));
+    if is_by_time { Selector::IssuedBefore { tenant, authority, time } } else { authority_selector(named) }
+}
+
+#[test]
+fn a_denial_by_another_authority_rejects_or_doubts_the_certificates_of_a_later_one() {
+    for (is_by_time, is_registered) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (mut plane, returned) = with_later_authority(&rule_with("old-${cn}", "vendor"));
+        if is_registered {
+            register(&mut plane, &returned).expect("registers");
+        }
+        let denial = plane.transition(by_authority(&plane, "factory", is_by_time), REVOKE).expect("denies");
+        assert_eq!(doubts_issuers(&plane, denial.revision), is_registered);
+        if !is_registered {
+            refused(&mut plane, &returned, "confirm-issuers later");
+        }
+        let own = plane.transition(by_authority(&plane, "later", is_by_time), REVOKE).expect("denies");
+        assert!(!doubts_issuers(&plane, own.revision));
+    }
+}
+
+#[test]
+fn a_denial_by_authority_and_time_outlasts_the_authority() {
+    for (common_name, is_rejected) in [("factory", true), ("unrelated", false)] {
+        let own = rule_with("${cn}", "site");
+        let mut plane = recovered(Some(own.clone()));
+        trust_as(&mut plane, "retired", common_name, None);
+        confirm_issuers(&mut plane, "factory").expect("confirms");
+        plane.transition(by_authority(&plane, "retired", true), REVOKE).expect("denies");
+        plane.transition(authority_selector("retired"), Transition::Delete).expect("deletes");
+        let lost = pump(&plane, &own);
+        assert_eq!(register(&mut plane, &lost).is_err(), is_rejected, "{common_name}");
+    }
+}
+
+/// Announces an intermediate, whose issuer matches `issuer` by name.
+fn announce(plane: &mut TestControlPlane, subject: &str, issuer: &str) {
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let signed = params(subject).signed_by(&key, &rcgen::Issuer::new(params(issuer), &key)).expect("signs");
+    let intermediate = KnownIntermediate { tenant: TenantName::default(), der: signed.der().to_vec() };
+    plane.run(epoch::RecoveryStep::Announce(intermediate).into()).expect("announces");
+}
+
+#[test]
+fn only_another_issuer_of_a_known_ca_restarts_new_templates() {
+    for (subject, restarts) in [("line", false), ("factory", true)] {
+        let mut plane = recovered(Some(rule_with("${cn}", "site")));
+        let (row, first_use) = (authority("default", "factory"), Some(rule_with("${cn}", "region")));
+        let (tenant, authority) = (TenantName::default(), name::<AuthorityName>("factory"));
+        let change =
+            Operation::SetFirstUse { tenant: tenant.clone(), authority: authority.clone(), first_use };
+        let scanned = Some(plane.run(change).expect("sets the rule").revision);
+        announce(&mut plane, subject, "other");
+        plane.run_unchecked(Operation::FinishLinking { tenant, authority, scanned }).expect("takes a step");
+        assert_eq!(query::has_alias_update(&plane.store, &row).expect("reads"), restarts, "{subject}");
+        assert!(!query::is_linked(&plane.store, &row.tenant).expect("reads"), "the scan lacked {subject}");
+    }
 }
 
 #[test]

@@ -171,8 +171,8 @@ pub(super) async fn put_registration(
     Ok(Json(answer.into()))
 }
 
-/// After a recovery, confirm that no unknown CA certificate places an authority below another one.
-#[utoipa::path(put, path = AdminAction::ConfirmIssuers.path(), params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = CommittedChange)))]
+/// After a recovery, confirm that no unknown CA certificate places an authority's devices below another authority.
+#[utoipa::path(post, path = AdminAction::ConfirmIssuers.path(), params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = CommittedChange)))]
 pub(super) async fn confirm_issuers(
     ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,

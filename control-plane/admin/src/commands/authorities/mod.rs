@@ -45,10 +45,10 @@ pub enum AuthorityCommand {
     /// If you omit --device-name or --label, its current value is kept. The mode `required` discards both.
     /// Existing devices keep their names and labels.
     Registration(RegistrationArgs),
-    /// After a recovery, confirm that no unknown CA certificate places an authority below another one
+    /// After a recovery, confirm that no unknown CA certificate places an authority's devices below another authority
     ///
     /// The other authority's rule may have registered the same certificates under other names and labels. If such a
-    /// CA certificate exists, trust it first. Otherwise denials by those names and labels miss the devices.
+    /// CA certificate exists, trust it first. Otherwise denials of that authority, its names and its labels miss the devices.
     ConfirmIssuers(AuthorityNameArgs),
     /// List the authorities of a tenant
     List,

@@ -1,17 +1,17 @@
 //! The rules by which external authorities register certificates on first use.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::{Authority, FirstUse, Template, TenantName};
+use revoq_credentials::{Authority, FirstUse, Template};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_rows::{ReadError, Reader};
 use revoq_state::cluster::epoch;
 use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
 use crate::admin::cluster::warnings::format_truncated_list;
+use crate::admin::revocation::doubts::CONFIRM_ISSUERS;
 use crate::admin::{AdminOperations, changed};
 
 const NEW_TEMPLATES_WARNING: &str = "these templates may repeat a change that a recovery lost, so they also apply to \
@@ -95,31 +95,19 @@ impl AdminOperations {
             && query::authority_count(&reader, &authority.tenant, &authority.name)? > 0;
         let mut warnings = Vec::from_iter(has_effect.then(|| NEW_TEMPLATES_WARNING.to_owned()));
         let tenant = authority.tenant.clone();
-        warnings.extend(run_blocking(move || Ok(unconfirmed_issuers_warning(&reader, &tenant)?)).await?);
+        // The rule of one authority can put the issuers of another in doubt.
+        let unconfirmed = run_blocking(move || Ok(epoch::issuers_to_confirm(&reader, &tenant)?)).await?;
+        warnings.extend((!unconfirmed.is_empty()).then(|| issuers_warning(&unconfirmed)));
         Ok(Some(v1::ChangeResponse { revision, warnings }))
     }
 }
 
-/// Covers the whole tenant, because the templates of one authority can put the issuers of another in doubt.
-fn unconfirmed_issuers_warning(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-) -> Result<Option<String>, ReadError> {
-    let mut names = Vec::new();
-    for authority in query::list_authorities(reader, tenant)? {
-        if authority.first_use.is_some() && epoch::has_unconfirmed_issuers(reader, &authority)? {
-            names.push(authority.name.to_string());
-        }
-    }
-    Ok((!names.is_empty()).then(|| {
-        format!(
-            "these authorities were trusted after a recovery, and other authorities have other templates: {}. Trust \
-             any intermediate or cross-certificate that places one of them below another authority, and then run \
-             `revoqctl authority confirm-issuers NAME` for each. Until then, their older certificates can be \
-             rejected, and denials by device or label can fail",
-            format_truncated_list(names.into_iter())
-        )
-    }))
+fn issuers_warning(authorities: &[Authority]) -> String {
+    format!(
+        "these authorities were trusted after a recovery, and no known path leads from them to another authority \
+         with a rule: {}. {CONFIRM_ISSUERS}. Until then, their older certificates can be rejected, and denials can fail",
+        format_truncated_list(authorities.iter().map(|authority| &authority.name))
+    )
 }
 
 fn has_templates(rule: &FirstUse) -> bool {

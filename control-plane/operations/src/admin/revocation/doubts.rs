@@ -17,6 +17,10 @@ use crate::admin::AdminOperations;
 use crate::admin::certificates::serials::format_certificates;
 use crate::admin::cluster::warnings::format_truncated_list;
 
+/// The remedy for [`epoch::unconfirmed_issuers`].
+pub(crate) const CONFIRM_ISSUERS: &str = "Trust any intermediate or cross-certificate that also places their device \
+    certificates below another authority, and then run `revoqctl authority confirm-issuers NAME` for each";
+
 /// The extent to which the fence of a denial proves it.
 #[derive(Default)]
 pub(crate) struct DenialAssessment {
@@ -139,7 +143,7 @@ pub(crate) fn status_warnings(
     }
     let rules = epoch::unconfirmed_rules(reader, scope)?;
     warnings.extend((!rules.is_empty()).then(|| describe(&DenialDoubt::LostRegistrations(rules))));
-    let issuers = epoch::unconfirmed_issuers(reader, scope, Revision(u64::MAX))?;
+    let issuers = epoch::unconfirmed_issuers(reader, scope, None, Revision(u64::MAX))?;
     warnings.extend((!issuers.is_empty()).then(|| describe(&DenialDoubt::UnconfirmedIssuers(issuers))));
     warnings.extend(query::next_alias_update(reader, scope)?.as_ref().map(awaited_templates_warning));
     Ok(warnings)
@@ -168,6 +172,9 @@ fn describe(doubt: &DenialDoubt) -> String {
         DenialDoubt::LaterRule => "it followed a recovery and a first-use rule was confirmed later, so it may have \
             missed a lost registration; if it was a denial, repeat it"
             .to_owned(),
+        DenialDoubt::LaterIssuer => "it followed a recovery and a CA became known later, so it may have missed the \
+            certificates below that CA; repeat it"
+            .to_owned(),
         DenialDoubt::Aliases(devices) => format!(
             "it may have selected a registration that a recovery lost, and it misses the new registration, which has \
             another device name, label or time. Deny these devices in the same way or revoke them, and repeat the \
@@ -190,10 +197,9 @@ fn describe(doubt: &DenialDoubt) -> String {
             format_truncated_list(spared.iter().map(|(subject, count)| format!("{subject} ({count})")))
         ),
         DenialDoubt::UnconfirmedIssuers(authorities) => format!(
-            "a denial by device or label cannot be confirmed: these authorities were trusted after a recovery, and \
-             another authority may have registered their certificates under names or labels that were lost: {}. \
-             Trust any intermediate or cross-certificate that places one of them below another authority, run \
-             `revoqctl authority confirm-issuers NAME` for each, and repeat any denial that failed",
+            "some denials cannot be confirmed: these authorities were trusted after a recovery, which may have lost \
+             registrations of their certificates by another authority: {}. {CONFIRM_ISSUERS}. Repeat any denial \
+             that failed",
             format_truncated_list(authorities.iter().map(|of| format!("{}/{}", of.tenant, of.name)))
         ),
         DenialDoubt::LostRegistrations(rules) => format!(

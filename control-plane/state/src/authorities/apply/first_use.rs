@@ -9,8 +9,8 @@ use revoq_rows::ReadError;
 use super::links;
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
+use crate::authorities::past_rules;
 use crate::certificates::NewCertificate;
-use crate::certificates::apply::lost_certificates::past_rules;
 use crate::certificates::apply::lost_certificates::registrations::LostRegistration;
 use crate::cluster::epoch;
 use crate::error::Error;
@@ -29,7 +29,7 @@ pub(crate) fn set(
     let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
     check_rule(&authority)?;
     if before.first_use.is_some() {
-        past_rules::keep(transaction, &before, before.first_use.as_ref())?;
+        keep_rule(transaction, &before, before.first_use.as_ref())?;
     }
     if authority.status.state != State::Deleted {
         admit_templates(transaction, &authority, before.first_use.as_ref())?;
@@ -45,6 +45,18 @@ pub(crate) fn set(
         .before(FirstUse::text(before.first_use.as_ref()))
         .after(FirstUse::text(first_use));
     Ok(OperationResult::one())
+}
+
+/// Adds a rule of an authority to its [`past_rules`].
+pub(crate) fn keep_rule(
+    transaction: &mut CommandTransaction<'_>,
+    authority: &Authority,
+    rule: Option<&FirstUse>,
+) -> Result<(), ReadError> {
+    if let Some((key, past)) = past_rules::entry(transaction, authority, rule)? {
+        transaction.put(key, &past);
+    }
+    Ok(())
 }
 
 /// Records the rule of a new authority, and requests an update of the aliases if more templates apply below it now.
@@ -90,7 +102,7 @@ fn admit_templates(
 ) -> Result<(), Error> {
     if query::has_new_templates(transaction, authority, before)? {
         past_rules::check_limit(transaction, authority)?;
-        past_rules::keep(transaction, authority, authority.first_use.as_ref())?;
+        keep_rule(transaction, authority, authority.first_use.as_ref())?;
         links::queue_alias_update(transaction, authority);
     }
     Ok(())
@@ -179,7 +191,7 @@ fn check_not_denied(
 ) -> Result<(), Error> {
     let remedy = if lost.may_be_denied(transaction, new)? {
         format!("to accept it: {}", register_command(new))
-    } else if lost.may_be_denied_by_other_templates(transaction, new, by)? {
+    } else if lost.may_be_denied_below_others(transaction, new, by)? {
         let tenant = tenant_flag(&new.tenant);
         format!(
             "if no other authority can have registered it: `revoqctl authority confirm-issuers {by}{tenant}`"

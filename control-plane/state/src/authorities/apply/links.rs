@@ -182,7 +182,7 @@ pub(crate) fn queue(
 
 /// Queues an authority, even a deleted one, for an update of its aliases. That is the [last step of linking](finish).
 pub(super) fn queue_alias_update(transaction: &mut CommandTransaction<'_>, authority: &Authority) {
-    transaction.put_index_entry(keys::alias_update(&authority.tenant, &authority.name));
+    aliases::request_update(transaction, &authority.tenant, &authority.name);
     enqueue(transaction, authority);
 }
 
@@ -231,18 +231,19 @@ fn restart(transaction: &mut CommandTransaction<'_>, authority: &Authority) -> R
     queue(transaction, authority)
 }
 
-/// Removes an authority from the queue, unless the aliases of its certificates need another step.
+/// Removes an authority from the queue, unless the scan is outdated or the aliases of its certificates need another step.
 pub(crate) fn finish(
     transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     name: &AuthorityName,
     scanned: Option<Revision>,
 ) -> Result<OperationResult, Error> {
-    if scanned.is_some() && scanned < query::linking_restarted(transaction, tenant)? {
-        return Ok(OperationResult::one_if(false));
-    }
-    if !aliases::update(transaction, tenant, name)? {
+    let has_updated = aliases::update(transaction, tenant, name, scanned)?;
+    let is_outdated = scanned.is_some() && scanned < query::linking_restarted(transaction, tenant)?;
+    if !is_outdated && !transaction.exists(&keys::alias_update(tenant, name))? {
         transaction.delete(keys::linking(tenant, name));
+    } else if !has_updated {
+        return Ok(OperationResult::one_if(false));
     }
     Ok(OperationResult {
         changed: 1,

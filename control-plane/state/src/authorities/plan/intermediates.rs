@@ -100,7 +100,7 @@ pub(crate) fn registered_issuers_of(
 }
 
 /// The DER of a tenant's registered intermediates with a subject, given as its hashes in both formats.
-pub(super) fn registered_with_subject(
+pub(crate) fn registered_with_subject(
     reader: &dyn Reader,
     tenant: &TenantName,
     hashes: [Fingerprint; 2],

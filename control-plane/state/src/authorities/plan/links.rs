@@ -106,19 +106,6 @@ pub(crate) fn links_of(
     Ok(links)
 }
 
-/// The authorities of its tenant to which the certificates below an authority get linked.
-pub(crate) fn authorities_above_ca(
-    reader: &dyn Reader,
-    authority: &Authority,
-) -> Result<Vec<AuthorityName>, ReadError> {
-    let ca = PathCertificate::new(&authority.der).filter(|ca| !ca.outline().is_self_issued());
-    let Some(ca) = ca else { return Ok(Vec::new()) };
-    let all = query::list_authorities(reader, &authority.tenant)?;
-    let (index, mut offered) = (AuthorityIndex::new(all.iter().map(AuthorityView::from)), Vec::new());
-    add_announced(reader, &index, &authority.tenant, &ca, &mut offered)?;
-    Ok(index.above(&ca, &offered, None).authorities.iter().map(|node| node.authority.name.clone()).collect())
-}
-
 pub(crate) fn is_linked(
     reader: &dyn Reader,
     certificate: &Certificate,

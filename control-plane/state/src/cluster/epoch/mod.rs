@@ -12,6 +12,7 @@
 //! the denials that the archive lacked back from the views of broker nodes ([`repeat_denial`]). A backup without
 //! segments relies on the [replay](crate::compat::replay) of the audit log instead.
 
+mod issuers;
 pub(super) mod lease_settings;
 mod registrations;
 mod reported;
@@ -23,10 +24,9 @@ use revoq_credentials::{AuditEntry, Millis, NodeFencing, Revision};
 use revoq_rows::{ReadError, Reader};
 
 use super::restored::{RestoreState, RestoredArchive};
-pub use crate::certificates::apply::lost_certificates::unknown_issuers::{
-    has_unconfirmed_issuers, unconfirmed_issuers,
-};
 use crate::{keys, query};
+pub(crate) use issuers::{ExternalAuthorities, IssuerConfirmation, may_have_lost_issuers};
+pub use issuers::{has_later_issuer, issuers_to_confirm, unconfirmed_issuers};
 pub use lease_settings::{PastSetting, lease_settings};
 pub(crate) use lease_settings::{ReplacedSetting, past_settings};
 pub(crate) use registrations::{NEEDS_CONFIRMATION, accepts_unknown, needs_confirmation, predates_recovery};

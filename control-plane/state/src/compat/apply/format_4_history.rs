@@ -11,7 +11,8 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, decode_row};
 
 use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::lost_certificates::{self, aliases, past_rules, pending};
+use crate::authorities::apply::first_use::keep_rule;
+use crate::certificates::apply::lost_certificates::{self, aliases, pending};
 use crate::certificates::apply::{ancestry, lineages};
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
 use crate::certificates::{self, NewCertificate};
@@ -93,7 +94,7 @@ fn keep_replaced_rule(transaction: &mut CommandTransaction<'_>, entry: &AuditEnt
             }
         };
         if rule.is_some() {
-            past_rules::keep(transaction, &authority, rule.as_ref())?;
+            keep_rule(transaction, &authority, rule.as_ref())?;
         }
     }
     Ok(())
@@ -115,7 +116,7 @@ fn past_transition(
     if let (Selector::Authority { tenant, name }, Transition::Delete) = (selector, transition)
         && let Some(deleted) = row::<Authority>(transaction, &keys::authority(tenant, name))?
     {
-        past_rules::keep(transaction, &deleted, deleted.first_use.as_ref())?;
+        keep_rule(transaction, &deleted, deleted.first_use.as_ref())?;
     }
     if pending::note(transaction, selector, transition, (entry.revision, replay::original_time(entry)))?
         && let Selector::Device { tenant, name } = selector

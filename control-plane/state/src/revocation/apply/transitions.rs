@@ -12,8 +12,9 @@ use revoq_rows::ReadError;
 use super::{compromised, crls, device_denials, exemptions};
 use crate::apply::transaction::{AuditEntryDraft, CommandTransaction};
 use crate::apply::{OperationResult, check_length};
+use crate::authorities::apply::first_use::keep_rule;
 use crate::authorities::apply::subordinates;
-use crate::certificates::apply::lost_certificates::{past_rules, pending};
+use crate::certificates::apply::lost_certificates::pending;
 use crate::certificates::apply::{ancestry, enrolment_tokens};
 use crate::cluster::apply::settings;
 use crate::compat::apply::format_2_links;
@@ -209,7 +210,7 @@ fn change_authority(
     }
     let below = query::authority_count(transaction, &authority.tenant, &authority.name)?;
     if state == State::Deleted && before != State::Deleted {
-        past_rules::keep(transaction, &authority, authority.first_use.as_ref())?;
+        keep_rule(transaction, &authority, authority.first_use.as_ref())?;
         authority.sealed_key = None;
         transaction.delete(keys::authority_fingerprint(&authority.fingerprint));
         transaction.count(|counts| counts.authorities -= 1)?;

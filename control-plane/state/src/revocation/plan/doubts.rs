@@ -8,6 +8,7 @@ use revoq_credentials::{Authority, Certificate, DeviceName, Feature, Revision, S
 use revoq_rows::{ReadError, Reader};
 
 use super::{DenialTarget, aliases};
+use crate::authorities::past_rules;
 use crate::cluster::epoch;
 use crate::compat::may_be_recovered;
 use crate::compat::plan::{denied_only_in_format_4, misses_successors};
@@ -34,6 +35,8 @@ pub enum DenialDoubt {
     UnconfirmedIssuers(Vec<Authority>),
     /// See [`epoch::has_later_rule`].
     LaterRule,
+    /// See [`epoch::has_later_issuer`].
+    LaterIssuer,
     /// The denial may have selected the lost registrations of these devices. It does not select their new ones.
     Aliases(BTreeSet<(TenantName, DeviceName)>),
 }
@@ -74,13 +77,41 @@ pub fn denial_doubts(
             doubts.push(DenialDoubt::LaterRule);
         }
     }
-    for scope in scopes_by_template(targets) {
-        let authorities = epoch::unconfirmed_issuers(reader, scope, revision)?;
-        doubts.extend((!authorities.is_empty()).then_some(DenialDoubt::UnconfirmedIssuers(authorities)));
-    }
+    doubts.extend(doubt_of_issuers(reader, targets, revision)?);
     let devices = aliases::missed_devices(reader, targets, revision)?;
     doubts.extend((!devices.is_empty()).then_some(DenialDoubt::Aliases(devices)));
     Ok(doubts)
+}
+
+/// The doubt that arises if a recovery may have lost the path from one authority to another.
+fn doubt_of_issuers(
+    reader: &dyn Reader,
+    targets: &[DenialTarget],
+    revision: Revision,
+) -> Result<Option<DenialDoubt>, ReadError> {
+    let mut found = Vec::new();
+    for scope in scopes_by_template(targets) {
+        let authorities = epoch::unconfirmed_issuers(reader, scope, None, revision)?;
+        if let Some(first) = authorities.first()
+            && (matches!(targets, [DenialTarget::Pruned(_)]) || past_rules::differ(reader, &first.tenant)?)
+        {
+            found.extend(authorities);
+        }
+    }
+    for target in targets {
+        if let DenialTarget::Selected(selector, _) = target
+            && let Selector::Authority { tenant, name }
+            | Selector::IssuedBefore { tenant, authority: Some(name), .. } = selector
+        {
+            found.extend(epoch::unconfirmed_issuers(reader, Some(tenant), Some(name), revision)?);
+            // Unlike the state of an authority, a denial by time does not follow a path that becomes known later.
+            let is_by_time = matches!(selector, Selector::IssuedBefore { .. });
+            if found.is_empty() && is_by_time && epoch::has_later_issuer(reader, tenant, name, revision)? {
+                return Ok(Some(DenialDoubt::LaterIssuer));
+            }
+        }
+    }
+    Ok((!found.is_empty()).then_some(DenialDoubt::UnconfirmedIssuers(found)))
 }
 
 /// An authority whose new templates must be applied before the denial of `targets` can be assessed.

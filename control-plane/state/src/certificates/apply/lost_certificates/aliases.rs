@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 use revoq_credentials::audit::CONTROL_PLANE_ACTOR;
 use revoq_credentials::{
     AuthorityName, Certificate, CertificateId, Device, DeviceName, Fingerprint, LabelKey, LabelValue, Millis,
-    Selector, Taken, TenantName, Transition,
+    Revision, Selector, Taken, TenantName, Transition,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -171,15 +171,40 @@ fn note_use_of_rule(
     Ok(())
 }
 
+/// The progress of applying new templates below an authority.
+#[derive(Encode, Decode)]
+struct AliasUpdate {
+    /// The certificates that it concerns are linked once a scan from this revision is complete.
+    #[n(0)]
+    requested: Revision,
+    /// The index key at which it continues.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    next: Vec<u8>,
+}
+
+/// Starts an [`update`] from the first certificate.
+pub(crate) fn request_update(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    authority: &AuthorityName,
+) {
+    let progress = AliasUpdate { requested: transaction.revision, next: Vec::new() };
+    transaction.put(keys::alias_update(tenant, authority), &progress);
+}
+
 /// Applies new templates, which may repeat a lost change, to the next certificates below an authority. Returns whether
-/// certificates remain.
+/// it did: that needs a request, and links from a later scan.
 pub(crate) fn update(
     transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
     authority: &AuthorityName,
+    scanned: Option<Revision>,
 ) -> Result<bool, Error> {
     let progress = keys::alias_update(tenant, authority);
-    let Some(next) = transaction.get(&progress)? else { return Ok(false) };
+    let Some(AliasUpdate { requested, next }) = query::row(transaction, &progress)? else { return Ok(false) };
+    if scanned.is_some_and(|scanned| scanned < requested) {
+        return Ok(false);
+    }
     let start = gaps(transaction)?.iter().map(|gap| gap.from.min(gap.until)).min().unwrap_or_default();
     let mut page = Vec::new();
     let below = match query::authority(transaction, tenant, authority)? {
@@ -191,13 +216,13 @@ pub(crate) fn update(
     // A deleted certificate may have left its device a successor. The indexes are in key order.
     for index in [below, keys::deleted_predecessors(tenant)] {
         let (index, end) = revoq_rows::prefix(index);
-        let from = keys::issued(index, start).max(next.to_vec());
+        let from = keys::issued(index, start).max(next.clone());
         page.extend(transaction.scan(&from, &end, REPAIR_MAX + 1 - page.len())?);
     }
     let mut updated = 0;
     for (examined, (key, _)) in page.into_iter().enumerate() {
         if examined == REPAIR_MAX || updated == UPDATES_MAX {
-            transaction.put_bytes(progress, key);
+            transaction.put(progress, &AliasUpdate { requested, next: key.to_vec() });
             return Ok(true);
         }
         let certificate = query::row_by_id(transaction, &query::id_from_index_key(&key)?)?;
@@ -214,7 +239,7 @@ pub(crate) fn update(
         }
     }
     transaction.delete(progress);
-    Ok(false)
+    Ok(true)
 }
 
 /// Denies a whole device, so that no approval and no reactivation by label lifts the denial. The audit entry is that of

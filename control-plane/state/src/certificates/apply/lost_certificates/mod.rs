@@ -5,7 +5,6 @@
 
 pub(crate) mod aliases;
 mod marker;
-pub(crate) mod past_rules;
 pub(crate) mod pending;
 mod predecessors;
 pub(crate) mod registrations;
@@ -116,7 +115,7 @@ pub(crate) fn record(
     let mut is_held = status.state == State::Suspended;
     let identity = (&new.device, &Labels::new());
     for transition in
-        pending::of_certificate(transaction, new, identity, (issued, gap), origin.is_uncertain())?
+        pending::of_certificate(transaction, new, identity, (issued, gap), origin.is_uncertain(), |_| false)?
     {
         is_held = transition == Transition::Suspend || (is_held && transition != Transition::Reactivate);
         status = transitions::next(transaction, status, transition)?.unwrap_or(status);

@@ -3,13 +3,13 @@
 use minicbor::{Decode, Encode};
 use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap};
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceName, Fingerprint, Labels, Millis, Revision, Selector, TenantName,
-    Transition,
+    Authority, AuthorityName, Certificate, DeviceName, Fingerprint, Labels, Millis, Revision, Selector,
+    TenantName, Transition,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use super::past_rules;
 use crate::apply::transaction::CommandTransaction;
+use crate::authorities::past_rules;
 use crate::certificates::command::NewCertificate;
 use crate::certificates::rows::authorities_above;
 use crate::query::lineages::gaps;
@@ -106,26 +106,39 @@ pub(crate) fn note_deletion(
 }
 
 /// The transitions that a lost certificate has missed, in order, if it had this device and these labels.
+/// `may_be_above` decides for the authorities that it has no link to.
 pub(super) fn of_certificate(
     reader: &dyn Reader,
     lost: &NewCertificate,
     (device, labels): (&DeviceName, &Labels),
     (issued, gap): (Millis, Option<HistoryGap>),
     is_uncertain: bool,
+    may_be_above: impl Fn(&Authority) -> bool,
 ) -> Result<Vec<Transition>, ReadError> {
     let is_below = |name: &AuthorityName| {
-        authorities_above(lost.authority.as_ref(), lost.registration.as_ref()).any(|above| above == name)
+        let mut linked = authorities_above(lost.authority.as_ref(), lost.registration.as_ref());
+        Ok::<_, ReadError>(
+            linked.any(|above| above == name)
+                || query::row(reader, &keys::authority(&lost.tenant, name))?
+                    .as_ref()
+                    .is_some_and(&may_be_above),
+        )
     };
-    let mut missed = find(reader, &lost.tenant, &[Some(device), None], labels, (issued, gap))?;
-    missed.retain(|PendingTransition { selection, transition, .. }| match selection {
-        Selection::All => true,
-        Selection::Uncertain => is_uncertain,
-        Selection::IssuedBefore(authority, before) => {
-            let may_descend = is_uncertain && *transition != Transition::Reactivate;
-            issued < *before && (authority.as_ref().is_none_or(is_below) || may_descend)
-        }
-    });
-    Ok(missed.into_iter().map(|pending| pending.transition).collect())
+    let mut missed = Vec::new();
+    for PendingTransition { selection, transition, .. } in
+        find(reader, &lost.tenant, &[Some(device), None], labels, (issued, gap))?
+    {
+        let is_selected = match &selection {
+            Selection::All => true,
+            Selection::Uncertain => is_uncertain,
+            Selection::IssuedBefore(authority, before) => {
+                let may_descend = is_uncertain && transition != Transition::Reactivate;
+                issued < *before && (may_descend || authority.as_ref().map_or(Ok(true), is_below)?)
+            }
+        };
+        missed.extend(is_selected.then_some(transition));
+    }
+    Ok(missed)
 }
 
 /// Like [`of_certificate`], but only the transitions that select by the device or by one of the labels.

@@ -8,14 +8,16 @@ use std::collections::BTreeSet;
 
 use revoq_credentials::lineage::HistoryGap;
 use revoq_credentials::{
-    AuthorityName, Certificate, Device, DeviceName, Labels, Millis, RevocationReason, State, TenantName,
-    Transition,
+    Authority, AuthorityName, Certificate, Device, DeviceName, Labels, Millis, RevocationReason, State,
+    TenantName, Transition,
 };
 use revoq_rows::{ReadError, Reader};
 
-use super::{past_rules, pending, unknown_issuers};
+use super::pending;
+use crate::authorities::past_rules::{self, NamedPath};
 use crate::certificates::command::NewCertificate;
 use crate::certificates::rows::{Registration, authorities_above};
+use crate::cluster::epoch::{ExternalAuthorities, may_have_lost_issuers};
 use crate::query;
 use crate::query::lineages::gaps;
 
@@ -27,6 +29,7 @@ pub(crate) struct LostRegistration {
     pub(super) time: Millis,
     /// One for each current or past rule.
     pub(super) identities: Vec<Identity>,
+    path: NamedPath,
 }
 
 /// A device name and the labels that a rule derives for a certificate.
@@ -57,10 +60,10 @@ impl LostRegistration {
         };
         let authorities = authorities_above(authority, registration);
         let companions = registration.into_iter().flat_map(|of| &of.companions).map(|one| &*one.der);
-        let rules = past_rules::of_certificate(reader, tenant, authorities, companions.chain([der]))?;
-        let derived = rules.iter().filter_map(|rule| rule.describe(der).ok()).chain(own);
+        let path = past_rules::path(reader, tenant, authorities, companions.chain([der]))?;
+        let derived = path.rules.iter().filter_map(|rule| rule.describe(der).ok()).chain(own);
         let identities = identities(reader, tenant, gap, derived)?;
-        Ok(Some(LostRegistration { gap, time: not_before.max(gap.from.min(gap.until)), identities }))
+        Ok(Some(LostRegistration { gap, time: not_before.max(gap.from.min(gap.until)), identities, path }))
     }
 
     /// Returns `None` unless a rule registers the certificate.
@@ -92,22 +95,40 @@ impl LostRegistration {
 
     /// Whether a denial that is still in force may have selected it. `new` is the new registration.
     pub(crate) fn may_be_denied(&self, reader: &dyn Reader, new: &NewCertificate) -> Result<bool, ReadError> {
-        self.is_any_denied(reader, new, &self.identities)
+        self.is_any_denied(reader, new, &self.identities, None)
     }
 
-    /// Whether that would hold if one of its [`unknown_issuers`] led to another rule of the tenant.
-    pub(crate) fn may_be_denied_by_other_templates(
+    /// Whether that would hold if a [lost issuer](may_have_lost_issuers) led to another authority of the tenant.
+    pub(crate) fn may_be_denied_below_others(
         &self,
         reader: &dyn Reader,
         new: &NewCertificate,
         authority: &AuthorityName,
     ) -> Result<bool, ReadError> {
-        if !unknown_issuers::are_possible(reader, &new.tenant, authority, self.gap)? {
+        if !may_have_lost_issuers(reader, &new.tenant, authority, self.gap)? {
             return Ok(false);
+        }
+        let external = ExternalAuthorities::of(reader, &new.tenant)?;
+        let linked = authorities_above(Some(authority), new.registration.as_ref()).collect();
+        let unreached = external.unreached(&linked, &self.path);
+        if unreached.is_empty() {
+            return Ok(false);
+        }
+        if unreached.iter().any(|of| of.status.state.is_denied() && of.changed >= Some(self.gap.revision)) {
+            return Ok(true);
         }
         let rules = past_rules::of_tenant(reader, &new.tenant)?;
         let derived = rules.iter().filter_map(|rule| rule.describe(&new.der).ok());
-        self.is_any_denied(reader, new, &identities(reader, &new.tenant, self.gap, derived)?)
+        if self.is_any_denied(reader, new, &identities(reader, &new.tenant, self.gap, derived)?, None)? {
+            return Ok(true);
+        }
+        // One at a time, so that a reactivation below one authority does not lift a suspension below another.
+        for upper in unreached {
+            if self.is_any_denied(reader, new, &self.identities, Some(&upper.name))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn is_any_denied(
@@ -115,10 +136,18 @@ impl LostRegistration {
         reader: &dyn Reader,
         new: &NewCertificate,
         identities: &[Identity],
+        upper: Option<&AuthorityName>,
     ) -> Result<bool, ReadError> {
+        let may_be_above = |of: &Authority| upper == Some(&of.name) || self.path.has_deleted(of);
         for Identity { name, labels, state } in identities {
-            let missed =
-                pending::of_certificate(reader, new, (name, labels), (self.time, Some(self.gap)), false)?;
+            let missed = pending::of_certificate(
+                reader,
+                new,
+                (name, labels),
+                (self.time, Some(self.gap)),
+                false,
+                may_be_above,
+            )?;
             if denial_in_force(state.filter(|_| *name != new.device), &missed).is_some() {
                 return Ok(true);
             }

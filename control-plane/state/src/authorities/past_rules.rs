@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use minicbor::{Decode, Encode};
 use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
-    Authority, AuthorityName, Fingerprint, FirstUse, FirstUseOptions, LabelKey, Refusal, TenantName,
+    Authority, AuthorityName, Fingerprint, FirstUse, FirstUseOptions, LabelKey, Refusal, State, TenantName,
 };
 use revoq_rows::{ReadError, Reader};
 
-use crate::apply::transaction::CommandTransaction;
+use crate::authorities::plan::intermediates::registered_with_subject;
 use crate::error::Error;
-use crate::limits::PAST_RULES_MAX;
+use crate::limits::{PAST_RULES_MAX, REPAIR_MAX};
 use crate::{keys, query};
 
 #[derive(Encode, Decode)]
-struct PastRule {
+pub(super) struct PastRule {
     /// The name id of the CA's issuer, whose past rules may apply too.
     #[n(0)]
     issuer: Fingerprint,
@@ -50,16 +50,13 @@ fn prefix_and_row(
     }))
 }
 
-/// Keeps a rule of an authority.
-pub(crate) fn keep(
-    transaction: &mut CommandTransaction<'_>,
+/// The key and the row that keep a rule of an authority, if rules are kept.
+pub(super) fn entry(
+    reader: &dyn Reader,
     authority: &Authority,
     rule: Option<&FirstUse>,
-) -> Result<(), ReadError> {
-    if let Some((prefix, past)) = prefix_and_row(transaction, authority, rule)? {
-        transaction.put(past.key(&prefix), &past);
-    }
-    Ok(())
+) -> Result<Option<(Vec<u8>, PastRule)>, ReadError> {
+    Ok(prefix_and_row(reader, authority, rule)?.map(|(prefix, past)| (past.key(&prefix), past)))
 }
 
 /// Refuses the rule of an authority if its templates would exceed the limit.
@@ -82,63 +79,54 @@ pub(crate) fn check_limit(reader: &dyn Reader, authority: &Authority) -> Result<
     Ok(())
 }
 
-/// The current and past rules that may have applied to a DER certificate `chain` below these authorities.
-pub(super) fn of_certificate<'a>(
+/// The CAs above a certificate, matched by name.
+pub(crate) struct NamedPath {
+    names: BTreeSet<Fingerprint>,
+    /// Their current and past rules.
+    pub(crate) rules: Vec<FirstUse>,
+}
+
+impl NamedPath {
+    /// Whether an authority is on the path, but gets no link because it is deleted.
+    pub(crate) fn has_deleted(&self, authority: &Authority) -> bool {
+        authority.status.state == State::Deleted
+            && CertificateSummary::of(&authority.der).is_some_and(|ca| self.names.contains(&ca.subject))
+    }
+}
+
+/// Finds the CAs whose rules may have applied to a DER certificate `chain` below these authorities.
+pub(crate) fn path<'a>(
     reader: &dyn Reader,
     tenant: &TenantName,
     authorities: impl Iterator<Item = &'a AuthorityName>,
     chain: impl Iterator<Item = &'a [u8]>,
-) -> Result<Vec<FirstUse>, ReadError> {
-    above(
-        reader,
-        tenant,
-        authorities,
-        chain.filter_map(CertificateSummary::of).map(|one| one.issuer).collect(),
-    )
-}
-
-/// Whether all templates of a tenant apply to the certificates of a DER CA certificate below these authorities.
-pub(super) fn all_apply_below<'a>(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    authorities: impl Iterator<Item = &'a AuthorityName>,
-    ca: &[u8],
-) -> Result<bool, ReadError> {
-    let name = Vec::from_iter(CertificateSummary::of(ca).map(|ca| ca.subject));
-    Ok(distinct(above(reader, tenant, authorities, name)?).len() == of_tenant(reader, tenant)?.len())
-}
-
-/// The rules of the authorities, of the CAs with these `names`, and of the CAs above them.
-fn above<'a>(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    authorities: impl Iterator<Item = &'a AuthorityName>,
-    mut names: Vec<Fingerprint>,
-) -> Result<Vec<FirstUse>, ReadError> {
-    let (mut rules, mut searched) = (Vec::new(), BTreeSet::new());
-    for name in authorities {
-        if let Some(Authority { der, first_use, .. }) = query::authority(reader, tenant, name)? {
-            names.extend(CertificateSummary::of(&der).iter().flat_map(|ca| [ca.subject, ca.issuer]));
-            rules.extend(first_use);
+) -> Result<NamedPath, ReadError> {
+    let mut names = Vec::from_iter(chain.filter_map(CertificateSummary::of).map(|one| one.issuer));
+    let (mut rules, mut searched, mut trusted) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let linked = BTreeSet::from_iter(authorities);
+    for Authority { name, der, first_use, .. } in query::list_authorities(reader, tenant)? {
+        if let Some(CertificateSummary { subject, issuer, .. }) = CertificateSummary::of(&der) {
+            names.extend(linked.contains(&name).then_some(subject));
+            trusted.push((subject, PastRule { issuer, rule: first_use }));
         }
     }
     while let Some(name) = names.pop() {
         if searched.insert(name) {
             let announced = query::crls::announced(reader, tenant, Some(&name))?;
             names.extend(announced.iter().filter_map(|der| CertificateSummary::of(der)).map(|ca| ca.issuer));
-            for PastRule { issuer, rule } in
-                query::rows(reader, keys::past_rules(tenant, Some(&name)), usize::MAX)?
-            {
+            let current = trusted.extract_if(.., |(subject, _)| *subject == name).map(|(_, rule)| rule);
+            let past = query::rows(reader, keys::past_rules(tenant, Some(&name)), usize::MAX)?;
+            for PastRule { issuer, rule } in current.chain(past) {
                 names.push(issuer);
                 rules.extend(rule);
             }
         }
     }
-    Ok(rules)
+    Ok(NamedPath { names: searched, rules })
 }
 
 /// Whether a current or past rule of a tenant gives devices a label with this key.
-pub(super) fn any_derives_label(
+pub(crate) fn any_derives_label(
     reader: &dyn Reader,
     tenant: &TenantName,
     key: &LabelKey,
@@ -146,24 +134,56 @@ pub(super) fn any_derives_label(
     Ok(of_tenant(reader, tenant)?.iter().any(|rule| rule.labels().contains_key(key)))
 }
 
-/// Whether a new DER CA certificate may connect registered certificates to other templates above it.
+/// The rules that are kept under the name of an authority's CA.
+pub(crate) fn of_ca(reader: &dyn Reader, authority: &Authority) -> Result<Vec<Option<FirstUse>>, ReadError> {
+    let Some(ca) = CertificateSummary::of(&authority.der) else { return Ok(Vec::new()) };
+    let kept =
+        query::rows::<PastRule>(reader, keys::past_rules(&authority.tenant, Some(&ca.subject)), usize::MAX)?;
+    Ok(kept.into_iter().map(|past| past.rule).collect())
+}
+
+/// Whether a new DER CA certificate may connect a certificate that has registered again to other templates.
+///
+/// The chain of such a certificate is complete up to an authority. So only another issuer of a known CA can do that.
 pub(crate) fn may_be_extended_by(
     reader: &dyn Reader,
     tenant: &TenantName,
     der: &[u8],
 ) -> Result<bool, ReadError> {
-    Ok(query::tracks_lost_certificates(reader)?
-        && CertificateSummary::of(der).is_some_and(|ca| !ca.is_self_issued())
-        && differ(reader, tenant)?)
+    let Some(new) = CertificateSummary::of(der).filter(|ca| !ca.is_self_issued()) else { return Ok(false) };
+    if !query::tracks_lost_certificates(reader)? || !differ(reader, tenant)? {
+        return Ok(false);
+    }
+    let mut known = registered_with_subject(reader, tenant, [new.subject; 2])?;
+    known.extend(query::crls::announced(reader, tenant, None)?);
+    known.extend(
+        query::rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)?.into_iter().map(|of| of.der),
+    );
+    let is_extended = |ca: CertificateSummary| {
+        ca.issuer == new.subject || (ca.subject == new.subject && ca.issuer != new.issuer)
+    };
+    let chains = reader.scan_prefix(keys::companion_issuer(&new.subject), REPAIR_MAX)?;
+    for (key, _) in &chains {
+        let certificate = query::row_by_id(reader, &query::id_from_index_key(key)?)?;
+        if certificate.tenant == *tenant
+            && reader.get(&keys::reregistration(&certificate.fingerprint))?.is_some()
+        {
+            return Ok(true);
+        }
+    }
+    // The indexes are incomplete during the migration.
+    Ok(chains.len() == REPAIR_MAX
+        || query::is_migrating(reader)?
+        || known.iter().filter_map(|der| CertificateSummary::of(der)).any(is_extended))
 }
 
 /// Whether a tenant has had more than one set of templates.
-pub(super) fn differ(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+pub(crate) fn differ(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
     Ok(of_tenant(reader, tenant)?.len() > 1)
 }
 
 /// One rule for each current or past set of templates.
-pub(super) fn of_tenant(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<FirstUse>, ReadError> {
+pub(crate) fn of_tenant(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<FirstUse>, ReadError> {
     let current = query::list_authorities(reader, tenant)?.into_iter().map(|authority| authority.first_use);
     let past = query::rows::<PastRule>(reader, keys::past_rules(tenant, None), usize::MAX)?;
     Ok(distinct(current.chain(past.into_iter().map(|past| past.rule)).flatten()))
