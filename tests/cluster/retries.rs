@@ -126,12 +126,13 @@ async fn the_retry_of_confirming_issuers_succeeds_only_within_the_tenant() -> Re
     succeed(&fleet, "tenant create acme").await?;
     succeed(&fleet, "--tenant acme authority trust plant --certificate other.pem").await?;
     let rest = RestClient::administrator(&fleet).await?;
-    for (tenant, is_allowed) in [("default", true), ("default", true), ("acme", false)] {
-        let done = rest
-            .post(&format!("authorities/plant/confirm-issuers?tenant={tenant}"), tenant, &json!({}))
-            .await?;
-        ensure!(done["revision"].is_u64() == is_allowed, "{tenant}: {done}");
-    }
+    let confirm = async |tenant: &str, body: Value| {
+        rest.post(&format!("authorities/plant/confirm-issuers?tenant={tenant}"), tenant, &body).await
+    };
+    assert_eq!(confirm("acme", json!({})).await?["status"], 403);
+    assert_eq!(confirm("default", json!({"confirmed": false})).await?["field"], "confirmed");
+    let (first, retry) = (confirm("default", json!({})).await?, confirm("default", json!({})).await?);
+    ensure!(retry["repeated"] == true && retry["revision"] == first["revision"], "{first}, then {retry}");
     Ok(())
 }
 

@@ -721,6 +721,10 @@ async fn restore_without_intermediate(fleet: &ProcessFleet) -> Result<revoq_test
     leaf.chain.truncate(1);
     let other = revoq_proto::pem::encode(revoq_proto::pem::CERTIFICATE, &hall.leaf("valve", 2)?.chain[0]);
     std::fs::write(fleet.directory().join("other.pem"), other + &hall.pem())?;
+    std::fs::write(
+        fleet.directory().join("plant.crl"),
+        root.crl(1, [(77, rcgen::RevocationReason::CaCompromise)])?,
+    )?;
     for (name, ca) in [("plant.pem", &root), ("hall.pem", &hall), ("line.pem", &line)] {
         std::fs::write(fleet.directory().join(name), ca.pem())?;
     }
@@ -751,9 +755,9 @@ async fn confirming_the_issuers_of_an_authority_ends_the_doubt_and_cuts_nothing(
     let mut live = connect_below_unknown_intermediate(fleet).await?;
     let repeated = run(fleet, "authority registration line on-first-use").await?;
     ensure!(repeated.err.contains("confirm-issuers"), "{repeated:?}");
-    ensure!(warnings(fleet).await?.contains("confirm-issuers"));
+    ensure!(warnings(fleet).await?.contains("default/line"));
     succeed(fleet, "authority confirm-issuers line").await?;
-    ensure!(!warnings(fleet).await?.contains("confirm-issuers"));
+    ensure!(!warnings(fleet).await?.contains("default/line"));
     let denial = revision_of(fleet, "revoke", "device default/old-pump").await?;
     succeed(fleet, &format!("cluster fence {denial}")).await?;
     live.ping().await
@@ -829,4 +833,47 @@ async fn a_denial_by_time_above_an_unknown_intermediate_has_no_fence_until_it_is
     }
     succeed(fleet, denial).await?;
     live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_by_issuer_above_an_unknown_intermediate_never_gets_a_fence() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let leaf = restore_without_intermediate(fleet).await?;
+    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
+    let import = "crl import plant plant.crl --wait";
+    for denial in [import, "certificate revoke --issuer plant.pem --serial 0x4e", "authority suspend plant"] {
+        fails(fleet, denial, "confirm-issuers").await?;
+    }
+    succeed(fleet, "authority trust hall --certificate hall.pem").await?;
+    let suspension = revision_of(fleet, "suspend", "plant").await?;
+    fails(fleet, &format!("cluster fence {suspension}"), "a CA became known later").await?;
+    succeed(fleet, import).await?;
+    live.ended().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_an_authority_rejects_its_lost_certificates_until_its_ca_is_trusted_again() -> Result<()> {
+    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+    let leaf = restore_without_intermediate(fleet).await?;
+    for command in ["authority trust hall --certificate hall.pem", "authority delete plant --wait"] {
+        succeed(fleet, command).await?;
+    }
+    ensure!(try_connect(fleet, &leaf).await?.is_none(), "the device is back");
+    succeed(fleet, "authority trust again --certificate plant.pem").await?;
+    until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revoked_serial_number_rejects_first_use_until_the_intermediate_is_known() -> Result<()> {
+    for denial in
+        ["crl import plant plant.crl --wait", "certificate revoke --issuer plant.pem --serial 0x4e --wait"]
+    {
+        let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+        let leaf = restore_without_intermediate(fleet).await?;
+        succeed(fleet, denial).await?;
+        ensure!(try_connect(fleet, &leaf).await?.is_none(), "the device is accepted after {denial}");
+        succeed(fleet, "authority trust hall --certificate hall.pem").await?;
+        until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
+    }
+    Ok(())
 }

@@ -14,7 +14,8 @@
 //! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
 //! | `er` | tenant, authority | the confirmation of a first-use rule after a recovery |
-//! | `eu` | tenant, authority | when a confirmation of its issuers was needed and given |
+//! | `eu` | tenant, authority | whether its issuers are confirmed, or since when that is needed |
+//! | `ev` | tenant | the last revision at which a CA may have restored a lost path |
 //! | `eo` | tenant, subject name, SHA-256 of the templates | a first-use rule that a CA has had since a recovery |
 //! | `eq` | tenant, authority | the revision of new templates, and the key in `ca`, `cn` or `yz` from which certificates lack their aliases |
 //! | `na` | tenant, authority | certificates of an authority |
@@ -122,6 +123,10 @@ pub(crate) fn confirmed_rule(tenant: &TenantName, authority: &AuthorityName) -> 
 
 pub(crate) fn issuer_confirmation(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
     RowKeyBuilder::of(b"eu").text(tenant).text(authority).end()
+}
+
+pub(crate) fn path_extended(tenant: &TenantName) -> Vec<u8> {
+    RowKeyBuilder::of(b"ev").text(tenant).end()
 }
 
 pub(crate) fn authority_count(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {

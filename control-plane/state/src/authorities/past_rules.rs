@@ -89,8 +89,12 @@ pub(crate) struct NamedPath {
 impl NamedPath {
     /// Whether an authority is on the path, but gets no link because it is deleted.
     pub(crate) fn has_deleted(&self, authority: &Authority) -> bool {
-        authority.status.state == State::Deleted
-            && CertificateSummary::of(&authority.der).is_some_and(|ca| self.names.contains(&ca.subject))
+        authority.status.state == State::Deleted && self.contains(&authority.der)
+    }
+
+    /// Whether the name of a DER CA certificate is on the path.
+    pub(crate) fn contains(&self, ca: &[u8]) -> bool {
+        CertificateSummary::of(ca).is_some_and(|ca| self.names.contains(&ca.subject))
     }
 }
 
@@ -142,7 +146,7 @@ pub(crate) fn of_ca(reader: &dyn Reader, authority: &Authority) -> Result<Vec<Op
     Ok(kept.into_iter().map(|past| past.rule).collect())
 }
 
-/// Whether a new DER CA certificate may connect a certificate that has registered again to other templates.
+/// Whether a new DER CA certificate may extend the path of a certificate that has registered again.
 ///
 /// The chain of such a certificate is complete up to an authority. So only another issuer of a known CA can do that.
 pub(crate) fn may_be_extended_by(
@@ -151,7 +155,7 @@ pub(crate) fn may_be_extended_by(
     der: &[u8],
 ) -> Result<bool, ReadError> {
     let Some(new) = CertificateSummary::of(der).filter(|ca| !ca.is_self_issued()) else { return Ok(false) };
-    if !query::tracks_lost_certificates(reader)? || !differ(reader, tenant)? {
+    if !query::tracks_lost_certificates(reader)? {
         return Ok(false);
     }
     let mut known = registered_with_subject(reader, tenant, [new.subject; 2])?;

@@ -450,10 +450,13 @@ fn confirm_issuers(plane: &mut TestControlPlane, named: &str) -> Result<Outcome,
     plane.run(Operation::ConfirmIssuers { tenant: TenantName::default(), authority: name(named) })
 }
 
-fn doubts_issuers(plane: &TestControlPlane, revision: Revision) -> bool {
+fn doubts_at(plane: &TestControlPlane, revision: Revision) -> Vec<plan::DenialDoubt> {
     let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
-    let doubts = plan::denial_doubts(&plane.store, &targets, revision, &mut 0).expect("reads");
-    doubts.iter().any(|doubt| matches!(doubt, plan::DenialDoubt::UnconfirmedIssuers(_)))
+    plan::denial_doubts(&plane.store, &targets, revision, &mut 0).expect("reads")
+}
+
+fn doubts_issuers(plane: &TestControlPlane, revision: Revision) -> bool {
+    doubts_at(plane, revision).iter().any(|doubt| matches!(doubt, plan::DenialDoubt::UnconfirmedIssuers(_)))
 }
 
 #[test]
@@ -527,6 +530,18 @@ fn a_denial_by_authority_and_time_outlasts_the_authority() {
         let lost = pump(&plane, &own);
         assert_eq!(register(&mut plane, &lost).is_err(), is_rejected, "{common_name}");
     }
+}
+
+#[test]
+fn the_denial_of_an_authority_is_in_doubt_while_an_unrelated_rule_is_unconfirmed() {
+    let mut plane = migrated();
+    trust(&mut plane, "factory", Some(rule(false)));
+    trust(&mut plane, "other", Some(rule(false)));
+    force(&mut plane);
+    let revision = plane.transition(authority_selector("other"), REVOKE).expect("denies").revision;
+    assert!(matches!(doubts_at(&plane, revision)[..], [plan::DenialDoubt::LostRegistrations(_)]));
+    set_rule(&mut plane, Some(rule(false)));
+    assert!(doubts_at(&plane, revision).is_empty());
 }
 
 /// Announces an intermediate, whose issuer matches `issuer` by name.
@@ -775,8 +790,7 @@ fn missed_by(plane: &mut TestControlPlane, selector: &Selector, transition: Tran
 }
 
 fn missed_at(plane: &TestControlPlane, revision: Revision) -> Vec<String> {
-    let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
-    match &plan::denial_doubts(&plane.store, &targets, revision, &mut 0).expect("reads")[..] {
+    match &doubts_at(plane, revision)[..] {
         [] => Vec::new(),
         [plan::DenialDoubt::Aliases(devices)] => devices.iter().map(|(_, name)| name.to_string()).collect(),
         other => panic!("{other:?}"),

@@ -171,11 +171,17 @@ pub(super) async fn put_registration(
     Ok(Json(answer.into()))
 }
 
+/// An empty object.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct IssuerConfirmation {}
+
 /// After a recovery, confirm that no unknown CA certificate places an authority's devices below another authority.
-#[utoipa::path(post, path = AdminAction::ConfirmIssuers.path(), params(("name" = inline(NameText), Path), TenantParameter), responses((status = 200, body = CommittedChange)))]
+#[utoipa::path(post, path = AdminAction::ConfirmIssuers.path(), params(("name" = inline(NameText), Path), TenantParameter), request_body = IssuerConfirmation, responses((status = 200, body = Made<CommittedChange>)))]
 pub(super) async fn confirm_issuers(
-    ApiClient { api, caller, tenant }: ApiClient,
     RestPathExtractor(name): RestPathExtractor<String>,
-) -> JsonResult<CommittedChange> {
-    Ok(Json(api.confirm_issuers(caller, v1::AuthorityName { tenant, name }).await?.into()))
+    IdempotentPost(client, _): IdempotentPost<IssuerConfirmation>,
+) -> JsonResult<Made<CommittedChange>> {
+    let message = v1::AuthorityName { tenant: client.tenant.clone(), name };
+    client.change(Operations::confirm_issuers, message).await.map(Json)
 }

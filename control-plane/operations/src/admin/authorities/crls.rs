@@ -13,7 +13,7 @@ use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::crl_sources::{CrlJob, CrlOutcome, default_config, problems};
 use revoq_replica::outbound::parse_url;
-use revoq_state::plan::DenialTarget;
+use revoq_state::plan::{DenialDoubt, DenialTarget};
 use revoq_state::revocation::crl::{CrlHeader, CrlSource, CrlSourceConfig, CrlStep};
 use revoq_state::revocation::crl_import::CrlImportReport;
 use revoq_state::{Operation, plan, query};
@@ -196,7 +196,11 @@ impl AdminOperations {
             query::crls::source(&self.state.stale_read()?, &tenant, &name)?.and_then(|of| of.imported);
         let revision = imported.map_or(Revision(response.revision), |(revision, _)| revision);
         let targets = vec![DenialTarget::Crl(tenant, name)];
-        let assessment = Box::pin(self.assess_denial(targets, revision, dry_run)).await?;
+        let mut assessment = Box::pin(self.assess_denial(targets, revision, dry_run)).await?;
+        // The list applies to a later CA by itself, so a repeat only needs a later fence.
+        if assessment.doubts.extract_if(.., |doubt| matches!(doubt, DenialDoubt::LaterIssuer)).count() > 0 {
+            response.revision = self.covering_revision(permit).await?.0;
+        }
         response.warnings.extend(withhold_success(&assessment.doubts, dry_run)?);
         response.revision = response.revision.max(assessment.extended_at.0);
         Ok(response)

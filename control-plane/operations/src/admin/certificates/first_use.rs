@@ -10,8 +10,7 @@ use revoq_state::cluster::epoch;
 use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
-use crate::admin::cluster::warnings::format_truncated_list;
-use crate::admin::revocation::doubts::CONFIRM_ISSUERS;
+use crate::admin::revocation::doubts::issuers_warning;
 use crate::admin::{AdminOperations, changed};
 
 const NEW_TEMPLATES_WARNING: &str = "these templates may repeat a change that a recovery lost, so they also apply to \
@@ -96,18 +95,9 @@ impl AdminOperations {
         let mut warnings = Vec::from_iter(has_effect.then(|| NEW_TEMPLATES_WARNING.to_owned()));
         let tenant = authority.tenant.clone();
         // The rule of one authority can put the issuers of another in doubt.
-        let unconfirmed = run_blocking(move || Ok(epoch::issuers_to_confirm(&reader, &tenant)?)).await?;
-        warnings.extend((!unconfirmed.is_empty()).then(|| issuers_warning(&unconfirmed)));
+        warnings.extend(run_blocking(move || Ok(issuers_warning(&reader, Some(&tenant))?)).await?);
         Ok(Some(v1::ChangeResponse { revision, warnings }))
     }
-}
-
-fn issuers_warning(authorities: &[Authority]) -> String {
-    format!(
-        "these authorities were trusted after a recovery, and no known path leads from them to another authority \
-         with a rule: {}. {CONFIRM_ISSUERS}. Until then, their older certificates can be rejected, and denials can fail",
-        format_truncated_list(authorities.iter().map(|authority| &authority.name))
-    )
 }
 
 fn has_templates(rule: &FirstUse) -> bool {

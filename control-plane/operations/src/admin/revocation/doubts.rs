@@ -17,10 +17,6 @@ use crate::admin::AdminOperations;
 use crate::admin::certificates::serials::format_certificates;
 use crate::admin::cluster::warnings::format_truncated_list;
 
-/// The remedy for [`epoch::unconfirmed_issuers`].
-pub(crate) const CONFIRM_ISSUERS: &str = "Trust any intermediate or cross-certificate that also places their device \
-    certificates below another authority, and then run `revoqctl authority confirm-issuers NAME` for each";
-
 /// The extent to which the fence of a denial proves it.
 #[derive(Default)]
 pub(crate) struct DenialAssessment {
@@ -143,10 +139,18 @@ pub(crate) fn status_warnings(
     }
     let rules = epoch::unconfirmed_rules(reader, scope)?;
     warnings.extend((!rules.is_empty()).then(|| describe(&DenialDoubt::LostRegistrations(rules))));
-    let issuers = epoch::unconfirmed_issuers(reader, scope, None, Revision(u64::MAX))?;
-    warnings.extend((!issuers.is_empty()).then(|| describe(&DenialDoubt::UnconfirmedIssuers(issuers))));
+    warnings.extend(issuers_warning(reader, scope)?);
     warnings.extend(query::next_alias_update(reader, scope)?.as_ref().map(awaited_templates_warning));
     Ok(warnings)
+}
+
+/// Lists the authorities whose issuers need a confirmation.
+pub(crate) fn issuers_warning(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+) -> Result<Option<String>, ReadError> {
+    let found = epoch::unconfirmed_issuers(reader, scope, None, None)?;
+    Ok((!found.is_empty()).then(|| describe(&DenialDoubt::UnconfirmedIssuers(found))))
 }
 
 /// States that the new first-use templates of an authority are still being applied.
@@ -197,15 +201,17 @@ fn describe(doubt: &DenialDoubt) -> String {
             format_truncated_list(spared.iter().map(|(subject, count)| format!("{subject} ({count})")))
         ),
         DenialDoubt::UnconfirmedIssuers(authorities) => format!(
-            "some denials cannot be confirmed: these authorities were trusted after a recovery, which may have lost \
-             registrations of their certificates by another authority: {}. {CONFIRM_ISSUERS}. Repeat any denial \
-             that failed",
+            "these authorities were trusted after a recovery, which may have lost registrations of their certificates \
+             by another authority: {}. Denials can fail, and their older certificates can be rejected. Trust any \
+             intermediate or cross-certificate that also places their device certificates below another authority, \
+             run `revoqctl authority confirm-issuers NAME` for each, and repeat any denial that failed",
             format_truncated_list(authorities.iter().map(|of| format!("{}/{}", of.tenant, of.name)))
         ),
         DenialDoubt::LostRegistrations(rules) => format!(
-            "a denial by device, label or time cannot be confirmed: a recovery may have lost registrations, and \
+            "a denial by device, label, time or authority cannot be confirmed: a recovery may have lost registrations, and \
              these authorities accept such a certificate as a new one, or have done so: {}. Register again or \
-             revoke the lost certificates that you had registered manually, run `revoqctl authority registration \
+             revoke the lost certificates that you had registered manually, trust any lost CA or \
+             cross-certificate, run `revoqctl authority registration \
              NAME MODE` for each authority with the listed mode, and repeat any denial that failed. If the recovery \
              lost a change of a rule's templates, or you have replaced them since with release 0.3.0 or earlier, \
              give those templates first",

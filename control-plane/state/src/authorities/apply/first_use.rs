@@ -66,9 +66,7 @@ pub(super) fn admit_authority(
 ) -> Result<(), Error> {
     confirm_rule(transaction, authority, None)?;
     admit_templates(transaction, authority, None)?;
-    if authority.sealed_key.is_none()
-        && past_rules::may_be_extended_by(transaction, &authority.tenant, &authority.der)?
-    {
+    if authority.sealed_key.is_none() && note_extension(transaction, &authority.tenant, &authority.der)? {
         links::queue_alias_update(transaction, authority);
     }
     Ok(())
@@ -80,7 +78,7 @@ pub(crate) fn admit_intermediate(
     tenant: &TenantName,
     der: &[u8],
 ) -> Result<(), ReadError> {
-    if !past_rules::may_be_extended_by(transaction, tenant, der)? {
+    if !note_extension(transaction, tenant, der)? {
         return Ok(());
     }
     let all = query::rows::<Authority>(transaction, keys::authorities(tenant), usize::MAX)?;
@@ -92,6 +90,24 @@ pub(crate) fn admit_intermediate(
         links::queue_alias_update(transaction, authority);
     }
     Ok(())
+}
+
+/// Records a new DER CA certificate that may [restore a lost path](epoch::has_later_issuer). Returns whether that path
+/// can lead to other templates.
+fn note_extension(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<bool, ReadError> {
+    if !past_rules::may_be_extended_by(transaction, tenant, der)? {
+        return Ok(false);
+    }
+    // The fences of earlier denials wait for the end of the migration.
+    if !query::is_migrating(transaction)? {
+        let revision = transaction.revision;
+        transaction.put(keys::path_extended(tenant), &revision);
+    }
+    past_rules::differ(transaction, tenant)
 }
 
 /// In a recovered cluster, requests an update of the aliases if a rule has other templates than `before`.

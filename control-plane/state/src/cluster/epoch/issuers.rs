@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 use revoq_credentials::authority_path::AuthorityIndex;
 use revoq_credentials::lineage::HistoryGap;
+use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
     Authority, AuthorityName, AuthorityView, PathCertificate, Revision, State, TenantName,
 };
@@ -18,24 +19,13 @@ use crate::authorities::past_rules::{self, NamedPath};
 use crate::authorities::plan::intermediates::add_announced;
 use crate::{keys, query};
 
-/// The revisions between which denials may miss the certificates of an authority.
-#[derive(Default, Encode, Decode)]
-pub(crate) struct IssuerConfirmation {
-    /// When its rule first registered a certificate that predates the recovery.
+#[derive(PartialEq, Encode, Decode)]
+pub(crate) enum IssuerConfirmation {
+    /// Has the revision at which the authority's rule first registered a certificate that predates the recovery.
     #[n(0)]
-    pub(crate) needed: Option<Revision>,
+    Needed(#[n(0)] Revision),
     #[n(1)]
-    pub(crate) given: Option<Revision>,
-}
-
-impl IssuerConfirmation {
-    pub(crate) fn of(
-        reader: &dyn Reader,
-        tenant: &TenantName,
-        name: &AuthorityName,
-    ) -> Result<IssuerConfirmation, ReadError> {
-        Ok(query::row(reader, &keys::issuer_confirmation(tenant, name))?.unwrap_or_default())
-    }
+    Given,
 }
 
 /// Whether any other rule of the tenant may have registered an authority's certificates in `gap`. An authority that
@@ -49,7 +39,7 @@ pub(crate) fn may_have_lost_issuers(
     let authority: Option<Authority> = query::row(reader, &keys::authority(tenant, name))?;
     Ok(authority.is_some_and(|of| of.created > gap.from || of.created >= gap.until)
         && query::derives_denials(reader)?
-        && IssuerConfirmation::of(reader, tenant, name)?.given.is_none())
+        && query::row(reader, &keys::issuer_confirmation(tenant, name))? != Some(IssuerConfirmation::Given))
 }
 
 /// The external authorities that a tenant has had since a recovery.
@@ -103,95 +93,85 @@ impl ExternalAuthorities {
         Ok(self.unreached(&reached, &path))
     }
 
-    /// Keeps the `candidates` that a lost path may place below `upper`, or below any authority.
-    fn possibly_below(
+    /// Whether an authority on a certificate's `path` was deleted since the recovery, and its CA is not trusted again.
+    pub(crate) fn has_deleted_issuer(
         &self,
-        reader: &dyn Reader,
-        candidates: &[Authority],
-        upper: Option<&AuthorityName>,
-    ) -> Result<Vec<Authority>, ReadError> {
-        let index = AuthorityIndex::new(self.all.iter().map(|(authority, _)| AuthorityView::from(authority)));
-        let mut found = Vec::new();
+        linked: &BTreeSet<&AuthorityName>,
+        path: &NamedPath,
+        gap: HistoryGap,
+    ) -> bool {
+        let all = || self.all.iter().map(|(authority, _)| authority);
+        let is_replaced = |deleted: &Authority| {
+            let Some(old) = CertificateSummary::of(&deleted.der) else { return false };
+            all()
+                .filter(|of| linked.contains(&of.name))
+                .filter_map(|of| CertificateSummary::of(&of.der))
+                .any(|new| new.subject == old.subject)
+        };
+        all().any(|of| path.has_deleted(of) && of.changed >= Some(gap.revision) && !is_replaced(of))
+    }
+}
+
+/// Keeps the `candidates` that a lost path may place below `upper`, or below any authority. They are sorted by tenant.
+pub(crate) fn possibly_below(
+    reader: &dyn Reader,
+    candidates: &[Authority],
+    upper: Option<&AuthorityName>,
+) -> Result<Vec<Authority>, ReadError> {
+    let mut found = Vec::new();
+    for candidates in candidates.chunk_by(|one, next| one.tenant == next.tenant) {
+        let external = ExternalAuthorities::of(reader, &candidates[0].tenant)?;
+        let index = AuthorityIndex::new(external.all.iter().map(|(of, _)| AuthorityView::from(of)));
         for lower in candidates {
-            if self
-                .unreached_from(reader, &index, lower)?
-                .iter()
-                .any(|of| upper.is_none_or(|name| *name == of.name))
-            {
+            let unreached = external.unreached_from(reader, &index, lower)?;
+            if unreached.iter().any(|of| upper.is_none_or(|name| *name == of.name)) {
                 found.push(lower.clone());
             }
         }
-        Ok(found)
     }
+    Ok(found)
 }
 
-/// The authorities that can have [`unconfirmed_issuers`] as soon as their rules register a certificate.
-pub fn issuers_to_confirm(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Authority>, ReadError> {
-    let mut candidates = Vec::new();
-    let gap = query::lineages::gaps(reader)?.into_iter().min_by_key(|gap| gap.from.min(gap.until));
-    for authority in query::list_authorities(reader, tenant)? {
-        if let Some(gap) = gap.filter(|_| authority.first_use.is_some())
-            && may_have_lost_issuers(reader, tenant, &authority.name, gap)?
-        {
-            candidates.push(authority);
-        }
-    }
-    ExternalAuthorities::of(reader, tenant)?.possibly_below(reader, &candidates, None)
-}
-
-/// The authorities that had registered a certificate by `revision` whose lost registration may have been below `upper`,
-/// or below any other authority. An earlier denial rejects such a certificate instead.
+/// The authorities whose certificates may have had a lost registration below `upper`, or below any other authority.
+///
+/// For the denial at a `revision`, these are the ones that had registered such a certificate by then, because the others
+/// reject it. Without a revision, they include the ones that can register one.
 pub fn unconfirmed_issuers(
     reader: &dyn Reader,
     scope: Option<&TenantName>,
     upper: Option<&AuthorityName>,
-    revision: Revision,
+    revision: Option<Revision>,
 ) -> Result<Vec<Authority>, ReadError> {
     let mut found = Vec::new();
-    let candidates = unconfirmed_between(reader, scope, revision, Revision(u64::MAX))?;
-    for candidates in candidates.chunk_by(|one, next| one.tenant == next.tenant) {
-        let tenant = &candidates[0].tenant;
-        if query::tenant(reader, tenant)?.is_some() {
-            found.extend(ExternalAuthorities::of(reader, tenant)?.possibly_below(reader, candidates, upper)?);
-        }
-    }
-    Ok(found)
-}
-
-/// Whether a CA that became known after `revision` may have restored a lost path to `upper`.
-pub fn has_later_issuer(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    upper: &AuthorityName,
-    revision: Revision,
-) -> Result<bool, ReadError> {
-    Ok(query::row(reader, &keys::hierarchy_revision(tenant))? > Some(revision)
-        && query::authority(reader, tenant, upper)?.is_none_or(|upper| upper.sealed_key.is_none())
-        && unconfirmed_between(reader, Some(tenant), revision, revision)?
-            .iter()
-            .any(|lower| lower.name != *upper))
-}
-
-/// The authorities that needed a confirmation at `start`, and still lacked it at `end`.
-fn unconfirmed_between(
-    reader: &dyn Reader,
-    scope: Option<&TenantName>,
-    start: Revision,
-    end: Revision,
-) -> Result<Vec<Authority>, ReadError> {
-    let mut found = Vec::new();
-    if !query::tracks_lost_certificates(reader)? {
-        return Ok(found);
-    }
+    let gap = query::lineages::gaps(reader)?.into_iter().min_by_key(|gap| gap.from.min(gap.until));
+    let Some(gap) = gap else { return Ok(found) };
     // The migration notes registrations later than they were made.
-    let is_early = query::migration_end(reader)?.is_none_or(|migrated| start <= migrated);
+    let is_any = query::migration_end(reader)?.is_none_or(|end| revision <= Some(end));
     let prefix = scope.map_or_else(|| keys::table(keys::AUTHORITIES), keys::authorities);
     for authority in query::rows::<Authority>(reader, prefix, usize::MAX)? {
-        let IssuerConfirmation { needed, given } =
-            IssuerConfirmation::of(reader, &authority.tenant, &authority.name)?;
-        if needed.is_some_and(|needed| is_early || needed <= start) && given.is_none_or(|given| end < given) {
+        let Authority { tenant, name, first_use, status, .. } = &authority;
+        let is_unconfirmed = match query::row(reader, &keys::issuer_confirmation(tenant, name))? {
+            Some(IssuerConfirmation::Needed(since)) => is_any || Some(since) <= revision,
+            _ => {
+                revision.is_none()
+                    && first_use.is_some()
+                    && status.state < State::Revoked
+                    && may_have_lost_issuers(reader, tenant, name, gap)?
+            }
+        };
+        if is_unconfirmed && query::tenant(reader, tenant)?.is_some() {
             found.push(authority);
         }
     }
-    Ok(found)
+    possibly_below(reader, &found, upper)
+}
+
+/// Whether `revision` follows a recovery, and a CA that became known later may have restored a lost path.
+pub fn has_later_issuer(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    revision: Revision,
+) -> Result<bool, ReadError> {
+    Ok(query::row(reader, &keys::path_extended(tenant))? > Some(revision)
+        && query::lineages::gaps(reader)?.first().is_some_and(|gap| gap.revision <= revision))
 }

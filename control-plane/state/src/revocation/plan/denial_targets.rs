@@ -1,8 +1,8 @@
 //! The credentials that a change denies, according to its operation or its audit entries.
 
 use revoq_credentials::{
-    AuditEntry, CrlSourceName, Revision, RevocationReason, RevokedSerial, Selector, TenantName, Transition,
-    audit,
+    AuditEntry, AuthorityName, CrlSourceName, Revision, RevocationReason, RevokedSerial, Selector,
+    TenantName, Transition, audit,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -116,6 +116,18 @@ impl DenialTarget {
             )
             | DenialTarget::Unstated(tenant) => Some(tenant),
             _ => None,
+        }
+    }
+
+    /// The tenant in which certificates are selected by their path, and the authority on it, if one is named.
+    pub(super) fn by_path(&self) -> Option<(&TenantName, Option<&AuthorityName>)> {
+        match self {
+            DenialTarget::Selected(
+                Selector::Authority { tenant, name }
+                | Selector::IssuedBefore { tenant, authority: Some(name), .. },
+                _,
+            ) => Some((tenant, Some(name))),
+            _ => self.by_issuer().map(|tenant| (tenant, None)),
         }
     }
 

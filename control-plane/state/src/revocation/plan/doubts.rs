@@ -89,29 +89,35 @@ fn doubt_of_issuers(
     targets: &[DenialTarget],
     revision: Revision,
 ) -> Result<Option<DenialDoubt>, ReadError> {
-    let mut found = Vec::new();
     for scope in scopes_by_template(targets) {
-        let authorities = epoch::unconfirmed_issuers(reader, scope, None, revision)?;
-        if let Some(first) = authorities.first()
+        let found = epoch::unconfirmed_issuers(reader, scope, None, Some(revision))?;
+        if let Some(first) = found.first()
             && (matches!(targets, [DenialTarget::Pruned(_)]) || past_rules::differ(reader, &first.tenant)?)
         {
-            found.extend(authorities);
+            return Ok(Some(DenialDoubt::UnconfirmedIssuers(found)));
         }
     }
-    for target in targets {
-        if let DenialTarget::Selected(selector, _) = target
-            && let Selector::Authority { tenant, name }
-            | Selector::IssuedBefore { tenant, authority: Some(name), .. } = selector
+    for (tenant, upper) in BTreeSet::from_iter(targets.iter().filter_map(DenialTarget::by_path)) {
+        if let Some(name) = upper
+            && query::authority(reader, tenant, name)?.is_some_and(|of| of.sealed_key.is_some())
         {
-            found.extend(epoch::unconfirmed_issuers(reader, Some(tenant), Some(name), revision)?);
-            // Unlike the state of an authority, a denial by time does not follow a path that becomes known later.
-            let is_by_time = matches!(selector, Selector::IssuedBefore { .. });
-            if found.is_empty() && is_by_time && epoch::has_later_issuer(reader, tenant, name, revision)? {
-                return Ok(Some(DenialDoubt::LaterIssuer));
-            }
+            continue;
+        }
+        let found = epoch::unconfirmed_issuers(reader, Some(tenant), upper, Some(revision))?;
+        if !found.is_empty() {
+            return Ok(Some(DenialDoubt::UnconfirmedIssuers(found)));
+        }
+        if epoch::has_later_issuer(reader, tenant, revision)? {
+            return Ok(Some(DenialDoubt::LaterIssuer));
         }
     }
-    Ok((!found.is_empty()).then_some(DenialDoubt::UnconfirmedIssuers(found)))
+    // A device can have chains to two authorities that both predate the recovery.
+    if let [DenialTarget::Selected(Selector::Authority { tenant, name }, _)] = targets {
+        let rules =
+            epoch::possibly_below(reader, &epoch::unconfirmed_rules(reader, Some(tenant))?, Some(name))?;
+        return Ok((!rules.is_empty()).then_some(DenialDoubt::LostRegistrations(rules)));
+    }
+    Ok(None)
 }
 
 /// An authority whose new templates must be applied before the denial of `targets` can be assessed.

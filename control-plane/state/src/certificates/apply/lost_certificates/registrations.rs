@@ -18,8 +18,9 @@ use crate::authorities::past_rules::{self, NamedPath};
 use crate::certificates::command::NewCertificate;
 use crate::certificates::rows::{Registration, authorities_above};
 use crate::cluster::epoch::{ExternalAuthorities, may_have_lost_issuers};
-use crate::query;
 use crate::query::lineages::gaps;
+use crate::revocation::crl::CrlSource;
+use crate::{keys, query};
 
 /// The registration that a certificate may have had.
 pub(crate) struct LostRegistration {
@@ -95,7 +96,11 @@ impl LostRegistration {
 
     /// Whether a denial that is still in force may have selected it. `new` is the new registration.
     pub(crate) fn may_be_denied(&self, reader: &dyn Reader, new: &NewCertificate) -> Result<bool, ReadError> {
-        self.is_any_denied(reader, new, &self.identities, None)
+        let linked = authorities_above(new.authority.as_ref(), new.registration.as_ref()).collect();
+        Ok(self.is_any_denied(reader, new, &self.identities, None)?
+            || (query::derives_denials(reader)?
+                && ExternalAuthorities::of(reader, &new.tenant)?
+                    .has_deleted_issuer(&linked, &self.path, self.gap)))
     }
 
     /// Whether that would hold if a [lost issuer](may_have_lost_issuers) led to another authority of the tenant.
@@ -114,7 +119,9 @@ impl LostRegistration {
         if unreached.is_empty() {
             return Ok(false);
         }
-        if unreached.iter().any(|of| of.status.state.is_denied() && of.changed >= Some(self.gap.revision)) {
+        if unreached.iter().any(|of| of.status.state.is_denied() && of.changed >= Some(self.gap.revision))
+            || self.may_have_revoked_issuer(reader, &new.tenant)?
+        {
             return Ok(true);
         }
         let rules = past_rules::of_tenant(reader, &new.tenant)?;
@@ -129,6 +136,16 @@ impl LostRegistration {
             }
         }
         Ok(false)
+    }
+
+    /// Whether a tenant has revoked a serial number that may be that of a lost intermediate.
+    fn may_have_revoked_issuer(&self, reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+        let may_list = |source: &CrlSource| {
+            (source.entries > 0 || source.pending.is_some()) && !self.path.contains(&source.config.issuer)
+        };
+        Ok(!reader.scan_prefix(keys::revoked_serials(tenant), 1)?.is_empty()
+            || !reader.scan_prefix(keys::unseen_serials_of(tenant), 1)?.is_empty()
+            || query::crls::sources(reader, Some(tenant))?.iter().any(may_list))
     }
 
     fn is_any_denied(

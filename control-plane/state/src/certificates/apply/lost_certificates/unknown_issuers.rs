@@ -17,9 +17,9 @@ pub(super) fn note_registration(
     gap: HistoryGap,
 ) -> Result<(), ReadError> {
     let Certificate { tenant, authority: Some(name), .. } = certificate else { return Ok(()) };
-    let (key, needed) = (keys::issuer_confirmation(tenant, name), Some(transaction.revision));
+    let (key, needed) = (keys::issuer_confirmation(tenant, name), transaction.revision);
     if !transaction.exists(&key)? && may_have_lost_issuers(transaction, tenant, name, gap)? {
-        transaction.put(key, &IssuerConfirmation { needed, given: None });
+        transaction.put(key, &IssuerConfirmation::Needed(needed));
     }
     Ok(())
 }
@@ -38,9 +38,7 @@ pub(crate) fn confirm(
         let remedy = "only an external authority in a recovered cluster does";
         return Err(Refusal::precondition(subject, "needs no confirmation of its issuers", remedy).into());
     }
-    let mut confirmation = IssuerConfirmation::of(transaction, tenant, name)?;
-    confirmation.given.get_or_insert(transaction.revision);
-    transaction.put(keys::issuer_confirmation(tenant, name), &confirmation);
+    transaction.put(keys::issuer_confirmation(tenant, name), &IssuerConfirmation::Given);
     transaction.audit(subject);
     Ok(OperationResult::one())
 }
