@@ -125,8 +125,10 @@ pub(crate) fn issuer_confirmation(tenant: &TenantName, authority: &AuthorityName
     RowKeyBuilder::of(b"eu").text(tenant).text(authority).end()
 }
 
+pub(crate) const PATH_EXTENDED: [u8; 2] = *b"ev";
+
 pub(crate) fn path_extended(tenant: &TenantName) -> Vec<u8> {
-    RowKeyBuilder::of(b"ev").text(tenant).end()
+    RowKeyBuilder::of(&PATH_EXTENDED).text(tenant).end()
 }
 
 pub(crate) fn authority_count(tenant: &TenantName, name: &AuthorityName) -> Vec<u8> {

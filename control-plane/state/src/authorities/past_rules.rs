@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use minicbor::{Decode, Encode};
 use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
-    Authority, AuthorityName, Fingerprint, FirstUse, FirstUseOptions, LabelKey, Refusal, State, TenantName,
+    Authority, AuthorityName, Fingerprint, FirstUse, FirstUseOptions, LabelKey, Refusal, Revision, State,
+    TenantName,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -84,6 +85,8 @@ pub(crate) struct NamedPath {
     names: BTreeSet<Fingerprint>,
     /// Their current and past rules.
     pub(crate) rules: Vec<FirstUse>,
+    /// The latest deletion of an authority among them whose CA is not trusted again.
+    pub(crate) deletion: Option<Revision>,
 }
 
 impl NamedPath {
@@ -108,12 +111,19 @@ pub(crate) fn path<'a>(
     let mut names = Vec::from_iter(chain.filter_map(CertificateSummary::of).map(|one| one.issuer));
     let (mut rules, mut searched, mut trusted) = (Vec::new(), BTreeSet::new(), Vec::new());
     let linked = BTreeSet::from_iter(authorities);
-    for Authority { name, der, first_use, .. } in query::list_authorities(reader, tenant)? {
-        if let Some(CertificateSummary { subject, issuer, .. }) = CertificateSummary::of(&der) {
-            names.extend(linked.contains(&name).then_some(subject));
+    let (mut deleted, mut linked_names) = (Vec::new(), BTreeSet::new());
+    for Authority { name, der, first_use, status, changed, .. } in
+        query::rows(reader, keys::authorities(tenant), usize::MAX)?
+    {
+        let Some(CertificateSummary { subject, issuer, .. }) = CertificateSummary::of(&der) else { continue };
+        if status.state == State::Deleted {
+            deleted.push((subject, changed));
+        } else {
+            linked_names.extend(linked.contains(&name).then_some(subject));
             trusted.push((subject, PastRule { issuer, rule: first_use }));
         }
     }
+    names.extend(&linked_names);
     while let Some(name) = names.pop() {
         if searched.insert(name) {
             let announced = query::crls::announced(reader, tenant, Some(&name))?;
@@ -126,7 +136,9 @@ pub(crate) fn path<'a>(
             }
         }
     }
-    Ok(NamedPath { names: searched, rules })
+    deleted.retain(|(name, _)| searched.contains(name) && !linked_names.contains(name));
+    let deletion = deleted.into_iter().filter_map(|(_, revision)| revision).max();
+    Ok(NamedPath { names: searched, rules, deletion })
 }
 
 /// Whether a current or past rule of a tenant gives devices a label with this key.

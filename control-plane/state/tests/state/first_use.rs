@@ -539,7 +539,11 @@ fn the_denial_of_an_authority_is_in_doubt_while_an_unrelated_rule_is_unconfirmed
     trust(&mut plane, "other", Some(rule(false)));
     force(&mut plane);
     let revision = plane.transition(authority_selector("other"), REVOKE).expect("denies").revision;
-    assert!(matches!(doubts_at(&plane, revision)[..], [plan::DenialDoubt::LostRegistrations(_)]));
+    let list = [plan::DenialTarget::Crl(TenantName::default(), name("list"))];
+    let of_list = plan::denial_doubts(&plane.store, &list, revision, &mut 0).expect("reads");
+    for doubts in [doubts_at(&plane, revision), of_list] {
+        assert!(matches!(doubts[..], [plan::DenialDoubt::LostRegistrations(_)]), "{doubts:?}");
+    }
     set_rule(&mut plane, Some(rule(false)));
     assert!(doubts_at(&plane, revision).is_empty());
 }
@@ -550,6 +554,22 @@ fn announce(plane: &mut TestControlPlane, subject: &str, issuer: &str) {
     let signed = params(subject).signed_by(&key, &rcgen::Issuer::new(params(issuer), &key)).expect("signs");
     let intermediate = KnownIntermediate { tenant: TenantName::default(), der: signed.der().to_vec() };
     plane.run(epoch::RecoveryStep::Announce(intermediate).into()).expect("announces");
+}
+
+#[test]
+fn a_denial_by_time_that_overtakes_the_links_of_a_restored_path_is_in_doubt_even_if_pruned() {
+    let mut plane = recovered(Some(rule(false)));
+    announce(&mut plane, "factory", "other");
+    let early = plane.transition(by_authority(&plane, "factory", true), REVOKE).expect("denies").revision;
+    let (tenant, authority) = (TenantName::default(), name("factory"));
+    plane.run_unchecked(Operation::FinishLinking { tenant, authority, scanned: None }).expect("finishes");
+    let late = plane.transition(by_authority(&plane, "factory", true), REVOKE).expect("denies").revision;
+    let pruned =
+        plan::denial_doubts(&plane.store, &[plan::DenialTarget::Pruned(None)], early, &mut 0).expect("reads");
+    for doubts in [doubts_at(&plane, early), pruned] {
+        assert!(matches!(doubts[..], [plan::DenialDoubt::LaterIssuer]), "{doubts:?}");
+    }
+    assert!(doubts_at(&plane, late).is_empty());
 }
 
 #[test]

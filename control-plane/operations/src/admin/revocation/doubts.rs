@@ -208,7 +208,7 @@ fn describe(doubt: &DenialDoubt) -> String {
             format_truncated_list(authorities.iter().map(|of| format!("{}/{}", of.tenant, of.name)))
         ),
         DenialDoubt::LostRegistrations(rules) => format!(
-            "a denial by device, label, time or authority cannot be confirmed: a recovery may have lost registrations, and \
+            "a denial by device, label, time or issuer cannot be confirmed: a recovery may have lost registrations, and \
              these authorities accept such a certificate as a new one, or have done so: {}. Register again or \
              revoke the lost certificates that you had registered manually, trust any lost CA or \
              cross-certificate, run `revoqctl authority registration \

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 use revoq_credentials::authority_path::AuthorityIndex;
 use revoq_credentials::lineage::HistoryGap;
-use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
     Authority, AuthorityName, AuthorityView, PathCertificate, Revision, State, TenantName,
 };
@@ -92,24 +91,6 @@ impl ExternalAuthorities {
             past_rules::path(reader, &lower.tenant, reached.iter().copied(), [&*lower.der].into_iter())?;
         Ok(self.unreached(&reached, &path))
     }
-
-    /// Whether an authority on a certificate's `path` was deleted since the recovery, and its CA is not trusted again.
-    pub(crate) fn has_deleted_issuer(
-        &self,
-        linked: &BTreeSet<&AuthorityName>,
-        path: &NamedPath,
-        gap: HistoryGap,
-    ) -> bool {
-        let all = || self.all.iter().map(|(authority, _)| authority);
-        let is_replaced = |deleted: &Authority| {
-            let Some(old) = CertificateSummary::of(&deleted.der) else { return false };
-            all()
-                .filter(|of| linked.contains(&of.name))
-                .filter_map(|of| CertificateSummary::of(&of.der))
-                .any(|new| new.subject == old.subject)
-        };
-        all().any(|of| path.has_deleted(of) && of.changed >= Some(gap.revision) && !is_replaced(of))
-    }
 }
 
 /// Keeps the `candidates` that a lost path may place below `upper`, or below any authority. They are sorted by tenant.
@@ -169,9 +150,10 @@ pub fn unconfirmed_issuers(
 /// Whether `revision` follows a recovery, and a CA that became known later may have restored a lost path.
 pub fn has_later_issuer(
     reader: &dyn Reader,
-    tenant: &TenantName,
+    scope: Option<&TenantName>,
     revision: Revision,
 ) -> Result<bool, ReadError> {
-    Ok(query::row(reader, &keys::path_extended(tenant))? > Some(revision)
+    let prefix = scope.map_or_else(|| keys::table(keys::PATH_EXTENDED), keys::path_extended);
+    Ok(query::rows::<Revision>(reader, prefix, usize::MAX)?.into_iter().any(|extended| extended > revision)
         && query::lineages::gaps(reader)?.first().is_some_and(|gap| gap.revision <= revision))
 }

@@ -77,7 +77,9 @@ pub fn denial_doubts(
             doubts.push(DenialDoubt::LaterRule);
         }
     }
-    doubts.extend(doubt_of_issuers(reader, targets, revision)?);
+    if !matches!(doubts.last(), Some(DenialDoubt::LostRegistrations(_))) {
+        doubts.extend(doubt_of_issuers(reader, targets, revision)?);
+    }
     let devices = aliases::missed_devices(reader, targets, revision)?;
     doubts.extend((!devices.is_empty()).then_some(DenialDoubt::Aliases(devices)));
     Ok(doubts)
@@ -107,15 +109,19 @@ fn doubt_of_issuers(
         if !found.is_empty() {
             return Ok(Some(DenialDoubt::UnconfirmedIssuers(found)));
         }
-        if epoch::has_later_issuer(reader, tenant, revision)? {
+        // A device can have chains to two authorities that both predate the recovery.
+        let rules = epoch::possibly_below(reader, &epoch::unconfirmed_rules(reader, Some(tenant))?, upper)?;
+        if !rules.is_empty() {
+            return Ok(Some(DenialDoubt::LostRegistrations(rules)));
+        }
+        if epoch::has_later_issuer(reader, Some(tenant), revision)? {
             return Ok(Some(DenialDoubt::LaterIssuer));
         }
     }
-    // A device can have chains to two authorities that both predate the recovery.
-    if let [DenialTarget::Selected(Selector::Authority { tenant, name }, _)] = targets {
-        let rules =
-            epoch::possibly_below(reader, &epoch::unconfirmed_rules(reader, Some(tenant))?, Some(name))?;
-        return Ok((!rules.is_empty()).then_some(DenialDoubt::LostRegistrations(rules)));
+    if let [DenialTarget::Pruned(scope)] = targets
+        && epoch::has_later_issuer(reader, scope.as_ref(), revision)?
+    {
+        return Ok(Some(DenialDoubt::LaterIssuer));
     }
     Ok(None)
 }

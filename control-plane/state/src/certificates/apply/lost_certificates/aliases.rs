@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use minicbor::{Decode, Encode};
 use revoq_credentials::audit::CONTROL_PLANE_ACTOR;
 use revoq_credentials::{
-    AuthorityName, Certificate, CertificateId, Device, DeviceName, Fingerprint, LabelKey, LabelValue, Millis,
-    Revision, Selector, Taken, TenantName, Transition,
+    Authority, AuthorityName, Certificate, CertificateId, Device, DeviceName, Fingerprint, LabelKey,
+    LabelValue, Millis, Revision, Selector, Taken, TenantName, Transition,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -190,6 +190,16 @@ pub(crate) fn request_update(
 ) {
     let progress = AliasUpdate { requested: transaction.revision, next: Vec::new() };
     transaction.put(keys::alias_update(tenant, authority), &progress);
+}
+
+/// Whether an [`update`] has begun, which shows that the authority was linked after `revision`.
+pub(super) fn has_begun_since(
+    reader: &dyn Reader,
+    of: &Authority,
+    revision: Revision,
+) -> Result<bool, ReadError> {
+    let progress: Option<AliasUpdate> = query::row(reader, &keys::alias_update(&of.tenant, &of.name))?;
+    Ok(progress.is_some_and(|progress| progress.requested >= revision && !progress.next.is_empty()))
 }
 
 /// Applies new templates, which may repeat a lost change, to the next certificates below an authority. Returns whether

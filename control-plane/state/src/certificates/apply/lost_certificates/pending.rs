@@ -8,6 +8,7 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
+use super::unknown_issuers;
 use crate::apply::transaction::CommandTransaction;
 use crate::authorities::past_rules;
 use crate::certificates::command::NewCertificate;
@@ -75,6 +76,9 @@ pub(crate) fn note(
             let all = gaps(transaction)?;
             if all.iter().all(|gap| *time <= gap.start()) {
                 return Ok(false);
+            }
+            if authority.is_some() {
+                unknown_issuers::note_selection_by_links(transaction, tenant)?;
             }
             let scope =
                 authority.as_ref().map_or_else(|| keys::tenant(tenant), |name| keys::authority(tenant, name));

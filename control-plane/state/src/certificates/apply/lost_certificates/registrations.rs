@@ -96,11 +96,8 @@ impl LostRegistration {
 
     /// Whether a denial that is still in force may have selected it. `new` is the new registration.
     pub(crate) fn may_be_denied(&self, reader: &dyn Reader, new: &NewCertificate) -> Result<bool, ReadError> {
-        let linked = authorities_above(new.authority.as_ref(), new.registration.as_ref()).collect();
-        Ok(self.is_any_denied(reader, new, &self.identities, None)?
-            || (query::derives_denials(reader)?
-                && ExternalAuthorities::of(reader, &new.tenant)?
-                    .has_deleted_issuer(&linked, &self.path, self.gap)))
+        Ok((self.path.deletion >= Some(self.gap.revision) && query::derives_denials(reader)?)
+            || self.is_any_denied(reader, new, &self.identities, None)?)
     }
 
     /// Whether that would hold if a [lost issuer](may_have_lost_issuers) led to another authority of the tenant.

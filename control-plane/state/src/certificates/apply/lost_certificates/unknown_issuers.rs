@@ -1,9 +1,10 @@
-//! Writes the [`IssuerConfirmation`] of an authority that was trusted after a recovery.
+//! Writes the rows that track the paths which a recovery may have lost; see [`may_have_lost_issuers`].
 
 use revoq_credentials::lineage::HistoryGap;
-use revoq_credentials::{Authority, AuthorityName, Certificate, Refusal, TenantName};
+use revoq_credentials::{Authority, AuthorityName, Certificate, Refusal, Revision, TenantName};
 use revoq_rows::ReadError;
 
+use super::aliases;
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::cluster::epoch::{IssuerConfirmation, may_have_lost_issuers};
@@ -20,6 +21,22 @@ pub(super) fn note_registration(
     let (key, needed) = (keys::issuer_confirmation(tenant, name), transaction.revision);
     if !transaction.exists(&key)? && may_have_lost_issuers(transaction, tenant, name, gap)? {
         transaction.put(key, &IssuerConfirmation::Needed(needed));
+    }
+    Ok(())
+}
+
+/// Puts a selection by authority and time [in doubt](crate::cluster::epoch::has_later_issuer) if a CA has restored a path
+/// after the proposer completed the links.
+pub(super) fn note_selection_by_links(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+) -> Result<(), ReadError> {
+    let Some(extended) = query::row(transaction, &keys::path_extended(tenant))? else { return Ok(()) };
+    let next = Revision(transaction.revision.0 + 1);
+    for authority in query::queued_for_linking(transaction, tenant)? {
+        if !aliases::has_begun_since(transaction, &authority, extended)? {
+            transaction.put(keys::path_extended(tenant), &next);
+        }
     }
     Ok(())
 }
