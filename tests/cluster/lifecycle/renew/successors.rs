@@ -335,6 +335,7 @@ async fn lost_templates_apply_to_the_successor_of_a_deleted_certificate() -> Res
     write(&fleet, "line.pem", maker.line.pem())?;
     ctl(&fleet, "authority trust line --certificate line.pem --registration on-first-use --label unit=${cn}")
         .await?;
+    ctl(&fleet, "authority confirm-issuers maker").await?;
     let denial = "certificate revoke --label unit=maker --yes";
     fails(&fleet, denial, "denial: default/maker").await?;
     ctl(&fleet, "device label maker unit=maker").await?;
