@@ -187,7 +187,7 @@ pub(crate) fn may_be_extended_by(
             return Ok(true);
         }
     }
-    // The indexes are incomplete during the migration.
+    // A full page may omit a match, and the indexes are incomplete during the migration.
     Ok(chains.len() == REPAIR_MAX
         || query::is_migrating(reader)?
         || known.iter().filter_map(|der| CertificateSummary::of(der)).any(is_extended))

@@ -20,7 +20,7 @@ use crate::{keys, query};
 
 #[derive(PartialEq, Encode, Decode)]
 pub(crate) enum IssuerConfirmation {
-    /// Has the revision at which the authority's rule first registered a certificate that predates the recovery.
+    /// Needed since this revision, at which the rule first registered a certificate that predates the recovery.
     #[n(0)]
     Needed(#[n(0)] Revision),
     #[n(1)]
@@ -42,13 +42,13 @@ pub(crate) fn may_have_lost_issuers(
 }
 
 /// The external authorities that a tenant has had since a recovery.
-pub(crate) struct ExternalAuthorities {
+pub(crate) struct PossibleIssuers {
     /// Each with whether it has had a rule since then.
     all: Vec<(Authority, bool)>,
 }
 
-impl ExternalAuthorities {
-    pub(crate) fn of(reader: &dyn Reader, tenant: &TenantName) -> Result<ExternalAuthorities, ReadError> {
+impl PossibleIssuers {
+    pub(crate) fn of(reader: &dyn Reader, tenant: &TenantName) -> Result<PossibleIssuers, ReadError> {
         let mut all = Vec::new();
         for authority in query::rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)? {
             let past = past_rules::of_ca(reader, &authority)?;
@@ -59,7 +59,7 @@ impl ExternalAuthorities {
                 all.push((authority, has_rule));
             }
         }
-        Ok(ExternalAuthorities { all })
+        Ok(PossibleIssuers { all })
     }
 
     /// Those that only a lost path can have placed above a certificate. There was no such path unless one of them has a rule.
@@ -101,7 +101,7 @@ pub(crate) fn possibly_below(
 ) -> Result<Vec<Authority>, ReadError> {
     let mut found = Vec::new();
     for candidates in candidates.chunk_by(|one, next| one.tenant == next.tenant) {
-        let external = ExternalAuthorities::of(reader, &candidates[0].tenant)?;
+        let external = PossibleIssuers::of(reader, &candidates[0].tenant)?;
         let index = AuthorityIndex::new(external.all.iter().map(|(of, _)| AuthorityView::from(of)));
         for lower in candidates {
             let unreached = external.unreached_from(reader, &index, lower)?;

@@ -25,7 +25,7 @@ use revoq_rows::{ReadError, Reader};
 
 use super::restored::{RestoreState, RestoredArchive};
 use crate::{keys, query};
-pub(crate) use issuers::{ExternalAuthorities, IssuerConfirmation, may_have_lost_issuers, possibly_below};
+pub(crate) use issuers::{IssuerConfirmation, PossibleIssuers, may_have_lost_issuers, possibly_below};
 pub use issuers::{has_later_issuer, unconfirmed_issuers};
 pub use lease_settings::{PastSetting, lease_settings};
 pub(crate) use lease_settings::{ReplacedSetting, past_settings};

@@ -17,7 +17,7 @@ use super::pending;
 use crate::authorities::past_rules::{self, NamedPath};
 use crate::certificates::command::NewCertificate;
 use crate::certificates::rows::{Registration, authorities_above};
-use crate::cluster::epoch::{ExternalAuthorities, may_have_lost_issuers};
+use crate::cluster::epoch::{PossibleIssuers, may_have_lost_issuers};
 use crate::query::lineages::gaps;
 use crate::revocation::crl::CrlSource;
 use crate::{keys, query};
@@ -110,7 +110,7 @@ impl LostRegistration {
         if !may_have_lost_issuers(reader, &new.tenant, authority, self.gap)? {
             return Ok(false);
         }
-        let external = ExternalAuthorities::of(reader, &new.tenant)?;
+        let external = PossibleIssuers::of(reader, &new.tenant)?;
         let linked = authorities_above(Some(authority), new.registration.as_ref()).collect();
         let unreached = external.unreached(&linked, &self.path);
         if unreached.is_empty() {
