@@ -124,7 +124,7 @@ impl Cluster {
         loop {
             let state = self.state.read().await?;
             let restarted = query::linking_restarted(&state, tenant)?;
-            let mut queued = query::queued_for_linking(&state, tenant)?.into_iter();
+            let mut queued = query::queued_for_linking(&state, Some(tenant))?.into_iter();
             drop(state);
             let Some(next) = queued.find(|of| scanned.get(&of.name) != Some(&restarted)) else {
                 return Ok(());

@@ -15,6 +15,8 @@
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
 //! | `er` | tenant, authority | the confirmation of a first-use rule after a recovery |
 //! | `eu` | tenant, authority | whether its issuers are confirmed, or since when that is needed |
+//! | `ew` | tenant, issuer name | whether a manual registration of an older certificate had no authority |
+//! | `ey` | tenant | the first such registration without an authority since the last confirmation of issuers |
 //! | `ev` | tenant | the last revision at which a CA may have restored a lost path |
 //! | `eo` | tenant, subject name, SHA-256 of the templates | a first-use rule that a CA has had since a recovery |
 //! | `eq` | tenant, authority | the revision of new templates, and the key in `ca`, `cn` or `yz` from which certificates lack their aliases |
@@ -123,6 +125,14 @@ pub(crate) fn confirmed_rule(tenant: &TenantName, authority: &AuthorityName) -> 
 
 pub(crate) fn issuer_confirmation(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
     RowKeyBuilder::of(b"eu").text(tenant).text(authority).end()
+}
+
+pub(crate) fn manual_issuers(tenant: &TenantName, issuer: Option<&Fingerprint>) -> Vec<u8> {
+    issuer.iter().fold(RowKeyBuilder::of(b"ew").text(tenant), |key, issuer| key.bytes(&issuer.0)).end()
+}
+
+pub(crate) fn unknown_issuer(tenant: Option<&TenantName>) -> Vec<u8> {
+    tenant.iter().fold(RowKeyBuilder::of(b"ey"), |key, tenant| key.text(*tenant)).end()
 }
 
 pub(crate) const PATH_EXTENDED: [u8; 2] = *b"ev";

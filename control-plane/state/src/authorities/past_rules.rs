@@ -160,7 +160,8 @@ pub(crate) fn of_ca(reader: &dyn Reader, authority: &Authority) -> Result<Vec<Op
 
 /// Whether a new DER CA certificate may extend the path of a certificate that has registered again.
 ///
-/// The chain of such a certificate is complete up to an authority. So only another issuer of a known CA can do that.
+/// The chain of such a certificate is complete up to an authority, unless it was registered manually. So only the
+/// issuer that such a registration lacks can do that, or another issuer of a known CA.
 pub(crate) fn may_be_extended_by(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -182,7 +183,7 @@ pub(crate) fn may_be_extended_by(
     for (key, _) in &chains {
         let certificate = query::row_by_id(reader, &query::id_from_index_key(key)?)?;
         if certificate.tenant == *tenant
-            && reader.get(&keys::reregistration(&certificate.fingerprint))?.is_some()
+            && reader.get(&keys::reregistration(&certificate.fingerprint, &certificate.id))?.is_some()
         {
             return Ok(true);
         }
@@ -190,12 +191,14 @@ pub(crate) fn may_be_extended_by(
     // A full page may omit a match, and the indexes are incomplete during the migration.
     Ok(chains.len() == REPAIR_MAX
         || query::is_migrating(reader)?
+        || query::row(reader, &keys::manual_issuers(tenant, Some(&new.subject)))? == Some(true)
         || known.iter().filter_map(|der| CertificateSummary::of(der)).any(is_extended))
 }
 
-/// Whether a tenant has had more than one set of templates.
+/// Whether a tenant has had more than one set of templates. Its manual registrations count as one.
 pub(crate) fn differ(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
-    Ok(of_tenant(reader, tenant)?.len() > 1)
+    Ok(of_tenant(reader, tenant)?.len() + reader.scan_prefix(keys::manual_issuers(tenant, None), 1)?.len()
+        > 1)
 }
 
 /// One rule for each current or past set of templates.

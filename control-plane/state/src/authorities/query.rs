@@ -70,10 +70,17 @@ pub fn next_to_link(
     row(reader, &keys::authority(&tenant, &name))
 }
 
-/// A tenant's authorities that are queued for linking, including deleted ones.
-pub fn queued_for_linking(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Authority>, ReadError> {
-    let queued = rows::<(TenantName, AuthorityName)>(reader, keys::linking_in(tenant), usize::MAX)?;
-    queued.iter().filter_map(|(_, name)| row(reader, &keys::authority(tenant, name)).transpose()).collect()
+/// The authorities of one tenant or of all that are queued for linking, including deleted ones.
+pub fn queued_for_linking(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+) -> Result<Vec<Authority>, ReadError> {
+    let prefix = scope.map_or_else(|| keys::table(keys::LINKING), keys::linking_in);
+    let queued = rows::<(TenantName, AuthorityName)>(reader, prefix, usize::MAX)?;
+    queued
+        .iter()
+        .filter_map(|(tenant, name)| row(reader, &keys::authority(tenant, name)).transpose())
+        .collect()
 }
 
 /// The revision before which scans of a tenant's certificates may have missed a link.
@@ -112,10 +119,9 @@ pub fn next_alias_update(
     reader: &dyn Reader,
     tenant: Option<&TenantName>,
 ) -> Result<Option<Authority>, ReadError> {
-    let prefix = tenant.map_or_else(|| keys::table(keys::LINKING), keys::linking_in);
-    for (tenant, name) in rows::<(TenantName, AuthorityName)>(reader, prefix, usize::MAX)? {
-        if reader.get(&keys::alias_update(&tenant, &name))?.is_some() {
-            return row(reader, &keys::authority(&tenant, &name));
+    for authority in queued_for_linking(reader, tenant)? {
+        if has_alias_update(reader, &authority)? {
+            return Ok(Some(authority));
         }
     }
     Ok(None)

@@ -51,12 +51,17 @@ impl NewCertificate {
         certificate_subject(self.id, &self.tenant, &self.device)
     }
 
+    /// Whether one of the cluster's authorities has issued it. Otherwise it is being registered.
+    pub(crate) fn is_issued_here(&self) -> bool {
+        self.authority.is_some() && self.registration.is_none()
+    }
+
     /// The action name for adding this certificate. See [`Operation::action`](crate::Operation::action).
     pub(crate) fn action(&self) -> &'static str {
         match self {
             NewCertificate { taken: Some(Taken { needs_approval: true, .. }), .. } => "register.on-approval",
             NewCertificate { taken: Some(_), .. } => "register.on-first-use",
-            NewCertificate { authority: Some(_), registration: None, .. } => "issue",
+            _ if self.is_issued_here() => "issue",
             _ => "register",
         }
     }

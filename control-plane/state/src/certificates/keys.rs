@@ -29,7 +29,7 @@
 //! | `gl` | tenant, label key and value, SHA-256 of the selection | a transition that awaits lost devices with that label |
 //! | `ga` | tenant, kind, device name or label or time of issue, id | [`Alias`](crate::certificates::Alias) |
 //! | `gb` | tenant, device with an alias | [`AliasedDevice`](crate::certificates::AliasedDevice) |
-//! | `gc` | fingerprint | the names and labels that rules derive for a certificate whose registration may have been lost |
+//! | `gc` | fingerprint, id | the names and labels that rules derive for a certificate whose registration may have been lost |
 //! | `gn` | – | the number of rows in `ga` |
 
 use revoq_credentials::lineage::{LineageChange, LineageId};
@@ -233,8 +233,12 @@ pub(crate) fn aliased_device(tenant: &TenantName, device: &DeviceName) -> Vec<u8
     RowKeyBuilder::of(b"gb").text(tenant).text(device).end()
 }
 
-pub(crate) fn reregistration(fingerprint: &Fingerprint) -> Vec<u8> {
+pub(crate) fn reregistrations(fingerprint: &Fingerprint) -> Vec<u8> {
     RowKeyBuilder::of(b"gc").bytes(&fingerprint.0).end()
+}
+
+pub(crate) fn reregistration(fingerprint: &Fingerprint, id: &CertificateId) -> Vec<u8> {
+    with_id(reregistrations(fingerprint), id)
 }
 
 pub(crate) fn succession(id: &CertificateId) -> Vec<u8> {

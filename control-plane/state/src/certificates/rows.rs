@@ -67,6 +67,9 @@ pub(crate) struct Alias {
     /// The earliest time of the lost registration.
     #[n(3)]
     pub(crate) time: Millis,
+    /// The revision of a manual registration, which overrides the denials before it.
+    #[n(4)]
+    pub(crate) granted: Option<Revision>,
 }
 
 /// A device name that aliases refer to.

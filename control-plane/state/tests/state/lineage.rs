@@ -10,7 +10,7 @@ use crate::renewal::{connect, migrate, renew, renew_and_connect, start, start_in
 use crate::replay::{copy, replay, restore};
 use crate::support::*;
 
-const SUPERSEDE: Transition = Transition::Revoke(RevocationReason::Superseded);
+pub(crate) const SUPERSEDE: Transition = Transition::Revoke(RevocationReason::Superseded);
 const UNSPECIFIED: Transition = Transition::Revoke(RevocationReason::Unspecified);
 const DENIALS: [Transition; 4] = [Transition::Suspend, UNSPECIFIED, REVOKE, Transition::Delete];
 
@@ -36,7 +36,7 @@ fn verdict(plane: &TestControlPlane, certificate: &NewCertificate) -> AdmissionV
 }
 
 /// Decides as a broker node does, which has an unknown certificate recorded first.
-fn admits(plane: &mut TestControlPlane, certificate: &NewCertificate) -> bool {
+pub(crate) fn admits(plane: &mut TestControlPlane, certificate: &NewCertificate) -> bool {
     if verdict(plane, certificate) == AdmissionVerdict::Deny(RejectionCause::Unrecorded) {
         plane
             .run(Operation::RecordCertificate { certificate: Box::new(certificate.clone()) })

@@ -10,7 +10,7 @@ use revoq_state::cluster::epoch;
 use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
-use crate::admin::revocation::doubts::issuers_warning;
+use crate::admin::revocation::doubts::issuer_warnings;
 use crate::admin::{AdminOperations, changed};
 
 const NEW_TEMPLATES_WARNING: &str = "these templates may repeat a change that a recovery lost, so they also apply to \
@@ -95,7 +95,7 @@ impl AdminOperations {
         let mut warnings = Vec::from_iter(has_effect.then(|| NEW_TEMPLATES_WARNING.to_owned()));
         let tenant = authority.tenant.clone();
         // The rule of one authority can put the issuers of another in doubt.
-        warnings.extend(run_blocking(move || Ok(issuers_warning(&reader, Some(&tenant))?)).await?);
+        warnings.extend(run_blocking(move || Ok(issuer_warnings(&reader, Some(&tenant))?)).await?);
         Ok(Some(v1::ChangeResponse { revision, warnings }))
     }
 }

@@ -192,6 +192,7 @@ impl AdminOperations {
                                 DenialDoubt::LostCertificates
                                     | DenialDoubt::LostRegistrations(_)
                                     | DenialDoubt::UnconfirmedIssuers(_)
+                                    | DenialDoubt::UnknownIssuers(_)
                                     | DenialDoubt::Aliases(_)
                             )
                         });

@@ -139,18 +139,25 @@ pub(crate) fn status_warnings(
     }
     let rules = epoch::unconfirmed_rules(reader, scope)?;
     warnings.extend((!rules.is_empty()).then(|| describe(&DenialDoubt::LostRegistrations(rules))));
-    warnings.extend(issuers_warning(reader, scope)?);
+    warnings.extend(issuer_warnings(reader, scope)?);
     warnings.extend(query::next_alias_update(reader, scope)?.as_ref().map(awaited_templates_warning));
     Ok(warnings)
 }
 
 /// Lists the authorities whose issuers need a confirmation.
-pub(crate) fn issuers_warning(
+pub(crate) fn issuer_warnings(
     reader: &dyn Reader,
     scope: Option<&TenantName>,
-) -> Result<Option<String>, ReadError> {
-    let found = epoch::unconfirmed_issuers(reader, scope, None, None)?;
-    Ok((!found.is_empty()).then(|| describe(&DenialDoubt::UnconfirmedIssuers(found))))
+) -> Result<Vec<String>, ReadError> {
+    let (found, unknown) = (
+        epoch::unconfirmed_issuers(reader, scope, None, None)?,
+        epoch::unknown_issuers(reader, scope, None)?,
+    );
+    let doubts = [
+        (!found.is_empty()).then_some(DenialDoubt::UnconfirmedIssuers(found)),
+        (!unknown.is_empty()).then_some(DenialDoubt::UnknownIssuers(unknown)),
+    ];
+    Ok(doubts.iter().flatten().map(describe).collect())
 }
 
 /// States that the new first-use templates of an authority are still being applied.
@@ -201,11 +208,20 @@ fn describe(doubt: &DenialDoubt) -> String {
             format_truncated_list(spared.iter().map(|(subject, count)| format!("{subject} ({count})")))
         ),
         DenialDoubt::UnconfirmedIssuers(authorities) => format!(
-            "these authorities were trusted after a recovery, which may have lost registrations of their certificates \
-             by another authority: {}. Denials can fail, and their older certificates can be rejected. Trust any \
+            "these authorities were trusted, or got manual registrations, after a recovery that may have lost \
+             registrations of their certificates by another authority: {}. \
+             Denials can fail, and their older certificates can be rejected. Trust any \
              intermediate or cross-certificate that also places their device certificates below another authority, \
              run `revoqctl authority confirm-issuers NAME` for each, and repeat any denial that failed",
             format_truncated_list(authorities.iter().map(|of| format!("{}/{}", of.tenant, of.name)))
+        ),
+        DenialDoubt::UnknownIssuers(issuers) => format!(
+            "a recovery may have lost first-use registrations of certificates that you have since registered below no \
+             authority, so denials cannot be confirmed. Trust each intermediate that places such a certificate below an \
+             authority, run this command, and repeat any denial that failed: {}",
+            format_truncated_list(issuers.iter().map(|(epoch::UnknownIssuer { tenant, name, .. }, authority)| {
+                format!("`revoqctl authority confirm-issuers {authority} --tenant {tenant}` (first issuer: {name:?})")
+            }))
         ),
         DenialDoubt::LostRegistrations(rules) => format!(
             "a denial by device, label, time or issuer cannot be confirmed: a recovery may have lost registrations, and \

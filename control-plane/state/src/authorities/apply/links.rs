@@ -9,7 +9,7 @@ use revoq_rows::{ReadError, Reader};
 use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length};
 use crate::certificates::apply::lineages;
-use crate::certificates::apply::lost_certificates::aliases;
+use crate::certificates::apply::lost_certificates::alias_updates;
 use crate::certificates::{self, NewCertificate, Registration};
 use crate::compat::apply::format_2_links;
 use crate::compat::format_3;
@@ -182,7 +182,7 @@ pub(crate) fn queue(
 
 /// Queues an authority, even a deleted one, for an update of its aliases. That is the [last step of linking](finish).
 pub(super) fn queue_alias_update(transaction: &mut CommandTransaction<'_>, authority: &Authority) {
-    aliases::request_update(transaction, &authority.tenant, &authority.name);
+    alias_updates::request(transaction, &authority.tenant, &authority.name);
     enqueue(transaction, authority);
 }
 
@@ -211,9 +211,8 @@ pub(crate) fn queue_if_outdated(
     transaction: &mut CommandTransaction<'_>,
     new: &NewCertificate,
 ) -> Result<(), ReadError> {
-    let is_issued_here = new.registration.is_none() && new.authority.is_some();
     let known = new.registration.as_ref().and_then(|registration| registration.hierarchy_revision);
-    if !is_issued_here
+    if !new.is_issued_here()
         && known < row(transaction, &keys::hierarchy_revision(&new.tenant))?
         // Once is enough for a batch.
         && query::linking_restarted(transaction, &new.tenant)? != Some(transaction.revision)
@@ -238,7 +237,7 @@ pub(crate) fn finish(
     name: &AuthorityName,
     scanned: Option<Revision>,
 ) -> Result<OperationResult, Error> {
-    let has_updated = aliases::update(transaction, tenant, name, scanned)?;
+    let has_updated = alias_updates::advance(transaction, tenant, name, scanned)?;
     let is_outdated = scanned.is_some() && scanned < query::linking_restarted(transaction, tenant)?;
     if !is_outdated && !transaction.exists(&keys::alias_update(tenant, name))? {
         transaction.delete(keys::linking(tenant, name));

@@ -8,6 +8,7 @@ use revoq_credentials::{Certificate, CertificateId, RevocationReason, State, Sta
 use revoq_rows::ReadError;
 
 use super::lineages;
+use super::lost_certificates::aliases;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::renewal::{Ancestry, Succession};
 use crate::keys;
@@ -75,15 +76,16 @@ pub(super) fn relink(transaction: &mut CommandTransaction<'_>, new: &Certificate
 /// Derives the status of a certificate's successors again, as far down as it changes.
 pub(crate) fn refresh_successors(
     transaction: &mut CommandTransaction<'_>,
-    id: &CertificateId,
+    first: &CertificateId,
 ) -> Result<(), ReadError> {
-    let mut unvisited = successors(transaction, id)?;
+    let mut unvisited = successors(transaction, first)?;
     while let Some(id) = unvisited.pop() {
         let successor = row_by_id(transaction, &id)?;
         let inherited = derive(transaction, &successor)?;
         if update(transaction, &id, |own| own.inherited = inherited)? {
             let device = query::device_status(transaction, &successor.tenant, &successor.device)?;
             super::update_denial(transaction, &successor, device)?;
+            aliases::note_denial(transaction, &row_by_id(transaction, first)?)?;
             unvisited.extend(successors(transaction, &id)?);
         }
     }
@@ -96,13 +98,30 @@ fn derive(
 ) -> Result<Option<Status>, ReadError> {
     let mut denials = Vec::new();
     for id in predecessors(transaction, &certificate.id)? {
-        denials.extend(imposed_by(transaction, &row_by_id(transaction, &id)?)?);
+        let predecessor = row_by_id(transaction, &id)?;
+        denials.extend(imposed_by(transaction, &predecessor)?);
+        if predecessor.device != certificate.device && ancestry(transaction, &certificate.id)?.is_uncertain {
+            denials.extend(imposed_by_device(transaction, &predecessor)?);
+        }
         // Lost certificates from the same second may each precede the other. They share all other
         // predecessors, and must not keep each other suspended.
         let Ancestry { inherited, other_predecessors, .. } = ancestry(transaction, &id)?;
         denials.extend(inherited.filter(|_| !other_predecessors.contains(&certificate.id)));
     }
     Ok(denials.into_iter().max_by_key(|one| (one.state, one.reason == Some(RevocationReason::KeyCompromise))))
+}
+
+/// The denial of a predecessor's device, for a lost certificate that has the device's earlier name. A deleted predecessor
+/// cannot pass on such a denial, so it revokes the certificate.
+fn imposed_by_device(
+    transaction: &CommandTransaction<'_>,
+    predecessor: &Certificate,
+) -> Result<Option<Status>, ReadError> {
+    if predecessor.status.state == State::Deleted {
+        return Ok(Status::from_parts(State::Revoked, None, Some(RevocationReason::default())));
+    }
+    let device = query::device_status(transaction, &predecessor.tenant, &predecessor.device)?;
+    Ok(device.state.is_denied().then_some(device))
 }
 
 /// Keeps the successors of a suspended certificate suspended when it is revoked for `reason`.

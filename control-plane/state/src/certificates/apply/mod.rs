@@ -48,7 +48,7 @@ pub(crate) fn add(
     compromised::check(transaction, &new.tenant, &new.der)?;
     crls::check_certificate(transaction, new)?;
     let device = query::device(transaction, &new.tenant, &new.device)?;
-    let lost = LostRegistration::of_first_use(transaction, new)?;
+    let lost = LostRegistration::of_new(transaction, new)?;
     if let Some(taken) = &new.taken {
         first_use::check(transaction, new, taken, device.as_ref(), lost.as_ref())?;
     }
@@ -121,7 +121,7 @@ fn insert_and_match(
     certificate: &Certificate,
 ) -> Result<OperationResult, Error> {
     crls::learn_from_registration(transaction, new)?;
-    let lost = LostRegistration::of_first_use(transaction, new)?;
+    let lost = LostRegistration::of_restored(transaction, new)?;
     let done = insert(transaction, new, certificate, lost)?;
     crls::match_certificate(transaction, &certificate.id, new)?;
     Ok(done)
@@ -140,8 +140,8 @@ fn insert(
         Some(device) => device,
         None => add_device(transaction, new)?,
     };
-    if let Some((lost, taken)) = lost.zip(new.taken.as_ref()) {
-        aliases::add_for_first_use(transaction, &lost, taken, certificate, &device)?;
+    if let Some(lost) = lost {
+        aliases::add_for_new(transaction, &lost, new.taken.as_ref(), certificate, &device)?;
     }
     device.certificates += 1;
     transaction.put(keys::device(&device.tenant, &device.name), &device);
@@ -271,7 +271,7 @@ fn check_unique(transaction: &CommandTransaction<'_>, new: &NewCertificate) -> R
         return Err(Refusal::exists("certificate with fingerprint", &new.fingerprint, remedy).into());
     }
     // External issuers may reuse serial numbers.
-    if new.authority.is_some() && new.registration.is_none() {
+    if new.is_issued_here() {
         let issuer = Issuer::Der(new.issuer.clone());
         let twins = query::certificates_by_serial(transaction, &issuer, &new.serial)?;
         if twins.iter().any(|twin| twin.authority == new.authority && twin.tenant == new.tenant) {

@@ -3,6 +3,8 @@
 //! That authority's rule may have registered their certificates, and the lost registrations may have had the only copy
 //! of the CA certificate. Its denials and templates cannot simply apply, because they would deny the devices of unrelated
 //! CAs. Until an operator confirms the issuers, they reject first use, and later denials are in doubt.
+//!
+//! A manual registration raises the same doubt for any authority, or for an issuer that is below none.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +22,56 @@ use crate::{keys, query};
 
 #[derive(PartialEq, Encode, Decode)]
 pub(crate) enum IssuerConfirmation {
-    /// Needed since this revision, at which the rule first registered a certificate that predates the recovery.
+    /// Needed since this revision, at which the authority got its first certificate that predates the recovery.
     #[n(0)]
     Needed(#[n(0)] Revision),
     #[n(1)]
     Given,
+}
+
+/// The issuer of a manually registered certificate that predates a recovery and was below no authority.
+#[derive(Debug, Encode, Decode)]
+pub struct UnknownIssuer {
+    /// The certificate's tenant.
+    #[n(0)]
+    pub tenant: TenantName,
+    /// The distinguished name.
+    #[n(1)]
+    pub name: String,
+    #[n(2)]
+    pub(crate) since: Revision,
+}
+
+/// The first unconfirmed issuer of each tenant that has had a rule, and the authority whose confirmation covers it. For the
+/// denial at a `revision`, only earlier registrations count.
+pub fn unknown_issuers(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+    revision: Option<Revision>,
+) -> Result<Vec<(UnknownIssuer, AuthorityName)>, ReadError> {
+    let mut found = Vec::new();
+    for issuer in query::rows::<UnknownIssuer>(reader, keys::unknown_issuer(scope), usize::MAX)? {
+        if may_precede(reader, issuer.since, revision)? && query::tenant(reader, &issuer.tenant)?.is_some() {
+            found.extend(authority_with_rule(reader, &issuer.tenant)?.map(|name| (issuer, name)));
+        }
+    }
+    Ok(found)
+}
+
+/// Whether a registration that was `noted` at a revision may precede a denial. The migration notes earlier ones.
+fn may_precede(reader: &dyn Reader, noted: Revision, denial: Option<Revision>) -> Result<bool, ReadError> {
+    Ok(Some(noted) <= denial || query::migration_end(reader)?.is_none_or(|end| denial <= Some(end)))
+}
+
+/// The first authority of a tenant that has had a rule since a recovery.
+pub(crate) fn authority_with_rule(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+) -> Result<Option<AuthorityName>, ReadError> {
+    Ok(PossibleIssuers::of(reader, tenant)?
+        .all
+        .into_iter()
+        .find_map(|(of, has_rule)| has_rule.then_some(of.name)))
 }
 
 /// Whether any other rule of the tenant may have registered an authority's certificates in `gap`. An authority that
@@ -126,13 +173,11 @@ pub fn unconfirmed_issuers(
     let mut found = Vec::new();
     let gap = query::lineages::gaps(reader)?.into_iter().min_by_key(|gap| gap.from.min(gap.until));
     let Some(gap) = gap else { return Ok(found) };
-    // The migration notes registrations later than they were made.
-    let is_any = query::migration_end(reader)?.is_none_or(|end| revision <= Some(end));
     let prefix = scope.map_or_else(|| keys::table(keys::AUTHORITIES), keys::authorities);
     for authority in query::rows::<Authority>(reader, prefix, usize::MAX)? {
         let Authority { tenant, name, first_use, status, .. } = &authority;
         let is_unconfirmed = match query::row(reader, &keys::issuer_confirmation(tenant, name))? {
-            Some(IssuerConfirmation::Needed(since)) => is_any || Some(since) <= revision,
+            Some(IssuerConfirmation::Needed(since)) => may_precede(reader, since, revision)?,
             _ => {
                 revision.is_none()
                     && first_use.is_some()

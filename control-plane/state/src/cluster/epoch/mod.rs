@@ -25,8 +25,10 @@ use revoq_rows::{ReadError, Reader};
 
 use super::restored::{RestoreState, RestoredArchive};
 use crate::{keys, query};
-pub(crate) use issuers::{IssuerConfirmation, PossibleIssuers, may_have_lost_issuers, possibly_below};
-pub use issuers::{has_later_issuer, unconfirmed_issuers};
+pub(crate) use issuers::{
+    IssuerConfirmation, PossibleIssuers, authority_with_rule, may_have_lost_issuers, possibly_below,
+};
+pub use issuers::{UnknownIssuer, has_later_issuer, unconfirmed_issuers, unknown_issuers};
 pub use lease_settings::{PastSetting, lease_settings};
 pub(crate) use lease_settings::{ReplacedSetting, past_settings};
 pub(crate) use registrations::{NEEDS_CONFIRMATION, accepts_unknown, needs_confirmation, predates_recovery};

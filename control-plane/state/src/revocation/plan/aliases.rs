@@ -3,16 +3,18 @@
 use std::collections::BTreeSet;
 
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceName, Revision, Selector, State, TenantName, Transition,
+    AuthorityName, Certificate, CertificateId, DeviceName, Revision, RevocationReason, Selector, State,
+    Status, TenantName, Transition,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::DenialTarget;
 use crate::authorities::plan::links::is_linked;
 use crate::certificates::{Alias, AliasedDevice};
+use crate::cluster::epoch;
 use crate::keys;
 use crate::limits::PAGE_SIZE_MAX;
-use crate::query::{self, successor};
+use crate::query::{self, renewals, successor};
 
 /// The devices that `targets` select only by an alias, and that `revision` does not deny as strongly.
 pub(super) fn missed_devices(
@@ -28,6 +30,9 @@ pub(super) fn missed_devices(
                 Substitute::SuspendedDevice
             }
             DenialTarget::Selected(_, Transition::Suspend) => Substitute::SuspendedCertificate,
+            DenialTarget::Selected(_, Transition::Revoke(RevocationReason::Superseded)) => {
+                Substitute::Supersession
+            }
             _ => Substitute::Revocation,
         };
         match target {
@@ -42,11 +47,12 @@ pub(super) fn missed_devices(
 }
 
 /// The denial that can stand in for one that has missed a certificate. A suspension of another kind, such as a CRL
-/// hold, cannot, because another command lifts it. A revocation always can.
+/// hold, cannot, because another command lifts it. A revocation that reaches successors always can.
 #[derive(Clone, Copy)]
 enum Substitute {
     SuspendedCertificate,
     SuspendedDevice,
+    Supersession,
     Revocation,
 }
 
@@ -74,8 +80,11 @@ impl AliasSearch<'_> {
             }
             Selector::IssuedBefore { tenant, authority, time } => {
                 let (prefix, end) = revoq_rows::prefix(keys::time_aliases(tenant));
+                // Without a rule, an operator has made both registrations, and the second replaces the first.
+                let has_rule = epoch::authority_with_rule(reader, tenant)?.is_some();
                 self.by_range(keys::issued(prefix, *time), &end, |alias| {
                     Ok(alias.time < *time
+                        && (has_rule || alias.granted.is_none())
                         && authority.as_ref().map_or(Ok(true), |name| may_be_below(reader, alias, name))?)
                 })
             }
@@ -101,12 +110,17 @@ impl AliasSearch<'_> {
             from = successor(last);
             for (key, bytes) in &page {
                 let alias: Alias = decode_row(key, bytes)?;
-                if is_selected(&alias)? && !self.is_denied(&alias)? {
+                if !self.is_overridden(&alias) && is_selected(&alias)? && !self.is_denied(&alias)? {
                     self.found.insert(alias.device);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Whether a manual registration has followed the denial. Zero stands for an unknown revision.
+    fn is_overridden(&self, alias: &Alias) -> bool {
+        self.revision != Revision(0) && alias.granted > Some(self.revision)
     }
 
     fn is_denied(&self, Alias { device: (tenant, name), created, .. }: &Alias) -> Result<bool, ReadError> {
@@ -120,23 +134,43 @@ impl AliasSearch<'_> {
         else {
             return Ok(true);
         };
-        for Certificate { fingerprint, not_after, status, .. } in query::rows_of_device(reader, tenant, name)?
-        {
-            let is_suspended = match self.substitute {
-                Substitute::SuspendedCertificate => status.state.is_denied(),
+        for certificate in query::rows_of_device(reader, tenant, name)? {
+            let is_substituted = match self.substitute {
+                Substitute::SuspendedCertificate => is_suspended(reader, certificate.id)?,
                 Substitute::SuspendedDevice => device.status.state.is_denied(),
+                Substitute::Supersession => certificate.status.state >= State::Revoked,
                 Substitute::Revocation => false,
             };
-            // The denial of an expired certificate may be pruned.
-            if !is_suspended
-                && query::denied(reader, &fingerprint)?.is_none_or(|denial| denial.state < State::Revoked)
-                && not_after >= query::horizon(reader)?
-            {
+            if !is_substituted && device.status.state < State::Revoked && !has_ended(reader, &certificate)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
+}
+
+/// Whether a certificate or one of its predecessors is suspended, other than by a CRL.
+fn is_suspended(reader: &dyn Reader, id: CertificateId) -> Result<bool, ReadError> {
+    let (mut unvisited, mut seen) = (vec![id], BTreeSet::from([id]));
+    while let Some(id) = unvisited.pop() {
+        if query::row_by_id(reader, &id)?.status.state == State::Suspended
+            || renewals::ancestry(reader, &id)?.holds_successors
+        {
+            return Ok(true);
+        }
+        unvisited.extend(renewals::predecessors(reader, &id)?.into_iter().filter(|one| seen.insert(*one)));
+    }
+    Ok(false)
+}
+
+/// Whether a certificate can never be accepted again, and neither can a successor that a recovery has lost.
+fn has_ended(reader: &dyn Reader, certificate: &Certificate) -> Result<bool, ReadError> {
+    let Certificate { id, status, not_before, not_after, .. } = certificate;
+    let is_revoked = |status: Status| status.state >= State::Revoked;
+    Ok(renewals::imposed_by(reader, certificate)?.is_some_and(is_revoked)
+        || renewals::ancestry(reader, id)?.inherited.is_some_and(is_revoked)
+        || ((is_revoked(*status) || *not_after < query::horizon(reader)?)
+            && query::lineages::gaps(reader)?.iter().all(|gap| *not_before > gap.until)))
 }
 
 /// The links of a deleted certificate are unknown, but its successors may still be valid.

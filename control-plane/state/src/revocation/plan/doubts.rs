@@ -4,7 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use revoq_credentials::{Authority, Certificate, DeviceName, Feature, Revision, Selector, TenantName};
+use revoq_credentials::{
+    Authority, AuthorityName, Certificate, DeviceName, Feature, Revision, Selector, TenantName,
+};
 use revoq_rows::{ReadError, Reader};
 
 use super::{DenialTarget, aliases};
@@ -33,6 +35,8 @@ pub enum DenialDoubt {
     LostRegistrations(Vec<Authority>),
     /// See [`epoch::unconfirmed_issuers`].
     UnconfirmedIssuers(Vec<Authority>),
+    /// See [`epoch::unknown_issuers`].
+    UnknownIssuers(Vec<(epoch::UnknownIssuer, AuthorityName)>),
     /// See [`epoch::has_later_rule`].
     LaterRule,
     /// See [`epoch::has_later_issuer`].
@@ -91,6 +95,18 @@ fn doubt_of_issuers(
     targets: &[DenialTarget],
     revision: Revision,
 ) -> Result<Option<DenialDoubt>, ReadError> {
+    let mut paths = Vec::new();
+    for (tenant, upper) in BTreeSet::from_iter(targets.iter().filter_map(DenialTarget::by_path)) {
+        let authority = upper.map(|name| query::authority(reader, tenant, name)).transpose()?.flatten();
+        paths.extend(authority.is_none_or(|of| of.sealed_key.is_none()).then_some((tenant, upper)));
+    }
+    for scope in scopes_by_template(targets).into_iter().chain(paths.iter().map(|(tenant, _)| Some(*tenant)))
+    {
+        let found = epoch::unknown_issuers(reader, scope, Some(revision))?;
+        if !found.is_empty() {
+            return Ok(Some(DenialDoubt::UnknownIssuers(found)));
+        }
+    }
     for scope in scopes_by_template(targets) {
         let found = epoch::unconfirmed_issuers(reader, scope, None, Some(revision))?;
         if let Some(first) = found.first()
@@ -99,12 +115,7 @@ fn doubt_of_issuers(
             return Ok(Some(DenialDoubt::UnconfirmedIssuers(found)));
         }
     }
-    for (tenant, upper) in BTreeSet::from_iter(targets.iter().filter_map(DenialTarget::by_path)) {
-        if let Some(name) = upper
-            && query::authority(reader, tenant, name)?.is_some_and(|of| of.sealed_key.is_some())
-        {
-            continue;
-        }
+    for (tenant, upper) in paths {
         let found = epoch::unconfirmed_issuers(reader, Some(tenant), upper, Some(revision))?;
         if !found.is_empty() {
             return Ok(Some(DenialDoubt::UnconfirmedIssuers(found)));

@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::audit::CONTROL_PLANE_ACTOR;
 use revoq_credentials::{
-    Authority, AuthorityName, Certificate, CertificateId, Device, DeviceName, Fingerprint, LabelKey,
-    LabelValue, Millis, Revision, Selector, Taken, TenantName, Transition,
+    Certificate, CertificateId, Device, DeviceName, Fingerprint, LabelKey, LabelValue, Millis, Revision,
+    Taken, TenantName, Transition,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -16,22 +15,12 @@ use super::{pending, unknown_issuers};
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::rows::{Alias, AliasedDevice};
 use crate::cluster::epoch::{self, NEEDS_CONFIRMATION};
-use crate::command::{Command, Operation};
-use crate::error::Error;
-use crate::limits::REPAIR_MAX;
 use crate::query::lineages::gaps;
-use crate::revocation::apply::transitions;
-use crate::{audit, keys, query};
+use crate::{keys, query};
 
-/// The number of certificates that one command updates. Each is parsed, and the commands of other tenants wait.
-const UPDATES_MAX: usize = 100;
-
-/// The comment of a denial that new templates have caused.
-const DENIAL_COMMENT: &str = "new first-use templates derive a denied device name or label";
-
-/// A certificate that a rule may have registered for the second time.
+/// A certificate that may be registered for the second time.
 #[derive(Encode, Decode)]
-struct Reregistration {
+pub(super) struct Reregistration {
     #[n(0)]
     certificate: CertificateId,
     #[n(1)]
@@ -43,11 +32,18 @@ struct Reregistration {
     names: BTreeSet<DeviceName>,
     #[n(4)]
     labels: BTreeSet<(LabelKey, LabelValue)>,
+    /// See [`Alias::granted`].
+    #[n(5)]
+    granted: Option<Revision>,
 }
 
 impl Reregistration {
+    pub(super) fn of(reader: &dyn Reader, certificate: &Certificate) -> Result<Option<Self>, ReadError> {
+        query::row(reader, &keys::reregistration(&certificate.fingerprint, &certificate.id))
+    }
+
     /// Stores the row, with the aliases that it does not have yet.
-    fn store(
+    pub(super) fn store(
         mut self,
         transaction: &mut CommandTransaction<'_>,
         fingerprint: &Fingerprint,
@@ -55,7 +51,8 @@ impl Reregistration {
         device: &Device,
     ) -> Result<(), ReadError> {
         let (tenant, mut prefixes) = (&device.tenant, Vec::new());
-        if lost.time < self.issued && !transaction.exists(&keys::reregistration(fingerprint))? {
+        let own = keys::reregistration(fingerprint, &self.certificate);
+        if lost.time < self.issued && !transaction.exists(&own)? {
             prefixes.push(keys::issued(keys::time_aliases(tenant), self.issued));
         }
         for Identity { name, labels, .. } in &lost.identities {
@@ -68,7 +65,7 @@ impl Reregistration {
                 }
             }
         }
-        transaction.put(keys::reregistration(fingerprint), &self);
+        transaction.put(own, &self);
         if prefixes.is_empty() {
             return Ok(());
         }
@@ -78,8 +75,8 @@ impl Reregistration {
         transaction.put(key, &AliasedDevice { changed, aliases });
         let total = query::alias_count(transaction)? + prefixes.len() as u64;
         transaction.put(keys::alias_count(), &total);
-        let Reregistration { certificate, device: owner, .. } = self;
-        let alias = Alias { device: owner, created: device.created, certificate, time: lost.time };
+        let Reregistration { certificate, device: owner, granted, .. } = self;
+        let alias = Alias { device: owner, created: device.created, certificate, time: lost.time, granted };
         for prefix in prefixes {
             transaction.put(keys::with_id(prefix, &certificate), &alias);
         }
@@ -87,7 +84,7 @@ impl Reregistration {
     }
 
     /// The strongest denial in force that selects a name or label which this row lacks.
-    fn missed_denial(
+    pub(super) fn missed_denial(
         &self,
         reader: &dyn Reader,
         lost: &LostRegistration,
@@ -97,19 +94,26 @@ impl Reregistration {
             let name = (!self.names.contains(name)).then_some(name);
             let mut labels = labels.clone();
             labels.retain(|key, value| !self.labels.contains(&(key.clone(), value.clone())));
-            let missed =
-                pending::of_identity(reader, &self.device.0, (name, &labels), (lost.time, lost.gap))?;
+            let missed = pending::of_identity(
+                reader,
+                &self.device.0,
+                (name, &labels),
+                (lost.time, lost.gap),
+                self.granted,
+            )?;
             denials.extend(denial_in_force(name.and(*state), &missed));
         }
-        Ok(denials.into_iter().max_by_key(|denial| *denial != Transition::Suspend))
+        let strongest = denials.into_iter().max_by_key(|denial| *denial != Transition::Suspend);
+        // An operator may have overridden the denial of a device, whose revision is unknown, so this must be reversible.
+        Ok(strongest.map(|denial| if self.granted.is_some() { Transition::Suspend } else { denial }))
     }
 }
 
-/// Lets later denials of a lost registration find the certificate that a rule is about to register for `device`.
-pub(crate) fn add_for_first_use(
+/// Lets later denials of a lost registration find the certificate that is about to be registered for `device`.
+pub(crate) fn add_for_new(
     transaction: &mut CommandTransaction<'_>,
     lost: &LostRegistration,
-    taken: &Taken,
+    taken: Option<&Taken>,
     certificate: &mut Certificate,
     device: &Device,
 ) -> Result<(), ReadError> {
@@ -117,14 +121,16 @@ pub(crate) fn add_for_first_use(
         return Ok(());
     }
     // An approval by time must not select a certificate that was presented after that time.
-    if !taken.needs_approval {
+    if taken.is_some_and(|taken| !taken.needs_approval) {
         certificate.issued = certificate.issued.min(lost.time);
         note_use_of_rule(transaction, certificate)?;
     }
-    add(transaction, lost, certificate, device)
+    remove_deleted(transaction, &certificate.fingerprint)?;
+    let granted = taken.is_none().then_some(transaction.revision);
+    add(transaction, lost, certificate, device, granted)
 }
 
-/// Does the same for a certificate that a rule may have registered between a recovery and the migration to format 4.
+/// Does the same for a certificate that was registered between a recovery and the migration to format 4.
 pub(crate) fn migrate(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
@@ -132,10 +138,17 @@ pub(crate) fn migrate(
     if gaps(transaction)?.first().is_some_and(|gap| gap.until <= certificate.issued)
         && let Some((lost, device)) = LostRegistration::of_stored(transaction, certificate)?
         && lost.gap.until <= certificate.issued
-        && (device.made_by.is_some() || lost.identities.iter().any(|identity| identity.name == device.name))
     {
-        note_use_of_rule(transaction, certificate)?;
-        add(transaction, &lost, certificate, &device)?;
+        let granted = if device.made_by.is_some()
+            || lost.identities.iter().any(|identity| identity.name == device.name)
+        {
+            note_use_of_rule(transaction, certificate)?;
+            None
+        } else {
+            let registration = query::registration(transaction, &certificate.id)?;
+            Some(registration.and_then(|of| of.registered_at).unwrap_or_default())
+        };
+        add(transaction, &lost, certificate, &device, granted)?;
     }
     Ok(())
 }
@@ -145,16 +158,24 @@ fn add(
     lost: &LostRegistration,
     certificate: &Certificate,
     device: &Device,
+    granted: Option<Revision>,
 ) -> Result<(), ReadError> {
-    unknown_issuers::note_registration(transaction, certificate, lost.gap)?;
+    match granted {
+        None => unknown_issuers::note_first_use(transaction, certificate, lost.gap)?,
+        // No rule can have registered it.
+        Some(_) if certificate.authority.is_none() && certificate.subject_text == certificate.issuer_text => {
+            return Ok(());
+        }
+        Some(_) => unknown_issuers::note_manual(transaction, certificate)?,
+    }
     let Certificate { id, fingerprint, issued, .. } = *certificate;
-    let known = query::row::<Reregistration>(transaction, &keys::reregistration(&fingerprint))?;
-    let row = known.unwrap_or_else(|| Reregistration {
+    let row = Reregistration::of(transaction, certificate)?.unwrap_or_else(|| Reregistration {
         certificate: id,
         device: (device.tenant.clone(), device.name.clone()),
         issued,
         names: [device.name.clone()].into(),
         labels: BTreeSet::new(),
+        granted,
     });
     row.store(transaction, &fingerprint, lost, device)
 }
@@ -171,102 +192,13 @@ fn note_use_of_rule(
     Ok(())
 }
 
-/// The progress of applying new templates below an authority.
-#[derive(Encode, Decode)]
-struct AliasUpdate {
-    /// The certificates that it concerns are linked once a scan from this revision is complete.
-    #[n(0)]
-    requested: Revision,
-    /// The index key at which it continues.
-    #[cbor(n(1), with = "minicbor::bytes")]
-    next: Vec<u8>,
-}
-
-/// Starts an [`update`] from the first certificate.
-pub(crate) fn request_update(
-    transaction: &mut CommandTransaction<'_>,
-    tenant: &TenantName,
-    authority: &AuthorityName,
-) {
-    let progress = AliasUpdate { requested: transaction.revision, next: Vec::new() };
-    transaction.put(keys::alias_update(tenant, authority), &progress);
-}
-
-/// Whether an [`update`] has begun, which shows that the authority was linked after `revision`.
-pub(super) fn has_begun_since(
+/// The name of a certificate's device, and those that its lost registration may have had.
+pub(super) fn device_names(
     reader: &dyn Reader,
-    of: &Authority,
-    revision: Revision,
-) -> Result<bool, ReadError> {
-    let progress: Option<AliasUpdate> = query::row(reader, &keys::alias_update(&of.tenant, &of.name))?;
-    Ok(progress.is_some_and(|progress| progress.requested >= revision && !progress.next.is_empty()))
-}
-
-/// Applies new templates, which may repeat a lost change, to the next certificates below an authority. Returns whether
-/// it did: that needs a request, and links from a later scan.
-pub(crate) fn update(
-    transaction: &mut CommandTransaction<'_>,
-    tenant: &TenantName,
-    authority: &AuthorityName,
-    scanned: Option<Revision>,
-) -> Result<bool, Error> {
-    let progress = keys::alias_update(tenant, authority);
-    let Some(AliasUpdate { requested, next }) = query::row(transaction, &progress)? else { return Ok(false) };
-    if scanned.is_some_and(|scanned| scanned < requested) {
-        return Ok(false);
-    }
-    let start = gaps(transaction)?.iter().map(|gap| gap.from.min(gap.until)).min().unwrap_or_default();
-    let mut page = Vec::new();
-    let below = match query::authority(transaction, tenant, authority)? {
-        Some(_) => keys::of_authority(tenant, Some(authority)),
-        // It may have been deleted before all certificates were linked. This index sorts after the authority's, so the
-        // update starts again.
-        None => keys::of_tenant(tenant),
-    };
-    // A deleted certificate may have left its device a successor. The indexes are in key order.
-    for index in [below, keys::deleted_predecessors(tenant)] {
-        let (index, end) = revoq_rows::prefix(index);
-        let from = keys::issued(index, start).max(next.clone());
-        page.extend(transaction.scan(&from, &end, REPAIR_MAX + 1 - page.len())?);
-    }
-    let mut updated = 0;
-    for (examined, (key, _)) in page.into_iter().enumerate() {
-        if examined == REPAIR_MAX || updated == UPDATES_MAX {
-            transaction.put(progress, &AliasUpdate { requested, next: key.to_vec() });
-            return Ok(true);
-        }
-        let certificate = query::row_by_id(transaction, &query::id_from_index_key(&key)?)?;
-        let known: Option<Reregistration> =
-            query::row(transaction, &keys::reregistration(&certificate.fingerprint))?;
-        if let Some(known) = known.filter(|known| known.certificate == certificate.id)
-            && let Some((lost, device)) = LostRegistration::of_stored(transaction, &certificate)?
-        {
-            if let Some(denial) = known.missed_denial(transaction, &lost)? {
-                deny(transaction, &device, denial)?;
-            }
-            known.store(transaction, &certificate.fingerprint, &lost, &device)?;
-            updated += 1;
-        }
-    }
-    transaction.delete(progress);
-    Ok(true)
-}
-
-/// Denies a whole device, so that no approval and no reactivation by label lifts the denial. The audit entry is that of
-/// an operator's denial, so a restore replays it.
-fn deny(
-    transaction: &mut CommandTransaction<'_>,
-    device: &Device,
-    transition: Transition,
-) -> Result<(), Error> {
-    if transitions::next(transaction, device.status, transition)?.is_err() {
-        return Ok(());
-    }
-    let selector = Selector::Device { tenant: device.tenant.clone(), name: device.name.clone() };
-    transitions::change(transaction, &selector, transition, DENIAL_COMMENT)?;
-    let operation = Operation::Transition { selector, transition, comment: DENIAL_COMMENT.to_owned() };
-    let command = Command::new(CONTROL_PLANE_ACTOR, transaction.time, operation);
-    Ok(audit::apply::entries::append(transaction, &command)?)
+    certificate: &Certificate,
+) -> Result<BTreeSet<DeviceName>, ReadError> {
+    Ok(Reregistration::of(reader, certificate)?
+        .map_or_else(|| [certificate.device.clone()].into(), |known| known.names))
 }
 
 /// Records that the denial of a certificate has changed, if its device has an alias.
@@ -287,18 +219,29 @@ pub(crate) fn remove_unused(
     transaction: &mut CommandTransaction<'_>,
     fingerprint: &Fingerprint,
 ) -> Result<(), ReadError> {
-    let key = keys::reregistration(fingerprint);
-    let Some(Reregistration { certificate, device: (tenant, device), issued, names, labels }) =
-        query::row(transaction, &key)?
-    else {
-        return Ok(());
-    };
-    if transaction.exists(&keys::certificate(&certificate))?
-        || transaction.exists(&keys::denied(fingerprint))?
-    {
-        return Ok(());
+    if transaction.exists(&keys::denied(fingerprint))? {
+        Ok(())
+    } else {
+        remove_deleted(transaction, fingerprint)
     }
-    transaction.delete(key);
+}
+
+/// Removes the aliases of a certificate's registrations that have no row.
+fn remove_deleted(
+    transaction: &mut CommandTransaction<'_>,
+    fingerprint: &Fingerprint,
+) -> Result<(), ReadError> {
+    for known in query::rows::<Reregistration>(transaction, keys::reregistrations(fingerprint), usize::MAX)? {
+        if !transaction.exists(&keys::certificate(&known.certificate))? {
+            transaction.delete(keys::reregistration(fingerprint, &known.certificate));
+            remove(transaction, known)?;
+        }
+    }
+    Ok(())
+}
+
+fn remove(transaction: &mut CommandTransaction<'_>, known: Reregistration) -> Result<(), ReadError> {
+    let Reregistration { certificate, device: (tenant, device), issued, names, labels, .. } = known;
     let device = keys::aliased_device(&tenant, &device);
     let Some(mut row) = query::row::<AliasedDevice>(transaction, &device)? else { return Ok(()) };
     let mut total = query::alias_count(transaction)?;

@@ -3,6 +3,7 @@
 //! Broker nodes reject such a certificate until it is marked as recorded. When a device presents one that has
 //! no row, it gets one, with the denials that it would have received if the row had never been lost.
 
+pub(crate) mod alias_updates;
 pub(crate) mod aliases;
 mod marker;
 pub(crate) mod pending;

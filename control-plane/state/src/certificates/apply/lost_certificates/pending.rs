@@ -8,7 +8,7 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use super::unknown_issuers;
+use super::{aliases, unknown_issuers};
 use crate::apply::transaction::CommandTransaction;
 use crate::authorities::past_rules;
 use crate::certificates::command::NewCertificate;
@@ -104,7 +104,9 @@ pub(crate) fn note_deletion(
         let transition = reason.map_or(Transition::Suspend, Transition::Revoke);
         let at = (transaction.revision, transaction.effective_time);
         let pending = PendingTransition { selection: Selection::Uncertain, transition, at };
-        pending.store(transaction, &keys::pending_transitions(&deleted.tenant, Some(&deleted.device)));
+        for device in aliases::device_names(transaction, deleted)? {
+            pending.store(transaction, &keys::pending_transitions(&deleted.tenant, Some(&device)));
+        }
     }
     Ok(())
 }
@@ -145,15 +147,17 @@ pub(super) fn of_certificate(
     Ok(missed)
 }
 
-/// Like [`of_certificate`], but only the transitions that select by the device or by one of the labels.
+/// Like [`of_certificate`], but only the transitions that select by the device or by one of the labels, and
+/// that follow the revision `after`.
 pub(super) fn of_identity(
     reader: &dyn Reader,
     tenant: &TenantName,
     (device, labels): (Option<&DeviceName>, &Labels),
     (issued, gap): (Millis, HistoryGap),
+    after: Option<Revision>,
 ) -> Result<Vec<Transition>, ReadError> {
     let mut missed = find(reader, tenant, device.map(Some).as_slice(), labels, (issued, Some(gap)))?;
-    missed.retain(|pending| matches!(pending.selection, Selection::All));
+    missed.retain(|pending| matches!(pending.selection, Selection::All) && Some(pending.at.0) > after);
     Ok(missed.into_iter().map(|pending| pending.transition).collect())
 }
 

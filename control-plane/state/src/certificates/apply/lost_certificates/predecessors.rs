@@ -1,14 +1,20 @@
 //! Finds the predecessors of a lost certificate. In doubt, it descends from everything that it could.
 
 use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, has_tag};
-use revoq_credentials::{Certificate, Millis, State, Status};
+use revoq_credentials::{Certificate, Millis, RevocationReason, State, Status, Transition};
 use revoq_rows::{ReadError, Reader};
 
+use super::aliases;
 use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::{ancestry, lineages};
+use crate::certificates::apply::{ancestry, lineages, set_status};
 use crate::certificates::command::NewCertificate;
+use crate::certificates::rows::Alias;
 use crate::keys;
 use crate::query::{self, renewals};
+use crate::revocation::apply::transitions;
+
+/// Any number of certificates can have the same alias. A lost certificate with more possible predecessors is revoked.
+const PREDECESSORS_MAX: usize = 100;
 
 /// How a lost certificate was obtained, as far as its serial number tells.
 pub(crate) enum Origin {
@@ -85,13 +91,24 @@ impl Origin {
                     Vec::new(),
                 )?;
                 lineages::pass_on(transaction, recorded)?;
+                let renamed = keys::name_aliases(&recorded.tenant, Some(&recorded.device));
+                for alias in query::rows::<Alias>(transaction, renamed, usize::MAX)? {
+                    if let Some(candidate) = query::row(transaction, &keys::certificate(&alias.certificate))?
+                    {
+                        link_if_possible(
+                            transaction,
+                            &candidate,
+                            query::row_by_id(transaction, &recorded.id)?,
+                        )?;
+                    }
+                }
             }
         }
         Ok(())
     }
 }
 
-/// Links a certificate that just got its row to the lost certificates that may descend from it.
+/// Links a certificate that just got its row, or an alias, to the lost certificates that may descend from it.
 pub(crate) fn link_uncertain_successors(
     transaction: &mut CommandTransaction<'_>,
     new: &Certificate,
@@ -99,16 +116,37 @@ pub(crate) fn link_uncertain_successors(
     if !query::lineages::gaps(transaction)?.iter().any(|gap| new.not_before <= gap.until) {
         return Ok(());
     }
-    for other in query::certificates_of_device(transaction, &new.tenant, &new.device)? {
-        if renewals::ancestry(transaction, &other.id)?.is_uncertain
-            && !has_tag(&new.serial, Some(&other.fingerprint))
-            && (has_tag(&other.serial, Some(&new.fingerprint))
-                || may_precede(transaction, new, other.not_before)?)
-        {
-            ancestry::link(transaction, new, other.id)?;
+    for device in aliases::device_names(transaction, new)? {
+        for other in query::rows_of_device(transaction, &new.tenant, &device)? {
+            link_if_possible(transaction, new, other)?;
         }
     }
     Ok(())
+}
+
+fn link_if_possible(
+    transaction: &mut CommandTransaction<'_>,
+    candidate: &Certificate,
+    lost: Certificate,
+) -> Result<(), ReadError> {
+    let own = renewals::ancestry(transaction, &lost.id)?;
+    if !own.is_uncertain
+        || has_tag(&candidate.serial, Some(&lost.fingerprint))
+        || !(has_tag(&lost.serial, Some(&candidate.fingerprint))
+            || may_precede(transaction, candidate, lost.not_before)?)
+    {
+        return Ok(());
+    }
+    if candidate.device == lost.device
+        || own.other_predecessors.len() < PREDECESSORS_MAX
+        || own.other_predecessors.contains(&candidate.id)
+    {
+        return ancestry::link(transaction, candidate, lost.id);
+    }
+    let revoked =
+        transitions::next(transaction, lost.status, Transition::Revoke(RevocationReason::default()))?;
+    let device = query::device_status(transaction, &lost.tenant, &lost.device)?;
+    revoked.map_or(Ok(()), |status| set_status(transaction, lost, status, device))
 }
 
 /// Whether a certificate may have existed when one with this notBefore was issued.

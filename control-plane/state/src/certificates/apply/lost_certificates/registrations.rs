@@ -2,7 +2,8 @@
 //!
 //! A first-use rule cannot tell such a certificate from one that was never presented, so it treats every
 //! certificate that predates the recovery as lost. It rejects the certificate if a denial may have selected the lost
-//! registration. Otherwise it keeps the differences between the two registrations as [`aliases`](super::aliases).
+//! registration. Otherwise it keeps the differences between the two registrations as [`aliases`](super::aliases). A
+//! manual registration overrides the earlier denials, and gets the same aliases for later ones.
 
 use std::collections::BTreeSet;
 
@@ -51,14 +52,7 @@ impl LostRegistration {
         (not_before, der): (Millis, &[u8]),
         own: Option<(DeviceName, Labels)>,
     ) -> Result<Option<LostRegistration>, ReadError> {
-        let mut all = gaps(reader)?;
-        // A replayed registration precedes the recovery that replays it.
-        if !all.is_empty() && query::restored(reader)?.is_some() {
-            all.pop();
-        }
-        let Some(gap) = all.into_iter().find(|gap| not_before <= gap.until.max(gap.from)) else {
-            return Ok(None);
-        };
+        let Some(gap) = first_gap(reader, not_before)? else { return Ok(None) };
         let authorities = authorities_above(authority, registration);
         let companions = registration.into_iter().flat_map(|of| &of.companions).map(|one| &*one.der);
         let path = past_rules::path(reader, tenant, authorities, companions.chain([der]))?;
@@ -67,15 +61,28 @@ impl LostRegistration {
         Ok(Some(LostRegistration { gap, time: not_before.max(gap.from.min(gap.until)), identities, path }))
     }
 
-    /// Returns `None` unless a rule registers the certificate.
-    pub(crate) fn of_first_use(
+    /// Returns `None` if this cluster has issued the certificate.
+    pub(crate) fn of_new(
         reader: &dyn Reader,
         new: &NewCertificate,
     ) -> Result<Option<LostRegistration>, ReadError> {
-        let Some(taken) = &new.taken else { return Ok(None) };
+        if new.is_issued_here() {
+            return Ok(None);
+        }
         let (owner, registration) = ((&new.tenant, new.authority.as_ref()), new.registration.as_ref());
-        let own = (new.device.clone(), taken.labels.clone());
-        LostRegistration::of(reader, owner, registration, (new.not_before, &new.der), Some(own))
+        let own = new.taken.as_ref().map(|taken| (new.device.clone(), taken.labels.clone()));
+        LostRegistration::of(reader, owner, registration, (new.not_before, &new.der), own)
+    }
+
+    /// Like [`of_new`](Self::of_new), but a replayed registration precedes the recovery that replays it.
+    pub(crate) fn of_restored(
+        reader: &dyn Reader,
+        new: &NewCertificate,
+    ) -> Result<Option<LostRegistration>, ReadError> {
+        if query::restored(reader)?.is_some() && first_gap(reader, new.not_before)? == gaps(reader)?.pop() {
+            return Ok(None);
+        }
+        LostRegistration::of_new(reader, new)
     }
 
     /// Also returns the certificate's device. Returns `None` if this cluster has issued the certificate.
@@ -168,6 +175,11 @@ impl LostRegistration {
         }
         Ok(false)
     }
+}
+
+/// The first gap in which a certificate may have been registered.
+fn first_gap(reader: &dyn Reader, not_before: Millis) -> Result<Option<HistoryGap>, ReadError> {
+    Ok(gaps(reader)?.into_iter().find(|gap| not_before <= gap.until.max(gap.from)))
 }
 
 fn identities(

@@ -1,25 +1,59 @@
 //! Writes the rows that track the paths which a recovery may have lost; see [`may_have_lost_issuers`].
 
 use revoq_credentials::lineage::HistoryGap;
+use revoq_credentials::x509::name_id;
 use revoq_credentials::{Authority, AuthorityName, Certificate, Refusal, Revision, TenantName};
 use revoq_rows::ReadError;
 
-use super::aliases;
+use super::alias_updates;
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
-use crate::cluster::epoch::{IssuerConfirmation, may_have_lost_issuers};
+use crate::cluster::epoch::{self, IssuerConfirmation, UnknownIssuer, may_have_lost_issuers};
 use crate::error::Error;
 use crate::{keys, query};
 
 /// Records that a rule has registered a certificate whose earlier registration may lie in `gap`.
-pub(super) fn note_registration(
+pub(super) fn note_first_use(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
     gap: HistoryGap,
 ) -> Result<(), ReadError> {
-    let Certificate { tenant, authority: Some(name), .. } = certificate else { return Ok(()) };
+    if let Certificate { tenant, authority: Some(name), .. } = certificate
+        && may_have_lost_issuers(transaction, tenant, name, gap)?
+    {
+        require_confirmation(transaction, tenant, name)?;
+    }
+    Ok(())
+}
+
+/// Records a manual registration. Its chain may differ from the one that the device had presented to a rule.
+pub(super) fn note_manual(
+    transaction: &mut CommandTransaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    let Certificate { tenant, authority, issuer, issuer_text, .. } = certificate;
+    let key = keys::manual_issuers(tenant, Some(&name_id(issuer)));
+    let was_unknown = query::row(transaction, &key)? == Some(true);
+    transaction.put(key, &(was_unknown || authority.is_none()));
+    let first = keys::unknown_issuer(Some(tenant));
+    if let Some(name) = authority {
+        require_confirmation(transaction, tenant, name)?;
+    } else if !was_unknown && !transaction.exists(&first)? {
+        let since = transaction.revision;
+        transaction.put(first, &UnknownIssuer { tenant: tenant.clone(), name: issuer_text.clone(), since });
+    }
+    Ok(())
+}
+
+fn require_confirmation(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    name: &AuthorityName,
+) -> Result<(), ReadError> {
     let (key, needed) = (keys::issuer_confirmation(tenant, name), transaction.revision);
-    if !transaction.exists(&key)? && may_have_lost_issuers(transaction, tenant, name, gap)? {
+    if !transaction.exists(&key)?
+        && query::authority(transaction, tenant, name)?.is_none_or(|of| of.sealed_key.is_none())
+    {
         transaction.put(key, &IssuerConfirmation::Needed(needed));
     }
     Ok(())
@@ -33,8 +67,8 @@ pub(super) fn note_selection_by_links(
 ) -> Result<(), ReadError> {
     let Some(extended) = query::row(transaction, &keys::path_extended(tenant))? else { return Ok(()) };
     let next = Revision(transaction.revision.0 + 1);
-    for authority in query::queued_for_linking(transaction, tenant)? {
-        if !aliases::has_begun_since(transaction, &authority, extended)? {
+    for authority in query::queued_for_linking(transaction, Some(tenant))? {
+        if !alias_updates::has_begun_since(transaction, &authority, extended)? {
             transaction.put(keys::path_extended(tenant), &next);
         }
     }
@@ -56,6 +90,9 @@ pub(crate) fn confirm(
         return Err(Refusal::precondition(subject, "needs no confirmation of its issuers", remedy).into());
     }
     transaction.put(keys::issuer_confirmation(tenant, name), &IssuerConfirmation::Given);
+    if epoch::authority_with_rule(transaction, tenant)?.as_ref() == Some(name) {
+        transaction.delete(keys::unknown_issuer(Some(tenant)));
+    }
     transaction.audit(subject);
     Ok(OperationResult::one())
 }

@@ -1,5 +1,7 @@
 //! Certificates and devices that an external authority's first-use rule registers.
 
+mod manual;
+
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
@@ -548,11 +550,14 @@ fn the_denial_of_an_authority_is_in_doubt_while_an_unrelated_rule_is_unconfirmed
     assert!(doubts_at(&plane, revision).is_empty());
 }
 
-/// Announces an intermediate, whose issuer matches `issuer` by name.
-fn announce(plane: &mut TestControlPlane, subject: &str, issuer: &str) {
+/// A DER certificate whose issuer matches `issuer` by name.
+fn der_below(subject: &str, issuer: &str) -> Vec<u8> {
     let key = rcgen::KeyPair::generate().expect("a key");
-    let signed = params(subject).signed_by(&key, &rcgen::Issuer::new(params(issuer), &key)).expect("signs");
-    let intermediate = KnownIntermediate { tenant: TenantName::default(), der: signed.der().to_vec() };
+    params(subject).signed_by(&key, &rcgen::Issuer::new(params(issuer), &key)).expect("signs").der().to_vec()
+}
+
+fn announce(plane: &mut TestControlPlane, subject: &str, issuer: &str) {
+    let intermediate = KnownIntermediate { tenant: TenantName::default(), der: der_below(subject, issuer) };
     plane.run(epoch::RecoveryStep::Announce(intermediate).into()).expect("announces");
 }
 
