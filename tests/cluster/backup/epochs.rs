@@ -779,6 +779,7 @@ async fn an_intermediate_from_another_chain_connects_a_device_to_the_templates_o
     let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
     let live = connect_below_unknown_intermediate(fleet).await?;
     succeed(fleet, "certificate register valve other.pem").await?;
+    succeed(fleet, "authority confirm-issuers plant").await?;
     // The registration leaves the templates to the leader, so this denial has to wait for them.
     succeed(fleet, "device suspend valve --wait").await?;
     revision_of(fleet, "revoke", "device default/pump").await?;

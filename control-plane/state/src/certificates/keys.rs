@@ -30,6 +30,7 @@
 //! | `ga` | tenant, kind, device name or label or time of issue, id | [`Alias`](crate::certificates::Alias) |
 //! | `gb` | tenant, device with an alias | [`AliasedDevice`](crate::certificates::AliasedDevice) |
 //! | `gc` | fingerprint, id | the names and labels that rules derive for a certificate whose registration may have been lost |
+//! | `gd` | tenant, another device name that such a certificate may have had, id | – |
 //! | `gn` | – | the number of rows in `ga` |
 
 use revoq_credentials::lineage::{LineageChange, LineageId};
@@ -239,6 +240,10 @@ pub(crate) fn reregistrations(fingerprint: &Fingerprint) -> Vec<u8> {
 
 pub(crate) fn reregistration(fingerprint: &Fingerprint, id: &CertificateId) -> Vec<u8> {
     with_id(reregistrations(fingerprint), id)
+}
+
+pub(crate) fn renamed_from(tenant: &TenantName, device: &DeviceName) -> Vec<u8> {
+    RowKeyBuilder::of(b"gd").text(tenant).text(device).end()
 }
 
 pub(crate) fn succession(id: &CertificateId) -> Vec<u8> {

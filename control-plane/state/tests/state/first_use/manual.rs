@@ -148,10 +148,12 @@ fn lost_successor() -> NewCertificate {
 
 #[test]
 fn its_denials_reach_a_lost_successor_with_the_name_from_the_rule() {
-    for is_recorded_first in [false, true] {
+    let cases = [false, true].map(|order| ["factory", "other", "unknown"].map(|issuer| (order, issuer)));
+    for (is_recorded_first, issuer) in cases.concat() {
         let (mut base, successor) = (recovered(site_rule()), lost_successor());
         assert!(!is_recorded_first || admits(&mut base, &successor));
-        let id = Selector::Id(registered(&mut base, "factory").id);
+        trust(&mut base, "other", None);
+        let id = Selector::Id(registered(&mut base, issuer).id);
         assert!(admits(&mut copy(&base), &successor));
         for selector in [id.clone(), device("spare")] {
             for transition in [Transition::Suspend, REVOKE, Transition::Delete] {

@@ -722,7 +722,7 @@ fn aliases_are_removed_with_the_denial_of_their_deleted_certificate() {
     let (mut plane, new) = (recovered(Some(rule_with("${cn}", "site"))), rule_with("new-${cn}", "region"));
     set_rule(&mut plane, Some(new.clone()));
     let rows = |plane: &TestControlPlane| {
-        revoq_rows::Reader::scan(&plane.store, b"ga", b"gd", usize::MAX).expect("reads").len()
+        revoq_rows::Reader::scan(&plane.store, b"ga", b"ge", usize::MAX).expect("reads").len()
     };
     let lost = pump(&plane, &new);
     register(&mut plane, &lost).expect("registers");

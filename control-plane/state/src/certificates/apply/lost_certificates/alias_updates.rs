@@ -103,7 +103,7 @@ fn update(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -
     if let Some(denial) = known.missed_denial(transaction, &lost)? {
         deny(transaction, &device, denial)?;
     }
-    known.store(transaction, &certificate.fingerprint, &lost, &device)?;
+    known.store(transaction, certificate, &lost, &device)?;
     super::link_uncertain_successors(transaction, certificate)?;
     Ok(true)
 }

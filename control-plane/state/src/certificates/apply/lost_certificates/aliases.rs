@@ -35,6 +35,9 @@ pub(super) struct Reregistration {
     /// See [`Alias::granted`].
     #[n(5)]
     granted: Option<Revision>,
+    /// The other device names that a lost successor may have.
+    #[n(6)]
+    successor_names: BTreeSet<DeviceName>,
 }
 
 impl Reregistration {
@@ -46,12 +49,12 @@ impl Reregistration {
     pub(super) fn store(
         mut self,
         transaction: &mut CommandTransaction<'_>,
-        fingerprint: &Fingerprint,
+        certificate: &Certificate,
         lost: &LostRegistration,
         device: &Device,
     ) -> Result<(), ReadError> {
         let (tenant, mut prefixes) = (&device.tenant, Vec::new());
-        let own = keys::reregistration(fingerprint, &self.certificate);
+        let own = keys::reregistration(&certificate.fingerprint, &certificate.id);
         if lost.time < self.issued && !transaction.exists(&own)? {
             prefixes.push(keys::issued(keys::time_aliases(tenant), self.issued));
         }
@@ -63,6 +66,12 @@ impl Reregistration {
                 if self.labels.insert((key.clone(), value.clone())) && device.labels.get(key) != Some(value) {
                     prefixes.push(keys::label_aliases(tenant, key, value));
                 }
+            }
+        }
+        for name in lost.possible_names(transaction, certificate)? {
+            if name != device.name && self.successor_names.insert(name.clone()) {
+                transaction
+                    .put_index_entry(keys::with_id(keys::renamed_from(tenant, &name), &certificate.id));
             }
         }
         transaction.put(own, &self);
@@ -168,7 +177,7 @@ fn add(
         }
         Some(_) => unknown_issuers::note_manual(transaction, certificate)?,
     }
-    let Certificate { id, fingerprint, issued, .. } = *certificate;
+    let Certificate { id, issued, .. } = *certificate;
     let row = Reregistration::of(transaction, certificate)?.unwrap_or_else(|| Reregistration {
         certificate: id,
         device: (device.tenant.clone(), device.name.clone()),
@@ -176,8 +185,9 @@ fn add(
         names: [device.name.clone()].into(),
         labels: BTreeSet::new(),
         granted,
+        successor_names: BTreeSet::new(),
     });
-    row.store(transaction, &fingerprint, lost, device)
+    row.store(transaction, certificate, lost, device)
 }
 
 /// Keeps an unconfirmed rule [in doubt](epoch::unconfirmed_rules), even if it ends.
@@ -197,8 +207,8 @@ pub(super) fn device_names(
     reader: &dyn Reader,
     certificate: &Certificate,
 ) -> Result<BTreeSet<DeviceName>, ReadError> {
-    Ok(Reregistration::of(reader, certificate)?
-        .map_or_else(|| [certificate.device.clone()].into(), |known| known.names))
+    let others = Reregistration::of(reader, certificate)?.into_iter().flat_map(|known| known.successor_names);
+    Ok(others.chain([certificate.device.clone()]).collect())
 }
 
 /// Records that the denial of a certificate has changed, if its device has an alias.
@@ -241,7 +251,12 @@ fn remove_deleted(
 }
 
 fn remove(transaction: &mut CommandTransaction<'_>, known: Reregistration) -> Result<(), ReadError> {
-    let Reregistration { certificate, device: (tenant, device), issued, names, labels, .. } = known;
+    let Reregistration {
+        certificate, device: (tenant, device), issued, names, labels, successor_names, ..
+    } = known;
+    for name in &successor_names {
+        transaction.delete(keys::with_id(keys::renamed_from(&tenant, name), &certificate));
+    }
     let device = keys::aliased_device(&tenant, &device);
     let Some(mut row) = query::row::<AliasedDevice>(transaction, &device)? else { return Ok(()) };
     let mut total = query::alias_count(transaction)?;

@@ -8,7 +8,6 @@ use super::aliases;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::{ancestry, lineages, set_status};
 use crate::certificates::command::NewCertificate;
-use crate::certificates::rows::Alias;
 use crate::keys;
 use crate::query::{self, renewals};
 use crate::revocation::apply::transitions;
@@ -91,10 +90,10 @@ impl Origin {
                     Vec::new(),
                 )?;
                 lineages::pass_on(transaction, recorded)?;
-                let renamed = keys::name_aliases(&recorded.tenant, Some(&recorded.device));
-                for alias in query::rows::<Alias>(transaction, renamed, usize::MAX)? {
-                    if let Some(candidate) = query::row(transaction, &keys::certificate(&alias.certificate))?
-                    {
+                let renamed = keys::renamed_from(&recorded.tenant, &recorded.device);
+                for (key, _) in transaction.scan_prefix(renamed, usize::MAX)? {
+                    let id = query::id_from_index_key(&key)?;
+                    if let Some(candidate) = query::row(transaction, &keys::certificate(&id))? {
                         link_if_possible(
                             transaction,
                             &candidate,

@@ -18,7 +18,7 @@ use super::pending;
 use crate::authorities::past_rules::{self, NamedPath};
 use crate::certificates::command::NewCertificate;
 use crate::certificates::rows::{Registration, authorities_above};
-use crate::cluster::epoch::{PossibleIssuers, may_have_lost_issuers};
+use crate::cluster::epoch::{IssuerConfirmation, PossibleIssuers, may_have_lost_issuers};
 use crate::query::lineages::gaps;
 use crate::revocation::crl::CrlSource;
 use crate::{keys, query};
@@ -32,6 +32,7 @@ pub(crate) struct LostRegistration {
     /// One for each current or past rule.
     pub(super) identities: Vec<Identity>,
     path: NamedPath,
+    der: Vec<u8>,
 }
 
 /// A device name and the labels that a rule derives for a certificate.
@@ -58,7 +59,13 @@ impl LostRegistration {
         let path = past_rules::path(reader, tenant, authorities, companions.chain([der]))?;
         let derived = path.rules.iter().filter_map(|rule| rule.describe(der).ok()).chain(own);
         let identities = identities(reader, tenant, gap, derived)?;
-        Ok(Some(LostRegistration { gap, time: not_before.max(gap.from.min(gap.until)), identities, path }))
+        Ok(Some(LostRegistration {
+            gap,
+            time: not_before.max(gap.from.min(gap.until)),
+            identities,
+            path,
+            der: der.to_vec(),
+        }))
     }
 
     /// Returns `None` if this cluster has issued the certificate.
@@ -99,6 +106,27 @@ impl LostRegistration {
         let (owner, der) = ((tenant, authority.as_ref()), query::certificate_der(reader, id)?);
         let lost = LostRegistration::of(reader, owner, Some(&registration), (*not_before, &der), None)?;
         Ok(lost.map(|lost| (lost, device)))
+    }
+
+    /// The device names that it may have had. Every rule of the tenant counts while the certificate's path is in doubt.
+    pub(super) fn possible_names(
+        &self,
+        reader: &dyn Reader,
+        Certificate { tenant, authority, .. }: &Certificate,
+    ) -> Result<Vec<DeviceName>, ReadError> {
+        let mut names = Vec::from_iter(self.identities.iter().map(|identity| identity.name.clone()));
+        let is_in_doubt = match authority {
+            Some(name) => matches!(
+                query::row(reader, &keys::issuer_confirmation(tenant, name))?,
+                Some(IssuerConfirmation::Needed(_))
+            ),
+            None => true,
+        };
+        if is_in_doubt {
+            let rules = past_rules::of_tenant(reader, tenant)?;
+            names.extend(rules.iter().filter_map(|rule| rule.describe(&self.der).ok()).map(|(name, _)| name));
+        }
+        Ok(names)
     }
 
     /// Whether a denial that is still in force may have selected it. `new` is the new registration.
