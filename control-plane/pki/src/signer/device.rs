@@ -8,6 +8,7 @@ use revoq_credentials::settings::format_duration;
 use revoq_credentials::x509::{self, DeviceUri, ParsedCertificate, SUPPORTED_KEYS, X509Error};
 use revoq_credentials::{Authority, AuthorityName, DeviceName, Fingerprint, Millis, State, TenantName};
 use revoq_rows::Reader;
+use revoq_state::certificates::renewal::mark_external_origin;
 use revoq_state::{NewCertificate, query};
 
 use super::authority_chain::verify_leaf;
@@ -62,8 +63,14 @@ pub fn sign(
     let sealed_key = sealed_key(&authority)?;
     let status_url = query::control_setting(reader, &REVOCATION_URL)?;
     let (not_after, ends_with_authority) = not_after(&authority, request.ttl_ms, now)?;
+    let mut serial = random_serial()?;
+    if let Some(predecessor) = &request.predecessor
+        && query::renewals::passes_on_external_origin(reader, predecessor)?
+    {
+        mark_external_origin(&mut serial);
+    }
     let leaf = LeafProfile {
-        serial: tagged_serial(random_serial()?, request.predecessor.as_ref()),
+        serial: tagged_serial(serial, request.predecessor.as_ref()),
         subject: subject(&request),
         names: names(&request)?,
         public_key: request.public_key,

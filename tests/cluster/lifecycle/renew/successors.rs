@@ -341,3 +341,30 @@ async fn lost_templates_apply_to_the_successor_of_a_deleted_certificate() -> Res
     ctl(&fleet, "device label maker unit=maker").await?;
     cuts(&fleet, &maker.successor, denial).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_exchange_needs_approval_even_if_the_policy_is_lost_too() -> Result<()> {
+    let fleet =
+        ProcessFleet::start(FleetConfig { settings: vec![("stale_grace", "1h")], ..single_node() }).await?;
+    for command in [
+        "certificate issue other --out other",
+        "cluster backup state.backup",
+        "renewal enable --accept-external",
+    ] {
+        ctl(&fleet, command).await?;
+    }
+    let latest = renew(&fleet, &Manufacturer::exchanged(&fleet, "maker").await?.successor).await?;
+    let context =
+        crate::revocation::restore::restore(&fleet, revoq_tests::process::binary("revoq-control")?).await?;
+    ctl(&fleet, &format!("{context} audit replay --finish")).await?;
+    ctl(&fleet, crate::backup::NO_UNKNOWN_BROKERS).await?;
+    fleet.wait_ready().await?;
+    let selector = fingerprint(&latest);
+    let recorded = until("the certificate is recorded", TIMEOUT, || async {
+        connect(&fleet, &latest).await?;
+        Ok(Some(run(&fleet, &format!("certificate show {selector}")).await?).filter(|shown| shown.code == 0))
+    });
+    ensure!(recorded.await?.out.contains("suspended"), "the certificate needs no approval");
+    ctl(&fleet, &format!("certificate reactivate {selector}")).await?;
+    session(&fleet, &latest).await.map(drop)
+}

@@ -13,7 +13,7 @@ use crate::apply::transaction::CommandTransaction;
 use crate::certificates::renewal::{Ancestry, Succession};
 use crate::keys;
 use crate::query::renewals::{
-    ancestry, deleted_predecessor_key, imposed_by, predecessors, succession, successors,
+    ancestry, deleted_predecessor_key, imposed_by, passed_on, predecessors, succession, successors,
 };
 use crate::query::{self, row, row_by_id};
 
@@ -98,30 +98,13 @@ fn derive(
 ) -> Result<Option<Status>, ReadError> {
     let mut denials = Vec::new();
     for id in predecessors(transaction, &certificate.id)? {
-        let predecessor = row_by_id(transaction, &id)?;
-        denials.extend(imposed_by(transaction, &predecessor)?);
-        if predecessor.device != certificate.device && ancestry(transaction, &certificate.id)?.is_uncertain {
-            denials.extend(imposed_by_device(transaction, &predecessor)?);
-        }
+        denials.extend(passed_on(transaction, &row_by_id(transaction, &id)?, certificate)?);
         // Lost certificates from the same second may each precede the other. They share all other
         // predecessors, and must not keep each other suspended.
         let Ancestry { inherited, other_predecessors, .. } = ancestry(transaction, &id)?;
         denials.extend(inherited.filter(|_| !other_predecessors.contains(&certificate.id)));
     }
     Ok(denials.into_iter().max_by_key(|one| (one.state, one.reason == Some(RevocationReason::KeyCompromise))))
-}
-
-/// The denial of a predecessor's device, for a lost certificate that has the device's earlier name. A deleted predecessor
-/// cannot pass on such a denial, so it revokes the certificate.
-fn imposed_by_device(
-    transaction: &CommandTransaction<'_>,
-    predecessor: &Certificate,
-) -> Result<Option<Status>, ReadError> {
-    if predecessor.status.state == State::Deleted {
-        return Ok(Status::from_parts(State::Revoked, None, Some(RevocationReason::default())));
-    }
-    let device = query::device_status(transaction, &predecessor.tenant, &predecessor.device)?;
-    Ok(device.state.is_denied().then_some(device))
 }
 
 /// Keeps the successors of a suspended certificate suspended when it is revoked for `reason`.

@@ -26,7 +26,7 @@ use crate::compat::apply::{format_2_links, format_3_successors, incomplete};
 use crate::compat::format_3;
 use crate::error::Error;
 use crate::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATES_PER_DEVICE_MAX, DISTINGUISHED_NAME_BYTES_MAX};
-use crate::query::renewals::deleted_predecessor_key;
+use crate::query::renewals::{deleted_predecessor_key, is_registered};
 use crate::query::{self, expect_found};
 use crate::revocation::apply::{compromised, crls, denials};
 use crate::{keys, tenants};
@@ -461,10 +461,6 @@ fn update_denial(
         lineages::announce(transaction, certificate, lineage)?;
     }
     Ok(is_changed)
-}
-
-fn is_registered(transaction: &CommandTransaction<'_>, certificate: &Certificate) -> Result<bool, ReadError> {
-    Ok(certificate.authority.is_none() || transaction.exists(&keys::registration(&certificate.id))?)
 }
 
 /// Whether the fingerprint of a deleted certificate now belongs to another row.

@@ -11,7 +11,7 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::row_by_id;
 use crate::certificates::renewal::{
-    Ancestry, EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession,
+    Ancestry, EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession, has_external_origin,
 };
 use crate::command::Operation;
 use crate::error::Error;
@@ -125,19 +125,51 @@ pub(crate) fn imposed_by(
     Ok(is_held.then_some(Status::SUSPENDED_UNUSED))
 }
 
+/// The denials that a certificate imposes on a direct successor.
+///
+/// A lost successor can have the earlier name of the predecessor's device, and then inherits that device's denial. A deleted
+/// predecessor cannot pass that on, so it revokes such a successor.
+pub(crate) fn passed_on(
+    reader: &dyn Reader,
+    predecessor: &Certificate,
+    successor: &Certificate,
+) -> Result<Vec<Status>, ReadError> {
+    let mut denials = Vec::from_iter(imposed_by(reader, predecessor)?);
+    if predecessor.device != successor.device && ancestry(reader, &successor.id)?.is_uncertain {
+        let device = query::device_status(reader, &predecessor.tenant, &predecessor.device)?;
+        denials.extend(match predecessor.status.state {
+            State::Deleted => Status::from_parts(State::Revoked, None, Some(RevocationReason::default())),
+            _ => device.state.is_denied().then_some(device),
+        });
+    }
+    Ok(denials)
+}
+
+/// Whether a certificate was registered, and not issued by this cluster.
+pub(crate) fn is_registered(reader: &dyn Reader, certificate: &Certificate) -> Result<bool, ReadError> {
+    Ok(certificate.authority.is_none() || reader.get(&keys::registration(&certificate.id))?.is_some())
+}
+
+/// Whether the successors of a certificate descend from a registered one.
+pub fn passes_on_external_origin(reader: &dyn Reader, predecessor: &Fingerprint) -> Result<bool, ReadError> {
+    let Some(old) = query::row_by_fingerprint(reader, predecessor)? else { return Ok(false) };
+    Ok(is_registered(reader, &old)? || has_external_origin(&old.serial))
+}
+
 /// The predecessor from which a certificate inherits a denial, and that denial.
 pub fn denied_predecessor(
     reader: &dyn Reader,
     id: &CertificateId,
 ) -> Result<Option<(CertificateId, Status)>, ReadError> {
     let Some(inherited) = ancestry(reader, id)?.inherited else { return Ok(None) };
-    let (mut unvisited, mut visited) = (predecessors(reader, id)?, BTreeSet::new());
-    while let Some(id) = unvisited.pop() {
-        if visited.insert(id) {
-            if imposed_by(reader, &row_by_id(reader, &id)?)? == Some(inherited) {
+    let (mut unvisited, mut visited) = (vec![row_by_id(reader, id)?], BTreeSet::new());
+    while let Some(successor) = unvisited.pop() {
+        for id in predecessors(reader, &successor.id)? {
+            let predecessor = row_by_id(reader, &id)?;
+            if passed_on(reader, &predecessor, &successor)?.contains(&inherited) {
                 return Ok(Some((id, inherited)));
             }
-            unvisited.extend(predecessors(reader, &id)?);
+            unvisited.extend(visited.insert(id).then_some(predecessor));
         }
     }
     Ok(None)

@@ -160,6 +160,8 @@ fn its_denials_reach_a_lost_successor_with_the_name_from_the_rule() {
                 let mut plane = copy(&base);
                 plane.transition(selector.clone(), transition).expect("denies");
                 assert!(!admits(&mut plane, &successor), "{transition} {selector}");
+                let cause = query::renewals::denied_predecessor(&plane.store, &successor.id).expect("reads");
+                assert!(cause.is_some() || transition == Transition::Delete);
                 _ = plane.transition(selector.clone(), Transition::Reactivate);
                 assert_eq!(admits(&mut plane, &successor), transition == Transition::Suspend);
             }

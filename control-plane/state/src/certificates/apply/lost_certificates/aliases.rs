@@ -148,7 +148,7 @@ pub(crate) fn migrate(
         && let Some((lost, device)) = LostRegistration::of_stored(transaction, certificate)?
         && lost.gap.until <= certificate.issued
     {
-        let granted = if device.made_by.is_some()
+        let granted = if (device.made_by.is_some() && certificate.authority.is_some())
             || lost.identities.iter().any(|identity| identity.name == device.name)
         {
             note_use_of_rule(transaction, certificate)?;

@@ -8,6 +8,7 @@ use super::aliases;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::{ancestry, lineages, set_status};
 use crate::certificates::command::NewCertificate;
+use crate::certificates::renewal::has_external_origin;
 use crate::keys;
 use crate::query::{self, renewals};
 use crate::revocation::apply::transitions;
@@ -57,8 +58,10 @@ impl Origin {
         reader: &dyn Reader,
         lost: &NewCertificate,
     ) -> Result<Status, ReadError> {
+        // The policy may be lost too, and release 0.3.0 does not mark serial numbers.
         let needs_approval = self.is_uncertain()
-            && renewals::policy(reader, &lost.tenant)?.is_some_and(|policy| policy.accepts_external);
+            && (has_external_origin(&lost.serial)
+                || renewals::policy(reader, &lost.tenant)?.is_some_and(|policy| policy.accepts_external));
         Ok(if needs_approval { Status::SUSPENDED_UNUSED } else { Status::INACTIVE })
     }
 
@@ -154,11 +157,10 @@ fn may_precede(
     certificate: &Certificate,
     not_before: Millis,
 ) -> Result<bool, ReadError> {
-    let Certificate { id, authority, issued, .. } = certificate;
-    if authority.is_none() || reader.get(&keys::registration(id))?.is_some() {
+    if renewals::is_registered(reader, certificate)? {
         // X.509 times have a resolution of one second.
         return Ok(certificate.not_before <= not_before.plus(BACKDATED_MS + 1_000));
     }
     let recovered = query::lineages::gaps(reader)?.last().map(|gap| gap.until);
-    Ok(certificate.not_before <= not_before && Some(*issued) <= recovered)
+    Ok(certificate.not_before <= not_before && Some(certificate.issued) <= recovered)
 }
