@@ -9,6 +9,8 @@ const { chromium } = require("playwright-core");
 
 // Background services would contact hosts that a test machine may not reach.
 const QUIET = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+// The headless shell has the same engine, and needs less CPU time.
+const PROGRAMS = ["chromium-headless-shell", "chromium"];
 const AXE = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
 
 function launch(...flags) {
@@ -16,15 +18,17 @@ function launch(...flags) {
   process.on("exit", () => rmSync(scratch, { recursive: true }));
   const env = { ...process.env, LD_PRELOAD: join(scratch, "no-netlink.so") };
   execFileSync("cc", ["-shared", "-fPIC", "-o", env.LD_PRELOAD, join(__dirname, "no-netlink.c")]);
-  const candidates = process.env.PATH.split(delimiter).map((directory) => join(directory, "chromium"));
-  return chromium.launch({ executablePath: candidates.find((path) => existsSync(path)), args: [...QUIET, ...flags], env });
+  const candidates = PROGRAMS.flatMap((name) => process.env.PATH.split(delimiter).map((directory) => join(directory, name)));
+  const executablePath = candidates.find((path) => existsSync(path));
+  return chromium.launch({ executablePath, args: [...QUIET, "--disable-gpu", ...flags], env });
 }
 
 // Returns the accessibility and layout faults of the current page.
 async function faults(page) {
   // The content security policy rejects injected scripts, but does not apply to the debugger.
   const session = await page.context().newCDPSession(page);
-  const expression = `${AXE}; axe.run().then((found) => found.violations.map((one) => one.id + ": " + one.nodes[0].html))`;
+  const expression = `${AXE}; axe.run({ resultTypes: ["violations"] })
+    .then((found) => found.violations.map((one) => one.id + ": " + one.nodes[0].html))`;
   const found = await session.send("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
   await session.detach();
   const isTooWide = await page.evaluate(() => document.documentElement.scrollWidth > innerWidth);

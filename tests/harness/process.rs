@@ -81,6 +81,7 @@ pub fn paho_broker_tests(version: &str) -> Result<PathBuf> {
 pub fn node() -> Result<Command> {
     let mut command = Command::new(installed("node/wheel/bin/node")?);
     command.env("NODE_PATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../target/node/node_modules"));
+    command.env("NODE_COMPILE_CACHE", concat!(env!("CARGO_MANIFEST_DIR"), "/../target/node/compile-cache"));
     Ok(command)
 }
 

@@ -15,9 +15,13 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use anyhow::{Result, ensure};
+use revoq_tests::is_long;
 
 use fixture::{IsolationFixture, RIVAL, RequestTarget};
 use transport::RawResponse;
+
+/// The most calls between two comparisons of the state.
+const UNCHECKED_MAX: usize = 10;
 
 /// The expected outcome of a call that is scoped to `acme`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +76,9 @@ async fn check_isolation<R: Debug + PartialEq>(
     let foreign: Vec<_> = foreign.filter(|(case, own)| case != *own).map(|(case, _)| (case, false)).collect();
     let mut faults = Vec::new();
     let mut before = fixture.state_outside_acme().await?;
-    for (case, is_own) in foreign.into_iter().chain(own.into_iter().map(|case| (case, true))) {
+    let mut cases = foreign.into_iter().chain(own.into_iter().map(|case| (case, true))).peekable();
+    let mut unchecked = Vec::new();
+    while let Some((case, is_own)) = cases.next() {
         let reply = send(&case).await?;
         let is_expected = match case.expect {
             ExpectedOutcome::OwnOnly => reply.is_ok == is_own,
@@ -85,9 +91,15 @@ async fn check_isolation<R: Debug + PartialEq>(
         faults.extend(
             fixture.leaked(&reply).map(|secret| format!("{} reveals {secret:?}: {reply}", case.name)),
         );
+        unchecked.push(case.name);
+        // Reading the state takes dozens of calls, so the short form checks several refused calls together.
+        if !reply.is_ok && !is_long() && unchecked.len() < UNCHECKED_MAX && cases.peek().is_some() {
+            continue;
+        }
+        let names = std::mem::take(&mut unchecked).join(" or ");
         let after = fixture.state_outside_acme().await?;
         let changed = before.lines().zip(after.lines()).filter(|(before, after)| before != after);
-        faults.extend(changed.map(|(before, after)| format!("{} changed {before} to {after}", case.name)));
+        faults.extend(changed.map(|(before, after)| format!("{names} changed {before} to {after}")));
         before = after;
     }
     ensure!(faults.is_empty(), "{}", faults.join("\n"));

@@ -391,9 +391,9 @@ async fn every_route_honours_or_refuses_a_dry_run() -> Result<()> {
         for spelling in ["dry_run", "dry-run", "dryRun"] {
             let reply = send(&client, &case, &format!("{spelling}=true")).await?;
             ensure!(reply.is_ok == supported.contains(case.name), "{} with {spelling}: {reply}", case.name);
-            let after = fixture.whole_state().await?;
-            ensure!(after == before, "{} with {spelling} changed something:\n{before}\n\n{after}", case.name);
         }
+        let after = fixture.whole_state().await?;
+        ensure!(after == before, "{} changed something:\n{before}\n\n{after}", case.name);
     }
     fixture.lab.cluster.shutdown().await;
     Ok(())
