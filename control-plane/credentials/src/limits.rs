@@ -12,6 +12,8 @@ pub const AUTHORITY_ISSUERS_MAX: u64 = 5;
 pub const CERTIFICATES_PER_DEVICE_MAX: u32 = 1_000;
 /// The maximum number of valid successors of a certificate. The first that connects supersedes the others.
 pub const UNUSED_SUCCESSORS_MAX: u64 = 10;
+/// The maximum number of possible predecessors of a lost certificate. A further one from another device revokes it.
+pub const POSSIBLE_PREDECESSORS_MAX: usize = 100;
 /// The maximum size of a certificate signing request, including any text encoding.
 pub const CSR_BYTES_MAX: usize = 16_384;
 /// The maximum number of passwords per device, excluding deleted ones.

@@ -78,16 +78,19 @@ pub(crate) fn refresh_successors(
     transaction: &mut CommandTransaction<'_>,
     first: &CertificateId,
 ) -> Result<(), ReadError> {
-    let mut unvisited = successors(transaction, first)?;
+    let (mut unvisited, mut is_changed) = (successors(transaction, first)?, false);
     while let Some(id) = unvisited.pop() {
         let successor = row_by_id(transaction, &id)?;
         let inherited = derive(transaction, &successor)?;
         if update(transaction, &id, |own| own.inherited = inherited)? {
             let device = query::device_status(transaction, &successor.tenant, &successor.device)?;
             super::update_denial(transaction, &successor, device)?;
-            aliases::note_denial(transaction, &row_by_id(transaction, first)?)?;
             unvisited.extend(successors(transaction, &id)?);
+            is_changed = true;
         }
+    }
+    if is_changed {
+        aliases::note_denial(transaction, &row_by_id(transaction, first)?)?;
     }
     Ok(())
 }

@@ -182,6 +182,13 @@ fn a_lost_successor_with_too_many_possible_predecessors_is_revoked() {
         plane.run_unchecked(add_certificate(&manual(&plane, "factory", number))).expect("registers");
     }
     assert_eq!(plane.state(&successor), State::Revoked);
+    let head = query::audit_head(&plane.store).expect("reads").expect("has entries");
+    let entries = query::audit(&plane.store, head.number - 5, 5).expect("reads");
+    let revocation = entries.iter().find(|entry| entry.detail.contains("too many possible predecessors"));
+    assert!(
+        revocation.is_some_and(|entry| entry.after == "revoked" && entry.record.is_some()),
+        "{entries:?}"
+    );
 }
 
 #[test]

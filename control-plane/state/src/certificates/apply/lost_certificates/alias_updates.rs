@@ -1,21 +1,16 @@
 //! Applies new first-use templates, which may repeat a lost change, to the certificates that are registered again.
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::audit::CONTROL_PLANE_ACTOR;
-use revoq_credentials::{
-    Authority, AuthorityName, Certificate, Device, Revision, Selector, TenantName, Transition,
-};
+use revoq_credentials::{Authority, AuthorityName, Certificate, Revision, Selector, TenantName};
 use revoq_rows::{ReadError, Reader};
 
 use super::aliases::Reregistration;
 use super::registrations::LostRegistration;
 use crate::apply::transaction::CommandTransaction;
-use crate::command::{Command, Operation};
 use crate::error::Error;
 use crate::limits::REPAIR_MAX;
 use crate::query::lineages::gaps;
-use crate::revocation::apply::transitions;
-use crate::{audit, keys, query};
+use crate::{keys, query};
 
 /// The number of certificates that one command updates. Each is parsed, and the commands of other tenants wait.
 const UPDATES_MAX: usize = 100;
@@ -101,26 +96,11 @@ fn update(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -
         return Ok(false);
     };
     if let Some(denial) = known.missed_denial(transaction, &lost)? {
-        deny(transaction, &device, denial)?;
+        // The whole device is denied, so that no approval and no reactivation by label lifts the denial.
+        let selector = Selector::Device { tenant: device.tenant.clone(), name: device.name.clone() };
+        super::deny(transaction, selector, device.status, denial, DENIAL_COMMENT)?;
     }
     known.store(transaction, certificate, &lost, &device)?;
     super::link_uncertain_successors(transaction, certificate)?;
     Ok(true)
-}
-
-/// Denies a whole device, so that no approval and no reactivation by label lifts the denial. The audit entry is that of
-/// an operator's denial, so a restore replays it.
-fn deny(
-    transaction: &mut CommandTransaction<'_>,
-    device: &Device,
-    transition: Transition,
-) -> Result<(), Error> {
-    if transitions::next(transaction, device.status, transition)?.is_err() {
-        return Ok(());
-    }
-    let selector = Selector::Device { tenant: device.tenant.clone(), name: device.name.clone() };
-    transitions::change(transaction, &selector, transition, DENIAL_COMMENT)?;
-    let operation = Operation::Transition { selector, transition, comment: DENIAL_COMMENT.to_owned() };
-    let command = Command::new(CONTROL_PLANE_ACTOR, transaction.time, operation);
-    Ok(audit::apply::entries::append(transaction, &command)?)
 }

@@ -11,10 +11,11 @@ mod predecessors;
 pub(crate) mod registrations;
 pub(crate) mod unknown_issuers;
 
+use revoq_credentials::audit::CONTROL_PLANE_ACTOR;
 use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, LineageChange, LineageId};
 use revoq_credentials::{
-    AuditEntry, Certificate, Denial, Fingerprint, Labels, Millis, Refusal, RevocationReason, State, Status,
-    Transition, x509,
+    AuditEntry, Certificate, Denial, Fingerprint, Labels, Millis, Refusal, RevocationReason, Selector, State,
+    Status, Transition, x509,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -22,11 +23,12 @@ use super::{ancestry, lineages};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::command::NewCertificate;
+use crate::command::{Command, Operation};
 use crate::error::Error;
-use crate::keys;
 use crate::query::lineages::gaps;
 use crate::query::{self, expect_found};
 use crate::revocation::apply::{compromised, denials, device_denials, transitions};
+use crate::{audit, keys};
 pub use marker::GapMarker;
 use predecessors::Origin;
 pub(super) use predecessors::link_uncertain_successors;
@@ -67,14 +69,13 @@ pub(crate) fn mark_if_needed(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
-    let Certificate { id, tenant, device, authority, not_before, status, .. } = certificate;
+    let Certificate { tenant, device, not_before, status, .. } = certificate;
     let gaps = gaps(transaction)?;
     if !gaps.is_empty()
         && (gaps.iter().any(|gap| gap.covers(*not_before))
             || device_denials::was_deleted(transaction, tenant, device)?)
-        && authority.is_some()
         && status.state != State::Deleted
-        && !transaction.exists(&keys::registration(id))?
+        && !query::renewals::is_registered(transaction, certificate)?
     {
         mark(transaction, certificate)?;
     }
@@ -138,6 +139,29 @@ pub(crate) fn record(
     origin.link(transaction, &certificate, gap)?;
     mark(transaction, &certificate)?;
     Ok(done)
+}
+
+/// Denies what `selector` selects, unless its `status` rules that out. The audit entry is that of an operator's denial,
+/// so a restore replays it.
+fn deny(
+    transaction: &mut CommandTransaction<'_>,
+    selector: Selector,
+    status: Status,
+    transition: Transition,
+    comment: &str,
+) -> Result<(), Error> {
+    if transitions::next(transaction, status, transition)?.is_err() {
+        return Ok(());
+    }
+    let outer_entries = std::mem::take(&mut transaction.entries);
+    transitions::change(transaction, &selector, transition, comment)?;
+    let operation = Operation::Transition { selector, transition, comment: comment.to_owned() };
+    audit::apply::entries::append(
+        transaction,
+        &Command::new(CONTROL_PLANE_ACTOR, transaction.time, operation),
+    )?;
+    transaction.entries = outer_entries;
+    Ok(())
 }
 
 /// The earliest time at which a certificate may have been issued.

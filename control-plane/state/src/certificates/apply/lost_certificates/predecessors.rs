@@ -1,20 +1,22 @@
 //! Finds the predecessors of a lost certificate. In doubt, it descends from everything that it could.
 
+use revoq_credentials::limits::POSSIBLE_PREDECESSORS_MAX;
 use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, has_tag};
-use revoq_credentials::{Certificate, Millis, RevocationReason, State, Status, Transition};
+use revoq_credentials::{Certificate, Millis, RevocationReason, Selector, State, Status, Transition};
 use revoq_rows::{ReadError, Reader};
 
 use super::aliases;
 use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::{ancestry, lineages, set_status};
+use crate::certificates::apply::{ancestry, lineages};
 use crate::certificates::command::NewCertificate;
 use crate::certificates::renewal::has_external_origin;
+use crate::error::Error;
 use crate::keys;
 use crate::query::{self, renewals};
-use crate::revocation::apply::transitions;
 
-/// Any number of certificates can have the same alias. A lost certificate with more possible predecessors is revoked.
-const PREDECESSORS_MAX: usize = 100;
+/// The comment of a revocation at [`POSSIBLE_PREDECESSORS_MAX`].
+const REVOCATION_COMMENT: &str =
+    "this lost certificate has too many possible predecessors; enrol the device again";
 
 /// How a lost certificate was obtained, as far as its serial number tells.
 pub(crate) enum Origin {
@@ -70,7 +72,7 @@ impl Origin {
         transaction: &mut CommandTransaction<'_>,
         recorded: &Certificate,
         gap: Option<HistoryGap>,
-    ) -> Result<(), ReadError> {
+    ) -> Result<(), Error> {
         match self {
             Origin::Direct => {}
             // The successor that superseded the predecessor must not be superseded in turn.
@@ -114,7 +116,7 @@ impl Origin {
 pub(crate) fn link_uncertain_successors(
     transaction: &mut CommandTransaction<'_>,
     new: &Certificate,
-) -> Result<(), ReadError> {
+) -> Result<(), Error> {
     if !query::lineages::gaps(transaction)?.iter().any(|gap| new.not_before <= gap.until) {
         return Ok(());
     }
@@ -130,7 +132,7 @@ fn link_if_possible(
     transaction: &mut CommandTransaction<'_>,
     candidate: &Certificate,
     lost: Certificate,
-) -> Result<(), ReadError> {
+) -> Result<(), Error> {
     let own = renewals::ancestry(transaction, &lost.id)?;
     if !own.is_uncertain
         || has_tag(&candidate.serial, Some(&lost.fingerprint))
@@ -140,15 +142,14 @@ fn link_if_possible(
         return Ok(());
     }
     if candidate.device == lost.device
-        || own.other_predecessors.len() < PREDECESSORS_MAX
+        || own.other_predecessors.len() < POSSIBLE_PREDECESSORS_MAX
         || own.other_predecessors.contains(&candidate.id)
     {
-        return ancestry::link(transaction, candidate, lost.id);
+        return Ok(ancestry::link(transaction, candidate, lost.id)?);
     }
-    let revoked =
-        transitions::next(transaction, lost.status, Transition::Revoke(RevocationReason::default()))?;
-    let device = query::device_status(transaction, &lost.tenant, &lost.device)?;
-    revoked.map_or(Ok(()), |status| set_status(transaction, lost, status, device))
+    let (selector, revoke) =
+        (Selector::Fingerprint(lost.fingerprint), Transition::Revoke(RevocationReason::default()));
+    super::deny(transaction, selector, lost.status, revoke, REVOCATION_COMMENT)
 }
 
 /// Whether a certificate may have existed when one with this notBefore was issued.
