@@ -17,7 +17,7 @@ use minicbor::{Decode, Encode};
 use crate::ids::{Fingerprint, Millis, Revision};
 use crate::names::{AuthorityName, TenantName};
 use crate::state::State;
-pub use serial_tag::{has_tag, tagged_serial};
+pub use serial_tag::{has_external_origin, has_tag, mark_external_origin, tagged_serial};
 pub(crate) use tenant::TenantLineages;
 
 /// How far issued certificates are backdated, to allow for devices whose clock is behind.

@@ -19,3 +19,14 @@ pub fn tagged_serial(mut serial: [u8; 16], predecessor: Option<&Fingerprint>) ->
 pub fn has_tag(serial: &Serial, predecessor: Option<&Fingerprint>) -> bool {
     <[u8; 16]>::try_from(serial.as_bytes()).is_ok_and(|serial| tagged_serial(serial, predecessor) == serial)
 }
+
+/// Marks the serial number of a certificate that descends from a registered one. It then begins with the bits 001, and
+/// every other serial number that Revoq generates begins with 01.
+pub fn mark_external_origin(serial: &mut [u8; 16]) {
+    serial[0] = serial[0] & 0x1f | 0x20;
+}
+
+/// Whether the serial number of an issued certificate has [that mark](mark_external_origin).
+pub fn has_external_origin(serial: &Serial) -> bool {
+    matches!(<[u8; 16]>::try_from(serial.as_bytes()), Ok([0x20..=0x3f, ..]))
+}

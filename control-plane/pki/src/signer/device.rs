@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use revoq_credentials::lineage::tagged_serial;
+use revoq_credentials::lineage::{mark_external_origin, tagged_serial};
 use revoq_credentials::settings::control::REVOCATION_URL;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::x509::{self, DeviceUri, ParsedCertificate, SUPPORTED_KEYS, X509Error};
 use revoq_credentials::{Authority, AuthorityName, DeviceName, Fingerprint, Millis, State, TenantName};
 use revoq_rows::Reader;
-use revoq_state::certificates::renewal::mark_external_origin;
 use revoq_state::{NewCertificate, query};
 
 use super::authority_chain::verify_leaf;

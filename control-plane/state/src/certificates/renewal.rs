@@ -12,7 +12,7 @@ use minicbor::{Decode, Encode};
 use revoq_credentials::lineage::LineageId;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::{
-    AuditEntry, AuthorityName, CertificateId, DeviceName, Fingerprint, Millis, Serial, Status, TenantName,
+    AuditEntry, AuthorityName, CertificateId, DeviceName, Fingerprint, Millis, Status, TenantName,
 };
 
 use super::command::NewCertificate;
@@ -92,17 +92,6 @@ pub struct Ancestry {
     /// Whether a recovery lost the certificate's predecessor, so that any older certificate may be one.
     #[n(4)]
     pub is_uncertain: bool,
-}
-
-/// Marks the serial number of a certificate that descends from a registered one. It then begins with the bits 001, and
-/// every other serial number that Revoq generates begins with 01.
-pub fn mark_external_origin(serial: &mut [u8; 16]) {
-    serial[0] = serial[0] & 0x1f | 0x20;
-}
-
-/// Whether the serial number of an issued certificate has [that mark](mark_external_origin).
-pub fn has_external_origin(serial: &Serial) -> bool {
-    matches!(<[u8; 16]>::try_from(serial.as_bytes()), Ok([0x20..=0x3f, ..]))
 }
 
 /// The credential with which a device requests a certificate.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use revoq_credentials::ids::PageToken;
+use revoq_credentials::lineage::has_external_origin;
 use revoq_credentials::{
     AdmissionVerdict, AuthorityName, Certificate, CertificateId, DeviceCredential, DeviceName, Fingerprint,
     Millis, Refusal, RevocationReason, State, Status, TenantName,
@@ -11,7 +12,7 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::row_by_id;
 use crate::certificates::renewal::{
-    Ancestry, EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession, has_external_origin,
+    Ancestry, EnrolmentToken, RenewalCommand, RenewalPolicy, RenewalProof, Succession,
 };
 use crate::command::Operation;
 use crate::error::Error;

@@ -1,7 +1,7 @@
 //! Finds the predecessors of a lost certificate. In doubt, it descends from everything that it could.
 
 use revoq_credentials::limits::POSSIBLE_PREDECESSORS_MAX;
-use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, has_tag};
+use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, has_external_origin, has_tag};
 use revoq_credentials::{Certificate, Millis, RevocationReason, Selector, State, Status, Transition};
 use revoq_rows::{ReadError, Reader};
 
@@ -9,7 +9,6 @@ use super::aliases;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::{ancestry, lineages};
 use crate::certificates::command::NewCertificate;
-use crate::certificates::renewal::has_external_origin;
 use crate::error::Error;
 use crate::keys;
 use crate::query::{self, renewals};
