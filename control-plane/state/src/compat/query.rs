@@ -95,3 +95,8 @@ pub fn unfenced_migration(reader: &dyn Reader, revision: Revision) -> Result<Opt
 pub fn has_left_no_row(reader: &dyn Reader, id: NodeId) -> Result<bool, ReadError> {
     Ok(id <= counts(reader)?.last_node && node(reader, id)?.is_none() && node_fence(reader, id)?.is_none())
 }
+
+/// Whether a revision precedes the start of the migration to format 4.
+pub(crate) fn precedes_migration(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {
+    Ok(format_4_progress(reader)?.start.is_none_or(|start| revision < start))
+}

@@ -60,7 +60,7 @@ pub fn denial_doubts(
     revision: Revision,
     searched: &mut u64,
 ) -> Result<Vec<DenialDoubt>, ReadError> {
-    let (mut doubts, is_early) = (Vec::new(), precedes_migration(reader, revision)?);
+    let (mut doubts, is_early) = (Vec::new(), query::precedes_migration(reader, revision)?);
     if is_early {
         doubts = doubts_of_format_3(reader, targets, searched)?;
     }
@@ -227,8 +227,4 @@ pub fn depends_on_migration(
     // A running migration may not have found every gap yet.
     Ok(!query::lineages::gaps(reader)?.is_empty()
         || (!query::has_format_4(reader)? && may_be_recovered(reader, searched)?))
-}
-
-fn precedes_migration(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {
-    Ok(query::format_4_progress(reader)?.start.is_none_or(|start| revision < start))
 }

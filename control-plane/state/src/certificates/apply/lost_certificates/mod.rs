@@ -113,7 +113,7 @@ pub(crate) fn record(
     let issued = time_of_issue(transaction, new)?;
     let gap = gaps(transaction)?.into_iter().find(|gap| gap.covers(new.not_before));
     let origin = Origin::of(transaction, new, gap)?;
-    let mut status = origin.initial_status(transaction, new)?;
+    let mut status = origin.initial_status(transaction, new, gap)?;
     let mut is_held = status.state == State::Suspended;
     let identity = (&new.device, &Labels::new());
     for transition in

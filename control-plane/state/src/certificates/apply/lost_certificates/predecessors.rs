@@ -58,11 +58,9 @@ impl Origin {
         &self,
         reader: &dyn Reader,
         lost: &NewCertificate,
+        gap: Option<HistoryGap>,
     ) -> Result<Status, ReadError> {
-        // The policy may be lost too, and release 0.3.0 does not mark serial numbers.
-        let needs_approval = self.is_uncertain()
-            && (has_external_origin(&lost.serial)
-                || renewals::policy(reader, &lost.tenant)?.is_some_and(|policy| policy.accepts_external));
+        let needs_approval = self.is_uncertain() && may_have_external_origin(reader, lost, gap)?;
         Ok(if needs_approval { Status::SUSPENDED_UNUSED } else { Status::INACTIVE })
     }
 
@@ -101,7 +99,7 @@ impl Origin {
                         link_if_possible(
                             transaction,
                             &candidate,
-                            query::row_by_id(transaction, &recorded.id)?,
+                            &query::row_by_id(transaction, &recorded.id)?,
                         )?;
                     }
                 }
@@ -109,6 +107,23 @@ impl Origin {
         }
         Ok(())
     }
+}
+
+/// Whether a lost certificate may descend from a registered one. The policy that allowed that may be lost too.
+fn may_have_external_origin(
+    reader: &dyn Reader,
+    lost: &NewCertificate,
+    gap: Option<HistoryGap>,
+) -> Result<bool, ReadError> {
+    if has_external_origin(&lost.serial)
+        || renewals::policy(reader, &lost.tenant)?.is_some_and(|policy| policy.accepts_external)
+    {
+        return Ok(true);
+    }
+    // Release 0.3.0 does not mark serial numbers.
+    let Some(gap) = gap else { return Ok(false) };
+    Ok(query::precedes_migration(reader, gap.revision)?
+        && lineages::all_authorities(reader, &lost.tenant)?.iter().any(|one| one.sealed_key.is_none()))
 }
 
 /// Links a certificate that just got its row, or an alias, to the lost certificates that may descend from it.
@@ -121,7 +136,7 @@ pub(crate) fn link_uncertain_successors(
     }
     for device in aliases::device_names(transaction, new)? {
         for other in query::rows_of_device(transaction, &new.tenant, &device)? {
-            link_if_possible(transaction, new, other)?;
+            link_if_possible(transaction, new, &other)?;
         }
     }
     Ok(())
@@ -130,7 +145,7 @@ pub(crate) fn link_uncertain_successors(
 fn link_if_possible(
     transaction: &mut CommandTransaction<'_>,
     candidate: &Certificate,
-    lost: Certificate,
+    lost: &Certificate,
 ) -> Result<(), Error> {
     let own = renewals::ancestry(transaction, &lost.id)?;
     if !own.is_uncertain
