@@ -5,6 +5,7 @@ use revoq_credentials::{AuthorityName, Change, Feature, Millis, Revision, Tenant
 use revoq_rows::{CachedReader, ReadError, Reader, Rows, Write, WriteBuffer};
 
 use crate::cluster::ClusterRowCounts;
+use crate::command::Command;
 use crate::tenants::TenantRowCounts;
 use crate::{keys, query};
 
@@ -18,6 +19,8 @@ pub(crate) struct CommandTransaction<'a> {
     pub(crate) effective_time: Millis,
     pub(crate) changes: Vec<Change>,
     pub(crate) entries: Vec<AuditEntryDraft>,
+    /// The changes that the operation has caused, whose audit entries follow its own.
+    pub(crate) consequences: Vec<(Command, Vec<AuditEntryDraft>)>,
 }
 
 /// The operation's part of an audit entry. The command supplies the rest. The wording of every field is
@@ -59,6 +62,7 @@ impl<'a> CommandTransaction<'a> {
             effective_time: time,
             changes: Vec::new(),
             entries: Vec::new(),
+            consequences: Vec::new(),
         }
     }
 

@@ -14,6 +14,18 @@ use crate::{keys, query};
 
 pub(crate) fn append(transaction: &mut CommandTransaction<'_>, command: &Command) -> Result<(), ReadError> {
     let drafts = std::mem::take(&mut transaction.entries);
+    write(transaction, command, drafts)?;
+    for (consequence, drafts) in std::mem::take(&mut transaction.consequences) {
+        write(transaction, &consequence, drafts)?;
+    }
+    Ok(())
+}
+
+fn write(
+    transaction: &mut CommandTransaction<'_>,
+    command: &Command,
+    drafts: Vec<AuditEntryDraft>,
+) -> Result<(), ReadError> {
     if drafts.is_empty() {
         return Ok(());
     }

@@ -176,19 +176,19 @@ fn its_denials_reach_a_lost_successor_with_the_name_from_the_rule() {
 
 #[test]
 fn a_lost_successor_with_too_many_possible_predecessors_is_revoked() {
-    let (mut plane, successor) = (recovered(site_rule()), lost_successor());
-    for number in 1..=101 {
-        assert!(admits(&mut plane, &successor));
-        plane.run_unchecked(add_certificate(&manual(&plane, "factory", number))).expect("registers");
+    for is_recorded_first in [false, true] {
+        let (mut plane, successor) = (recovered(site_rule()), lost_successor());
+        for number in 1..=101 {
+            assert!(!is_recorded_first || admits(&mut plane, &successor));
+            plane.run_unchecked(add_certificate(&manual(&plane, "factory", number))).expect("registers");
+        }
+        assert!(!admits(&mut plane, &successor));
+        assert_eq!(plane.state(&successor), State::Revoked);
+        // A replay needs the certificate before its revocation.
+        let head = query::audit_head(&plane.store).expect("reads").expect("has entries");
+        let last = &query::audit(&plane.store, head.number - 1, 1).expect("reads")[0];
+        assert!(last.detail.contains("too many possible predecessors") && last.record.is_some(), "{last:?}");
     }
-    assert_eq!(plane.state(&successor), State::Revoked);
-    let head = query::audit_head(&plane.store).expect("reads").expect("has entries");
-    let entries = query::audit(&plane.store, head.number - 5, 5).expect("reads");
-    let revocation = entries.iter().find(|entry| entry.detail.contains("too many possible predecessors"));
-    assert!(
-        revocation.is_some_and(|entry| entry.after == "revoked" && entry.record.is_some()),
-        "{entries:?}"
-    );
 }
 
 #[test]

@@ -25,10 +25,10 @@ use crate::apply::transaction::CommandTransaction;
 use crate::certificates::command::NewCertificate;
 use crate::command::{Command, Operation};
 use crate::error::Error;
+use crate::keys;
 use crate::query::lineages::gaps;
 use crate::query::{self, expect_found};
 use crate::revocation::apply::{compromised, denials, device_denials, transitions};
-use crate::{audit, keys};
 pub use marker::GapMarker;
 use predecessors::Origin;
 pub(super) use predecessors::link_uncertain_successors;
@@ -153,14 +153,11 @@ fn deny(
     if transitions::next(transaction, status, transition)?.is_err() {
         return Ok(());
     }
-    let outer_entries = std::mem::take(&mut transaction.entries);
+    let first_entry = transaction.entries.len();
     transitions::change(transaction, &selector, transition, comment)?;
     let operation = Operation::Transition { selector, transition, comment: comment.to_owned() };
-    audit::apply::entries::append(
-        transaction,
-        &Command::new(CONTROL_PLANE_ACTOR, transaction.time, operation),
-    )?;
-    transaction.entries = outer_entries;
+    let command = Command::new(CONTROL_PLANE_ACTOR, transaction.time, operation);
+    transaction.consequences.push((command, transaction.entries.split_off(first_entry)));
     Ok(())
 }
 
