@@ -308,21 +308,18 @@ fn an_upgrade_applies_the_denials_since_an_earlier_restore_to_lost_certificates(
 }
 
 #[test]
-fn an_exchange_in_format_3_needs_approval_although_its_policy_is_lost() {
-    for has_external_authority in [false, true] {
-        let (mut backup, _) = start_in_format_3();
-        let disable = renewal::RenewalCommand::SetPolicy { tenant: TenantName::default(), policy: None };
-        backup.run(disable.into()).expect("disables");
-        if has_external_authority {
-            crate::first_use::trust(&mut backup, "factory", None);
-        }
-        let mut plane = recover(&backup, &backup);
-        migrate(&mut plane);
-        let new = lost(&backup, "new", 100);
-        assert_eq!(admits(&mut plane, &new), !has_external_authority);
+fn an_exchange_in_format_3_needs_approval_although_its_policy_and_authority_are_lost() {
+    let (mut backup, _) = start_in_format_3();
+    let disable = renewal::RenewalCommand::SetPolicy { tenant: TenantName::default(), policy: None };
+    backup.run(disable.into()).expect("disables");
+    let mut plane = recover(&backup, &backup);
+    migrate(&mut plane);
+    let new = lost(&backup, "new", 100);
+    assert!(!admits(&mut plane, &new));
+    plane.transition(Selector::Id(new.id), Transition::Reactivate).expect("approves");
+    assert!(admits(&mut plane, &new));
 
-        // In format 4, the serial number would show the exchange.
-        migrate(&mut backup);
-        assert!(admits(&mut recover(&backup, &backup), &new));
-    }
+    // In format 4, the serial number would show the exchange.
+    migrate(&mut backup);
+    assert!(admits(&mut recover(&backup, &backup), &new));
 }

@@ -40,7 +40,7 @@ fn der(common_name: &str) -> Vec<u8> {
         .to_vec()
 }
 
-pub(crate) fn trust(plane: &mut TestControlPlane, named: &str, first_use: Option<FirstUse>) {
+fn trust(plane: &mut TestControlPlane, named: &str, first_use: Option<FirstUse>) {
     trust_as(plane, named, named, first_use);
 }
 

@@ -121,9 +121,7 @@ fn may_have_external_origin(
         return Ok(true);
     }
     // Release 0.3.0 does not mark serial numbers.
-    let Some(gap) = gap else { return Ok(false) };
-    Ok(query::precedes_migration(reader, gap.revision)?
-        && lineages::all_authorities(reader, &lost.tenant)?.iter().any(|one| one.sealed_key.is_none()))
+    gap.map_or(Ok(false), |gap| query::precedes_migration(reader, gap.revision))
 }
 
 /// Links a certificate that just got its row, or an alias, to the lost certificates that may descend from it.
