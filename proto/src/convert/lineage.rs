@@ -62,6 +62,7 @@ impl From<&LineageChange> for v1::LineageChange {
                     revision: of.revision.0,
                     from_ms: of.from.0,
                     until_ms: of.until.0,
+                    opened_ms: of.opened.map(|time| time.0),
                 };
                 Wire::Gaps(wire::Gaps { gaps: gaps.iter().map(gap).collect() })
             }
@@ -100,6 +101,7 @@ impl TryFrom<v1::LineageChange> for LineageChange {
                     revision: Revision(of.revision),
                     from: Millis(of.from_ms),
                     until: Millis(of.until_ms),
+                    opened: of.opened_ms.map(Millis),
                 };
                 LineageChange::Gaps(all.gaps.iter().map(gap).collect())
             }

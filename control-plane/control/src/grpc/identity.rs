@@ -74,7 +74,7 @@ pub(super) fn lost_broker(
     let issued = peer.not_before.plus(revoq_pki::signer::BACKDATED_MS);
     let last_kept = query::audit(reader, epoch.last_entry.saturating_sub(1), 1)?.pop();
     let is_lost = last_kept.is_some_and(|entry| entry.time <= issued.plus(RECENT_JOIN_MS))
-        && issued <= epoch.time
+        && epoch::may_have_lasted(reader, issued)?
         && !has_joined(reader, peer, issued)?;
     Ok(peer
         .name

@@ -86,20 +86,36 @@ pub struct HistoryGap {
     /// The time of the last change that survived.
     #[n(1)]
     pub from: Millis,
-    /// The time of the recovery.
+    /// The time of the recovery, by the clock of the one replica that performed it.
     #[n(2)]
     pub until: Millis,
+    /// The cluster time at which a restored cluster was opened, or [`HistoryGap::NOT_OPENED`].
+    #[n(3)]
+    pub opened: Option<Millis>,
 }
 
 impl HistoryGap {
+    /// A gap has no end while the cluster is closed, because the restoring replica's clock may be behind.
+    pub const NOT_OPENED: Millis = Millis(u64::MAX);
+
     /// The earliest notBefore of a lost certificate.
     pub fn start(&self) -> Millis {
         self.from.min(self.until).minus(BACKDATED_MS + SIGNING_MARGIN_MS)
     }
 
+    /// The latest time of a lost change.
+    pub fn end(&self) -> Millis {
+        self.from.max(self.until).max(self.opened.unwrap_or_default())
+    }
+
+    /// The earliest time of a change after the recovery, even if the restoring replica's clock was ahead.
+    pub fn resumed(&self) -> Millis {
+        self.opened.map_or(self.until, |opened| opened.min(self.until))
+    }
+
     /// Whether a certificate with this notBefore may have been issued in the gap.
     pub fn covers(&self, not_before: Millis) -> bool {
-        (self.start()..=self.until.max(self.from)).contains(&not_before)
+        (self.start()..=self.end()).contains(&not_before)
     }
 }
 

@@ -353,3 +353,19 @@ fn only_denials_that_the_migration_can_extend_depend_on_it() {
         }
     }
 }
+
+#[test]
+fn a_wrong_clock_at_a_restore_does_not_change_what_reports_cover() {
+    let backup = migrated();
+    let now = backup.time.plus(DAY);
+    for wrong in [now.minus(2 * DAY), now.plus(DAY)] {
+        let mut plane = restore(&TestControlPlane { time: wrong, ..copy(&backup) });
+        assert!(epoch::may_have_lasted(&plane.store, now).expect("reads"));
+        plane.time = now;
+        crate::lineage::open(&mut plane, &backup);
+        assert!(epoch::may_have_lasted(&plane.store, now).expect("reads"));
+        assert!(!epoch::may_have_lasted(&plane.store, now.plus(2 * DAY)).expect("reads"));
+        plane.run(Operation::CreateTenant { name: name("later") }).expect("creates");
+        assert_eq!(epoch::kept_tenants(&plane.store).expect("reads"), [TenantName::default()]);
+    }
+}

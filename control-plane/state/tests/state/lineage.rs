@@ -168,9 +168,13 @@ fn tagged(new: NewCertificate, predecessor: Option<&NewCertificate>) -> NewCerti
 fn recover(backup: &TestControlPlane, log: &TestControlPlane) -> TestControlPlane {
     let mut plane = restore(&TestControlPlane { time: backup.time.plus(2 * DAY), ..copy(backup) });
     assert_eq!(replay(&mut plane, log), Vec::<String>::new());
+    open(&mut plane, log);
+    plane
+}
+
+pub(crate) fn open(plane: &mut TestControlPlane, log: &TestControlPlane) {
     let until = query::audit_head(&log.store).expect("reads").expect("entries");
     plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("opens");
-    plane
 }
 
 #[test]
@@ -288,6 +292,39 @@ fn denying_a_device_reaches_a_certificate_that_a_wrong_clock_placed_outside_the_
             assert_eq!(verdict(&plane, &new), AdmissionVerdict::Allow);
         }
         assert!(!admits(&mut plane, &stray), "{transition}");
+    }
+}
+
+#[test]
+fn denials_reach_lost_certificates_although_the_restoring_replica_has_a_slow_clock() {
+    let label = Selector::Label { tenant: TenantName::default(), key: name("hall"), value: name("3") };
+    for (backup, old) in [start(), start_in_format_3()] {
+        let (new, now) = (tagged(lost(&backup, "pump", 100), Some(&old)), backup.time.plus(2 * DAY));
+        let unrelated = tagged(lost(&backup, "valve", 101), None);
+        for selector in [Selector::Id(old.id), label.clone(), issued_before(None, now)] {
+            for slow in [backup.time.minus(DAY), backup.time.plus(DAY / 2)] {
+                for (transition, is_closed) in DENIALS.into_iter().flat_map(|of| [(of, false), (of, true)]) {
+                    let case = format!("{transition} {selector} {slow} {is_closed}");
+                    let mut plane = restore(&TestControlPlane { time: slow, ..copy(&backup) });
+                    if is_closed {
+                        plane.transition(selector.clone(), transition).expect("denies");
+                    }
+                    // The other replicas have joined, and outvote the slow clock.
+                    plane.time = now;
+                    open(&mut plane, &backup);
+                    migrate(&mut plane);
+                    if !is_closed {
+                        plane.transition(selector.clone(), transition).expect("denies");
+                    }
+                    assert!(!admits(&mut plane, &new), "{case}");
+                    let is_selected = matches!(selector, Selector::IssuedBefore { .. });
+                    assert_eq!(admits(&mut plane, &unrelated), !is_selected, "{case}");
+                    let later = certificate("default", "fan", 102, Some("ca"), now.plus(DAY));
+                    plane.time = now.plus(DAY);
+                    assert_eq!(verdict(&plane, &later), AdmissionVerdict::Allow, "the gap has ended: {case}");
+                }
+            }
+        }
     }
 }
 

@@ -134,7 +134,7 @@ pub(crate) fn change_hold(
         return Ok(None);
     }
     let may_have_successors = transaction.exists(&keys::successors(id))?
-        || query::lineages::gaps(transaction)?.iter().any(|gap| *not_before <= gap.until);
+        || query::lineages::gaps(transaction)?.iter().any(|gap| *not_before <= gap.end());
     let holds = match transition {
         Transition::Suspend if may_have_successors => true,
         Transition::Reactivate if may_have_successors && ancestry(transaction, id)?.holds_successors => false,

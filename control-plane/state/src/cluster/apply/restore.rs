@@ -8,6 +8,7 @@ use revoq_credentials::{
 use super::{nodes, recovery, settings};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
+use crate::certificates::apply::lost_certificates;
 use crate::cluster::epoch::{self, Epoch};
 use crate::cluster::restored::{ReplayProgress, RestoreState, RestoredArchive};
 use crate::cluster::rows::Seat;
@@ -18,6 +19,9 @@ use crate::{keys, query};
 /// The lost cluster may have assigned node ids after the backup. Skipping this many avoids reusing them.
 const NODE_IDS_SKIPPED: u64 = 1_000_000;
 
+/// How the audit entry of an opening begins, in every release.
+pub(crate) const OPENING_DETAIL: &str = "devices are let in";
+
 /// Replaces the lost replicas with a single replica. Also replaces the ticket keys, which may have been retired.
 pub(crate) fn restore(
     transaction: &mut CommandTransaction<'_>,
@@ -27,6 +31,7 @@ pub(crate) fn restore(
     (revision, time, archive): (Revision, Millis, Option<RestoredArchive>),
 ) -> Result<OperationResult, Error> {
     recovery::begin_epoch(transaction, revision, None, archive)?;
+    lost_certificates::extend_gap(transaction, transaction.revision)?;
     for lost in query::nodes(transaction)?.iter().filter(|node| node.kind == NodeKind::Replica) {
         transaction.delete(keys::node(lost.id));
         transaction.delete(keys::node_fingerprint(&lost.fingerprint));
@@ -71,16 +76,16 @@ pub(crate) fn advance(
         return Ok(OperationResult { changed: 1, ..OperationResult::default() });
     }
     transaction.delete(keys::restored());
+    lost_certificates::end_gaps(transaction, transaction.time)?;
     if let Some(epoch) = epoch::current(transaction)?.filter(|epoch| epoch.archive.is_some())
         && transaction.uses(Feature::DerivedDenials)?
     {
         let opened = Epoch { opened: Some(transaction.time), ..epoch };
         transaction.put(keys::epoch(opened.first), &opened);
     }
-    transaction.audit("cluster".to_owned()).detail(format!(
-        "devices are let in; the lost cluster's log is in force up to entry {}",
-        until.number
-    ));
+    transaction
+        .audit("cluster".to_owned())
+        .detail(format!("{OPENING_DETAIL}; the lost cluster's log is in force up to entry {}", until.number));
     Ok(OperationResult::one())
 }
 

@@ -107,6 +107,11 @@ pub fn current(reader: &dyn Reader) -> Result<Option<Epoch>, ReadError> {
     Ok(all(reader)?.pop())
 }
 
+/// Whether the history that the latest recovery lost may have lasted until `time`.
+pub fn may_have_lasted(reader: &dyn Reader, time: Millis) -> Result<bool, ReadError> {
+    Ok(query::lineages::gaps(reader)?.pop().is_some_and(|gap| time <= gap.end()))
+}
+
 /// Whether a view at this revision predates the current epoch, so that only a snapshot can update it.
 pub fn is_earlier(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {
     Ok(current(reader)?.is_some_and(|epoch| revision < epoch.first))

@@ -26,7 +26,8 @@ pub const STEPS_PER_DENIAL_MAX: usize = 3;
 
 /// The tenants that predate the current epoch. If a view of the lost history lacks one, it was deleted.
 pub fn kept_tenants(reader: &dyn Reader) -> Result<Vec<TenantName>, ReadError> {
-    let began = super::current(reader)?.map_or(Millis(0), |epoch| epoch.time);
+    let began =
+        query::lineages::gaps(reader)?.pop().map_or(Millis(0), |gap| gap.resumed().max(gap.from.plus(1)));
     let mut tenants: Vec<Tenant> = query::rows(reader, keys::table(keys::TENANTS), usize::MAX)?;
     tenants.retain(|tenant| tenant.created < began && tenant.status.state < State::Revoked);
     Ok(tenants.into_iter().map(|tenant| tenant.name).collect())

@@ -16,6 +16,7 @@ use crate::certificates::apply::lost_certificates::{self, aliases, pending};
 use crate::certificates::apply::{ancestry, lineages};
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
 use crate::certificates::{self, NewCertificate};
+use crate::cluster::apply::restore::OPENING_DETAIL;
 use crate::cluster::epoch::{NEEDS_CONFIRMATION, ReplacedSetting};
 use crate::command::Operation;
 use crate::compat::{follows_gap, replay};
@@ -37,8 +38,15 @@ pub(super) fn audit_entry(
         let from = lost_certificates::entry_time(transaction, entry.number - 1)?;
         lost_certificates::add_gap(
             transaction,
-            HistoryGap { revision: entry.revision, from, until: entry.time },
+            HistoryGap { revision: entry.revision, from, until: entry.time, opened: None },
         )?;
+    }
+    match entry.action.as_str() {
+        "restore" => lost_certificates::extend_gap(transaction, entry.revision)?,
+        "replay" if entry.detail.starts_with(OPENING_DETAIL) => {
+            lost_certificates::end_gaps(transaction, entry.time)?
+        }
+        _ => {}
     }
     keep_replaced_rule(transaction, &entry)?;
     match operation(&entry) {

@@ -170,7 +170,7 @@ fn has_ended(reader: &dyn Reader, certificate: &Certificate) -> Result<bool, Rea
     Ok(renewals::imposed_by(reader, certificate)?.is_some_and(is_revoked)
         || renewals::ancestry(reader, id)?.inherited.is_some_and(is_revoked)
         || ((is_revoked(*status) || *not_after < query::horizon(reader)?)
-            && query::lineages::gaps(reader)?.iter().all(|gap| *not_before > gap.until)))
+            && query::lineages::gaps(reader)?.iter().all(|gap| *not_before > gap.end())))
 }
 
 /// The links of a deleted certificate are unknown, but its successors may still be valid.

@@ -1009,13 +1009,15 @@ fn the_migration_finds_a_removed_rule_that_has_registered_after_a_restore() {
     let mut lost = plane(false);
     let new = newcomer(&lost, "pump", 1, "factory", false);
     lost.run_unchecked(Operation::Repair {}).expect("repairs");
-    let mut plane = restore(&copy(&lost));
-    let until = query::restored(&plane.store).expect("reads").expect("is closed").replayed;
-    plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("opens");
-    register(&mut plane, &new).expect("registers");
-    set_rule(&mut plane, None);
-    plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
-    assert_eq!(in_doubt(&plane), 1);
+    for clock_error in [0, DAY] {
+        let mut plane = restore(&TestControlPlane { time: lost.time.plus(clock_error), ..copy(&lost) });
+        plane.time = plane.time.minus(clock_error);
+        crate::lineage::open(&mut plane, &lost);
+        register(&mut plane, &new).expect("registers");
+        set_rule(&mut plane, None);
+        plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
+        assert_eq!(in_doubt(&plane), 1, "{clock_error}");
+    }
 }
 
 #[test]

@@ -144,9 +144,9 @@ pub(crate) fn migrate(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
-    if gaps(transaction)?.first().is_some_and(|gap| gap.until <= certificate.issued)
+    if gaps(transaction)?.first().is_some_and(|gap| gap.resumed() <= certificate.issued)
         && let Some((lost, device)) = LostRegistration::of_stored(transaction, certificate)?
-        && lost.gap.until <= certificate.issued
+        && lost.gap.resumed() <= certificate.issued
     {
         let granted = if (device.made_by.is_some() && certificate.authority.is_some())
             || lost.identities.iter().any(|identity| identity.name == device.name)

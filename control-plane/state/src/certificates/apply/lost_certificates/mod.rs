@@ -14,8 +14,8 @@ pub(crate) mod unknown_issuers;
 use revoq_credentials::audit::CONTROL_PLANE_ACTOR;
 use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, LineageChange, LineageId};
 use revoq_credentials::{
-    AuditEntry, Certificate, Denial, Fingerprint, Labels, Millis, Refusal, RevocationReason, Selector, State,
-    Status, Transition, x509,
+    AuditEntry, Certificate, Denial, Fingerprint, Labels, Millis, Refusal, Revision, RevocationReason,
+    Selector, State, Status, Transition, x509,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -51,6 +51,33 @@ pub(crate) fn add_gap(transaction: &mut CommandTransaction<'_>, gap: HistoryGap)
     let mut all = gaps(transaction)?;
     if let Err(position) = all.binary_search_by_key(&gap.revision, |known| known.revision) {
         all.insert(position, gap);
+        transaction.put(keys::history_gaps(), &all);
+    }
+    Ok(())
+}
+
+/// Extends the gap of the restore at `revision` until [`end_gaps`].
+pub(crate) fn extend_gap(
+    transaction: &mut CommandTransaction<'_>,
+    revision: Revision,
+) -> Result<(), ReadError> {
+    set_opened(transaction, HistoryGap::NOT_OPENED, |gap| gap.revision == revision)
+}
+
+/// Records the opening of the cluster. By then, other replicas have had the chance to outvote a slow clock.
+pub(crate) fn end_gaps(transaction: &mut CommandTransaction<'_>, time: Millis) -> Result<(), ReadError> {
+    set_opened(transaction, time, |gap| gap.opened == Some(HistoryGap::NOT_OPENED))?;
+    announce_gaps(transaction)
+}
+
+fn set_opened(
+    transaction: &mut CommandTransaction<'_>,
+    time: Millis,
+    is_selected: impl Fn(&HistoryGap) -> bool,
+) -> Result<(), ReadError> {
+    let mut all = gaps(transaction)?;
+    if all.iter().any(&is_selected) && query::derives_denials(transaction)? {
+        all.iter_mut().filter(|gap| is_selected(gap)).for_each(|gap| gap.opened = Some(time));
         transaction.put(keys::history_gaps(), &all);
     }
     Ok(())

@@ -83,7 +83,7 @@ pub(crate) fn note(
             let scope =
                 authority.as_ref().map_or_else(|| keys::tenant(tenant), |name| keys::authority(tenant, name));
             // All later times select the same lost certificates, so they share a row.
-            let end = all.iter().map(|gap| gap.until.max(gap.from).plus(BACKDATED_MS + 1)).max();
+            let end = all.iter().map(|gap| gap.end().plus(BACKDATED_MS + 1)).max();
             let selection =
                 Selection::IssuedBefore(authority.clone(), end.map_or(*time, |end| end.min(*time)));
             pending(selection).store(transaction, &keys::pending_transitions(tenant, None));
@@ -99,7 +99,7 @@ pub(crate) fn note_deletion(
     transaction: &mut CommandTransaction<'_>,
     deleted: &Certificate,
 ) -> Result<(), ReadError> {
-    if gaps(transaction)?.iter().any(|gap| deleted.not_before <= gap.until) {
+    if gaps(transaction)?.iter().any(|gap| deleted.not_before <= gap.end()) {
         let reason = query::renewals::imposed_by(transaction, deleted)?.and_then(|imposed| imposed.reason);
         let transition = reason.map_or(Transition::Suspend, Transition::Revoke);
         let at = (transaction.revision, transaction.effective_time);
@@ -175,7 +175,7 @@ fn find(
     for prefix in devices.chain(labels) {
         found.extend(query::rows(reader, prefix, usize::MAX)?);
     }
-    found.retain(|pending| gap.is_none_or(|gap| issued.min(gap.until) <= pending.at.1));
+    found.retain(|pending| gap.is_none_or(|gap| issued.min(gap.resumed()) <= pending.at.1));
     found.sort_by_key(|pending| pending.at.0);
     Ok(found)
 }

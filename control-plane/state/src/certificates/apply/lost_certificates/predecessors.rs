@@ -129,7 +129,7 @@ pub(crate) fn link_uncertain_successors(
     transaction: &mut CommandTransaction<'_>,
     new: &Certificate,
 ) -> Result<(), Error> {
-    if !query::lineages::gaps(transaction)?.iter().any(|gap| new.not_before <= gap.until) {
+    if !query::lineages::gaps(transaction)?.iter().any(|gap| new.not_before <= gap.end()) {
         return Ok(());
     }
     for device in aliases::device_names(transaction, new)? {
@@ -174,6 +174,6 @@ fn may_precede(
         // X.509 times have a resolution of one second.
         return Ok(certificate.not_before <= not_before.plus(BACKDATED_MS + 1_000));
     }
-    let recovered = query::lineages::gaps(reader)?.last().map(|gap| gap.until);
+    let recovered = query::lineages::gaps(reader)?.iter().map(HistoryGap::end).max();
     Ok(certificate.not_before <= not_before && Some(certificate.issued) <= recovered)
 }

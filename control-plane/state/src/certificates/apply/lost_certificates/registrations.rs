@@ -207,7 +207,7 @@ impl LostRegistration {
 
 /// The first gap in which a certificate may have been registered.
 fn first_gap(reader: &dyn Reader, not_before: Millis) -> Result<Option<HistoryGap>, ReadError> {
-    Ok(gaps(reader)?.into_iter().find(|gap| not_before <= gap.until.max(gap.from)))
+    Ok(gaps(reader)?.into_iter().find(|gap| not_before <= gap.end()))
 }
 
 fn identities(
