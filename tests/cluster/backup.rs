@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use revoq_mqtt::{Connect, Packet, PacketId, Publish};
+use revoq_tests::faketime::FakeClock;
 use revoq_tests::{
     ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, fleet, is_long, mqtt,
     packets, until,
@@ -118,6 +119,30 @@ pub(crate) async fn wait_restored(fleet: &ProcessFleet, limit: Duration) -> Resu
 
 pub(crate) async fn is_accepted(fleet: &ProcessFleet, device: &DeviceWithCertificate) -> bool {
     fleet.connect(0, device, &device.name).await.is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_cluster_stays_closed_while_its_time_may_be_behind() -> Result<()> {
+    let fleet =
+        ProcessFleet::start(FleetConfig { has_static_peers: true, ..FleetConfig::sized(2, 1) }).await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    destroy_all_replicas(&fleet).await?;
+    let backup = fleet.directory().join("state.backup").display().to_string();
+    let clocks = [FakeClock::new(&fleet, 0)?, FakeClock::new(&fleet, 1)?];
+    clocks[1].set(5)?;
+    for (n, clock) in clocks.iter().enumerate() {
+        let clock = clock.environment()?;
+        let mut variables = vec![("REVOQ_CONTROL_RESTORE", backup.as_str())];
+        variables.extend(clock.iter().map(|(name, value)| (*name, value.as_str())));
+        fleet.start_replica_with(n, &variables).await?;
+    }
+    let context = wait_restored(&fleet, RESTORE_TIMEOUT).await?;
+    for command in ["cluster open --yes", "audit replay --finish"] {
+        let refused = run(&fleet, &format!("{context} {command}")).await?;
+        ensure!(refused.code == 4 && refused.err.contains("confirms cluster time"), "{}", refused.err);
+    }
+    clocks[0].set(5)?;
+    succeed(&fleet, &format!("{context} audit replay --finish")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -25,6 +25,9 @@ const WITHOUT_REPLAY: &str = "Only if neither a denial nor an increase of `lease
     the cluster with `revoqctl audit replay --finish` instead";
 const UNFINISHED_REPLAY: &str =
     "`revoqctl audit replay` has failed, or has listed entries that need your attention";
+const DISPUTED_TIME: &str = "no majority of the replicas' clocks confirms cluster time, so denials could miss lost \
+    certificates: start the remaining replicas, or check the clock of every replica, and try again. If a single \
+    replica's clock is right, run `revoqctl cluster accept-clock`";
 
 /// A restore or forced recovery that no operator has confirmed yet.
 #[derive(Clone, Copy)]
@@ -120,7 +123,7 @@ impl AdminOperations {
         let restored = pending.filter(|pending| pending.forced.is_none());
         let mut warnings = Vec::new();
         if let Some(pending) = pending {
-            Box::pin(self.archiver.check_restored()).await?;
+            Box::pin(self.check_may_open(pending)).await?;
             pending.check_replayed(&state, archive.is_some())?;
             warnings = pending.warnings(&state)?;
         }
@@ -140,6 +143,14 @@ impl AdminOperations {
             self.change(permit, pending.note(pending.restored.replayed, true, None)).await?;
         }
         Ok(response)
+    }
+
+    /// Fails if the lost history may reach further than a restored cluster would assume on opening.
+    pub(crate) async fn check_may_open(&self, pending: PendingRecovery) -> Result<(), Error> {
+        if pending.forced.is_none() && !self.state.confirms_time().await {
+            return Err(Error::Precondition(DISPUTED_TIME.to_owned()));
+        }
+        self.archiver.check_restored().await
     }
 
     /// Migrates a recovered state, so that denials reach the certificates that were lost.

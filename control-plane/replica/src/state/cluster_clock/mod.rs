@@ -66,6 +66,13 @@ impl ClusterClock {
         self.with(|time, local| time.skew(local.wall, local.monotonic)).unwrap_or(0)
     }
 
+    /// The skew of each other voter that responded in the last round. Empty while the time is not verified.
+    fn peer_skews(&self) -> Vec<(u64, i64)> {
+        let ClusterClockState { time, peers } = &*self.state.lock();
+        let peers = peers.iter().filter(|_| time.is_verified());
+        peers.filter_map(|(node, of)| Some((*node, time.skew(of.wall, of.monotonic)?))).collect()
+    }
+
     /// Accepts the local wall clock as correct.
     pub fn accept(&self) {
         self.with(ClusterTime::accept);
