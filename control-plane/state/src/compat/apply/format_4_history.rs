@@ -44,7 +44,7 @@ pub(super) fn audit_entry(
     match entry.action.as_str() {
         "restore" => lost_certificates::extend_gap(transaction, entry.revision)?,
         "replay" if entry.detail.starts_with(OPENING_DETAIL) => {
-            lost_certificates::end_gaps(transaction, entry.time)?
+            lost_certificates::end_gaps(transaction, entry.time)?;
         }
         _ => {}
     }
