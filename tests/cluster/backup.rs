@@ -121,8 +121,27 @@ pub(crate) async fn is_accepted(fleet: &ProcessFleet, device: &DeviceWithCertifi
     fleet.connect(0, device, &device.name).await.is_ok()
 }
 
+async fn awaits_confirmed_time(fleet: &ProcessFleet) -> Result<bool> {
+    Ok(fleet.status(0).await?.warnings.concat().contains("only one clock"))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_cluster_stays_closed_while_its_time_may_be_behind() -> Result<()> {
+async fn an_administrator_confirms_the_time_of_a_single_restored_replica() -> Result<()> {
+    let fleet = ProcessFleet::start(single_replica_plan()).await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    destroy_all_replicas(&fleet).await?;
+    let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
+    succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    succeed(&fleet, "cluster accept-clock --dry-run").await?;
+    ensure!(succeed(&fleet, "cluster open").await?.err.contains("accept-clock"));
+    ensure!(awaits_confirmed_time(&fleet).await?);
+    succeed(&fleet, "cluster accept-clock").await?;
+    ensure!(!awaits_confirmed_time(&fleet).await?);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_replicas_confirm_the_time_once_their_clocks_agree() -> Result<()> {
     let fleet =
         ProcessFleet::start(FleetConfig { has_static_peers: true, ..FleetConfig::sized(2, 1) }).await?;
     succeed(&fleet, "cluster backup state.backup").await?;
@@ -137,12 +156,12 @@ async fn a_restored_cluster_stays_closed_while_its_time_may_be_behind() -> Resul
         fleet.start_replica_with(n, &variables).await?;
     }
     let context = wait_restored(&fleet, RESTORE_TIMEOUT).await?;
-    for command in ["cluster open --yes", "audit replay --finish"] {
-        let refused = run(&fleet, &format!("{context} {command}")).await?;
-        ensure!(refused.code == 4 && refused.err.contains("confirms cluster time"), "{}", refused.err);
-    }
+    succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    fleet.wait_ready().await?;
+    ensure!(awaits_confirmed_time(&fleet).await?);
     clocks[0].set(5)?;
-    succeed(&fleet, &format!("{context} audit replay --finish")).await.map(drop)
+    let is_confirmed = || async { Ok((!awaits_confirmed_time(&fleet).await?).then_some(())) };
+    until("the time is confirmed", RESTORE_TIMEOUT, is_confirmed).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

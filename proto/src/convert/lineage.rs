@@ -63,6 +63,7 @@ impl From<&LineageChange> for v1::LineageChange {
                     from_ms: of.from.0,
                     until_ms: of.until.0,
                     opened_ms: of.opened.map(|time| time.0),
+                    confirmed_ms: of.confirmed.map(|time| time.0),
                 };
                 Wire::Gaps(wire::Gaps { gaps: gaps.iter().map(gap).collect() })
             }
@@ -102,6 +103,7 @@ impl TryFrom<v1::LineageChange> for LineageChange {
                     from: Millis(of.from_ms),
                     until: Millis(of.until_ms),
                     opened: of.opened_ms.map(Millis),
+                    confirmed: of.confirmed_ms.map(Millis),
                 };
                 LineageChange::Gaps(all.gaps.iter().map(gap).collect())
             }

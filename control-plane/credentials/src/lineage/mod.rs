@@ -89,23 +89,28 @@ pub struct HistoryGap {
     /// The time of the recovery, by the clock of the one replica that performed it.
     #[n(2)]
     pub until: Millis,
-    /// The cluster time at which a restored cluster was opened, or [`HistoryGap::NOT_OPENED`].
+    /// The cluster time at which a restored cluster was opened.
     #[n(3)]
     pub opened: Option<Millis>,
+    /// A later cluster time that several replicas' clocks, or an administrator, confirmed.
+    #[n(4)]
+    pub confirmed: Option<Millis>,
 }
 
 impl HistoryGap {
-    /// A gap has no end while the cluster is closed, because the restoring replica's clock may be behind.
-    pub const NOT_OPENED: Millis = Millis(u64::MAX);
+    /// A gap that has no end yet.
+    pub fn new(revision: Revision, from: Millis, until: Millis) -> HistoryGap {
+        HistoryGap { revision, from, until, opened: None, confirmed: None }
+    }
 
     /// The earliest notBefore of a lost certificate.
     pub fn start(&self) -> Millis {
         self.from.min(self.until).minus(BACKDATED_MS + SIGNING_MARGIN_MS)
     }
 
-    /// The latest time of a lost change.
+    /// The latest time of a lost change. Only a confirmed time limits it, because a single clock may be behind.
     pub fn end(&self) -> Millis {
-        self.from.max(self.until).max(self.opened.unwrap_or_default())
+        self.from.max(self.until).max(self.confirmed.unwrap_or(Millis(u64::MAX)))
     }
 
     /// The earliest time of a change after the recovery, even if the restoring replica's clock was ahead.

@@ -1,13 +1,15 @@
 //! Driver: background maintenance of the credential state, which takes many commands.
 //!
 //! The leader migrates the rows of earlier releases, and links certificates to the authorities that were trusted
-//! after them. An operation that depends on either task completes that task first.
+//! after them. An operation that depends on either task completes that task first. The leader also confirms the time
+//! after a recovery.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::{Authority, Revision, TenantName};
+use revoq_state::cluster::epoch::{self, RecoveryStep};
 use revoq_state::plan::{self, MissingAuthorityLink, MissingLinkScan};
 use revoq_state::{Operation, query};
 use tokio::time::sleep;
@@ -63,6 +65,9 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
         || query::cluster(&cluster.state.stale_read()?)?.is_none()
     {
         return Ok(false);
+    }
+    if cluster.state.clock.is_confirmed() && epoch::awaits_confirmed_time(&cluster.state.stale_read()?)? {
+        cluster.propose(ACTOR, RecoveryStep::ConfirmTime.into()).await??;
     }
     if query::needs_repair(&cluster.state.stale_read()?, cluster.state.clock.stamp())? {
         return migrations::repair(cluster).await;

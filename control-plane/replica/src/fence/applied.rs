@@ -63,8 +63,9 @@ impl AppliedState for AppliedCredentialState {
 
     fn expected_reporters(&self, now: Millis) -> Result<Option<Vec<NodeId>>, Error> {
         let reader = self.group.reader()?;
+        let opened = epoch::opened(&reader)?;
         let recent = epoch::current(&reader)?
-            .filter(|epoch| now.0.abs_diff(epoch.opened.unwrap_or(epoch.time).0) < REPORTING_PERIOD_MS);
+            .filter(|epoch| now.0.abs_diff(opened.unwrap_or(epoch.time).0) < REPORTING_PERIOD_MS);
         let Some(epoch) = recent.filter(|epoch| epoch.lost_log.is_some() || epoch.archive.is_some()) else {
             return Ok(None);
         };

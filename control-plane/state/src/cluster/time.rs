@@ -87,6 +87,7 @@ pub struct ClusterTime {
     /// The monotonic clock at the start, and at the last update.
     started: u64,
     updated: u64,
+    is_confirmed: bool,
 }
 
 impl ClusterTime {
@@ -99,7 +100,7 @@ impl ClusterTime {
             monotonic.filter(|then| *then <= started).map(|then| offset(time, then))
         });
         let floor = checkpoint.filter(|_| verified.is_none()).map(|before| offset(before.time, started));
-        ClusterTime { verified, floor, committed: Millis(0), started, updated: started }
+        ClusterTime { verified, floor, committed: Millis(0), started, updated: started, is_confirmed: false }
     }
 
     /// Updates the estimate from one round of queries, with at most one reading from each other voter.
@@ -113,6 +114,11 @@ impl ClusterTime {
             _ => self.update_by_majority(local, voters, readings),
         }
         self.updated = local.monotonic;
+        let own = voters.includes_self.then_some((local.wall, local.monotonic));
+        let clocks = readings.iter().map(|peer| (peer.wall, peer.monotonic)).chain(own);
+        let skews = clocks.filter_map(|(wall, monotonic)| Some(offset(wall, monotonic) - self.verified?));
+        let not_ahead = skews.filter(|skew| *skew <= ClockOffset::from(SKEW_TOLERANCE_MS)).count();
+        self.is_confirmed = not_ahead >= 2 && not_ahead > voters.count / 2;
     }
 
     /// Records the time of the last committed command. It is used only while cluster time is not verified.
@@ -148,10 +154,17 @@ impl ClusterTime {
         if self.is_verified() { stamp } else { stamp.max(local.wall) }
     }
 
-    /// Whether a majority, the monotonic clock or an operator has confirmed the time.
+    /// Whether a majority, the monotonic clock or an operator has established the time.
     #[must_use]
     pub fn is_verified(&self) -> bool {
         self.verified.is_some()
+    }
+
+    /// Whether the last round showed that the time is not behind: a majority of the voters' clocks, and at least
+    /// two, had not passed it. A verified time may instead stem from a single clock.
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
+        self.is_confirmed
     }
 
     /// Milliseconds by which a wall clock is ahead of cluster time; negative if it is behind. `None` if there

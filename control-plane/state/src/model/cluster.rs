@@ -142,6 +142,9 @@ impl ModelCluster {
         if self.may_use_format_4 && !query::has_format_4(&self.store).expect(READ_SUCCEEDS) {
             return self.commit(Operation::MigrateToFormat4 { has_unknown_brokers: false }).is_ok();
         }
+        if epoch::awaits_confirmed_time(&self.store).expect(READ_SUCCEEDS) {
+            return self.commit(RecoveryStep::ConfirmTime.into()).is_ok();
+        }
         let rematch = crl_import::due_rematches(&self.store).expect(READ_SUCCEEDS).pop();
         rematch.is_some_and(|operation| self.commit(operation).is_ok()) || self.link_next(None)
     }

@@ -128,6 +128,26 @@ fn one_wrong_clock_moves_no_replica_and_is_reported() {
 }
 
 #[test]
+fn a_time_that_stems_from_one_slow_clock_is_not_confirmed() {
+    let tolerance = SKEW_TOLERANCE_MS.cast_signed();
+    for (error, voters_needed) in [(0, 2), (-tolerance, 2), (-tolerance - 1, 3), (-DAY, 3)] {
+        let mut world = ClockSimulation::new(1);
+        world.replicas[0].error = error;
+        world.accept(0);
+        for voters in 1..=3 {
+            world.voters = voters;
+            // A learner, whose clock does not count yet.
+            world.add(0);
+            world.run(SECOND);
+            assert_eq!(world.replicas[0].time.is_confirmed(), voters >= voters_needed, "{error} {voters}");
+        }
+        assert!(world.error(0) >= -tolerance);
+        world.exchange(0, |_| false);
+        assert!(!world.replicas[0].time.is_confirmed(), "the others do not respond");
+    }
+}
+
+#[test]
 fn a_majority_moves_the_time_in_both_directions() {
     let mut world = ClockSimulation::new(3);
     for error in [40 * DAY, 0] {

@@ -25,6 +25,10 @@ pub(crate) fn force(survivor: &mut TestControlPlane) {
     survivor.run(RecoveryStep::Force { kept }.into()).expect("recovers");
 }
 
+pub(crate) fn confirm_time(plane: &mut TestControlPlane) {
+    plane.run_unchecked(RecoveryStep::ConfirmTime.into()).expect("confirms");
+}
+
 pub(crate) fn report(survivor: &mut TestControlPlane, view: &View, later: &ChangesSinceRecovery) {
     let tenants = epoch::kept_tenants(&survivor.store).expect("reads");
     for denial in view.denials(&tenants) {
@@ -363,9 +367,23 @@ fn a_wrong_clock_at_a_restore_does_not_change_what_reports_cover() {
         assert!(epoch::may_have_lasted(&plane.store, now).expect("reads"));
         plane.time = now;
         crate::lineage::open(&mut plane, &backup);
+        confirm_time(&mut plane);
         assert!(epoch::may_have_lasted(&plane.store, now).expect("reads"));
         assert!(!epoch::may_have_lasted(&plane.store, now.plus(2 * DAY)).expect("reads"));
         plane.run(Operation::CreateTenant { name: name("later") }).expect("creates");
         assert_eq!(epoch::kept_tenants(&plane.store).expect("reads"), [TenantName::default()]);
     }
+}
+
+#[test]
+fn only_the_first_confirmed_time_of_an_open_cluster_ends_the_lost_history() {
+    let backup = migrated();
+    let mut plane = restore(&copy(&backup));
+    confirm_time(&mut plane);
+    crate::lineage::open(&mut plane, &backup);
+    assert!(epoch::awaits_confirmed_time(&plane.store).expect("reads"));
+    confirm_time(&mut plane);
+    plane.time = plane.time.plus(DAY);
+    confirm_time(&mut plane);
+    assert!(!epoch::may_have_lasted(&plane.store, plane.time).expect("reads"));
 }

@@ -6,6 +6,7 @@ use revoq_state::certificates::renewal;
 use revoq_state::query::lineages;
 use revoq_state::*;
 
+use crate::epochs::{confirm_time, force};
 use crate::renewal::{connect, migrate, renew, renew_and_connect, start, start_in_format_3};
 use crate::replay::{copy, replay, restore};
 use crate::support::*;
@@ -296,26 +297,31 @@ fn denying_a_device_reaches_a_certificate_that_a_wrong_clock_placed_outside_the_
 }
 
 #[test]
-fn denials_reach_lost_certificates_although_the_restoring_replica_has_a_slow_clock() {
+fn denials_reach_lost_certificates_although_the_recovering_replica_has_a_slow_clock() {
     let label = Selector::Label { tenant: TenantName::default(), key: name("hall"), value: name("3") };
     for (backup, old) in [start(), start_in_format_3()] {
         let (new, now) = (tagged(lost(&backup, "pump", 100), Some(&old)), backup.time.plus(2 * DAY));
         let unrelated = tagged(lost(&backup, "valve", 101), None);
         for selector in [Selector::Id(old.id), label.clone(), issued_before(None, now)] {
             for slow in [backup.time.minus(DAY), backup.time.plus(DAY / 2)] {
-                for (transition, is_closed) in DENIALS.into_iter().flat_map(|of| [(of, false), (of, true)]) {
-                    let case = format!("{transition} {selector} {slow} {is_closed}");
-                    let mut plane = restore(&TestControlPlane { time: slow, ..copy(&backup) });
-                    if is_closed {
-                        plane.transition(selector.clone(), transition).expect("denies");
+                for (transition, is_forced) in DENIALS.into_iter().flat_map(|of| [(of, false), (of, true)]) {
+                    let case = format!("{transition} {selector} {slow} {is_forced}");
+                    let mut plane = TestControlPlane { time: slow, ..copy(&backup) };
+                    if is_forced {
+                        force(&mut plane);
+                    } else {
+                        plane = restore(&plane);
+                        open(&mut plane, &backup);
                     }
-                    // The other replicas have joined, and outvote the slow clock.
-                    plane.time = now;
-                    open(&mut plane, &backup);
+                    let mut denied_early = copy(&plane);
+                    denied_early.transition(selector.clone(), transition).expect("denies");
+                    migrate(&mut denied_early);
+                    denied_early.time = now;
+                    assert!(!admits(&mut denied_early, &new), "before the confirmation: {case}");
                     migrate(&mut plane);
-                    if !is_closed {
-                        plane.transition(selector.clone(), transition).expect("denies");
-                    }
+                    plane.time = now;
+                    confirm_time(&mut plane);
+                    plane.transition(selector.clone(), transition).expect("denies");
                     assert!(!admits(&mut plane, &new), "{case}");
                     let is_selected = matches!(selector, Selector::IssuedBefore { .. });
                     assert_eq!(admits(&mut plane, &unrelated), !is_selected, "{case}");

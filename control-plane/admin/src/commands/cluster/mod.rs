@@ -67,7 +67,7 @@ pub enum ClusterCommand {
     Open(OpenClusterArgs),
     /// Restart a message log that has permanently lost its quorum, from the most complete surviving copy
     RecoverMessages(RecoverMessagesArgs),
-    /// Confirm that a jump of the only replica's clock is correct; whatever is due by the new time expires
+    /// Confirm the only replica's clock after a jump or a recovery; whatever is due by the new time expires
     AcceptClock {
         /// Show how far cluster time would move, and change nothing
         #[arg(long)]

@@ -1,8 +1,9 @@
-//! Confirming a clock jump on a single replica.
+//! Confirming the clock of a single replica.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_state::cluster::epoch::{self, RecoveryStep};
 
 use crate::admin::AdminOperations;
 
@@ -28,6 +29,9 @@ impl AdminOperations {
             self.audit(permit, "cluster.accept-clock", "cluster".to_owned(), detail).await?;
             clock.accept();
             clock.save(&self.state.data).await?;
+            if epoch::awaits_confirmed_time(&self.state.stale_read()?)? {
+                self.change(permit, RecoveryStep::ConfirmTime.into()).await?;
+            }
         }
         Ok(v1::AcceptClockResponse { before_ms: before.0, after_ms: after.0 })
     }

@@ -11,7 +11,7 @@ use revoq_rows::Reader;
 use revoq_state::cluster::epoch::{self, RecoveryStep};
 use revoq_state::{Operation, ReplayProgress, RestoreState, query};
 
-use super::restore::unknown_brokers_warning;
+use super::restore::{UNCONFIRMED_TIME, unknown_brokers_warning};
 use super::warnings::format_truncated_list;
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
@@ -25,9 +25,6 @@ const WITHOUT_REPLAY: &str = "Only if neither a denial nor an increase of `lease
     the cluster with `revoqctl audit replay --finish` instead";
 const UNFINISHED_REPLAY: &str =
     "`revoqctl audit replay` has failed, or has listed entries that need your attention";
-const DISPUTED_TIME: &str = "no majority of the replicas' clocks confirms cluster time, so denials could miss lost \
-    certificates: start the remaining replicas, or check the clock of every replica, and try again. If a single \
-    replica's clock is right, run `revoqctl cluster accept-clock`";
 
 /// A restore or forced recovery that no operator has confirmed yet.
 #[derive(Clone, Copy)]
@@ -123,11 +120,14 @@ impl AdminOperations {
         let restored = pending.filter(|pending| pending.forced.is_none());
         let mut warnings = Vec::new();
         if let Some(pending) = pending {
-            Box::pin(self.check_may_open(pending)).await?;
+            Box::pin(self.archiver.check_restored()).await?;
             pending.check_replayed(&state, archive.is_some())?;
             warnings = pending.warnings(&state)?;
         }
         warnings.extend(unknown_brokers_warning(&state)?);
+        if self.state.is_only_voter() && (restored.is_some() || epoch::awaits_confirmed_time(&state)?) {
+            warnings.push(UNCONFIRMED_TIME.to_owned());
+        }
         let response = v1::OpenClusterResponse {
             revision: kept.0,
             time_ms: restored.map(|pending| pending.restored.time.0),
@@ -143,14 +143,6 @@ impl AdminOperations {
             self.change(permit, pending.note(pending.restored.replayed, true, None)).await?;
         }
         Ok(response)
-    }
-
-    /// Fails if the lost history may reach further than a restored cluster would assume on opening.
-    pub(crate) async fn check_may_open(&self, pending: PendingRecovery) -> Result<(), Error> {
-        if pending.forced.is_none() && !self.state.confirms_time().await {
-            return Err(Error::Precondition(DISPUTED_TIME.to_owned()));
-        }
-        self.archiver.check_restored().await
     }
 
     /// Migrates a recovered state, so that denials reach the certificates that were lost.

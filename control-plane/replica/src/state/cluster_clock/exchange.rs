@@ -28,8 +28,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(SKEW_TOLERANCE_MS / 2);
 /// The checkpoint is rewritten when cluster time has moved by this much.
 const CHECKPOINT_INTERVAL_MS: u64 = 60_000;
-/// The rounds in which a replica that is still joining can settle a dispute about the time.
-const DISPUTE_ROUNDS: usize = 5;
 
 /// Keeps cluster time current, stores it and logs skew, until `stop`.
 pub async fn run(state: Arc<CredentialState>, stop: CancellationToken) {
@@ -55,21 +53,6 @@ impl CredentialState {
         if self.clock.verified().is_none() {
             self.exchange_clocks().await;
         }
-    }
-
-    /// Whether a majority of the voters' clocks confirms that cluster time is not behind. Takes a few seconds if not.
-    pub async fn confirms_time(&self) -> bool {
-        for _ in 0..DISPUTE_ROUNDS {
-            self.exchange_clocks().await;
-            let (voters, _) = self.voters();
-            let own = voters.includes_self.then(|| self.clock.skew());
-            let skews = self.clock.peer_skews().into_iter().map(|(_, skew)| skew).chain(own);
-            if skews.filter(|skew| *skew <= SKEW_TOLERANCE_MS.cast_signed()).count() > voters.count / 2 {
-                return true;
-            }
-            sleep(INTERVAL).await;
-        }
-        false
     }
 
     /// Whether no other replica votes.

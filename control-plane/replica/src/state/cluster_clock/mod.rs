@@ -61,16 +61,14 @@ impl ClusterClock {
         self.with(|time, local| time.is_verified().then(|| time.stamp(local)))
     }
 
+    /// See [`ClusterTime::is_confirmed`].
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.state.lock().time.is_confirmed()
+    }
+
     /// Milliseconds by which the wall clock is ahead of cluster time; 0 if that is unknown.
     pub fn skew(&self) -> i64 {
         self.with(|time, local| time.skew(local.wall, local.monotonic)).unwrap_or(0)
-    }
-
-    /// The skew of each other voter that responded in the last round. Empty while the time is not verified.
-    fn peer_skews(&self) -> Vec<(u64, i64)> {
-        let ClusterClockState { time, peers } = &*self.state.lock();
-        let peers = peers.iter().filter(|_| time.is_verified());
-        peers.filter_map(|(node, of)| Some((*node, time.skew(of.wall, of.monotonic)?))).collect()
     }
 
     /// Accepts the local wall clock as correct.

@@ -38,11 +38,10 @@ impl CredentialState {
     /// One warning for each voter whose clock is skewed, with the remedy.
     pub fn clock_warnings(&self) -> Vec<String> {
         let own = self.own_clock_warning();
-        let peers = self
-            .clock
-            .peer_skews()
-            .into_iter()
-            .filter_map(|(node, skew)| Some(outvoted(node, &describe(skew)?)));
+        let state = self.clock.state.lock();
+        let peers = state.peers.iter().filter(|_| state.time.is_verified()).filter_map(|(node, reading)| {
+            Some(outvoted(*node, &describe(state.time.skew(reading.wall, reading.monotonic)?)?))
+        });
         own.into_iter().chain(peers).collect()
     }
 

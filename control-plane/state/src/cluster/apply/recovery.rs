@@ -1,4 +1,4 @@
-//! Begins [epochs](crate::cluster::epoch), and applies the steps of a forced recovery.
+//! Begins [epochs](crate::cluster::epoch), and applies the steps of a recovery.
 
 use revoq_credentials::records::AuditHead;
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
@@ -51,6 +51,11 @@ pub(crate) fn step(txn: &mut CommandTransaction<'_>, step: &RecoveryStep) -> Res
             update(txn, |old| Epoch { lost_log: *lost_log, ..old })?;
             lost_log.is_none().then(|| "the forced recovery is finished".to_owned())
         }
+        RecoveryStep::ConfirmTime if epoch::awaits_confirmed_time(txn)? => {
+            lost_certificates::end_gaps(txn)?;
+            Some("the lost history ended before this time".to_owned())
+        }
+        RecoveryStep::ConfirmTime => None,
     };
     let Some(detail) = detail else { return Ok(OperationResult::default()) };
     txn.audit(Operation::from(step.clone()).subject()).detail(detail);
@@ -67,18 +72,7 @@ pub(super) fn begin_epoch(
 ) -> Result<(), Error> {
     let (first, time, is_forced) = (transaction.revision, transaction.time, lost_log.is_some());
     let last_entry = query::audit_head(transaction)?.map_or(0, |head| head.number);
-    let epoch = Epoch {
-        first,
-        kept,
-        time,
-        last_entry,
-        is_forced,
-        lost_log,
-        repeated: 0,
-        failed: 0,
-        archive,
-        opened: None,
-    };
+    let epoch = Epoch { first, kept, time, last_entry, is_forced, lost_log, repeated: 0, failed: 0, archive };
     transaction.put(keys::epoch(first), &epoch);
     lost_certificates::begin_gap(transaction)?;
     // These may have been used up, deleted or ended in the lost history.

@@ -1,15 +1,12 @@
 //! Restores a cluster from a backup or an archive, and opens it.
 
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{
-    Feature, Millis, Node, NodeId, NodeKind, Refusal, Revision, SealedTicketKeys, audit,
-};
+use revoq_credentials::{Millis, Node, NodeId, NodeKind, Refusal, Revision, SealedTicketKeys, audit};
 
 use super::{nodes, recovery, settings};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::lost_certificates;
-use crate::cluster::epoch::{self, Epoch};
 use crate::cluster::restored::{ReplayProgress, RestoreState, RestoredArchive};
 use crate::cluster::rows::Seat;
 use crate::error::Error;
@@ -31,7 +28,6 @@ pub(crate) fn restore(
     (revision, time, archive): (Revision, Millis, Option<RestoredArchive>),
 ) -> Result<OperationResult, Error> {
     recovery::begin_epoch(transaction, revision, None, archive)?;
-    lost_certificates::extend_gap(transaction, transaction.revision)?;
     for lost in query::nodes(transaction)?.iter().filter(|node| node.kind == NodeKind::Replica) {
         transaction.delete(keys::node(lost.id));
         transaction.delete(keys::node_fingerprint(&lost.fingerprint));
@@ -76,13 +72,7 @@ pub(crate) fn advance(
         return Ok(OperationResult { changed: 1, ..OperationResult::default() });
     }
     transaction.delete(keys::restored());
-    lost_certificates::end_gaps(transaction, transaction.time)?;
-    if let Some(epoch) = epoch::current(transaction)?.filter(|epoch| epoch.archive.is_some())
-        && transaction.uses(Feature::DerivedDenials)?
-    {
-        let opened = Epoch { opened: Some(transaction.time), ..epoch };
-        transaction.put(keys::epoch(opened.first), &opened);
-    }
+    lost_certificates::note_opening(transaction, (transaction.revision, transaction.time))?;
     transaction
         .audit("cluster".to_owned())
         .detail(format!("{OPENING_DETAIL}; the lost cluster's log is in force up to entry {}", until.number));

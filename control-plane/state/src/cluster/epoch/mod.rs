@@ -70,9 +70,6 @@ pub struct Epoch {
     /// Present after a restore from an archive with segments.
     #[n(9)]
     pub archive: Option<RestoredArchive>,
-    /// When the cluster was opened after such a restore. It is not recorded before format 4.
-    #[n(10)]
-    pub opened: Option<Millis>,
 }
 
 impl Epoch {
@@ -110,6 +107,18 @@ pub fn current(reader: &dyn Reader) -> Result<Option<Epoch>, ReadError> {
 /// Whether the history that the latest recovery lost may have lasted until `time`.
 pub fn may_have_lasted(reader: &dyn Reader, time: Millis) -> Result<bool, ReadError> {
     Ok(query::lineages::gaps(reader)?.pop().is_some_and(|gap| time <= gap.end()))
+}
+
+/// When the cluster was opened, if the latest recovery was a restore. It is not recorded before format 4.
+pub fn opened(reader: &dyn Reader) -> Result<Option<Millis>, ReadError> {
+    Ok(query::lineages::gaps(reader)?.pop().and_then(|gap| gap.opened))
+}
+
+/// Whether a lost history has no known end, and [`RecoveryStep::ConfirmTime`] would give it one.
+pub fn awaits_confirmed_time(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(query::lineages::gaps(reader)?.iter().any(|gap| gap.confirmed.is_none())
+        && query::restored(reader)?.is_none()
+        && query::has_format_4(reader)?)
 }
 
 /// Whether a view at this revision predates the current epoch, so that only a snapshot can update it.

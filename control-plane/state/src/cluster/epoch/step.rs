@@ -1,4 +1,4 @@
-//! The commands of a forced recovery.
+//! The commands of a recovery.
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::{
@@ -8,11 +8,11 @@ use revoq_credentials::{
 use crate::cluster::restored::RestoreState;
 use crate::command::Operation;
 
-/// A step of a forced recovery.
+/// A step of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum RecoveryStep {
-    /// Begins an epoch. The survivor applies this before its log restarts. Other replicas receive the result in
-    /// a snapshot, so the step needs no feature.
+    /// Begins the epoch of a forced recovery. The survivor applies this before its log restarts. Other replicas
+    /// receive the result in a snapshot, so the step needs no feature.
     #[n(0)]
     Force {
         /// See [`Epoch::kept`](crate::cluster::epoch::Epoch::kept).
@@ -41,6 +41,10 @@ pub enum RecoveryStep {
     /// Records the progress of the replay. `None` finishes it.
     #[n(5)]
     NoteReplay(#[n(0)] Option<RestoreState>),
+    /// Ends the [gaps](revoq_credentials::lineage::HistoryGap) in the history at the command's time, which
+    /// several replicas' clocks or an administrator have confirmed.
+    #[n(6)]
+    ConfirmTime,
     /// Restores an intermediate through which denials pass.
     #[n(310)]
     Announce(#[n(0)] KnownIntermediate),

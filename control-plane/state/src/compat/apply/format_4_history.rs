@@ -36,17 +36,10 @@ pub(super) fn audit_entry(
     }
     if follows_gap(transaction, &entry)? {
         let from = lost_certificates::entry_time(transaction, entry.number - 1)?;
-        lost_certificates::add_gap(
-            transaction,
-            HistoryGap { revision: entry.revision, from, until: entry.time, opened: None },
-        )?;
+        lost_certificates::add_gap(transaction, HistoryGap::new(entry.revision, from, entry.time))?;
     }
-    match entry.action.as_str() {
-        "restore" => lost_certificates::extend_gap(transaction, entry.revision)?,
-        "replay" if entry.detail.starts_with(OPENING_DETAIL) => {
-            lost_certificates::end_gaps(transaction, entry.time)?;
-        }
-        _ => {}
+    if entry.action == "replay" && entry.detail.starts_with(OPENING_DETAIL) {
+        lost_certificates::note_opening(transaction, (entry.revision, entry.time))?;
     }
     keep_replaced_rule(transaction, &entry)?;
     match operation(&entry) {

@@ -54,6 +54,7 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "node.rebalance",
     "node.renew",
     "node.undrain",
+    "recovery.confirm-time",
     "recovery.force",
     "recovery.report",
     "repair",

@@ -41,6 +41,7 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
         bridge_steps(),
         vec![Operation::set_setting("publisher_identity".into(), Some("on".into()), None)],
         vec![Operation::ConfirmIssuers { tenant: t(), authority: name("ca") }],
+        vec![RecoveryStep::ConfirmTime.into()],
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
 }

@@ -9,7 +9,7 @@ use revoq_credentials::*;
 use revoq_state::cluster::epoch;
 use revoq_state::*;
 
-use crate::epochs::{force, migrated};
+use crate::epochs::{confirm_time, migrated};
 use crate::replay::{copy, replay, restore};
 use crate::support::*;
 
@@ -318,6 +318,27 @@ fn a_rule_can_accept_existing_devices_that_have_its_labels() {
         refused(&mut plane, &NewCertificate { taken, ..second.clone() }, "did not make it");
     }
     register(&mut plane, &second).expect("has the same labels");
+}
+
+/// Forces a recovery, and confirms its time if the format allows that.
+fn force(plane: &mut TestControlPlane) {
+    crate::epochs::force(plane);
+    if query::has_format_4(&plane.store).expect("reads") {
+        confirm_time(plane);
+    }
+}
+
+#[test]
+fn a_slow_clock_at_a_recovery_does_not_make_a_lost_registration_look_new() {
+    let mut plane = migrated();
+    trust(&mut plane, "factory", Some(rule(false)));
+    crate::epochs::force(&mut plane);
+    plane.transition(north("site"), REVOKE).expect("denies");
+    plane.time = plane.time.plus(DAY);
+    let lost = newcomer(&plane, "pump", 1, "factory", false);
+    refused(&mut plane, &lost, "predates a recovery");
+    confirm_time(&mut plane);
+    refused(&mut plane, &lost, "predates a recovery");
 }
 
 #[test]

@@ -23,7 +23,7 @@ impl GapMarker {
     /// Prepares for an epoch that begins at this revision and time.
     pub fn new(reader: &dyn Reader, revision: Revision, until: Millis) -> Result<GapMarker, ReadError> {
         let last = query::audit_head(reader)?.map_or(0, |head| head.number);
-        let gap = HistoryGap { revision, from: entry_time(reader, last)?, until, opened: None };
+        let gap = HistoryGap::new(revision, entry_time(reader, last)?, until);
         let mut ranges = Vec::new();
         if query::derives_denials(reader)? {
             for (key, _) in reader.scan_prefix(keys::table(keys::TENANTS), usize::MAX)?.iter().rev() {

@@ -56,31 +56,31 @@ pub(crate) fn add_gap(transaction: &mut CommandTransaction<'_>, gap: HistoryGap)
     Ok(())
 }
 
-/// Extends the gap of the restore at `revision` until [`end_gaps`].
-pub(crate) fn extend_gap(
+/// Records that a restored cluster was opened at this revision and time.
+pub(crate) fn note_opening(
     transaction: &mut CommandTransaction<'_>,
-    revision: Revision,
+    (revision, time): (Revision, Millis),
 ) -> Result<(), ReadError> {
-    set_opened(transaction, HistoryGap::NOT_OPENED, |gap| gap.revision == revision)
+    update_gaps(transaction, |gap| gap.opened = gap.opened.or((gap.revision < revision).then_some(time)))
 }
 
-/// Records the opening of the cluster. By then, other replicas have had the chance to outvote a slow clock.
-pub(crate) fn end_gaps(transaction: &mut CommandTransaction<'_>, time: Millis) -> Result<(), ReadError> {
-    set_opened(transaction, time, |gap| gap.opened == Some(HistoryGap::NOT_OPENED))?;
-    announce_gaps(transaction)
+/// Ends the gaps at the transaction's time, which is confirmed.
+pub(crate) fn end_gaps(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
+    let time = transaction.time;
+    update_gaps(transaction, |gap| gap.confirmed = gap.confirmed.or(Some(time)))
 }
 
-fn set_opened(
+fn update_gaps(
     transaction: &mut CommandTransaction<'_>,
-    time: Millis,
-    is_selected: impl Fn(&HistoryGap) -> bool,
+    update: impl FnMut(&mut HistoryGap),
 ) -> Result<(), ReadError> {
-    let mut all = gaps(transaction)?;
-    if all.iter().any(&is_selected) && query::derives_denials(transaction)? {
-        all.iter_mut().filter(|gap| is_selected(gap)).for_each(|gap| gap.opened = Some(time));
-        transaction.put(keys::history_gaps(), &all);
+    if !query::tracks_lost_certificates(transaction)? {
+        return Ok(());
     }
-    Ok(())
+    let mut all = gaps(transaction)?;
+    all.iter_mut().for_each(update);
+    transaction.put(keys::history_gaps(), &all);
+    announce_gaps(transaction)
 }
 
 /// Puts the gaps into effect, once the migration has marked the certificates that have a row.
