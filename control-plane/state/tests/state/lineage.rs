@@ -304,24 +304,35 @@ fn denials_reach_lost_certificates_although_the_recovering_replica_has_a_slow_cl
         let unrelated = tagged(lost(&backup, "valve", 101), None);
         for selector in [Selector::Id(old.id), label.clone(), issued_before(None, now)] {
             for slow in [backup.time.minus(DAY), backup.time.plus(DAY / 2)] {
-                for (transition, is_forced) in DENIALS.into_iter().flat_map(|of| [(of, false), (of, true)]) {
-                    let case = format!("{transition} {selector} {slow} {is_forced}");
+                let variants = [(false, false), (false, true), (true, false), (true, true)];
+                let cases = DENIALS.into_iter().flat_map(|of| variants.map(|variant| (of, variant)));
+                for (transition, (is_forced, is_early)) in cases {
+                    let case = format!("{transition} {selector} {slow} {is_forced} {is_early}");
                     let mut plane = TestControlPlane { time: slow, ..copy(&backup) };
                     if is_forced {
                         force(&mut plane);
                     } else {
                         plane = restore(&plane);
+                    }
+                    if is_early {
+                        plane.transition(selector.clone(), transition).expect("denies");
+                    }
+                    if !is_forced {
                         open(&mut plane, &backup);
                     }
-                    let mut denied_early = copy(&plane);
-                    denied_early.transition(selector.clone(), transition).expect("denies");
-                    migrate(&mut denied_early);
-                    denied_early.time = now;
-                    assert!(!admits(&mut denied_early, &new), "before the confirmation: {case}");
+                    let mut unconfirmed = copy(&plane);
+                    if !is_early {
+                        unconfirmed.transition(selector.clone(), transition).expect("denies");
+                    }
+                    migrate(&mut unconfirmed);
+                    unconfirmed.time = now;
+                    assert!(!admits(&mut unconfirmed, &new), "before the confirmation: {case}");
                     migrate(&mut plane);
                     plane.time = now;
                     confirm_time(&mut plane);
-                    plane.transition(selector.clone(), transition).expect("denies");
+                    if !is_early {
+                        plane.transition(selector.clone(), transition).expect("denies");
+                    }
                     assert!(!admits(&mut plane, &new), "{case}");
                     let is_selected = matches!(selector, Selector::IssuedBefore { .. });
                     assert_eq!(admits(&mut plane, &unrelated), !is_selected, "{case}");
