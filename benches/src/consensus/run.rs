@@ -14,7 +14,7 @@ use super::load::ConsensusWorkload;
 use super::messages::count_remaining;
 use super::replicas::InProcessReplicas;
 use crate::report::statistics::LatencySummary;
-use crate::system::usage::cpu_us;
+use crate::system::usage::UsageMeter;
 
 /// The maximum number of messages per entry, which keeps it below the command size limit.
 pub(super) const MESSAGES_MAX: usize = 3_500;
@@ -74,7 +74,7 @@ struct EntryProposer<'a> {
 impl EntryProposer<'_> {
     /// Proposes entries for `time`, then waits until all are applied.
     async fn propose(&mut self, time: Duration) -> Result<ConsensusRun> {
-        let (begun, cpu) = (Instant::now(), cpu_us(std::process::id())?);
+        let (usage, begun) = (UsageMeter::start(&[std::process::id()])?, Instant::now());
         let (mut sent, mut messages, mut latencies) = (0, 0, Vec::new());
         let mut next = begun;
         let mut in_flight = FuturesOrdered::new();
@@ -104,7 +104,7 @@ impl EntryProposer<'_> {
             messages += sessions.len();
             latencies.push(u64::try_from(latency.as_nanos()).context("the latency overflows u64")?);
         }
-        let (seconds, cpu) = (begun.elapsed().as_secs_f64(), cpu_us(std::process::id())? - cpu);
+        let (seconds, cpu) = (begun.elapsed().as_secs_f64(), usage.read()?.cpu_us());
         Ok(ConsensusRun {
             pace: self.pace,
             messages_per_s: messages as f64 / seconds,

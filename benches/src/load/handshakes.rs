@@ -8,7 +8,7 @@ use rustls::{ClientConfig, HandshakeKind};
 
 use super::connection::{LoadClient, connect, disconnect, open_in_parallel};
 use super::{HandshakeResults, HandshakesJob};
-use crate::system::usage::cpu_us;
+use crate::system::usage::UsageMeter;
 
 /// Unmeasured handshakes per thread, which warm up the code and obtain tickets.
 const WARM_UP_HANDSHAKES: usize = 2;
@@ -22,28 +22,24 @@ pub(super) fn run(job: &HandshakesJob) -> Result<HandshakeResults> {
     // other's tickets and sometimes find none.
     let configs = (0..job.threads).map(|_| credentials.config(job.resume)).collect::<Result<Vec<_>>>()?;
     close(open(job, &configs, WARM_UP_HANDSHAKES * job.threads, "warm")?);
-    let before = settled_cpu_us(job)?;
+    std::thread::sleep(SETTLE_TIME);
+    let opening = UsageMeter::start(&[job.target.process])?;
     let begun = Instant::now();
     let links = open(job, &configs, job.count, "counted")?;
     let seconds = begun.elapsed().as_secs_f64();
-    let opened = settled_cpu_us(job)?;
+    let server_cpu_us = settled_cpu_us(&opening)?;
     let kinds = links.iter().flatten().filter_map(|link| link.stream.tls.as_ref()?.handshake_kind());
     let resumed = kinds.filter(|kind| *kind == HandshakeKind::Resumed).count();
+    let closing = UsageMeter::start(&[job.target.process])?;
     close(links);
-    let closed = settled_cpu_us(job)?;
-    Ok(HandshakeResults {
-        count: job.count,
-        resumed,
-        seconds,
-        server_cpu_us: opened - before,
-        ends_cpu_us: closed - opened,
-    })
+    let ends_cpu_us = settled_cpu_us(&closing)?;
+    Ok(HandshakeResults { count: job.count, resumed, seconds, server_cpu_us, ends_cpu_us })
 }
 
 /// Waits for the server to become idle, then returns its CPU time.
-fn settled_cpu_us(job: &HandshakesJob) -> Result<f64> {
+fn settled_cpu_us(server: &UsageMeter) -> Result<f64> {
     std::thread::sleep(SETTLE_TIME);
-    cpu_us(job.target.process)
+    Ok(server.read()?.cpu_us())
 }
 
 /// Opens `count` connections and returns them grouped by thread.

@@ -132,14 +132,8 @@ fn number_after(label: &str, text: &str) -> Option<u64> {
     rest.split_whitespace().next()?.parse().ok()
 }
 
-/// Returns the CPU time of a running process and its children, in microseconds.
-///
-/// This reads `schedstat`, because `stat` has a resolution of 10 ms. Threads that have exited are not
-/// counted, so servers are measured between two points while they are running.
-pub(crate) fn cpu_us(process: u32) -> Result<f64> {
-    Ok(threads_ns(process)?.values().sum::<u64>() as f64 / 1e3)
-}
-
+/// Returns the CPU time of each live thread of a process and its children. This reads `schedstat`, because `stat` has
+/// a resolution of 10 ms.
 fn threads_ns(process: u32) -> Result<BTreeMap<PathBuf, u64>> {
     let mut threads = BTreeMap::new();
     let mut processes = vec![process.to_string()];
@@ -198,9 +192,10 @@ mod tests {
     #[test]
     fn stat_and_schedstat_agree() {
         let ticks = || ResourceUsage::of(std::process::id()).expect("readable").cpu_us as f64;
-        let (begun, exact) = (ticks(), cpu_us(std::process::id()).expect("readable"));
+        let live_us = || threads_ns(std::process::id()).expect("readable").values().sum::<u64>() as f64 / 1e3;
+        let (begun, exact) = (ticks(), live_us());
         while ticks() < begun + 100_000.0 {}
-        let (ticks, exact) = (ticks() - begun, cpu_us(std::process::id()).expect("readable") - exact);
+        let (ticks, exact) = (ticks() - begun, live_us() - exact);
         assert!((ticks - exact).abs() < 30_000.0, "{ticks} {exact}");
     }
 

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::{SessionsArguments, fixture};
 use crate::report::{print_json, row};
 use crate::system::machine::MachineInfo;
-use crate::system::usage::cpu_us;
+use crate::system::usage::UsageMeter;
 
 /// The default number of clients.
 const SESSIONS: usize = 20_000;
@@ -39,15 +39,14 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
     let cluster = fixture::start(arguments).await?;
     let (_, mut log_client) = fixture::log_client(&cluster).await?;
     let processes = cluster.processes();
-    let used = || processes.iter().map(|process| cpu_us(*process)).sum::<Result<f64>>();
     let mut all = Vec::new();
     for round in 0..*runs {
         let mut claims = Vec::new();
         for _ in 0..2 {
-            let before = used()?;
+            let servers = UsageMeter::start(&processes)?;
             let time =
                 log_client.connect_and_disconnect(round * sessions..(round + 1) * sessions, false).await?;
-            let (count, cpu_us) = (sessions as f64, used()? - before);
+            let (count, cpu_us) = (sessions as f64, servers.read()?.cpu_us());
             claims.push(ClaimThroughput { per_s: count / time.as_secs_f64(), cpu_us: cpu_us / count });
         }
         if let (Some(again), Some(new)) = (claims.pop(), claims.pop()) {
