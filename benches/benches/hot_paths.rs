@@ -62,6 +62,7 @@ fn verdict(c: &mut Criterion) {
             twin: None,
             authority: None,
             chain: None,
+            position: None,
             not_before: Millis(0),
             not_after: Millis(u64::MAX),
         };

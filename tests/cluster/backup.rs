@@ -165,6 +165,29 @@ async fn restored_replicas_confirm_the_time_once_their_clocks_agree() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_reaches_a_certificate_that_the_lost_cluster_issued_with_a_fast_clock() -> Result<()> {
+    let fleet = ProcessFleet::start(single_replica_plan()).await?;
+    succeed(&fleet, "device create pump --label hall=3").await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    let clock = FakeClock::new(&fleet, 0)?;
+    // Certificates are backdated by 300 s, so these become valid soon after the restore.
+    clock.set(320)?;
+    clock.restart(&fleet, 0).await?;
+    succeed(&fleet, "cluster accept-clock").await?;
+    let (denied, other) = (fleet.issue("pump").await?, fleet.issue("valve").await?);
+    destroy_all_replicas(&fleet).await?;
+    let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
+    succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    succeed(&fleet, "cluster accept-clock").await?;
+    succeed(&fleet, NO_UNKNOWN_BROKERS).await?;
+    succeed(&fleet, "certificate suspend --label hall=3 --yes --wait").await?;
+    let connects = || async { Ok(is_accepted(&fleet, &other).await.then_some(())) };
+    until("the certificates are valid", RESTORE_TIMEOUT, connects).await?;
+    ensure!(!is_accepted(&fleet, &denied).await, "the suspended device is accepted");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_serving_broker_keeps_its_denials_until_the_replay() -> Result<()> {
     let settings = vec![("stale_grace", "1h"), ("stale_new", "serve")];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..single_replica_plan() }).await?;

@@ -64,6 +64,8 @@ impl From<&LineageChange> for v1::LineageChange {
                     until_ms: of.until.0,
                     opened_ms: of.opened.map(|time| time.0),
                     confirmed_ms: of.confirmed.map(|time| time.0),
+                    last_entry: of.last_entry,
+                    precedes_upgrade: of.precedes_upgrade,
                 };
                 Wire::Gaps(wire::Gaps { gaps: gaps.iter().map(gap).collect() })
             }
@@ -104,6 +106,8 @@ impl TryFrom<v1::LineageChange> for LineageChange {
                     until: Millis(of.until_ms),
                     opened: of.opened_ms.map(Millis),
                     confirmed: of.confirmed_ms.map(Millis),
+                    last_entry: of.last_entry,
+                    precedes_upgrade: of.precedes_upgrade,
                 };
                 LineageChange::Gaps(all.gaps.iter().map(gap).collect())
             }

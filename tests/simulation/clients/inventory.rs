@@ -102,6 +102,7 @@ pub(crate) fn handshake_identity(new: &NewCertificate) -> HandshakeIdentity {
         twin: None,
         authority: Some(authority.clone()),
         chain: None,
+        position: None,
         not_before: Millis(0),
         not_after,
     };

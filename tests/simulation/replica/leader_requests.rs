@@ -292,6 +292,7 @@ impl SimulatedReplica {
                 twin: None,
                 authority,
                 chain: None,
+                position: None,
                 not_before: Millis(0),
                 not_after,
             };

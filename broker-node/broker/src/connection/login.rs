@@ -244,6 +244,7 @@ mod tests {
                 twin: None,
                 authority: None,
                 chain: None,
+                position: None,
                 not_before: Millis(0),
                 not_after: Millis(9),
             },

@@ -279,6 +279,7 @@ mod tests {
                 twin: None,
                 authority: Some(authority),
                 chain: None,
+                position: None,
                 not_before: Millis(0),
                 not_after: Millis(u64::MAX),
             },

@@ -16,7 +16,7 @@ use std::fmt;
 use crate::authority_path::{AuthorityHierarchy, CertificateChain, PathDenial, RevokedSerial};
 use crate::event::Denial;
 use crate::ids::Millis;
-use crate::lineage::LineageId;
+use crate::lineage::{LineageId, gap_of_issue};
 use crate::login::jwt::JwtBasis;
 use crate::names::{AuthorityName, TenantName};
 use crate::settings::{AnonymousClientPolicy, ClientCertificateMode};
@@ -173,13 +173,14 @@ impl View {
 
     /// Whether the principal has an issued certificate whose row a recovery may have lost.
     pub fn may_be_unrecorded(&self, principal: &Principal) -> bool {
-        let TransportCredential::Certificate { authority: Some(_), chain: None, not_before, .. } =
-            &principal.credential
+        let TransportCredential::Certificate {
+            authority: Some(_), chain: None, position, not_before, ..
+        } = &principal.credential
         else {
             return false;
         };
         let (_, was_deleted) = self.device(principal);
-        (was_deleted || self.gaps().iter().any(|gap| gap.covers(*not_before)))
+        (was_deleted || gap_of_issue(self.gaps(), *position, *not_before).is_some())
             && self.lineage_of(principal).is_none()
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::authority_path::CertificateChain;
 use crate::ids::{Fingerprint, Millis};
+use crate::lineage::HistoryPosition;
 use crate::login::Token;
 use crate::login::jwt::{self, JwtBasis, VerifiedJwt};
 use crate::names::{AuthorityName, DeviceName, TenantName};
@@ -135,6 +136,8 @@ pub enum TransportCredential {
         /// The rest of the authority path. `None` if this cluster issued the certificate, in which case
         /// `authority` is the whole path.
         chain: Option<Arc<CertificateChain>>,
+        /// Shows whether a recovery may have lost the row of an issued certificate. Not needed if the row is known.
+        position: Option<HistoryPosition>,
         /// The start of the validity period.
         not_before: Millis,
         /// The end of the validity period, inclusive.

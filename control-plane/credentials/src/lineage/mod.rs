@@ -7,23 +7,23 @@
 //! A recovery may lose the rows of certificates that devices already hold. A certificate from such a
 //! [`HistoryGap`] is rejected until it has a row again, so that every selector finds it.
 
-mod serial_tag;
+mod gaps;
+mod serial;
 mod tenant;
 
 use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
 
-use crate::ids::{Fingerprint, Millis, Revision};
+use crate::ids::{Fingerprint, Revision};
 use crate::names::{AuthorityName, TenantName};
 use crate::state::State;
-pub use serial_tag::{has_external_origin, has_tag, mark_external_origin, tagged_serial};
+pub use gaps::{HistoryGap, HistoryPosition, gap_of_issue};
+pub use serial::{has_external_origin, has_tag, issued_serial, mark_external_origin, position_of};
 pub(crate) use tenant::TenantLineages;
 
 /// How far issued certificates are backdated, to allow for devices whose clock is behind.
 pub const BACKDATED_MS: u64 = 5 * 60 * 1_000;
-/// How long before its commit a certificate may have been signed, by the clock of another replica.
-const SIGNING_MARGIN_MS: u64 = 5 * 60 * 1_000;
 
 /// Identifies a [`Lineage`] within its tenant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -75,53 +75,6 @@ pub struct Exemption {
     /// Whether the denial was made by a release in which it did not reach successors.
     #[n(1)]
     pub is_from_upgrade: bool,
-}
-
-/// A period whose changes a recovery may have lost.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct HistoryGap {
-    /// The revision of the recovery.
-    #[n(0)]
-    pub revision: Revision,
-    /// The time of the last change that survived.
-    #[n(1)]
-    pub from: Millis,
-    /// The time of the recovery, by the clock of the one replica that performed it.
-    #[n(2)]
-    pub until: Millis,
-    /// The cluster time at which a restored cluster was opened.
-    #[n(3)]
-    pub opened: Option<Millis>,
-    /// A later cluster time that several replicas' clocks, or an administrator, confirmed.
-    #[n(4)]
-    pub confirmed: Option<Millis>,
-}
-
-impl HistoryGap {
-    /// A gap that has no end yet.
-    pub fn new(revision: Revision, from: Millis, until: Millis) -> HistoryGap {
-        HistoryGap { revision, from, until, opened: None, confirmed: None }
-    }
-
-    /// The earliest notBefore of a lost certificate.
-    pub fn start(&self) -> Millis {
-        self.from.min(self.until).minus(BACKDATED_MS + SIGNING_MARGIN_MS)
-    }
-
-    /// The latest time of a lost change. Only a confirmed time limits it, because a single clock may be behind.
-    pub fn end(&self) -> Millis {
-        self.from.max(self.until).max(self.confirmed.unwrap_or(Millis(u64::MAX)))
-    }
-
-    /// The earliest time of a change after the recovery, even if the restoring replica's clock was ahead.
-    pub fn resumed(&self) -> Millis {
-        self.opened.map_or(self.until, |opened| opened.min(self.until))
-    }
-
-    /// Whether a certificate with this notBefore may have been issued in the gap.
-    pub fn covers(&self, not_before: Millis) -> bool {
-        (self.start()..=self.end()).contains(&not_before)
-    }
 }
 
 /// A change to the lineages in a view. `None` removes the item.

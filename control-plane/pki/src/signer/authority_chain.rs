@@ -158,7 +158,7 @@ fn order<'a>(spki: &[u8], given: &'a [Vec<u8>]) -> Result<Vec<ChainMember<'a>>, 
 fn trial_profile(now: Millis) -> Result<LeafProfile, Error> {
     let device = TRIAL_DEVICE.parse().expect("a valid device name");
     Ok(LeafProfile {
-        serial: random_serial()?,
+        serial: random_serial()?.into(),
         subject: CertificateSubject { organization: None, common_name: Some(TRIAL_DEVICE.to_owned()) },
         public_key: GeneratedKey::new()?.public(),
         names: vec![SubjectAltName::Uri(DeviceUri { tenant: TenantName::default(), device }.to_string())],

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_credentials::lineage::{mark_external_origin, tagged_serial};
+use revoq_credentials::lineage::{issued_serial, mark_external_origin};
 use revoq_credentials::settings::control::REVOCATION_URL;
 use revoq_credentials::settings::format_duration;
 use revoq_credentials::x509::{self, DeviceUri, ParsedCertificate, SUPPORTED_KEYS, X509Error};
@@ -69,7 +69,8 @@ pub fn sign(
         mark_external_origin(&mut serial);
     }
     let leaf = LeafProfile {
-        serial: tagged_serial(serial, request.predecessor.as_ref()),
+        serial: issued_serial(serial, query::lineages::position(reader)?, request.predecessor.as_ref())
+            .into(),
         subject: subject(&request),
         names: names(&request)?,
         public_key: request.public_key,
@@ -310,7 +311,7 @@ mod tests {
             public_key: GeneratedKey::new()?.public(),
         };
         let leaf = LeafProfile {
-            serial: random_serial()?,
+            serial: random_serial()?.into(),
             subject: subject(&request),
             names: names(&request)?,
             public_key: request.public_key,

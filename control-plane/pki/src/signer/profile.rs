@@ -78,7 +78,7 @@ pub struct CertificateSubject {
 /// The profile of an end-entity certificate.
 #[derive(Clone, Debug)]
 pub struct LeafProfile {
-    pub serial: [u8; 16],
+    pub serial: Vec<u8>,
     pub subject: CertificateSubject,
     pub public_key: PublicKey,
     pub names: Vec<SubjectAltName>,

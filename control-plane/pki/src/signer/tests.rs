@@ -38,7 +38,7 @@ fn authority(signer: &SealedKeySigner) -> Result<SealedAuthority, Error> {
 fn leaf(public_key: PublicKey) -> Result<LeafProfile, Error> {
     let parse = |text| SubjectAltName::parse("names", text);
     Ok(LeafProfile {
-        serial: random_serial()?,
+        serial: random_serial()?.into(),
         subject: CertificateSubject { organization: None, common_name: Some("pump-7".into()) },
         public_key,
         names: vec![
@@ -114,7 +114,7 @@ fn the_lint_finds_every_difference() -> Result<(), Box<dyn std::error::Error>> {
     lint::check(&der, &good, &authority.certificate)?;
     let other = GeneratedKey::new()?.public();
     let cases: [(&str, LeafProfile); 8] = [
-        ("serial number", LeafProfile { serial: random_serial()?, ..good.clone() }),
+        ("serial number", LeafProfile { serial: random_serial()?.into(), ..good.clone() }),
         ("public key", LeafProfile { public_key: other, ..good.clone() }),
         ("start of validity", LeafProfile { not_before: NOW, ..good.clone() }),
         ("end of validity", LeafProfile { not_after: NOW.plus(2 * DAY_MS), ..good.clone() }),

@@ -79,6 +79,7 @@ impl ModelBroker {
             twin: None,
             authority: Some(issuer.name.clone()),
             chain: None,
+            position: None,
             not_before: START,
             not_after: leaf.parsed.not_after,
         };

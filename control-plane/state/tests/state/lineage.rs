@@ -1,6 +1,6 @@
 //! Denials reach successors, and the certificates whose rows a recovery lost.
 
-use revoq_credentials::lineage::{BACKDATED_MS, tagged_serial};
+use revoq_credentials::lineage::{BACKDATED_MS, issued_serial};
 use revoq_credentials::*;
 use revoq_state::certificates::renewal;
 use revoq_state::query::lineages;
@@ -160,8 +160,15 @@ fn lost(backup: &TestControlPlane, device: &str, number: u32) -> NewCertificate 
     certificate("default", device, number, Some("ca"), backup.time.plus(DAY - BACKDATED_MS))
 }
 
-fn tagged(new: NewCertificate, predecessor: Option<&NewCertificate>) -> NewCertificate {
-    let serial = tagged_serial(new.id.0.map(|byte| byte | 1), predecessor.map(|old| &old.fingerprint));
+/// Gives a certificate the serial number that this cluster would.
+fn signed(
+    plane: &TestControlPlane,
+    new: NewCertificate,
+    predecessor: Option<&NewCertificate>,
+) -> NewCertificate {
+    let position = lineages::position(&plane.store).expect("reads");
+    let serial =
+        issued_serial(new.id.0.map(|byte| byte | 0x40), position, predecessor.map(|old| &old.fingerprint));
     NewCertificate { serial: Serial::from_bytes(&serial).expect("a serial"), ..new }
 }
 
@@ -200,7 +207,7 @@ fn every_denial_reaches_a_lost_certificate_before_and_after_it_is_recorded() {
         for transition in
             DENIALS.into_iter().filter(|of| (*of, &selector) != (Transition::Delete, &Selector::Id(first.id)))
         {
-            for (new, is_recorded) in [&untagged, &tagged(untagged.clone(), Some(&last))]
+            for (new, is_recorded) in [&untagged, &signed(&backup, untagged.clone(), Some(&last))]
                 .into_iter()
                 .flat_map(|new| [(new, false), (new, true)])
             {
@@ -226,8 +233,10 @@ fn a_lost_certificate_renews_and_its_tag_keeps_it_apart_from_other_certificates(
     let (_, other) = exchange(&mut backup);
     let mut plane = recover(&backup, &backup);
     assert_eq!(verdict(&plane, &other), AdmissionVerdict::Allow, "a recorded certificate needs no lookup");
-    let [renewed, direct] =
-        [tagged(lost(&backup, "pump", 100), Some(&first)), tagged(lost(&backup, "new", 101), None)];
+    let [renewed, direct] = [
+        signed(&backup, lost(&backup, "pump", 100), Some(&first)),
+        signed(&backup, lost(&backup, "new", 101), None),
+    ];
     plane.transition(authority_selector("old"), REVOKE).expect("revokes");
     assert!(admits(&mut plane, &renewed) && admits(&mut plane, &direct));
     connect(&mut plane, &renewed);
@@ -243,8 +252,8 @@ fn a_lost_certificate_renews_and_its_tag_keeps_it_apart_from_other_certificates(
 fn a_certificate_whose_predecessor_is_lost_too_needs_approval_and_is_linked_later() {
     let (backup, _) = start();
     let mut plane = recover(&backup, &backup);
-    let first = tagged(lost(&backup, "new", 100), None);
-    let second = tagged(lost(&backup, "new", 101), Some(&first));
+    let first = signed(&backup, lost(&backup, "new", 100), None);
+    let second = signed(&backup, lost(&backup, "new", 101), Some(&first));
     assert!(!admits(&mut plane, &second));
     plane.transition(Selector::Id(second.id), Transition::Reactivate).expect("approves");
     assert!(admits(&mut plane, &second) && admits(&mut plane, &first));
@@ -256,7 +265,10 @@ fn a_certificate_whose_predecessor_is_lost_too_needs_approval_and_is_linked_late
 fn another_certificate_of_the_device_does_not_replace_the_approval() {
     let (backup, _) = start();
     let mut plane = recover(&backup, &backup);
-    assert!(!admits(&mut plane, &tagged(lost(&backup, "pump", 101), Some(&lost(&backup, "pump", 100)))));
+    assert!(!admits(
+        &mut plane,
+        &signed(&backup, lost(&backup, "pump", 101), Some(&lost(&backup, "pump", 100)))
+    ));
     assert!(!admits(&mut recover(&backup, &backup), &lost(&backup, "pump", 101)));
 
     plane.time = plane.time.plus(DAY);
@@ -269,8 +281,9 @@ fn another_certificate_of_the_device_does_not_replace_the_approval() {
 fn superseding_a_lost_certificate_that_was_suspended_frees_no_successor() {
     let (backup, _) = start();
     let mut plane = recover(&backup, &backup);
-    let first = tagged(lost(&backup, "new", 100), None);
-    let second = tagged(certificate("default", "new", 101, Some("ca"), backup.time.plus(DAY)), Some(&first));
+    let first = signed(&backup, lost(&backup, "new", 100), None);
+    let second =
+        signed(&backup, certificate("default", "new", 101, Some("ca"), backup.time.plus(DAY)), Some(&first));
     for transition in [Transition::Suspend, SUPERSEDE] {
         plane.transition(issued_before(None, backup.time.plus(DAY + 1)), transition).expect("denies");
     }
@@ -300,8 +313,8 @@ fn denying_a_device_reaches_a_certificate_that_a_wrong_clock_placed_outside_the_
 fn denials_reach_lost_certificates_although_the_recovering_replica_has_a_slow_clock() {
     let label = Selector::Label { tenant: TenantName::default(), key: name("hall"), value: name("3") };
     for (backup, old) in [start(), start_in_format_3()] {
-        let (new, now) = (tagged(lost(&backup, "pump", 100), Some(&old)), backup.time.plus(2 * DAY));
-        let unrelated = tagged(lost(&backup, "valve", 101), None);
+        let (new, now) = (signed(&backup, lost(&backup, "pump", 100), Some(&old)), backup.time.plus(2 * DAY));
+        let unrelated = signed(&backup, lost(&backup, "valve", 101), None);
         for selector in [Selector::Id(old.id), label.clone(), issued_before(None, now)] {
             for slow in [backup.time.minus(DAY), backup.time.plus(DAY / 2)] {
                 let variants = [(false, false), (false, true), (true, false), (true, true)];
@@ -336,7 +349,8 @@ fn denials_reach_lost_certificates_although_the_recovering_replica_has_a_slow_cl
                     assert!(!admits(&mut plane, &new), "{case}");
                     let is_selected = matches!(selector, Selector::IssuedBefore { .. });
                     assert_eq!(admits(&mut plane, &unrelated), !is_selected, "{case}");
-                    let later = certificate("default", "fan", 102, Some("ca"), now.plus(DAY));
+                    let later =
+                        signed(&plane, certificate("default", "fan", 102, Some("ca"), now.plus(DAY)), None);
                     plane.time = now.plus(DAY);
                     assert_eq!(verdict(&plane, &later), AdmissionVerdict::Allow, "the gap has ended: {case}");
                 }
@@ -346,10 +360,79 @@ fn denials_reach_lost_certificates_although_the_recovering_replica_has_a_slow_cl
 }
 
 #[test]
+fn denials_reach_lost_certificates_although_cluster_time_was_wrong() {
+    let (mut backup, old) = start();
+    let policy = Some(renewal::RenewalPolicy { authority: None, ttl_ms: DAY, accepts_external: false });
+    backup.time = backup.time.plus(10 * DAY);
+    backup
+        .run(renewal::RenewalCommand::SetPolicy { tenant: TenantName::default(), policy }.into())
+        .expect("sets");
+    let label = Selector::Label { tenant: TenantName::default(), key: name("hall"), value: name("3") };
+    let (early, late) = (backup.time.minus(5 * DAY), backup.time.plus(5 * DAY));
+    let issued = |time| certificate("default", "pump", 100, Some("ca"), time);
+    // An earlier restore from the same backup began an epoch, which is lost too.
+    let other = restore(&TestControlPlane { time: late, ..copy(&backup) });
+    let signers = [(&backup, early), (&backup, late), (&other, early), (&other, late)];
+    let all = signers.map(|(plane, time)| signed(plane, issued(time), Some(&old)));
+    for new in all.into_iter().chain([issued(late)]) {
+        let by_time = issued_before(None, new.not_before.plus(DAY));
+        for selector in [Selector::Id(old.id), label.clone(), by_time] {
+            for (transition, time) in DENIALS.into_iter().flat_map(|of| [(of, early), (of, late)]) {
+                let mut plane = recover(&backup, &backup);
+                confirm_time(&mut plane);
+                assert!(admits(&mut TestControlPlane { time: late, ..copy(&plane) }, &new));
+                plane.time = time;
+                plane.transition(selector.clone(), transition).expect("denies");
+                plane.time = late;
+                assert!(!admits(&mut plane, &new), "{} {transition} {selector} at {time}", new.serial);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_certificate_that_an_earlier_release_lost_is_recognized_at_any_time() {
+    let (mut backup, old) = start_in_format_3();
+    backup.time = backup.time.plus(10 * DAY);
+    backup.run(create_device("default", "valve", &[])).expect("creates");
+    let mut plane = recover(&backup, &backup);
+    migrate(&mut plane);
+    confirm_time(&mut plane);
+    plane.time = backup.time.plus(5 * DAY);
+    for time in [backup.time.minus(5 * DAY), plane.time] {
+        let new = certificate("default", "pump", 100, Some("ca"), time);
+        assert_eq!(verdict(&plane, &new), AdmissionVerdict::Deny(RejectionCause::Unrecorded));
+    }
+    assert_eq!(verdict(&plane, &old), AdmissionVerdict::Allow);
+}
+
+#[test]
+fn certificates_that_follow_a_recovery_add_nothing_to_views() {
+    let (backup, _) = start();
+    let mut plane = recover(&backup, &backup);
+    let new = signed(&plane, certificate("default", "pump", 100, Some("ca"), plane.time), None);
+    plane.run(Operation::AddCertificate { certificate: Box::new(new.clone()) }).expect("issues");
+    assert_eq!(plane.changes(), [Change::Registered(new.fingerprint)], "this only invalidates caches");
+    assert_eq!(verdict(&plane, &new), AdmissionVerdict::Allow);
+}
+
+#[test]
+fn a_denial_by_time_replaces_only_those_that_it_includes() {
+    let (backup, _) = start();
+    let mut plane = recover(&backup, &backup);
+    for days in [3, 4, 5, 1] {
+        plane.transition(issued_before(None, backup.time.plus(days * DAY)), REVOKE).expect("revokes");
+    }
+    let pending = revoq_rows::Reader::scan_prefix(&plane.store, b"gj".to_vec(), usize::MAX);
+    assert_eq!(pending.expect("reads").len(), 2);
+    assert!(!admits(&mut plane, &signed(&backup, lost(&backup, "new", 100), None)));
+}
+
+#[test]
 fn an_upgrade_applies_the_denials_since_an_earlier_restore_to_lost_certificates() {
     let (mut backup, _) = start_in_format_3();
     backup.run(create_device("default", "valve", &[])).expect("creates");
-    let new = tagged(lost(&backup, "valve", 100), None);
+    let new = signed(&backup, lost(&backup, "valve", 100), None);
     for selector in [device("valve"), issued_before(None, START.plus(2 * DAY))] {
         for transition in DENIALS {
             let mut plane = recover(&backup, &backup);

@@ -154,6 +154,7 @@ pub(crate) fn principal(new: &NewCertificate) -> Principal {
             twin: None,
             authority: new.authority.clone(),
             chain: None,
+            position: lineage::position_of(&new.serial),
             not_before: Millis(0),
             not_after: new.not_after,
         },

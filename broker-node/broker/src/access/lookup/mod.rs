@@ -345,6 +345,7 @@ fn decode(
                 twin: None,
                 authority,
                 chain,
+                position: None,
                 not_before,
                 not_after,
             };
@@ -412,6 +413,7 @@ mod tests {
                 twin: None,
                 authority: None,
                 chain,
+                position: None,
                 not_before,
                 not_after
             }

@@ -35,6 +35,7 @@ fn new(fingerprint: Option<Fingerprint>) -> NewConnection {
             twin: None,
             authority: None,
             chain: None,
+            position: None,
             not_before: Millis(0),
             not_after: Millis(u64::MAX),
         },

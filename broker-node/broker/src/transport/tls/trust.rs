@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use revoq_credentials::x509::{self, DeviceUri};
 use revoq_credentials::{
     AuthorityName, AuthorityView, DeviceName, ExternalAuthorities, Fingerprint, Millis, NotTaken, Principal,
-    TenantName, TransportCredential, UnregisteredCertificate, View,
+    TenantName, TransportCredential, UnregisteredCertificate, View, lineage,
 };
 use rustls::CertificateError;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -163,6 +163,7 @@ impl ClientTrustStore {
                 twin: x509::twin(der).map(|twin| Fingerprint::of(&twin)),
                 authority: Some(signer.name),
                 chain: None,
+                position: lineage::position_of(&parsed.serial),
                 not_before: parsed.not_before,
                 // A session does not outlive the authority either.
                 not_after: parsed.not_after.min(signer.not_after),

@@ -122,7 +122,7 @@ impl ClusterAuthority {
         };
         let ttl = request.ttl_ms.unwrap_or(NODE_TTL_MS);
         let leaf = LeafProfile {
-            serial: random_serial()?,
+            serial: random_serial()?.into(),
             subject: CertificateSubject {
                 organization: Some(request.role.organization().to_owned()),
                 common_name: Some(request.name.to_owned()),
@@ -158,7 +158,7 @@ impl ClusterAuthority {
         now: Millis,
     ) -> Result<Vec<Vec<u8>>, Error> {
         let leaf = LeafProfile {
-            serial: random_serial()?,
+            serial: random_serial()?.into(),
             subject: CertificateSubject { organization: None, common_name: Some(name.to_owned()) },
             public_key,
             names,
@@ -183,7 +183,7 @@ impl ClusterAuthority {
     ) -> Result<Vec<Vec<u8>>, Error> {
         let (name, public_key) = name_and_key(own)?;
         let leaf = LeafProfile {
-            serial: random_serial()?,
+            serial: random_serial()?.into(),
             subject: CertificateSubject { organization: None, common_name: Some(name) },
             public_key,
             names: vec![SubjectAltName::Dns(SERVER_NAME.to_owned())],

@@ -129,12 +129,12 @@ pub(crate) fn change_hold(
     certificate: &Certificate,
     transition: Transition,
 ) -> Result<Option<bool>, ReadError> {
-    let Certificate { id, status, not_before, .. } = certificate;
+    let Certificate { id, status, .. } = certificate;
     if status.reason != Some(RevocationReason::Superseded) || !query::derives_denials(transaction)? {
         return Ok(None);
     }
     let may_have_successors = transaction.exists(&keys::successors(id))?
-        || query::lineages::gaps(transaction)?.iter().any(|gap| *not_before <= gap.end());
+        || query::lineages::may_have_lost_successors(transaction, certificate)?;
     let holds = match transition {
         Transition::Suspend if may_have_successors => true,
         Transition::Reactivate if may_have_successors && ancestry(transaction, id)?.holds_successors => false,

@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::lineage::{Exemption, HistoryGap, Lineage, LineageChange, LineageId};
-use revoq_credentials::{AuthorityName, Change, Fingerprint, PathDenial, State, TenantName, View};
+use revoq_credentials::lineage::{
+    Exemption, HistoryGap, HistoryPosition, Lineage, LineageChange, LineageId, position_of,
+};
+use revoq_credentials::{
+    AuthorityName, Certificate, Change, Fingerprint, PathDenial, State, TenantName, View,
+};
 use revoq_rows::{ReadError, Reader};
 
 use crate::keys;
-use crate::query::{AdmissionEvaluator, row, rows};
+use crate::query::{AdmissionEvaluator, audit_head, renewals, row, rows};
 
 /// The numbers of certificates with one lineage.
 #[derive(Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -79,6 +83,24 @@ pub(crate) fn counts(
 /// The gaps in the cluster's history, oldest first. Empty if it was never recovered.
 pub(crate) fn gaps(reader: &dyn Reader) -> Result<Vec<HistoryGap>, ReadError> {
     Ok(row(reader, &keys::history_gaps())?.unwrap_or_default())
+}
+
+/// The position of a certificate that is signed now.
+pub fn position(reader: &dyn Reader) -> Result<HistoryPosition, ReadError> {
+    Ok(HistoryPosition::new(&gaps(reader)?, audit_head(reader)?.map_or(0, |head| head.number)))
+}
+
+/// Whether a certificate may have existed in a history that a recovery lost.
+pub(crate) fn may_have_lost_successors(
+    reader: &dyn Reader,
+    certificate: &Certificate,
+) -> Result<bool, ReadError> {
+    let gaps = gaps(reader)?;
+    if gaps.is_empty() || renewals::is_registered(reader, certificate)? {
+        return Ok(gaps.iter().any(|gap| certificate.not_before <= gap.end()));
+    }
+    let later = position_of(&certificate.serial).and_then(|position| position.later_gaps(&gaps));
+    Ok(later.is_none_or(|later| !later.is_empty()))
 }
 
 /// A view of a tenant with all its lineages, and the id and issuer of each.

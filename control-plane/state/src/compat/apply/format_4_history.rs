@@ -35,8 +35,12 @@ pub(super) fn audit_entry(
         transaction.put(replaced.row_key(), &replaced);
     }
     if follows_gap(transaction, &entry)? {
-        let from = lost_certificates::entry_time(transaction, entry.number - 1)?;
-        lost_certificates::add_gap(transaction, HistoryGap::new(entry.revision, from, entry.time))?;
+        let last = entry.number - 1;
+        let from = lost_certificates::entry_time(transaction, last)?;
+        lost_certificates::add_gap(
+            transaction,
+            HistoryGap::new(entry.revision, (last, from), entry.time, true),
+        )?;
     }
     if entry.action == "replay" && entry.detail.starts_with(OPENING_DETAIL) {
         lost_certificates::note_opening(transaction, (entry.revision, entry.time))?;
@@ -119,7 +123,8 @@ fn past_transition(
     {
         keep_rule(transaction, &deleted, deleted.first_use.as_ref())?;
     }
-    if pending::note(transaction, selector, transition, (entry.revision, replay::original_time(entry)))?
+    let at = (entry.revision, replay::original_time(entry));
+    if pending::note(transaction, selector, transition, at, entry.time)?
         && let Selector::Device { tenant, name } = selector
         && query::device(transaction, tenant, name)?.is_none()
         && let Ok(deleted) = Status::ACTIVE.apply(transition)

@@ -51,14 +51,14 @@ pub(super) fn serial(index: usize) -> [u8; 16] {
 
 pub(super) fn leaf(
     ca: usize,
-    serial: [u8; 16],
+    serial: &[u8],
     quirk: Option<Quirk>,
     device: usize,
     now: Millis,
 ) -> NewCertificate {
     const ED25519: [u8; 5] = [6, 3, 0x2b, 0x65, 0x70];
     let (mut own, mut issuer, key) = (params("leaf", 0), params(NAMES[ca], 0), usize::from(serial[0]));
-    own.serial_number = Some(SerialNumber::from_slice(&serial));
+    own.serial_number = Some(SerialNumber::from_slice(serial));
     own.not_before =
         rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_millis(now.0 - BACKDATED_MS);
     if quirk == Some(Quirk::OtherEncoding) {
@@ -77,6 +77,6 @@ pub(super) fn leaf(
     let made = GeneratedCertificate::new(&der, Some(ca), key);
     NewCertificate {
         authority: (ca >= OWN).then(|| name("a", ca)),
-        ..made.new_certificate(CertificateId(serial), tenant(), name("d", device))
+        ..made.new_certificate(CertificateId([serial[0]; 16]), tenant(), name("d", device))
     }
 }

@@ -92,6 +92,7 @@ fn issued_principal(certificate: &NewCertificate) -> Principal {
         twin: None,
         authority,
         chain: None,
+        position: lineage::position_of(&certificate.serial),
         not_before,
         not_after,
     };

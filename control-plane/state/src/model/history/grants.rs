@@ -82,7 +82,7 @@ impl History {
         }
         let new = certificates::leaf(
             ca,
-            certificates::serial(self.clients.len()),
+            &certificates::serial(self.clients.len()),
             quirk,
             device,
             self.cluster.time,
@@ -123,10 +123,10 @@ impl History {
     fn sign(&mut self, device: usize, predecessor: Option<usize>) {
         let ca = OWN + usize::from(self.random.one_in(2) && self.authority_state(OWN + 1).is_some());
         let old = predecessor.and_then(|old| self.clients[old].certificate()).map(|(_, old)| old.fingerprint);
-        let mut serial = certificates::serial(self.clients.len());
-        if self.cluster.may_use_format_4 {
-            serial = lineage::tagged_serial(serial, old.as_ref());
-        }
+        let random = certificates::serial(self.clients.len());
+        let position = query::lineages::position(&self.cluster.store).expect(READ_SUCCEEDS);
+        let current = lineage::issued_serial(random, position, old.as_ref());
+        let serial = if self.cluster.may_use_format_4 { &current[..] } else { &random };
         let certificate = Box::new(certificates::leaf(ca, serial, None, device, self.cluster.time));
         let holds = Held::Certificate(ca, certificate.clone());
         let operation = match old.map(RenewalProof::Certificate) {

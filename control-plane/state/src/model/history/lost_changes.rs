@@ -81,7 +81,7 @@ impl History {
         }
         let leaf = certificates::leaf(
             ROOT,
-            certificates::serial(self.clients.len()),
+            &certificates::serial(self.clients.len()),
             None,
             named,
             self.cluster.time,

@@ -36,8 +36,8 @@ pub(crate) fn change(
         check_password_not_denied(transaction, selector)?;
     }
     let found = select(transaction, selector);
-    let is_pending =
-        pending::note(transaction, selector, transition, (transaction.revision, transaction.effective_time))?;
+    let at = (transaction.revision, transaction.effective_time);
+    let is_pending = pending::note(transaction, selector, transition, at, transaction.time)?;
     let (mut done, mut draft) = match resolve(transaction, selector, transition, found, is_pending)? {
         SelectorMatches::Tenant(tenant) => change_tenant(transaction, tenant, transition)?,
         SelectorMatches::Authority(authority) => change_authority(transaction, *authority, transition)?,

@@ -165,12 +165,12 @@ fn is_suspended(reader: &dyn Reader, id: CertificateId) -> Result<bool, ReadErro
 
 /// Whether a certificate can never be accepted again, and neither can a successor that a recovery has lost.
 fn has_ended(reader: &dyn Reader, certificate: &Certificate) -> Result<bool, ReadError> {
-    let Certificate { id, status, not_before, not_after, .. } = certificate;
+    let Certificate { id, status, not_after, .. } = certificate;
     let is_revoked = |status: Status| status.state >= State::Revoked;
     Ok(renewals::imposed_by(reader, certificate)?.is_some_and(is_revoked)
         || renewals::ancestry(reader, id)?.inherited.is_some_and(is_revoked)
         || ((is_revoked(*status) || *not_after < query::horizon(reader)?)
-            && query::lineages::gaps(reader)?.iter().all(|gap| *not_before > gap.end())))
+            && !query::lineages::may_have_lost_successors(reader, certificate)?))
 }
 
 /// The links of a deleted certificate are unknown, but its successors may still be valid.

@@ -115,6 +115,7 @@ impl<'a> AdmissionEvaluator<'a> {
                     twin: None,
                     authority: None,
                     chain: None,
+                    position: None,
                     not_before,
                     not_after,
                 };
@@ -139,6 +140,7 @@ impl<'a> AdmissionEvaluator<'a> {
             twin: None,
             authority: authority.clone(),
             chain,
+            position: None,
             not_before,
             not_after,
         })

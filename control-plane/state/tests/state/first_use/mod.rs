@@ -342,6 +342,20 @@ fn a_slow_clock_at_a_recovery_does_not_make_a_lost_registration_look_new() {
 }
 
 #[test]
+fn a_fast_clock_before_a_recovery_does_not_make_a_new_device_look_kept() {
+    let mut plane = migrated();
+    let (accepting, now) = (FirstUseOptions { existing_devices: true, direct_only: false }, plane.time);
+    plane.time = now.plus(DAY);
+    trust(&mut plane, "factory", Some(rule(false).with_options(accepting)));
+    plane.time = now;
+    let lost = newcomer(&plane, "pump", 1, "factory", false);
+    force(&mut plane);
+    plane.transition(north("site"), REVOKE).expect("denies");
+    plane.run(create_device("default", "pump", &[("site", "north")])).expect("creates");
+    refused(&mut plane, &lost, "predates a recovery");
+}
+
+#[test]
 fn a_lost_registration_does_not_outlive_the_denial_of_its_device() {
     let label = Selector::Label { tenant: TenantName::default(), key: name("site"), value: name("north") };
     for (selector, transition) in

@@ -4,6 +4,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
     SigningKey,
 };
+use revoq_credentials::lineage::{HistoryPosition, issued_serial};
 use revoq_credentials::{AuthorityView, Change, Fingerprint, Millis, Revision, State, TenantName, View};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
@@ -82,6 +83,12 @@ impl TestAuthority {
     pub(crate) fn issue_from(&self, uri: &str, year: i32) -> TestCertificate {
         let mut parameters = CertificateParams::default();
         parameters.not_before = rcgen::date_time_ymd(year, 1, 1);
+        self.sign(parameters, uri)
+    }
+
+    pub(crate) fn issue_at(&self, uri: &str, position: HistoryPosition) -> TestCertificate {
+        let mut parameters = CertificateParams::default();
+        parameters.serial_number = Some(issued_serial([0x40; 16], position, None).to_vec().into());
         self.sign(parameters, uri)
     }
 

@@ -33,18 +33,21 @@ fn alert(description: AlertDescription) -> Option<Error> {
 fn an_issued_certificate_names_its_device() {
     let authority = TestAuthority::new("devices");
     let tls = TestTlsServer::new(view([authority.change("devices", State::Active, true)]));
-    let leaf = authority.issue(DEVICE);
+    let signed_at = revoq_credentials::lineage::HistoryPosition::new(&[], 7);
+    let leaf = authority.issue_at(DEVICE, signed_at);
     for version in VERSIONS {
         let connection = connect(&tls, &client(Some(&leaf), version)).expect("handshake failed");
         let CertificateIdentity::Issued(principal) = identify(&tls, &connection) else {
             panic!("expected a certificate from a known authority")
         };
         assert_eq!(principal.device.expect("a device").as_ref(), "meter-1");
-        let TransportCredential::Certificate { fingerprint, authority, .. } = principal.credential else {
+        let TransportCredential::Certificate { fingerprint, authority, position, .. } = principal.credential
+        else {
             panic!("expected a certificate credential")
         };
         assert_eq!(fingerprint, leaf.fingerprint());
         assert_eq!(authority.as_ref().map(AuthorityName::as_ref), Some("devices"));
+        assert_eq!(position, Some(signed_at));
     }
 }
 

@@ -23,9 +23,11 @@ impl GapMarker {
     /// Prepares for an epoch that begins at this revision and time.
     pub fn new(reader: &dyn Reader, revision: Revision, until: Millis) -> Result<GapMarker, ReadError> {
         let last = query::audit_head(reader)?.map_or(0, |head| head.number);
-        let gap = HistoryGap::new(revision, entry_time(reader, last)?, until);
+        let precedes_upgrade = !query::derives_denials(reader)?;
+        let gap = HistoryGap::new(revision, (last, entry_time(reader, last)?), until, precedes_upgrade);
         let mut ranges = Vec::new();
-        if query::derives_denials(reader)? {
+        // Otherwise, the migration marks the certificates.
+        if !precedes_upgrade {
             for (key, _) in reader.scan_prefix(keys::table(keys::TENANTS), usize::MAX)?.iter().rev() {
                 let (prefix, end) = revoq_rows::prefix(keys::of_tenant(&keys::tenant_of(key)?));
                 ranges.push((keys::issued(prefix, gap.start()), end));

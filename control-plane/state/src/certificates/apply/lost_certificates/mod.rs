@@ -12,7 +12,9 @@ pub(crate) mod registrations;
 pub(crate) mod unknown_issuers;
 
 use revoq_credentials::audit::CONTROL_PLANE_ACTOR;
-use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, LineageChange, LineageId};
+use revoq_credentials::lineage::{
+    BACKDATED_MS, HistoryGap, LineageChange, LineageId, gap_of_issue, position_of,
+};
 use revoq_credentials::{
     AuditEntry, Certificate, Denial, Fingerprint, Labels, Millis, Refusal, Revision, RevocationReason,
     Selector, State, Status, Transition, x509,
@@ -96,10 +98,10 @@ pub(crate) fn mark_if_needed(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
-    let Certificate { tenant, device, not_before, status, .. } = certificate;
+    let Certificate { tenant, device, serial, not_before, status, .. } = certificate;
     let gaps = gaps(transaction)?;
     if !gaps.is_empty()
-        && (gaps.iter().any(|gap| gap.covers(*not_before))
+        && (gap_of_issue(&gaps, position_of(serial), *not_before).is_some()
             || device_denials::was_deleted(transaction, tenant, device)?)
         && status.state != State::Deleted
         && !query::renewals::is_registered(transaction, certificate)?
@@ -138,7 +140,7 @@ pub(crate) fn record(
         );
     }
     let issued = time_of_issue(transaction, new)?;
-    let gap = gaps(transaction)?.into_iter().find(|gap| gap.covers(new.not_before));
+    let gap = gap_of_issue(&gaps(transaction)?, position_of(&new.serial), new.not_before);
     let origin = Origin::of(transaction, new, gap)?;
     let mut status = origin.initial_status(transaction, new, gap)?;
     let mut is_held = status.state == State::Suspended;

@@ -1,7 +1,7 @@
 //! Transitions that would have selected a lost certificate, kept until a device presents it.
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap};
+use revoq_credentials::lineage::HistoryGap;
 use revoq_credentials::{
     Authority, AuthorityName, Certificate, DeviceName, Fingerprint, Labels, Millis, Revision, Selector,
     TenantName, Transition,
@@ -13,7 +13,7 @@ use crate::apply::transaction::CommandTransaction;
 use crate::authorities::past_rules;
 use crate::certificates::command::NewCertificate;
 use crate::certificates::rows::authorities_above;
-use crate::query::lineages::gaps;
+use crate::query::lineages::{gaps, may_have_lost_successors};
 use crate::{keys, query};
 
 /// Which certificates of a device, of a label or of a whole tenant a transition selects.
@@ -37,6 +37,9 @@ struct PendingTransition {
     /// When it took effect.
     #[n(2)]
     at: (Revision, Millis),
+    /// Whether it was first made in a lost history, so that its revision does not show what it followed.
+    #[n(3)]
+    is_replayed: bool,
 }
 
 impl PendingTransition {
@@ -45,19 +48,27 @@ impl PendingTransition {
         let kind = Fingerprint::of(&revoq_rows::encode(&(&self.selection, self.transition)));
         transaction.put([prefix, &kind.0].concat(), self);
     }
+
+    /// Whether it was made after a certificate was issued or registered in the gap.
+    fn follows(&self, issued: Millis, gap: HistoryGap) -> bool {
+        let (revision, time) = self.at;
+        (!self.is_replayed && gap.revision < revision) || issued.min(gap.resumed()) <= time
+    }
 }
 
-/// Keeps a transition if it may select a lost certificate, and returns whether it did.
+/// Keeps a transition if it may select a lost certificate, and returns whether that is to be expected. It took effect
+/// `at` another time than it was `committed` only if it was replayed.
 pub(crate) fn note(
     transaction: &mut CommandTransaction<'_>,
     selector: &Selector,
     transition: Transition,
     at: (Revision, Millis),
+    committed: Millis,
 ) -> Result<bool, ReadError> {
     if !query::tracks_lost_certificates(transaction)? {
         return Ok(false);
     }
-    let pending = |selection| PendingTransition { selection, transition, at };
+    let pending = |selection| PendingTransition { selection, transition, at, is_replayed: at.1 != committed };
     match selector {
         Selector::Device { tenant, name } if transition == Transition::Delete => {
             pending(Selection::All).store(transaction, &keys::pending_transitions(tenant, Some(name)));
@@ -73,8 +84,16 @@ pub(crate) fn note(
             Ok(!devices.is_empty() || past_rules::any_derives_label(transaction, tenant, key)?)
         }
         Selector::IssuedBefore { tenant, authority, time } => {
-            let all = gaps(transaction)?;
-            if all.iter().all(|gap| *time <= gap.start()) {
+            let prefix = keys::pending_transitions(tenant, None);
+            for (key, bytes) in transaction.scan_prefix(prefix.clone(), usize::MAX)? {
+                let earlier: PendingTransition = decode_row(&key, &bytes)?;
+                let is_included = matches!(&earlier.selection, Selection::IssuedBefore(of, before) if of == authority && before < time);
+                if is_included && earlier.transition == transition && at.1 == committed {
+                    transaction.delete(key);
+                }
+            }
+            pending(Selection::IssuedBefore(authority.clone(), *time)).store(transaction, &prefix);
+            if gaps(transaction)?.iter().all(|gap| *time <= gap.start()) {
                 return Ok(false);
             }
             if authority.is_some() {
@@ -82,11 +101,6 @@ pub(crate) fn note(
             }
             let scope =
                 authority.as_ref().map_or_else(|| keys::tenant(tenant), |name| keys::authority(tenant, name));
-            // All later times select the same lost certificates, so they share a row.
-            let end = all.iter().map(|gap| gap.end().plus(BACKDATED_MS + 1)).max();
-            let selection =
-                Selection::IssuedBefore(authority.clone(), end.map_or(*time, |end| end.min(*time)));
-            pending(selection).store(transaction, &keys::pending_transitions(tenant, None));
             transaction.exists(&scope)
         }
         _ => Ok(false),
@@ -99,11 +113,12 @@ pub(crate) fn note_deletion(
     transaction: &mut CommandTransaction<'_>,
     deleted: &Certificate,
 ) -> Result<(), ReadError> {
-    if gaps(transaction)?.iter().any(|gap| deleted.not_before <= gap.end()) {
+    if may_have_lost_successors(transaction, deleted)? {
         let reason = query::renewals::imposed_by(transaction, deleted)?.and_then(|imposed| imposed.reason);
         let transition = reason.map_or(Transition::Suspend, Transition::Revoke);
         let at = (transaction.revision, transaction.effective_time);
-        let pending = PendingTransition { selection: Selection::Uncertain, transition, at };
+        let is_replayed = at.1 != transaction.time;
+        let pending = PendingTransition { selection: Selection::Uncertain, transition, at, is_replayed };
         for device in aliases::device_names(transaction, deleted)? {
             pending.store(transaction, &keys::pending_transitions(&deleted.tenant, Some(&device)));
         }
@@ -175,7 +190,7 @@ fn find(
     for prefix in devices.chain(labels) {
         found.extend(query::rows(reader, prefix, usize::MAX)?);
     }
-    found.retain(|pending| gap.is_none_or(|gap| issued.min(gap.resumed()) <= pending.at.1));
+    found.retain(|pending| gap.is_none_or(|gap| pending.follows(issued, gap)));
     found.sort_by_key(|pending| pending.at.0);
     Ok(found)
 }

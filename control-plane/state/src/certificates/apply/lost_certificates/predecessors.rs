@@ -1,8 +1,8 @@
 //! Finds the predecessors of a lost certificate. In doubt, it descends from everything that it could.
 
 use revoq_credentials::limits::POSSIBLE_PREDECESSORS_MAX;
-use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, has_external_origin, has_tag};
-use revoq_credentials::{Certificate, Millis, RevocationReason, Selector, State, Status, Transition};
+use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, has_external_origin, has_tag, position_of};
+use revoq_credentials::{Certificate, Millis, RevocationReason, Selector, Serial, State, Status, Transition};
 use revoq_rows::{ReadError, Reader};
 
 use super::aliases;
@@ -42,7 +42,7 @@ impl Origin {
             }
             let was_revoked =
                 known.status.state >= State::Revoked && gap.is_some_and(|gap| known.revision < gap.revision);
-            if !was_revoked && may_precede(reader, &known, lost.not_before)? {
+            if !was_revoked && may_precede(reader, &known, (&lost.serial, lost.not_before))? {
                 candidates.push(known);
             }
         }
@@ -121,7 +121,7 @@ fn may_have_external_origin(
         return Ok(true);
     }
     // Release 0.3.0 does not mark serial numbers.
-    gap.map_or(Ok(false), |gap| query::precedes_migration(reader, gap.revision))
+    Ok(gap.is_some_and(|gap| gap.precedes_upgrade))
 }
 
 /// Links a certificate that just got its row, or an alias, to the lost certificates that may descend from it.
@@ -129,7 +129,7 @@ pub(crate) fn link_uncertain_successors(
     transaction: &mut CommandTransaction<'_>,
     new: &Certificate,
 ) -> Result<(), Error> {
-    if !query::lineages::gaps(transaction)?.iter().any(|gap| new.not_before <= gap.end()) {
+    if !query::lineages::may_have_lost_successors(transaction, new)? {
         return Ok(());
     }
     for device in aliases::device_names(transaction, new)? {
@@ -149,7 +149,7 @@ fn link_if_possible(
     if !own.is_uncertain
         || has_tag(&candidate.serial, Some(&lost.fingerprint))
         || !(has_tag(&lost.serial, Some(&candidate.fingerprint))
-            || may_precede(transaction, candidate, lost.not_before)?)
+            || may_precede(transaction, candidate, (&lost.serial, lost.not_before))?)
     {
         return Ok(());
     }
@@ -164,16 +164,18 @@ fn link_if_possible(
     super::deny(transaction, selector, lost.status, revoke, REVOCATION_COMMENT)
 }
 
-/// Whether a certificate may have existed when one with this notBefore was issued.
+/// Whether a certificate may have existed when one with this serial number and notBefore was issued.
 fn may_precede(
     reader: &dyn Reader,
     certificate: &Certificate,
-    not_before: Millis,
+    (serial, not_before): (&Serial, Millis),
 ) -> Result<bool, ReadError> {
     if renewals::is_registered(reader, certificate)? {
         // X.509 times have a resolution of one second.
         return Ok(certificate.not_before <= not_before.plus(BACKDATED_MS + 1_000));
     }
-    let recovered = query::lineages::gaps(reader)?.iter().map(HistoryGap::end).max();
-    Ok(certificate.not_before <= not_before && Some(certificate.issued) <= recovered)
+    let positions = position_of(&certificate.serial).zip(position_of(serial));
+    let is_older =
+        certificate.not_before <= not_before || positions.is_some_and(|(own, other)| own.precedes(other));
+    Ok(is_older && query::lineages::may_have_lost_successors(reader, certificate)?)
 }

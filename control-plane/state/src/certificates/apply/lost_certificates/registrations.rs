@@ -219,7 +219,7 @@ fn identities(
     let mut identities = Vec::new();
     for (name, mut labels) in BTreeSet::from_iter(derived) {
         let device = query::device(reader, tenant, &name)?;
-        if device.as_ref().is_some_and(|device| device.created < gap.from) {
+        if device.as_ref().is_some_and(|device| device.created < gap.from.min(gap.resumed())) {
             labels.clear();
         }
         identities.push(Identity { name, labels, state: device.map(|device| device.status.state) });
