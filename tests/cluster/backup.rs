@@ -24,6 +24,8 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Declares that a recovered cluster knows every running broker node, so that fences wait for no others.
 pub(crate) const NO_UNKNOWN_BROKERS: &str = "node declare-dead 0 --yes";
 
+const UNCONFIRMED_TIME: &str = "the time of the recovery is not confirmed";
+
 /// One replica with a secret, and one broker node.
 pub(crate) fn single_replica_plan() -> FleetConfig {
     let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];
@@ -122,7 +124,7 @@ pub(crate) async fn is_accepted(fleet: &ProcessFleet, device: &DeviceWithCertifi
 }
 
 async fn awaits_confirmed_time(fleet: &ProcessFleet) -> Result<bool> {
-    Ok(fleet.status(0).await?.warnings.concat().contains("only one clock"))
+    Ok(fleet.status(0).await?.warnings.concat().contains(UNCONFIRMED_TIME))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -131,11 +133,14 @@ async fn an_administrator_confirms_the_time_of_a_single_restored_replica() -> Re
     succeed(&fleet, "cluster backup state.backup").await?;
     destroy_all_replicas(&fleet).await?;
     let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
+    ensure!(
+        succeed(&fleet, &format!("{context} cluster accept-clock")).await?.err.contains(UNCONFIRMED_TIME)
+    );
     succeed(&fleet, &format!("{context} audit replay --finish")).await?;
     succeed(&fleet, "cluster accept-clock --dry-run").await?;
     ensure!(succeed(&fleet, "cluster open").await?.err.contains("accept-clock"));
     ensure!(awaits_confirmed_time(&fleet).await?);
-    succeed(&fleet, "cluster accept-clock").await?;
+    ensure!(succeed(&fleet, "cluster accept-clock").await?.err.is_empty());
     ensure!(!awaits_confirmed_time(&fleet).await?);
     Ok(())
 }
@@ -159,8 +164,16 @@ async fn restored_replicas_confirm_the_time_once_their_clocks_agree() -> Result<
     succeed(&fleet, &format!("{context} audit replay --finish")).await?;
     fleet.wait_ready().await?;
     ensure!(awaits_confirmed_time(&fleet).await?);
+    ensure!(succeed(&fleet, "cluster open").await?.err.contains(UNCONFIRMED_TIME));
+    until("the status blames neither clock", RESTORE_TIMEOUT, || async {
+        Ok(fleet.status(0).await?.warnings.concat().contains("no majority of the clocks").then_some(()))
+    })
+    .await?;
     clocks[0].set(5)?;
-    let is_confirmed = || async { Ok((!awaits_confirmed_time(&fleet).await?).then_some(())) };
+    let is_confirmed = || async {
+        let is_recorded = succeed(&fleet, "audit list").await?.out.contains("recovery.confirm-time");
+        Ok((is_recorded && !awaits_confirmed_time(&fleet).await?).then_some(()))
+    };
     until("the time is confirmed", RESTORE_TIMEOUT, is_confirmed).await
 }
 

@@ -88,6 +88,7 @@ pub struct ClusterTime {
     started: u64,
     updated: u64,
     is_confirmed: bool,
+    has_majority: bool,
 }
 
 impl ClusterTime {
@@ -100,25 +101,37 @@ impl ClusterTime {
             monotonic.filter(|then| *then <= started).map(|then| offset(time, then))
         });
         let floor = checkpoint.filter(|_| verified.is_none()).map(|before| offset(before.time, started));
-        ClusterTime { verified, floor, committed: Millis(0), started, updated: started, is_confirmed: false }
+        ClusterTime {
+            verified,
+            floor,
+            committed: Millis(0),
+            started,
+            updated: started,
+            is_confirmed: false,
+            has_majority: false,
+        }
     }
 
     /// Updates the estimate from one round of queries, with at most one reading from each other voter.
     pub fn update(&mut self, local: LocalClocks, voters: VoterMembership, readings: &[PeerClockReading]) {
+        let mut clocks: Vec<ClockOffset> =
+            readings.iter().map(|peer| offset(peer.wall, peer.monotonic)).collect();
+        clocks.extend(voters.includes_self.then(|| offset(local.wall, local.monotonic)));
+        clocks.sort_unstable();
+        let majority = voters.count.max(clocks.len()) / 2 + 1;
         match (voters, readings) {
             (VoterMembership { count: 1, includes_self: true }, _) => self.update_alone(local),
             // The only voter may have rejected a jump of its own wall clock.
             (VoterMembership { count: 1, .. }, [voter]) => {
                 self.verify(offset(voter.verified.unwrap_or(voter.wall), voter.monotonic));
             }
-            _ => self.update_by_majority(local, voters, readings),
+            _ => self.update_by_majority(&clocks, majority, readings),
         }
         self.updated = local.monotonic;
-        let own = voters.includes_self.then_some((local.wall, local.monotonic));
-        let clocks = readings.iter().map(|peer| (peer.wall, peer.monotonic)).chain(own);
-        let skews = clocks.filter_map(|(wall, monotonic)| Some(offset(wall, monotonic) - self.verified?));
-        let not_ahead = skews.filter(|skew| *skew <= ClockOffset::from(SKEW_TOLERANCE_MS)).count();
-        self.is_confirmed = not_ahead >= 2 && not_ahead > voters.count / 2;
+        let (verified, tolerance) = (self.verified, ClockOffset::from(SKEW_TOLERANCE_MS));
+        let skews = || clocks.iter().filter_map(|clock| Some(clock - verified?));
+        self.is_confirmed = skews().filter(|skew| *skew <= tolerance).count() >= majority.max(2);
+        self.has_majority = skews().filter(|skew| skew.abs() <= tolerance).count() >= majority;
     }
 
     /// Records the time of the last committed command. It is used only while cluster time is not verified.
@@ -167,6 +180,13 @@ impl ClusterTime {
         self.is_confirmed
     }
 
+    /// Whether a majority of the voters' clocks agreed with the time in the last round. Otherwise, a clock that differs
+    /// may be the correct one.
+    #[must_use]
+    pub fn has_majority(&self) -> bool {
+        self.has_majority
+    }
+
     /// Milliseconds by which a wall clock is ahead of cluster time; negative if it is behind. `None` if there
     /// is nothing to compare it with.
     #[must_use]
@@ -193,19 +213,9 @@ impl ClusterTime {
     /// median. With fewer readings the bounds may be far apart, and the previous estimate is clamped to them.
     /// A slow clock must not move the time either: deadlines based on the slow time would expire as soon as
     /// the clock is corrected.
-    fn update_by_majority(
-        &mut self,
-        local: LocalClocks,
-        voters: VoterMembership,
-        readings: &[PeerClockReading],
-    ) {
+    fn update_by_majority(&mut self, clocks: &[ClockOffset], majority: usize, readings: &[PeerClockReading]) {
         let of_peers = readings.iter().filter_map(|peer| Some(offset(peer.verified?, peer.monotonic)));
         let estimate = self.verified.or_else(|| of_peers.min());
-        let mut clocks: Vec<ClockOffset> =
-            readings.iter().map(|peer| offset(peer.wall, peer.monotonic)).collect();
-        clocks.extend(voters.includes_self.then(|| offset(local.wall, local.monotonic)));
-        clocks.sort_unstable();
-        let majority = voters.count.max(clocks.len()) / 2 + 1;
         if clocks.len() >= majority {
             let (reached, not_passed) = (clocks[clocks.len() - majority], clocks[majority - 1]);
             self.verify(estimate.or(self.floor).unwrap_or(reached).clamp(reached, not_passed));

@@ -140,6 +140,7 @@ fn a_time_that_stems_from_one_slow_clock_is_not_confirmed() {
             world.add(0);
             world.run(SECOND);
             assert_eq!(world.replicas[0].time.is_confirmed(), voters >= voters_needed, "{error} {voters}");
+            assert_eq!(world.replicas[0].time.has_majority(), voters == 1 || voters >= voters_needed);
         }
         assert!(world.error(0) >= -tolerance);
         world.exchange(0, |_| false);

@@ -302,7 +302,13 @@ async fn accept_clock(app: &mut CommandContext<'_>, dry_run: bool) -> Result<(),
     app.output.document_or_text(&accepted, || {
         let verb = if dry_run { "would move" } else { "moved" };
         format!("cluster time {verb} from {} to {}\n", accepted.before, accepted.after)
-    })
+    })?;
+    // The status still asks for this command if it was too early to confirm the time of a recovery.
+    if !dry_run && let Ok(ClusterStatusView { mut warnings, .. }) = status(app).await {
+        warnings.retain(|warning| warning.contains("accept-clock"));
+        app.warn(&warnings);
+    }
+    Ok(())
 }
 
 async fn join(

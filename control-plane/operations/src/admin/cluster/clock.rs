@@ -1,8 +1,9 @@
-//! Confirming the clock of a single replica.
+//! Confirming the time: of a single replica, and after a recovery.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_proto::v1;
 use revoq_replica::Error;
+use revoq_rows::Reader;
 use revoq_state::cluster::epoch::{self, RecoveryStep};
 
 use crate::admin::AdminOperations;
@@ -18,7 +19,7 @@ impl AdminOperations {
         if !self.state.is_only_voter() {
             return Err(Error::Precondition(
                 "this cluster has several replicas, and the majority of their clocks decides the time; \
-                 correct the clocks that `revoqctl cluster status` reports"
+                 see `revoqctl cluster status` for clocks that disagree"
                     .to_owned(),
             ));
         }
@@ -34,5 +35,26 @@ impl AdminOperations {
             }
         }
         Ok(v1::AcceptClockResponse { before_ms: before.0, after_ms: after.0 })
+    }
+
+    /// Warns if the time of a recovery will not be confirmed without an operator.
+    pub(super) fn unconfirmed_time_warning(&self, reader: &dyn Reader) -> Result<Option<String>, Error> {
+        if self.state.clock.is_confirmed() || !epoch::has_unconfirmed_time(reader)? {
+            return Ok(None);
+        }
+        let remedy = match (self.state.is_only_voter(), epoch::awaits_confirmed_time(reader)?) {
+            (false, _) => "start all replicas, and correct their clocks",
+            (true, true) => {
+                "add replicas, or check this replica's clock and run `revoqctl cluster accept-clock`"
+            }
+            (true, false) => {
+                "add replicas, or check this replica's clock and run `revoqctl cluster accept-clock` once the \
+                 cluster is open and any upgrade is final"
+            }
+        };
+        Ok(Some(format!(
+            "the time of the recovery is not confirmed, so earlier denials can keep new certificates from \
+             registering on first use; {remedy}"
+        )))
     }
 }

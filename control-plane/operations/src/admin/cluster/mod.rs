@@ -60,6 +60,7 @@ impl AdminOperations {
         if permit.tenant().is_none() {
             warnings.extend(self.upgrade_warnings(&known).await?);
             warnings.extend(restore::status_warning(&reader)?);
+            warnings.extend(self.unconfirmed_time_warning(&reader)?);
             warnings.extend(self.lost_brokers_warning(&reader)?);
             warnings.extend(self.authority_warning(&reader));
             warnings.extend(archive?);

@@ -11,7 +11,7 @@ use revoq_rows::Reader;
 use revoq_state::cluster::epoch::{self, RecoveryStep};
 use revoq_state::{Operation, ReplayProgress, RestoreState, query};
 
-use super::restore::{UNCONFIRMED_TIME, unknown_brokers_warning};
+use super::restore::unknown_brokers_warning;
 use super::warnings::format_truncated_list;
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
@@ -125,9 +125,7 @@ impl AdminOperations {
             warnings = pending.warnings(&state)?;
         }
         warnings.extend(unknown_brokers_warning(&state)?);
-        if self.state.is_only_voter() && (restored.is_some() || epoch::awaits_confirmed_time(&state)?) {
-            warnings.push(UNCONFIRMED_TIME.to_owned());
-        }
+        warnings.extend(self.unconfirmed_time_warning(&state)?);
         let response = v1::OpenClusterResponse {
             revision: kept.0,
             time_ms: restored.map(|pending| pending.restored.time.0),

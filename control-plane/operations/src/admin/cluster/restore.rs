@@ -18,10 +18,6 @@ use crate::admin::AdminOperations;
 const RECONNECT_FIRST: &str = "Stop none before the cluster is open and the nodes have had a minute to reconnect, \
     because they report lost denials";
 
-pub(super) const UNCONFIRMED_TIME: &str = "only one clock shows when the recovery took place, so even new certificates \
-    count as possibly lost: start the other replicas, and correct any clock skew. If this remains the only replica, check \
-    its clock, and run `revoqctl cluster accept-clock` once the cluster is open";
-
 /// How long to wait for a quorum before it is considered lost.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -104,9 +100,8 @@ impl AdminOperations {
 
 /// Returns the steps that remain after a recovery.
 pub(crate) fn status_warning(reader: &StateReader) -> Result<Vec<String>, Error> {
-    let time = epoch::awaits_confirmed_time(reader)?.then(|| UNCONFIRMED_TIME.to_owned());
     let warnings =
-        [lost_changes_warning(reader)?, lost_tail_warning(reader)?, unknown_brokers_warning(reader)?, time];
+        [lost_changes_warning(reader)?, lost_tail_warning(reader)?, unknown_brokers_warning(reader)?];
     Ok(warnings.into_iter().flatten().collect())
 }
 

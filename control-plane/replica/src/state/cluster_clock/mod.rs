@@ -62,7 +62,7 @@ impl ClusterClock {
     }
 
     /// See [`ClusterTime::is_confirmed`].
-    pub(crate) fn is_confirmed(&self) -> bool {
+    pub fn is_confirmed(&self) -> bool {
         self.state.lock().time.is_confirmed()
     }
 

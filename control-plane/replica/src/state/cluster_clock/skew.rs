@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use revoq_credentials::limits::SKEW_TOLERANCE_MS;
 use revoq_credentials::settings::format_duration;
+use revoq_state::cluster::time::ClusterTime;
 use tracing::{info, warn};
 
 use crate::state::CredentialState;
@@ -40,7 +41,11 @@ impl CredentialState {
         let own = self.own_clock_warning();
         let state = self.clock.state.lock();
         let peers = state.peers.iter().filter(|_| state.time.is_verified()).filter_map(|(node, reading)| {
-            Some(outvoted(*node, &describe(state.time.skew(reading.wall, reading.monotonic)?)?))
+            Some(skew_warning(
+                &state.time,
+                *node,
+                &describe(state.time.skew(reading.wall, reading.monotonic)?)?,
+            ))
         });
         own.into_iter().chain(peers).collect()
     }
@@ -54,19 +59,24 @@ impl CredentialState {
             ));
         }
         // Until a majority responds, the difference may be downtime.
-        self.clock.verified().map(|_| outvoted(node, &skew))
+        self.clock.with(|time, _| time.is_verified().then(|| skew_warning(time, node, &skew)))
     }
 }
 
-fn outvoted(node: u64, skew: &str) -> String {
-    format!(
-        "the clock of replica {node} is {skew} cluster time, and is ignored; correct it, and check NTP there"
-    )
+fn skew_warning(time: &ClusterTime, node: u64, skew: &str) -> String {
+    let advice = if time.has_majority() {
+        "and is ignored; correct it, and check NTP there"
+    } else {
+        "but no majority of the clocks agrees; check the clock and NTP of every replica"
+    };
+    format!("the clock of replica {node} is {skew} cluster time, {advice}")
 }
 
 /// Formats a skew, for example as "40d ahead of" or "5s behind". Returns `None` within the tolerance.
 fn describe(skew_ms: i64) -> Option<String> {
-    let rounded = Duration::from_secs((skew_ms.unsigned_abs() + 500) / 1_000);
+    // Rounding down to the tolerance would contradict the warning.
+    let seconds = ((skew_ms.unsigned_abs() + 500) / 1_000).max(SKEW_TOLERANCE_MS / 1_000 + 1);
+    let rounded = Duration::from_secs(seconds);
     let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
     (skew_ms.unsigned_abs() > SKEW_TOLERANCE_MS).then(|| format!("{} {direction}", format_duration(rounded)))
 }

@@ -114,11 +114,14 @@ pub fn opened(reader: &dyn Reader) -> Result<Option<Millis>, ReadError> {
     Ok(query::lineages::gaps(reader)?.pop().and_then(|gap| gap.opened))
 }
 
+/// Whether a lost history has no known end.
+pub fn has_unconfirmed_time(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(query::lineages::gaps(reader)?.iter().any(|gap| gap.confirmed.is_none()))
+}
+
 /// Whether a lost history has no known end, and [`RecoveryStep::ConfirmTime`] would give it one.
 pub fn awaits_confirmed_time(reader: &dyn Reader) -> Result<bool, ReadError> {
-    Ok(query::lineages::gaps(reader)?.iter().any(|gap| gap.confirmed.is_none())
-        && query::restored(reader)?.is_none()
-        && query::has_format_4(reader)?)
+    Ok(has_unconfirmed_time(reader)? && query::restored(reader)?.is_none() && query::has_format_4(reader)?)
 }
 
 /// Whether a view at this revision predates the current epoch, so that only a snapshot can update it.
