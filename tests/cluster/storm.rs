@@ -26,14 +26,15 @@ const CONCURRENT_CONNECTS: usize = 2_000;
 const CONCURRENT_COMMANDS: usize = 64;
 /// The pause between messages of the live session.
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(5);
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(300);
+/// The longest time in which no device is admitted. A single device may wait for the whole storm, because an
+/// overloaded node serves the newest connection first.
+const STALL_MAX: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How a handshake fails when the node sheds its connection.
 const SHED: [ErrorKind; 3] = [ErrorKind::ConnectionReset, ErrorKind::UnexpectedEof, ErrorKind::BrokenPipe];
 
 /// Retries as a device does, because a busy node closes some connections before their handshake.
 async fn log_in(fleet: &ProcessFleet, username: &str) -> Result<RawMqttClient> {
-    let deadline = Instant::now() + ADMISSION_TIMEOUT;
     loop {
         match open(ListenerKind::Tls, fleet.broker(0), fleet.tls(None)?).await {
             Ok(stream) => match send_connect(stream, username).await? {
@@ -42,7 +43,6 @@ async fn log_in(fleet: &ProcessFleet, username: &str) -> Result<RawMqttClient> {
             },
             Err(error) => ensure!(SHED.contains(&error.kind()), "{username}: {error}"),
         }
-        ensure!(Instant::now() < deadline, "{username} was not admitted within {ADMISSION_TIMEOUT:?}");
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
@@ -121,7 +121,10 @@ async fn live_sessions_are_served_during_a_reconnect_storm_with_passwords() -> R
         });
     }
     let mut sessions = Vec::new();
-    while let Some(session) = connecting.join_next().await {
+    while let Some(session) = tokio::time::timeout(STALL_MAX, connecting.join_next())
+        .await
+        .with_context(|| format!("admission stalled after {} devices", sessions.len()))?
+    {
         sessions.push(session??);
     }
     let took = begun.elapsed();
