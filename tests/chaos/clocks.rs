@@ -224,6 +224,20 @@ async fn a_committed_wrong_time_does_not_block_the_log() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_by_time_fails_while_a_certificate_is_dated_in_the_future() -> Result<()> {
+    let (fleet, clock) = single_replica().await?;
+    fleet.issue("pump").await?;
+    move_cluster_time(&fleet, &clock, (0, DAY_S)).await?;
+    let misdated = fleet.issue("valve").await?;
+    move_cluster_time(&fleet, &clock, (DAY_S, 0)).await?;
+    let denial = ["certificate", "revoke", "--issued-before", "now", "--yes", "--wait"];
+    let failed = fleet.revoqctl(&denial).await?;
+    ensure!(failed.code != 0 && failed.err.contains("cluster time was ahead"), "{}", failed.err);
+    fleet.change(0, Transition::Revoke, misdated.selector()).await?;
+    fleet.revoqctl_ok(&denial).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -> Result<()> {
     let (fleet, clock) = single_replica().await?;
     let (device, revoked) = (fleet.issue("device").await?, fleet.issue("revoked").await?);

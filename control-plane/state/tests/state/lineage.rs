@@ -391,6 +391,37 @@ fn denials_reach_lost_certificates_although_cluster_time_was_wrong() {
 }
 
 #[test]
+fn a_cutoff_after_the_recovery_selects_a_lost_certificate_with_a_later_date() {
+    let (backup, _) = start();
+    let late = backup.time.plus(5 * DAY);
+    let new = signed(&backup, certificate("default", "new", 100, Some("ca"), late), None);
+    for is_recorded in [false, true] {
+        let mut plane = recover(&backup, &backup);
+        let by_time = issued_before(None, plane.time.plus(1));
+        if is_recorded {
+            confirm_time(&mut plane);
+        }
+        plane.time = late;
+        assert!(!is_recorded || admits(&mut plane, &new));
+        plane.transition(by_time, REVOKE).expect("revokes");
+        assert!(!admits(&mut plane, &new), "{is_recorded}");
+    }
+}
+
+#[test]
+fn a_date_beyond_the_clock_tolerance_casts_doubt_on_an_earlier_cutoff() {
+    let (mut plane, _) = start();
+    plane.time = plane.time.plus(DAY);
+    plane.add("valve", 100, Some("ca"));
+    let is_in_doubt = |cutoff, now| {
+        query::misdated_certificate(&plane.store, &issued_before(None, cutoff), now).expect("reads").is_some()
+    };
+    let tolerated = plane.time.minus(2 * revoq_credentials::limits::SKEW_TOLERANCE_MS);
+    assert!(!is_in_doubt(START, tolerated) && is_in_doubt(START, tolerated.minus(1)));
+    assert!(is_in_doubt(plane.time, START) && !is_in_doubt(plane.time.plus(1), START));
+}
+
+#[test]
 fn a_certificate_that_an_earlier_release_lost_is_recognized_at_any_time() {
     let (mut backup, old) = start_in_format_3();
     backup.time = backup.time.plus(10 * DAY);

@@ -194,6 +194,7 @@ impl AdminOperations {
                                     | DenialDoubt::UnconfirmedIssuers(_)
                                     | DenialDoubt::UnknownIssuers(_)
                                     | DenialDoubt::Aliases(_)
+                                    | DenialDoubt::Misdated(_)
                             )
                         });
                         withhold_success(&done.doubts, false).map(drop)

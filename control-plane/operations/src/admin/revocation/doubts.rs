@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use revoq_consensus::StateReader;
-use revoq_credentials::{Authority, Feature, FirstUse, Revision, TenantName};
+use revoq_credentials::{Authority, Certificate, Feature, FirstUse, Revision, TenantName};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::ACTOR;
@@ -72,8 +72,23 @@ impl AdminOperations {
         if !plan::may_be_in_doubt(&self.state.stale_read()?, revision)? {
             return Ok(Vec::new());
         }
+        self.targets_at(revision, scope).await
+    }
+
+    pub(super) async fn targets_at(
+        &self,
+        revision: Revision,
+        scope: Option<TenantName>,
+    ) -> Result<Vec<DenialTarget>, Error> {
         let state = self.state_at(revision).await?;
         run_blocking(move || Ok(DenialTarget::at(&state, revision, scope.as_ref())?)).await
+    }
+
+    /// The doubt that a denial by time has selected what its caller meant. The fence of what it has selected holds.
+    pub(super) fn doubt_of_dates(&self, targets: &[DenialTarget]) -> Result<Option<DenialDoubt>, Error> {
+        let [DenialTarget::Selected(selector, _)] = targets else { return Ok(None) };
+        let misdated = query::misdated_certificate(&self.state.stale_read()?, selector, self.now())?;
+        Ok(misdated.map(Box::new).map(DenialDoubt::Misdated))
     }
 
     /// Returns a revision whose fence covers every change so far. It is not that of a denial, which may be in doubt.
@@ -183,6 +198,7 @@ fn describe(doubt: &DenialDoubt) -> String {
         DenialDoubt::LaterRule => "it followed a recovery and a first-use rule was confirmed later, so it may have \
             missed a lost registration; if it was a denial, repeat it"
             .to_owned(),
+        DenialDoubt::Misdated(certificate) => describe_misdated(certificate),
         DenialDoubt::LaterIssuer => "it followed a recovery and a CA became known later, so it may have missed the \
             certificates below that CA; repeat it"
             .to_owned(),
@@ -236,4 +252,11 @@ fn describe(doubt: &DenialDoubt) -> String {
             }))
         ),
     }
+}
+
+fn describe_misdated(Certificate { id, issued, .. }: &Certificate) -> String {
+    format!(
+        "it may miss certificates from a period in which cluster time was ahead: certificate {id} is dated {issued}. \
+         Repeat it with a later time, or revoke those certificates by ID"
+    )
 }

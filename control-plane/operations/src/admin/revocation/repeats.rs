@@ -23,7 +23,10 @@ impl AdminOperations {
         let permit = self.access.permit(caller, AdminAction::Fence)?;
         let targets = self.targets_to_assess(revision, permit.tenant().cloned()).await?;
         let linked = Box::pin(self.relink_for_older_nodes(permit, &targets)).await?;
-        let assessment = Box::pin(self.assess_denial(targets, revision, false)).await?;
+        let mut assessment = Box::pin(self.assess_denial(targets, revision, false)).await?;
+        assessment
+            .doubts
+            .extend(self.doubt_of_dates(&self.targets_at(revision, permit.tenant().cloned()).await?)?);
         withhold_success(&assessment.doubts, false).map_err(|error| {
             Error::Precondition(format!("{error}. To repeat the denial, use a new idempotency key"))
         })?;

@@ -43,6 +43,8 @@ pub enum DenialDoubt {
     LaterIssuer,
     /// The denial may have selected the lost registrations of these devices. It does not select their new ones.
     Aliases(BTreeSet<(TenantName, DeviceName)>),
+    /// See [`query::misdated_certificate`].
+    Misdated(Box<Certificate>),
 }
 
 /// Whether a denial at `revision` can be in doubt or await the migration. A replica that has not applied the revision

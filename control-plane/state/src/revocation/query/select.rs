@@ -1,14 +1,14 @@
 //! Resolves selectors. The refusals here are frozen because `apply` writes them to the audit log.
 
 use revoq_credentials::{
-    Authority, Certificate, Device, DeviceCredential, DeviceName, Fingerprint, Refusal, Selector, Tenant,
-    TenantName,
+    Authority, AuthorityName, Certificate, Device, DeviceCredential, DeviceName, Fingerprint, Millis,
+    Refusal, Selector, State, Tenant, TenantName,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use crate::error::Error;
 use crate::keys;
-use crate::limits::count;
+use crate::limits::{PAGE_SIZE_MAX, SKEW_TOLERANCE_MS, count};
 use crate::query::renewals::deleted_predecessors;
 use crate::query::{
     authority, device, jwt, password, passwords_of_device, row, row_by_fingerprint, rows_by_serial,
@@ -88,10 +88,7 @@ fn find(reader: &dyn Reader, selector: &Selector) -> Result<Vec<DeviceCredential
         Selector::Fingerprint(fingerprint) => row_by_fingerprint(reader, fingerprint)?.into_iter().collect(),
         Selector::Serial { issuer, serial } => rows_by_serial(reader, issuer, serial)?,
         Selector::IssuedBefore { tenant, authority, time } => {
-            let prefix = match authority {
-                Some(authority) => keys::of_authority(tenant, Some(authority)),
-                None => keys::of_tenant(tenant),
-            };
+            let prefix = time_index(tenant, authority.as_ref());
             let to = keys::issued(prefix.clone(), *time);
             let mut found = rows_of_index(reader, (prefix, to), SELECTOR_MATCH_MAX + 1)?;
             found.extend(deleted_predecessors(
@@ -190,3 +187,25 @@ fn not_found_refusal(selector: &Selector) -> Refusal {
 /// command's event, which must fit into one 4 MiB message on the watch stream. Tenants and authorities are
 /// not expanded into credentials, so the limit does not apply to them.
 pub const SELECTOR_MATCH_MAX: usize = count!(50_000, model: 3);
+
+/// A certificate that a selector by time may miss, because its recorded time of issue is still in the future.
+pub fn misdated_certificate(
+    reader: &dyn Reader,
+    selector: &Selector,
+    now: Millis,
+) -> Result<Option<Certificate>, ReadError> {
+    let Selector::IssuedBefore { tenant, authority, time } = selector else { return Ok(None) };
+    let (prefix, end) = revoq_rows::prefix(time_index(tenant, authority.as_ref()));
+    // Two replicas may deviate from cluster time in opposite directions.
+    let from = keys::issued(prefix, now.plus(2 * SKEW_TOLERANCE_MS + 1).max(*time));
+    let found = rows_of_index(reader, (from, end), PAGE_SIZE_MAX)?;
+    let may_have_more = found.len() == PAGE_SIZE_MAX;
+    Ok(found.into_iter().rfind(|certificate| may_have_more || certificate.status.state < State::Revoked))
+}
+
+fn time_index(tenant: &TenantName, authority: Option<&AuthorityName>) -> Vec<u8> {
+    match authority {
+        Some(_) => keys::of_authority(tenant, authority),
+        None => keys::of_tenant(tenant),
+    }
+}

@@ -139,8 +139,10 @@ pub(crate) fn record(
             Refusal::invalid("notAfter", &new.not_after, "it has passed; enrol the device again").into()
         );
     }
-    let issued = time_of_issue(transaction, new)?;
     let gap = gap_of_issue(&gaps(transaction)?, position_of(&new.serial), new.not_before);
+    // The lost cluster's time may have been ahead.
+    let latest = gap.and_then(|gap| gap.confirmed).unwrap_or(transaction.time);
+    let issued = time_of_issue(transaction, new)?.min(latest);
     let origin = Origin::of(transaction, new, gap)?;
     let mut status = origin.initial_status(transaction, new, gap)?;
     let mut is_held = status.state == State::Suspended;

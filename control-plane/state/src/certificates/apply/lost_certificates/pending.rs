@@ -49,6 +49,16 @@ impl PendingTransition {
         transaction.put([prefix, &kind.0].concat(), self);
     }
 
+    /// Whether it repeats an earlier transition by time, with a later cutoff.
+    fn includes(&self, earlier: &PendingTransition) -> bool {
+        let (Selection::IssuedBefore(authority, cutoff), Selection::IssuedBefore(of, before)) =
+            (&self.selection, &earlier.selection)
+        else {
+            return false;
+        };
+        !self.is_replayed && self.transition == earlier.transition && authority == of && before < cutoff
+    }
+
     /// Whether it was made after a certificate was issued or registered in the gap.
     fn follows(&self, issued: Millis, gap: HistoryGap) -> bool {
         let (revision, time) = self.at;
@@ -56,8 +66,8 @@ impl PendingTransition {
     }
 }
 
-/// Keeps a transition if it may select a lost certificate, and returns whether that is to be expected. It took effect
-/// `at` another time than it was `committed` only if it was replayed.
+/// Keeps a transition if it may select a lost certificate, and returns whether it should succeed without a match.
+/// `at` has the time at which it took effect, which differs from `committed` only in a replay.
 pub(crate) fn note(
     transaction: &mut CommandTransaction<'_>,
     selector: &Selector,
@@ -85,14 +95,13 @@ pub(crate) fn note(
         }
         Selector::IssuedBefore { tenant, authority, time } => {
             let prefix = keys::pending_transitions(tenant, None);
+            let new = pending(Selection::IssuedBefore(authority.clone(), *time));
             for (key, bytes) in transaction.scan_prefix(prefix.clone(), usize::MAX)? {
-                let earlier: PendingTransition = decode_row(&key, &bytes)?;
-                let is_included = matches!(&earlier.selection, Selection::IssuedBefore(of, before) if of == authority && before < time);
-                if is_included && earlier.transition == transition && at.1 == committed {
+                if new.includes(&decode_row(&key, &bytes)?) {
                     transaction.delete(key);
                 }
             }
-            pending(Selection::IssuedBefore(authority.clone(), *time)).store(transaction, &prefix);
+            new.store(transaction, &prefix);
             if gaps(transaction)?.iter().all(|gap| *time <= gap.start()) {
                 return Ok(false);
             }
@@ -153,7 +162,12 @@ pub(super) fn of_certificate(
             Selection::All => true,
             Selection::Uncertain => is_uncertain,
             Selection::IssuedBefore(authority, before) => {
-                let may_descend = is_uncertain && transition != Transition::Reactivate;
+                let is_denial = transition != Transition::Reactivate;
+                // An issued certificate precedes the recovery that lost it, whatever its validity period shows.
+                let recovery =
+                    gap.filter(|_| is_denial && lost.authority.is_some() && lost.registration.is_none());
+                let issued = recovery.map_or(issued, |gap| issued.min(gap.resumed()));
+                let may_descend = is_uncertain && is_denial;
                 issued < *before && (may_descend || authority.as_ref().map_or(Ok(true), is_below)?)
             }
         };
