@@ -416,7 +416,7 @@ fn a_date_beyond_the_clock_tolerance_casts_doubt_on_an_earlier_cutoff() {
     let is_in_doubt = |cutoff, now| {
         query::misdated_certificate(&plane.store, &issued_before(None, cutoff), now).expect("reads").is_some()
     };
-    let tolerated = plane.time.minus(2 * revoq_credentials::limits::SKEW_TOLERANCE_MS);
+    let tolerated = plane.time.minus(2 * limits::SKEW_TOLERANCE_MS);
     assert!(!is_in_doubt(START, tolerated) && is_in_doubt(START, tolerated.minus(1)));
     assert!(is_in_doubt(plane.time, START) && !is_in_doubt(plane.time.plus(1), START));
 }
