@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use rcgen::RevocationReason::KeyCompromise;
 use revoq_mqtt::{Packet, PacketId, QoS, ReasonCode};
-use revoq_proto::v1::Transition;
+use revoq_proto::v1::{FenceState, Transition};
 use revoq_tests::faketime::FakeClock;
 use revoq_tests::{
     ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease,
@@ -170,6 +170,13 @@ async fn a_fence_event_waits_for_a_node_that_an_older_leader_overlooked_with_rel
 
     fleet.upgrade_replica(0).await?;
     run(&fleet, "setting set sessions replicated").await?;
+    // A node that stops before it has reconnected cannot report its exit, so fences would wait for it too.
+    let latest = fleet.status(0).await?.revision;
+    until("the running node has reconnected", TIMEOUT, || async {
+        let nodes = fleet.fence(0, latest).await?.nodes;
+        Ok(nodes.iter().any(|node| node.state() == FenceState::Confirmed).then_some(()))
+    })
+    .await?;
     fleet.upgrade_broker(1).await?;
     let mut subscriber = connect(&fleet, (1, &monitor), session("m", true)?, &[]).await?;
     expect_no_fence(&fleet, &mut subscriber, revision, "before").await?;
