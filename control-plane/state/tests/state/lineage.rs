@@ -422,6 +422,23 @@ fn a_date_beyond_the_clock_tolerance_casts_doubt_on_an_earlier_cutoff() {
 }
 
 #[test]
+fn a_cutoff_is_in_doubt_if_it_misses_a_lost_certificate_because_the_recovery_has_a_future_date() {
+    let (backup, _) = start();
+    let (now, late) = (backup.time.plus(1), backup.time.plus(5 * DAY));
+    let new = signed(&backup, certificate("default", "new", 100, Some("ca"), late), None);
+    let recovered = recover(&backup, &backup);
+    for (cutoff, is_missed) in [(now, true), (recovered.time, true), (recovered.time.plus(1), false)] {
+        let (mut plane, by_time) =
+            (TestControlPlane { time: now, ..copy(&recovered) }, issued_before(None, cutoff));
+        plane.transition(by_time.clone(), REVOKE).expect("revokes");
+        let doubt = query::misdated_recovery(&plane.store, &by_time, now).expect("reads");
+        plane.time = late;
+        assert_eq!((admits(&mut plane, &new), doubt.is_some()), (is_missed, is_missed), "{cutoff}");
+        assert_eq!(query::misdated_recovery(&plane.store, &by_time, late).expect("reads"), None);
+    }
+}
+
+#[test]
 fn a_certificate_that_an_earlier_release_lost_is_recognized_at_any_time() {
     let (mut backup, old) = start_in_format_3();
     backup.time = backup.time.plus(10 * DAY);

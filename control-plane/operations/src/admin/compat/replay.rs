@@ -195,6 +195,7 @@ impl AdminOperations {
                                     | DenialDoubt::UnknownIssuers(_)
                                     | DenialDoubt::Aliases(_)
                                     | DenialDoubt::Misdated(_)
+                                    | DenialDoubt::MisdatedRecovery(_)
                             )
                         });
                         withhold_success(&done.doubts, false).map(drop)

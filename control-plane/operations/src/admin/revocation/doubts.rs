@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use revoq_consensus::StateReader;
-use revoq_credentials::{Authority, Certificate, Feature, FirstUse, Revision, TenantName};
+use revoq_credentials::{Authority, Certificate, Feature, FirstUse, Millis, Revision, Selector, TenantName};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::ACTOR;
@@ -16,6 +16,9 @@ use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
 use crate::admin::certificates::serials::format_certificates;
 use crate::admin::cluster::warnings::format_truncated_list;
+
+const LATER_ISSUER: &str = "it followed a recovery and a CA became known later, so it may have missed the \
+    certificates below that CA; repeat it";
 
 /// The extent to which the fence of a denial proves it.
 #[derive(Default)]
@@ -86,9 +89,14 @@ impl AdminOperations {
 
     /// The doubt that a denial by time has selected what its caller meant. The fence of what it has selected holds.
     pub(super) fn doubt_of_dates(&self, targets: &[DenialTarget]) -> Result<Option<DenialDoubt>, Error> {
-        let [DenialTarget::Selected(selector, _)] = targets else { return Ok(None) };
-        let misdated = query::misdated_certificate(&self.state.stale_read()?, selector, self.now())?;
-        Ok(misdated.map(Box::new).map(DenialDoubt::Misdated))
+        let [DenialTarget::Selected(selector @ Selector::IssuedBefore { .. }, _)] = targets else {
+            return Ok(None);
+        };
+        let (state, now) = (self.state.stale_read()?, self.now());
+        Ok(match query::misdated_certificate(&state, selector, now)? {
+            Some(certificate) => Some(DenialDoubt::Misdated(Box::new(certificate))),
+            None => query::misdated_recovery(&state, selector, now)?.map(DenialDoubt::MisdatedRecovery),
+        })
     }
 
     /// Returns a revision whose fence covers every change so far. It is not that of a denial, which may be in doubt.
@@ -199,9 +207,8 @@ fn describe(doubt: &DenialDoubt) -> String {
             missed a lost registration; if it was a denial, repeat it"
             .to_owned(),
         DenialDoubt::Misdated(certificate) => describe_misdated(certificate),
-        DenialDoubt::LaterIssuer => "it followed a recovery and a CA became known later, so it may have missed the \
-            certificates below that CA; repeat it"
-            .to_owned(),
+        DenialDoubt::MisdatedRecovery(time) => describe_misdated_recovery(*time),
+        DenialDoubt::LaterIssuer => LATER_ISSUER.to_owned(),
         DenialDoubt::Aliases(devices) => format!(
             "it may have selected a registration that a recovery lost, and it misses the new registration, which has \
             another device name, label or time. Deny these devices in the same way or revoke them, and repeat the \
@@ -258,5 +265,12 @@ fn describe_misdated(Certificate { id, issued, .. }: &Certificate) -> String {
     format!(
         "it may miss certificates from a period in which cluster time was ahead: certificate {id} is dated {issued}. \
          Repeat it with a later time, or revoke those certificates by ID"
+    )
+}
+
+fn describe_misdated_recovery(time: Millis) -> String {
+    format!(
+        "it may miss lost certificates from a period in which cluster time was ahead: the recovery is dated {time}. \
+         Repeat it with a later time"
     )
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use revoq_credentials::{
-    Authority, AuthorityName, Certificate, DeviceName, Feature, Revision, Selector, TenantName,
+    Authority, AuthorityName, Certificate, DeviceName, Feature, Millis, Revision, Selector, TenantName,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -45,6 +45,8 @@ pub enum DenialDoubt {
     Aliases(BTreeSet<(TenantName, DeviceName)>),
     /// See [`query::misdated_certificate`].
     Misdated(Box<Certificate>),
+    /// See [`query::misdated_recovery`].
+    MisdatedRecovery(Millis),
 }
 
 /// Whether a denial at `revision` can be in doubt or await the migration. A replica that has not applied the revision
