@@ -64,8 +64,8 @@ pub(crate) struct LogEntryTransaction<'a> {
     pub(crate) presence_due: Vec<Vec<u8>>,
     /// The results of [`Self::is_enabled`].
     rules: RefCell<Vec<(UpgradeRule, bool)>>,
-    /// The result of [`Self::may_have_unordered_wills`].
-    unordered_wills: Option<bool>,
+    /// A cache for `apply::compat::wills`.
+    pub(crate) unordered_wills: Option<bool>,
     /// The results of [`Self::has_events`], by tenant.
     event_settings: BTreeMap<String, bool>,
     /// A per-tenant cache of the rows that almost every command reads. They are written with the other rows.
@@ -187,17 +187,6 @@ impl<'a> LogEntryTransaction<'a> {
         let is_enabled = self.exists(&keys::enabled(rule))?;
         rules.push((rule, is_enabled));
         Ok(is_enabled)
-    }
-
-    /// Whether a will from before [`UpgradeRule::Ordering`] may be pending. One check per entry saves a read per
-    /// client.
-    pub(crate) fn may_have_unordered_wills(&mut self) -> Result<bool, ReadError> {
-        if let Some(known) = self.unordered_wills {
-            return Ok(known);
-        }
-        let may_have = !self.is_enabled(UpgradeRule::Ordering)?
-            || !self.scan_prefix(keys::all_latest_pending_wills(), 1)?.is_empty();
-        Ok(*self.unordered_wills.insert(may_have))
     }
 
     pub(crate) fn enable(&mut self, rule: UpgradeRule) {

@@ -1,7 +1,7 @@
 //! Wills before the log has [handovers](crate::apply::handovers). An index of each client's latest pending will
 //! then tells whether a claim must wait.
 
-use revoq_rows::ReadError;
+use revoq_rows::{ReadError, Reader};
 
 use super::{lacks_handovers, skips_will_authorization};
 use crate::records::{PendingWillRow, WillAuthor, WillRow};
@@ -42,7 +42,7 @@ pub(in crate::apply) fn unindex(
     row: &PendingWillRow,
     will: Position,
 ) -> Result<(), ReadError> {
-    if transaction.may_have_unordered_wills()?
+    if may_be_indexed(transaction)?
         && let Some(latest) = latest_key(row)
         && transaction.row(&latest)? == Some(will)
     {
@@ -55,7 +55,17 @@ pub(in crate::apply) fn is_pending(
     transaction: &mut LogEntryTransaction<'_>,
     client: &Client<'_>,
 ) -> Result<bool, ReadError> {
-    Ok(transaction.may_have_unordered_wills()? && transaction.exists(&keys::latest_pending_will(client))?)
+    Ok(may_be_indexed(transaction)? && transaction.exists(&keys::latest_pending_will(client))?)
+}
+
+/// Whether the index may have a will. One check per entry saves a read per client.
+fn may_be_indexed(transaction: &mut LogEntryTransaction<'_>) -> Result<bool, ReadError> {
+    if let Some(known) = transaction.unordered_wills {
+        return Ok(known);
+    }
+    let may_have = lacks_handovers(transaction)?
+        || !transaction.scan_prefix(keys::all_latest_pending_wills(), 1)?.is_empty();
+    Ok(*transaction.unordered_wills.insert(may_have))
 }
 
 fn latest_key(row: &PendingWillRow) -> Option<Vec<u8>> {

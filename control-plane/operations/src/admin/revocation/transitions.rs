@@ -120,8 +120,11 @@ impl AdminOperations {
         if let Transition::Revoke(reason) = transition
             && let Some(serial) = self.unregistered_serial_revocation(permit, &requested, reason).await?
         {
-            self.cluster.require_feature_for_change(Feature::DurableRevocation, dry_run).await?;
-            return Ok((None, Operation::RevokeSerial { serial, comment }));
+            let operation = Operation::RevokeSerial { serial, comment };
+            for feature in operation.features() {
+                self.cluster.require_feature_for_change(feature, dry_run).await?;
+            }
+            return Ok((None, operation));
         }
         let resolved = match dry_run {
             true => self.resolve_selector(permit, requested).await?,
