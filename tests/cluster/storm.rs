@@ -1,5 +1,7 @@
 //! Reconnect storms with passwords. When all devices reconnect at once, all are accepted and live sessions
 //! are still served. Refusing a suspended device does not hash its password each time.
+//!
+//! The part `fleet-password` of `benches/run` limits the duration of such a storm.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -88,6 +90,8 @@ async fn measure_latency(
     mut end: watch::Receiver<bool>,
 ) -> Result<Vec<Duration>> {
     let mut raw = log_in(&fleet, &username).await?;
+    // This thread outlives a failed test, and must not keep its servers running.
+    drop(fleet);
     raw.subscribe_at("live", QoS::AtMostOnce).await?;
     let mut took = Vec::new();
     while took.is_empty() || !*end.borrow_and_update() {
