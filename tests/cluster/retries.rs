@@ -52,6 +52,7 @@ async fn the_retry_of_a_denial_that_has_missed_a_device_fails_too() -> Result<()
         ensure!(is_conflict(&response, cause), "{response}");
     }
     live.ping().await?;
+    ensure!(fleet.replica_metric(0, "revoq_control_pending_transitions").await? == 1.0);
 
     succeed(&fleet, "device label pump unit=pump").await?;
     let done = rest.post("transitions", "second", &denial).await?;

@@ -27,6 +27,7 @@
 //! | `gp` | | the [gaps](revoq_credentials::lineage::HistoryGap) in the history |
 //! | `gj` | tenant, device (empty: any), SHA-256 of the selection | a transition that awaits lost certificates |
 //! | `gl` | tenant, label key and value, SHA-256 of the selection | a transition that awaits lost devices with that label |
+//! | `gq` | – | the number of rows in `gj` and `gl` |
 //! | `ga` | tenant, kind, device name or label or time of issue, id | [`Alias`](crate::certificates::Alias) |
 //! | `gb` | tenant, device with an alias | [`AliasedDevice`](crate::certificates::AliasedDevice) |
 //! | `gc` | fingerprint, id | the names and labels that rules derive for a certificate whose registration may have been lost |
@@ -208,6 +209,10 @@ pub(crate) fn pending_transitions(tenant: &TenantName, device: Option<&DeviceNam
 
 pub(crate) fn pending_label_transitions(tenant: &TenantName, key: &LabelKey, value: &LabelValue) -> Vec<u8> {
     RowKeyBuilder::of(b"gl").text(tenant).text(key).text(value).end()
+}
+
+pub(crate) fn pending_transition_count() -> Vec<u8> {
+    table(*b"gq")
 }
 
 pub(crate) fn aliases(tenant: Option<&TenantName>) -> Vec<u8> {

@@ -8,6 +8,7 @@ pub(crate) mod query;
 pub mod renewal;
 mod rows;
 
+pub use apply::lost_certificates::pending::PENDING_BY_TIME_MAX;
 pub(crate) use command::certificate_subject;
 pub use command::{ExpiryCommand, NewCertificate, RENEW_REPLICA_ACTION};
 pub(crate) use rows::{Alias, AliasedDevice};

@@ -2,7 +2,7 @@
 
 use revoq_credentials::lineage::{BACKDATED_MS, issued_serial};
 use revoq_credentials::*;
-use revoq_state::certificates::renewal;
+use revoq_state::certificates::{PENDING_BY_TIME_MAX, renewal};
 use revoq_state::query::lineages;
 use revoq_state::*;
 
@@ -471,9 +471,65 @@ fn a_denial_by_time_replaces_only_those_that_it_includes() {
     for days in [3, 4, 5, 1] {
         plane.transition(issued_before(None, backup.time.plus(days * DAY)), REVOKE).expect("revokes");
     }
-    let pending = revoq_rows::Reader::scan_prefix(&plane.store, b"gj".to_vec(), usize::MAX);
-    assert_eq!(pending.expect("reads").len(), 2);
+    assert_eq!(pending_rows(&plane), 2);
     assert!(!admits(&mut plane, &signed(&backup, lost(&backup, "new", 100), None)));
+}
+
+fn pending_rows(plane: &TestControlPlane) -> usize {
+    let rows = revoq_rows::Reader::scan(&plane.store, b"gj", b"gm", usize::MAX).expect("reads").len();
+    assert_eq!(lineages::pending_transition_count(&plane.store).expect("reads"), rows as u64);
+    rows
+}
+
+/// Makes a transition as the replay of one from `time`.
+fn replay_as_of(plane: &mut TestControlPlane, time: Millis, selector: Selector, transition: Transition) {
+    let command = Command::new("alice", plane.time, change_state(selector, transition));
+    plane.run_command(&Command { original_time: Some(time), ..command }).expect("replays");
+}
+
+#[test]
+fn transitions_by_time_are_exact_up_to_their_limit_and_lose_no_denial_beyond_it() {
+    let (backup, _) = start();
+    let cutoff = |step: usize| backup.time.plus(DAY - 1_000 * step as u64);
+    let transition = |step: usize| [Transition::Suspend, Transition::Reactivate][step % 2];
+    for is_replayed in [false, true] {
+        let mut plane = recover(&backup, &backup);
+        let time = if is_replayed { cutoff(0) } else { plane.time };
+        for count in 1..=PENDING_BY_TIME_MAX + 10 {
+            replay_as_of(&mut plane, time, issued_before(None, cutoff(count)), transition(count));
+            assert_eq!(pending_rows(&plane), count.min(PENDING_BY_TIME_MAX));
+            for step in (PENDING_BY_TIME_MAX - 5..=count).chain([1]) {
+                let new =
+                    certificate("default", "new", 100, Some("ca"), cutoff(step).minus(BACKDATED_MS + 1));
+                let is_admitted = admits(&mut copy(&plane), &signed(&backup, new, None));
+                let is_merged = count > PENDING_BY_TIME_MAX && step >= PENDING_BY_TIME_MAX - 1;
+                match transition(step) {
+                    Transition::Suspend => assert!(!is_admitted, "{step} of {count}"),
+                    _ => assert!(is_admitted || is_merged, "{step} of {count}"),
+                }
+            }
+        }
+        for step in [0, 1_000] {
+            plane.transition(issued_before(None, cutoff(step)), REVOKE).expect("revokes");
+            assert_eq!(pending_rows(&plane), PENDING_BY_TIME_MAX + 1, "a new kind gets one row");
+        }
+        let new = certificate("default", "new", 100, Some("ca"), cutoff(1).minus(BACKDATED_MS));
+        assert!(!admits(&mut plane, &signed(&backup, new, None)));
+    }
+}
+
+#[test]
+fn a_replayed_denial_reaches_the_certificates_of_an_earlier_recovery_at_any_time() {
+    let (backup, _) = start();
+    let new = signed(&backup, lost(&backup, "pump", 100), None);
+    let first = recover(&backup, &backup);
+    let label = Selector::Label { tenant: TenantName::default(), key: name("hall"), value: name("3") };
+    for selector in [label, issued_before(None, first.time)] {
+        let mut plane = recover(&first, &first);
+        assert!(admits(&mut copy(&plane), &new));
+        replay_as_of(&mut plane, backup.time, selector.clone(), Transition::Suspend);
+        assert!(pending_rows(&plane) > 0 && !admits(&mut plane, &new), "{selector}");
+    }
 }
 
 #[test]

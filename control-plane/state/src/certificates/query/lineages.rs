@@ -208,3 +208,8 @@ pub fn spared_by_upgrade(
     }
     Ok(spared.into_iter().filter(|(_, certificates)| *certificates > 0).collect())
 }
+
+/// The number of transitions that are kept for lost certificates.
+pub fn pending_transition_count(reader: &dyn Reader) -> Result<u64, ReadError> {
+    Ok(row(reader, &keys::pending_transition_count())?.unwrap_or_default())
+}

@@ -35,7 +35,10 @@ pub(crate) fn change(
     if transition == Transition::Delete && comment == IMPORT_REMOVAL_COMMENT {
         check_password_not_denied(transaction, selector)?;
     }
-    let found = select(transaction, selector);
+    let found = match select(transaction, selector) {
+        Err(error @ Error::Refused(Refusal::Limit { .. })) => return Err(error),
+        found => found,
+    };
     let at = (transaction.revision, transaction.effective_time);
     let is_pending = pending::note(transaction, selector, transition, at, transaction.time)?;
     let (mut done, mut draft) = match resolve(transaction, selector, transition, found, is_pending)? {

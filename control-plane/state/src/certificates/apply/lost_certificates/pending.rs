@@ -13,11 +13,14 @@ use crate::apply::transaction::CommandTransaction;
 use crate::authorities::past_rules;
 use crate::certificates::command::NewCertificate;
 use crate::certificates::rows::authorities_above;
-use crate::query::lineages::{gaps, may_have_lost_successors};
+use crate::query::lineages::{gaps, may_have_lost_successors, pending_transition_count};
 use crate::{keys, query};
 
+/// The number of a tenant's transitions by time beyond which only a new pair of authority and transition gets a row.
+pub const PENDING_BY_TIME_MAX: usize = 256;
+
 /// Which certificates of a device, of a label or of a whole tenant a transition selects.
-#[derive(Encode, Decode)]
+#[derive(Clone, Encode, Decode)]
 enum Selection {
     #[n(0)]
     All,
@@ -28,7 +31,7 @@ enum Selection {
     IssuedBefore(#[n(0)] Option<AuthorityName>, #[n(1)] Millis),
 }
 
-#[derive(Encode, Decode)]
+#[derive(Clone, Encode, Decode)]
 struct PendingTransition {
     #[n(0)]
     selection: Selection,
@@ -37,33 +40,99 @@ struct PendingTransition {
     /// When it took effect.
     #[n(2)]
     at: (Revision, Millis),
-    /// Whether it was first made in a lost history, so that its revision does not show what it followed.
+    /// It was made after every recovery below this revision. That of a replay is its own recovery's revision.
     #[n(3)]
-    is_replayed: bool,
+    after: Revision,
 }
 
 impl PendingTransition {
-    /// Replaces an earlier transition of the same kind.
-    fn store(&self, transaction: &mut CommandTransaction<'_>, prefix: &[u8]) {
-        let kind = Fingerprint::of(&revoq_rows::encode(&(&self.selection, self.transition)));
-        transaction.put([prefix, &kind.0].concat(), self);
+    /// See [`note`] for `at` and `committed`.
+    fn new(
+        reader: &dyn Reader,
+        (selection, transition): (Selection, Transition),
+        at: (Revision, Millis),
+        committed: Millis,
+    ) -> Result<PendingTransition, ReadError> {
+        let recovery = gaps(reader)?.iter().map(|gap| gap.revision).rfind(|revision| *revision < at.0);
+        let after = recovery.filter(|_| at.1 != committed).unwrap_or(at.0);
+        Ok(PendingTransition { selection, transition, at, after })
     }
 
-    /// Whether it repeats an earlier transition by time, with a later cutoff.
-    fn includes(&self, earlier: &PendingTransition) -> bool {
-        let (Selection::IssuedBefore(authority, cutoff), Selection::IssuedBefore(of, before)) =
-            (&self.selection, &earlier.selection)
+    /// Replaces an earlier one with the same selection and transition.
+    fn store(mut self, transaction: &mut CommandTransaction<'_>, prefix: &[u8]) -> Result<(), ReadError> {
+        let digest = Fingerprint::of(&revoq_rows::encode(&(&self.selection, self.transition)));
+        let key = [prefix, &digest.0].concat();
+        match query::row(transaction, &key)? {
+            Some(earlier) => self.absorb(&earlier),
+            None => change_count(transaction, 1)?,
+        }
+        transaction.put(key, &self);
+        Ok(())
+    }
+
+    /// Replaces the transitions by time that it includes. At the limit, it replaces the most similar one instead.
+    fn store_by_time(
+        mut self,
+        transaction: &mut CommandTransaction<'_>,
+        prefix: &[u8],
+    ) -> Result<(), ReadError> {
+        let rows = transaction.scan_prefix(prefix.to_vec(), usize::MAX)?;
+        let (is_full, mut replaced, mut similar) =
+            (rows.len() >= PENDING_BY_TIME_MAX, Vec::new(), Vec::new());
+        for (key, bytes) in rows {
+            let earlier: PendingTransition = decode_row(&key, &bytes)?;
+            match self.cutoffs(&earlier) {
+                Some((new, old)) if old <= new && earlier.after <= self.after => {
+                    replaced.push((key, earlier))
+                }
+                Some((new, old)) => similar.push((new.0.abs_diff(old.0), (key, earlier))),
+                None => {}
+            }
+        }
+        if is_full && replaced.is_empty() {
+            replaced.extend(similar.into_iter().min_by_key(|(distance, _)| *distance).map(|(_, row)| row));
+        }
+        for (key, earlier) in replaced {
+            self.absorb(&earlier);
+            transaction.delete(key);
+            change_count(transaction, -1)?;
+        }
+        self.store(transaction, prefix)
+    }
+
+    /// The cutoffs of two transitions by time that are otherwise the same.
+    fn cutoffs(&self, other: &PendingTransition) -> Option<(Millis, Millis)> {
+        let (Selection::IssuedBefore(authority, own), Selection::IssuedBefore(of, others)) =
+            (&self.selection, &other.selection)
         else {
-            return false;
+            return None;
         };
-        !self.is_replayed && self.transition == earlier.transition && authority == of && before < cutoff
+        (self.transition == other.transition && authority == of).then_some((*own, *others))
+    }
+
+    /// Extends a denial to the certificates of one that it replaces. A reactivation is never extended.
+    fn absorb(&mut self, earlier: &PendingTransition) {
+        if self.transition == Transition::Reactivate {
+            return;
+        }
+        (self.at.1, self.after) = (self.at.1.max(earlier.at.1), self.after.max(earlier.after));
+        if let (Some((new, old)), Selection::IssuedBefore(_, cutoff)) =
+            (self.cutoffs(earlier), &mut self.selection)
+        {
+            *cutoff = new.max(old);
+        }
     }
 
     /// Whether it was made after a certificate was issued or registered in the gap.
     fn follows(&self, issued: Millis, gap: HistoryGap) -> bool {
-        let (revision, time) = self.at;
-        (!self.is_replayed && gap.revision < revision) || issued.min(gap.resumed()) <= time
+        gap.revision < self.after || issued.min(gap.resumed()) <= self.at.1
     }
+}
+
+fn change_count(transaction: &mut CommandTransaction<'_>, change: i64) -> Result<(), ReadError> {
+    let count = pending_transition_count(transaction)?.saturating_add_signed(change);
+    transaction.put(keys::pending_transition_count(), &count);
+    Ok(())
 }
 
 /// Keeps a transition if it may select a lost certificate, and returns whether it should succeed without a match.
@@ -78,30 +147,24 @@ pub(crate) fn note(
     if !query::tracks_lost_certificates(transaction)? {
         return Ok(false);
     }
-    let pending = |selection| PendingTransition { selection, transition, at, is_replayed: at.1 != committed };
+    let pending = PendingTransition::new(transaction, (Selection::All, transition), at, committed)?;
     match selector {
         Selector::Device { tenant, name } if transition == Transition::Delete => {
-            pending(Selection::All).store(transaction, &keys::pending_transitions(tenant, Some(name)));
+            pending.store(transaction, &keys::pending_transitions(tenant, Some(name)))?;
             Ok(true)
         }
         Selector::Label { tenant, key, value } => {
             let devices = transaction.scan_prefix(keys::labelled(tenant, key, value), usize::MAX)?;
             for (key, device) in &devices {
                 let device: DeviceName = decode_row(key, device)?;
-                pending(Selection::All).store(transaction, &keys::pending_transitions(tenant, Some(&device)));
+                pending.clone().store(transaction, &keys::pending_transitions(tenant, Some(&device)))?;
             }
-            pending(Selection::All).store(transaction, &keys::pending_label_transitions(tenant, key, value));
+            pending.store(transaction, &keys::pending_label_transitions(tenant, key, value))?;
             Ok(!devices.is_empty() || past_rules::any_derives_label(transaction, tenant, key)?)
         }
         Selector::IssuedBefore { tenant, authority, time } => {
-            let prefix = keys::pending_transitions(tenant, None);
-            let new = pending(Selection::IssuedBefore(authority.clone(), *time));
-            for (key, bytes) in transaction.scan_prefix(prefix.clone(), usize::MAX)? {
-                if new.includes(&decode_row(&key, &bytes)?) {
-                    transaction.delete(key);
-                }
-            }
-            new.store(transaction, &prefix);
+            PendingTransition { selection: Selection::IssuedBefore(authority.clone(), *time), ..pending }
+                .store_by_time(transaction, &keys::pending_transitions(tenant, None))?;
             if gaps(transaction)?.iter().all(|gap| *time <= gap.start()) {
                 return Ok(false);
             }
@@ -126,10 +189,10 @@ pub(crate) fn note_deletion(
         let reason = query::renewals::imposed_by(transaction, deleted)?.and_then(|imposed| imposed.reason);
         let transition = reason.map_or(Transition::Suspend, Transition::Revoke);
         let at = (transaction.revision, transaction.effective_time);
-        let is_replayed = at.1 != transaction.time;
-        let pending = PendingTransition { selection: Selection::Uncertain, transition, at, is_replayed };
+        let pending =
+            PendingTransition::new(transaction, (Selection::Uncertain, transition), at, transaction.time)?;
         for device in aliases::device_names(transaction, deleted)? {
-            pending.store(transaction, &keys::pending_transitions(&deleted.tenant, Some(&device)));
+            pending.clone().store(transaction, &keys::pending_transitions(&deleted.tenant, Some(&device)))?;
         }
     }
     Ok(())
