@@ -231,6 +231,8 @@ async fn a_denial_by_time_fails_while_a_certificate_is_dated_in_the_future() -> 
     let misdated = fleet.issue("valve").await?;
     move_cluster_time(&fleet, &clock, (DAY_S, 0)).await?;
     let denial = ["certificate", "revoke", "--issued-before", "now", "--yes", "--wait"];
+    let dry = fleet.revoqctl(&[&denial[..4], &["--dry-run"]].concat()).await?;
+    ensure!(dry.code == 0 && dry.err.contains("cluster time was ahead"), "{dry:?}");
     let failed = fleet.revoqctl(&denial).await?;
     ensure!(failed.code != 0 && failed.err.contains("cluster time was ahead"), "{}", failed.err);
     fleet.change(0, Transition::Revoke, misdated.selector()).await?;

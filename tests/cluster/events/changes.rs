@@ -2,22 +2,26 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use rcgen::RevocationReason::KeyCompromise;
+use revoq_credentials::Millis;
 use revoq_mqtt::{Packet, PacketId, QoS, ReasonCode};
 use revoq_proto::v1::{FenceState, Transition};
 use revoq_tests::faketime::FakeClock;
+use revoq_tests::hosts::SlowDisks;
+use revoq_tests::wait::now_ms;
 use revoq_tests::{
     ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease,
     packets, released, until,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{TIMEOUT, connect, disconnect, lab, next, prepare, prepare_acme, run, session, set_events};
 use crate::lifecycle::crls::write;
 use crate::lifecycle::renew::successors::Manufacturer;
 use crate::released::HOLD;
+use crate::rest_client::RestClient;
 use crate::revoqctl::{self, fails};
 
 const CHANGES: [&str; 2] = ["$revoq/events/credential/#", "$revoq/events/fence/#"];
@@ -188,6 +192,80 @@ async fn a_fence_event_waits_for_a_node_that_an_older_leader_overlooked_with_rel
     run(&fleet, "node declare-dead 0 --yes").await?;
     while !is_fence_of(&next_change(&mut subscriber).await?, revision) {}
     Ok(())
+}
+
+/// Sets the clock that all replicas share, and waits until every node follows it.
+async fn set_cluster_time(fleet: &ProcessFleet, clock: &FakeClock, seconds: i64) -> Result<()> {
+    clock.set(seconds)?;
+    until("cluster time follows the clock", TIMEOUT, || async {
+        let mut error =
+            (fleet.metric(0, "revoq_broker_clock_skew_seconds", "").await? - seconds as f64).abs();
+        for n in 0..fleet.replicas() {
+            error += fleet.replica_metric(n, "revoq_control_clock_skew_seconds").await?.abs();
+        }
+        Ok((error < 60.0).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_confirms_a_denial_by_time_that_has_missed_a_certificate_with_a_future_date() -> Result<()> {
+    const CAUSE: &str = "cluster time was ahead";
+    let mut config = FleetConfig { settings: vec![("sessions", "replicated")], ..FleetConfig::sized(3, 1) };
+    config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
+    let fleet = ProcessFleet::start(config).await?;
+    let (clock, disks) = (FakeClock::new(&fleet, 0)?, SlowDisks::build().await?);
+    let mut variables = clock.environment()?;
+    variables[0].1 += &format!(":{}", disks.variable().1);
+    for n in 0..fleet.replicas() {
+        fleet.replica_process(n).kill().await?;
+        fleet
+            .start_replica_with(n, &variables.each_ref().map(|(name, value)| (*name, value.as_str())))
+            .await?;
+        fleet.wait_ready().await?;
+    }
+    let (monitor, _) = prepare(&fleet).await?;
+    disconnect(subscribe_to_changes(&fleet, &monitor, true).await?).await?;
+    fleet.create_authority("second").await?;
+    fleet.issue_by("second", "valve").await?;
+    set_cluster_time(&fleet, &clock, 1_800).await?;
+    let misdated = fleet.issue_by("second", "meter").await?;
+    set_cluster_time(&fleet, &clock, 0).await?;
+
+    // A follower with a hung disk has not applied the denial when it is queried.
+    let leader = fleet.leader().await?;
+    let (follower, at_leader) = ((leader + 1) % 3, format!("--endpoint {}", fleet.replica(leader)));
+    let pid = fleet.replica_process(follower).id().await?;
+    disks.set_delay(pid, TIMEOUT)?;
+    run(&fleet, &format!("{at_leader} device create first")).await?;
+    let denial = format!("{at_leader} certificate suspend --authority second --issued-before now --yes");
+    fails(&fleet, &denial, CAUSE).await?;
+    let entries = revoqctl::json(&fleet, &format!("{at_leader} audit list --all")).await?;
+    let entry = entries["items"].as_array().into_iter().flatten().find(|entry| entry["action"] == "suspend");
+    let revision = entry.and_then(|entry| entry["revision"].as_u64()).context("no audit entry")?;
+    let (fence, resumed) = tokio::join!(fleet.fence(follower, revision), async {
+        sleep(Duration::from_secs(1)).await;
+        disks.set_delay(pid, Duration::ZERO)
+    });
+    resumed?;
+    ensure!(format!("{fence:?}").contains(CAUSE), "{fence:?}");
+
+    let rest = RestClient::administrator(&fleet).await?;
+    let selector = json!({"issued_before": {"time": Millis(now_ms()?).to_string(), "authority": "second"}});
+    let request = json!({"selector": selector, "state": "suspended"});
+    let first = rest.post("transitions", "key", &request).await?;
+    let complete = fleet.change(0, Transition::Revoke, misdated.selector()).await?.revision;
+    for response in [first, rest.post("transitions", "key", &request).await?] {
+        ensure!(response["status"] == 409 && response["detail"].to_string().contains(CAUSE), "{response}");
+    }
+    fails(&fleet, &format!("cluster fence {revision}"), CAUSE).await?;
+    let mut subscriber = connect(&fleet, (0, &monitor), session("m", true)?, &[]).await?;
+    while let event = next(&mut subscriber).await?
+        && !is_fence_of(&event, complete)
+    {
+        ensure!(!is_fence_of(&event, revision), "{event}");
+    }
+    run(&fleet, &format!("{denial} --wait")).await.map(drop)
 }
 
 /// Upgrades one replica and `brokers` nodes from release 0.3.0, with a hold. Returns the devices of [`prepare`].

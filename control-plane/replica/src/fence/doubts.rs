@@ -16,7 +16,8 @@ impl Fencing {
         targets: &[DenialTarget],
         revision: Revision,
     ) -> Result<Vec<DenialDoubt>, ReadError> {
-        self.resume_search(|searched| plan::denial_doubts(state, targets, revision, searched))
+        let now = self.state.clock.now();
+        self.resume_search(|searched| plan::denial_doubts(state, targets, revision, now, searched))
     }
 
     /// See [`plan::depends_on_migration`].

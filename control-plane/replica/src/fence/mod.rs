@@ -28,6 +28,7 @@ use crate::state::machine::CredentialStateMachine;
 use crate::tasks::Tasks;
 use applied::AppliedCredentialState;
 use lease::LeaseKeeper;
+pub(crate) use progress::MAY_BE_IN_DOUBT;
 use relay::LeaderRelay;
 pub use status::may_serve;
 use watch::{MessageTaps, UsageReportBatcher, WatchContext, WatcherRegistry};

@@ -25,6 +25,10 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay between attempts. An election takes a few hundred milliseconds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Response metadata from the leader: the revision [may be in doubt](revoq_state::plan::may_be_in_doubt), which a
+/// follower may only see once it has applied that revision.
+pub(crate) const MAY_BE_IN_DOUBT: &str = "revoq-may-be-in-doubt";
+
 type FenceUpdateStream = Pin<Box<dyn Stream<Item = Result<v1::FenceUpdate, Status>> + Send>>;
 
 struct FenceSubscription {
@@ -36,6 +40,7 @@ struct FenceSubscription {
 
 impl Fencing {
     /// Streams the fence of a revision. Fails immediately if the revision is not committed, or was lost.
+    /// Afterwards, the local state shows whether it [may be in doubt](revoq_state::plan::may_be_in_doubt).
     pub async fn fence(
         self: &Arc<Self>,
         Revision(revision): Revision,
@@ -116,6 +121,9 @@ async fn at_leader(fencing: &Arc<Fencing>, revision: u64) -> Result<FenceUpdateS
     }
     let address = leadership.leader_address.ok_or_else(|| Status::unavailable("no leader is known"))?;
     let updates = fencing.state.peers.client(&address)?.fence(v1::PeerFenceRequest { revision }).await?;
+    if updates.metadata().contains_key(MAY_BE_IN_DOUBT) {
+        fencing.state.including(Revision(revision)).await?;
+    }
     if !older_leader::is_older(fencing, &address).await? {
         return Ok(Box::pin(updates.into_inner()));
     }

@@ -56,6 +56,13 @@ impl CredentialState {
         self.stale_read()
     }
 
+    /// Returns a state that includes the committed `revision`.
+    pub async fn including(&self, revision: Revision) -> Result<StateReader, Error> {
+        let state = self.stale_read()?;
+        // The local state keeps a round trip out of the fence time.
+        if state.applied() < revision.0 { self.read().await } else { Ok(state) }
+    }
+
     /// Returns this replica's local state. Fails after a fault, because the state may be wrong.
     pub fn stale_read(&self) -> Result<StateReader, Error> {
         self.group.fault().map_or(Ok(()), Err)?;

@@ -408,17 +408,51 @@ fn a_cutoff_after_the_recovery_selects_a_lost_certificate_with_a_later_date() {
     }
 }
 
+/// Whether the fence of `revision` is withheld, long after every date has passed.
+fn stays_in_doubt(plane: &TestControlPlane, revision: Revision) -> bool {
+    let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
+    let doubts = plan::denial_doubts(&plane.store, &targets, revision, START.plus(100 * DAY), &mut 0);
+    plan::may_be_in_doubt(&plane.store, revision).expect("reads") && !doubts.expect("reads").is_empty()
+}
+
+fn suspend_by_time(plane: &mut TestControlPlane, cutoff: Millis, now: Millis) -> Revision {
+    plane.time = now;
+    plane.transition(issued_before(None, cutoff), Transition::Suspend).expect("suspends").revision
+}
+
 #[test]
-fn a_date_beyond_the_clock_tolerance_casts_doubt_on_an_earlier_cutoff() {
+fn a_date_beyond_the_clock_tolerance_keeps_an_earlier_cutoff_in_doubt() {
     let (mut plane, _) = start();
-    plane.time = plane.time.plus(DAY);
-    plane.add("valve", 100, Some("ca"));
-    let is_in_doubt = |cutoff, now| {
-        query::misdated_certificate(&plane.store, &issued_before(None, cutoff), now).expect("reads").is_some()
-    };
-    let tolerated = plane.time.minus(2 * limits::SKEW_TOLERANCE_MS);
-    assert!(!is_in_doubt(START, tolerated) && is_in_doubt(START, tolerated.minus(1)));
-    assert!(is_in_doubt(plane.time, START) && !is_in_doubt(plane.time.plus(1), START));
+    let (early, date) = (START.plus(1), START.plus(DAY));
+    plane.time = date;
+    let misdated = plane.add("valve", 100, Some("ca"));
+    let tolerated = date.minus(2 * limits::SKEW_TOLERANCE_MS);
+    let cases = [(early, tolerated), (early, tolerated.minus(1)), (date.plus(1), START), (date, START)];
+    let revisions = cases.map(|(cutoff, now)| suspend_by_time(&mut plane, cutoff, now));
+    plane.transition(Selector::Id(misdated.id), REVOKE).expect("revokes");
+    let repeat = suspend_by_time(&mut plane, early, START);
+    assert_eq!(revisions.map(|revision| stays_in_doubt(&plane, revision)), [false, true, false, true]);
+    assert!(!plan::may_be_in_doubt(&plane.store, repeat).expect("reads"));
+    for (scope, count) in [(None, 1), (Some("default"), 1), (Some("acme"), 0)] {
+        let pruned = [plan::DenialTarget::Pruned(scope.map(name))];
+        let doubts = plan::denial_doubts(&plane.store, &pruned, revisions[1], date, &mut 0).expect("reads");
+        assert_eq!(doubts.len(), count, "{scope:?}");
+    }
+}
+
+#[test]
+fn a_full_page_of_revoked_certificates_may_hide_another_future_date() {
+    let (mut plane, _) = start();
+    let page = u32::try_from(limits::PAGE_SIZE_MAX).expect("fits");
+    for number in 1..=page {
+        plane.time = START.plus(DAY);
+        let misdated = plane.add("valve", 100 + number, Some("ca"));
+        plane.transition(Selector::Id(misdated.id), REVOKE).expect("revokes");
+        if number >= page - 1 {
+            let revision = suspend_by_time(&mut plane, START.plus(1), START);
+            assert_eq!(stays_in_doubt(&plane, revision), number == page);
+        }
+    }
 }
 
 #[test]
@@ -430,11 +464,9 @@ fn a_cutoff_is_in_doubt_if_it_misses_a_lost_certificate_because_the_recovery_has
     for (cutoff, is_missed) in [(now, true), (recovered.time, true), (recovered.time.plus(1), false)] {
         let (mut plane, by_time) =
             (TestControlPlane { time: now, ..copy(&recovered) }, issued_before(None, cutoff));
-        plane.transition(by_time.clone(), REVOKE).expect("revokes");
-        let doubt = query::misdated_recovery(&plane.store, &by_time, now).expect("reads");
+        let revision = plane.transition(by_time, REVOKE).expect("revokes").revision;
         plane.time = late;
-        assert_eq!((admits(&mut plane, &new), doubt.is_some()), (is_missed, is_missed), "{cutoff}");
-        assert_eq!(query::misdated_recovery(&plane.store, &by_time, late).expect("reads"), None);
+        assert_eq!([admits(&mut plane, &new), stays_in_doubt(&plane, revision)], [is_missed; 2], "{cutoff}");
     }
 }
 

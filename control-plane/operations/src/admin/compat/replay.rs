@@ -194,8 +194,7 @@ impl AdminOperations {
                                     | DenialDoubt::UnconfirmedIssuers(_)
                                     | DenialDoubt::UnknownIssuers(_)
                                     | DenialDoubt::Aliases(_)
-                                    | DenialDoubt::Misdated(_)
-                                    | DenialDoubt::MisdatedRecovery(_)
+                                    | DenialDoubt::FutureDate(_)
                             )
                         });
                         withhold_success(&done.doubts, false).map(drop)

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use revoq_consensus::StateReader;
-use revoq_credentials::{Authority, Certificate, Feature, FirstUse, Millis, Revision, Selector, TenantName};
+use revoq_credentials::{Authority, Feature, FirstUse, Revision, TenantName};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::cluster::ACTOR;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::cluster::epoch;
 use revoq_state::plan::{self, DenialDoubt, DenialTarget};
+use revoq_state::query::future_dates::FutureDate;
 use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
@@ -41,7 +42,7 @@ impl AdminOperations {
         let mut state = self.state.stale_read()?;
         let revision = if dry_run { Revision(state.applied() + 1) } else { revision };
         if targets.is_empty()
-            || !plan::may_be_in_doubt(&state, revision)?
+            || !(plan::may_be_in_doubt(&state, revision)? || targets.iter().any(DenialTarget::is_by_time))
             || (dry_run && self.needs_migration(&targets, true).await?)
         {
             return Ok(DenialAssessment::default());
@@ -75,28 +76,8 @@ impl AdminOperations {
         if !plan::may_be_in_doubt(&self.state.stale_read()?, revision)? {
             return Ok(Vec::new());
         }
-        self.targets_at(revision, scope).await
-    }
-
-    pub(super) async fn targets_at(
-        &self,
-        revision: Revision,
-        scope: Option<TenantName>,
-    ) -> Result<Vec<DenialTarget>, Error> {
-        let state = self.state_at(revision).await?;
+        let state = self.state.including(revision).await?;
         run_blocking(move || Ok(DenialTarget::at(&state, revision, scope.as_ref())?)).await
-    }
-
-    /// The doubt that a denial by time has selected what its caller meant. The fence of what it has selected holds.
-    pub(super) fn doubt_of_dates(&self, targets: &[DenialTarget]) -> Result<Option<DenialDoubt>, Error> {
-        let [DenialTarget::Selected(selector @ Selector::IssuedBefore { .. }, _)] = targets else {
-            return Ok(None);
-        };
-        let (state, now) = (self.state.stale_read()?, self.now());
-        Ok(match query::misdated_certificate(&state, selector, now)? {
-            Some(certificate) => Some(DenialDoubt::Misdated(Box::new(certificate))),
-            None => query::misdated_recovery(&state, selector, now)?.map(DenialDoubt::MisdatedRecovery),
-        })
     }
 
     /// Returns a revision whose fence covers every change so far. It is not that of a denial, which may be in doubt.
@@ -110,20 +91,13 @@ impl AdminOperations {
         Ok(Box::pin(self.cluster.propose(ACTOR, empty)).await??.revision)
     }
 
-    /// Returns a state that includes `revision`.
-    async fn state_at(&self, revision: Revision) -> Result<StateReader, Error> {
-        let state = self.state.stale_read()?;
-        // The local state keeps a round trip out of the fence time.
-        if state.applied() < revision.0 { self.state.read().await } else { Ok(state) }
-    }
-
     /// Returns a state that includes `revision`, and in which no migration is running that can extend its denial.
     async fn await_migration(
         &self,
         revision: Revision,
         targets: Vec<DenialTarget>,
     ) -> Result<StateReader, Error> {
-        let state = self.state_at(revision).await?;
+        let state = self.state.including(revision).await?;
         if !query::is_migrating(&state)? {
             return Ok(state);
         }
@@ -206,8 +180,7 @@ fn describe(doubt: &DenialDoubt) -> String {
         DenialDoubt::LaterRule => "it followed a recovery and a first-use rule was confirmed later, so it may have \
             missed a lost registration; if it was a denial, repeat it"
             .to_owned(),
-        DenialDoubt::Misdated(certificate) => describe_misdated(certificate),
-        DenialDoubt::MisdatedRecovery(time) => describe_misdated_recovery(*time),
+        DenialDoubt::FutureDate(date) => describe_future_date(*date),
         DenialDoubt::LaterIssuer => LATER_ISSUER.to_owned(),
         DenialDoubt::Aliases(devices) => format!(
             "it may have selected a registration that a recovery lost, and it misses the new registration, which has \
@@ -261,16 +234,13 @@ fn describe(doubt: &DenialDoubt) -> String {
     }
 }
 
-fn describe_misdated(Certificate { id, issued, .. }: &Certificate) -> String {
+fn describe_future_date(FutureDate { time, certificate }: FutureDate) -> String {
+    let (subject, alternative) = match certificate {
+        Some(id) => (format!("certificate {id}"), ", or after revoking those certificates by ID"),
+        None => ("a recovery".to_owned(), ""),
+    };
     format!(
-        "it may miss certificates from a period in which cluster time was ahead: certificate {id} is dated {issued}. \
-         Repeat it with a later time, or revoke those certificates by ID"
-    )
-}
-
-fn describe_misdated_recovery(time: Millis) -> String {
-    format!(
-        "it may miss lost certificates from a period in which cluster time was ahead: the recovery is dated {time}. \
-         Repeat it with a later time"
+        "it may have missed certificates from a period in which cluster time was ahead: {subject} is dated {time}. \
+         Repeat it with a later time{alternative}"
     )
 }

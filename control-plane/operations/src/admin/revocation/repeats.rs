@@ -21,12 +21,10 @@ impl AdminOperations {
         revision: Revision,
     ) -> Result<Revision, Error> {
         let permit = self.access.permit(caller, AdminAction::Fence)?;
+        self.state.including(revision).await?;
         let targets = self.targets_to_assess(revision, permit.tenant().cloned()).await?;
         let linked = Box::pin(self.relink_for_older_nodes(permit, &targets)).await?;
-        let mut assessment = Box::pin(self.assess_denial(targets, revision, false)).await?;
-        assessment
-            .doubts
-            .extend(self.doubt_of_dates(&self.targets_at(revision, permit.tenant().cloned()).await?)?);
+        let assessment = Box::pin(self.assess_denial(targets, revision, false)).await?;
         withhold_success(&assessment.doubts, false).map_err(|error| {
             Error::Precondition(format!("{error}. To repeat the denial, use a new idempotency key"))
         })?;

@@ -174,9 +174,7 @@ impl AdminOperations {
             if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
         let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
         // Done afterwards, so that it does not delay the change.
-        let misdated = self.doubt_of_dates(&targets)?;
         done.doubts = Box::pin(self.assess_denial(targets, done.revision, dry_run)).await?.doubts;
-        done.doubts.extend(misdated);
         if done.doubts.is_empty() && !dry_run && !done.is_committed {
             done.revision = match self.store_unchanged_outcome(permit).await? {
                 Some(stored) => stored,

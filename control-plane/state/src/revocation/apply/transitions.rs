@@ -22,6 +22,7 @@ use crate::compat::format_3;
 use crate::error::Error;
 use crate::limits::COMMENT_BYTES_MAX;
 use crate::logins::apply::{jwt, passwords, tokens};
+use crate::query::future_dates::{self, MissedDates};
 use crate::query::{self, SelectorMatches, select};
 use crate::{bridges, certificates, keys, policies, sso, tenants, webhooks};
 
@@ -54,9 +55,31 @@ pub(crate) fn change(
     // The event makes broker nodes forget that they have rejected a lost certificate.
     done.announce |= is_pending;
     jwt::identities::record_without_issuer(transaction, selector, transition)?;
+    note_future_date(transaction, selector, transition)?;
     draft.detail = detail(transition, &done, comment);
     transaction.entries.push(draft);
     Ok(done)
+}
+
+/// Records that a denial by time has missed a [future date](future_dates), if it has.
+fn note_future_date(
+    transaction: &mut CommandTransaction<'_>,
+    selector: &Selector,
+    transition: Transition,
+) -> Result<(), ReadError> {
+    if let Selector::IssuedBefore { tenant, .. } = selector
+        && transition != Transition::Reactivate
+        && query::derives_denials(transaction)?
+        && let Some(date) = future_dates::missed_by(transaction, selector, transaction.time)?
+    {
+        let last = transaction.revision;
+        for key in [Some(tenant), None].map(keys::missed_dates) {
+            let earlier: Option<MissedDates> = query::row(transaction, &key)?;
+            let (first, latest) = earlier.map_or((last, date), |of| (of.first, of.latest.max(date)));
+            transaction.put(key, &MissedDates { first, last, latest });
+        }
+    }
+    Ok(())
 }
 
 /// See [`IMPORT_REMOVAL_COMMENT`].

@@ -89,6 +89,11 @@ impl DenialTarget {
         }
     }
 
+    /// Whether it selects by time of issue.
+    pub fn is_by_time(&self) -> bool {
+        matches!(self, DenialTarget::Selected(Selector::IssuedBefore { .. }, _))
+    }
+
     /// Whether it includes certificates that the change does not name: those of a device, or successors.
     pub(super) fn is_indirect(&self) -> bool {
         use Selector::*;

@@ -15,6 +15,7 @@ use crate::cluster::epoch;
 use crate::compat::may_be_recovered;
 use crate::compat::plan::{denied_only_in_format_4, misses_successors};
 use crate::query;
+use crate::query::future_dates::{self, FutureDate};
 
 /// A reason why a denial may have missed a certificate.
 #[derive(Debug)]
@@ -43,17 +44,16 @@ pub enum DenialDoubt {
     LaterIssuer,
     /// The denial may have selected the lost registrations of these devices. It does not select their new ones.
     Aliases(BTreeSet<(TenantName, DeviceName)>),
-    /// See [`query::misdated_certificate`].
-    Misdated(Box<Certificate>),
-    /// See [`query::misdated_recovery`].
-    MisdatedRecovery(Millis),
+    /// See [`future_dates`].
+    FutureDate(FutureDate),
 }
 
 /// Whether a denial at `revision` can be in doubt or await the migration. A replica that has not applied the revision
-/// can tell too, because a recovery reaches it in its first snapshot.
+/// can tell too, because a recovery reaches it in its first snapshot, unless the denial is [by time](DenialTarget::is_by_time).
 pub fn may_be_in_doubt(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {
     Ok(query::migration_end(reader)?.is_none_or(|end| revision < end)
-        || !query::lineages::gaps(reader)?.is_empty())
+        || !query::lineages::gaps(reader)?.is_empty()
+        || future_dates::missed_at(reader, None, revision)?.is_some())
 }
 
 /// The doubts about the denial of `targets` at `revision`. If it [depends](depends_on_migration) on a running
@@ -62,6 +62,7 @@ pub fn denial_doubts(
     reader: &dyn Reader,
     targets: &[DenialTarget],
     revision: Revision,
+    now: Millis,
     searched: &mut u64,
 ) -> Result<Vec<DenialDoubt>, ReadError> {
     let (mut doubts, is_early) = (Vec::new(), query::precedes_migration(reader, revision)?);
@@ -90,7 +91,28 @@ pub fn denial_doubts(
     }
     let devices = aliases::missed_devices(reader, targets, revision)?;
     doubts.extend((!devices.is_empty()).then_some(DenialDoubt::Aliases(devices)));
+    for target in targets {
+        doubts.extend(missed_date(reader, target, revision, now)?.map(DenialDoubt::FutureDate));
+    }
     Ok(doubts)
+}
+
+/// A date that was in the future at `revision`. A dry run and a denial before format 4 leave no record, so one that is
+/// in the future `now` counts too.
+fn missed_date(
+    reader: &dyn Reader,
+    target: &DenialTarget,
+    revision: Revision,
+    now: Millis,
+) -> Result<Option<FutureDate>, ReadError> {
+    match target {
+        DenialTarget::Selected(selector @ Selector::IssuedBefore { tenant, time, .. }, _) => {
+            let recorded = future_dates::missed_at(reader, Some(tenant), revision)?;
+            Ok(future_dates::missed_by(reader, selector, now)?.or(recorded.filter(|date| *time <= date.time)))
+        }
+        DenialTarget::Pruned(scope) => future_dates::missed_at(reader, scope.as_ref(), revision),
+        _ => Ok(None),
+    }
 }
 
 /// The doubt that arises if a recovery may have lost the path from one authority to another.
@@ -153,9 +175,7 @@ pub fn awaited_templates(
 
 /// Like [`scopes_by_registration`], but only for the names and labels that templates derive.
 fn scopes_by_template(targets: &[DenialTarget]) -> BTreeSet<Option<&TenantName>> {
-    let is_by_time =
-        |target: &DenialTarget| matches!(target, DenialTarget::Selected(Selector::IssuedBefore { .. }, _));
-    scopes_by_registration(targets.iter().filter(|target| !is_by_time(target)))
+    scopes_by_registration(targets.iter().filter(|target| !target.is_by_time()))
 }
 
 /// The tenants in which `targets` may select certificates by their registration. `None` stands for all.

@@ -3,6 +3,7 @@
 mod admissions;
 pub mod crls;
 pub mod dependents;
+pub mod future_dates;
 mod select;
 
 use revoq_credentials::{Denial, DeviceCredential, Fingerprint, Millis, State, TenantName};
@@ -13,7 +14,7 @@ use crate::query::{jwt, password_by_fingerprint, row, row_by_fingerprint, tenant
 pub use admissions::AdmissionEvaluator;
 pub(crate) use admissions::{chain, revoked_and_deleted};
 pub(crate) use select::expect_found;
-pub use select::{SELECTOR_MATCH_MAX, SelectorMatches, misdated_certificate, misdated_recovery, select};
+pub use select::{SELECTOR_MATCH_MAX, SelectorMatches, select};
 
 /// The credential of any kind with this fingerprint.
 pub(crate) fn credential_by_fingerprint(

@@ -1,16 +1,14 @@
 //! Resolves selectors. The refusals here are frozen because `apply` writes them to the audit log.
 
-use revoq_credentials::lineage::HistoryGap;
 use revoq_credentials::{
-    Authority, AuthorityName, Certificate, Device, DeviceCredential, DeviceName, Fingerprint, Millis,
-    Refusal, Selector, State, Tenant, TenantName,
+    Authority, AuthorityName, Certificate, Device, DeviceCredential, DeviceName, Fingerprint, Refusal,
+    Selector, Tenant, TenantName,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use crate::error::Error;
 use crate::keys;
-use crate::limits::{PAGE_SIZE_MAX, SKEW_TOLERANCE_MS, count};
-use crate::query::lineages::gaps;
+use crate::limits::count;
 use crate::query::renewals::deleted_predecessors;
 use crate::query::{
     authority, device, jwt, password, passwords_of_device, row, row_by_fingerprint, rows_by_serial,
@@ -190,38 +188,7 @@ fn not_found_refusal(selector: &Selector) -> Refusal {
 /// not expanded into credentials, so the limit does not apply to them.
 pub const SELECTOR_MATCH_MAX: usize = count!(50_000, model: 3);
 
-/// A certificate that a selector by time may miss, because its recorded time of issue is still in the future.
-pub fn misdated_certificate(
-    reader: &dyn Reader,
-    selector: &Selector,
-    now: Millis,
-) -> Result<Option<Certificate>, ReadError> {
-    let Selector::IssuedBefore { tenant, authority, time } = selector else { return Ok(None) };
-    let (prefix, end) = revoq_rows::prefix(time_index(tenant, authority.as_ref()));
-    let from = keys::issued(prefix, first_misdated(*time, now));
-    let found = rows_of_index(reader, (from, end), PAGE_SIZE_MAX)?;
-    let may_have_more = found.len() == PAGE_SIZE_MAX;
-    Ok(found.into_iter().rfind(|certificate| may_have_more || certificate.status.state < State::Revoked))
-}
-
-/// The time of a recovery whose lost certificates a selector by time may miss, because that time is still in the future.
-pub fn misdated_recovery(
-    reader: &dyn Reader,
-    selector: &Selector,
-    now: Millis,
-) -> Result<Option<Millis>, ReadError> {
-    let Selector::IssuedBefore { time, .. } = selector else { return Ok(None) };
-    let latest = gaps(reader)?.iter().map(HistoryGap::resumed).max();
-    Ok(latest.filter(|resumed| first_misdated(*time, now) <= *resumed))
-}
-
-/// The earliest time that is in the future, and that `cutoff` does not select.
-fn first_misdated(cutoff: Millis, now: Millis) -> Millis {
-    // Two replicas may deviate from cluster time in opposite directions.
-    now.plus(2 * SKEW_TOLERANCE_MS + 1).max(cutoff)
-}
-
-fn time_index(tenant: &TenantName, authority: Option<&AuthorityName>) -> Vec<u8> {
+pub(super) fn time_index(tenant: &TenantName, authority: Option<&AuthorityName>) -> Vec<u8> {
     match authority {
         Some(_) => keys::of_authority(tenant, authority),
         None => keys::of_tenant(tenant),

@@ -64,7 +64,8 @@ fn it_does_not_override_a_deletion_whose_revision_is_unknown() {
     let mut plane = recovered(site_rule());
     registered(&mut plane, "factory");
     let deletion = [plan::DenialTarget::Selected(device("pump"), Transition::Delete)];
-    let doubts = plan::denial_doubts(&plane.store, &deletion, Revision(0), &mut 0).expect("reads");
+    let doubts =
+        plan::denial_doubts(&plane.store, &deletion, Revision(0), plane.time, &mut 0).expect("reads");
     assert!(matches!(doubts.last(), Some(plan::DenialDoubt::Aliases(_))), "{doubts:?}");
 }
 

@@ -489,7 +489,7 @@ fn confirm_issuers(plane: &mut TestControlPlane, named: &str) -> Result<Outcome,
 
 fn doubts_at(plane: &TestControlPlane, revision: Revision) -> Vec<plan::DenialDoubt> {
     let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
-    plan::denial_doubts(&plane.store, &targets, revision, &mut 0).expect("reads")
+    plan::denial_doubts(&plane.store, &targets, revision, plane.time, &mut 0).expect("reads")
 }
 
 fn doubts_issuers(plane: &TestControlPlane, revision: Revision) -> bool {
@@ -577,7 +577,7 @@ fn the_denial_of_an_authority_is_in_doubt_while_an_unrelated_rule_is_unconfirmed
     force(&mut plane);
     let revision = plane.transition(authority_selector("other"), REVOKE).expect("denies").revision;
     let list = [plan::DenialTarget::Crl(TenantName::default(), name("list"))];
-    let of_list = plan::denial_doubts(&plane.store, &list, revision, &mut 0).expect("reads");
+    let of_list = plan::denial_doubts(&plane.store, &list, revision, plane.time, &mut 0).expect("reads");
     for doubts in [doubts_at(&plane, revision), of_list] {
         assert!(matches!(doubts[..], [plan::DenialDoubt::LostRegistrations(_)]), "{doubts:?}");
     }
@@ -605,7 +605,8 @@ fn a_denial_by_time_that_overtakes_the_links_of_a_restored_path_is_in_doubt_even
     plane.run_unchecked(Operation::FinishLinking { tenant, authority, scanned: None }).expect("finishes");
     let late = plane.transition(by_authority(&plane, "factory", true), REVOKE).expect("denies").revision;
     let pruned =
-        plan::denial_doubts(&plane.store, &[plan::DenialTarget::Pruned(None)], early, &mut 0).expect("reads");
+        plan::denial_doubts(&plane.store, &[plan::DenialTarget::Pruned(None)], early, plane.time, &mut 0)
+            .expect("reads");
     for doubts in [doubts_at(&plane, early), pruned] {
         assert!(matches!(doubts[..], [plan::DenialDoubt::LaterIssuer]), "{doubts:?}");
     }
@@ -1087,7 +1088,7 @@ fn neither_pruning_nor_confirming_a_rule_ends_the_doubt_about_a_denial_by_time()
         .map(|(selector, transition)| plane.transition(selector, transition).expect("denies").revision);
     let doubts = |plane: &TestControlPlane, revision, scope| {
         let targets = plan::DenialTarget::at(&plane.store, revision, scope).expect("reads");
-        plan::denial_doubts(&plane.store, &targets, revision, &mut 0).expect("reads").len()
+        plan::denial_doubts(&plane.store, &targets, revision, plane.time, &mut 0).expect("reads").len()
     };
     let (other, mut pruned) = (name("other"), copy(&plane));
     pruned.run(Operation::PruneAudit { until: pruned.last_entry().number }).expect("prunes");

@@ -1,0 +1,63 @@
+//! Dates that were recorded while cluster time was ahead, and that can hide certificates from a denial by time.
+
+use minicbor::{Decode, Encode};
+use revoq_credentials::lineage::HistoryGap;
+use revoq_credentials::{CertificateId, Millis, Revision, Selector, State, TenantName};
+use revoq_rows::{ReadError, Reader};
+
+use super::select::time_index;
+use crate::keys;
+use crate::limits::{PAGE_SIZE_MAX, SKEW_TOLERANCE_MS};
+use crate::query::lineages::gaps;
+use crate::query::{row, rows_of_index};
+
+/// The date of a certificate, or of a recovery, whose lost certificates may have any date up to then.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct FutureDate {
+    /// The recorded time.
+    #[n(0)]
+    pub time: Millis,
+    /// `None` for a recovery.
+    #[n(1)]
+    pub certificate: Option<CertificateId>,
+}
+
+/// The first and the last denial that missed a future date. They stay in doubt after the date has passed.
+#[derive(Encode, Decode)]
+pub(crate) struct MissedDates {
+    #[n(0)]
+    pub(crate) first: Revision,
+    #[n(1)]
+    pub(crate) last: Revision,
+    #[n(2)]
+    pub(crate) latest: FutureDate,
+}
+
+/// A date that is in the future at `now`, and that a selector by time does not reach.
+pub(crate) fn missed_by(
+    reader: &dyn Reader,
+    selector: &Selector,
+    now: Millis,
+) -> Result<Option<FutureDate>, ReadError> {
+    let Selector::IssuedBefore { tenant, authority, time } = selector else { return Ok(None) };
+    // Two replicas may deviate from cluster time in opposite directions.
+    let first = now.plus(2 * SKEW_TOLERANCE_MS + 1).max(*time);
+    let (prefix, end) = revoq_rows::prefix(time_index(tenant, authority.as_ref()));
+    let page = rows_of_index(reader, (keys::issued(prefix, first), end), PAGE_SIZE_MAX)?;
+    let may_have_more = page.len() == PAGE_SIZE_MAX;
+    let certificate = page.iter().rfind(|one| may_have_more || one.status.state < State::Revoked);
+    let recovery = gaps(reader)?.iter().map(HistoryGap::resumed).max().filter(|time| first <= *time);
+    Ok(certificate
+        .map(|one| FutureDate { time: one.issued, certificate: Some(one.id) })
+        .max(recovery.map(|time| FutureDate { time, certificate: None })))
+}
+
+/// The latest date that a denial at `revision` may have missed, in one tenant or in any.
+pub(crate) fn missed_at(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+    revision: Revision,
+) -> Result<Option<FutureDate>, ReadError> {
+    let missed: Option<MissedDates> = row(reader, &keys::missed_dates(scope))?;
+    Ok(missed.filter(|of| (of.first..=of.last).contains(&revision)).map(|of| of.latest))
+}
