@@ -433,10 +433,27 @@ fn a_date_beyond_the_clock_tolerance_keeps_an_earlier_cutoff_in_doubt() {
     let repeat = suspend_by_time(&mut plane, early, START);
     assert_eq!(revisions.map(|revision| stays_in_doubt(&plane, revision)), [false, true, false, true]);
     assert!(!plan::may_be_in_doubt(&plane.store, repeat).expect("reads"));
+    plane.time = date;
+    plane.add("valve", 101, Some("ca"));
+    let targets = plan::DenialTarget::at(&plane.store, repeat, None).expect("reads");
+    let doubts = plan::denial_doubts(&plane.store, &targets, repeat, START, &mut 0).expect("reads");
+    assert!(doubts.is_empty(), "a later certificate casts no doubt");
     for (scope, count) in [(None, 1), (Some("default"), 1), (Some("acme"), 0)] {
         let pruned = [plan::DenialTarget::Pruned(scope.map(name))];
         let doubts = plan::denial_doubts(&plane.store, &pruned, revisions[1], date, &mut 0).expect("reads");
         assert_eq!(doubts.len(), count, "{scope:?}");
+    }
+}
+
+#[test]
+fn a_replayed_denial_by_time_is_in_doubt_only_if_the_original_was() {
+    let (mut backup, _) = start();
+    backup.time = START.plus(DAY);
+    backup.add("valve", 100, Some("ca"));
+    for (time, is_missed) in [(START, true), (backup.time, false)] {
+        let mut plane = recover(&backup, &backup);
+        replay_as_of(&mut plane, time, issued_before(None, START.plus(1)), REVOKE);
+        assert_eq!(stays_in_doubt(&plane, plane.revision), is_missed);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use revoq_consensus::StateReader;
+use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::{Authority, Feature, FirstUse, Revision, TenantName};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
@@ -236,11 +237,14 @@ fn describe(doubt: &DenialDoubt) -> String {
 
 fn describe_future_date(FutureDate { time, certificate }: FutureDate) -> String {
     let (subject, alternative) = match certificate {
-        Some(id) => (format!("certificate {id}"), ", or after revoking those certificates by ID"),
-        None => ("a recovery".to_owned(), ""),
+        Some(id) => (
+            format!("certificate {id}"),
+            format!(", or first revoke those certificates by ID if there are fewer than {PAGE_SIZE_MAX}"),
+        ),
+        None => ("a recovery".to_owned(), String::new()),
     };
     format!(
-        "it may have missed certificates from a period in which cluster time was ahead: {subject} is dated {time}. \
-         Repeat it with a later time{alternative}"
+        "it may miss certificates from a period in which cluster time was ahead: {subject} is dated {time}. \
+         Repeat it with a cutoff after that date{alternative}"
     )
 }

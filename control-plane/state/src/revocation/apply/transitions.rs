@@ -67,10 +67,13 @@ fn note_future_date(
     selector: &Selector,
     transition: Transition,
 ) -> Result<(), ReadError> {
-    if let Selector::IssuedBefore { tenant, .. } = selector
-        && transition != Transition::Reactivate
+    let Selector::IssuedBefore { tenant, .. } = selector else { return Ok(()) };
+    let (time, mut gaps) = (transaction.effective_time, query::lineages::gaps(transaction)?);
+    // A replayed denial preceded the recovery that replays it.
+    gaps.pop_if(|_| time != transaction.time);
+    if transition != Transition::Reactivate
         && query::derives_denials(transaction)?
-        && let Some(date) = future_dates::missed_by(transaction, selector, transaction.time)?
+        && let Some(date) = future_dates::missed_by(transaction, selector, time, &gaps)?
     {
         let last = transaction.revision;
         for key in [Some(tenant), None].map(keys::missed_dates) {

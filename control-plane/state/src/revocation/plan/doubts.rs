@@ -97,8 +97,8 @@ pub fn denial_doubts(
     Ok(doubts)
 }
 
-/// A date that was in the future at `revision`. A dry run and a denial before format 4 leave no record, so one that is
-/// in the future `now` counts too.
+/// A date that was in the future at `revision`. A dry run and a denial before format 4 leave no record, so they are
+/// evaluated as of `now`.
 fn missed_date(
     reader: &dyn Reader,
     target: &DenialTarget,
@@ -107,8 +107,13 @@ fn missed_date(
 ) -> Result<Option<FutureDate>, ReadError> {
     match target {
         DenialTarget::Selected(selector @ Selector::IssuedBefore { tenant, time, .. }, _) => {
-            let recorded = future_dates::missed_at(reader, Some(tenant), revision)?;
-            Ok(future_dates::missed_by(reader, selector, now)?.or(recorded.filter(|date| *time <= date.time)))
+            let recorded =
+                future_dates::missed_at(reader, Some(tenant), revision)?.filter(|date| *time <= date.time);
+            let is_dry_run = query::audit_at(reader, revision, 1)?.is_empty();
+            if recorded.is_none() && !is_dry_run && !query::precedes_migration(reader, revision)? {
+                return Ok(None);
+            }
+            Ok(future_dates::missed_by(reader, selector, now, &query::lineages::gaps(reader)?)?.or(recorded))
         }
         DenialTarget::Pruned(scope) => future_dates::missed_at(reader, scope.as_ref(), revision),
         _ => Ok(None),

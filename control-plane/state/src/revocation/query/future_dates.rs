@@ -8,7 +8,6 @@ use revoq_rows::{ReadError, Reader};
 use super::select::time_index;
 use crate::keys;
 use crate::limits::{PAGE_SIZE_MAX, SKEW_TOLERANCE_MS};
-use crate::query::lineages::gaps;
 use crate::query::{row, rows_of_index};
 
 /// The date of a certificate, or of a recovery, whose lost certificates may have any date up to then.
@@ -33,20 +32,22 @@ pub(crate) struct MissedDates {
     pub(crate) latest: FutureDate,
 }
 
-/// A date that is in the future at `now`, and that a selector by time does not reach.
+/// A date that is in the future at `now`, and that a selector by time does not reach. `gaps` are those before the denial.
 pub(crate) fn missed_by(
     reader: &dyn Reader,
     selector: &Selector,
     now: Millis,
+    gaps: &[HistoryGap],
 ) -> Result<Option<FutureDate>, ReadError> {
     let Selector::IssuedBefore { tenant, authority, time } = selector else { return Ok(None) };
     // Two replicas may deviate from cluster time in opposite directions.
     let first = now.plus(2 * SKEW_TOLERANCE_MS + 1).max(*time);
     let (prefix, end) = revoq_rows::prefix(time_index(tenant, authority.as_ref()));
     let page = rows_of_index(reader, (keys::issued(prefix, first), end), PAGE_SIZE_MAX)?;
-    let may_have_more = page.len() == PAGE_SIZE_MAX;
-    let certificate = page.iter().rfind(|one| may_have_more || one.status.state < State::Revoked);
-    let recovery = gaps(reader)?.iter().map(HistoryGap::resumed).max().filter(|time| first <= *time);
+    // A full page may be followed by one that is not revoked.
+    let certificate =
+        page.iter().rfind(|one| one.status.state < State::Revoked).or(page.get(PAGE_SIZE_MAX - 1));
+    let recovery = gaps.iter().map(HistoryGap::resumed).max().filter(|time| first <= *time);
     Ok(certificate
         .map(|one| FutureDate { time: one.issued, certificate: Some(one.id) })
         .max(recovery.map(|time| FutureDate { time, certificate: None })))

@@ -83,7 +83,7 @@ impl PendingTransition {
             let earlier: PendingTransition = decode_row(&key, &bytes)?;
             match self.cutoffs(&earlier) {
                 Some((new, old)) if old <= new && earlier.after <= self.after => {
-                    replaced.push((key, earlier))
+                    replaced.push((key, earlier));
                 }
                 Some((new, old)) => similar.push((new.0.abs_diff(old.0), (key, earlier))),
                 None => {}
