@@ -458,6 +458,27 @@ fn a_replayed_denial_by_time_is_in_doubt_only_if_the_original_was() {
 }
 
 #[test]
+fn the_future_date_of_a_superseded_certificate_casts_doubt_until_its_successors_are_revoked() {
+    for is_deleted in [false, true] {
+        let (mut plane, _) = start();
+        plane.time = START.plus(DAY);
+        let misdated = certificate("default", "pump", 100, None, START);
+        plane.run(add_certificate(&misdated)).expect("registers");
+        plane.time = START.plus(2);
+        let successor = renew_and_connect(&mut plane, &misdated);
+        if is_deleted {
+            plane.transition(Selector::Id(misdated.id), Transition::Delete).expect("deletes");
+        }
+        let missed = suspend_by_time(&mut plane, START.plus(1), START.plus(3));
+        assert!(admits(&mut plane, &successor));
+        assert!(stays_in_doubt(&plane, missed), "{is_deleted}");
+        plane.transition(Selector::Id(misdated.id), REVOKE).expect("revokes");
+        let repeat = suspend_by_time(&mut plane, START.plus(1), START.plus(3));
+        assert!(!admits(&mut plane, &successor) && !stays_in_doubt(&plane, repeat), "{is_deleted}");
+    }
+}
+
+#[test]
 fn a_full_page_of_revoked_certificates_may_hide_another_future_date() {
     let (mut plane, _) = start();
     let page = u32::try_from(limits::PAGE_SIZE_MAX).expect("fits");

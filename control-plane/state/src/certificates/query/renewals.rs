@@ -1,6 +1,7 @@
 //! Queries about renewal. The refusals here are frozen because `apply` writes them to the audit log.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use revoq_credentials::ids::PageToken;
 use revoq_credentials::lineage::has_external_origin;
@@ -188,15 +189,15 @@ pub(crate) fn is_deniable(reader: &dyn Reader, certificate: &Certificate) -> Res
         || reader.get(&deleted_predecessor_key(certificate))?.is_some())
 }
 
-/// The deleted predecessors that were issued before `time`. Stops once there are more than `limit`.
+/// The deleted predecessors that were issued in `period`. Stops once there are more than `limit`.
 pub(crate) fn deleted_predecessors(
     reader: &dyn Reader,
     (tenant, authority): (&TenantName, Option<&AuthorityName>),
-    time: Millis,
+    period: Range<Millis>,
     limit: usize,
 ) -> Result<Vec<Certificate>, ReadError> {
-    let mut from = keys::deleted_predecessors(tenant);
-    let to = keys::issued(from.clone(), time);
+    let [mut from, to] =
+        [period.start, period.end].map(|time| keys::issued(keys::deleted_predecessors(tenant), time));
     let (mut admissions, mut found) = (AdmissionEvaluator::new(reader)?, Vec::new());
     while found.len() <= limit
         && let page @ [.., last] = &query::rows_of_index(reader, (from, to.clone()), PAGE_SIZE_MAX)?[..]

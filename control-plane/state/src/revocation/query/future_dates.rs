@@ -8,6 +8,7 @@ use revoq_rows::{ReadError, Reader};
 use super::select::time_index;
 use crate::keys;
 use crate::limits::{PAGE_SIZE_MAX, SKEW_TOLERANCE_MS};
+use crate::query::renewals::{deleted_predecessors, imposed_by};
 use crate::query::{row, rows_of_index};
 
 /// The date of a certificate, or of a recovery, whose lost certificates may have any date up to then.
@@ -43,10 +44,21 @@ pub(crate) fn missed_by(
     // Two replicas may deviate from cluster time in opposite directions.
     let first = now.plus(2 * SKEW_TOLERANCE_MS + 1).max(*time);
     let (prefix, end) = revoq_rows::prefix(time_index(tenant, authority.as_ref()));
-    let page = rows_of_index(reader, (keys::issued(prefix, first), end), PAGE_SIZE_MAX)?;
-    // A full page may be followed by one that is not revoked.
-    let certificate =
-        page.iter().rfind(|one| one.status.state < State::Revoked).or(page.get(PAGE_SIZE_MAX - 1));
+    let mut found = rows_of_index(reader, (keys::issued(prefix, first), end), PAGE_SIZE_MAX)?;
+    found.extend(deleted_predecessors(
+        reader,
+        (tenant, authority.as_ref()),
+        first..Millis(u64::MAX),
+        PAGE_SIZE_MAX,
+    )?);
+    // A full page may be followed by a certificate that is not revoked.
+    let mut certificate = found.get(PAGE_SIZE_MAX - 1);
+    for one in &found {
+        // A superseded certificate would have passed the denial on to its successors.
+        if imposed_by(reader, one)?.is_none_or(|imposed| imposed.state < State::Revoked) {
+            certificate = Some(one);
+        }
+    }
     let recovery = gaps.iter().map(HistoryGap::resumed).max().filter(|time| first <= *time);
     Ok(certificate
         .map(|one| FutureDate { time: one.issued, certificate: Some(one.id) })

@@ -1,8 +1,8 @@
 //! Resolves selectors. The refusals here are frozen because `apply` writes them to the audit log.
 
 use revoq_credentials::{
-    Authority, AuthorityName, Certificate, Device, DeviceCredential, DeviceName, Fingerprint, Refusal,
-    Selector, Tenant, TenantName,
+    Authority, AuthorityName, Certificate, Device, DeviceCredential, DeviceName, Fingerprint, Millis,
+    Refusal, Selector, Tenant, TenantName,
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
@@ -94,7 +94,7 @@ fn find(reader: &dyn Reader, selector: &Selector) -> Result<Vec<DeviceCredential
             found.extend(deleted_predecessors(
                 reader,
                 (tenant, authority.as_ref()),
-                *time,
+                Millis(0)..*time,
                 SELECTOR_MATCH_MAX,
             )?);
             found
