@@ -26,7 +26,6 @@ use clap::{Parser, Subcommand};
 use credentials::{admission, lifecycle, revoke, start, successors};
 use messaging::{bridge, mesh, messages, persistent, publishers, scale, sessions, webhooks};
 use recovery::{archive, failover, fleet, partition, storm};
-use servers::{node, replica};
 use watch::watchers;
 
 /// The same allocator as in the replica and broker node binaries.
@@ -100,15 +99,9 @@ enum BenchCommand {
     /// Internal: a process of clients for the benchmarks of messages and connections.
     #[command(hide = true)]
     Load,
-    /// Internal: a replica.
-    #[command(hide = true)]
-    Replica,
     /// Internal: a process of brokers that `watch` starts.
     #[command(hide = true)]
     Watchers,
-    /// Internal: a broker.
-    #[command(hide = true)]
-    Node,
 }
 
 #[tokio::main]
@@ -149,8 +142,6 @@ async fn main() -> anyhow::Result<()> {
         BenchCommand::Cleanup(arguments) => Box::pin(remote::cleanup(&arguments)).await,
         BenchCommand::Load => load::worker().await,
         BenchCommand::Devices => devices::worker().await,
-        BenchCommand::Replica => Box::pin(replica::worker()).await,
         BenchCommand::Watchers => Box::pin(watchers::worker()).await,
-        BenchCommand::Node => Box::pin(node::worker()).await,
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::client::{MqttClient, clean, message};
 use crate::report::{Thresholds, print_json, row};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary, free_addresses};
+use crate::servers::{ClusterOptions, ClusterSize, ReleaseCluster, TcpOrTls, broker_binary, free_addresses};
 use crate::system::clock::within;
 use crate::system::machine::MachineInfo;
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(arguments: &PartitionArguments) -> Result<()> {
     println!("{machine}\n{}", serde_json::to_string(arguments)?);
     let relays = [relay(mesh[0], is_up.subscribe()).await?, relay(mesh[1], is_up.subscribe()).await?];
     let (broker, size) = (broker_binary(None)?, ClusterSize { replicas: 1, nodes: 2 });
-    let starting = ReleaseCluster::launch(&broker, size, None, &[], |n, command| {
+    let starting = ReleaseCluster::launch(&broker, size, ClusterOptions::default(), |n, command| {
         command.env("REVOQ_BROKER_MESH_LISTEN", mesh[n].to_string());
         command.env("REVOQ_BROKER_ADVERTISE", relays[n].to_string());
     });

@@ -6,9 +6,7 @@ pub(crate) mod admin;
 mod certificates;
 pub(crate) mod mosquitto;
 mod nats;
-pub(crate) mod node;
 mod release;
-pub(crate) mod replica;
 mod revoq;
 mod roles;
 mod rumqttd;
@@ -33,7 +31,7 @@ use crate::system::machine::MachineInfo;
 use crate::system::usage::ResourceUsage;
 pub(crate) use certificates::BenchAuthority;
 pub(crate) use nats::NatsCluster;
-pub(crate) use release::{ClusterSize, ReleaseCluster, broker_binary};
+pub(crate) use release::{ClusterOptions, ClusterSize, ReleaseCluster, broker_binary};
 pub(crate) use revoq::LOGIN;
 pub(crate) use roles::{ByRole, ProcessRoles};
 

@@ -4,26 +4,31 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::try_join_all;
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::context::Bundle;
 use revoq_proto::{pem, v1};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 
-use super::revoq::{DEVICE, credentials, start_node};
-use super::{POLL_INTERVAL, ProcessRoles, ServerProcess, TcpOrTls, free_addresses};
+use super::revoq::{DEVICE, credentials};
+use super::{POLL_INTERVAL, ProcessRoles, ServerKind, ServerProcess, TcpOrTls, first_line, free_addresses};
 use crate::load::{LoadProcess, ServerTarget};
 use crate::report::statistics::LatencySummary;
 use crate::servers::admin::{AUTHORITY, TENANT, create_authority, join_token};
 use crate::system::clock::{now_ns, within};
-use crate::system::http::{metric, until_metric, until_ready};
+use crate::system::http::{metric, until_metric, until_ready, until_ready_within};
+use crate::system::process::terminate;
+use crate::system::usage::ResourceUsage;
 
-const BUNDLE: &str = "replica-0/administrator.toml";
+const BUNDLE: &str = "replica-1/administrator.toml";
 const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// A replica that joins a filled cluster receives the whole state.
+const FILLED_START_TIMEOUT: Duration = Duration::from_secs(1_800);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const BASELINE_SAMPLES: usize = 100;
 
@@ -36,6 +41,19 @@ pub(crate) struct ClusterSize {
     pub(crate) nodes: usize,
 }
 
+/// The optional parameters of a cluster.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ClusterOptions<'a> {
+    /// The directory of the replicas' data, which may hold an earlier cluster. The default is a temporary one.
+    pub(crate) data: Option<&'a Path>,
+    /// The directory of the servers' log files. With it, each broker node also has a runtime directory, so that
+    /// fences complete after a restart.
+    pub(crate) logs: Option<&'a Path>,
+    pub(crate) replica_environment: &'a [(&'a str, String)],
+    /// Per broker node.
+    pub(crate) worker_threads: Option<usize>,
+}
+
 /// Replicas and broker nodes with default settings, killed on drop.
 pub(crate) struct ReleaseCluster {
     pub(crate) nodes: Vec<ServerProcess>,
@@ -45,10 +63,11 @@ pub(crate) struct ReleaseCluster {
     pub(crate) root: Vec<u8>,
     /// The first administrator's credentials, with the addresses of all replicas.
     pub(crate) bundle: Bundle,
-    replicas: Vec<ReleaseReplica>,
+    pub(crate) replicas: Vec<ReleaseReplica>,
     /// In the order of `nodes`.
     launches: Vec<NodeLaunch>,
-    directory: TempDir,
+    data: PathBuf,
+    temporary: TempDir,
 }
 
 struct NodeLaunch {
@@ -57,11 +76,12 @@ struct NodeLaunch {
     log: Option<PathBuf>,
 }
 
-struct ReleaseReplica {
-    command: Command,
-    process: Child,
+pub(crate) struct ReleaseReplica {
+    /// The command of the next start.
+    pub(crate) command: Command,
+    pub(crate) process: Child,
     grpc: String,
-    http: SocketAddr,
+    pub(crate) http: SocketAddr,
 }
 
 impl ReleaseCluster {
@@ -71,76 +91,108 @@ impl ReleaseCluster {
         size: ClusterSize,
         worker_threads: Option<usize>,
     ) -> Result<ReleaseCluster> {
-        let threads = worker_threads.map(|threads| format!("--worker-threads={threads}"));
-        ReleaseCluster::launch(broker, size, None, &[], |_, command| _ = command.args(&threads)).await
+        let options = ClusterOptions { worker_threads, ..Default::default() };
+        ReleaseCluster::launch(broker, size, options, |_, _| {}).await
+    }
+
+    /// Starts the existing replicas, or bootstraps the first, and adds replicas until there are `count`.
+    pub(crate) async fn start_replicas(
+        broker: &Path,
+        count: usize,
+        options: ClusterOptions<'_>,
+    ) -> Result<ReleaseCluster> {
+        let temporary = TempDir::new()?;
+        let data = options.data.unwrap_or(temporary.path()).to_owned();
+        let timeout = if options.data.is_some() { FILLED_START_TIMEOUT } else { START_TIMEOUT };
+        let existing = (0..).take_while(|n| data.join(replica_name(*n)).exists()).count();
+        ensure!(existing <= count, "{} has {existing} replicas: pass --replicas {existing}", data.display());
+        let spawn = |n, join: &[(&str, String)]| {
+            let log = options.logs.map(|logs| logs.join(format!("{}.log", replica_name(n))));
+            let mut command = server_command(&broker.with_file_name("revoq-control"), log.as_deref())?;
+            command.envs([options.replica_environment, join].concat());
+            ReleaseReplica::spawn(command, &data, &replica_name(n))
+        };
+        let mut replicas = (0..existing.max(1)).map(|n| spawn(n, &[])).collect::<Result<Vec<_>>>()?;
+        try_join_all(replicas.iter_mut().map(|replica| replica.until_ready(timeout))).await?;
+        let mut bundle = Bundle::parse(&std::fs::read_to_string(data.join(BUNDLE))?)?;
+        let channel = replicas[0].endpoint(&bundle)?.connect().await?;
+        for n in replicas.len()..count {
+            let token = ("REVOQ_CONTROL_JOIN_TOKEN", join_token(&channel, v1::NodeKind::Replica).await?);
+            replicas.push(spawn(n, &[token, ("REVOQ_CONTROL_JOIN_ENDPOINTS", replicas[0].grpc.clone())])?);
+            replicas[n].until_ready(timeout).await?;
+        }
+        if existing == 0 {
+            create_authority(&channel, AUTHORITY).await?;
+        }
+        let root = pem::decode_all("authority", pem::CERTIFICATE, &bundle.authority)?.pop();
+        let root = root.context("the bundle has no authority")?;
+        bundle.endpoints = replicas.iter().map(|replica| replica.grpc.clone()).collect();
+        let (nodes, launches) = (Vec::new(), Vec::new());
+        Ok(ReleaseCluster { nodes, channel, root, bundle, replicas, launches, data, temporary })
     }
 
     /// Like [`ReleaseCluster::start`]. `configure` receives the index and the command of each broker node.
     pub(crate) async fn launch(
         broker: &Path,
         size: ClusterSize,
-        logs: Option<&Path>,
-        replica_environment: &[(&str, String)],
+        options: ClusterOptions<'_>,
         configure: impl Fn(usize, &mut Command),
     ) -> Result<ReleaseCluster> {
-        let log = |role: &str, n: usize| logs.map(|logs| logs.join(format!("{role}-{n}.log")));
-        let control = |n| {
-            let mut command = logged(&broker.with_file_name("revoq-control"), log("replica", n).as_deref())?;
-            command.envs(replica_environment.iter().cloned());
-            anyhow::Ok(command)
-        };
-        let directory = TempDir::new()?;
-        let mut replicas = vec![ReleaseReplica::start(control(0)?, &directory, 0).await?];
-        let mut bundle = Bundle::parse(&std::fs::read_to_string(directory.path().join(BUNDLE))?)?;
-        let channel = replicas[0].connect(&bundle).await?;
-        for n in 1..size.replicas {
-            let mut command = control(n)?;
-            command.args(["--join-endpoints", &replicas[0].grpc]);
-            command.env("REVOQ_CONTROL_JOIN_TOKEN", join_token(&channel, v1::NodeKind::Replica).await?);
-            replicas.push(ReleaseReplica::start(command, &directory, n).await?);
+        let mut cluster = ReleaseCluster::start_replicas(broker, size.replicas, options).await?;
+        let credentials = credentials(cluster.channel.clone(), cluster.root.clone()).await?;
+        let version = first_line(broker, &["--version"]).await?;
+        let version = version.with_context(|| format!("{} does not exist", broker.display()))?;
+        for n in 0..size.nodes {
+            let name = format!("broker-{}", n + 1);
+            let log = options.logs.map(|logs| logs.join(format!("{name}.log")));
+            let (mut command, [tcp, tls, http]) = cluster.node_command(broker, &name, log.as_deref()).await?;
+            command.args(options.worker_threads.map(|threads| format!("--worker-threads={threads}")));
+            configure(n, &mut command);
+            let (kind, version) = (ServerKind::Revoq, version.clone());
+            let node = ServerProcess::start(kind, version, &mut command, (tcp, tls), credentials.clone());
+            cluster.nodes.push(node.await?);
+            cluster.launches.push(NodeLaunch { command, http, log });
+            until_ready(http).await?;
         }
-        create_authority(&channel, AUTHORITY).await?;
-        let root = pem::decode_all("authority", pem::CERTIFICATE, &bundle.authority)?.pop();
-        let root = root.context("the bundle has no authority")?;
-        let credentials = credentials(channel.clone(), root.clone()).await?;
-        let addresses: Vec<String> = replicas.iter().map(|replica| replica.grpc.clone()).collect();
-        let (mut nodes, mut launches) = (Vec::new(), Vec::new());
-        for n in 1..=size.nodes {
-            let (name, join) =
-                (format!("broker-{n}"), (&addresses[..], join_token(&channel, v1::NodeKind::Broker).await?));
-            let log = log("broker", n);
-            let mut command = logged(broker, log.as_deref())?;
-            if log.is_some() {
-                command.env("REVOQ_BROKER_RUNTIME_DIRECTORY", directory.path().join(&name));
-            }
-            // Not a flag, which a release without a mesh would reject.
-            command.env("REVOQ_BROKER_MESH_LISTEN", "127.0.0.1:0");
-            configure(n - 1, &mut command);
-            let (node, http) = start_node(&mut command, &name, join, credentials.clone()).await?;
-            nodes.push(node);
-            launches.push(NodeLaunch { command, http, log });
-        }
-        for launch in launches.iter().filter(|_| size.nodes > 1) {
+        for launch in cluster.launches.iter().filter(|_| size.nodes > 1) {
             until_metric(launch.http, "revoq_broker_mesh_links", (size.nodes - 1) as f64).await?;
         }
-        bundle.endpoints = addresses;
-        Ok(ReleaseCluster { nodes, channel, root, bundle, replicas, launches, directory })
+        Ok(cluster)
+    }
+
+    /// Returns the command of a new broker node, and the addresses of its TCP, TLS and HTTP listeners.
+    pub(crate) async fn node_command(
+        &self,
+        broker: &Path,
+        name: &str,
+        log: Option<&Path>,
+    ) -> Result<(Command, [SocketAddr; 3])> {
+        let (mut command, [tcp, tls, http]) = (server_command(broker, log)?, free_addresses()?);
+        command
+            .args(["--name", name, "--control-plane", &self.bundle.endpoints.join(",")])
+            .args(["--tcp-listen", &tcp.to_string(), "--tls-listen", &tls.to_string()])
+            .args(["--http-listen", &http.to_string(), "--tls-names", "localhost"])
+            .env("REVOQ_BROKER_JOIN_TOKEN", join_token(&self.channel, v1::NodeKind::Broker).await?)
+            .env("REVOQ_BROKER_LOG", "warn")
+            // Not a flag, which a release without a mesh would reject.
+            .env("REVOQ_BROKER_MESH_LISTEN", "127.0.0.1:0")
+            .envs(log.map(|_| ("REVOQ_BROKER_RUNTIME_DIRECTORY", self.temporary.path().join(name))));
+        Ok((command, [tcp, tls, http]))
     }
 
     /// Starts a cluster, and waits until every replica has the message log and every node uses it.
     pub(crate) async fn start_with_message_log(broker: &Path, size: ClusterSize) -> Result<ReleaseCluster> {
-        ReleaseCluster::start_with_logs(broker, size, None).await
+        ReleaseCluster::start_with(broker, size, ClusterOptions::default()).await
     }
 
-    /// Like [`ReleaseCluster::start_with_message_log`]. With `logs`, each server logs to a file in that
-    /// directory, and each broker node has a runtime directory, so that fences complete after a restart.
-    pub(crate) async fn start_with_logs(
+    /// Like [`ReleaseCluster::start_with_message_log`], with options.
+    pub(crate) async fn start_with(
         broker: &Path,
         size: ClusterSize,
-        logs: Option<&Path>,
+        options: ClusterOptions<'_>,
     ) -> Result<ReleaseCluster> {
         within(START_TIMEOUT, "starting the cluster", async {
-            let cluster = ReleaseCluster::launch(broker, size, logs, &[], |_, _| {}).await?;
+            let cluster = ReleaseCluster::launch(broker, size, options, |_, _| {}).await?;
             for replica in &cluster.replicas {
                 until_metric(replica.http, "revoq_control_messages_applied", 1.0).await?;
             }
@@ -155,13 +207,28 @@ impl ReleaseCluster {
         .await
     }
 
-    /// Opens another connection like [`ReleaseCluster::channel`].
-    pub(crate) async fn connect(&self) -> Result<Channel> {
-        self.replicas[0].connect(&self.bundle).await
+    /// Opens a connection to replica `n`, and waits for a linearizable read of the credentials and the message log.
+    pub(crate) async fn connect(&self, n: usize) -> Result<Channel> {
+        let channel = self.replicas[n].endpoint(&self.bundle)?.connect_lazy();
+        let (mut client, started) =
+            (v1::sessions_client::SessionsClient::new(channel.clone()), Instant::now());
+        while let Err(status) = client.queues(v1::ListQueuesRequest::default()).await {
+            ensure!(started.elapsed() < START_TIMEOUT, "{} is not serving: {status}", replica_name(n));
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(channel)
     }
 
     pub(crate) fn bundle_path(&self) -> PathBuf {
-        self.directory.path().join(BUNDLE)
+        self.data.join(BUNDLE)
+    }
+
+    pub(crate) fn replica_data(&self, n: usize) -> PathBuf {
+        self.data.join(replica_name(n))
+    }
+
+    pub(crate) fn replica_usage(&self) -> Result<Vec<ResourceUsage>> {
+        self.replica_processes().into_iter().map(ResourceUsage::of).collect()
     }
 
     pub(crate) fn targets(&self, transport: TcpOrTls) -> Vec<ServerTarget> {
@@ -186,10 +253,18 @@ impl ReleaseCluster {
     }
 
     pub(crate) async fn message_log_leader(&self) -> Result<usize> {
-        within(RESPONSE_TIMEOUT, "finding the message log's leader", async {
+        self.leader_by("revoq_control_messages_leader").await
+    }
+
+    pub(crate) async fn credentials_leader(&self) -> Result<usize> {
+        self.leader_by("revoq_control_leader").await
+    }
+
+    async fn leader_by(&self, gauge: &str) -> Result<usize> {
+        within(RESPONSE_TIMEOUT, "finding the leader", async {
             loop {
                 for (n, replica) in self.replicas.iter().enumerate() {
-                    if metric(replica.http, "revoq_control_messages_leader").await? > 0.0 {
+                    if metric(replica.http, gauge).await? > 0.0 {
                         return Ok(n);
                     }
                 }
@@ -242,7 +317,12 @@ impl ReleaseCluster {
         Ok(self.replicas[n].process.kill().await?)
     }
 
-    /// Restarts a killed replica without waiting for it.
+    /// Shuts a replica down gracefully.
+    pub(crate) async fn terminate_replica(&mut self, n: usize) -> Result<()> {
+        terminate(&mut self.replicas[n].process).await
+    }
+
+    /// Restarts a stopped replica without waiting for it.
     pub(crate) fn spawn_replica(&mut self, n: usize) -> Result<()> {
         self.replicas[n].process = self.replicas[n].command.spawn()?;
         Ok(())
@@ -300,25 +380,34 @@ impl ReleaseCluster {
 }
 
 impl ReleaseReplica {
-    async fn connect(&self, bundle: &Bundle) -> Result<Channel> {
-        let options = Options { keep_alive_timeout: RESPONSE_TIMEOUT, ..Options::default() };
-        Ok(endpoint(&self.grpc, &Tls::Mutual(bundle.identity()), options)?.connect().await?)
+    fn spawn(mut command: Command, data: &Path, name: &str) -> Result<ReleaseReplica> {
+        let ([unused, http], data) = (free_addresses()?, data.join(name));
+        // An existing replica must keep its address.
+        let member = std::fs::read_to_string(data.join("node.toml")).unwrap_or_default();
+        let stored = member.lines().find_map(|line| line.strip_prefix("listen = "));
+        let grpc = stored.map_or(unused.to_string(), |quoted| quoted.trim_matches('"').to_owned());
+        command.args(["--name", name, "--log", "warn", "--data"]).arg(data);
+        let process = command.args(["--listen", &grpc, "--http-listen", &http.to_string()]).spawn();
+        let process =
+            process.with_context(|| format!("starting {}", command.as_std().get_program().display()))?;
+        Ok(ReleaseReplica { command, process, grpc, http })
     }
 
-    /// Starts replica `n` and waits until it is ready.
-    async fn start(mut command: Command, directory: &TempDir, n: usize) -> Result<ReleaseReplica> {
-        let ([grpc, http], name) = (free_addresses()?, format!("replica-{n}"));
-        command.args(["--name", &name, "--log", "warn", "--data"]).arg(directory.path().join(&name));
-        command.args(["--listen", &grpc.to_string(), "--http-listen", &http.to_string()]);
-        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn();
-        let mut process =
-            process.with_context(|| format!("starting {}", command.as_std().get_program().display()))?;
+    async fn until_ready(&mut self, timeout: Duration) -> Result<()> {
         tokio::select! {
-            ready = until_ready(http) => ready?,
-            status = process.wait() => bail!("{name} exited: {}", status?),
+            ready = until_ready_within(self.http, timeout) => ready,
+            status = self.process.wait() => bail!("the replica at {} exited: {}", self.grpc, status?),
         }
-        Ok(ReleaseReplica { command, process, grpc: grpc.to_string(), http })
     }
+
+    fn endpoint(&self, bundle: &Bundle) -> Result<Endpoint> {
+        let options = Options { keep_alive_timeout: RESPONSE_TIMEOUT, ..Options::default() };
+        Ok(endpoint(&self.grpc, &Tls::Mutual(bundle.identity()), options)?)
+    }
+}
+
+fn replica_name(n: usize) -> String {
+    format!("replica-{}", n + 1)
 }
 
 /// Returns the path of `revoq-broker` in `directory`, by default that of this binary. Fails unless
@@ -340,8 +429,9 @@ pub(crate) fn broker_binary(directory: Option<&Path>) -> Result<PathBuf> {
 }
 
 /// Returns a command whose standard error goes to `log`, if given.
-fn logged(binary: &Path, log: Option<&Path>) -> Result<Command> {
+fn server_command(binary: &Path, log: Option<&Path>) -> Result<Command> {
     let mut command = Command::new(binary);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
     if let Some(log) = log {
         command.stderr(File::create(log).with_context(|| format!("creating {}", log.display()))?);
     }

@@ -1,18 +1,12 @@
-//! Starts `revoq-broker` nodes, and prepares a cluster for their clients.
+//! Prepares a cluster for the benchmarks' clients.
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
-
-use anyhow::{Context, Result};
+use anyhow::Result;
 use revoq_credentials::Attachment;
 use revoq_proto::v1;
-use tokio::process::Command;
 use tonic::transport::Channel;
 
-use super::{ServerKind, ServerProcess, first_line, free_addresses};
 use crate::client::tls::ClientTlsCredentials;
 use crate::servers::admin::{AUTHORITY, TENANT, fence, issue_certificate, set};
-use crate::system::http::until_ready;
 
 /// The username and password that devices may send in addition to their certificate.
 pub(crate) const LOGIN: (&str, &str) = ("device", "pencil");
@@ -30,29 +24,6 @@ pub(super) async fn apply_policy(channel: &Channel) -> Result<()> {
     let request = v1::ApplyPolicyRequest { policy: Some(policy), clients: Some(clients), beside: None };
     let applied = v1::policies_client::PoliciesClient::new(channel.clone()).apply(request).await?;
     fence(channel, applied.into_inner().revision).await.map(drop)
-}
-
-/// Starts a node that joins these replicas with a token. Returns the node and its metrics address.
-pub(super) async fn start_node(
-    command: &mut Command,
-    name: &str,
-    (replicas, token): (&[String], String),
-    credentials: ClientTlsCredentials,
-) -> Result<(ServerProcess, SocketAddr)> {
-    let binary = PathBuf::from(command.as_std().get_program());
-    let version = first_line(&binary, &["--version"]).await?;
-    let version = version.with_context(|| format!("{} does not exist", binary.display()))?;
-    let [tcp, tls, http] = free_addresses()?;
-    command
-        .args(["--name", name])
-        .args(["--control-plane", &replicas.join(",")])
-        .args(["--tcp-listen", &tcp.to_string(), "--tls-listen", &tls.to_string()])
-        .args(["--http-listen", &http.to_string(), "--tls-names", "localhost"])
-        .env("REVOQ_BROKER_JOIN_TOKEN", token)
-        .env("REVOQ_BROKER_LOG", "warn");
-    let server = ServerProcess::start(ServerKind::Revoq, version, command, (tcp, tls), credentials).await?;
-    until_ready(http).await?;
-    Ok((server, http))
 }
 
 /// Allows plain TCP clients, issues a certificate for TLS clients, and sets a password for its device.

@@ -12,7 +12,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Waits until `/readyz` returns 200.
 pub(crate) async fn until_ready(http: SocketAddr) -> Result<()> {
-    let end = Instant::now() + READY_TIMEOUT;
+    until_ready_within(http, READY_TIMEOUT).await
+}
+
+pub(crate) async fn until_ready_within(http: SocketAddr, timeout: Duration) -> Result<()> {
+    let end = Instant::now() + timeout;
     while Instant::now() < end {
         // Connections are refused until the process has bound the port.
         if let Ok(response) = get(http, "/readyz").await
@@ -22,19 +26,19 @@ pub(crate) async fn until_ready(http: SocketAddr) -> Result<()> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("the server at {http} was not ready within {READY_TIMEOUT:?}")
+    bail!("the server at {http} was not ready within {timeout:?}")
 }
 
-/// Waits until a metric is at least `least`.
+/// Waits until a metric exists and is at least `least`.
 pub(crate) async fn until_metric(http: SocketAddr, name: &str, least: f64) -> Result<()> {
     let end = Instant::now() + READY_TIMEOUT;
     while Instant::now() < end {
-        if metric(http, name).await? >= least {
+        if metric(http, name).await.is_ok_and(|value| value >= least) {
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("{name} is below {least} after {READY_TIMEOUT:?}")
+    bail!("{name} is missing or below {least} after {READY_TIMEOUT:?}")
 }
 
 /// Reads the value of a metric.

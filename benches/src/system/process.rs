@@ -80,18 +80,25 @@ impl WorkerProcess {
 
     /// Suspends the process with `SIGSTOP`, so that it reads nothing until it is resumed.
     pub(crate) fn pause(&self) -> Result<()> {
-        self.signal(Signal::STOP)
+        signal(self.id, Signal::STOP)
     }
 
     /// Resumes the process with `SIGCONT`.
     pub(crate) fn resume(&self) -> Result<()> {
-        self.signal(Signal::CONT)
+        signal(self.id, Signal::CONT)
     }
+}
 
-    fn signal(&self, signal: Signal) -> Result<()> {
-        let id = i32::try_from(self.id).ok().and_then(Pid::from_raw).context("invalid process ID")?;
-        Ok(kill_process(id, signal)?)
-    }
+fn signal(process: u32, signal: Signal) -> Result<()> {
+    let id = i32::try_from(process).ok().and_then(Pid::from_raw).context("invalid process ID")?;
+    Ok(kill_process(id, signal)?)
+}
+
+/// Shuts a server down gracefully.
+pub(crate) async fn terminate(server: &mut Child) -> Result<()> {
+    signal(server.id().context("the server has already exited")?, Signal::TERM)?;
+    server.wait().await?;
+    Ok(())
 }
 
 /// The child's reader for messages from its parent, one per line.

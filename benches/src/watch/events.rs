@@ -1,8 +1,10 @@
 //! Generates events and measures how long they take to reach every broker.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use futures_util::{StreamExt as _, stream};
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
 use serde::Serialize;
@@ -13,6 +15,7 @@ use super::fixture::WatchFixture;
 use super::pool::WatcherPool;
 use crate::report::statistics::LatencySummary;
 use crate::servers::admin;
+use crate::system::clock::now_ns;
 
 /// An event that has not reached a broker within this time counts as missed.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,7 +26,7 @@ const BURST_IN_FLIGHT: usize = 64;
 /// Delivery statistics for the events of one phase.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct EventDeliveryStats {
-    /// From the leader's commit until the last broker sent its ack.
+    /// From the request until the last broker sent its ack, so it includes the commit.
     pub(crate) commit_to_last_ack: LatencySummary,
     /// From the leader's commit until it received the last ack, as reported by the fence. Empty without
     /// fences.
@@ -43,7 +46,8 @@ pub(crate) struct EventDeliveryStats {
 /// The results of the calls in one phase.
 #[derive(Default)]
 pub(crate) struct TransitionResults {
-    pub(crate) revisions: Vec<u64>,
+    /// When each revision was requested, by [`now_ns`].
+    pub(crate) revisions: BTreeMap<u64, u64>,
     /// Nanoseconds from commit to the last ack, for calls that waited for the fence.
     fences: Vec<u64>,
     failed: u64,
@@ -56,83 +60,69 @@ pub(crate) async fn steady(
     rate: u32,
     fences: bool,
 ) -> Result<TransitionResults> {
-    let channel = fixture.cluster.leader_channel().await?;
+    let channel = fixture.leader_channel().await?;
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
     let mut calls = JoinSet::new();
     for _ in 0..events {
         ticks.tick().await;
         calls.spawn(call(channel.clone(), fixture.next_change(), fences));
     }
-    gather(calls).await
+    Ok(gather(calls.join_all().await))
 }
 
 /// Suspends and reactivates certificates as fast as possible.
 pub(crate) async fn burst(fixture: &mut WatchFixture, events: usize) -> Result<TransitionResults> {
-    let channel = fixture.cluster.leader_channel().await?;
-    let mut calls = JoinSet::new();
-    let mut done = TransitionResults::default();
-    for _ in 0..events {
-        if calls.len() >= BURST_IN_FLIGHT
-            && let Some(ended) = calls.join_next().await
-        {
-            done.take(ended?);
-        }
-        calls.spawn(call(channel.clone(), fixture.next_change(), false));
-    }
-    while let Some(ended) = calls.join_next().await {
-        done.take(ended?);
-    }
-    Ok(done)
+    let channel = fixture.leader_channel().await?;
+    let calls = (0..events).map(|_| call(channel.clone(), fixture.next_change(), false));
+    Ok(gather(stream::iter(calls).buffer_unordered(BURST_IN_FLIGHT).collect().await))
 }
 
-/// Makes one transition. Returns its revision and, with `fence`, the nanoseconds until the last ack.
+struct Call {
+    requested_ns: u64,
+    revision: u64,
+    /// From the commit to the last ack.
+    fence_ns: Option<u64>,
+}
+
+/// Makes one transition and, with `fence`, waits for its fence.
 async fn call(
     channel: Channel,
     (transition, selector): (v1::Transition, Selector),
     fence: bool,
-) -> Result<(u64, Option<u64>)> {
+) -> Result<Call> {
+    let requested_ns = now_ns();
     let revision = admin::transition(&channel, transition, selector).await?.revision;
-    if !fence {
-        return Ok((revision, None));
-    }
-    let last = admin::fence(&channel, revision).await?.nodes.iter().map(|node| node.confirmed_micros).max();
-    Ok((revision, last.map(|micros| micros * 1_000)))
+    ensure!(revision > 0, "nothing changed, so there is no event");
+    let nodes = if fence { admin::fence(&channel, revision).await?.nodes } else { Vec::new() };
+    let fence_ns = nodes.iter().map(|node| node.confirmed_micros * 1_000).max();
+    Ok(Call { requested_ns, revision, fence_ns })
 }
 
-async fn gather(mut calls: JoinSet<Result<(u64, Option<u64>)>>) -> Result<TransitionResults> {
-    let mut done = TransitionResults::default();
-    while let Some(ended) = calls.join_next().await {
-        done.take(ended?);
-    }
-    Ok(done)
-}
-
-impl TransitionResults {
-    fn take(&mut self, ended: Result<(u64, Option<u64>)>) {
-        match ended {
-            // Revision 0 means that nothing changed, so there is no event.
-            Ok((0, _)) => self.failed += 1,
-            Ok((revision, fence)) => {
-                self.revisions.push(revision);
-                self.fences.extend(fence);
+fn gather(calls: Vec<Result<Call>>) -> TransitionResults {
+    let mut results = TransitionResults::default();
+    for call in calls {
+        match call {
+            Ok(call) => {
+                results.revisions.insert(call.revision, call.requested_ns);
+                results.fences.extend(call.fence_ns);
             }
             Err(error) => {
                 tracing::warn!("a call failed: {error:#}");
-                self.failed += 1;
+                results.failed += 1;
             }
         }
     }
+    results
 }
 
 /// Waits until the brokers that are not slow have acknowledged the events, and returns the statistics.
 pub(crate) async fn measure_delivery(
-    fixture: &mut WatchFixture,
     pool: &mut WatcherPool,
     results: TransitionResults,
 ) -> Result<EventDeliveryStats> {
     let brokers = pool.quick_brokers() as u64;
     let mut counters = pool.take_quick_counters().await?;
-    let last = results.revisions.iter().copied().max().context("no event was committed")?;
+    let last = results.revisions.keys().copied().max().context("no event was committed")?;
     let end = tokio::time::Instant::now() + DELIVERY_TIMEOUT;
     while counters.acknowledged.get(&last).is_none_or(|acknowledged| acknowledged.brokers < brokers)
         && tokio::time::Instant::now() < end
@@ -140,13 +130,11 @@ pub(crate) async fn measure_delivery(
         tokio::time::sleep(POLL_INTERVAL).await;
         counters.add(pool.take_quick_counters().await?);
     }
-    let committed = fixture.cluster.leader_process().await?.applied_at(results.revisions.clone()).await?;
     let (mut times, mut missed) = (Vec::new(), 0);
-    for (revision, committed) in results.revisions.iter().zip(committed) {
-        let committed = committed.context("the leader has no apply time for a revision")?;
+    for (revision, requested_ns) in &results.revisions {
         let acknowledged = counters.acknowledged.get(revision).copied().unwrap_or_default();
         missed += brokers - acknowledged.brokers.min(brokers);
-        times.push(acknowledged.last_ns.saturating_sub(committed));
+        times.push(acknowledged.last_ns.saturating_sub(*requested_ns));
     }
     Ok(EventDeliveryStats {
         commit_to_last_ack: LatencySummary::of(times),

@@ -3,36 +3,48 @@
 use anyhow::Result;
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
-use tempfile::TempDir;
+use tonic::transport::Channel;
 
-use crate::servers::admin::{AUTHORITY, create_authority, issue_certificate};
-use crate::servers::replica::{ChangeRetention, ReplicaCluster};
+use super::WatchArguments;
+use crate::servers::admin::{AUTHORITY, issue_certificate};
+use crate::servers::{ClusterOptions, ReleaseCluster, broker_binary};
 
 const REPLICAS: usize = 3;
 
 /// A cluster, and certificates whose state changes.
 pub(crate) struct WatchFixture {
-    pub(crate) cluster: ReplicaCluster,
+    pub(crate) cluster: ReleaseCluster,
     /// The certificates' fingerprints.
     certificates: Vec<Vec<u8>>,
     /// The number of state changes requested so far.
     changes: usize,
-    _directory: TempDir,
 }
 
 impl WatchFixture {
     /// Starts three replicas and issues `certificates` certificates.
-    pub(crate) async fn start(retention: ChangeRetention, certificates: usize) -> Result<WatchFixture> {
-        let directory = TempDir::new()?;
-        let cluster = ReplicaCluster::start(directory.path(), REPLICAS, retention).await?;
-        let channel = cluster.channel().await?;
-        create_authority(&channel, AUTHORITY).await?;
+    pub(crate) async fn start(arguments: &WatchArguments, certificates: usize) -> Result<WatchFixture> {
+        let replica_environment = &[
+            ("REVOQ_CONTROL_LIMITS_CHANGES_KEPT", arguments.changes_kept.to_string()),
+            ("REVOQ_CONTROL_LIMITS_CHANGES_IN_MEMORY", arguments.changes_in_memory.to_string()),
+        ];
+        let options = ClusterOptions { replica_environment, ..Default::default() };
+        let cluster = ReleaseCluster::start_replicas(&broker_binary(None)?, REPLICAS, options).await?;
+        let channel = cluster.connect(REPLICAS - 1).await?;
         let mut fingerprints = Vec::with_capacity(certificates);
         for n in 0..certificates {
             let issued = issue_certificate(channel.clone(), AUTHORITY, format!("device-{n}")).await?;
             fingerprints.push(issued.fingerprint);
         }
-        Ok(WatchFixture { cluster, certificates: fingerprints, changes: 0, _directory: directory })
+        Ok(WatchFixture { cluster, certificates: fingerprints, changes: 0 })
+    }
+
+    pub(crate) async fn leader_channel(&self) -> Result<Channel> {
+        self.cluster.connect(self.cluster.credentials_leader().await?).await
+    }
+
+    /// Returns the total CPU time of all replicas, in microseconds.
+    pub(crate) fn cpu_us(&self) -> Result<u64> {
+        Ok(self.cluster.replica_usage()?.iter().map(|usage| usage.cpu_us).sum())
     }
 
     /// Returns the number of state changes requested so far.

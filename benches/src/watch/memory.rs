@@ -25,16 +25,16 @@ impl MemoryBaseline {
     /// Measures the baseline by committing twice as many changes as the ring holds.
     pub(crate) async fn measure(fixture: &mut WatchFixture, ring: usize) -> Result<MemoryBaseline> {
         burst(fixture, ring).await?;
-        let full = bytes(&fixture.cluster.usage()?);
+        let full = bytes(&fixture.cluster.replica_usage()?);
         burst(fixture, ring).await?;
-        let memory = bytes(&fixture.cluster.usage()?);
+        let memory = bytes(&fixture.cluster.replica_usage()?);
         let growth = full.iter().zip(&memory).map(|(full, more)| ((more - full) / ring as f64).max(0.0));
         Ok(MemoryBaseline { growth: growth.collect(), memory, changes: fixture.changes() })
     }
 
     /// Returns the current memory per watcher in KiB, on the replica where it is highest.
     pub(crate) async fn per_watcher(&self, fixture: &WatchFixture, pool: &mut WatcherPool) -> Result<f64> {
-        self.of(&fixture.cluster.usage()?, fixture.changes(), pool).await
+        self.of(&fixture.cluster.replica_usage()?, fixture.changes(), pool).await
     }
 
     /// Returns the highest memory per watcher in KiB, given the `usage` after `changes` changes.

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, bail};
 
 use super::WatchArguments;
 use super::fixture::WatchFixture;
+use crate::servers::admin::join_token;
 use crate::watch::watchers::{WatcherCounters, WatcherStatus, WatchersJob, WatchersProcess};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -18,12 +19,12 @@ pub(crate) struct WatcherPool {
 
 impl WatcherPool {
     /// Starts the processes and waits until every broker has joined.
-    pub(crate) async fn join(fixture: &mut WatchFixture, arguments: &WatchArguments) -> Result<WatcherPool> {
-        let token = fixture.cluster.leader_process().await?.broker_token().await?;
+    pub(crate) async fn join(fixture: &WatchFixture, arguments: &WatchArguments) -> Result<WatcherPool> {
+        let token = join_token(&fixture.cluster.channel, revoq_proto::v1::NodeKind::Broker).await?;
         let job = |name: String, brokers| WatchersJob {
             name,
             brokers,
-            replicas: fixture.cluster.addresses.clone(),
+            replicas: fixture.cluster.bundle.endpoints.clone(),
             token: token.clone(),
         };
         let (quick, each) = (arguments.watchers - arguments.slow, arguments.processes.max(1));

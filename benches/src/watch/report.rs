@@ -36,7 +36,7 @@ fn print_delivery(name: &str, runs: &[WatchRun], of: impl Fn(&WatchRun) -> Optio
         return;
     }
     let ms = |us: f64| us / 1_000.0;
-    row(&format!("{name}: commit → last ack, ms, p50"), &all, |reach| ms(reach.commit_to_last_ack.p50_us));
+    row(&format!("{name}: request → last ack, ms, p50"), &all, |reach| ms(reach.commit_to_last_ack.p50_us));
     row(&format!("{name}: … p99"), &all, |reach| ms(reach.commit_to_last_ack.p99_us));
     row(&format!("{name}: … max"), &all, |reach| ms(reach.commit_to_last_ack.max_us));
     if all[0].commit_to_fence.count > 0 {

@@ -10,7 +10,6 @@ use super::events::{EventDeliveryStats, burst, measure_delivery, steady};
 use super::fixture::WatchFixture;
 use super::memory::MemoryBaseline;
 use super::pool::WatcherPool;
-use crate::servers::replica::ChangeRetention;
 use crate::system::clock::now_ns;
 use crate::system::usage::ResourceUsage;
 use crate::watch::watchers::WatcherStatus;
@@ -98,19 +97,17 @@ pub(crate) struct ReplicaCpuTime {
 }
 
 pub(crate) async fn run(arguments: &WatchArguments) -> Result<WatchRun> {
-    let retention =
-        ChangeRetention { changes: arguments.changes_kept, in_memory: arguments.changes_in_memory };
-    let mut fixture = Box::pin(WatchFixture::start(retention, CERTIFICATES)).await?;
+    let mut fixture = Box::pin(WatchFixture::start(arguments, CERTIFICATES)).await?;
     let settle = Duration::from_millis(arguments.settle_ms);
     let mut cpu = ReplicaCpuTime { alone_us: idle(&fixture, settle).await?, ..ReplicaCpuTime::default() };
-    let (before, begun) = (fixture.cluster.cpu_us()?, Instant::now());
+    let (before, begun) = (fixture.cpu_us()?, Instant::now());
     let lonely =
         steady(&mut fixture, arguments.events / BASELINE_EVENTS_DIVISOR, arguments.rate, true).await?;
     cpu.event_alone_us =
-        cpu_per_event(fixture.cluster.cpu_us()? - before, begun, cpu.alone_us, lonely.revisions.len());
+        cpu_per_event(fixture.cpu_us()? - before, begun, cpu.alone_us, lonely.revisions.len());
     let baseline = MemoryBaseline::measure(&mut fixture, arguments.changes_in_memory).await?;
     let begun = Instant::now();
-    let mut pool = WatcherPool::join(&mut fixture, arguments).await?;
+    let mut pool = WatcherPool::join(&fixture, arguments).await?;
     let join_s = begun.elapsed().as_secs_f64();
     let mut memory = WatcherMemory { alone_mib: mib(&fixture)?, ..WatcherMemory::default() };
 
@@ -139,9 +136,9 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<WatchRun> {
     tokio::time::sleep(settle).await;
     memory.end_kib = baseline.per_watcher(&fixture, &mut pool).await?;
     memory.end_mib = mib(&fixture)?;
-    let leader = fixture.cluster.leader().await?;
+    let leader = fixture.cluster.credentials_leader().await?;
     let requested_ns = now_ns();
-    fixture.cluster.kill(leader).await?;
+    fixture.cluster.kill_replica(leader).await?;
     let failover = await_connections(&mut pool, requested_ns, Some(leader)).await?;
     drop(pool);
     fixture.cluster.stop().await?;
@@ -166,14 +163,14 @@ async fn steady_phase(
     cpu: &mut ReplicaCpuTime,
 ) -> Result<EventDeliveryStats> {
     pool.take_counters().await?;
-    let (used, brokers_used, begun) = (fixture.cluster.cpu_us()?, pool.cpu_us()?, Instant::now());
+    let (used, brokers_used, begun) = (fixture.cpu_us()?, pool.cpu_us()?, Instant::now());
     let called = steady(fixture, arguments.events, arguments.rate, true).await?;
     let took = begun.elapsed().as_secs_f64();
     let events = called.revisions.len();
-    let (used, brokers_used) = (fixture.cluster.cpu_us()? - used, pool.cpu_us()? - brokers_used);
+    let (used, brokers_used) = (fixture.cpu_us()? - used, pool.cpu_us()? - brokers_used);
     cpu.event_us = cpu_per_event(used, begun, cpu.alone_us + cpu.watchers_us, events);
     cpu.event_watcher_us = (cpu.event_us - cpu.event_alone_us) / arguments.watchers as f64;
-    let reach = measure_delivery(fixture, pool, called).await?;
+    let reach = measure_delivery(pool, called).await?;
     cpu.replicas_cores = used as f64 / took / 1e6;
     cpu.brokers_cores = brokers_used as f64 / took / 1e6;
     Ok(reach)
@@ -190,14 +187,14 @@ async fn slow_brokers_phase(
     pool.slow().context("there are no slow brokers")?.pause()?;
     let events = usize::try_from(arguments.slow_s * u64::from(arguments.rate))?;
     let called = steady(fixture, events, arguments.rate, false).await;
-    let usage = fixture.cluster.usage();
+    let usage = fixture.cluster.replica_usage();
     pool.slow().context("there are no slow brokers")?.resume()?;
     let begun = Instant::now();
     let called = called?;
-    let last = called.revisions.iter().copied().max().context("no event was committed")?;
+    let last = called.revisions.keys().copied().max().context("no event was committed")?;
     pool.wait_for_slow_acks(last, RECONNECT_TIMEOUT).await?;
     let caught_up = begun.elapsed().as_secs_f64();
-    Ok((measure_delivery(fixture, pool, called).await?, usage?, caught_up))
+    Ok((measure_delivery(pool, called).await?, usage?, caught_up))
 }
 
 /// Stalls the slow brokers until they are disconnected, while committing more changes than are retained.
@@ -215,7 +212,7 @@ async fn disconnected_brokers_phase(
     pool.slow().context("there are no slow brokers")?.resume()?;
     bursting?;
     pool.wait_for_slow_reconnects(requested_ns, RECONNECT_TIMEOUT).await?;
-    summarize_connections(pool, requested_ns, fixture.cluster.addresses.len()).await
+    summarize_connections(pool, requested_ns, fixture.cluster.replicas.len()).await
 }
 
 /// Waits until every broker that had to reconnect since `asked` has a lease grant. If `gone` is set, only the
@@ -259,14 +256,14 @@ pub(super) fn brokers_per_replica(statuses: &[WatcherStatus], replicas: usize) -
 }
 
 fn mib(fixture: &WatchFixture) -> Result<Vec<f64>> {
-    Ok(fixture.cluster.usage()?.iter().map(|usage| usage.memory as f64 / 1_048_576.0).collect())
+    Ok(fixture.cluster.replica_usage()?.iter().map(|usage| usage.memory as f64 / 1_048_576.0).collect())
 }
 
 /// Returns the total CPU time of the idle replicas, in microseconds per second.
 async fn idle(fixture: &WatchFixture, settle: Duration) -> Result<f64> {
-    let (before, begun) = (fixture.cluster.cpu_us()?, Instant::now());
+    let (before, begun) = (fixture.cpu_us()?, Instant::now());
     tokio::time::sleep(settle).await;
-    Ok((fixture.cluster.cpu_us()? - before) as f64 / begun.elapsed().as_secs_f64())
+    Ok((fixture.cpu_us()? - before) as f64 / begun.elapsed().as_secs_f64())
 }
 
 /// Returns the CPU time per event in microseconds, after subtracting the idle usage since `begun`.

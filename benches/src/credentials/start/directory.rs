@@ -6,8 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::certificates::FleetSize;
 use super::fill::{FillTimings, fill};
-use crate::servers::admin::{AUTHORITY, create_authority};
-use crate::servers::replica::{ChangeRetention, ReplicaCluster};
+use crate::servers::{ClusterOptions, ReleaseCluster, broker_binary};
 
 /// Describes the fleet. It is written last, so it also marks the directory as complete.
 const MANIFEST: &str = "filled.json";
@@ -29,11 +28,20 @@ pub(crate) async fn prepare(directory: &Path, size: FleetSize) -> Result<FillTim
     }
     std::fs::create_dir_all(directory)?;
     ensure!(directory.read_dir()?.next().is_none(), "it has files but no {MANIFEST}: use an empty directory");
-    let cluster = ReplicaCluster::start(directory, 1, ChangeRetention::default()).await?;
-    create_authority(&cluster.channel().await?, AUTHORITY).await?;
-    let data = cluster.data();
-    cluster.stop().await?;
-    let timings = fill(&data, size).await?;
+    let mut cluster = open(Some(directory), 1).await?;
+    cluster.terminate_replica(0).await?;
+    let timings = fill(&cluster.replica_data(0), size).await?;
     std::fs::write(manifest, serde_json::to_vec(&(size, timings))?)?;
     Ok(timings)
+}
+
+/// Starts replicas with a console, and waits until they all serve.
+pub(super) async fn open(data: Option<&Path>, replicas: usize) -> Result<ReleaseCluster> {
+    let replica_environment = &[("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0".to_owned())];
+    let options = ClusterOptions { data, replica_environment, ..Default::default() };
+    let cluster = ReleaseCluster::start_replicas(&broker_binary(None)?, replicas, options).await?;
+    for n in 0..replicas {
+        cluster.connect(n).await?;
+    }
+    Ok(cluster)
 }

@@ -16,7 +16,6 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::report::{Thresholds, print_runs, row};
-use crate::servers::replica::{ChangeRetention, ReplicaCluster};
 use crate::system::machine::MachineInfo;
 pub(crate) use certificates::{FleetSize, fingerprint};
 pub(crate) use directory::prepare;
@@ -79,13 +78,17 @@ pub(crate) async fn run(arguments: &StartArguments) -> Result<()> {
     let filled = filled.with_context(|| format!("preparing the directory {}", directory.display()))?;
     println!("filled in {:.1} s: {}", filled.added_s + filled.denied_s, fill::METHOD);
     let baseline = Box::pin(run::baseline()).await?;
-    let mut cluster = ReplicaCluster::start(directory, replicas, ChangeRetention::default()).await?;
+    let mut cluster = directory::open(Some(directory), replicas).await?;
     let mut results = Vec::new();
     for n in 0..runs {
         results.push(Box::pin(run::run(&mut cluster, arguments, n)).await?);
     }
-    let store_bytes = cluster.store_bytes()?;
-    cluster.stop().await?;
+    let files = cluster.replica_data(0).join("state/rocksdb").read_dir()?;
+    // A compaction may delete a file after it is listed.
+    let store_bytes: u64 = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
+    for n in 0..replicas {
+        cluster.terminate_replica(n).await?;
+    }
     println!("credential store of one replica: {} MiB", store_bytes >> 20);
     print_table(&results, &baseline);
     let details = json!({"filled": filled, "fill_method": fill::METHOD, "store_bytes": store_bytes, "baseline": baseline});

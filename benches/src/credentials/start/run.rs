@@ -2,20 +2,22 @@
 
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use revoq_proto::v1;
 use serde::Serialize;
+use tokio::process::Child;
 use tonic::transport::Channel;
 
-use super::StartArguments;
 use super::certificates::fingerprint;
 use super::pages::{self, PageTiming};
+use super::{StartArguments, directory};
 use crate::report::statistics::LatencySummary;
-use crate::servers::admin;
-use crate::servers::node::{BrokerParameters, BrokerProcess};
-use crate::servers::replica::{ChangeRetention, ReplicaCluster};
-use crate::system::http::{metric, until_ready};
+use crate::servers::{ReleaseCluster, admin, broker_binary};
+use crate::system::http::{metric, until_metric, until_ready};
+use crate::system::process::terminate;
 use crate::system::usage::{ResourceUsage, peak_memory};
+
+const DENIED_METRIC: &str = "revoq_broker_denied_certificates";
 
 /// The results of one run.
 #[derive(Debug, Serialize)]
@@ -62,50 +64,44 @@ impl ProcessMemory {
 
 /// Restarts a replica, starts broker `n`, measures both, and stops the broker.
 pub(super) async fn run(
-    cluster: &mut ReplicaCluster,
+    cluster: &mut ReleaseCluster,
     arguments: &StartArguments,
     n: usize,
 ) -> Result<StartRun> {
-    let replica_start_ms = cluster.restart().await?.as_secs_f64() * 1e3;
-    let (node, broker) = start_broker(cluster, n).await?;
-    let channel = cluster.channel().await?;
+    cluster.terminate_replica(0).await?;
+    let begun = Instant::now();
+    cluster.spawn_replica(0)?;
+    let channel = cluster.connect(0).await?;
+    let replica_start_ms = begun.elapsed().as_secs_f64() * 1e3;
+    cluster.channel = channel.clone();
+    let (mut node, broker) = start_broker(cluster, n).await?;
     let pages = Box::pin(pages::measure(channel.clone(), arguments.certificates / 2)).await?;
     let commit_to_ack = suspend(&channel, arguments, n).await?;
-    node.stop().await?;
-    let replica = ProcessMemory::of(cluster.replica(0)?.process())?;
+    terminate(&mut node).await?;
+    let replica = ProcessMemory::of(cluster.replica_processes()[0])?;
     Ok(StartRun { broker, commit_to_ack, replica_start_ms, replica, pages })
 }
 
 /// Measures a broker of an empty cluster.
 pub(super) async fn baseline() -> Result<BrokerStart> {
-    let directory = tempfile::tempdir()?;
-    let mut cluster = ReplicaCluster::start(directory.path(), 1, ChangeRetention::default()).await?;
-    let (node, broker) = start_broker(&mut cluster, 0).await?;
-    node.stop().await?;
+    let cluster = directory::open(None, 1).await?;
+    let (mut node, broker) = start_broker(&cluster, 0).await?;
+    terminate(&mut node).await?;
     cluster.stop().await?;
     Ok(broker)
 }
 
-async fn start_broker(cluster: &mut ReplicaCluster, n: usize) -> Result<(BrokerProcess, BrokerStart)> {
-    let token = cluster.replica(0)?.broker_token().await?;
-    let http = revoq_local::reserve_address()?;
-    let job =
-        BrokerParameters { name: format!("broker-{n}"), replicas: cluster.addresses.clone(), token, http };
-    let begun = Instant::now();
-    let mut node = BrokerProcess::start(&job).await?;
-    let (member, ready) = tokio::try_join!(
-        async {
-            node.wait_until_joined().await?;
-            Ok::<_, anyhow::Error>(begun.elapsed())
-        },
-        async {
-            until_ready(http).await?;
-            Ok(begun.elapsed())
-        }
-    )?;
-    let denied = metric(http, "revoq_broker_denied_certificates").await?;
-    let memory = ProcessMemory::of(node.process())?;
-    let (member_ms, ready_ms) = (member.as_secs_f64() * 1e3, ready.as_secs_f64() * 1e3);
+async fn start_broker(cluster: &ReleaseCluster, n: usize) -> Result<(Child, BrokerStart)> {
+    let (mut command, [.., http]) =
+        cluster.node_command(&broker_binary(None)?, &format!("broker-{n}"), None).await?;
+    let (begun, node) = (Instant::now(), command.spawn()?);
+    // A node has metrics once it has joined.
+    until_metric(http, DENIED_METRIC, 0.0).await?;
+    let member_ms = begun.elapsed().as_secs_f64() * 1e3;
+    until_ready(http).await?;
+    let ready_ms = begun.elapsed().as_secs_f64() * 1e3;
+    let denied = metric(http, DENIED_METRIC).await?;
+    let memory = ProcessMemory::of(node.id().context("the broker node has exited")?)?;
     Ok((node, BrokerStart { member_ms, ready_ms, denied, memory }))
 }
 

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use crate::servers::s3::{BUCKET, S3Server};
-use crate::servers::{ClusterSize, ReleaseCluster, broker_binary};
+use crate::servers::{ClusterOptions, ClusterSize, ReleaseCluster, broker_binary};
 use crate::system::clock::within;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -52,8 +52,8 @@ impl BenchArchive {
 
     /// Starts a cluster, and waits for its base backup.
     pub(super) async fn start_cluster(&self, size: ClusterSize) -> Result<ReleaseCluster> {
-        let cluster =
-            ReleaseCluster::launch(&broker_binary(None)?, size, None, &self.environment, |_, _| {}).await?;
+        let options = ClusterOptions { replica_environment: &self.environment, ..Default::default() };
+        let cluster = ReleaseCluster::launch(&broker_binary(None)?, size, options, |_, _| {}).await?;
         wait_until_archived(&cluster.channel).await?;
         Ok(cluster)
     }

@@ -1,19 +1,15 @@
 //! Archives a large fleet and later changes, deletes the only replica, and restores it.
 
-use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use revoq_proto::client::{Identity, Options, Tls, endpoint};
-use revoq_proto::context::Bundle;
 use revoq_proto::v1;
 use revoq_proto::v1::restores_client::RestoresClient;
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::tenants_client::TenantsClient;
-use tokio::process::{Child, Command};
 use tonic::transport::Channel;
 
 use super::ArchiveArguments;
@@ -21,7 +17,7 @@ use super::fixture::{BenchArchive, POLL_INTERVAL, TIMEOUT, status, wait_until_ar
 use crate::credentials::start::{FleetSize, fingerprint, prepare};
 use crate::report::Figures;
 use crate::servers::admin::{AUTHORITY, issue_certificate, transition};
-use crate::servers::{broker_binary, free_addresses};
+use crate::servers::{ClusterOptions, ReleaseCluster, broker_binary};
 use crate::system::http::metric;
 use crate::system::usage::peak_memory;
 
@@ -29,23 +25,22 @@ use crate::system::usage::peak_memory;
 pub(super) const MEMORY_MIB: f64 = 768.0;
 const MIB: f64 = 1024.0 * 1024.0;
 const CONCURRENT_CHANGES: usize = 64;
-/// The replica that [`prepare`] creates.
-const NAME: &str = "replica-1";
 
 pub(super) async fn measure(arguments: &ArchiveArguments, archive: &BenchArchive) -> Result<Figures> {
     let (certificates, changes) = (arguments.certificates.get(), arguments.changes);
     ensure!(changes <= certificates, "--changes must not exceed --certificates");
     let (directory, mut figures) = (tempfile::tempdir()?, Figures::default());
     Box::pin(prepare(directory.path(), FleetSize { certificates, denied: 0, revoke: false })).await?;
-    let data = directory.path().join(NAME);
-    let bundle = Bundle::parse(&std::fs::read_to_string(data.join("administrator.toml"))?)?;
-    let (tls, [http, listen]) = (|| Ok(Tls::Mutual(bundle.identity())), free_addresses()?);
+    let mut environment = archive.environment.clone();
+    environment.push(("REVOQ_CONTROL_LIMITS_MEMORY", format!("{MEMORY_MIB}MiB")));
+    let (data, replica_environment) = (Some(directory.path()), environment.as_slice());
+    let options = ClusterOptions { data, replica_environment, ..Default::default() };
 
     let started = Instant::now();
-    let mut original = command(archive, &data, http)?;
-    let (mut process, channel) = start(&mut original, &bundle.endpoints[0], tls).await?;
+    let mut cluster = ReleaseCluster::start_replicas(&broker_binary(None)?, 1, options).await?;
+    let (channel, http) = (cluster.channel.clone(), cluster.replicas[0].http);
     wait_until_archived(&channel).await?;
-    add_usage(&mut figures, "base", started, &process)?;
+    add_usage(&mut figures, "base", started, &cluster)?;
     let base_bytes = metric(http, "revoq_control_archive_bytes_total").await?;
     figures.add("base", "mib", base_bytes / MIB);
 
@@ -53,7 +48,7 @@ pub(super) async fn measure(arguments: &ArchiveArguments, archive: &BenchArchive
     let all = stream::iter(0..changes).map(|n| change(&channel, n, n * (certificates / changes)));
     all.buffer_unordered(CONCURRENT_CHANGES).try_collect::<()>().await?;
     let revision = wait_until_archived(&channel).await?;
-    add_usage(&mut figures, "changes", started, &process)?;
+    add_usage(&mut figures, "changes", started, &cluster)?;
     figures.add(
         "changes",
         "mib",
@@ -64,18 +59,15 @@ pub(super) async fn measure(arguments: &ArchiveArguments, archive: &BenchArchive
         status(&channel).await?.base_time_ms == base_time,
         "the leader took another base backup, so the restore would not apply every change: use fewer --changes"
     );
-    process.kill().await?;
-    std::fs::remove_dir_all(&data)?;
+    cluster.kill().await?;
+    std::fs::remove_dir_all(cluster.replica_data(0))?;
 
     let started = Instant::now();
-    let mut restoring = command(archive, &data, http)?;
-    restoring.args(["--restore", &archive.location]);
-    let (mut process, channel) =
-        start(&mut restoring, &listen.to_string(), || replica_identity(&data)).await?;
+    let channel = restore(&mut cluster, &archive.location).await?;
     let opened =
         RestoresClient::new(channel).open(v1::OpenClusterRequest { dry_run: false }).await?.into_inner();
-    add_usage(&mut figures, "restore", started, &process)?;
-    process.kill().await?;
+    add_usage(&mut figures, "restore", started, &cluster)?;
+    cluster.kill().await?;
     ensure!(opened.revision >= revision, "revision {revision} was archived, but the restore gave {opened:?}");
     Ok(figures)
 }
@@ -89,14 +81,6 @@ async fn change(channel: &Channel, number: usize, certificate: usize) -> Result<
     transition(channel, v1::Transition::Revoke, selector).await.map(drop)
 }
 
-fn command(archive: &BenchArchive, data: &Path, http: SocketAddr) -> Result<Command> {
-    let mut command = Command::new(broker_binary(None)?.with_file_name("revoq-control"));
-    command.args(["--name", NAME, "--log", "warn", "--http-listen", &http.to_string(), "--data"]).arg(data);
-    command.envs(archive.environment.clone()).env("REVOQ_CONTROL_LIMITS_MEMORY", format!("{MEMORY_MIB}MiB"));
-    command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
-    Ok(command)
-}
-
 /// A closed cluster accepts changes only with a replica's own certificate.
 fn replica_identity(data: &Path) -> Result<Tls> {
     ensure!(data.join("node.toml").exists(), "the restore has not finished");
@@ -105,34 +89,29 @@ fn replica_identity(data: &Path) -> Result<Tls> {
     Ok(Tls::Mutual(Identity { certificates_pem, key_pem, authority_pem: read("authority.pem")? }))
 }
 
-/// Starts a replica, and waits until it serves reads.
-async fn start(
-    command: &mut Command,
-    address: &str,
-    tls: impl Fn() -> Result<Tls>,
-) -> Result<(Child, Channel)> {
-    let (mut process, end) = (command.args(["--listen", address]).spawn()?, Instant::now() + TIMEOUT);
+/// Starts the only replica from the archive at `location`, and waits until it serves reads.
+async fn restore(cluster: &mut ReleaseCluster, location: &str) -> Result<Channel> {
+    cluster.replicas[0].command.args(["--restore", location]);
+    cluster.spawn_replica(0)?;
+    let (address, data, end) =
+        (&cluster.bundle.endpoints[0], cluster.replica_data(0), Instant::now() + TIMEOUT);
     let connect = async || {
         let options = Options { keep_alive_timeout: TIMEOUT, ..Options::default() };
-        let channel = endpoint(address, &tls()?, options)?.connect().await?;
+        let channel = endpoint(address, &replica_identity(&data)?, options)?.connect().await?;
         TenantsClient::new(channel.clone()).list(v1::ListTenantsRequest::default()).await?;
         anyhow::Ok(channel)
     };
     loop {
-        match (connect().await, process.try_wait()?) {
+        match (connect().await, cluster.replicas[0].process.try_wait()?) {
             (_, Some(status)) => bail!("the replica exited with {status}"),
             (Err(_), _) if Instant::now() < end => tokio::time::sleep(POLL_INTERVAL).await,
-            (channel, _) => return Ok((process, channel.context("starting the replica")?)),
+            (channel, _) => return channel.context("starting the replica"),
         }
     }
 }
 
-fn add_usage(figures: &mut Figures, phase: &str, started: Instant, process: &Child) -> Result<()> {
+fn add_usage(figures: &mut Figures, phase: &str, started: Instant, cluster: &ReleaseCluster) -> Result<()> {
     figures.add(phase, "seconds", started.elapsed().as_secs_f64());
-    figures.add(
-        phase,
-        "peak_mib",
-        peak_memory(process.id().context("the replica has exited")?)? as f64 / MIB,
-    );
+    figures.add(phase, "peak_mib", peak_memory(cluster.replica_processes()[0])? as f64 / MIB);
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::remote::{self, BenchTenant, ControlArguments, ControlPlane, Listener,
 use crate::report::print_json;
 use crate::report::progress::note;
 use crate::servers::admin::TENANT;
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
+use crate::servers::{ClusterOptions, ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
 use crate::system::machine::MachineInfo;
 use arguments::CredentialKind;
 pub(crate) use arguments::FleetArguments;
@@ -90,7 +90,8 @@ async fn run_release(
 ) -> Result<()> {
     std::fs::create_dir_all(logs).with_context(|| format!("creating {}", logs.display()))?;
     let size = ClusterSize { replicas: REPLICAS, nodes: arguments.nodes() };
-    let mut cluster = ReleaseCluster::start_with_logs(broker, size, Some(logs)).await?;
+    let options = ClusterOptions { logs: Some(logs), ..Default::default() };
+    let mut cluster = ReleaseCluster::start_with(broker, size, options).await?;
     cluster.version().clone_into(&mut results.version);
     note(format_args!("run {}, {}: {}", results.round, results.release.name(), results.version));
     let control = ControlPlane::with_bundle(cluster.bundle.clone())?;
