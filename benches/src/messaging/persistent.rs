@@ -8,9 +8,7 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::load::TrafficShape;
-use crate::messaging::suite::{
-    Placement, ServerPlan, Suite, SuiteOptions, Traffic, Workload, cpu_ratio, value_name,
-};
+use crate::messaging::suite::{ServerPlan, Suite, SuiteOptions, Traffic, Workload, cpu_ratio, value_name};
 use crate::report::{CPU_RATIO_MAX, Thresholds};
 use crate::servers::{ClusterSize, broker_binary};
 
@@ -101,16 +99,7 @@ pub(crate) async fn run(arguments: &PersistentArguments) -> Result<()> {
 
 impl PersistentWorkload {
     fn define(self, options: &SuiteOptions) -> Workload {
-        let pairs = Traffic {
-            shape: TrafficShape::Pairs,
-            shared: None,
-            clients: 200,
-            payload: 100,
-            window: 40,
-            rate: None,
-            is_persistent: true,
-            placement: Placement::Apart,
-        };
+        let pairs = Traffic::PAIRS;
         let fan_in =
             Traffic { shape: TrafficShape::FanIn, clients: 500, window: options.window_or(8), ..pairs };
         Workload::Messages(match self {

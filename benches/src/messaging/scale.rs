@@ -7,7 +7,6 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::load::TrafficShape;
 use crate::messaging::suite::{Placement, ServerPlan, Suite, SuiteOptions, Traffic, Workload, value_name};
 use crate::servers::{ClusterSize, TcpOrTls, broker_binary};
 use crate::system::machine::raise_file_limit;
@@ -80,16 +79,9 @@ pub(crate) async fn run(arguments: &ScaleArguments) -> Result<()> {
 impl ScaleWorkload {
     fn define(self, arguments: &ScaleArguments) -> Workload {
         let messages = |is_persistent, rate| {
-            Workload::Messages(Traffic {
-                shape: TrafficShape::Pairs,
-                shared: None,
-                clients: arguments.pairs,
-                payload: 100,
-                window: arguments.options.window_or(32),
-                rate,
-                is_persistent,
-                placement: Placement::Even,
-            })
+            let (clients, window) = (arguments.pairs, arguments.options.window_or(32));
+            let even = Traffic { placement: Placement::Even, ..Traffic::PAIRS };
+            Workload::Messages(Traffic { clients, window, rate, is_persistent, ..even })
         };
         let (count, transport) = (arguments.connects, arguments.connect_transport);
         match self {

@@ -3,7 +3,8 @@
 use anyhow::{Result, ensure};
 use serde::Serialize;
 
-use super::{SessionsArguments, fixture};
+use super::SessionsArguments;
+use super::log_client::LogClient;
 use crate::report::{print_json, row};
 use crate::system::machine::MachineInfo;
 use crate::system::usage::UsageMeter;
@@ -36,22 +37,19 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
         "{replicas} replicas with fsync; {sessions} clients connect and disconnect, \
          without sockets or handshakes; {runs} run(s)"
     );
-    let cluster = fixture::start(arguments).await?;
-    let (_, mut log_client) = fixture::log_client(&cluster).await?;
+    let cluster = arguments.start_cluster().await?;
+    let (_, mut log_client) = LogClient::join(&cluster).await?;
     let processes = cluster.processes();
     let mut all = Vec::new();
     for round in 0..*runs {
-        let mut claims = Vec::new();
-        for _ in 0..2 {
+        let mut claim = async || {
             let servers = UsageMeter::start(&processes)?;
             let time =
                 log_client.connect_and_disconnect(round * sessions..(round + 1) * sessions, false).await?;
             let (count, cpu_us) = (sessions as f64, servers.read()?.cpu_us());
-            claims.push(ClaimThroughput { per_s: count / time.as_secs_f64(), cpu_us: cpu_us / count });
-        }
-        if let (Some(again), Some(new)) = (claims.pop(), claims.pop()) {
-            all.push(ClientIdClaimResults { new, again });
-        }
+            anyhow::Ok(ClaimThroughput { per_s: count / time.as_secs_f64(), cpu_us: cpu_us / count })
+        };
+        all.push(ClientIdClaimResults { new: claim().await?, again: claim().await? });
     }
     println!("medians of the runs [lowest – highest]");
     row("new sessions per second", &all, |run| run.new.per_s);

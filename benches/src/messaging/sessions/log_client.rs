@@ -11,14 +11,17 @@ use bytes::Bytes;
 use revoq_message_log::{
     CommandQueue, FrameDecoder, LeaderToNode, LogCommand, NodeToLeader, Outcome, Position,
 };
-use revoq_proto::v1::MessagesFrame;
+use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::v1::messages_client::MessagesClient;
+use revoq_proto::v1::{MessagesFrame, NodeKind};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 use super::commands;
+use crate::servers::ReleaseCluster;
+use crate::servers::admin::join_token;
+use crate::watch::watchers::JoinClient;
 
 /// The maximum number of frames queued for sending.
 const FRAMES_MAX: usize = 16;
@@ -42,8 +45,13 @@ struct ConnectProgress {
 }
 
 impl LogClient {
-    /// Opens a stream to a replica. Fails if the replica is not the leader.
-    pub(super) async fn open(replica: Channel) -> Result<LogClient> {
+    /// Joins the cluster, and opens a stream to the leader. Also returns the new node's identity.
+    pub(super) async fn join(cluster: &ReleaseCluster) -> Result<(Tls, LogClient)> {
+        let (replicas, token) =
+            (&cluster.bundle.endpoints, join_token(&cluster.channel, NodeKind::Broker).await?);
+        let tls = Tls::from(JoinClient::new(replicas, &token)?.join("gateway".to_owned()).await?.identity);
+        let leader = &replicas[cluster.message_log_leader().await?];
+        let replica = endpoint(leader, &tls, Options::default())?.connect().await?;
         let incarnation: [u8; 16] = rand::random();
         let (frames, outbound) = mpsc::channel(FRAMES_MAX);
         let mut queue = CommandQueue::default();
@@ -54,7 +62,7 @@ impl LogClient {
         };
         frames.send(greeting).await?;
         let inbound = MessagesClient::new(replica).serve(ReceiverStream::new(outbound)).await?.into_inner();
-        Ok(LogClient { queue, frames, inbound, last: Position::START })
+        Ok((tls, LogClient { queue, frames, inbound, last: Position::START }))
     }
 
     /// Each client claims a persistent session, subscribes to its own topic if `subscribes`, and disconnects.

@@ -2,13 +2,10 @@
 
 mod claims;
 mod commands;
+mod delivery;
 mod fan_out;
-mod fixture;
 mod log_client;
 mod offline;
-mod pairs;
-mod retained;
-mod routes;
 
 use std::path::PathBuf;
 
@@ -16,6 +13,7 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
+use crate::servers::{ClusterOptions, ClusterSize, ReleaseCluster, broker_binary};
 use crate::system::machine::MachineInfo;
 
 /// Options of `revoq-bench sessions`.
@@ -85,10 +83,21 @@ pub(crate) async fn run(arguments: &SessionsArguments) -> Result<()> {
     let machine = MachineInfo::read();
     println!("{machine}");
     match arguments.scenario {
-        SessionsScenario::Pairs => Box::pin(pairs::run(arguments, &machine)).await,
+        SessionsScenario::Pairs => Box::pin(delivery::pairs(arguments, &machine)).await,
         SessionsScenario::FanOut => fan_out::run(arguments, &machine),
-        SessionsScenario::Retained => Box::pin(retained::run(arguments, &machine)).await,
+        SessionsScenario::Retained => Box::pin(delivery::retained(arguments, &machine)).await,
         SessionsScenario::Claims => Box::pin(claims::run(arguments, &machine)).await,
         SessionsScenario::Offline => Box::pin(offline::run(arguments, &machine)).await,
+    }
+}
+
+impl SessionsArguments {
+    fn size(&self) -> ClusterSize {
+        ClusterSize { replicas: self.replicas, nodes: 2 }
+    }
+
+    async fn start_cluster(&self) -> Result<ReleaseCluster> {
+        let options = ClusterOptions { worker_threads: self.worker_threads, ..Default::default() };
+        ReleaseCluster::start_with(&broker_binary(None)?, self.size(), options).await
     }
 }

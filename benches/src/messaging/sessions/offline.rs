@@ -9,7 +9,8 @@ use revoq_proto::v1;
 use revoq_proto::v1::messages_client::MessagesClient;
 use serde::Serialize;
 
-use super::{SessionsArguments, fixture};
+use super::SessionsArguments;
+use super::log_client::LogClient;
 use crate::report::{print_json, row};
 use crate::servers::ReleaseCluster;
 use crate::servers::admin::TENANT;
@@ -49,10 +50,10 @@ pub(super) async fn run(arguments: &SessionsArguments, machine: &MachineInfo) ->
     let sessions = arguments.sessions.unwrap_or(SESSIONS);
     ensure!(*replicas > 1, "--replicas must be more than 1, because the scenario restarts a replica");
     println!("{replicas} replicas with fsync, 2 broker nodes; {sessions} sessions, each with its own filter");
-    let mut cluster = fixture::start(arguments).await?;
+    let mut cluster = arguments.start_cluster().await?;
     tokio::time::sleep(SETTLE_TIME).await;
     let (before, nodes) = (memory(&cluster.replica_processes())?, memory(&cluster.node_processes())?);
-    let (tls, mut log_client) = fixture::log_client(&cluster).await?;
+    let (tls, mut log_client) = LogClient::join(&cluster).await?;
     let filled_s = log_client.connect_and_disconnect(0..sessions, true).await?.as_secs_f64();
     tokio::time::sleep(SETTLE_TIME).await;
     let more = |now: Vec<f64>, before: &[f64]| {

@@ -19,8 +19,7 @@ use crate::system::clock::within;
 use crate::system::machine::MachineInfo;
 use report::WorkloadRun;
 pub(crate) use report::cpu_ratio;
-use server::RunningServer;
-pub(crate) use server::ServerPlan;
+pub(crate) use server::{RunningServer, ServerPlan};
 pub(crate) use workload::{Placement, Traffic, Workload};
 
 /// The time that a workload may take beyond its warm-up and measurement.

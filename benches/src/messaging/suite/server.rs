@@ -18,8 +18,8 @@ pub(crate) enum ServerPlan {
 }
 
 /// A running server, killed on drop.
-pub(super) enum RunningServer {
-    Revoq(ReleaseCluster),
+pub(crate) enum RunningServer {
+    Revoq(Box<ReleaseCluster>),
     Mosquitto(ComparedServers),
     Nats(NatsCluster),
 }
@@ -36,7 +36,7 @@ impl ServerPlan {
                     "{version} ({path}), {replicas} replica(s), {nodes} broker node(s); default settings, \
                      so a quorum syncs each persistent message before PUBACK"
                 );
-                Ok((RunningServer::Revoq(cluster), description))
+                Ok((RunningServer::Revoq(cluster.into()), description))
             }
             ServerPlan::Mosquitto => {
                 let mut servers = ComparedServers::start(&[ServerKind::Mosquitto], None).await?;
@@ -56,7 +56,7 @@ impl ServerPlan {
 
 impl RunningServer {
     /// Returns one target per node that serves clients.
-    pub(super) fn targets(&self, transport: TcpOrTls, is_kept: bool) -> Result<Vec<ServerTarget>> {
+    pub(crate) fn targets(&self, transport: TcpOrTls, is_kept: bool) -> Result<Vec<ServerTarget>> {
         let targets = match self {
             RunningServer::Revoq(cluster) => cluster.targets(transport),
             RunningServer::Mosquitto(servers) => vec![servers.running[0].target(transport)],
@@ -89,7 +89,15 @@ impl RunningServer {
         !matches!(self, RunningServer::Nats(_))
     }
 
-    pub(super) async fn stop(self) -> Result<()> {
+    pub(crate) fn version(&self) -> &str {
+        match self {
+            RunningServer::Revoq(cluster) => cluster.version(),
+            RunningServer::Mosquitto(servers) => &servers.running[0].version,
+            RunningServer::Nats(cluster) => &cluster.description,
+        }
+    }
+
+    pub(crate) async fn stop(self) -> Result<()> {
         match self {
             RunningServer::Revoq(cluster) => cluster.stop().await,
             RunningServer::Mosquitto(servers) => servers.stop().await,

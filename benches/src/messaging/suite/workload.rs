@@ -1,5 +1,7 @@
 //! The workloads of a suite, and how each is measured.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use tokio::time::sleep;
 
@@ -64,8 +66,12 @@ impl Workload {
                 let usage = meter.read()?;
                 WorkloadCost::new(CostUnit::Second, usage.seconds, &usage, roles)
             }
-            Workload::Messages(traffic) => {
-                let delivered = LoadProcess::messages(traffic.job(name, server, options)?).await?;
+            Workload::Messages(mut traffic) => {
+                if let (RunningServer::Nats(_), None) = (server, options.window) {
+                    traffic.window = (NatsCluster::IN_FLIGHT_MAX / traffic.clients).clamp(1, traffic.window);
+                }
+                let job = traffic.job(name, server, options.warm(), options.measured())?;
+                let delivered = LoadProcess::messages(job).await?;
                 ensure!(delivered.deliveries > 0, "no message was delivered: {:?}", delivered.counts);
                 WorkloadCost::of_deliveries(delivered, roles)
             }
@@ -88,16 +94,28 @@ impl Workload {
 }
 
 impl Traffic {
-    fn job(self, name: &str, server: &RunningServer, options: &SuiteOptions) -> Result<MessagesJob> {
+    /// Saturated pairs with persistent subscribers.
+    pub(crate) const PAIRS: Traffic = Traffic {
+        shape: TrafficShape::Pairs,
+        shared: None,
+        clients: 200,
+        payload: 100,
+        window: 40,
+        rate: None,
+        is_persistent: true,
+        placement: Placement::Apart,
+    };
+
+    pub(crate) fn job(
+        self,
+        name: &str,
+        server: &RunningServer,
+        warm: Duration,
+        measured: Duration,
+    ) -> Result<MessagesJob> {
         let publishers = server.targets(TcpOrTls::Tcp, false)?;
         let subscribers = server.targets(TcpOrTls::Tcp, self.is_persistent)?;
         let (from, to) = self.placement.nodes(publishers.len());
-        let window = match (server, options.window) {
-            (RunningServer::Nats(_), None) => {
-                (NatsCluster::IN_FLIGHT_MAX / self.clients).clamp(1, self.window)
-            }
-            _ => self.window,
-        };
         Ok(MessagesJob {
             from: from.into_iter().map(|node| publishers[node].clone()).collect(),
             to: to.into_iter().map(|node| subscribers[node].clone()).collect(),
@@ -108,10 +126,10 @@ impl Traffic {
             qos: 1,
             clients: self.clients,
             payload: self.payload,
-            window,
+            window: self.window,
             rate: self.rate,
-            warm: options.warm(),
-            measured: options.measured(),
+            warm,
+            measured,
             is_drained: true,
         })
     }
