@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use rcgen::{CertificateParams, DnType};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
@@ -73,4 +73,17 @@ pub(crate) fn named(name: &str) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters
+}
+
+/// A P-256 CA and its certificate.
+pub(crate) type ExternalCa = CertifiedIssuer<'static, KeyPair>;
+
+/// Creates a root, or an intermediate below `parent`.
+pub(crate) fn external_ca(name: &str, parent: Option<&ExternalCa>) -> Result<ExternalCa> {
+    let (mut parameters, key) = (named(name), KeyPair::generate()?);
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    Ok(match parent {
+        Some(parent) => CertifiedIssuer::signed_by(parameters, key, parent)?,
+        None => CertifiedIssuer::self_signed(parameters, key)?,
+    })
 }

@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 
 use crate::client::tls::{self, ClientCertificate, with_certificate};
-use crate::client::{BufferedStream, MqttClient};
+use crate::client::{BufferedStream, MqttClient, clean};
 
 /// Each client of a local cluster has its own address, so the kernel never searches for a free port.
 const FIRST_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 0);
@@ -100,6 +100,11 @@ pub(crate) struct UnansweredHello {
 impl Connector {
     pub(crate) fn nodes(&self) -> usize {
         self.network.brokers.len()
+    }
+
+    /// Connects to `node` with a clean session.
+    pub(crate) async fn open_clean(&self, node: usize) -> Result<MqttClient> {
+        Ok(self.open(node, clean(&format!("clean-{}-{node}", self.number))?, &mut None).await?.0)
     }
 
     /// Connects to `node`, and waits for a successful CONNACK.

@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
-use revoq_proto::v1;
 use serde::Serialize;
 
 use super::suite::value_name;
 use crate::load::{LoadProcess, MessagesJob, ServerTarget, TrafficShape};
 use crate::report::statistics::MedianAndRange;
 use crate::report::{Thresholds, print_json};
-use crate::servers::admin::fence;
+use crate::servers::admin::{fence, set};
 use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
 use crate::system::machine::MachineInfo;
 
@@ -136,11 +135,7 @@ impl Case<'_> {
         let mut settings = [("off", &mut round.off_us), ("on", &mut round.on_us)];
         settings.rotate_left(self.number % 2);
         for (step, (value, cpu_us)) in settings.into_iter().enumerate() {
-            let request =
-                v1::SetSettingRequest { key: "publisher_identity".into(), value: value.into(), before: None };
-            let changed =
-                v1::settings_client::SettingsClient::new(cluster.channel.clone()).set(request).await?;
-            fence(&cluster.channel, changed.into_inner().revision).await?;
+            fence(&cluster.channel, set(&cluster.channel, "publisher_identity", value).await?).await?;
             *cpu_us = self.measure(cluster, step).await?;
         }
         Ok(round)

@@ -1,23 +1,25 @@
 //! Administrative calls to one replica of a local cluster. They are not retried, so they can be timed.
 
 use anyhow::{Context, Result};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use revoq_proto::v1;
 use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::v1::selector::Selector;
 use tonic::transport::Channel;
 
-use crate::client::tls::ClientCertificate;
+use crate::client::tls::{ClientCertificate, ExternalCa, external_ca};
 
 /// The authority of generated certificates, in the tenant `default`.
 pub(crate) const AUTHORITY: &str = "factory";
 pub(crate) const TENANT: &str = "default";
 /// A broker node joins with its token again after each restart.
 const TOKEN_TTL_MS: u64 = 24 * 3_600_000;
+const ISSUES_IN_FLIGHT: usize = 64;
 
-pub(crate) async fn set(channel: &Channel, key: &str, value: &str) -> Result<()> {
+/// Changes a setting, and returns the revision.
+pub(crate) async fn set(channel: &Channel, key: &str, value: &str) -> Result<u64> {
     let request = v1::SetSettingRequest { key: key.into(), value: value.into(), before: None };
-    v1::settings_client::SettingsClient::new(channel.clone()).set(request).await?;
-    Ok(())
+    Ok(v1::settings_client::SettingsClient::new(channel.clone()).set(request).await?.into_inner().revision)
 }
 
 pub(crate) async fn create_authority(channel: &Channel, name: &str) -> Result<()> {
@@ -25,6 +27,24 @@ pub(crate) async fn create_authority(channel: &Channel, name: &str) -> Result<()
         v1::CreateAuthorityRequest { tenant: TENANT.into(), name: name.into(), ..Default::default() };
     v1::authorities_client::AuthoritiesClient::new(channel.clone()).create(request).await?;
     Ok(())
+}
+
+/// Trusts the new CAs `root` and `intermediate`, and returns the latter.
+pub(crate) async fn trust_hierarchy(channel: &Channel) -> Result<ExternalCa> {
+    let root = external_ca("root", None)?;
+    let intermediate = external_ca("intermediate", Some(&root))?;
+    for (name, ca) in [("root", &root), ("intermediate", &intermediate)] {
+        let (tenant, name, certificate) = (TENANT.into(), name.into(), ca.der().to_vec().into());
+        let request = v1::TrustAuthorityRequest { tenant, name, certificate, ..Default::default() };
+        v1::authorities_client::AuthoritiesClient::new(channel.clone()).trust(request).await?;
+    }
+    Ok(intermediate)
+}
+
+/// Makes a transition and waits for its fence. Returns the number of affected credentials.
+pub(crate) async fn fenced(channel: &Channel, change: v1::Transition, selector: Selector) -> Result<u64> {
+    let done = transition(channel, change, selector).await?;
+    fence(channel, done.revision).await.map(|_| done.credentials)
 }
 
 pub(crate) async fn transition(
@@ -49,10 +69,10 @@ pub(crate) async fn fence(channel: &Channel, revision: u64) -> Result<v1::FenceU
     }
 }
 
-/// A certificate and the fingerprint by which it is suspended.
+/// A certificate and the selector by which it is suspended.
 pub(crate) struct IssuedCertificate {
     pub(crate) leaf: ClientCertificate,
-    pub(crate) fingerprint: Vec<u8>,
+    pub(crate) selector: Selector,
 }
 
 pub(crate) async fn issue_certificate(
@@ -69,10 +89,19 @@ pub(crate) async fn issue_certificate(
     let issued = v1::certificates_client::CertificatesClient::new(channel).issue(request).await?.into_inner();
     // Only the leaf is needed, because brokers know the authority.
     let chain = vec![issued.chain.first().context("the response has no chain")?.to_vec()];
-    Ok(IssuedCertificate {
-        leaf: ClientCertificate { chain, key: issued.private_key.to_vec() },
-        fingerprint: issued.certificate.context("the response has no certificate")?.fingerprint.to_vec(),
-    })
+    let selector =
+        Selector::Fingerprint(issued.certificate.context("the response has no certificate")?.fingerprint);
+    Ok(IssuedCertificate { leaf: ClientCertificate { chain, key: issued.private_key.to_vec() }, selector })
+}
+
+/// Issues one certificate for each of `count` devices, which are named after the authority.
+pub(crate) async fn issue_many(
+    channel: &Channel,
+    authority: &str,
+    count: usize,
+) -> Result<Vec<IssuedCertificate>> {
+    let one = |n| issue_certificate(channel.clone(), authority, format!("{authority}-{n}"));
+    stream::iter(0..count).map(one).buffered(ISSUES_IN_FLIGHT).try_collect().await
 }
 
 pub(crate) async fn join_token(channel: &Channel, kind: v1::NodeKind) -> Result<String> {

@@ -3,11 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use rcgen::{
-    BasicConstraints, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
-};
+use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256, SanType};
 
-use crate::client::tls::{ClientCertificate, ClientTlsCredentials, named};
+use crate::client::tls::{ClientCertificate, ClientTlsCredentials, external_ca, named};
 
 /// An authority with a server certificate and a client certificate, in files and in memory.
 pub(crate) struct BenchAuthority {
@@ -21,20 +19,16 @@ pub(crate) struct BenchAuthority {
 
 impl BenchAuthority {
     pub(crate) fn new(directory: &Path) -> Result<BenchAuthority> {
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let mut parameters = named("bench authority");
-        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let root = parameters.self_signed(&key)?;
-        let issuer = Issuer::new(parameters, key);
+        let root = external_ca("bench authority", None)?;
         let mut server = named("localhost");
         server.subject_alt_names = vec![SanType::DnsName("localhost".try_into()?)];
         server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let server_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let server = server.signed_by(&server_key, &issuer)?;
+        let server = server.signed_by(&server_key, &root)?;
         let mut client = named("device");
         client.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let client_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let client = client.signed_by(&client_key, &issuer)?;
+        let client = client.signed_by(&client_key, &root)?;
         let file = |name: &str, text: String| {
             let path = directory.join(name);
             std::fs::write(&path, text).map(|()| path)

@@ -6,7 +6,7 @@ use revoq_proto::v1::selector::Selector;
 use tonic::transport::Channel;
 
 use super::WatchArguments;
-use crate::servers::admin::{AUTHORITY, issue_certificate};
+use crate::servers::admin::{AUTHORITY, IssuedCertificate, issue_many};
 use crate::servers::{ClusterOptions, ReleaseCluster, broker_binary};
 
 const REPLICAS: usize = 3;
@@ -14,8 +14,7 @@ const REPLICAS: usize = 3;
 /// A cluster, and certificates whose state changes.
 pub(crate) struct WatchFixture {
     pub(crate) cluster: ReleaseCluster,
-    /// The certificates' fingerprints.
-    certificates: Vec<Vec<u8>>,
+    certificates: Vec<IssuedCertificate>,
     /// The number of state changes requested so far.
     changes: usize,
 }
@@ -30,12 +29,8 @@ impl WatchFixture {
         let options = ClusterOptions { replica_environment, ..Default::default() };
         let cluster = ReleaseCluster::start_replicas(&broker_binary(None)?, REPLICAS, options).await?;
         let channel = cluster.connect(REPLICAS - 1).await?;
-        let mut fingerprints = Vec::with_capacity(certificates);
-        for n in 0..certificates {
-            let issued = issue_certificate(channel.clone(), AUTHORITY, format!("device-{n}")).await?;
-            fingerprints.push(issued.fingerprint);
-        }
-        Ok(WatchFixture { cluster, certificates: fingerprints, changes: 0 })
+        let certificates = issue_many(&channel, AUTHORITY, certificates).await?;
+        Ok(WatchFixture { cluster, certificates, changes: 0 })
     }
 
     pub(crate) async fn leader_channel(&self) -> Result<Channel> {
@@ -58,6 +53,6 @@ impl WatchFixture {
         self.changes += 1;
         let transition =
             if round.is_multiple_of(2) { v1::Transition::Suspend } else { v1::Transition::Reactivate };
-        (transition, Selector::Fingerprint(self.certificates[n].clone().into()))
+        (transition, self.certificates[n].selector.clone())
     }
 }

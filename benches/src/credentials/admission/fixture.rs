@@ -1,20 +1,19 @@
 //! A cluster of any release, with issued certificates and with successors of a manufacturer's certificates.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rcgen::{CertificateParams, Issuer, KeyPair};
 use revoq_credentials::Fingerprint;
 use revoq_mqtt::{Packet, Publish, QoS};
 use revoq_proto::{pem, v1};
-use rustls::ClientConfig;
 
-use crate::client::tls::{ClientCertificate, ClientTlsCredentials, named};
-use crate::client::{MqttClient, message};
-use crate::servers::admin::{AUTHORITY, TENANT, fence, issue_certificate};
+use crate::client::message;
+use crate::client::tls::{ClientCertificate, named};
+use crate::devices::{Connector, Credential, Network};
+use crate::servers::admin::{AUTHORITY, TENANT, fence, issue_many, trust_hierarchy};
 use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls};
 use crate::system::clock::within;
 
@@ -35,9 +34,9 @@ pub(super) struct AdmissionCluster {
 }
 
 pub(super) struct BenchDevice {
-    pub(super) name: String,
+    pub(super) number: usize,
     pub(super) fingerprint: Fingerprint,
-    tls: Arc<ClientConfig>,
+    pub(super) connector: Connector,
 }
 
 impl AdmissionCluster {
@@ -47,43 +46,24 @@ impl AdmissionCluster {
         let cluster = ReleaseCluster::start_with_message_log(broker, size).await?;
         let mut this = AdmissionCluster { cluster, issued: Vec::new(), renewed: Vec::new() };
         within(SETUP_TIMEOUT, "preparing the devices", async {
-            let issuer = this.trust_manufacturer().await?;
-            this.issued = concurrently((0..count).map(|n| this.issue(n))).await?;
+            let issuer = trust_hierarchy(&this.cluster.channel).await?;
+            this.enable_renewal().await?;
+            let issued = issue_many(&this.cluster.channel, AUTHORITY, count).await?.into_iter().zip(count..);
+            this.issued = issued.map(|(one, n)| this.device(n, one.leaf)).collect::<Result<_>>()?;
             this.renewed = concurrently((0..count).map(|n| this.exchange(&issuer, n))).await?;
-            this.reconnect(SETUP_NODE, &this.issued).await?;
+            reconnect(SETUP_NODE, &this.issued).await?;
             this.supersede().await
         })
         .await?;
         Ok(this)
     }
 
-    /// Trusts a root and its intermediate, enables renewal, and returns the intermediate.
-    async fn trust_manufacturer(&self) -> Result<Issuer<'static, KeyPair>> {
-        let ca = |name| {
-            let mut params = named(name);
-            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-            params
-        };
-        let (root_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
-        let root = ca("root").self_signed(&root_key)?;
-        let line = ca("line").signed_by(&key, &Issuer::new(ca("root"), root_key))?;
+    async fn enable_renewal(&self) -> Result<()> {
         let channel = &self.cluster.channel;
-        for (name, certificate) in [("root", root), ("line", line)] {
-            let (tenant, name, certificate) = (TENANT.into(), name.into(), certificate.der().to_vec().into());
-            let request = v1::TrustAuthorityRequest { tenant, name, certificate, ..Default::default() };
-            v1::authorities_client::AuthoritiesClient::new(channel.clone()).trust(request).await?;
-        }
         let (tenant, authority) = (TENANT.into(), AUTHORITY.into());
         let request = v1::EnableRenewalRequest { tenant, authority, ttl_ms: 0, accept_external: true };
         let enabled = v1::renewals_client::RenewalsClient::new(channel.clone()).enable(request).await?;
-        fence(channel, enabled.into_inner().revision).await?;
-        Ok(Issuer::new(ca("line"), key))
-    }
-
-    async fn issue(&self, number: usize) -> Result<BenchDevice> {
-        let name = format!("issued-{number}");
-        let issued = issue_certificate(self.cluster.channel.clone(), AUTHORITY, name.clone()).await?;
-        self.device(name, issued.leaf)
+        fence(channel, enabled.into_inner().revision).await.map(drop)
     }
 
     /// Registers a manufacturer's certificate, and exchanges it over MQTT.
@@ -93,9 +73,9 @@ impl AdmissionCluster {
         let (tenant, device, certificate) = (TENANT.into(), name.clone(), der.clone().into());
         let mut certificates = v1::certificates_client::CertificatesClient::new(self.cluster.channel.clone());
         certificates.register(v1::RegisterCertificateRequest { tenant, device, certificate }).await?;
-        let old = self.device(name, ClientCertificate { chain: vec![der], key: key.serialize_der() })?;
+        let old = self.device(number, ClientCertificate { chain: vec![der], key: key.serialize_der() })?;
 
-        let (mut client, key) = (self.connect(SETUP_NODE, &old).await?, KeyPair::generate()?);
+        let (mut client, key) = (old.connector.open_clean(SETUP_NODE).await?, KeyPair::generate()?);
         let csr = CertificateParams::default().serialize_request(&key)?.der().to_vec();
         let request = message("$revoq/certificate/renew".parse()?, csr);
         let request = Publish { qos: QoS::AtMostOnce, packet_id: None, ..request };
@@ -104,10 +84,10 @@ impl AdmissionCluster {
             Some(Packet::Publish(response)) if response.topic.as_str().ends_with("/accepted") => {
                 pem::decode_all("chain", pem::CERTIFICATE, std::str::from_utf8(&response.payload)?)?
             }
-            other => bail!("{} was not renewed: {other:?}", old.name),
+            other => bail!("{name} was not renewed: {other:?}"),
         };
         chain.truncate(1);
-        self.device(old.name, ClientCertificate { chain, key: key.serialize_der() })
+        self.device(number, ClientCertificate { chain, key: key.serialize_der() })
     }
 
     /// Connects the successors, and waits until all their predecessors are superseded.
@@ -116,28 +96,23 @@ impl AdmissionCluster {
         while client.status(v1::ClusterStatusRequest::default()).await?.into_inner().denied
             < self.renewed.len() as u64
         {
-            self.reconnect(SETUP_NODE, &self.renewed).await?;
+            reconnect(SETUP_NODE, &self.renewed).await?;
             tokio::time::sleep(REPORT_DELAY).await;
         }
         Ok(())
     }
 
-    fn device(&self, name: String, leaf: ClientCertificate) -> Result<BenchDevice> {
-        let fingerprint = Fingerprint::of(&leaf.chain[0]);
-        let tls = ClientTlsCredentials { root: self.cluster.root.clone(), leaf }.config(false)?;
-        Ok(BenchDevice { name, fingerprint, tls })
+    fn device(&self, number: usize, leaf: ClientCertificate) -> Result<BenchDevice> {
+        let (fingerprint, nodes) = (Fingerprint::of(&leaf.chain[0]), self.cluster.addresses(TcpOrTls::Tls));
+        let connector = Network::local(nodes).connector(number, Credential::Certificate(leaf))?;
+        Ok(BenchDevice { number, fingerprint, connector })
     }
+}
 
-    pub(super) async fn connect(&self, node: usize, device: &BenchDevice) -> Result<MqttClient> {
-        let address = self.cluster.nodes[node].target(TcpOrTls::Tls).address;
-        MqttClient::connect(address, device.tls.clone(), &device.name).await
-    }
-
-    /// Connects each device with a full handshake, and closes the connection.
-    pub(super) async fn reconnect(&self, node: usize, devices: &[BenchDevice]) -> Result<()> {
-        concurrently(devices.iter().map(async |device| self.connect(node, device).await.map(drop))).await?;
-        Ok(())
-    }
+/// Connects each device with a full handshake, and closes the connection.
+pub(super) async fn reconnect(node: usize, devices: &[BenchDevice]) -> Result<()> {
+    concurrently(devices.iter().map(async |one| one.connector.open_clean(node).await.map(drop))).await?;
+    Ok(())
 }
 
 pub(super) async fn concurrently<T>(

@@ -7,7 +7,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
 
 use super::AdmissionArguments;
-use super::fixture::{AdmissionCluster, BenchDevice, MEASURED_NODE, REPLICAS, concurrently};
+use super::fixture::{AdmissionCluster, BenchDevice, MEASURED_NODE, REPLICAS, concurrently, reconnect};
 use crate::report::statistics::MedianAndRange;
 use crate::servers::admin::{self, AUTHORITY, TENANT};
 use crate::system::clock::within;
@@ -54,7 +54,7 @@ async fn handshakes(cluster: &AdmissionCluster, kind: &str, devices: &[BenchDevi
     for (cache, passes) in [("uncached", 1), ("cached", CACHED_PASSES)] {
         let meter = UsageMeter::start(&cluster.cluster.processes())?;
         for _ in 0..passes {
-            cluster.reconnect(MEASURED_NODE, devices).await?;
+            reconnect(MEASURED_NODE, devices).await?;
         }
         let usage = meter.read()?;
         let replicas: f64 = usage.processes[..REPLICAS].iter().map(|process| process.cpu_us).sum();
@@ -68,10 +68,11 @@ async fn handshakes(cluster: &AdmissionCluster, kind: &str, devices: &[BenchDevi
 
 async fn fences(cluster: &AdmissionCluster, devices: &[BenchDevice], count: usize) -> Result<Vec<Figure>> {
     let certificate = Selector::Fingerprint(devices[0].fingerprint.0.to_vec().into());
-    let device = Selector::Device(v1::DeviceName { tenant: TENANT.into(), name: devices[0].name.clone() });
+    let name = format!("renewed-{}", devices[0].number);
+    let device = Selector::Device(v1::DeviceName { tenant: TENANT.into(), name });
     let authority = Selector::Authority(v1::AuthorityName { tenant: TENANT.into(), name: AUTHORITY.into() });
     let connect = async |devices: &[BenchDevice]| {
-        concurrently(devices.iter().map(|device| cluster.connect(MEASURED_NODE, device))).await
+        concurrently(devices.iter().map(|device| device.connector.open_clean(MEASURED_NODE))).await
     };
     let mut figures = Vec::new();
     for (name, selector, affected, count) in [
@@ -79,23 +80,18 @@ async fn fences(cluster: &AdmissionCluster, devices: &[BenchDevice], count: usiz
         ("a device", device, 1, count),
         ("an authority", authority, devices.len(), count.div_ceil(10)),
     ] {
+        let change = |to| admin::fenced(&cluster.cluster.channel, to, selector.clone());
         let (_bystanders, mut samples) = (connect(&devices[affected..]).await?, Vec::new());
         for _ in 0..count {
             let (sessions, called) = (connect(&devices[..affected]).await?, Instant::now());
-            change(cluster, &selector, v1::Transition::Suspend).await?;
+            change(v1::Transition::Suspend).await?;
             samples.push(called.elapsed().as_secs_f64() * 1e6);
             let cuts = sessions.into_iter().map(async |session| Ok(session.wait_for_disconnect().await));
             within(CLOSE_TIMEOUT, "waiting for the cut", concurrently(cuts)).await?;
-            change(cluster, &selector, v1::Transition::Reactivate).await?;
+            change(v1::Transition::Reactivate).await?;
         }
         let us = MedianAndRange::of(samples).median;
         figures.push(Figure { name: format!("fence, suspending {name}"), us });
     }
     Ok(figures)
-}
-
-/// Makes a transition and waits for its fence.
-async fn change(cluster: &AdmissionCluster, selector: &Selector, transition: v1::Transition) -> Result<()> {
-    let done = admin::transition(&cluster.cluster.channel, transition, selector.clone()).await?;
-    admin::fence(&cluster.cluster.channel, done.revision).await.map(drop)
 }

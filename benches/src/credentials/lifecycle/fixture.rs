@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser as _;
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber};
+use rcgen::{KeyPair, SerialNumber};
 use revoq_credentials::Fingerprint;
 use revoq_proto::pem;
 use serde_json::Value;
@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 
 use super::CommonArguments;
 use super::suspensions::SuspensionLoad;
-use crate::client::tls::ClientCertificate;
+use crate::client::tls::{ClientCertificate, ExternalCa, external_ca, named};
 use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
 use crate::report::Figures;
 use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
@@ -25,7 +25,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A P-256 CA, and the files `ca.pem`, `fleet.pem` and `fleet.csv`, which all runs share.
 pub(super) struct ExternalFleet {
-    pub(super) issuer: Issuer<'static, KeyPair>,
+    pub(super) issuer: ExternalCa,
     /// The certificate with the highest number.
     last: ClientCertificate,
     directory: TempDir,
@@ -40,16 +40,11 @@ pub(super) fn serial(number: usize) -> SerialNumber {
 
 impl ExternalFleet {
     pub(super) fn generate(certificates: usize) -> Result<ExternalFleet> {
-        let (directory, mut params, key) =
-            (TempDir::new()?, CertificateParams::default(), KeyPair::generate()?);
-        params.distinguished_name.push(DnType::CommonName, "plant");
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        std::fs::write(directory.path().join("ca.pem"), params.self_signed(&key)?.pem())?;
-        let issuer = Issuer::new(params, key);
+        let (directory, issuer) = (TempDir::new()?, external_ca("plant", None)?);
+        std::fs::write(directory.path().join("ca.pem"), issuer.pem())?;
         let (mut bundle, mut list, mut last) = (String::new(), "fingerprint\n".to_owned(), None);
         for number in 0..certificates {
-            let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
-            params.distinguished_name.push(DnType::CommonName, format!("meter-{number}"));
+            let (mut params, key) = (named(&format!("meter-{number}")), KeyPair::generate()?);
             params.serial_number = Some(serial(number));
             let der = params.signed_by(&key, &issuer)?.der().to_vec();
             bundle += &pem::encode(pem::CERTIFICATE, &der);

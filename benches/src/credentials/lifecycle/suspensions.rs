@@ -6,13 +6,12 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::try_join_all;
 use revoq_proto::v1;
-use revoq_proto::v1::selector::Selector;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::Channel;
 
 use crate::report::statistics::LatencySummary;
-use crate::servers::admin::{AUTHORITY, fence, issue_certificate, transition};
+use crate::servers::admin::{AUTHORITY, IssuedCertificate, fenced, issue_many, transition};
 
 /// The certificates that take turns. Each is reactivated after its fence.
 const CERTIFICATES: u32 = 32;
@@ -20,15 +19,13 @@ const CERTIFICATES: u32 = 32;
 pub(super) struct SuspensionLoad {
     channel: Channel,
     interval: Duration,
-    fingerprints: Vec<Vec<u8>>,
+    issued: Vec<IssuedCertificate>,
 }
 
 impl SuspensionLoad {
     pub(super) async fn new(channel: Channel, per_second: u32) -> Result<SuspensionLoad> {
-        let issue = |number| issue_certificate(channel.clone(), AUTHORITY, format!("probe-{number}"));
-        let issued = try_join_all((0..CERTIFICATES).map(issue)).await?;
-        let fingerprints = issued.into_iter().map(|one| one.fingerprint).collect();
-        Ok(SuspensionLoad { channel, interval: Duration::from_secs(1) / per_second, fingerprints })
+        let issued = issue_many(&channel, AUTHORITY, CERTIFICATES as usize).await?;
+        Ok(SuspensionLoad { channel, interval: Duration::from_secs(1) / per_second, issued })
     }
 
     pub(super) async fn during<T>(
@@ -36,17 +33,15 @@ impl SuspensionLoad {
         work: impl Future<Output = Result<T>>,
     ) -> Result<(T, LatencySummary)> {
         let (end, started, mut tasks) = (watch::Sender::new(None::<Instant>), Instant::now(), Vec::new());
-        for (turn, fingerprint) in (0..).zip(&self.fingerprints) {
-            let (channel, fingerprint, mut end) =
-                (self.channel.clone(), fingerprint.clone(), end.subscribe());
+        for (turn, one) in (0..).zip(&self.issued) {
+            let (channel, selector, mut end) = (self.channel.clone(), one.selector.clone(), end.subscribe());
             let (mut due, period) = (started + self.interval * turn, self.interval * CERTIFICATES);
             tasks.push(tokio::spawn(async move {
                 let mut nanoseconds = Vec::new();
-                let change = |to| transition(&channel, to, Selector::Fingerprint(fingerprint.clone().into()));
                 while timeout_at(due, end.wait_for(|end| end.is_some_and(|end| end < due))).await.is_err() {
-                    fence(&channel, change(v1::Transition::Suspend).await?.revision).await?;
+                    fenced(&channel, v1::Transition::Suspend, selector.clone()).await?;
                     nanoseconds.push(u64::try_from(due.elapsed().as_nanos())?);
-                    change(v1::Transition::Reactivate).await?;
+                    transition(&channel, v1::Transition::Reactivate, selector.clone()).await?;
                     due += period;
                 }
                 anyhow::Ok(nanoseconds)

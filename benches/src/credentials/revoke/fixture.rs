@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use super::RevokeArguments;
-use crate::servers::admin::{IssuedCertificate, TENANT, create_authority, issue_certificate, transition};
+use crate::servers::admin::{IssuedCertificate, TENANT, create_authority, issue_many, transition};
 use crate::system::clock::now_ns;
 
 /// A cluster in a temporary directory, with brokers and replicas in this process.
@@ -68,12 +68,7 @@ impl RevokeFixture {
     /// Creates an authority and issues `certificates` certificates from it.
     pub(crate) async fn issue(&self, authority: &str, certificates: usize) -> Result<Vec<IssuedCertificate>> {
         create_authority(&self.channel, authority).await?;
-        let mut issued = Vec::with_capacity(certificates);
-        for n in 0..certificates {
-            issued
-                .push(issue_certificate(self.channel.clone(), authority, format!("{authority}-{n}")).await?);
-        }
-        Ok(issued)
+        issue_many(&self.channel, authority, certificates).await
     }
 
     /// Suspends the selected credentials and waits until the last gate is shut.

@@ -5,10 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use rcgen::{BasicConstraints, IsCa, Issuer, KeyPair, SerialNumber};
-use revoq_credentials::{CertificateId, Revision, TenantName};
+use rcgen::{Issuer, KeyPair, SerialNumber};
+use revoq_credentials::{CertificateId, Revision};
 use revoq_proto::v1;
 use revoq_state::{NewCertificate, Operation, Registration};
 use serde::Serialize;
@@ -49,7 +49,7 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<Vec<RootFenceRun>
 
 async fn measure(arguments: &RevokeArguments, registered: usize) -> Result<RootFenceRun> {
     let fixture = RevokeFixture::start(arguments).await?;
-    let issuer = trust_hierarchy(&fixture).await?;
+    let issuer = admin::trust_hierarchy(&fixture.channel).await?;
     let leaves = register(&fixture, &issuer, registered, arguments.certificates).await?;
     let (name, root, brokers) = ("root".to_owned(), fixture.root.clone(), fixture.brokers());
     let job = ClientFleetJob {
@@ -64,30 +64,11 @@ async fn measure(arguments: &RevokeArguments, registered: usize) -> Result<RootF
     let mut suspensions_us = Vec::new();
     for _ in 0..arguments.runs {
         suspensions_us.push(cut(&fixture, &job, v1::Transition::Suspend, registered).await?);
-        change(&fixture, v1::Transition::Reactivate).await?;
+        admin::fenced(&fixture.channel, v1::Transition::Reactivate, authority("root")).await?;
     }
     let revocation_us = cut(&fixture, &job, v1::Transition::Revoke, registered).await?;
     fixture.shutdown().await;
     Ok(RootFenceRun { registered, suspensions_us, revocation_us })
-}
-
-/// Trusts a root and its intermediate, and returns the intermediate.
-async fn trust_hierarchy(fixture: &RevokeFixture) -> Result<Issuer<'static, KeyPair>> {
-    let mut issuer: Option<Issuer<'static, KeyPair>> = None;
-    for name in ["root", "intermediate"] {
-        let (mut params, key) = (named(name), KeyPair::generate()?);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let certificate = match &issuer {
-            Some(above) => params.signed_by(&key, above)?,
-            None => params.self_signed(&key)?,
-        };
-        let (tenant, certificate) = (TenantName::default().to_string(), certificate.der().to_vec().into());
-        let request =
-            v1::TrustAuthorityRequest { tenant, name: name.into(), certificate, ..Default::default() };
-        v1::authorities_client::AuthoritiesClient::new(fixture.channel.clone()).trust(request).await?;
-        issuer = Some(Issuer::new(params, key));
-    }
-    issuer.context("no authority was created")
 }
 
 /// Commits the commands that `certificate register` would, one per device. Returns `used` evenly spaced
@@ -141,7 +122,7 @@ async fn cut(
     // Wait until the broker nodes have reported each certificate's first use, which is not being measured.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let called = Instant::now();
-    let credentials = change(fixture, transition).await?;
+    let credentials = admin::fenced(&fixture.channel, transition, authority("root")).await?;
     let fence_us = called.elapsed().as_secs_f64() * 1e6;
     ensure!(
         credentials == registered as u64,
@@ -155,13 +136,6 @@ async fn cut(
     }
     fleet.stop().await?;
     Ok(fence_us)
-}
-
-/// Changes the state of the root and waits for the fence. Returns the number of certificates below it.
-async fn change(fixture: &RevokeFixture, transition: v1::Transition) -> Result<u64> {
-    let done = admin::transition(&fixture.channel, transition, authority("root")).await?;
-    admin::fence(&fixture.channel, done.revision).await?;
-    Ok(done.credentials)
 }
 
 pub(crate) fn print(runs: &[RootFenceRun]) {

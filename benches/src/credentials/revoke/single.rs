@@ -4,7 +4,6 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use revoq_proto::v1::selector::Selector;
 use serde::Serialize;
 
 use super::baseline::{BaselineSamples, LatencyBaseline};
@@ -86,7 +85,7 @@ async fn suspend_each(
             floor.take(fixture).await?;
         }
         suspended.insert(n);
-        let selector = Selector::Fingerprint(certificate.fingerprint.clone().into());
+        let selector = certificate.selector.clone();
         let SuspensionTimestamps { called, committed, gates } = fixture.suspend(selector).await?;
         let last = gates.iter().copied().max().unwrap_or_default();
         farthest.push(last.saturating_sub(called));

@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use revoq_proto::v1::Transition;
-use revoq_proto::v1::selector::Selector;
 use tonic::transport::Channel;
 
 use super::ArchiveArguments;
 use super::fixture::{BenchArchive, wait_until_archived};
 use crate::report::Figures;
 use crate::report::statistics::LatencySummary;
-use crate::servers::admin::{AUTHORITY, fence, issue_certificate, transition};
+use crate::servers::admin::{AUTHORITY, fenced, issue_certificate};
 use crate::servers::{ClusterSize, ReleaseCluster, broker_binary};
 use crate::system::clock::now_ns;
 
@@ -49,8 +48,7 @@ pub(super) async fn measure(arguments: &ArchiveArguments, archive: &BenchArchive
 /// Returns the nanoseconds from each request until its fence.
 async fn take_turn(channel: &Channel, round: u32) -> Result<Vec<u64>> {
     let issued = issue_certificate(channel.clone(), AUTHORITY, format!("probe-{round}")).await?;
-    let selector = Selector::Fingerprint(issued.fingerprint.into());
-    let change = async |to| fence(channel, transition(channel, to, selector.clone()).await?.revision).await;
+    let change = |to| fenced(channel, to, issued.selector.clone());
     let (end, mut times) = (Instant::now() + TURN, Vec::new());
     while times.is_empty() || Instant::now() < end {
         let started = now_ns();

@@ -5,12 +5,12 @@ use std::ops::Range;
 use anyhow::{Context, Result};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use rcgen::{BasicConstraints, IsCa, Issuer, KeyPair};
+use rcgen::KeyPair;
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, Transition};
 
 use super::arguments::{CredentialKind, FleetArguments};
-use crate::client::tls::{ClientCertificate, named};
+use crate::client::tls::{ClientCertificate, external_ca, named};
 use crate::devices::Credential;
 use crate::remote::{AUTHORITY, ControlPlane, device_name};
 use crate::report::progress::Progress;
@@ -71,16 +71,15 @@ impl FleetTenant {
 
     /// Trusts a CA, and signs certificates that share one key. Imports all but the first `unregistered`.
     async fn external_certificates(&self, count: usize, unregistered: usize) -> Result<Vec<Credential>> {
-        let (mut ca, ca_key, key) = (named(EXTERNAL), KeyPair::generate()?, KeyPair::generate()?);
-        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let (issuer, key) = (external_ca(EXTERNAL, None)?, KeyPair::generate()?);
         let request = v1::TrustAuthorityRequest {
             tenant: self.name.clone(),
             name: EXTERNAL.to_owned(),
-            certificate: ca.self_signed(&ca_key)?.der().to_vec().into(),
+            certificate: issuer.der().to_vec().into(),
             first_use: (unregistered > 0).then(v1::FirstUse::default),
         };
         self.control.trust_authority(request).await?;
-        let (issuer, mut leaves) = (Issuer::new(ca, ca_key), Vec::new());
+        let mut leaves = Vec::new();
         for number in 0..count {
             let mut leaf = named(&device_name(number));
             leaf.serial_number = Some(rand::random_range(1..u64::MAX).into());

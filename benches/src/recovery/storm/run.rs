@@ -4,22 +4,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::StormArguments;
 use super::suspensions::{SuspensionResults, SuspensionTargets};
-use crate::client::tls::ClientTlsCredentials;
 use crate::devices::{Backend, Behavior, Credential, DevicePool, Network, Pace, WILL_FILTER};
 use crate::report::progress::Progress;
 use crate::report::statistics::LatencySummary;
-use crate::servers::admin::{AUTHORITY, IssuedCertificate, issue_certificate};
+use crate::servers::admin::{AUTHORITY, issue_many};
 use crate::servers::{ByRole, ReleaseCluster, TcpOrTls};
 use crate::system::clock::{now_ns, within};
 use crate::system::usage::UsageMeter;
 
-const ISSUES_IN_FLIGHT: usize = 64;
 /// Applies only to the setup. The storm has no limit.
 const CONNECTS_IN_FLIGHT: usize = 256;
 
@@ -100,21 +97,15 @@ async fn prepare(
     let nodes = cluster.addresses(TcpOrTls::Tls);
     let (_victim, live) = nodes.split_last().context("no broker node")?;
     let count = arguments.certificates() + arguments.suspensions;
-    let mut issued = within(timeout, "issuing certificates", issue(cluster, count)).await?;
+    let mut issued =
+        within(timeout, "issuing certificates", issue_many(&cluster.channel, AUTHORITY, count)).await?;
     println!("  setup: {count} certificates after {:.1?}", started.elapsed());
-    let targets = issued.split_off(arguments.certificates()).into_iter().map(|issued| {
-        let credentials = ClientTlsCredentials { root: cluster.root.clone(), leaf: issued.leaf };
-        Ok((issued.fingerprint, credentials.config(false)?))
-    });
-    let targets = SuspensionTargets::connect(targets.collect::<Result<_>>()?, live);
+    let live = Network::local(live.iter().copied());
+    let targets = SuspensionTargets::connect(issued.split_off(arguments.certificates()), &live);
     let targets = within(timeout, "connecting the sessions to be suspended", targets).await?;
-    let credentials: Vec<_> = issued
-        .iter()
-        .cycle()
-        .take(sessions)
-        .map(|issued| Credential::Certificate(issued.leaf.clone()))
-        .collect();
-    let backend = Network::local([live[0]]).connector(sessions, credentials[0].clone())?;
+    let credentials = issued.iter().map(|issued| Credential::Certificate(issued.leaf.clone()));
+    let credentials: Vec<_> = credentials.cycle().take(sessions).collect();
+    let backend = live.connector(sessions, credentials[0].clone())?;
     let backend = Backend::start(backend, WILL_FILTER).await?;
     let mut fleet = DevicePool::start(&Network::local(nodes), Behavior::Storm, 0, &credentials).await?;
     fleet.connect(Pace::InFlight(CONNECTS_IN_FLIGHT)).await?;
@@ -141,11 +132,6 @@ async fn until_all_arrive(
         counted >= arguments.sessions
     });
     waiting.await.map(drop)
-}
-
-async fn issue(cluster: &ReleaseCluster, count: usize) -> Result<Vec<IssuedCertificate>> {
-    let one = |n| issue_certificate(cluster.channel.clone(), AUTHORITY, format!("storm-{n}"));
-    stream::iter(0..count).map(one).buffer_unordered(ISSUES_IN_FLIGHT).try_collect().await
 }
 
 impl StormRun {

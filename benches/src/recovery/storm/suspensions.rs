@@ -1,8 +1,6 @@
 //! Suspends certificates during a storm, and measures the time until the live nodes have cut their sessions.
 
-use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -10,21 +8,22 @@ use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use revoq_mqtt::ReasonCode;
 use revoq_proto::v1;
-use rustls::ClientConfig;
+use revoq_proto::v1::selector::Selector;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use crate::client::MqttClient;
+use crate::devices::{Credential, Network};
 use crate::load::CONNECTS_IN_FLIGHT;
 use crate::report::statistics::LatencySummary;
-use crate::servers::admin::transition;
+use crate::servers::admin::{IssuedCertificate, transition};
 use crate::system::clock::{now_ns, within};
 
 const CUT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The fingerprints of the certificates to suspend, each with one session on every live node.
-pub(super) struct SuspensionTargets(Vec<(Vec<u8>, Vec<MqttClient>)>);
+/// The certificates to suspend, each with one session on every live node.
+pub(super) struct SuspensionTargets(Vec<(Selector, Vec<MqttClient>)>);
 
 /// Durations from the call, for the slowest live node.
 #[derive(Debug, Serialize)]
@@ -39,15 +38,12 @@ pub(super) struct SuspensionResults {
 }
 
 impl SuspensionTargets {
-    pub(super) async fn connect(
-        certificates: Vec<(Vec<u8>, Arc<ClientConfig>)>,
-        nodes: &[SocketAddr],
-    ) -> Result<SuspensionTargets> {
-        let targets = certificates.into_iter().enumerate().map(|(n, (fingerprint, tls))| async move {
-            let sessions = nodes.iter().map(async |node| {
-                MqttClient::connect(*node, tls.clone(), &format!("suspended-{n}-{}", node.port())).await
-            });
-            anyhow::Ok((fingerprint, try_join_all(sessions).await?))
+    pub(super) async fn connect(issued: Vec<IssuedCertificate>, live: &Network) -> Result<SuspensionTargets> {
+        let targets = issued.into_iter().enumerate().map(async |(n, issued)| {
+            let connector = live.connector(n, Credential::Certificate(issued.leaf))?;
+            let sessions =
+                try_join_all((0..connector.nodes()).map(|node| connector.open_clean(node))).await?;
+            anyhow::Ok((issued.selector, sessions))
         });
         stream::iter(targets).buffer_unordered(CONNECTS_IN_FLIGHT).try_collect().await.map(SuspensionTargets)
     }
@@ -64,12 +60,9 @@ impl SuspensionTargets {
         let mut ticks = tokio::time::interval(every);
         ticks.reset();
         let outcome = loop {
-            if let Some((fingerprint, sessions)) = self.0.pop() {
-                running.spawn(within(
-                    CUT_TIMEOUT,
-                    "suspending",
-                    suspend(channel.clone(), fingerprint, sessions),
-                ));
+            if let Some((selector, sessions)) = self.0.pop() {
+                let cut = suspend(channel.clone(), selector, sessions);
+                running.spawn(within(CUT_TIMEOUT, "suspending", cut));
             } else {
                 ended_early = true;
             }
@@ -91,7 +84,7 @@ impl SuspensionTargets {
 }
 
 /// Returns the nanoseconds until the sessions are cut, and until their sockets are closed.
-async fn suspend(channel: Channel, fingerprint: Vec<u8>, sessions: Vec<MqttClient>) -> Result<(u64, u64)> {
+async fn suspend(channel: Channel, selector: Selector, sessions: Vec<MqttClient>) -> Result<(u64, u64)> {
     let (nodes, called) = (sessions.len(), now_ns());
     let closed = async {
         let reasons = join_all(sessions.into_iter().map(MqttClient::wait_for_disconnect)).await;
@@ -103,14 +96,13 @@ async fn suspend(channel: Channel, fingerprint: Vec<u8>, sessions: Vec<MqttClien
         );
         Ok(now_ns())
     };
-    let (confirmed, closed) = tokio::try_join!(until_confirmed(channel, fingerprint, nodes), closed)?;
+    let (confirmed, closed) = tokio::try_join!(until_confirmed(channel, selector, nodes), closed)?;
     Ok((confirmed.min(closed) - called, closed - called))
 }
 
 /// Suspends a certificate, and returns a time by which `nodes` nodes had confirmed the suspension. The
 /// fence itself does not complete, because it waits for the node that was killed.
-async fn until_confirmed(channel: Channel, fingerprint: Vec<u8>, nodes: usize) -> Result<u64> {
-    let selector = v1::selector::Selector::Fingerprint(fingerprint.into());
+async fn until_confirmed(channel: Channel, selector: Selector, nodes: usize) -> Result<u64> {
     let revision = transition(&channel, v1::Transition::Suspend, selector).await?.revision;
     let (committed, mut client) = (now_ns(), v1::credentials_client::CredentialsClient::new(channel));
     let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
