@@ -17,9 +17,11 @@ mod wire;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Error, Result};
 use clap::ValueEnum;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, to_value};
 
 use crate::client::tls::ClientTlsCredentials;
 use crate::report::statistics::LatencySummary;
@@ -183,33 +185,18 @@ enum LoadJob {
     Idle(IdleConnectionsJob),
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-enum LoadResponse {
-    Delivered(Box<DeliveryResults>),
-    Connected(IntervalUsage),
-    Shaken(HandshakeResults),
-    Open,
-    Failed(String),
-}
-
 /// A process of load clients, killed on drop.
 pub(crate) struct LoadProcess(WorkerProcess);
 
 impl LoadProcess {
     /// Sends messages and counts them.
     pub(crate) async fn messages(job: MessagesJob) -> Result<DeliveryResults> {
-        match LoadProcess::submit(LoadJob::Messages(job)).await?.1 {
-            LoadResponse::Delivered(delivered) => Ok(*delivered),
-            other => bail!("unexpected response from the load process: {other:?}"),
-        }
+        Ok(LoadProcess::submit(LoadJob::Messages(job)).await?.1)
     }
 
     /// Opens connections and returns the servers' usage meanwhile.
     pub(crate) async fn connects(job: ConnectsJob) -> Result<IntervalUsage> {
-        match LoadProcess::submit(LoadJob::Connects(job)).await?.1 {
-            LoadResponse::Connected(usage) => Ok(usage),
-            other => bail!("unexpected response from the load process: {other:?}"),
-        }
+        Ok(LoadProcess::submit(LoadJob::Connects(job)).await?.1)
     }
 
     /// Waits until a server accepts a client. Fails with the last rejection after `timeout`.
@@ -228,26 +215,18 @@ impl LoadProcess {
 
     /// Opens connections and measures their handshakes.
     pub(crate) async fn handshakes(job: HandshakesJob) -> Result<HandshakeResults> {
-        match LoadProcess::submit(LoadJob::Handshakes(job)).await?.1 {
-            LoadResponse::Shaken(shaken) => Ok(shaken),
-            other => bail!("unexpected response from the load process: {other:?}"),
-        }
+        Ok(LoadProcess::submit(LoadJob::Handshakes(job)).await?.1)
     }
 
     /// Opens connections that stay open until the returned value is dropped.
     pub(crate) async fn idle(job: IdleConnectionsJob) -> Result<LoadProcess> {
-        match LoadProcess::submit(LoadJob::Idle(job)).await? {
-            (load, LoadResponse::Open) => Ok(load),
-            (_, other) => bail!("unexpected response from the load process: {other:?}"),
-        }
+        Ok(LoadProcess::submit::<()>(LoadJob::Idle(job)).await?.0)
     }
 
-    async fn submit(job: LoadJob) -> Result<(LoadProcess, LoadResponse)> {
+    async fn submit<T: DeserializeOwned>(job: LoadJob) -> Result<(LoadProcess, T)> {
         let mut process = WorkerProcess::start("load")?;
-        match process.request::<LoadResponse>(&job).await? {
-            LoadResponse::Failed(why) => bail!(why),
-            answer => Ok((LoadProcess(process), answer)),
-        }
+        let results = process.request::<Result<T, String>>(&job).await?.map_err(Error::msg)?;
+        Ok((LoadProcess(process), results))
     }
 
     /// Kills the process and waits until its connections are closed.
@@ -261,20 +240,17 @@ pub(crate) async fn worker() -> Result<()> {
     let mut requests = ParentRequestReader::new();
     let job: LoadJob = requests.next().await?.context("no job on standard input")?;
     // The connections stay open until the process exits.
-    let (done, _open) = match tokio::task::spawn_blocking(move || execute(job)).await? {
-        Ok((done, open)) => (done, open),
-        Err(error) => (LoadResponse::Failed(format!("{error:#}")), Vec::new()),
-    };
-    respond(&done).await?;
+    let done = tokio::task::spawn_blocking(move || execute(job)).await?;
+    respond(&done.as_ref().map(|(results, _open)| results).map_err(|error| format!("{error:#}"))).await?;
     while requests.next::<()>().await?.is_some() {}
     std::process::exit(0)
 }
 
-fn execute(job: LoadJob) -> Result<(LoadResponse, Vec<connection::LoadClient>)> {
+fn execute(job: LoadJob) -> Result<(Value, Vec<connection::LoadClient>)> {
     Ok(match job {
-        LoadJob::Messages(job) => (LoadResponse::Delivered(Box::new(event_loop::run(&job)?)), Vec::new()),
-        LoadJob::Connects(job) => (LoadResponse::Connected(connects::run(&job)?), Vec::new()),
-        LoadJob::Handshakes(job) => (LoadResponse::Shaken(handshakes::run(&job)?), Vec::new()),
-        LoadJob::Idle(job) => (LoadResponse::Open, idle::run(&job)?),
+        LoadJob::Messages(job) => (to_value(event_loop::run(&job)?)?, Vec::new()),
+        LoadJob::Connects(job) => (to_value(connects::run(&job)?)?, Vec::new()),
+        LoadJob::Handshakes(job) => (to_value(handshakes::run(&job)?)?, Vec::new()),
+        LoadJob::Idle(job) => (Value::Null, idle::run(&job)?),
     })
 }

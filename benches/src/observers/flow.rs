@@ -16,20 +16,16 @@ pub(crate) struct FlowCounters {
     pub(crate) broken: bool,
 }
 
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a stopped flow waits for messages in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Publishes at the interval `every` until `stop` is cancelled, then waits for messages in flight.
-pub(crate) async fn run(
-    mut client: MqttClient,
-    topic: Topic,
-    every: Duration,
-    stop: CancellationToken,
-) -> FlowCounters {
+/// Publishes until `stop` is cancelled, then waits for messages in flight.
+pub(crate) async fn run(mut client: MqttClient, topic: Topic, stop: CancellationToken) -> FlowCounters {
     let mut counters = FlowCounters::default();
     let (message, mut sent) = (message(topic, [b'x'; 100].as_slice()), 0);
     let mut id = PacketId::FIRST;
-    let mut ticks = tokio::time::interval(every);
+    let mut ticks = tokio::time::interval(PUBLISH_INTERVAL);
     loop {
         let step = tokio::select! {
             () = stop.cancelled() => break,

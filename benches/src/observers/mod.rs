@@ -30,8 +30,6 @@ pub(crate) struct ClientFleetJob {
     pub(crate) sessions: usize,
     /// The number of sessions per broker that publish to themselves at QoS 1.
     pub(crate) flows: usize,
-    /// Milliseconds between two messages of a flow.
-    pub(crate) flow_every_ms: u64,
 }
 
 /// A message from a worker to its parent.

@@ -104,8 +104,7 @@ async fn open(
         let config = configurations[n % configurations.len()].clone();
         let mut client = MqttClient::connect(*broker, config, &topic.replace('/', "-")).await?;
         client.subscribe(&topic).await?;
-        let every = Duration::from_millis(job.flow_every_ms);
-        flows.spawn(flow::run(client, topic.parse()?, every, stop.clone()));
+        flows.spawn(flow::run(client, topic.parse()?, stop.clone()));
     }
     Ok((flows, sessions))
 }

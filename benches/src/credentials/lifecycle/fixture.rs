@@ -136,7 +136,6 @@ impl<'a> LifecycleCluster<'a> {
             leaves: vec![self.fleet.last.clone(); self.cluster.nodes.len()],
             sessions: self.cluster.nodes.len(),
             flows: 0,
-            flow_every_ms: 0,
         };
         FleetProcess::open(&job).await
     }

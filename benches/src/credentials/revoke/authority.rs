@@ -8,14 +8,12 @@ use serde::Serialize;
 use super::baseline::{BaselineSamples, LatencyBaseline};
 use super::fixture::{RevokeFixture, SuspensionTimestamps, authority};
 use super::{RevokeArguments, SessionCutCounts, node_rows};
-use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
+use crate::observers::ClientFleetReport;
 use crate::report::row;
 use crate::report::statistics::LatencySummary;
-use crate::servers::admin::IssuedCertificate;
 
 /// Certificates of the authority that is not suspended.
 const UNAFFECTED_CERTIFICATES: usize = 20;
-const FLOW_EVERY_MS: u64 = 20;
 /// How long the flows run before the cut and after the last socket has closed.
 const STEADY_TIME: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,30 +36,12 @@ pub(crate) struct AuthorityCutRun {
     broken_flows: u64,
 }
 
-fn job(fixture: &RevokeFixture, name: &str, issued: &[IssuedCertificate]) -> ClientFleetJob {
-    ClientFleetJob {
-        name: name.to_owned(),
-        root: fixture.root.clone(),
-        brokers: fixture.brokers(),
-        leaves: issued.iter().map(|issued| issued.leaf.clone()).collect(),
-        sessions: 0,
-        flows: 0,
-        flow_every_ms: FLOW_EVERY_MS,
-    }
-}
-
 pub(crate) async fn run(arguments: &RevokeArguments) -> Result<AuthorityCutRun> {
     let fixture = RevokeFixture::start(arguments).await?;
     let doomed = fixture.issue("doomed", arguments.certificates).await?;
     let others = fixture.issue("others", UNAFFECTED_CERTIFICATES).await?;
-    let mut idle = FleetProcess::open(&ClientFleetJob {
-        sessions: arguments.sessions,
-        ..job(&fixture, "doomed", &doomed)
-    })
-    .await?;
-    let flows =
-        FleetProcess::open(&ClientFleetJob { flows: arguments.flows, ..job(&fixture, "others", &others) })
-            .await?;
+    let mut idle = fixture.open(&doomed, arguments.sessions, 0).await?;
+    let flows = fixture.open(&others, 0, arguments.flows).await?;
     let mut floor = BaselineSamples::default();
     for _ in 0..BASELINE_SAMPLES {
         floor.take(&fixture).await?;

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use super::RevokeArguments;
+use crate::observers::{ClientFleetJob, FleetProcess};
 use crate::servers::admin::{IssuedCertificate, TENANT, create_authority, issue_many, transition};
 use crate::system::clock::now_ns;
 
@@ -69,6 +70,18 @@ impl RevokeFixture {
     pub(crate) async fn issue(&self, authority: &str, certificates: usize) -> Result<Vec<IssuedCertificate>> {
         create_authority(&self.channel, authority).await?;
         issue_many(&self.channel, authority, certificates).await
+    }
+
+    /// Opens idle sessions and flows with these certificates.
+    pub(crate) async fn open(
+        &self,
+        issued: &[IssuedCertificate],
+        sessions: usize,
+        flows: usize,
+    ) -> Result<FleetProcess> {
+        let (name, root, brokers) = ("bench".to_owned(), self.root.clone(), self.brokers());
+        let leaves = issued.iter().map(|issued| issued.leaf.clone()).collect();
+        FleetProcess::open(&ClientFleetJob { name, root, brokers, leaves, sessions, flows }).await
     }
 
     /// Suspends the selected credentials and waits until the last gate is shut.

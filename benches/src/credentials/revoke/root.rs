@@ -52,15 +52,7 @@ async fn measure(arguments: &RevokeArguments, registered: usize) -> Result<RootF
     let issuer = admin::trust_hierarchy(&fixture.channel).await?;
     let leaves = register(&fixture, &issuer, registered, arguments.certificates).await?;
     let (name, root, brokers) = ("root".to_owned(), fixture.root.clone(), fixture.brokers());
-    let job = ClientFleetJob {
-        name,
-        root,
-        brokers,
-        leaves,
-        sessions: arguments.sessions,
-        flows: 0,
-        flow_every_ms: 0,
-    };
+    let job = ClientFleetJob { name, root, brokers, leaves, sessions: arguments.sessions, flows: 0 };
     let mut suspensions_us = Vec::new();
     for _ in 0..arguments.runs {
         suspensions_us.push(cut(&fixture, &job, v1::Transition::Suspend, registered).await?);

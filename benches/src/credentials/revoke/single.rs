@@ -10,7 +10,7 @@ use super::baseline::{BaselineSamples, LatencyBaseline};
 use super::fixture::{RevokeFixture, SuspensionTimestamps};
 use super::flood::{self, FloodResults};
 use super::{RevokeArguments, RevokeScenario, SessionCutCounts, node_rows};
-use crate::observers::{ClientFleetJob, ClientFleetReport, FleetProcess};
+use crate::observers::{ClientFleetReport, FleetProcess};
 use crate::report::row;
 use crate::report::statistics::{LatencySummary, MedianAndRange};
 use crate::servers::admin::IssuedCertificate;
@@ -44,16 +44,7 @@ pub(crate) struct SingleSuspensionRun {
 pub(crate) async fn run(arguments: &RevokeArguments) -> Result<SingleSuspensionRun> {
     let fixture = RevokeFixture::start(arguments).await?;
     let issued = fixture.issue("bench", arguments.certificates).await?;
-    let mut fleet = FleetProcess::open(&ClientFleetJob {
-        name: "idle".to_owned(),
-        root: fixture.root.clone(),
-        brokers: fixture.brokers(),
-        leaves: issued.iter().map(|issued| issued.leaf.clone()).collect(),
-        sessions: arguments.sessions,
-        flows: 0,
-        flow_every_ms: 1_000,
-    })
-    .await?;
+    let mut fleet = fixture.open(&issued, arguments.sessions, 0).await?;
     let suspensions = suspend_each(arguments, &fixture, &issued, &mut fleet);
     let mut run = if arguments.scenario == RevokeScenario::Flood {
         let (run, flood) = flood::during(&fixture, suspensions).await?;
