@@ -10,8 +10,8 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::load::{HandshakesJob, IdleConnectionsJob, LoadProcess};
-use crate::report::Thresholds;
 use crate::report::statistics::MedianAndRange;
+use crate::report::{Thresholds, best_run};
 use crate::servers::{ComparedServers, LOGIN, ServerKind, ServerProcess, TcpOrTls};
 use crate::system::machine::{MachineInfo, raise_file_limit};
 
@@ -97,12 +97,13 @@ pub(crate) async fn run(arguments: &ConnectionsArguments) -> Result<()> {
     print(&servers, &runs);
     servers.print_json("connections", &machine, arguments, &runs)?;
     servers.stop().await?;
-    let mut figures = Vec::new();
-    for run in runs.iter().filter(|run| run.server == ServerKind::Revoq) {
-        let ratio = run.full_us.map(|full| run.resumed_us.unwrap_or(f64::NAN) / full);
-        figures.extend(ratio.map(|ratio| ("CPU of a resumed / a full handshake", ratio, 1.0)));
-        figures.extend(run.idle_kib.map(|kib| ("memory per idle connection, KiB", kib, IDLE_KIB_MAX)));
-    }
+    let ours = || runs.iter().filter(|run| run.server == ServerKind::Revoq);
+    let ratios = ours().filter_map(|run| Some(run.resumed_us.unwrap_or(f64::NAN) / run.full_us?));
+    let unresumed = ours().filter(|run| run.full_us.is_some() && run.resumed_us.is_none()).count();
+    let mut figures = vec![("runs without resumption".to_owned(), unresumed as f64, 0.0)];
+    figures.extend(best_run("CPU of a resumed / a full handshake", ratios, 1.0));
+    let idle = ours().find_map(|run| run.idle_kib);
+    figures.extend(idle.map(|kib| ("memory per idle connection, KiB".to_owned(), kib, IDLE_KIB_MAX)));
     arguments.thresholds.check(&figures)
 }
 

@@ -8,7 +8,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::messaging::traffic::{MessageRoute, TrafficOptions, TrafficReport};
-use crate::report::{CPU_RATIO_MAX, Thresholds, print_json};
+use crate::report::{Thresholds, print_json};
 use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
 use crate::system::machine::MachineInfo;
 
@@ -86,11 +86,8 @@ pub(crate) async fn run(arguments: &MeshArguments) -> Result<()> {
     report.print(traffic);
     print_json("mesh", &machine, arguments, &places, &runs)?;
     fixture.stop().await?;
-    let ratios = traffic.cases().into_iter().filter_map(|case| {
-        let ratio = report.cpu_ratio(case, SubscriberLocation::Here, SubscriberLocation::Beside)?;
-        Some((format!("{case}: CPU relative to --beside"), ratio, CPU_RATIO_MAX))
-    });
-    arguments.thresholds.check(&ratios.collect::<Vec<_>>())
+    let limits = |case| report.limits(case, SubscriberLocation::Here, SubscriberLocation::Beside);
+    arguments.thresholds.check(&traffic.cases().into_iter().flat_map(limits).collect::<Vec<_>>())
 }
 
 /// Two linked nodes, and optionally a cluster of another release.

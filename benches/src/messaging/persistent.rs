@@ -8,8 +8,8 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::load::TrafficShape;
-use crate::messaging::suite::{ServerPlan, Suite, SuiteOptions, Traffic, Workload, cpu_ratio, value_name};
-use crate::report::{CPU_RATIO_MAX, Thresholds};
+use crate::messaging::suite::{ServerPlan, Suite, SuiteOptions, Traffic, Workload, limits, value_name};
+use crate::report::Thresholds;
 use crate::servers::{ClusterSize, broker_binary};
 
 /// Options of `revoq-bench persistent`.
@@ -90,11 +90,9 @@ pub(crate) async fn run(arguments: &PersistentArguments) -> Result<()> {
     let ratios = others.map(|(name, _)| (revoq.clone(), name.clone())).collect();
     let workloads = arguments.workloads.iter().map(|name| (value_name(name), name.define(options))).collect();
     let runs = Suite { options, servers, workloads, ratios }.run("persistent", arguments).await?;
-    let ratios = arguments.workloads.iter().map(value_name).filter_map(|workload| {
-        let ratio = cpu_ratio(&runs, &workload, [&revoq, "beside"])?;
-        Some((format!("{workload}: CPU relative to --beside"), ratio, CPU_RATIO_MAX))
-    });
-    arguments.thresholds.check(&ratios.collect::<Vec<_>>())
+    let limits =
+        arguments.workloads.iter().flat_map(|one| limits(&runs, &value_name(one), [&revoq, "beside"]));
+    arguments.thresholds.check(&limits.collect::<Vec<_>>())
 }
 
 impl PersistentWorkload {

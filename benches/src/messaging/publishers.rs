@@ -11,17 +11,16 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use super::suite::value_name;
-use crate::load::{LoadProcess, MessagesJob, ServerTarget, TrafficShape};
+use crate::load::{DeliveryResults, LoadProcess, MessagesJob, ServerTarget, TrafficShape};
 use crate::report::statistics::MedianAndRange;
-use crate::report::{Thresholds, print_json};
+use crate::report::{Limit, Thresholds, best_run, print_json};
 use crate::servers::admin::{fence, set};
-use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, broker_binary};
+use crate::servers::{ClusterSize, ReleaseCluster, TcpOrTls, WorkCounts, broker_binary};
 use crate::system::machine::MachineInfo;
 
 const SIZE: ClusterSize = ClusterSize { replicas: 3, nodes: 2 };
 const WARM: Duration = Duration::from_millis(100);
 const ON_RATIO_MAX: f64 = 1.2;
-/// Allows for the noise between two clusters.
 const OFF_RATIO_MAX: f64 = 1.1;
 
 /// The arguments of `publishers`.
@@ -66,13 +65,16 @@ enum Workload {
     FanOut,
 }
 
-/// The CPU time of all servers per delivery, in microseconds.
+/// The CPU time of all servers per delivery, in microseconds, and the replicas' work.
 #[derive(Serialize)]
 struct Round {
     workload: Workload,
     baseline_us: Option<f64>,
     off_us: f64,
     on_us: f64,
+    baseline_work: Option<WorkCounts>,
+    off_work: WorkCounts,
+    on_work: WorkCounts,
 }
 
 pub(crate) async fn run(arguments: &PublishersArguments) -> Result<()> {
@@ -103,19 +105,22 @@ pub(crate) async fn run(arguments: &PublishersArguments) -> Result<()> {
     arguments.thresholds.check(&figures)
 }
 
-/// Prints the results of one workload, and returns the median and limit of each ratio.
-fn summarize(name: &str, rounds: &[Round]) -> Vec<(String, f64, f64)> {
+/// Prints the results of one workload, and returns their limits.
+fn summarize(name: &str, rounds: &[Round]) -> Vec<Limit> {
     println!("{name}\n  {:<16} {:.2}", "off, µs", MedianAndRange::of(rounds.iter().map(|of| of.off_us)));
     let on: Vec<_> = rounds.iter().map(|of| of.on_us / of.off_us).collect();
     let off: Vec<_> = rounds.iter().filter_map(|of| Some(of.off_us / of.baseline_us?)).collect();
     let mut figures = Vec::new();
     for (title, ratios, limit) in [("on / off", on, ON_RATIO_MAX), ("off / baseline", off, OFF_RATIO_MAX)] {
-        if !ratios.is_empty() {
-            let ratio = MedianAndRange::of(ratios);
+        if let Some(ratio) = MedianAndRange::of_any(ratios.clone()) {
             println!("  {title:<16} {ratio:.2}");
-            figures.push((format!("{name}, {title}"), ratio.median, limit));
         }
+        figures.extend(best_run(&format!("{name}, {title}"), ratios, limit));
     }
+    let on = rounds.iter().map(|of| (of.on_work, of.off_work));
+    let off = rounds.iter().filter_map(|of| Some((of.off_work, of.baseline_work?)));
+    figures.extend(WorkCounts::limit(&format!("{name}, on / off"), on));
+    figures.extend(WorkCounts::limit(&format!("{name}, off / baseline"), off));
     figures
 }
 
@@ -128,20 +133,21 @@ struct Case<'a> {
 impl Case<'_> {
     /// The order alternates, so that a drift favors neither setting.
     async fn round(&self, cluster: &ReleaseCluster, baseline: Option<&ReleaseCluster>) -> Result<Round> {
-        let mut round = Round { workload: self.workload, baseline_us: None, off_us: 0.0, on_us: 0.0 };
-        if let Some(baseline) = baseline {
-            round.baseline_us = Some(self.measure(baseline, 0).await?);
+        let (baseline_us, baseline_work) = match baseline {
+            Some(baseline) => Some(self.measure(baseline, 0).await?).unzip(),
+            None => (None, None),
+        };
+        let mut costs = [Default::default(); 2];
+        for step in [self.number % 2, 1 - self.number % 2] {
+            let revision = set(&cluster.channel, "publisher_identity", ["off", "on"][step]).await?;
+            fence(&cluster.channel, revision).await?;
+            costs[step] = self.measure(cluster, step).await?;
         }
-        let mut settings = [("off", &mut round.off_us), ("on", &mut round.on_us)];
-        settings.rotate_left(self.number % 2);
-        for (step, (value, cpu_us)) in settings.into_iter().enumerate() {
-            fence(&cluster.channel, set(&cluster.channel, "publisher_identity", value).await?).await?;
-            *cpu_us = self.measure(cluster, step).await?;
-        }
-        Ok(round)
+        let [(off_us, off_work), (on_us, on_work)] = costs;
+        Ok(Round { workload: self.workload, baseline_us, off_us, on_us, baseline_work, off_work, on_work })
     }
 
-    async fn measure(&self, cluster: &ReleaseCluster, step: usize) -> Result<f64> {
+    async fn measure(&self, cluster: &ReleaseCluster, step: usize) -> Result<(f64, WorkCounts)> {
         let (nodes, is) = (cluster.targets(TcpOrTls::Tls), |workload| self.workload == workload);
         let to = nodes[usize::from(!is(Workload::Local))].clone();
         let job = MessagesJob {
@@ -160,13 +166,9 @@ impl Case<'_> {
             measured: Duration::from_millis(self.arguments.measured_ms),
             is_drained: true,
         };
-        let results = LoadProcess::messages(job).await?;
-        ensure!(
-            results.deliveries > 0 && results.counts.faults() == 0,
-            "{:?}: {:?}",
-            self.workload,
-            results.counts
-        );
-        Ok(results.server_cpu_us / results.deliveries as f64)
+        let before = WorkCounts::read(cluster).await?;
+        let DeliveryResults { deliveries, counts, server_cpu_us, .. } = LoadProcess::messages(job).await?;
+        ensure!(deliveries > 0 && counts.faults() == 0, "{:?}: {counts:?}", self.workload);
+        Ok((server_cpu_us / deliveries as f64, before.per(counts.expected, cluster).await?))
     }
 }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::system::machine::MachineInfo;
 pub(crate) use figures::{Figures, repeat};
 use statistics::MedianAndRange;
-pub(crate) use thresholds::{CPU_RATIO_MAX, Thresholds};
+pub(crate) use thresholds::{CPU_RATIO_MAX, Limit, Thresholds, best_run};
 
 #[derive(Serialize)]
 struct JsonOutput<'a, P, D, R> {

@@ -52,12 +52,17 @@ pub(crate) struct MedianAndRange {
 impl MedianAndRange {
     /// Summarizes one figure per run. There must be at least one run.
     pub(crate) fn of(figures: impl IntoIterator<Item = f64>) -> MedianAndRange {
+        MedianAndRange::of_any(figures).expect("there is a run")
+    }
+
+    /// Like [`MedianAndRange::of`], or `None` without a run.
+    pub(crate) fn of_any(figures: impl IntoIterator<Item = f64>) -> Option<MedianAndRange> {
         let mut all: Vec<f64> = figures.into_iter().collect();
         all.sort_by(f64::total_cmp);
-        let last = all.len() - 1;
+        let last = all.len().checked_sub(1)?;
         let median =
             if all.len() % 2 == 1 { all[last / 2] } else { f64::midpoint(all[last / 2], all[last / 2 + 1]) };
-        MedianAndRange { median, low: all[0], high: all[last] }
+        Some(MedianAndRange { median, low: all[0], high: all[last] })
     }
 }
 

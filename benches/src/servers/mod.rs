@@ -11,6 +11,7 @@ mod revoq;
 mod roles;
 mod rumqttd;
 pub(crate) mod s3;
+mod work;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -34,6 +35,7 @@ pub(crate) use nats::NatsCluster;
 pub(crate) use release::{ClusterOptions, ClusterSize, ReleaseCluster, broker_binary};
 pub(crate) use revoq::LOGIN;
 pub(crate) use roles::{ByRole, ProcessRoles};
+pub(crate) use work::WorkCounts;
 
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

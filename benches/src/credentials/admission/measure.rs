@@ -9,6 +9,7 @@ use revoq_proto::v1::selector::Selector;
 use super::AdmissionArguments;
 use super::fixture::{AdmissionCluster, BenchDevice, MEASURED_NODE, REPLICAS, concurrently, reconnect};
 use crate::report::statistics::MedianAndRange;
+use crate::servers::WorkCounts;
 use crate::servers::admin::{self, AUTHORITY, TENANT};
 use crate::system::clock::within;
 use crate::system::usage::UsageMeter;
@@ -19,6 +20,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Figure {
     pub(super) name: String,
     pub(super) us: f64,
+    /// Per handshake, or per session that is cut. `None` for a figure of the broker nodes.
+    pub(super) work: Option<WorkCounts>,
 }
 
 #[derive(Clone, Copy)]
@@ -52,15 +55,19 @@ impl Scenario {
 async fn handshakes(cluster: &AdmissionCluster, kind: &str, devices: &[BenchDevice]) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for (cache, passes) in [("uncached", 1), ("cached", CACHED_PASSES)] {
+        let before = WorkCounts::read(&cluster.cluster).await?;
         let meter = UsageMeter::start(&cluster.cluster.processes())?;
         for _ in 0..passes {
             reconnect(MEASURED_NODE, devices).await?;
         }
         let usage = meter.read()?;
+        let work = before.per((passes * devices.len()) as u64, &cluster.cluster).await?;
         let replicas: f64 = usage.processes[..REPLICAS].iter().map(|process| process.cpu_us).sum();
-        for (part, us) in [("broker nodes", usage.cpu_us() - replicas), ("replicas", replicas)] {
+        for (part, us, work) in
+            [("broker nodes", usage.cpu_us() - replicas, None), ("replicas", replicas, Some(work))]
+        {
             let name = format!("handshake CPU, {kind}, {cache}: {part}");
-            figures.push(Figure { name, us: us / (passes * devices.len()) as f64 });
+            figures.push(Figure { name, us: us / (passes * devices.len()) as f64, work });
         }
     }
     Ok(figures)
@@ -82,6 +89,7 @@ async fn fences(cluster: &AdmissionCluster, devices: &[BenchDevice], count: usiz
     ] {
         let change = |to| admin::fenced(&cluster.cluster.channel, to, selector.clone());
         let (_bystanders, mut samples) = (connect(&devices[affected..]).await?, Vec::new());
+        let before = WorkCounts::read(&cluster.cluster).await?;
         for _ in 0..count {
             let (sessions, called) = (connect(&devices[..affected]).await?, Instant::now());
             change(v1::Transition::Suspend).await?;
@@ -90,8 +98,9 @@ async fn fences(cluster: &AdmissionCluster, devices: &[BenchDevice], count: usiz
             within(CLOSE_TIMEOUT, "waiting for the cut", concurrently(cuts)).await?;
             change(v1::Transition::Reactivate).await?;
         }
+        let work = Some(before.per((count * affected) as u64, &cluster.cluster).await?);
         let us = MedianAndRange::of(samples).median;
-        figures.push(Figure { name: format!("fence, suspending {name}"), us });
+        figures.push(Figure { name: format!("fence, suspending {name}"), us, work });
     }
     Ok(figures)
 }

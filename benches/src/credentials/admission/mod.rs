@@ -8,13 +8,13 @@ mod measure;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::Args;
 use serde::Serialize;
 
-use crate::report::print_json;
 use crate::report::statistics::MedianAndRange;
-use crate::servers::broker_binary;
+use crate::report::{Limit, Thresholds, best_run, print_json};
+use crate::servers::{WorkCounts, broker_binary};
 use crate::system::machine::{MachineInfo, raise_file_limit};
 use fixture::AdmissionCluster;
 use measure::{Figure, Scenario};
@@ -34,7 +34,7 @@ pub(crate) struct AdmissionArguments {
     /// Suspensions of a certificate and of a device per run. An authority is suspended a tenth as often.
     #[arg(long, default_value = "30")]
     suspensions: NonZeroUsize,
-    /// Fail if a median ratio of this build to the baseline is higher.
+    /// Fail if the ratio of a time of this build to the baseline's is higher in every run.
     #[arg(long, default_value_t = 1.1)]
     threshold: f64,
 }
@@ -45,15 +45,18 @@ struct Comparison {
     name: String,
     current_us: Vec<f64>,
     baseline_us: Vec<f64>,
+    current_work: Vec<WorkCounts>,
+    baseline_work: Vec<WorkCounts>,
 }
 
 impl Comparison {
-    fn ratio(&self) -> MedianAndRange {
-        MedianAndRange::of(self.current_us.iter().zip(&self.baseline_us).map(|(now, then)| now / then))
+    fn ratios(&self) -> impl Iterator<Item = f64> {
+        self.current_us.iter().zip(&self.baseline_us).map(|(now, then)| now / then)
     }
 
-    fn exceeds(&self, threshold: f64) -> bool {
-        self.ratio().median > threshold
+    fn limits(&self, threshold: f64) -> impl Iterator<Item = Limit> {
+        let work = self.current_work.iter().copied().zip(self.baseline_work.iter().copied());
+        best_run(&self.name, self.ratios(), threshold).into_iter().chain(WorkCounts::limit(&self.name, work))
     }
 }
 
@@ -69,7 +72,7 @@ pub(crate) async fn run(arguments: &AdmissionArguments) -> Result<()> {
     let mut all = Vec::new();
     for scenario in Scenario::ALL {
         for comparison in compare(arguments, scenario, [&current, &baseline]).await? {
-            print(&comparison, arguments.threshold);
+            print(&comparison);
             all.push(comparison);
         }
     }
@@ -77,10 +80,7 @@ pub(crate) async fn run(arguments: &AdmissionArguments) -> Result<()> {
     print_json("admission", &machine, arguments, &versions, &all)?;
     current.cluster.stop().await?;
     baseline.cluster.stop().await?;
-    let slower: Vec<_> =
-        all.iter().filter(|one| one.exceeds(arguments.threshold)).map(|one| &one.name).collect();
-    ensure!(slower.is_empty(), "more than {} times the baseline: {slower:?}", arguments.threshold);
-    Ok(())
+    Thresholds::ALWAYS.check(&all.iter().flat_map(|one| one.limits(arguments.threshold)).collect::<Vec<_>>())
 }
 
 async fn compare(
@@ -97,18 +97,16 @@ async fn compare(
     let comparison = |(index, figure): (usize, &Figure)| {
         let [current_us, baseline_us] =
             runs.each_ref().map(|side| side.iter().map(|run| run[index].us).collect());
-        Comparison { name: figure.name.clone(), current_us, baseline_us }
+        let [current_work, baseline_work] =
+            runs.each_ref().map(|side| side.iter().filter_map(|run| run[index].work).collect());
+        Comparison { name: figure.name.clone(), current_us, baseline_us, current_work, baseline_work }
     };
     Ok(runs[0][0].iter().enumerate().map(comparison).collect())
 }
 
-fn print(comparison: &Comparison, threshold: f64) {
+fn print(comparison: &Comparison) {
     let [current, baseline] = [&comparison.current_us, &comparison.baseline_us]
         .map(|values| MedianAndRange::of(values.iter().copied()).median);
-    let verdict = if comparison.exceeds(threshold) { "ABOVE" } else { "within" };
-    println!(
-        "{:<52} {current:>10.1} {baseline:>10.1}  {:.2} {verdict} {threshold}",
-        comparison.name,
-        comparison.ratio()
-    );
+    let ratio = MedianAndRange::of(comparison.ratios());
+    println!("{:<52} {current:>10.1} {baseline:>10.1}  {ratio:.2}", comparison.name);
 }

@@ -18,7 +18,7 @@ use crate::report::print_json;
 use crate::system::clock::within;
 use crate::system::machine::MachineInfo;
 use report::WorkloadRun;
-pub(crate) use report::cpu_ratio;
+pub(crate) use report::limits;
 pub(crate) use server::{RunningServer, ServerPlan};
 pub(crate) use workload::{Placement, Traffic, Workload};
 

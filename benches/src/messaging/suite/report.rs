@@ -6,7 +6,8 @@ use serde::Serialize;
 use super::Suite;
 use crate::load::{DeliveryCounts, DeliveryResults};
 use crate::report::statistics::{LatencySummary, MedianAndRange};
-use crate::servers::{ByRole, ProcessRoles};
+use crate::report::{CPU_RATIO_MAX, Limit, best_run};
+use crate::servers::{ByRole, ProcessRoles, WorkCounts};
 use crate::system::usage::IntervalUsage;
 
 /// The result of one workload on one server in one round.
@@ -44,7 +45,9 @@ pub(super) struct WorkloadCost {
     pub(super) leader_changed: bool,
     /// One commit plus one gRPC round trip.
     pub(super) baseline: Option<LatencySummary>,
-    delivered: Option<DeliveryResults>,
+    /// Per delivery, connect or disconnect, including the warm-up.
+    pub(super) work: Option<WorkCounts>,
+    pub(super) delivered: Option<DeliveryResults>,
 }
 
 impl WorkloadCost {
@@ -64,6 +67,7 @@ impl WorkloadCost {
             memory_mib: roles.map(|roles| roles.memory_mib(usage)),
             leader_changed: false,
             baseline: None,
+            work: None,
             delivered: None,
         }
     }
@@ -144,10 +148,13 @@ fn costs<'a>(runs: &'a [WorkloadRun], workload: &str, server: &str) -> Vec<&'a W
     runs.iter().filter(|run| run.workload == workload && run.server == server).map(|run| &run.cost).collect()
 }
 
-/// Returns the median CPU time of the first server divided by that of the second, if both were measured.
-pub(crate) fn cpu_ratio(runs: &[WorkloadRun], workload: &str, servers: [&str; 2]) -> Option<f64> {
-    let [one, other] = servers.map(|server| median(&costs(runs, workload, server), &FIGURES[0]));
-    Some(one?.median / other?.median)
+/// Limits the cost of the first server relative to the second, if both were measured.
+pub(crate) fn limits(runs: &[WorkloadRun], workload: &str, servers: [&str; 2]) -> Vec<Limit> {
+    let [one, other] = servers.map(|server| costs(runs, workload, server));
+    let cpu = one.iter().zip(&other).map(|(one, other)| one.cpu_us / other.cpu_us);
+    let work = one.iter().zip(&other).filter_map(|(one, other)| one.work.zip(other.work));
+    let cpu = best_run(&format!("{workload}: CPU relative to --beside"), cpu, CPU_RATIO_MAX);
+    cpu.into_iter().chain(WorkCounts::limit(workload, work)).collect()
 }
 
 /// Describes the runs of one workload on one server.
@@ -183,8 +190,7 @@ fn ratios(one: &[&WorkloadCost], other: &[&WorkloadCost]) -> String {
 }
 
 fn median(costs: &[&WorkloadCost], (_, _, value): &Figure) -> Option<MedianAndRange> {
-    let values: Vec<f64> = costs.iter().copied().filter_map(value).collect();
-    (!values.is_empty()).then(|| MedianAndRange::of(values))
+    MedianAndRange::of_any(costs.iter().copied().filter_map(value))
 }
 
 #[cfg(test)]

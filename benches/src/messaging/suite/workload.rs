@@ -9,7 +9,7 @@ use super::SuiteOptions;
 use super::report::{CostUnit, WorkloadCost};
 use super::server::RunningServer;
 use crate::load::{CONNECTS_IN_FLIGHT, ConnectsJob, LoadProcess, MessagesJob, TrafficShape};
-use crate::servers::{NatsCluster, TcpOrTls};
+use crate::servers::{NatsCluster, TcpOrTls, WorkCounts};
 use crate::system::usage::UsageMeter;
 
 /// The load on a server during one measurement.
@@ -58,6 +58,10 @@ impl Workload {
         options: &SuiteOptions,
     ) -> Result<WorkloadCost> {
         let (roles, processes) = (server.roles().await?, server.processes()?);
+        let before = match server {
+            RunningServer::Revoq(cluster) => Some((WorkCounts::read(cluster).await?, cluster)),
+            _ => None,
+        };
         let mut cost = match self {
             Workload::Idle => {
                 sleep(options.warm()).await;
@@ -84,10 +88,15 @@ impl Workload {
             }
         };
         cost.leader_changed = server.roles().await? != roles;
-        if let (Workload::Messages(Traffic { clients: 1, window: 1, .. }), RunningServer::Revoq(cluster)) =
-            (self, server)
+        if let (Workload::Messages(traffic), Some((before, cluster)), Some(delivered)) =
+            (self, before, &cost.delivered)
         {
-            cost.baseline = cluster.commit_latency().await?;
+            let (from, to) = traffic.shape.publishers_and_subscribers(traffic.clients);
+            let operations = delivered.counts.expected + 2 * (from + to) as u64;
+            cost.work = Some(before.per(operations, cluster).await?);
+            if traffic.clients == 1 && traffic.window == 1 {
+                cost.baseline = cluster.commit_latency().await?;
+            }
         }
         Ok(cost)
     }

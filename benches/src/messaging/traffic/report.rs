@@ -5,6 +5,9 @@ use std::fmt::Display;
 use super::{LoadMode, TrafficCase, TrafficOptions, TrafficRun};
 use crate::load::DeliveryCounts;
 use crate::report::statistics::MedianAndRange;
+use crate::report::{CPU_RATIO_MAX, Limit, best_run};
+
+const BYTES_RATIO_MAX: f64 = 1.1;
 
 /// The results for several servers.
 pub(crate) struct TrafficReport<'a, S> {
@@ -61,11 +64,21 @@ impl<S: Copy + PartialEq + Display> TrafficReport<'_, S> {
     }
 
     /// Returns the median CPU time of `one` divided by that of `other`.
-    pub(crate) fn cpu_ratio(&self, cell: TrafficCase, one: S, other: S) -> Option<f64> {
-        let median = |server| {
-            let figures: Vec<f64> = self.of(cell, server).map(|run| run.cpu_us).collect();
-            (!figures.is_empty()).then(|| MedianAndRange::of(figures).median)
+    fn cpu_ratio(&self, cell: TrafficCase, one: S, other: S) -> Option<f64> {
+        let cpu = |server| MedianAndRange::of_any(self.of(cell, server).map(|run| run.cpu_us));
+        Some(cpu(one)?.median / cpu(other)?.median)
+    }
+
+    /// Limits the cost of `one` relative to `other`, if both were measured.
+    pub(crate) fn limits(&self, cell: TrafficCase, one: S, other: S) -> Vec<Limit> {
+        let limit = |name: &str, figure: fn(&TrafficRun<S>) -> f64, limit| {
+            let runs = self.of(cell, one).zip(self.of(cell, other));
+            let ratios = runs.map(|(one, other)| figure(one) / figure(other));
+            best_run(&format!("{cell}: {name} relative to {other}"), ratios, limit)
         };
-        Some(median(one)? / median(other)?)
+        let bytes =
+            |run: &TrafficRun<S>| run.delivered.usage.loopback_bytes as f64 / run.delivered.deliveries as f64;
+        let bytes = limit("network bytes", bytes, BYTES_RATIO_MAX);
+        bytes.into_iter().chain(limit("CPU", |run| run.cpu_us, CPU_RATIO_MAX)).collect()
     }
 }
