@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use maud::{Markup, html};
 
-use super::arguments::{CredentialKind, Event, FleetArguments};
+use super::arguments::{Event, FleetArguments};
 use super::results::{Release, RunResults, decimals};
 use crate::remote::document;
+use crate::report::CPU_RATIO_MAX;
 use crate::report::plot::{Axis, Series, plot};
 use crate::report::progress::note;
 use crate::report::statistics::MedianAndRange;
@@ -20,16 +21,12 @@ enum Target {
     RatioToBeside(f64),
 }
 
-fn target(kind: CredentialKind, index: usize, event: Event, figure: &str) -> Option<Target> {
+fn target(event: Event, figure: &str) -> Option<Target> {
     Some(match figure {
         "all_online_to_steady_ratio" | "failover_ratio" | "idle_cores_ratio" => Target::Value(1.5),
         "fence_p99_ms" if event.is_storm() => Target::Value(250.0),
         "puback_p99_ms" | "puback_bystanders_p99_ms" if event.is_storm() => Target::Value(1_000.0),
-        "cpu_servers_us" if kind == CredentialKind::Anonymous && index > 0 => {
-            matches!(event, Event::Outage | Event::Steady).then_some(Target::RatioToBeside(0.33))?
-        }
-        "cpu_replicas_us" if kind == CredentialKind::FirstUse && index == 0 => Target::RatioToBeside(0.15),
-        "cores_servers" => Target::RatioToBeside(0.5),
+        "cpu_servers_us" | "cpu_replicas_us" | "cores_servers" => Target::RatioToBeside(CPU_RATIO_MAX),
         _ => return None,
     })
 }
@@ -48,7 +45,7 @@ pub(super) fn print_summary(arguments: &FleetArguments, runs: &[RunResults]) {
                 let own = runs.iter().filter(|run| run.release == release);
                 own.map(|run| run.events.get(index)?.figures.get(name).copied()).collect::<Vec<_>>()
             });
-            let cells = cells(&current, &beside, target(arguments.credentials, index, event, name));
+            let cells = cells(&current, &beside, target(event, name));
             note(format_args!("    {name:<28} {}", cells.trim_end()));
         }
     }
@@ -66,8 +63,8 @@ fn cells(current: &[Option<f64>], beside: &[Option<f64>], target: Option<Target>
     }
     let (values, limit, unit) = match target {
         Some(Target::Value(limit)) => (current, limit, ""),
-        Some(Target::RatioToBeside(limit)) => (ratios.as_slice(), limit, " × beside"),
-        None => return text,
+        Some(Target::RatioToBeside(limit)) if !beside.is_empty() => (ratios.as_slice(), limit, " × beside"),
+        _ => return text,
     };
     let verdict = match spread(values) {
         Some(spread) if spread.median <= limit => "met",
@@ -88,7 +85,7 @@ fn cell(values: &[Option<f64>]) -> String {
 }
 
 fn spread(values: &[Option<f64>]) -> Option<MedianAndRange> {
-    values.iter().any(Option::is_some).then(|| MedianAndRange::of(values.iter().flatten().copied()))
+    MedianAndRange::of_any(values.iter().flatten().copied())
 }
 
 pub(super) fn page(arguments: &FleetArguments, machine: &MachineInfo, runs: &[RunResults]) -> Result<Markup> {
