@@ -95,7 +95,7 @@ async fn two_workers_are_merged(user: &User) -> Result<()> {
 async fn a_fleet_is_plotted(user: &User) -> Result<()> {
     let flags = format!("--devices 10 --context data/administrator.toml --broker {}", user.brokers);
     let fleet = |more: &str| user.bench(&format!("fleet {flags} --settle-s 0 --stall-s 300 {more}"));
-    succeeds(fleet("--events first,steady --revoked 2 --html fleet.html")?).await?;
+    succeeds(fleet("--events first,steady --revoked 2 --backoff-ms 500 --html fleet.html")?).await?;
     let html = std::fs::read_to_string(user.directory.join("fleet.html"))?;
     ensure!(html.matches("<svg").count() == 2 && !html.contains("NaN"), "{html}");
     fails(fleet("--events first,restart")?, "cannot run with --context").await

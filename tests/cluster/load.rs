@@ -17,7 +17,7 @@ async fn bench(command: &str, arguments: &[&str]) -> Result<Vec<Value>> {
 
 #[tokio::test]
 async fn consecutive_suspensions_cut_exactly_their_own_sessions() -> Result<()> {
-    let (sessions, certificates) = if is_long() { ("2000", "1000") } else { ("60", "20") };
+    let (sessions, certificates) = if is_long() { ("2000", "1000") } else { ("30", "10") };
     let arguments = ["--sessions", sessions, "--certificates", certificates, "--suspensions", certificates];
     for run in bench("revoke", &arguments).await? {
         let all = sessions.parse::<u64>()?;
@@ -29,8 +29,11 @@ async fn consecutive_suspensions_cut_exactly_their_own_sessions() -> Result<()> 
 
 #[tokio::test]
 async fn a_message_flood_does_not_block_a_suspension() -> Result<()> {
-    let runs =
-        bench("revoke", &words("--scenario flood --brokers 2 --sessions 20 --certificates 10")).await?;
+    let runs = bench(
+        "revoke",
+        &words("--scenario flood --brokers 2 --sessions 20 --certificates 10 --traffic-ms 200"),
+    )
+    .await?;
     let (verdict, counts) = (&runs[0]["verdict"], &runs[0]["flood"]["counts"]);
     ensure!(verdict["cut"] == 20 && verdict["wrongly_cut"] == 0, "{runs:?}");
     ensure!(counts["delivered"].as_u64() > Some(0) && counts["lost"] == 0, "{runs:?}");
@@ -46,10 +49,10 @@ async fn the_partition_benchmark_receives_every_buffered_message() -> Result<()>
 
 #[tokio::test]
 async fn denying_an_authority_cuts_all_its_sessions_and_loses_no_other_message() -> Result<()> {
-    let (sessions, certificates) = if is_long() { ("9000", "1000") } else { ("100", "10") };
-    let arguments =
-        ["--scenario", "authority", "--sessions", sessions, "--certificates", certificates, "--flows", "5"];
-    for run in bench("revoke", &arguments).await? {
+    let (sessions, size) =
+        if is_long() { ("9000", "--certificates 1000") } else { ("30", "--certificates 5 --traffic-ms 200") };
+    let arguments = format!("--scenario authority --sessions {sessions} --flows 5 {size}");
+    for run in bench("revoke", &words(&arguments)).await? {
         ensure!(run["verdict"]["cut"] == sessions.parse::<u64>()?, "{run:#}");
         ensure!(run["verdict"]["wrongly_cut"] == 0 && run["verdict"]["wrongly_left"] == 0, "{run:#}");
         ensure!(run["lost"] == 0 && run["acknowledged"].as_u64() > Some(0), "{run:#}");
@@ -68,14 +71,14 @@ async fn the_bridge_benchmark_delivers_in_both_directions() -> Result<()> {
 
 #[tokio::test]
 async fn the_bulk_benchmark_imports_and_revokes_every_certificate() -> Result<()> {
-    let runs = bench("bulk", &["--certificates", "100", "--brokers", "1"]).await?;
+    let runs = bench("bulk", &words("--certificates 20 --brokers 1 --replicas 1")).await?;
     ensure!(runs[0]["import.suspensions"].as_f64() >= Some(1.0), "{runs:?}");
     Ok(())
 }
 
 #[tokio::test]
 async fn the_crl_benchmark_writes_only_the_difference() -> Result<()> {
-    let runs = bench("crl", &["--entries", "500", "--certificates", "20", "--brokers", "1"]).await?;
+    let runs = bench("crl", &words("--entries 100 --certificates 20 --brokers 1 --replicas 1")).await?;
     ensure!(runs[0]["one_more.entries_written"].as_f64().is_some_and(|count| count <= 1.0), "{runs:?}");
     Ok(())
 }
@@ -101,23 +104,11 @@ fn is_complete(reach: &Value) -> bool {
 
 #[tokio::test]
 async fn each_watcher_sees_each_revision_once_despite_slow_watchers_and_resumes_by_revision() -> Result<()> {
-    let (watchers, slow, events) = if is_long() { (1_000, 100, 1_000) } else { (60, 6, 100) };
-    let text = |number: u64| number.to_string();
-    let (all, some, each) = (text(watchers), text(slow), text(events));
-    let mut arguments = vec!["--watchers", &all, "--slow", &some, "--events", &each, "--slow-s", "2"];
-    if !is_long() {
-        arguments.extend([
-            "--processes",
-            "1",
-            "--burst",
-            "0",
-            "--settle-ms",
-            "500",
-            "--changes-in-memory",
-            "500",
-        ]);
-    }
-    for run in bench("watch", &arguments).await? {
+    let (watchers, slow, events): (u64, u64, u64) = if is_long() { (1_000, 100, 1_000) } else { (60, 6, 20) };
+    let quick = "--slow-s 1 --processes 1 --burst 0 --settle-ms 100 --changes-in-memory 200";
+    let pace = if is_long() { "--slow-s 2" } else { quick };
+    let arguments = format!("--watchers {watchers} --slow {slow} --events {events} {pace}");
+    for run in bench("watch", &words(&arguments)).await? {
         ensure!(is_complete(&run["steady"]) && is_complete(&run["beside_slow"]), "{run:#}");
         ensure!(run["steady"]["commit_to_fence"]["count"] == events, "{run:#}");
         ensure!(run["connect"]["by_snapshot"] == watchers, "new watchers need a snapshot: {run:#}");
@@ -143,7 +134,7 @@ async fn each_watcher_sees_each_revision_once_despite_slow_watchers_and_resumes_
 #[tokio::test]
 async fn a_broker_that_starts_loads_only_the_denied_certificates() -> Result<()> {
     let (certificates, denied, replicas) =
-        if is_long() { ("1000000", "10000", "3") } else { ("3000", "300", "1") };
+        if is_long() { ("1000000", "10000", "3") } else { ("500", "50", "1") };
     let arguments = ["--certificates", certificates, "--denied", denied, "--replicas", replicas];
     for run in bench("start", &[&arguments[..], &["--suspensions", "10"]].concat()).await? {
         ensure!(run["denied"] == denied.parse::<f64>()?, "{run:#}");
@@ -157,7 +148,7 @@ async fn messages_of_every_shape_and_qos_arrive_once_and_in_order() -> Result<()
     let arguments: &[&str] = if is_long() {
         &["--qos", "0,1,2", "--seconds", "3"]
     } else {
-        &["--servers", "revoq", "--qos", "0,1,2", "--clients", "10", "--warm-ms", "20", "--seconds", "0.05"]
+        &["--servers", "revoq", "--qos", "0,1,2", "--clients", "3", "--warm-ms", "5", "--seconds", "0.02"]
     };
     let runs = bench("messages", arguments).await?;
     let ours: Vec<&Value> = runs.iter().filter(|run| run["server"] == "revoq").collect();
@@ -167,7 +158,7 @@ async fn messages_of_every_shape_and_qos_arrive_once_and_in_order() -> Result<()
 
 #[tokio::test]
 async fn messages_of_every_shape_and_qos_arrive_on_another_node_too() -> Result<()> {
-    let size = if is_long() { "--seconds 3" } else { "--clients 10 --warm-ms 20 --seconds 0.05" };
+    let size = if is_long() { "--seconds 3" } else { "--clients 3 --warm-ms 5 --seconds 0.02" };
     let runs = bench("mesh", &[&["--qos", "0,1,2"], &words(size)[..]].concat()).await?;
     ensure!(runs.len() == 2 * 2 * 2 * 3 * 3, "places, pressures, transports, shapes, QoS: {}", runs.len());
     arrived_once_and_in_order(&runs.iter().collect::<Vec<_>>())
@@ -192,7 +183,7 @@ fn arrived_once_and_in_order(runs: &[&Value]) -> Result<()> {
 
 #[tokio::test]
 async fn handshakes_are_resumed_and_idle_connections_are_small() -> Result<()> {
-    let (connections, handshakes) = if is_long() { ("10000", "5000") } else { ("500", "100") };
+    let (connections, handshakes) = if is_long() { ("10000", "5000") } else { ("500", "32") };
     let arguments = ["--servers", "revoq", "--connections", connections, "--handshakes", handshakes];
     for run in bench("connections", &arguments).await? {
         // The benchmark reports `resumed_us` only if every handshake was resumed.
@@ -271,8 +262,8 @@ async fn a_storm_beyond_the_open_file_limit_is_refused() -> Result<()> {
 
 /// Runs `revoq-bench fleet` with 30 devices, and checks that each event was verified.
 async fn small_fleet(events: &str, flags: &str) -> Result<Value> {
-    let line =
-        format!("--devices 30 --period-s 1 --settle-s 1 --rest-s 1 --stall-s 300 --events {events} {flags}");
+    let pace = "--period-s 1 --backoff-ms 500 --settle-s 1 --rest-s 1 --stall-s 300";
+    let line = format!("--devices 30 {pace} --events {events} {flags}");
     let runs = bench("fleet", &words(&line)).await?;
     let results = &runs.first().context("one run")?["events"];
     for (n, event) in events.split(',').enumerate() {

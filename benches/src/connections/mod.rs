@@ -17,7 +17,7 @@ use crate::system::machine::{MachineInfo, raise_file_limit};
 
 /// Idle time before memory usage is read.
 const SETTLE_TIME: Duration = Duration::from_millis(1_500);
-/// In-memory baseline handshakes. They are repeated for each server because the machine's speed varies.
+/// The most in-memory baseline handshakes. They are repeated for each server because the machine's speed varies.
 const BASELINE_HANDSHAKES: usize = 500;
 const IDLE_KIB_MAX: f64 = 64.0;
 
@@ -143,8 +143,8 @@ async fn measure(
             of if of == results.count => Some(results.server_cpu_us / results.count as f64),
             of => bail!("only {of} of {} handshakes were resumed", results.count),
         };
-        floor_full = Some(baseline::measure(BASELINE_HANDSHAKES, false)?);
-        floor_resumed = Some(baseline::measure(BASELINE_HANDSHAKES, true)?);
+        floor_full = Some(baseline::measure(BASELINE_HANDSHAKES.min(arguments.handshakes), false)?);
+        floor_resumed = Some(baseline::measure(BASELINE_HANDSHAKES.min(arguments.handshakes), true)?);
     }
     Ok(ConnectionsRun {
         server: server.kind,

@@ -105,7 +105,7 @@ impl Device {
 
     fn backoff(&self) -> Duration {
         Duration::from_millis(match self.behavior {
-            Behavior::Fleet { .. } => rand::random_range(1_000..=5_000),
+            Behavior::Fleet { backoff_ms, .. } => rand::random_range(backoff_ms / 5..=backoff_ms),
             Behavior::Storm => rand::random_range(500..1_500),
         })
     }
@@ -165,7 +165,7 @@ impl Device {
         let number = self.connector.number;
         let (topic, payload, retain, keepalive_s) = match self.behavior {
             // The telemetry makes pings unnecessary.
-            Behavior::Fleet { period_s } => (
+            Behavior::Fleet { period_s, .. } => (
                 format!("{STATUS_PREFIX}{number}"),
                 Bytes::from("offline"),
                 true,
@@ -182,7 +182,7 @@ impl Device {
 
     /// Publishes telemetry until the connection ends. The random phase keeps the fleet's rate constant.
     async fn serve(&self, mut client: MqttClient) -> Result<Infallible> {
-        let Behavior::Fleet { period_s } = self.behavior else {
+        let Behavior::Fleet { period_s, .. } = self.behavior else {
             return Err(unexpected(client.read().await?));
         };
         let (number, period) = (self.connector.number, Duration::from_secs(period_s.into()));

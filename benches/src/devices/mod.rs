@@ -22,8 +22,8 @@ pub(crate) use worker::worker;
 /// The workload of a device. Every device has a persistent session, a QoS 1 will and one subscription.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Behavior {
-    /// Maintains a retained status, and publishes telemetry.
-    Fleet { period_s: u16 },
+    /// Maintains a retained status, and publishes telemetry. `backoff_ms` is the longest pause after a failure.
+    Fleet { period_s: u16, backoff_ms: u64 },
     /// Publishes nothing. Starts on the last node, and moves to another as soon as that connection ends.
     Storm,
 }

@@ -14,8 +14,6 @@ use crate::report::statistics::LatencySummary;
 
 /// Certificates of the authority that is not suspended.
 const UNAFFECTED_CERTIFICATES: usize = 20;
-/// How long the flows run before the cut and after the last socket has closed.
-const STEADY_TIME: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 const BASELINE_SAMPLES: usize = 50;
 
@@ -46,7 +44,7 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<AuthorityCutRun> 
     for _ in 0..BASELINE_SAMPLES {
         floor.take(&fixture).await?;
     }
-    tokio::time::sleep(STEADY_TIME).await;
+    tokio::time::sleep(Duration::from_millis(arguments.traffic_ms)).await;
 
     let SuspensionTimestamps { committed, gates, .. } = fixture.suspend(authority("doomed")).await?;
     let mut verdict = SessionCutCounts::default();
@@ -62,7 +60,7 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<AuthorityCutRun> 
         }
     }
     verdict.wrongly_left = arguments.sessions - verdict.cut;
-    tokio::time::sleep(STEADY_TIME).await;
+    tokio::time::sleep(Duration::from_millis(arguments.traffic_ms)).await;
     let Some(ClientFleetReport::Flows { acknowledged, lost, broken }) = flows.stop().await?.pop() else {
         bail!("the flows did not report");
     };

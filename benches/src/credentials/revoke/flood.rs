@@ -9,8 +9,6 @@ use super::fixture::RevokeFixture;
 use crate::client::tls::ClientTlsCredentials;
 use crate::load::{self, DeliveryCounts, MessagesJob, ServerTarget, TrafficShape};
 
-const SATURATION_TIME: Duration = Duration::from_secs(2);
-
 #[derive(Serialize)]
 pub(super) struct FloodResults {
     pub(super) saturated_per_s: f64,
@@ -22,6 +20,7 @@ pub(super) struct FloodResults {
 /// Measures the saturation rate, and then offers half of it until `work` completes.
 pub(super) async fn during<T>(
     fixture: &RevokeFixture,
+    saturation_ms: u64,
     work: impl Future<Output = Result<T>>,
 ) -> Result<(T, FloodResults)> {
     let leaf = fixture.issue("flood", 1).await?.remove(0).leaf;
@@ -48,7 +47,7 @@ pub(super) async fn during<T>(
         window: 32,
         rate,
         warm: Duration::from_millis(200),
-        measured: SATURATION_TIME,
+        measured: Duration::from_millis(saturation_ms),
         is_drained: true,
     };
     let saturated = load::LoadProcess::messages(job("saturated", None)).await?;

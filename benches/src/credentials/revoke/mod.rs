@@ -44,6 +44,9 @@ pub(crate) struct RevokeArguments {
     /// during the cut.
     #[arg(long, default_value_t = 20)]
     flows: usize,
+    /// Milliseconds of traffic before and after the cut of scenario authority, and at saturation in scenario flood.
+    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
+    traffic_ms: u64,
     /// Runs, each with a new cluster. For scenario root: suspensions in each of the two clusters.
     #[arg(long, default_value_t = 5)]
     runs: usize,

@@ -47,7 +47,7 @@ pub(crate) async fn run(arguments: &RevokeArguments) -> Result<SingleSuspensionR
     let mut fleet = fixture.open(&issued, arguments.sessions, 0).await?;
     let suspensions = suspend_each(arguments, &fixture, &issued, &mut fleet);
     let mut run = if arguments.scenario == RevokeScenario::Flood {
-        let (run, flood) = flood::during(&fixture, suspensions).await?;
+        let (run, flood) = flood::during(&fixture, arguments.traffic_ms, suspensions).await?;
         SingleSuspensionRun { flood: Some(flood), ..run }
     } else {
         suspensions.await?

@@ -8,6 +8,7 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum, value_parser};
 use serde::Serialize;
 
+use crate::devices::Behavior;
 use crate::remote::OutputArguments;
 use crate::system::machine::raise_file_limit;
 
@@ -54,6 +55,9 @@ pub(crate) struct FleetArguments {
     /// Seconds between the messages of a device.
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u16).range(1..))]
     pub(super) period_s: u16,
+    /// The longest time that a device waits after a failure or an outage, in milliseconds.
+    #[arg(long, default_value_t = 5_000, value_parser = value_parser!(u64).range(5..=3_600_000))]
+    pub(super) backoff_ms: u64,
     /// Milliseconds between the changes whose fences are timed.
     #[arg(long, default_value_t = 250, value_parser = value_parser!(u32).range(1..))]
     pub(super) fence_every_ms: u32,
@@ -128,7 +132,7 @@ pub(super) enum Event {
     Steady,
     /// The devices only publish.
     Rest,
-    /// All lose their connections, and return within 5 s.
+    /// All lose their connections, and return within --backoff-ms.
     Outage,
     /// One change denies all devices, and another admits them again.
     Suspension,
@@ -180,6 +184,10 @@ impl FleetArguments {
         }
         let anywhere = [Event::First, Event::Steady, Event::Rest, Event::Outage, Event::Suspension];
         anywhere.into_iter().chain(self.context.is_none().then_some(Event::Restart)).collect()
+    }
+
+    pub(super) fn behavior(&self) -> Behavior {
+        Behavior::Fleet { period_s: self.period_s, backoff_ms: self.backoff_ms }
     }
 
     pub(super) fn nodes(&self) -> usize {

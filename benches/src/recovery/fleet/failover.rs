@@ -12,7 +12,7 @@ use super::arguments::{FleetArguments, seconds};
 use super::credentials::concurrently;
 use super::results::EventResults;
 use crate::client::persistent;
-use crate::devices::{Behavior, Connector, Credential, Device, Network};
+use crate::devices::{Connector, Credential, Device, Network};
 use crate::report::progress::note;
 use crate::report::statistics::MedianAndRange;
 use crate::servers::{ReleaseCluster, TcpOrTls};
@@ -56,8 +56,7 @@ async fn kill_leaders(
         let meter = UsageMeter::start(&cluster.processes())?;
         sleep(seconds(arguments.rest_s)).await;
         let idle = meter.read()?;
-        let mut device =
-            Device::new(connector, Behavior::Fleet { period_s: arguments.period_s }, Arc::default());
+        let mut device = Device::new(connector, arguments.behavior(), Arc::default());
         let (leader, killed) = (cluster.message_log_leader().await?, Instant::now());
         cluster.kill_replica(leader).await?;
         let online = async { Ok(device.connect_quickly().await) };

@@ -24,7 +24,6 @@ use crate::system::clock::now_ns;
 const BYSTANDERS: usize = 10;
 /// Devices that never connect, for timing fences.
 const SPARES: usize = 20;
-const OUTAGE_MS: u64 = 5_000;
 const PROGRESS_INTERVAL_S: f64 = 5.0;
 
 /// The clients of a run. They are numbered in this order: devices, revoked devices, bystanders, the backend,
@@ -54,7 +53,7 @@ impl<'a> FleetRun<'a> {
         [network, tls]: [&Network; 2],
         cluster: Option<&'a mut ReleaseCluster>,
     ) -> Result<FleetRun<'a>> {
-        let (started, behavior) = (Instant::now(), Behavior::Fleet { period_s: arguments.period_s });
+        let (started, behavior) = (Instant::now(), arguments.behavior());
         let credentials = tenant.provision(arguments).await.context("creating the credentials")?;
         if arguments.presence {
             tenant.control.set("events", "on").await?;
@@ -64,7 +63,7 @@ impl<'a> FleetRun<'a> {
         let spares = backend_number + 1..backend_number + 1 + SPARES;
         let others = tenant.issue(credentials.len()..spares.end).await?;
         let status_reader = tls.connector(backend_number, others[BYSTANDERS].clone())?;
-        let frequent = Behavior::Fleet { period_s: 1 };
+        let frequent = Behavior::Fleet { period_s: 1, backoff_ms: arguments.backoff_ms };
         let run = FleetRun {
             devices: DevicePool::start(network, behavior, 0, devices).await?,
             revoked: DevicePool::start(tls, behavior, devices.len(), revoked).await?,
@@ -89,7 +88,7 @@ impl<'a> FleetRun<'a> {
 
     /// Runs and prints the events, up to the first that leaves devices offline.
     pub(super) async fn run(&mut self, finished: &mut Vec<EventResults>) -> Result<()> {
-        self.revoked.connect(Pace::WithinMs(OUTAGE_MS)).await?;
+        self.revoked.connect(Pace::WithinMs(self.arguments.backoff_ms)).await?;
         for event in self.arguments.events() {
             note(format_args!("  {event}"));
             let mut results = EventResults::new(event);
@@ -193,7 +192,7 @@ impl<'a> FleetRun<'a> {
         let devices = async {
             match event {
                 Event::First => self.devices.connect(Pace::WithinMs(0)).await?,
-                Event::Outage => self.devices.connect(Pace::WithinMs(OUTAGE_MS)).await?,
+                Event::Outage => self.devices.connect(Pace::WithinMs(arguments.backoff_ms)).await?,
                 Event::Steady => self.devices.connect(Pace::InFlight(arguments.in_flight)).await?,
                 Event::Suspension => {
                     self.tenant.transition_all(arguments.credentials, Transition::Reactivate).await?;
