@@ -120,7 +120,7 @@ pub(crate) async fn measure_delivery(
     pool: &mut WatcherPool,
     results: TransitionResults,
 ) -> Result<EventDeliveryStats> {
-    let brokers = pool.quick_brokers() as u64;
+    let brokers = pool.quick_brokers as u64;
     let mut counters = pool.take_quick_counters().await?;
     let last = results.revisions.keys().copied().max().context("no event was committed")?;
     let end = tokio::time::Instant::now() + DELIVERY_TIMEOUT;

@@ -3,18 +3,23 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use futures_util::future::try_join_all;
+use serde::de::DeserializeOwned;
 
 use super::WatchArguments;
 use super::fixture::WatchFixture;
 use crate::servers::admin::join_token;
-use crate::watch::watchers::{WatcherCounters, WatcherStatus, WatchersJob, WatchersProcess};
+use crate::system::process::WorkerProcess;
+use crate::system::usage::ResourceUsage;
+use crate::watch::watchers::{WatcherCounters, WatcherStatus, WatchersJob, WatchersRequest};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// All brokers of a run. The slow brokers are in the last process.
 pub(crate) struct WatcherPool {
-    processes: Vec<WatchersProcess>,
-    slow: bool,
+    processes: Vec<WorkerProcess>,
+    slow_brokers: usize,
+    pub(crate) quick_brokers: usize,
 }
 
 impl WatcherPool {
@@ -28,75 +33,45 @@ impl WatcherPool {
             token: token.clone(),
         };
         let (quick, each) = (arguments.watchers - arguments.slow, arguments.processes.max(1));
-        let mut processes = Vec::new();
-        for n in 0..each {
-            let brokers = (quick + n) / each;
-            processes.push(WatchersProcess::start(&job(format!("quick-{n}"), brokers)).await?);
-        }
-        if arguments.slow > 0 {
-            processes.push(WatchersProcess::start(&job("slow".to_owned(), arguments.slow)).await?);
-        }
-        for process in &mut processes {
-            process.joined().await?;
-        }
-        Ok(WatcherPool { processes, slow: arguments.slow > 0 })
+        let jobs = (0..each).map(|n| job(format!("quick-{n}"), (quick + n) / each));
+        let jobs = jobs.chain((arguments.slow > 0).then(|| job("slow".to_owned(), arguments.slow)));
+        let processes = try_join_all(jobs.map(async |job| {
+            let mut process = WorkerProcess::start("watchers")?;
+            process.request(&job).await.map(|()| process)
+        }));
+        Ok(WatcherPool { processes: processes.await?, slow_brokers: arguments.slow, quick_brokers: quick })
     }
 
-    /// Makes every broker open its stream.
-    pub(crate) async fn watch(&mut self) -> Result<()> {
-        for process in &mut self.processes {
-            process.watch().await?;
-        }
-        Ok(())
-    }
-
-    /// Makes every broker drop its connection.
-    pub(crate) async fn drop_connections(&mut self) -> Result<()> {
-        for process in &mut self.processes {
-            process.drop_connections().await?;
-        }
-        Ok(())
+    /// Sends a request to every process, and returns their responses.
+    pub(super) async fn request<T: DeserializeOwned>(&mut self, request: WatchersRequest) -> Result<Vec<T>> {
+        try_join_all(self.processes.iter_mut().map(|process| process.request(&request))).await
     }
 
     /// Returns the process of the slow brokers.
-    pub(crate) fn slow(&self) -> Option<&WatchersProcess> {
-        self.processes.last().filter(|_| self.slow)
-    }
-
-    fn quick_mut(&mut self) -> &mut [WatchersProcess] {
-        let quick = self.processes.len() - usize::from(self.slow);
-        &mut self.processes[..quick]
-    }
-
-    /// Returns the number of brokers that are not slow.
-    pub(crate) fn quick_brokers(&mut self) -> usize {
-        self.quick_mut().iter().map(|process| process.brokers).sum()
+    pub(crate) fn slow(&mut self) -> Result<&mut WorkerProcess> {
+        self.processes.last_mut().filter(|_| self.slow_brokers > 0).context("there are no slow brokers")
     }
 
     /// Takes and resets the counters of the brokers that are not slow.
     pub(crate) async fn take_quick_counters(&mut self) -> Result<WatcherCounters> {
-        let mut sum = WatcherCounters::default();
-        for process in self.quick_mut() {
-            sum.add(process.take_counters().await?);
-        }
-        Ok(sum)
+        self.take_counters_of(self.processes.len() - usize::from(self.slow_brokers > 0)).await
     }
 
     /// Takes and resets the counters of all brokers.
     pub(crate) async fn take_counters(&mut self) -> Result<WatcherCounters> {
+        self.take_counters_of(self.processes.len()).await
+    }
+
+    async fn take_counters_of(&mut self, processes: usize) -> Result<WatcherCounters> {
         let mut sum = WatcherCounters::default();
-        for process in &mut self.processes {
-            sum.add(process.take_counters().await?);
+        for process in &mut self.processes[..processes] {
+            sum.add(process.request(&WatchersRequest::Tally).await?);
         }
         Ok(sum)
     }
 
     pub(crate) async fn statuses(&mut self) -> Result<Vec<WatcherStatus>> {
-        let mut all = Vec::new();
-        for process in &mut self.processes {
-            all.extend(process.statuses().await?);
-        }
-        Ok(all)
+        Ok(self.request::<Vec<WatcherStatus>>(WatchersRequest::Standings).await?.concat())
     }
 
     /// Waits until the status of every broker satisfies `good`.
@@ -121,17 +96,12 @@ impl WatcherPool {
         }
     }
 
-    fn slow_mut(&mut self) -> Result<&mut WatchersProcess> {
-        self.processes.last_mut().filter(|_| self.slow).context("there are no slow brokers")
-    }
-
     /// Waits until every slow broker has acknowledged the event at `revision`.
     pub(crate) async fn wait_for_slow_acks(&mut self, revision: u64, limit: Duration) -> Result<()> {
-        let slow = self.slow_mut()?;
         let end = tokio::time::Instant::now() + limit;
         let mut acknowledged = 0;
-        while acknowledged < slow.brokers as u64 {
-            let tally = slow.take_counters().await?;
+        while acknowledged < self.slow_brokers as u64 {
+            let tally: WatcherCounters = self.slow()?.request(&WatchersRequest::Tally).await?;
             acknowledged += tally.acknowledged.get(&revision).map_or(0, |event| event.brokers);
             if tokio::time::Instant::now() > end {
                 bail!(
@@ -146,9 +116,9 @@ impl WatcherPool {
 
     /// Waits until every slow broker has a lease grant on a stream that it requested at or after `asked`.
     pub(crate) async fn wait_for_slow_reconnects(&mut self, asked: u64, limit: Duration) -> Result<()> {
-        let slow = self.slow_mut()?;
+        let is_waiting = |status: &WatcherStatus| status.asked_ns < asked || status.granted_ns == 0;
         let end = tokio::time::Instant::now() + limit;
-        while slow.statuses().await?.iter().any(|status| status.asked_ns < asked || status.granted_ns == 0) {
+        while self.slow()?.request::<Vec<_>>(&WatchersRequest::Standings).await?.iter().any(is_waiting) {
             if tokio::time::Instant::now() > end {
                 bail!("slow brokers did not reconnect within {limit:?}");
             }
@@ -159,6 +129,6 @@ impl WatcherPool {
 
     /// Returns the total CPU time of all processes, in microseconds.
     pub(crate) fn cpu_us(&self) -> Result<u64> {
-        self.processes.iter().map(|process| Ok(process.usage()?.cpu_us)).sum()
+        self.processes.iter().map(|process| Ok(ResourceUsage::of(process.id())?.cpu_us)).sum()
     }
 }

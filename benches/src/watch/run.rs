@@ -12,7 +12,7 @@ use super::memory::MemoryBaseline;
 use super::pool::WatcherPool;
 use crate::system::clock::now_ns;
 use crate::system::usage::ResourceUsage;
-use crate::watch::watchers::WatcherStatus;
+use crate::watch::watchers::{WatcherStatus, WatchersRequest};
 
 /// Certificates whose state is changed. There are more of them than calls in flight.
 const CERTIFICATES: usize = 200;
@@ -112,7 +112,7 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<WatchRun> {
     let mut memory = WatcherMemory { alone_mib: mib(&fixture)?, ..WatcherMemory::default() };
 
     let requested_ns = now_ns();
-    pool.watch().await?;
+    pool.request::<()>(WatchersRequest::Watch).await?;
     let connect = await_connections(&mut pool, requested_ns, None).await?;
     tokio::time::sleep(settle).await;
     memory.connected_kib = baseline.per_watcher(&fixture, &mut pool).await?;
@@ -131,7 +131,7 @@ pub(crate) async fn run(arguments: &WatchArguments) -> Result<WatchRun> {
     }
     pool.take_counters().await?;
     let requested_ns = now_ns();
-    pool.drop_connections().await?;
+    pool.request::<()>(WatchersRequest::Drop).await?;
     let reconnect = await_connections(&mut pool, requested_ns, None).await?;
     tokio::time::sleep(settle).await;
     memory.end_kib = baseline.per_watcher(&fixture, &mut pool).await?;
@@ -184,11 +184,11 @@ async fn slow_brokers_phase(
     arguments: &WatchArguments,
 ) -> Result<(EventDeliveryStats, Vec<ResourceUsage>, f64)> {
     pool.take_counters().await?;
-    pool.slow().context("there are no slow brokers")?.pause()?;
+    pool.slow()?.pause()?;
     let events = usize::try_from(arguments.slow_s * u64::from(arguments.rate))?;
     let called = steady(fixture, events, arguments.rate, false).await;
     let usage = fixture.cluster.replica_usage();
-    pool.slow().context("there are no slow brokers")?.resume()?;
+    pool.slow()?.resume()?;
     let begun = Instant::now();
     let called = called?;
     let last = called.revisions.keys().copied().max().context("no event was committed")?;
@@ -205,11 +205,11 @@ async fn disconnected_brokers_phase(
 ) -> Result<MassConnectResults> {
     pool.take_counters().await?;
     let begun = Instant::now();
-    pool.slow().context("there are no slow brokers")?.pause()?;
+    pool.slow()?.pause()?;
     let bursting = burst(fixture, arguments.burst).await;
     tokio::time::sleep(STALL_TIME.saturating_sub(begun.elapsed())).await;
     let requested_ns = now_ns();
-    pool.slow().context("there are no slow brokers")?.resume()?;
+    pool.slow()?.resume()?;
     bursting?;
     pool.wait_for_slow_reconnects(requested_ns, RECONNECT_TIMEOUT).await?;
     summarize_connections(pool, requested_ns, fixture.cluster.replicas.len()).await

@@ -10,11 +10,7 @@ mod work;
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
-
-use crate::system::process::WorkerProcess;
-use crate::system::usage::ResourceUsage;
 
 pub(crate) use join::JoinClient;
 pub(crate) use work::worker;
@@ -33,7 +29,7 @@ pub(crate) struct WatchersJob {
 
 /// A request to a process of brokers.
 #[derive(Debug, Serialize, Deserialize)]
-enum WatchersRequest {
+pub(super) enum WatchersRequest {
     /// Every broker opens its stream.
     Watch,
     /// Every broker drops its connection and fails over to its next replica, as after a lost connection.
@@ -42,15 +38,6 @@ enum WatchersRequest {
     Tally,
     /// Report the status of each broker.
     Standings,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-enum WatchersResponse {
-    Joined,
-    Done,
-    Tally(WatcherCounters),
-    Standings(Vec<WatcherStatus>),
-    Failed(String),
 }
 
 /// The counters of the brokers in one process.
@@ -111,70 +98,4 @@ pub(crate) struct WatcherStatus {
     pub(crate) granted_ns: u64,
     /// Whether the current stream delivered a snapshot.
     pub(crate) snapshot: bool,
-}
-
-/// A process of brokers, killed on drop.
-pub(crate) struct WatchersProcess {
-    process: WorkerProcess,
-    /// The number of brokers in the process.
-    pub(crate) brokers: usize,
-}
-
-impl WatchersProcess {
-    /// Starts a process whose brokers join the cluster. Use [`WatchersProcess::joined`] to wait for them.
-    pub(crate) async fn start(job: &WatchersJob) -> Result<WatchersProcess> {
-        let mut process = WorkerProcess::start("watchers")?;
-        process.send(job).await?;
-        Ok(WatchersProcess { process, brokers: job.brokers })
-    }
-
-    /// Waits until every broker has joined.
-    pub(crate) async fn joined(&mut self) -> Result<()> {
-        match self.process.receive().await? {
-            Some(WatchersResponse::Joined) => Ok(()),
-            other => bail!("the brokers failed to join: {other:?}"),
-        }
-    }
-
-    pub(crate) async fn watch(&mut self) -> Result<()> {
-        self.execute(&WatchersRequest::Watch).await
-    }
-
-    pub(crate) async fn drop_connections(&mut self) -> Result<()> {
-        self.execute(&WatchersRequest::Drop).await
-    }
-
-    async fn execute(&mut self, order: &WatchersRequest) -> Result<()> {
-        match self.process.request(order).await? {
-            WatchersResponse::Done => Ok(()),
-            other => bail!("the request to the brokers failed: {other:?}"),
-        }
-    }
-
-    pub(crate) async fn take_counters(&mut self) -> Result<WatcherCounters> {
-        match self.process.request(&WatchersRequest::Tally).await? {
-            WatchersResponse::Tally(tally) => Ok(tally),
-            other => bail!("expected counters, got {other:?}"),
-        }
-    }
-
-    pub(crate) async fn statuses(&mut self) -> Result<Vec<WatcherStatus>> {
-        match self.process.request(&WatchersRequest::Standings).await? {
-            WatchersResponse::Standings(statuses) => Ok(statuses),
-            other => bail!("expected statuses, got {other:?}"),
-        }
-    }
-
-    /// Suspends the process, so that its brokers read nothing until [`WatchersProcess::resume`].
-    pub(crate) fn pause(&self) -> Result<()> {
-        self.process.pause()
-    }
-
-    pub(crate) fn resume(&self) -> Result<()> {
-        self.process.resume()
-    }
-
-    pub(crate) fn usage(&self) -> Result<ResourceUsage> {
-        ResourceUsage::of(self.process.id())
-    }
 }
