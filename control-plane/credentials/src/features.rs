@@ -142,7 +142,7 @@ pub enum Release {
 }
 
 impl Release {
-    /// The release of this binary.
+    /// The latest release that has added features.
     pub const CURRENT: Release = Release::Fourth;
 }
 
