@@ -1,4 +1,4 @@
-# Sourced by deploy/local/up and tests/run: what both need on a fresh Debian machine. Says what it does.
+# Sourced by deploy/local/up and tests/run: what both need on a fresh Linux machine. Says what it does.
 # shellcheck shell=bash
 
 # Where cargo puts the programs.
@@ -24,58 +24,72 @@ within() {
   say "$what: $((SECONDS - begin)) s"
 }
 
-# packages NAME…: installs those Debian packages that are missing.
-packages() {
-  local missing=() package root=()
-  for package in "$@"; do
-    dpkg-query -W -f '${Status}' "$package" 2>/dev/null | grep -q 'install ok installed' || missing+=("$package")
-  done
-  [ ${#missing[@]} -eq 0 ] && return
-  command -v apt-get >/dev/null || die "these packages are missing, and there is no apt-get: ${missing[*]}"
-  if [ "$(id -u)" -ne 0 ]; then
-    command -v sudo >/dev/null || die "run this as root, then try again: apt-get install ${missing[*]}"
-    root=(sudo)
-  fi
-  say "installing Debian packages: ${missing[*]}"
-  "${root[@]}" apt-get update -qq
-  # policy-rc.d would be the only other way to keep Debian from starting a daemon that a package brings.
-  "${root[@]}" env DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 \
-    apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
-}
+[ "$(uname -s)" = Linux ] || die "Revoq runs on Linux. Elsewhere, run 'docker compose up': see docs/operations/install.md"
+. deploy/packages.sh
+rustc_wrapper=$PWD/deploy/rustc-wrapper
 
-# build_packages: what the Rust build needs: a C++ compiler, and libclang for the bindings of RocksDB.
+# build_packages [NAME…]: what the Rust build needs: a C++ compiler, and libclang for the bindings of RocksDB. Further packages
+# are installed or reported together with those.
+# shellcheck disable=SC2120
 build_packages() {
   command -v cargo >/dev/null || die "cargo is missing: install Rust (https://rustup.rs), then try again"
-  packages gcc g++ libc6-dev libclang-dev
+  packages g++ libclang-dev "$@"
 }
 
-# rocksdb [LEVEL]: points cargo at a RocksDB that is compiled once per machine and optimization level (default: 2), from the
+# Makes cargo call deploy/rustc-wrapper, which calls the user's own wrapper, such as sccache.
+wrap_rustc() {
+  [[ ${RUSTC_WRAPPER:-} = */deploy/rustc-wrapper ]] || export REVOQ_RUSTC_WRAPPER=${RUSTC_WRAPPER:-}
+  export RUSTC_WRAPPER=$rustc_wrapper
+}
+
+# Prints the version of librocksdb-sys, which ends in a plus sign and the version of RocksDB.
+rocksdb_version() {
+  sed -n '/^name = "librocksdb-sys"$/{n;s/^version = "\(.*\)"$/\1/p}' Cargo.lock | grep . || die "Cargo.lock names no librocksdb-sys"
+}
+
+# rocksdb: points cargo at a static RocksDB that is compiled once per machine, from the
 # sources that Cargo.lock names, and shared by all clones. Where it is missing, it is compiled in the background:
 # `deploy/rustc-wrapper` lets cargo compile everything else meanwhile. Without this function `cargo build` works too, and compiles
 # RocksDB in each `target/`.
 rocksdb() {
-  [ "$(uname -s)" = Linux ] || return 0
-  local version folder level=${1:-2}
-  version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = "\(.*\)"$/\1/p}' Cargo.lock)
-  [ -n "$version" ] || die "Cargo.lock names no librocksdb-sys"
-  folder=$cache/rocksdb-$version-O$level
+  local folder
+  folder=$cache/rocksdb-$(rocksdb_version)-O2
   export ROCKSDB_LIB_DIR=$folder ROCKSDB_STATIC=1
+  wrap_rustc
   [ -f "$folder/librocksdb.a" ] && return
-  say "compiling RocksDB $version into $folder, once for this machine, beside everything else"
+  say "compiling RocksDB into $folder, once for this machine, beside everything else"
   mkdir -p "$folder"
-  compile_rocksdb "$folder" "$level" >"$folder/log" 2>&1 &
-  if [[ -n ${RUSTC_WRAPPER:-} && $RUSTC_WRAPPER != */deploy/rustc-wrapper ]]; then
-    # There is room for one wrapper only, and the user has one.
-    wait $! || die "RocksDB does not compile; see $folder/log"
+  compile_rocksdb "$folder" >>"$folder/log" 2>&1 &
+  export REVOQ_ROCKSDB_PID=$!
+}
+
+# download_rocksdb DIRECTORY VERSION: installs conda-forge's build, unless it is there. Fails if it is not available.
+download_rocksdb() (
+  has_commands micromamba && mkdir -p "$cache" && exec 9>"$1.lock" && flock 9 || exit
+  [ ! -f "$1/installed" ] || exit 0
+  say "installing RocksDB $2 into $1"
+  rm -rf "$1"
+  # The other build uses jemalloc, and the binaries have their own allocator.
+  micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "rocksdb=$2=*_default" >/dev/null &&
+    touch "$1/installed"
+)
+
+# dev_rocksdb: like `rocksdb`, but downloads a shared library rather than compiling one. The binaries then need the cache.
+dev_rocksdb() {
+  local stem
+  stem=$cache/rocksdb-$(rocksdb_version)
+  if [ -f "$stem-conda/installed" ] || { [ ! -f "$stem-O2/librocksdb.a" ] && download_rocksdb "$stem-conda" "${stem##*+}"; }; then
+    export ROCKSDB_LIB_DIR=$stem-conda/lib
+    unset ROCKSDB_STATIC
+    wrap_rustc
   else
-    export REVOQ_ROCKSDB_PID=$! RUSTC_WRAPPER=$PWD/deploy/rustc-wrapper
+    rocksdb
   fi
 }
 
 # dev_environment: configures cargo for the tests and the local cluster.
 dev_environment() {
-  rocksdb 1
-  [ -z "${ROCKSDB_LIB_DIR:-}" ] || export RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/deploy/rustc-wrapper}
+  dev_rocksdb
   # Seeds AWS-LC from the operating system. Sampling CPU jitter delays every process, and the tests start thousands.
   export AWS_LC_SYS_NO_JITTER_ENTROPY=1
 }
@@ -88,14 +102,17 @@ source_of() {
     grep -o "\"manifest_path\":\"[^\"]*/$1-[0-9][^\"]*\"" | head -n 1 | sed 's/.*:"\(.*\)\/Cargo.toml"/\1/'
 }
 
-# compile_rocksdb FOLDER LEVEL: makes FOLDER/librocksdb.a, with the settings of the crate's own build script. Its 340 files spend
+# compile_rocksdb FOLDER: makes FOLDER/librocksdb.a, with the settings of the crate's own build script. Its 340 files spend
 # most of their time on the same headers, so they are compiled as four files that include them.
 compile_rocksdb() (
   set -euo pipefail
   folder=$1
+  exec 9>"$folder/lock"
+  flock 9
+  [ ! -f "$folder/librocksdb.a" ] || exit 0
   rocksdb=$(source_of librocksdb-sys)
   lz4=$(source_of lz4-sys)
-  flags=(-std=c++20 "-O$2" -fPIC -w -include cstdint "-I$rocksdb/rocksdb/include" "-I$rocksdb/rocksdb" "-I$rocksdb"
+  flags=(-std=c++20 -O2 -fPIC -w -include cstdint "-I$rocksdb/rocksdb/include" "-I$rocksdb/rocksdb" "-I$rocksdb"
     "-I$lz4/liblz4/lib" -DNDEBUG -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX
     -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT
     -DROCKSDB_RANGESYNC_PRESENT)
@@ -115,7 +132,7 @@ compile_rocksdb() (
 
 # build ARGUMENT…: cargo build; says every half minute how far it is.
 build() {
-  say "building (up to about 20 minutes the first time, on two cores)"
+  say "building"
   CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 cargo build --locked "$@" 2>&1 | progress
 }
 
