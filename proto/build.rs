@@ -45,6 +45,35 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".revoq.v1")
         .codec_path("crate::codec::Codec")
         .compile_fds(set)?;
+    if has_grpc {
+        let generated = out.join("revoq.v1.rs");
+        std::fs::write(&generated, erase_unary_calls(std::fs::read_to_string(&generated)?)?)?;
+    }
     println!("cargo:rerun-if-changed=proto");
     Ok(())
+}
+
+/// Routes the unary methods through `src/unary.rs`, for which tonic's generator has no option.
+///
+/// If another version of tonic generates other code, that code still works, and the module is reported as unused.
+fn erase_unary_calls(mut code: String) -> Result<String, regex::Error> {
+    let client = (
+        r"let codec = [^;]+;([^{}]+)self\.inner\.unary\(req, path, codec\)\.await",
+        "$1 let req = crate::unary::erase_request(req);
+         crate::unary::decode_response(self.inner.unary(req, path, crate::unary::ErasedCodec).await)",
+    );
+    let server = (
+        r"(?x) let\ fut\ =\ async\ move\ \{ [\ \n]+
+            let\ method\ =\ ([^;]+); [\ \n]+
+            let\ codec\ =\ [^;]+; [\ \n]+
+            let\ mut\ grpc\ =\ ([^;]+); [\ \n]+
+            let\ res\ =\ grpc\.unary\([^}]+\}; [\ \n]+
+            Box::pin\(fut\)",
+        "let codec = crate::unary::ErasedCodec;
+         crate::unary::serve($2, crate::unary::ErasedMethod::new($1), req)",
+    );
+    for (pattern, replacement) in [client, server] {
+        code = regex::Regex::new(pattern)?.replace_all(&code, replacement).into_owned();
+    }
+    Ok(code)
 }

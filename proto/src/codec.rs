@@ -1,4 +1,4 @@
-//! The gRPC codec of all services: protobuf with small initial buffers.
+//! The gRPC codec of all streams: protobuf with small initial buffers.
 //!
 //! Each open stream holds one buffer per direction, and every broker keeps a watch stream open. With a
 //! thousand brokers, the initial size therefore dominates a replica's buffer memory. Buffers grow for larger
@@ -14,6 +14,10 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 const INITIAL_BUFFER_SIZE: usize = 1_024;
 /// Ready messages are batched up to about this many bytes, which is tonic's default.
 const YIELD_THRESHOLD: usize = 32 * 1_024;
+
+pub(crate) fn buffer_settings() -> BufferSettings {
+    BufferSettings::new(INITIAL_BUFFER_SIZE, YIELD_THRESHOLD)
+}
 
 /// A protobuf [`tonic::codec::Codec`] that encodes `T` and decodes `U`.
 #[derive(Debug)]
@@ -36,10 +40,10 @@ where
     type Decoder = ProstDecoder<U>;
 
     fn encoder(&mut self) -> ProstEncoder<T> {
-        ProstEncoder::new(BufferSettings::new(INITIAL_BUFFER_SIZE, YIELD_THRESHOLD))
+        ProstEncoder::new(buffer_settings())
     }
 
     fn decoder(&mut self) -> ProstDecoder<U> {
-        ProstDecoder::new(BufferSettings::new(INITIAL_BUFFER_SIZE, YIELD_THRESHOLD))
+        ProstDecoder::new(buffer_settings())
     }
 }

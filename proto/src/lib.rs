@@ -43,6 +43,8 @@ pub mod token;
 #[cfg(feature = "grpc")]
 #[doc(hidden)]
 pub mod tunnel;
+#[cfg(feature = "grpc")]
+mod unary;
 
 pub use error::Error;
 

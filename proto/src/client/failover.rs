@@ -240,30 +240,54 @@ impl ControlChannel {
         F: FnMut(Channel) -> R,
         R: Future<Output = Result<T, Status>>,
     {
-        let deadline = Instant::now() + persistence.patience;
-        let mut pause = ROUND_PAUSE_MIN;
+        let mut attempts = Attempts::new(self, persistence);
         loop {
-            let mut failures = Vec::with_capacity(self.replicas.len());
-            for _ in 0..self.replicas.len() {
-                let (address, channel) = self.current();
-                match persistence.limit(request(channel)).await {
-                    Err(status) if persistence.should_fail_over(&status) => {
-                        self.failed(address);
-                        failures.push((address, status));
-                    }
-                    Err(status) if status.source().is_some() => {
-                        self.failed(address);
-                        return Err(outcome_unknown(address, &status));
-                    }
-                    answer => return answer,
-                }
-            }
-            if Instant::now() + pause >= deadline {
-                return Err(all_unavailable(&failures));
-            }
-            sleep(pause).await;
-            pause = (pause * 2).min(ROUND_PAUSE_MAX);
+            let (address, channel) = self.current();
+            let status = match persistence.limit(request(channel)).await {
+                Ok(response) => return Ok(response),
+                Err(status) => status,
+            };
+            attempts.failed(address, status).await?;
         }
+    }
+}
+
+/// The failed attempts of one call. This is separate from [`ControlChannel::call`], which is compiled for each caller.
+struct Attempts<'a> {
+    channel: &'a ControlChannel,
+    persistence: Persistence,
+    deadline: Instant,
+    pause: Duration,
+    /// The failures of the current round.
+    failures: Vec<(&'a str, Status)>,
+}
+
+impl<'a> Attempts<'a> {
+    fn new(channel: &'a ControlChannel, persistence: Persistence) -> Attempts<'a> {
+        let deadline = Instant::now() + persistence.patience;
+        Attempts { channel, persistence, deadline, pause: ROUND_PAUSE_MIN, failures: Vec::new() }
+    }
+
+    /// Waits until the next attempt is due, or returns the error that ends the call.
+    async fn failed(&mut self, address: &'a str, status: Status) -> Result<(), Status> {
+        if !self.persistence.should_fail_over(&status) {
+            if status.source().is_none() {
+                return Err(status);
+            }
+            self.channel.failed(address);
+            return Err(outcome_unknown(address, &status));
+        }
+        self.channel.failed(address);
+        self.failures.push((address, status));
+        if self.failures.len() == self.channel.replicas.len() {
+            if Instant::now() + self.pause >= self.deadline {
+                return Err(all_unavailable(&self.failures));
+            }
+            sleep(self.pause).await;
+            self.pause = (self.pause * 2).min(ROUND_PAUSE_MAX);
+            self.failures.clear();
+        }
+        Ok(())
     }
 }
 
