@@ -30,7 +30,7 @@ impl Dial for PlaintextDialer {
 
 /// Running replicas.
 pub(super) struct InProcessReplicas {
-    running: Vec<(Runtime, Group<QueueStateMachine>, Store)>,
+    running: Vec<(Runtime, Group, Store)>,
 }
 
 impl InProcessReplicas {
@@ -59,7 +59,7 @@ impl InProcessReplicas {
         Ok(replicas)
     }
 
-    pub(super) fn leader(&self) -> &Group<QueueStateMachine> {
+    pub(super) fn leader(&self) -> &Group {
         &self.running[0].1
     }
 
@@ -73,14 +73,14 @@ impl InProcessReplicas {
     }
 }
 
-async fn start(node: u64, store: Store, reads: bool) -> Result<(Group<QueueStateMachine>, SocketAddr)> {
+async fn start(node: u64, store: Store, reads: bool) -> Result<(Group, SocketAddr)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let config = Config { log_bytes_max: Some(LOG_BYTES_MAX), ..Config::new(node, GROUP) };
     let group =
         Group::start(config, &store, Arc::new(QueueStateMachine { reads }), Arc::new(PlaintextDialer))
             .await?;
-    let router = Server::builder().add_service(service([group.clone().into()]));
+    let router = Server::builder().add_service(service([group.clone()]));
     tokio::spawn(router.serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true))));
     Ok((group, address))
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_proto::client::{ControlChannel, Identity, Options, Persistence, Tls};
 use revoq_proto::listen::again;
 use revoq_proto::v1;
@@ -67,6 +68,7 @@ impl Broker {
     ///
     /// # Errors
     /// See [`Error`]. An unreachable control plane is not an error: the node waits for it.
+    #[boxed]
     pub async fn start(config: Config) -> Result<Broker, Error> {
         config.check()?;
         let open_files_max = revoq_proto::open_files::raise_limit();
@@ -101,7 +103,7 @@ impl Broker {
         };
         if let Some(directory) = member.runtime_directory.take() {
             let reports = identity::report_exits(directory, channel.clone());
-            tokio::spawn(broker.stop.clone().run_until_cancelled_owned(reports));
+            broker.spawn(reports);
         }
         let secret = quic::StatelessResetSecret::new(&config.name, &stable_secret(&config, &member));
         let gateway = sockets.mesh.take().map(|socket| broker.open_mesh(&config, socket, &member.identity));
@@ -143,15 +145,20 @@ impl Broker {
             may_renew: member.joined,
         };
         let load = crate::overload::report(channel.clone(), self.node.metrics.clone());
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(load));
+        self.spawn(load);
         let (identity, server) = (renewal.identity.subscribe(), self.node.certificate.clone());
         let reports = crate::node::expiry::report(channel.clone(), identity, server);
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(reports));
+        self.spawn(reports);
         if let Some(source) = source {
             let renewing = source.keep_current(channel.clone(), renewal.issuers.subscribe());
-            tokio::spawn(self.stop.clone().run_until_cancelled_owned(renewing));
+            self.spawn(renewing);
         }
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(renewal.run()));
+        self.spawn(renewal.run());
+    }
+
+    /// Spawns a task that is cancelled when the broker stops.
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(futures_util::FutureExt::boxed(work)));
     }
 
     /// Starts the tasks of the listeners.
@@ -161,20 +168,18 @@ impl Broker {
         sockets: ListenerSockets,
         secret: quic::StatelessResetSecret,
     ) -> Result<(), Error> {
-        let (sessions, stop) = (self.node.sessions.clone(), self.stop.clone());
-        tokio::spawn(async move { stop.run_until_cancelled(sessions.run()).await });
-        let (access, stop) = (self.node.access.clone(), self.stop.clone());
-        tokio::spawn(async move { stop.run_until_cancelled(drain::run_commands(&access)).await });
-        let (log_client, stop) = (self.node.log_client.clone(), self.stop.clone());
-        tokio::spawn(async move { stop.run_until_cancelled(log_client.run()).await });
+        let sessions = self.node.sessions.clone();
+        self.spawn(async move { sessions.run().await });
+        let access = self.node.access.clone();
+        self.spawn(async move { drain::run_commands(&access).await });
+        let log_client = self.node.log_client.clone();
+        self.spawn(async move { log_client.run().await });
         let offers = tunnels::run(self.node.server.clone(), self.node.log_client.clone());
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(offers));
+        self.spawn(offers);
         let sampler = crate::router::traffic::run(self.node.router.clone());
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(sampler));
+        self.spawn(sampler);
         if let Some(interval) = config.sys_interval {
-            let (router, stop) = (self.node.router.clone(), self.stop.clone());
-            let figures = sys_stats::run(router, self.node.log_client.clone(), interval);
-            tokio::spawn(async move { stop.run_until_cancelled(figures).await });
+            self.spawn(sys_stats::run(self.node.router.clone(), self.node.log_client.clone(), interval));
         }
         if let Some(socket) = sockets.http {
             let (node, stop) = (self.node.clone(), self.stop.clone());
@@ -273,6 +278,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`NotReady`] after `timeout`, with the reason that `/readyz` gives.
+    #[boxed]
     pub async fn wait_ready(&self, timeout: Duration) -> Result<(), NotReady> {
         let ready = async {
             while self.node.unavailable_reason().is_some() {
@@ -292,12 +298,14 @@ impl Broker {
 
     /// Disconnects clients gradually, as [`Config::drain`] specifies. Call [`Broker::shutdown`] afterwards.
     /// The future may be dropped to end the drain early.
+    #[boxed]
     pub async fn leave(&self) {
         self.drain.run(&self.node.access).await;
     }
 
     /// Shuts down gracefully: stops accepting clients, disconnects the connected ones (MQTT 5.0: 0x8B), and
     /// tells the control plane that every gate is shut, so that no fence waits for this node.
+    #[boxed]
     pub async fn shutdown(mut self) {
         let sessions = self.node.access.drain();
         tracing::info!(sessions, "draining");

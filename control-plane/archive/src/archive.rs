@@ -1,5 +1,6 @@
 //! The operations on an archive.
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use revoq_proto::backup::Summary;
 use revoq_proto::secret::Secret;
@@ -47,6 +48,7 @@ impl Archive {
     }
 
     /// Lists the archive, and reads the first line of each base backup. A missing directory is empty.
+    #[boxed]
     pub async fn catalog(&self) -> Result<Catalog, Error> {
         let (mut bases, mut segments, mut damaged, mut renamed) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
@@ -72,11 +74,13 @@ impl Archive {
     }
 
     /// Returns whether the file exists.
+    #[boxed]
     pub async fn contains(&self, name: &str) -> Result<bool, Error> {
         Ok(self.storage.size(name).await?.is_some())
     }
 
     /// Reads the first line of a segment, without authenticating it.
+    #[boxed]
     pub async fn header(&self, segment: &Segment) -> Result<SegmentHeader, Error> {
         let name = segment.name.to_string();
         let start = self.storage.read(&name, 0..segment.bytes.min(START_BYTES)).await?;
@@ -87,6 +91,7 @@ impl Archive {
     }
 
     /// Returns the number of the last audit entry in a base backup or segment, without authenticating it.
+    #[boxed]
     pub async fn last_audit_entry(&self, catalog: &Catalog) -> Result<Option<u64>, Error> {
         let base = catalog.bases.last();
         catalog.check_damaged(base, |_| true)?;
@@ -100,6 +105,7 @@ impl Archive {
     }
 
     /// Returns whether a base backup or segment exists, and `secret` decrypts its first chunk.
+    #[boxed]
     pub async fn can_open(&self, name: &str, secret: &Secret) -> Result<bool, Error> {
         let start = self.start(name).await?.unwrap_or_default();
         let mut source = &start[..];
@@ -110,6 +116,7 @@ impl Archive {
     }
 
     /// Returns the first 16 KiB of a file, or `None` if it does not exist.
+    #[boxed]
     pub async fn start(&self, name: &str) -> Result<Option<Bytes>, Error> {
         let Some(bytes) = self.storage.size(name).await? else { return Ok(None) };
         let start = self.storage.read(name, 0..bytes.min(START_BYTES)).await;
@@ -124,6 +131,7 @@ impl Archive {
     }
 
     /// Writes a segment durably, and returns its size. See [`seal_segment`] for the arguments.
+    #[boxed]
     pub async fn put_segment(
         &self,
         secret: &Secret,
@@ -162,6 +170,7 @@ impl Archive {
     /// segments that no remaining backup needs. `history` is the caller's own.
     ///
     /// Later epochs are left alone. So are earlier ones while the archive is [forked](Error::Forked).
+    #[boxed]
     pub async fn prune(&self, history: History, keep: usize) -> Result<(), Error> {
         let catalog = self.catalog().await?;
         let (bases, segments) = catalog.expired(history, keep)?;

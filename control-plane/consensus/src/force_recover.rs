@@ -3,6 +3,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::stream;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::{EntryPayload, RaftLogReader as _};
@@ -10,7 +11,7 @@ use openraft::{EntryPayload, RaftLogReader as _};
 use crate::Error;
 use crate::config::Config;
 use crate::log::LogStore;
-use crate::machine::Machine;
+use crate::machine::{Machine, erase};
 use crate::reader::StateReader;
 use crate::seed::Seed;
 use crate::snapshot::SnapshotData;
@@ -56,22 +57,22 @@ const SKIPPED_MIN: u64 = 1_000_000_000;
 /// A replica whose group is not running, and is about to restart without the other members.
 ///
 /// Every method fails if the store cannot be read or written. An interrupted recovery can be repeated.
-pub struct Survivor<M: Machine> {
+pub struct Survivor {
     node: u64,
     rows: Arc<GroupStore>,
     log: LogStore,
-    state: StateMachine<M>,
+    state: StateMachine,
 }
 
-impl<M: Machine> Survivor<M> {
+impl Survivor {
     /// Applies the entries that are known to be committed. The log may be empty.
-    pub async fn open(store: &Store, config: &Config, machine: Arc<M>) -> Result<Self, Error> {
+    pub async fn open(store: &Store, config: &Config, machine: Arc<impl Machine>) -> Result<Self, Error> {
         let rows = Arc::new(store.group(config.group)?);
         let failed = classifier(&rows);
         crate::group::shutdown::check_not_diverged(&rows)?;
         let mut log = LogStore::open(Arc::clone(&rows))?;
         let shared = SharedMachineState::open(Arc::clone(&rows), config.changes_kept).map_err(failed)?;
-        let mut state = StateMachine::open(shared, machine).map_err(failed)?;
+        let mut state = StateMachine::open(shared, erase(machine)).map_err(failed)?;
         state.replay(&mut log).await.map_err(failed)?;
         Ok(Self { node: config.node, rows: Arc::clone(&rows), log, state })
     }
@@ -93,6 +94,7 @@ impl<M: Machine> Survivor<M> {
 
     /// Applies the log up to the index `last`, including entries that were not committed. Returns the index after
     /// the last applied entry.
+    #[boxed]
     pub async fn apply_until(&mut self, last: u64) -> Result<u64, Error> {
         let failed = classifier(&self.rows);
         loop {
@@ -109,6 +111,7 @@ impl<M: Machine> Survivor<M> {
 
     /// Replaces the state with a committed one that this log does not lead to, and drops the entries after that
     /// state's [origin](Seed::set_origin). No leader can have committed those.
+    #[boxed]
     pub async fn replace(&mut self, committed: &Seed) -> Result<(), Error> {
         let failed = classifier(&self.rows);
         let reader = StateReader::flushed(&committed.store).map_err(failed)?;

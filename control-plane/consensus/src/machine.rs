@@ -1,4 +1,7 @@
 //! The interface of the deterministic state machine that a group replicates.
+use std::any::Any;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use revoq_rows::{ReadError, Reader, Write};
 
@@ -45,4 +48,37 @@ pub struct Applied<E> {
     pub response: Vec<u8>,
     /// The event to publish once the rows are written.
     pub event: Option<E>,
+}
+
+/// A machine with its type erased, so that openraft is compiled once, in this crate.
+pub(crate) type AnyMachine = Arc<dyn Machine<Event = AnyEvent>>;
+pub(crate) type AnyEvent = Box<dyn Any + Send + Sync>;
+
+pub(crate) fn erase(machine: Arc<impl Machine>) -> AnyMachine {
+    Arc::new(Erased(machine))
+}
+
+struct Erased<M>(Arc<M>);
+
+impl<M: Machine> Machine for Erased<M> {
+    type Event = AnyEvent;
+
+    fn apply(
+        &self,
+        reader: &dyn Reader,
+        index: u64,
+        command: &Bytes,
+    ) -> Result<Applied<AnyEvent>, ReadError> {
+        let Applied { writes, change, response, event } = self.0.apply(reader, index, command)?;
+        Ok(Applied { writes, change, response, event: event.map(|event| Box::new(event) as AnyEvent) })
+    }
+
+    fn publish(&self, applied: u64, events: Vec<(u64, AnyEvent)>) {
+        let typed = |event: AnyEvent| *event.downcast().expect("this machine returned the event");
+        self.0.publish(applied, events.into_iter().map(|(index, event)| (index, typed(event))).collect());
+    }
+
+    fn restored(&self, applied: u64, state: &dyn Reader) -> Result<(), ReadError> {
+        self.0.restored(applied, state)
+    }
 }

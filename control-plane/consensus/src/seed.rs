@@ -2,6 +2,7 @@
 use std::io;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use openraft::storage::RaftLogStorage as _;
 use revoq_rows::Write;
 use rocksdb::WriteBatch;
@@ -104,6 +105,7 @@ impl Seed {
     }
 
     /// Writes the final changes and the state's metadata, and an empty log that ends at the same index.
+    #[boxed]
     pub async fn finish(self, beginning: Beginning) -> Result<(), Error> {
         let Beginning { index, node, address, writes } = beginning;
         let log_id = LogId::new_term_index(TERM, index);

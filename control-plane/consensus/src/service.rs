@@ -18,11 +18,10 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::config::MESSAGE_SIZE_MAX;
 use crate::group::Group;
 use crate::group::forward::MembershipChange;
-use crate::machine::Machine;
 use crate::network::channels::ANY_NODE;
 use crate::snapshot::{Snapshot, SnapshotData, receive};
 use crate::types::{SnapshotMeta, TypeConfig, Vote, decode, encode};
-use crate::{DiskStall, Error, Features};
+use crate::{DiskStall, Error};
 
 /// A follower that waits for a call sends empty replies at this interval. Otherwise the leader would send a ping,
 /// which on a slow link waits behind a large call until the connection is closed as dead.
@@ -30,20 +29,10 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The limit on consecutive keepalives, because the leader does not read an idle stream.
 const KEEPALIVES_MAX: u32 = 32;
 
-/// A group with its machine type erased, for [`service`].
-#[derive(Clone)]
-pub struct HostedGroup(Arc<dyn GroupEndpoint>);
-
-impl<M: Machine> From<Group<M>> for HostedGroup {
-    fn from(group: Group<M>) -> Self {
-        Self(Arc::new(group))
-    }
-}
-
 /// Returns the gRPC service for `groups`, to be added to a router. The caller must ensure that only replicas
 /// of the cluster can reach it.
-pub fn service(groups: impl IntoIterator<Item = HostedGroup>) -> RaftServer<RaftService> {
-    let groups = groups.into_iter().map(|hosted| (hosted.0.group(), hosted.0)).collect();
+pub fn service(groups: impl IntoIterator<Item = Group>) -> RaftServer<RaftService> {
+    let groups = groups.into_iter().map(|group| (group.config().group, group)).collect();
     RaftServer::new(RaftService { groups })
         .max_decoding_message_size(MESSAGE_SIZE_MAX)
         .max_encoding_message_size(MESSAGE_SIZE_MAX)
@@ -57,22 +46,22 @@ pub struct CallerCheck(pub Arc<dyn Fn() -> Result<(), Status> + Send + Sync>);
 /// Dispatches each request to the group that it names.
 #[derive(Clone)]
 pub struct RaftService {
-    groups: HashMap<u32, Arc<dyn GroupEndpoint>>,
+    groups: HashMap<u32, Group>,
 }
 
 impl RaftService {
-    fn group(&self, group: u32) -> Result<&Arc<dyn GroupEndpoint>, Status> {
+    fn group(&self, group: u32) -> Result<&Group, Status> {
         let found = self.groups.get(&group);
         found.ok_or_else(|| Status::not_found(format!("this replica does not host group {group}")))
     }
 
     /// Checks the recipient and the features of a call, and returns its group and kind.
-    fn admit(&self, call: &RaftCall) -> Result<(&Arc<dyn GroupEndpoint>, Kind), Status> {
+    fn admit(&self, call: &RaftCall) -> Result<(&Group, Kind), Status> {
         let group = self.group(call.group)?;
         if call.node != ANY_NODE {
             group.check_target(call.node)?;
         }
-        Ok((group, group.features().admit(call)?))
+        Ok((group, group.config().features.admit(call)?))
     }
 }
 
@@ -82,7 +71,7 @@ struct IncomingAppends {
     calls: Streaming<RaftCall>,
     caller: Option<CallerCheck>,
     /// The group of the last call.
-    group: Option<Arc<dyn GroupEndpoint>>,
+    group: Option<Group>,
     /// The commit index of the last call, while the leader may be holding back a later one.
     committed: Option<u64>,
     /// The keepalives sent since the last call.
@@ -92,7 +81,7 @@ struct IncomingAppends {
 impl IncomingAppends {
     /// Returns the payload of the next reply, or `None` at the end of the stream.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let (mut stop_reason, mut awaited) = self.group.as_ref().map(|group| group.watches()).unzip();
+        let (mut stop_reason, mut awaited) = self.group.as_ref().map(Group::watches).unzip();
         let committed = self.committed;
         let has_stopped = async { stop_reason.as_mut()?.wait_for(Option::is_some).await.ok().map(drop) };
         let is_awaited =
@@ -122,7 +111,7 @@ impl IncomingAppends {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         self.committed =
             (last > request.leader_commit).then(|| request.leader_commit.map_or(0, |id| id.index));
-        self.group.insert(Arc::clone(group)).append(request).await.map(Some)
+        self.group.insert(group.clone()).append(request).await.map(Some)
     }
 }
 
@@ -167,39 +156,18 @@ impl Raft for RaftService {
     }
 }
 
-/// The object-safe interface of a group.
-#[tonic::async_trait]
-trait GroupEndpoint: Send + Sync {
-    fn group(&self) -> u32;
-    fn features(&self) -> &Features;
+impl Group {
     /// Checks that the request is addressed to this replica.
     ///
     /// A replacement replica can have its predecessor's address, but does not have the predecessor's log. If
     /// it responded in the predecessor's name, the leader would see a log that went backwards.
-    fn check_target(&self, node: u64) -> Result<(), Status>;
-    /// Returns watches of the reason why the group stopped, and of the highest index that a reader waits for.
-    fn watches(&self) -> (watch::Receiver<Option<Error>>, watch::Receiver<u64>);
-    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, Status>;
-    async fn call(&self, kind: Kind, payload: Bytes) -> Result<Bytes, Status>;
-    async fn snapshot(&self, header: &[u8], chunks: Streaming<RaftSnapshotChunk>) -> Result<Bytes, Status>;
-}
-
-#[tonic::async_trait]
-impl<M: Machine> GroupEndpoint for Group<M> {
-    fn group(&self) -> u32 {
-        self.config().group
-    }
-
-    fn features(&self) -> &Features {
-        &self.config().features
-    }
-
     fn check_target(&self, node: u64) -> Result<(), Status> {
         let own = self.config().node;
         let other = || Status::failed_precondition(format!("this is replica {own}, not {node}"));
         (node == own).then_some(()).ok_or_else(other)
     }
 
+    /// Returns watches of the reason why the group stopped, and of the highest index that a reader waits for.
     fn watches(&self) -> (watch::Receiver<Option<Error>>, watch::Receiver<u64>) {
         (self.inner.stop_reason.subscribe(), self.inner.awaited.subscribe())
     }
@@ -272,9 +240,7 @@ impl<M: Machine> GroupEndpoint for Group<M> {
         let response = self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         encode(&response).map(Bytes::from).map_err(internal)
     }
-}
 
-impl<M: Machine> Group<M> {
     /// Refuses work that would pile up in memory behind a stalled disk.
     fn check_disk(&self) -> Result<(), Status> {
         self.disk_stall().map_or(Ok(()), |stall| Err(stalled(&stall)))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use crate::log::LogStore;
-use crate::machine::{Applied, Machine};
+use crate::machine::{Applied, Machine, erase};
 use crate::state::{SharedMachineState, StateMachine};
 use crate::store::Store;
 use crate::types::TypeConfig;
@@ -37,16 +37,15 @@ pub(crate) fn temp_dir() -> TempDir {
 
 struct TestStoreBuilder;
 
-impl StoreBuilder<TypeConfig, LogStore, StateMachine<NoopMachine>, TempDir> for TestStoreBuilder {
-    async fn build(
-        &self,
-    ) -> Result<(TempDir, LogStore, StateMachine<NoopMachine>), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TestStoreBuilder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = temp_dir();
         let store = Store::open(dir.path()).expect("a fresh store opens");
         let rows = Arc::new(store.group(1).expect("a fresh group opens"));
         let shared_state = SharedMachineState::open(Arc::clone(&rows), 100).expect("an empty state is read");
         let log = LogStore::open(rows).expect("an empty log is read");
-        let states = StateMachine::open(shared_state, Arc::new(NoopMachine)).expect("an empty state is read");
+        let states =
+            StateMachine::open(shared_state, erase(Arc::new(NoopMachine))).expect("an empty state is read");
         Ok((dir, log, states))
     }
 }

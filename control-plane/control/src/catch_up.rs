@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_consensus::{Group, Machine};
+use revoq_consensus::Group;
 use revoq_credentials::SessionStorageMode;
 use revoq_replica::Error;
 use revoq_replica::plane::ControlPlane;
@@ -63,7 +63,7 @@ async fn back_off(delay: Duration) -> Duration {
     (2 * delay).min(POLL_INTERVAL_MAX)
 }
 
-async fn is_current<M: Machine>(group: &Group<M>) -> bool {
+async fn is_current(group: &Group) -> bool {
     group.is_voter() && matches!(timeout(CAUGHT_UP_WITHIN, group.read_barrier()).await, Ok(Ok(_)))
 }
 

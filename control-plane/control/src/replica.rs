@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_api::{Api, AuthenticatedCaller};
 use revoq_consensus::{Features, Group, Status, Store};
 use revoq_credentials::{NodeKind, Outcome, features};
@@ -19,7 +20,6 @@ use revoq_replica::cluster::bootstrap::{InitialMajority, Roster};
 use revoq_replica::cluster::join::JoiningReplica;
 use revoq_replica::cluster::{bootstrap, join, recovery};
 use revoq_replica::memory::MemoryBudget;
-use revoq_replica::message_log::MessageLog;
 use revoq_replica::peers::{MutualTlsDialer, ReplicaIdentity};
 use revoq_replica::plane::{ControlPlane, ControlPlaneDependencies};
 use revoq_replica::state::GROUP;
@@ -85,11 +85,13 @@ impl Replica {
     ///
     /// If the directory is empty, this bootstraps a cluster or joins the configured one before it returns. A
     /// replica of an existing cluster may find its leader later.
+    #[boxed]
     pub async fn start(config: Config) -> Result<Replica, Error> {
         Replica::start_extended(config.into()).await
     }
 
     /// Like [`Replica::start`], with the complete configuration.
+    #[boxed]
     pub async fn start_extended(config: ExtendedConfig) -> Result<Replica, Error> {
         config.check()?;
         let open_files_max = revoq_proto::open_files::raise_limit();
@@ -367,7 +369,7 @@ impl Replica {
     }
 
     /// Returns the message log, if the cluster uses it. Drop the handle before [`Replica::shutdown`].
-    pub fn messages(&self) -> Option<Group<MessageLog>> {
+    pub fn messages(&self) -> Option<Group> {
         self.plane.messages.group()
     }
 
@@ -378,6 +380,7 @@ impl Replica {
     }
 
     /// Commits a no-op command and waits for it. This is the minimum cost of any change.
+    #[boxed]
     pub async fn commit_empty(&self) -> Result<(), Error> {
         let operation = Operation::RecordUsage { used: Vec::new(), time: self.plane.state.clock.now() };
         self.commit(operation).await.map(drop)
@@ -388,11 +391,13 @@ impl Replica {
     ///
     /// # Errors
     /// The state machine rejected the command, or it is not known to be committed.
+    #[boxed]
     pub async fn commit(&self, operation: Operation) -> Result<Outcome, Error> {
         Ok(self.plane.cluster.propose(&AuthenticatedCaller::Local.to_string(), operation).await??)
     }
 
     /// Creates a join token. If `uses` is `None`, the token has unlimited uses (brokers only).
+    #[boxed]
     pub async fn create_join_token(
         &self,
         kind: NodeKind,
@@ -403,12 +408,14 @@ impl Replica {
     }
 
     /// Keeps serving until the broker nodes that are shutting down have left the cluster, for at most `limit`.
+    #[boxed]
     pub async fn wait_for_leaving_brokers(&self, limit: Duration) {
         revoq_replica::fence::leaving_brokers::wait(&self.plane.fencing, limit).await;
     }
 
     /// Shuts the replica down: marks it unready, transfers its leadership, and stops accepting connections.
     /// Its files are released when this returns.
+    #[boxed]
     pub async fn shutdown(self) {
         let Replica { health, shutdown, cut, plane, servers, operations, store, drain, .. } = self;
         health.drain();

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use async_recursion::async_recursion as boxed;
 use revoq_replica::Error;
 use revoq_replica::cluster::backup::{RestoreSource, Verification, verify};
 use revoq_replica::memory::MemoryBudget;
@@ -34,6 +35,7 @@ pub(crate) fn recovery_archives(config: &ExtendedConfig) -> Vec<RestoreSource> {
 
 /// Restores a backup or archive into a temporary directory, with the secrets of `config`. It uses no data
 /// directory, and contacts no replica.
+#[boxed]
 pub async fn verify_archive(location: &Path, config: &Config) -> Result<Verification, Error> {
     let secrets = config.backup_secrets();
     if secrets.is_empty() {
@@ -43,5 +45,5 @@ pub async fn verify_archive(location: &Path, config: &Config) -> Result<Verifica
     }
     revoq_proto::open_files::raise_limit();
     let memory = MemoryBudget::of(config.limits.memory);
-    Box::pin(verify(&RestoreSource::new(location, secrets), &std::env::temp_dir(), memory)).await
+    verify(&RestoreSource::new(location, secrets), &std::env::temp_dir(), memory).await
 }

@@ -6,7 +6,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use revoq_consensus::{Group, Machine, WriteBackUsage};
+use revoq_consensus::{Group, WriteBackUsage};
 use revoq_replica::plane::ControlPlane;
 
 type MetricLabels<const N: usize> = [(&'static str, &'static str); N];
@@ -59,7 +59,7 @@ impl StorageMetrics {
         self.write_back_rows.inner().fetch_max(usage.flushed_rows, Ordering::Relaxed);
     }
 
-    fn update_group<M: Machine>(&self, name: &'static str, group: &Group<M>) {
+    fn update_group(&self, name: &'static str, group: &Group) {
         let log_bytes = i64::try_from(group.status().log_bytes).unwrap_or(i64::MAX);
         self.log_bytes.get_or_create(&[("group", name)]).set(log_bytes);
         // The encoder does not escape label values.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Config, Dial, Group, Store};
 use revoq_pki::Keyring;
 use revoq_proto::v1::SecretDigests;
@@ -74,6 +75,7 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Starts the credentials group and everything that depends on it. A replica with an empty store waits
     /// until it bootstraps a cluster or is added to one.
+    #[boxed]
     pub async fn start(dependencies: ControlPlaneDependencies) -> Result<Arc<ControlPlane>, Error> {
         let ControlPlaneDependencies {
             config,
@@ -144,42 +146,57 @@ impl ControlPlane {
 
     fn spawn_drivers(self: &Arc<Self>, marks: Arc<ChangeTracker>) {
         let ControlPlane { state, fencing, cluster, messages, .. } = &**self;
-        let (tasks, stop) = (&self.tasks.tracker, || self.tasks.stop.clone());
-        tasks.spawn(fencing.leases.clone().run(stop()));
-        tasks.spawn(fencing.links.liaison.clone().run(state.group.leadership(), state.peers.clone(), stop()));
-        tasks.spawn(watch::enforce_timeouts(fencing.links.clone(), stop()));
-        tasks.spawn(cluster_clock::run(state.clone(), stop()));
-        tasks.spawn(membership::run(cluster.clone(), state.group.clone(), marks.watch_nodes(), stop()));
-        tasks.spawn(message_log::run(cluster.clone(), messages.clone(), marks.watch_nodes(), stop()));
-        tasks.spawn(maintenance::run(cluster.clone(), stop()));
-        tasks.spawn(cluster.clone().maintain_crls(stop()));
-        tasks.spawn(keys::run(cluster.clone(), stop()));
-        tasks.spawn(node_fencing::run(cluster.clone(), stop()));
-        tasks.spawn(mesh::run(cluster.clone(), stop()));
+        let (tasks, stop) = (&self.tasks, || self.tasks.stop.clone());
+        tasks.spawn_graceful(fencing.leases.clone().run(stop()));
+        tasks.spawn_graceful(fencing.links.liaison.clone().run(
+            state.group.leadership(),
+            state.peers.clone(),
+            stop(),
+        ));
+        tasks.spawn_graceful(watch::enforce_timeouts(fencing.links.clone(), stop()));
+        tasks.spawn_graceful(cluster_clock::run(state.clone(), stop()));
+        tasks.spawn_graceful(membership::run(
+            cluster.clone(),
+            state.group.clone(),
+            marks.watch_nodes(),
+            stop(),
+        ));
+        tasks.spawn_graceful(message_log::run(
+            cluster.clone(),
+            messages.clone(),
+            marks.watch_nodes(),
+            stop(),
+        ));
+        tasks.spawn_graceful(maintenance::run(cluster.clone(), stop()));
+        tasks.spawn_graceful(cluster.clone().maintain_crls(stop()));
+        tasks.spawn_graceful(keys::run(cluster.clone(), stop()));
+        tasks.spawn_graceful(node_fencing::run(cluster.clone(), stop()));
+        tasks.spawn_graceful(mesh::run(cluster.clone(), stop()));
         self.expiry.spawn_drivers(&self.tasks);
-        tasks.spawn(stored_fences::run(cluster.clone(), stop()));
-        tasks.spawn(cluster.clone().record_usage(stop()));
-        self.tasks.spawn(self.archiver.clone().run());
-        self.tasks.spawn(self.jwks.clone().run());
-        self.tasks.spawn(crl_sources::poller::run(self.crls.clone()));
-        self.tasks.spawn(crl_sources::discovery::run(cluster.clone()));
+        tasks.spawn_graceful(stored_fences::run(cluster.clone(), stop()));
+        tasks.spawn_graceful(cluster.clone().record_usage(stop()));
+        tasks.spawn(self.archiver.clone().run());
+        tasks.spawn(self.jwks.clone().run());
+        tasks.spawn(crl_sources::poller::run(self.crls.clone()));
+        tasks.spawn(crl_sources::discovery::run(cluster.clone()));
         let plane = Arc::clone(self);
-        self.tasks.spawn(async move {
+        tasks.spawn(async move {
             // The broker nodes then fail over immediately.
             plane.stopped().await;
             plane.fencing.watchers.close(&Status::unavailable(STOPPED));
         });
         let (watched, nodes, removed) = (fencing.clone(), marks.watch_nodes(), self.removed.clone());
-        self.tasks.spawn(async move {
+        tasks.spawn(async move {
             removal::detect(&watched, nodes).await;
             removed.cancel();
         });
         let cluster = cluster.clone();
         let run_due = move |due| cluster.clone().run_due_tasks(due);
-        tasks.spawn(run_leader_tasks(fencing.leases.clone(), marks, stop(), run_due));
+        tasks.spawn_graceful(run_leader_tasks(fencing.leases.clone(), marks, stop(), run_due));
     }
 
     /// Stops the watch streams, the drivers and the groups. A leader transfers its leadership first.
+    #[boxed]
     pub async fn shutdown(&self) {
         self.fencing
             .watchers

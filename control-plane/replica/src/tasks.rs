@@ -1,5 +1,7 @@
 //! The background tasks of a replica.
 
+use async_recursion::async_recursion as boxed;
+use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -14,10 +16,15 @@ pub struct Tasks {
 impl Tasks {
     /// Spawns a task that is cancelled when this replica stops.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.stop.clone();
-        self.tracker.spawn(async move { _ = stop.run_until_cancelled(work).await });
+        self.spawn_graceful(self.stop.clone().run_until_cancelled_owned(work.boxed()).map(drop));
     }
 
+    /// Spawns a task that ends by itself after `stop`. Shutdown waits for it.
+    pub(crate) fn spawn_graceful(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.tracker.spawn(work.boxed());
+    }
+
+    #[boxed]
     pub async fn shutdown(&self) {
         self.stop.cancel();
         self.tracker.close();

@@ -8,6 +8,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use async_recursion::async_recursion as boxed;
 use revoq_broker::{Broker, Listener};
 use revoq_control::{ExtendedConfig, NodeKind, Replica, Verification};
 use revoq_proto::secret::Secret;
@@ -51,6 +52,7 @@ pub struct Options {
 impl Options {
     /// Restores a backup or archive into a temporary directory, with this cluster's secrets, and checks its
     /// digests. The cluster may be running.
+    #[boxed]
     pub async fn verify_archive(&self, location: &Path) -> Result<Verification> {
         let mut config = ExtendedConfig::from(revoq_control::Config::new("", ""));
         if let Some(file) = &self.config_files.control {
@@ -78,20 +80,23 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts all replicas and brokers; returns when each broker is ready.
+    #[boxed]
     pub async fn start(options: Options) -> Result<Cluster> {
-        let mut cluster = Box::pin(Cluster::start_control_plane(options, None)).await?;
-        Box::pin(cluster.start_brokers()).await?;
+        let mut cluster = Cluster::start_control_plane(options, None).await?;
+        cluster.start_brokers().await?;
         Ok(cluster)
     }
 
     /// Starts only the replicas; call [`Cluster::start_brokers`] next. With `backup`, restores the cluster
     /// from that file or archive. The data directory must then hold the old secret, but no cluster.
+    #[boxed]
     pub async fn start_control_plane(options: Options, backup: Option<PathBuf>) -> Result<Cluster> {
         Cluster::start_control_plane_with_archive(options, backup, None).await
     }
 
     /// Like [`Cluster::start_control_plane`]. `archive` is a directory or `s3://BUCKET/PREFIX`, and takes
     /// precedence over that key of the replicas' configuration file.
+    #[boxed]
     pub async fn start_control_plane_with_archive(
         options: Options,
         backup: Option<PathBuf>,
@@ -139,6 +144,7 @@ impl Cluster {
     /// Starts all brokers, and waits until they are ready.
     ///
     /// Brokers cannot become ready while [`Cluster::awaits_replay`] is true.
+    #[boxed]
     pub async fn start_brokers(&mut self) -> Result<()> {
         for n in 0..self.options.brokers {
             self.start_broker(n).await?;
@@ -187,7 +193,7 @@ impl Cluster {
         let mut starting = tokio::task::JoinSet::new();
         for n in known {
             let config = self.replica_config(n)?;
-            starting.spawn(async move { (n, Box::pin(Replica::start_extended(config)).await) });
+            starting.spawn(async move { (n, Replica::start_extended(config).await) });
         }
         while let Some(started) = starting.join_next().await {
             let (n, replica) = started.context("starting a replica")?;
@@ -200,6 +206,7 @@ impl Cluster {
     }
 
     /// Starts the stopped replica `n` (zero-based) from its data directory, or joins it to the cluster.
+    #[boxed]
     pub async fn start_replica(&mut self, n: usize) -> Result<()> {
         ensure!(self.replicas[n].is_none(), "replica {} is running", n + 1);
         let mut config = self.replica_config(n)?;
@@ -224,6 +231,7 @@ impl Cluster {
     /// Starts the stopped broker `n` (zero-based), which joins the cluster again.
     ///
     /// Wait for it with [`Cluster::wait_ready`].
+    #[boxed]
     pub async fn start_broker(&mut self, n: usize) -> Result<()> {
         ensure!(self.brokers[n].is_none(), "broker {} is running", n + 1);
         let mut config = self.options.config_files.broker(self.layout.brokers[n])?;
@@ -236,13 +244,13 @@ impl Cluster {
             let port = if self.options.ports == Ports::Free { 0 } else { u16::try_from(EST_PORT + n)? };
             config.est_listen.get_or_insert((Ipv4Addr::LOCALHOST, port).into());
         }
-        let broker =
-            Box::pin(Broker::start(config)).await.with_context(|| format!("starting broker {}", n + 1))?;
+        let broker = Broker::start(config).await.with_context(|| format!("starting broker {}", n + 1))?;
         self.brokers[n] = Some(broker);
         Ok(())
     }
 
     /// Waits until each running broker has a fresh view.
+    #[boxed]
     pub async fn wait_ready(&self) -> Result<()> {
         for broker in self.brokers.iter().flatten() {
             broker.wait_ready(READY_TIMEOUT).await?;
@@ -251,16 +259,18 @@ impl Cluster {
     }
 
     /// Stops replica `n` gracefully, transferring leadership first.
+    #[boxed]
     pub async fn stop_replica(&mut self, n: usize) {
         if let Some(replica) = self.replicas[n].take() {
-            Box::pin(replica.shutdown()).await;
+            replica.shutdown().await;
         }
     }
 
     /// Stops broker `n` gracefully, notifying its clients.
+    #[boxed]
     pub async fn stop_broker(&mut self, n: usize) {
         if let Some(broker) = self.brokers[n].take() {
-            Box::pin(broker.shutdown()).await;
+            broker.shutdown().await;
         }
     }
 
@@ -288,6 +298,7 @@ impl Cluster {
     }
 
     /// Stops everything, brokers first.
+    #[boxed]
     pub async fn shutdown(mut self) {
         for n in 0..self.brokers.len() {
             self.stop_broker(n).await;
@@ -330,7 +341,7 @@ impl Cluster {
         let replica = self.any_replica()?;
         let started = Instant::now();
         loop {
-            match Box::pin(replica.create_join_token(kind, Some(1), TOKEN_TTL)).await {
+            match replica.create_join_token(kind, Some(1), TOKEN_TTL).await {
                 Ok(token) => return Ok(token),
                 Err(error) if started.elapsed() > ELECTION_TIMEOUT => {
                     return Err(error).context("creating a join token");

@@ -95,7 +95,7 @@ async fn main() -> Result<()> {
         cluster.enable_est();
     }
     let served = Box::pin(serve(&mut cluster, arguments.ready_file.as_deref(), signalled)).await;
-    Box::pin(cluster.shutdown()).await;
+    cluster.shutdown().await;
     served
 }
 

@@ -1,5 +1,6 @@
 //! Writing a file in parts.
 
+use async_recursion::async_recursion as boxed;
 use revoq_proto::memory::reclaim_freed_buffers;
 
 use super::directory::PartialFile;
@@ -41,6 +42,7 @@ impl Upload {
     }
 
     /// Appends `data` to the file.
+    #[boxed]
     pub async fn write(&mut self, mut data: &[u8]) -> Result<(), Error> {
         while !data.is_empty() {
             if self.part.len() == PART_BYTES {
@@ -56,6 +58,7 @@ impl Upload {
     }
 
     /// Makes the file durable and visible, in place of any file with its name. Returns its size.
+    #[boxed]
     pub async fn finish(mut self) -> Result<u64, Error> {
         self.send(true).await?;
         Ok(self.bytes)

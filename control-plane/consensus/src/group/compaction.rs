@@ -4,7 +4,7 @@
 //! more for a lagging follower, as long as that is much cheaper than a snapshot. Without these extra entries,
 //! a follower could never catch up after a long snapshot transfer: the entries that follow the snapshot would
 //! be gone.
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::RaftMetrics;
@@ -12,9 +12,8 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::{Group, GroupInner};
+use super::{Group, WeakGroup};
 use crate::log::size::{LogBytesAndEntries, LogSize};
-use crate::machine::Machine;
 use crate::store::WriteBackUsage;
 use crate::types::TypeConfig;
 
@@ -26,11 +25,7 @@ const PURGE_RETRY: Duration = Duration::from_secs(1);
 const LOG_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Compacts and purges the log until the group stops.
-pub(crate) async fn run_compaction<M: Machine>(
-    group: Weak<GroupInner<M>>,
-    log_size: Arc<LogSize>,
-    interval: LogBytesAndEntries,
-) {
+pub(crate) async fn run_compaction(group: WeakGroup, log_size: Arc<LogSize>, interval: LogBytesAndEntries) {
     let mut is_deferred = false;
     loop {
         let is_due = tokio::select! {
@@ -54,7 +49,7 @@ pub(crate) async fn run_compaction<M: Machine>(
     }
 }
 
-impl<M: Machine> Group<M> {
+impl Group {
     /// Returns the state of the write-back buffer, which each compaction flushes.
     #[must_use]
     pub fn write_back_usage(&self) -> WriteBackUsage {

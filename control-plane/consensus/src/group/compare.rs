@@ -6,17 +6,15 @@
 //! replicas, or too many unreachable ones), the correct state is unknown. The mismatch is then logged,
 //! reported in [`crate::Status::differing`], and left to the operator.
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Weak;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use revoq_proto::v1::raft_call::Kind;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{Group, GroupInner, Member};
+use super::{Group, Member, WeakGroup};
 use crate::Error;
 use crate::digest::{Digest, short_hex};
-use crate::machine::Machine;
 use crate::network::channels::{ReplicaChannels, TrafficClass};
 use crate::types::{decode, encode};
 
@@ -62,7 +60,7 @@ enum DigestVerdict {
 }
 
 /// Compares digests periodically until the replica stops.
-pub(crate) async fn run_comparison<M: Machine>(group: Weak<GroupInner<M>>, every: Duration) {
+pub(crate) async fn run_comparison(group: WeakGroup, every: Duration) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut undecided_rounds, mut idle) = (0, IdleRounds::default());
@@ -80,7 +78,7 @@ pub(crate) async fn run_comparison<M: Machine>(group: Weak<GroupInner<M>>, every
     }
 }
 
-impl<M: Machine> Group<M> {
+impl Group {
     /// Requests the voters' digests. If a digest differs, requests every voter's digest again at the index of
     /// the mismatch.
     async fn compare(&self, idle: &mut IdleRounds) -> Option<(u64, DigestVerdict)> {

@@ -1,6 +1,7 @@
 //! Requests that only the leader can handle. The leader runs them locally, and other replicas forward them.
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use openraft::LinearizerOption;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
@@ -13,7 +14,6 @@ use tokio::time::{Instant, timeout};
 use super::{Group, Proof, Proposed};
 use crate::Error;
 use crate::config::{NO_LEADER_TIMEOUT, PROOF_TIMEOUT, PROPOSE_TIMEOUT};
-use crate::machine::Machine;
 use crate::network::channels::{ANY_NODE, CallError, TrafficClass};
 use crate::types::{OpaquePayload, TypeConfig, decode};
 
@@ -24,14 +24,18 @@ pub(crate) enum MembershipChange {
     Remove { node: u64 },
 }
 
-impl<M: Machine> Group<M> {
+impl Group {
     /// Replicates a command, and returns its result once the leader has committed and applied it.
     ///
     /// # Errors
     /// After [`Error::Unknown`], the command may have taken effect. After any other error, the command has
     /// not taken effect and never will.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Proposed, Error> {
-        let command = command.into();
+        self.propose_bytes(command.into()).await
+    }
+
+    #[boxed]
+    async fn propose_bytes(&self, command: Bytes) -> Result<Proposed, Error> {
         check_size(&command, self.config().command_size_max)?;
         let local = || self.propose_local(command.clone());
         self.at_leader(local, Kind::Propose, || command.to_vec(), PROPOSE_TIMEOUT).await
@@ -42,6 +46,7 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// Fails if no leader can confirm its leadership, or if the local state does not catch up in time.
+    #[boxed]
     pub async fn read_barrier(&self) -> Result<u64, Error> {
         let local = || self.read_index();
         let index = self.at_leader(local, Kind::ReadIndex, Vec::new, PROOF_TIMEOUT).await?;
@@ -57,6 +62,7 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// [`Error::NotLeader`] on any other replica, or [`Error::NoLeader`] if no quorum responds.
+    #[boxed]
     pub async fn prove_leadership(&self) -> Result<Proof, Error> {
         // A slow quorum gets the whole response timeout, but requests fail sooner during an outage.
         let limit = self.config().response_timeout();

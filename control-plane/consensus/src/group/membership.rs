@@ -2,6 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Instant as _, RaftMetrics};
 use revoq_proto::v1::raft_call::Kind;
@@ -11,7 +12,6 @@ use super::forward::{MembershipChange, write_error};
 use super::{Group, Member};
 use crate::Error;
 use crate::config::{LEARNER_RESPONSE_TIMEOUT, MEMBERSHIP_TIMEOUT};
-use crate::machine::Machine;
 use crate::types::{TypeConfig, encode};
 
 /// The delay between retries while another membership change is in progress.
@@ -22,12 +22,13 @@ async fn with_timeout<T>(work: impl Future<Output = Result<T, Error>>) -> Result
     timeout(MEMBERSHIP_TIMEOUT, work).await.unwrap_or_else(|_| Err(late()))
 }
 
-impl<M: Machine> Group<M> {
+impl Group {
     /// Adds replica `node` at `address`, or updates its address. Returns once it is a voter.
     ///
     /// # Errors
     /// Fails if the replica does not catch up in time. It then remains a learner, and the call can be
     /// retried.
+    #[boxed]
     pub async fn add_replica(&self, node: u64, address: &str) -> Result<(), Error> {
         self.request_change(&MembershipChange::Add { node, address: address.to_owned() }).await
     }
@@ -39,6 +40,7 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// Fails if this replica is not the leader, or if a change is not committed in time.
+    #[boxed]
     pub async fn add_replicas(&self, replicas: &[(u64, &str)]) -> Result<bool, Error> {
         self.check_leader()?;
         with_timeout(async { self.promote(self.add_learners(replicas).await?).await }).await
@@ -50,6 +52,7 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// As for [`Group::add_replicas`].
+    #[boxed]
     pub async fn finish_membership_change(&self) -> Result<(), Error> {
         if self.progress().voter_sets.len() < 2 {
             return Ok(());
@@ -61,6 +64,7 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// Fails if it is the last replica, or if the change is not committed in time.
+    #[boxed]
     pub async fn remove_replica(&self, node: u64) -> Result<(), Error> {
         self.request_change(&MembershipChange::Remove { node }).await
     }
@@ -70,6 +74,7 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// Fails if no voter would remain, or as for [`Group::add_replicas`].
+    #[boxed]
     pub async fn remove_voters(&self, nodes: &[u64]) -> Result<(), Error> {
         self.check_leader()?;
         with_timeout(self.commit(ChangeMembers::RemoveVoters(nodes.iter().copied().collect()))).await

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use async_recursion::async_recursion as boxed;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::storage::RaftLogStorage as _;
@@ -28,9 +29,10 @@ use crate::digest::Digest;
 use crate::journal::{Journal, JournalPage};
 use crate::log::LogStore;
 use crate::log::size::LogSize;
-use crate::machine::Machine;
+use crate::machine::{AnyMachine, Machine, erase};
 use crate::network::NetworkFactory;
 use crate::network::channels::{Dial, ReplicaChannels};
+use crate::opaque::Opaque;
 use crate::reader::StateReader;
 use crate::snapshot::{SnapshotTransfers, TransferCounts};
 use crate::state::reclaim::run_reclaim;
@@ -52,19 +54,16 @@ const LEADER_SILENCE_MIN: Duration = Duration::from_secs(3);
 const KEEP_CURRENT_ENTRIES: u64 = 4;
 
 /// One replica of a Raft group. Clones refer to the same replica.
-pub struct Group<M: Machine> {
-    pub(crate) inner: Arc<GroupInner<M>>,
+#[derive(Clone)]
+pub struct Group {
+    pub(crate) inner: Arc<Opaque<GroupInner>>,
 }
 
-impl<M: Machine> Clone for Group<M> {
-    fn clone(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner) }
-    }
-}
+pub(crate) type WeakGroup = Weak<Opaque<GroupInner>>;
 
-pub(crate) struct GroupInner<M: Machine> {
+pub(crate) struct GroupInner {
     config: Config,
-    raft: Raft<TypeConfig, StateMachine<M>>,
+    raft: Raft<TypeConfig, StateMachine>,
     shared_state: Arc<SharedMachineState>,
     channels: Arc<ReplicaChannels>,
     log_size: Arc<LogSize>,
@@ -174,7 +173,7 @@ pub struct Member {
     pub matched: Option<u64>,
 }
 
-impl<M: Machine> Group<M> {
+impl Group {
     /// Starts this replica from the contents of `store`. With an empty store, the replica waits for
     /// [`Group::bootstrap`] or to be added to an existing group.
     ///
@@ -184,20 +183,21 @@ impl<M: Machine> Group<M> {
     pub async fn start(
         config: Config,
         store: &Store,
-        machine: Arc<M>,
+        machine: Arc<impl Machine>,
         dial: Arc<dyn Dial>,
     ) -> Result<Self, Error> {
-        let started = Self::start_inner(config, store, machine, dial).await;
+        let started = Self::start_inner(config, store, erase(machine), dial).await;
         started.map_err(|error| match error {
             Error::Storage(text) => store.shared.database.classify_error(text),
             other => other,
         })
     }
 
+    #[boxed]
     async fn start_inner(
         config: Config,
         store: &Store,
-        machine: Arc<M>,
+        machine: AnyMachine,
         dial: Arc<dyn Dial>,
     ) -> Result<Self, Error> {
         let rows = Arc::new(store.group(config.group)?.with_journal(config.journal_bytes_max)?);
@@ -252,7 +252,7 @@ impl<M: Machine> Group<M> {
             last_append,
             awaited: watch::channel(0).0,
         };
-        let group = Self { inner: Arc::new(inner) };
+        let group = Self { inner: Arc::new(Opaque::new(inner)) };
         group.spawn_tasks(fault);
         group.elect_if_sole_voter().await.map_err(|e| Error::Stopped(e.to_string()))?;
         Ok(group)
@@ -277,7 +277,7 @@ impl<M: Machine> Group<M> {
         });
     }
 
-    pub(crate) fn upgrade(inner: &Weak<GroupInner<M>>) -> Option<Self> {
+    pub(crate) fn upgrade(inner: &WeakGroup) -> Option<Self> {
         inner.upgrade().map(|inner| Self { inner })
     }
 
@@ -297,6 +297,7 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// Fails if the replica already belongs to a group.
+    #[boxed]
     pub async fn bootstrap(&self, address: &str) -> Result<(), Error> {
         let members = std::collections::BTreeMap::from([(self.config().node, BasicNode::new(address))]);
         self.raft().initialize(members).await.map_err(|e| Error::Membership(e.to_string()))
@@ -356,6 +357,7 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// [`Error::Late`] if that takes longer than `max_wait`.
+    #[boxed]
     pub async fn wait_applied(&self, index: u64, max_wait: Duration) -> Result<(), Error> {
         let mut applied = self.shared_state().applied();
         if *applied.borrow() < index {
@@ -494,11 +496,13 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// Fails if the replica has stopped.
+    #[boxed]
     pub async fn compact(&self) -> Result<(), Error> {
         self.raft().trigger().snapshot().await.map_err(|e| Error::Stopped(e.to_string()))
     }
 
     /// Stops this replica. If it is the leader, it first transfers leadership to another voter.
+    #[boxed]
     pub async fn shutdown(&self) {
         if self.inner.leadership.borrow().is_leader
             && let Some(heir) = self.best_successor()
@@ -544,7 +548,7 @@ impl<M: Machine> Group<M> {
         &self.inner.config
     }
 
-    pub(crate) fn raft(&self) -> &Raft<TypeConfig, StateMachine<M>> {
+    pub(crate) fn raft(&self) -> &Raft<TypeConfig, StateMachine> {
         &self.inner.raft
     }
 

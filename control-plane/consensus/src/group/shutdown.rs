@@ -1,21 +1,19 @@
 //! Stopping a replica. The first stop reason is recorded and reported to every waiter.
-use std::sync::Weak;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use rocksdb::WriteBatch;
 use tokio::sync::watch;
 
-use super::{Group, GroupInner};
+use super::{Group, WeakGroup};
 use crate::Error;
-use crate::machine::Machine;
 use crate::store::GroupStore;
 use crate::types::{TypeConfig, encode};
 
 /// The `meta` key that records that this replica's state has diverged.
 const DIVERGED: &[u8] = b"diverged";
 
-impl<M: Machine> Group<M> {
+impl Group {
     /// Checks that this replica is running.
     ///
     /// # Errors
@@ -103,10 +101,7 @@ pub(crate) fn check_not_diverged(store: &GroupStore) -> Result<(), Error> {
 }
 
 /// Stops the replica when openraft stops or the disk fails.
-pub(crate) async fn supervise<M: Machine>(
-    group: Weak<GroupInner<M>>,
-    mut fault: watch::Receiver<Option<Error>>,
-) {
+pub(crate) async fn supervise(group: WeakGroup, mut fault: watch::Receiver<Option<Error>>) {
     // Both watches close when openraft's task exits, but only the first changes with every entry.
     let watches = Group::upgrade(&group).map(|group| (group.raft().metrics(), group.raft().server_metrics()));
     let Some((metrics, mut server_metrics)) = watches else { return };

@@ -10,10 +10,9 @@ use super::forward::{check_size, proposal_timed_out, proposed, write_error};
 use super::{Group, Proposed};
 use crate::Error;
 use crate::config::PROPOSE_TIMEOUT;
-use crate::machine::Machine;
 use crate::types::OpaquePayload;
 
-impl<M: Machine> Group<M> {
+impl Group {
     /// Submits a command to the log of this replica, which must be the leader, without waiting for the
     /// commit.
     ///
@@ -30,7 +29,7 @@ impl<M: Machine> Group<M> {
     pub async fn submit(
         &self,
         command: Bytes,
-    ) -> Result<impl Future<Output = Result<Proposed, Error>> + Send + use<M>, Error> {
+    ) -> Result<impl Future<Output = Result<Proposed, Error>> + Send + use<>, Error> {
         check_size(&command, self.config().command_size_max)?;
         self.running()?;
         self.check_leader()?;

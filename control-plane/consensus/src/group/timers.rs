@@ -4,7 +4,6 @@
 //! a dead leader quickly and wait for a slow peer. It is configured for the slow peer, and
 //! [`ElectionTimer`] detects the dead leader.
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use openraft::ServerState;
@@ -17,8 +16,7 @@ use revoq_proto::v1::raft_call::Kind;
 use tokio::time::sleep;
 
 use super::election::ElectionTimer;
-use super::{Group, GroupInner};
-use crate::machine::Machine;
+use super::{Group, WeakGroup};
 use crate::network::channels::ANY_NODE;
 use crate::types::{Membership, TypeConfig, Vote};
 
@@ -27,7 +25,7 @@ use crate::types::{Membership, TypeConfig, Vote};
 const STEP_DOWN_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs until the replica stops.
-pub(super) async fn run_timers<M: Machine>(group: Weak<GroupInner<M>>) {
+pub(super) async fn run_timers(group: WeakGroup) {
     let Some(mut metrics) = Group::upgrade(&group).map(|group| group.raft().server_metrics()) else { return };
     let mut timed_vote = None;
     while let Some(group) = Group::upgrade(&group) {
@@ -60,7 +58,7 @@ impl Drop for LeaderContact<'_> {
     }
 }
 
-impl<M: Machine> Group<M> {
+impl Group {
     /// Holds the election timer until the result is dropped, unless `leader` was deposed.
     pub(crate) fn leader_contact(&self, leader: &Vote) -> Option<LeaderContact<'_>> {
         let is_current = self.inner.election.lock().begin_request(leader.leader_id.term);

@@ -23,7 +23,7 @@ use crate::config::BATCH_BYTES_MAX;
 use crate::digest::{self, Digest, RecentDigests};
 use crate::journal::{Journal, RecordHeader};
 use crate::log::LogStore;
-use crate::machine::{Applied, Machine};
+use crate::machine::{AnyEvent, AnyMachine, Applied};
 use crate::reader::StateReader;
 use crate::snapshot::{Snapshot, SnapshotData, SnapshotTransfers, StateSnapshotBuilder};
 use crate::store::{
@@ -152,10 +152,10 @@ impl SharedMachineState {
     }
 }
 
-/// Applies entries with a [`Machine`].
-pub(crate) struct StateMachine<M: Machine> {
+/// Applies entries with a [`Machine`](crate::Machine).
+pub(crate) struct StateMachine {
     shared_state: Arc<SharedMachineState>,
-    machine: Arc<M>,
+    machine: AnyMachine,
     state_meta: StateMachineMetadata,
     membership: Membership,
     /// Bytes applied since the last check for congestion.
@@ -163,34 +163,20 @@ pub(crate) struct StateMachine<M: Machine> {
 }
 
 /// The accumulated effects of the entries applied since the last write.
-struct ApplyBatch<E> {
+#[derive(Default)]
+struct ApplyBatch {
     pending: WriteBuffer,
     sizes: StoredValueSizes,
     changes: Vec<(u64, Vec<u8>)>,
-    events: Vec<(u64, E)>,
+    events: Vec<(u64, AnyEvent)>,
     responses: Vec<(ApplyResponder<TypeConfig>, Bytes)>,
     digests: Vec<(u64, Digest)>,
     membership_changed: bool,
     bytes: usize,
 }
 
-impl<E> Default for ApplyBatch<E> {
-    fn default() -> Self {
-        Self {
-            pending: WriteBuffer::default(),
-            sizes: StoredValueSizes::default(),
-            changes: Vec::new(),
-            events: Vec::new(),
-            responses: Vec::new(),
-            digests: Vec::new(),
-            membership_changed: false,
-            bytes: 0,
-        }
-    }
-}
-
-impl<M: Machine> StateMachine<M> {
-    pub(crate) fn open(shared_state: Arc<SharedMachineState>, machine: Arc<M>) -> io::Result<Self> {
+impl StateMachine {
+    pub(crate) fn open(shared_state: Arc<SharedMachineState>, machine: AnyMachine) -> io::Result<Self> {
         let state_meta = shared_state.store.with_state(state_meta)?;
         let membership = shared_state.store.with_state(membership)?;
         Ok(Self { shared_state, machine, state_meta, membership, unchecked_bytes: 0 })
@@ -214,7 +200,7 @@ impl<M: Machine> StateMachine<M> {
     }
 
     /// Applies one entry on top of the earlier ones, and returns its response.
-    fn apply_entry(&mut self, entry: LogEntry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
+    fn apply_entry(&mut self, entry: LogEntry, work: &mut ApplyBatch) -> io::Result<Bytes> {
         blocking_if_heavy(command_bytes(&entry), || {
             if self.is_write_back() {
                 self.apply_to_buffer(entry, work)
@@ -225,7 +211,7 @@ impl<M: Machine> StateMachine<M> {
     }
 
     /// Adds the entry's writes to the batch, which [`StateMachine::commit`] writes to RocksDB.
-    fn apply_to_batch(&mut self, entry: LogEntry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
+    fn apply_to_batch(&mut self, entry: LogEntry, work: &mut ApplyBatch) -> io::Result<Bytes> {
         let applied = self.shared_state.store.with_state(|db, family| {
             let stored = StoredRowReader::new(db, family, &mut work.sizes);
             self.evaluate(&entry, &OverlayReader { pending: &work.pending, stored })
@@ -236,7 +222,7 @@ impl<M: Machine> StateMachine<M> {
     }
 
     /// Adds the entry's writes to the write-back buffer.
-    fn apply_to_buffer(&mut self, entry: LogEntry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
+    fn apply_to_buffer(&mut self, entry: LogEntry, work: &mut ApplyBatch) -> io::Result<Bytes> {
         let store = Arc::clone(&self.shared_state.store);
         let mut buffer = store.write_back();
         let (dirty, sizes) = (buffer.rows(), RefCell::new(&mut work.sizes));
@@ -256,7 +242,7 @@ impl<M: Machine> StateMachine<M> {
         Ok(response)
     }
 
-    fn evaluate(&self, entry: &LogEntry, reader: &dyn Reader) -> io::Result<Applied<M::Event>> {
+    fn evaluate(&self, entry: &LogEntry, reader: &dyn Reader) -> io::Result<Applied<AnyEvent>> {
         let EntryPayload::Normal(command) = &entry.payload else {
             return Ok(Applied { writes: Vec::new(), change: None, response: Vec::new(), event: None });
         };
@@ -269,8 +255,8 @@ impl<M: Machine> StateMachine<M> {
     fn record(
         &mut self,
         entry: LogEntry,
-        applied: Applied<M::Event>,
-        work: &mut ApplyBatch<M::Event>,
+        applied: Applied<AnyEvent>,
+        work: &mut ApplyBatch,
     ) -> (Vec<Write>, Bytes) {
         let index = entry.log_id.index;
         match entry.payload {
@@ -311,7 +297,7 @@ impl<M: Machine> StateMachine<M> {
     ///
     /// A write stall in RocksDB would block log appends and therefore heartbeats. Waiting here only delays
     /// the responses, which slows down the proposers.
-    async fn commit_and_pace(&mut self, work: &mut ApplyBatch<M::Event>) -> io::Result<()> {
+    async fn commit_and_pace(&mut self, work: &mut ApplyBatch) -> io::Result<()> {
         self.unchecked_bytes += work.bytes;
         self.commit(work)?;
         if self.shared_state.store.journal.as_ref().is_some_and(Journal::is_queue_full) {
@@ -330,7 +316,7 @@ impl<M: Machine> StateMachine<M> {
     }
 
     /// Writes any pending rows in one batch, then publishes the events and sends the responses.
-    fn commit(&mut self, work: &mut ApplyBatch<M::Event>) -> io::Result<()> {
+    fn commit(&mut self, work: &mut ApplyBatch) -> io::Result<()> {
         let work = std::mem::take(work);
         if !self.is_write_back() {
             let pruned = self.raise_changes_floor();
@@ -385,7 +371,7 @@ impl<M: Machine> StateMachine<M> {
     }
 }
 
-impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = StateSnapshotBuilder;
 

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_proto::open_files::{self, Kept};
 use rocksdb::{BoundColumnFamily, DBWithThreadMode, MultiThreaded};
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -123,6 +124,7 @@ impl Store {
 
     /// Waits until every group and reader has dropped the store and its files are closed. Shut the groups
     /// down first.
+    #[boxed]
     pub async fn close(self) {
         let Self { shared, mut closed } = self;
         // Reclaiming deleted rows can take minutes.

@@ -33,7 +33,7 @@ impl Machine for CountingMachine {
     }
 }
 
-async fn start<M: Machine>(store: &Store, group: u32, machine: Arc<M>) -> Result<Group<M>> {
+async fn start<M: Machine>(store: &Store, group: u32, machine: Arc<M>) -> Result<Group> {
     let config = Config { group, ..config(1) };
     let group = Group::start(config, store, machine, Arc::new(PlaintextDialer)).await?;
     if !group.is_initialized() {
@@ -44,7 +44,7 @@ async fn start<M: Machine>(store: &Store, group: u32, machine: Arc<M>) -> Result
     Ok(group)
 }
 
-async fn both(dir: &Path) -> Result<(Store, Group<KvMachine>, Group<CountingMachine>)> {
+async fn both(dir: &Path) -> Result<(Store, Group, Group)> {
     let store = Store::open(dir)?;
     let register = start(&store, 1, Arc::new(KvMachine::default())).await?;
     let counter = start(&store, 2, Arc::new(CountingMachine)).await?;

@@ -6,7 +6,7 @@ use crate::log_leader::broker::claim;
 use crate::support::{TENANT, TestCluster, until};
 use anyhow::{Context, Result, ensure};
 use revoq_consensus::{Group, Status};
-use revoq_control::{Config, Join, MessageLog, NodeKind, Replica};
+use revoq_control::{Config, Join, NodeKind, Replica};
 use revoq_credentials::NodeId;
 use revoq_message_log::{
     ClaimCommand, Client, CommandBatch, LogCommand, MessageLogEntry, Process, TenantLimits, query,
@@ -19,7 +19,7 @@ async fn bootstrap_log(replicas: &TestCluster, bootstrap_node: u64) -> Result<()
     Ok(())
 }
 
-fn group(replica: &Replica) -> Result<Group<MessageLog>> {
+fn group(replica: &Replica) -> Result<Group> {
     replica.messages().context("the replica has no message log")
 }
 

@@ -63,7 +63,7 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         operation: Operation,
     ) -> Result<Outcome, Error> {
-        let (revision, outcome) = Box::pin(self.propose(permit, operation, self.once)).await?;
+        let (revision, outcome) = self.propose(permit, operation, self.once).await?;
         if outcome.revision != revision { Err(Error::Repeated(outcome)) } else { Ok(outcome) }
     }
 }

@@ -28,6 +28,7 @@ mod webhooks;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::settings::format_duration;
@@ -143,14 +144,15 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         operation: Operation,
     ) -> Result<Outcome, Error> {
-        Box::pin(self.propose(permit, operation, None)).await.map(|(_, outcome)| outcome)
+        self.propose(permit, operation, None).await.map(|(_, outcome)| outcome)
     }
 
     /// Proposes a command, and returns the revision at which it was applied with its outcome. Callers box the
     /// future, which would otherwise nest too deeply for the compiler.
-    async fn propose(
-        &self,
-        permit: AuthorizationProof<'_>,
+    #[boxed]
+    async fn propose<'a>(
+        &'a self,
+        permit: AuthorizationProof<'a>,
         operation: Operation,
         once: Option<IdempotentRequest>,
     ) -> Result<(Revision, Outcome), Error> {

@@ -1,5 +1,6 @@
 //! Admits nodes that authenticate with a shared secret, including a replica that has lost its data.
 
+use async_recursion::async_recursion as boxed;
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::{NodeKind, NodeName};
 use revoq_proto::convert::parse;
@@ -12,6 +13,7 @@ use crate::access::AuthorizationProof;
 
 impl NodeOperations {
     /// Returns a single-use join token for a broker node that knows the shared secret.
+    #[boxed]
     pub async fn invite_broker(&self) -> Result<String, Error> {
         Ok(self.operations.create_single_use_join_token(NodeKind::Broker).await?.0)
     }
@@ -23,6 +25,7 @@ impl NodeOperations {
 
     /// Admits a replica that is already authenticated. Only the leader does this, so that admissions are
     /// serialized.
+    #[boxed]
     pub async fn admit(&self, request: v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
         let name: NodeName = parse("name", &request.name)?;
         let operations = &self.operations;

@@ -1,5 +1,6 @@
 //! Server certificates for broker nodes, and their departure from the cluster.
 
+use async_recursion::async_recursion as boxed;
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::{Fingerprint, NodeKind, Refusal};
 use revoq_pki::signer::{NAMES_MAX, SubjectAltName, VerifiedCsr};
@@ -12,6 +13,7 @@ use super::NodeOperations;
 use crate::access::AuthorizationProof;
 
 impl NodeOperations {
+    #[boxed]
     pub async fn leave_cluster(&self, caller: &AuthenticatedCaller) -> Result<v1::LeaveResponse, Error> {
         let AuthenticatedCaller::Broker { node, .. } = caller else {
             return Err(Error::Precondition("only broker nodes may remove themselves".to_owned()));
@@ -23,6 +25,7 @@ impl NodeOperations {
 
     /// Removes the broker node that signed `proof`, and returns its id if it was a member. Only the
     /// certificate identifies that node, never a name or an address.
+    #[boxed]
     pub async fn remove_exited(
         &self,
         caller: &AuthenticatedCaller,
@@ -64,6 +67,7 @@ impl NodeOperations {
         }
     }
 
+    #[boxed]
     pub async fn issue_server(
         &self,
         caller: &AuthenticatedCaller,

@@ -1,5 +1,6 @@
 //! Certificates that devices request for themselves, through a broker node.
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::StateReader;
@@ -22,6 +23,7 @@ use crate::access::AuthorizationProof;
 impl NodeOperations {
     /// Renews a certificate or redeems an enrolment token. The certificate leaves this replica only after it
     /// is committed, because broker nodes accept issued certificates without a lookup.
+    #[boxed]
     pub async fn enrol(
         &self,
         caller: &AuthenticatedCaller,
@@ -41,7 +43,7 @@ impl NodeOperations {
         if outcome.changed > 0 {
             // A device that uses only EST is in no usage report.
             if let RenewalProof::Certificate(used) = proof {
-                Box::pin(operations.cluster.supersede_predecessors(vec![used])).await?;
+                operations.cluster.supersede_predecessors(vec![used]).await?;
             }
             outcome = operations.change(permit, issue).await?;
             operations.access.metrics.certificates_issued.inc_by(outcome.changed);
@@ -79,6 +81,7 @@ impl NodeOperations {
     }
 
     /// Returns the chains of the authorities that may issue a tenant's renewed certificates.
+    #[boxed]
     pub async fn renewal_issuers(
         &self,
         request: &v1::RenewalTenant,

@@ -1,6 +1,7 @@
 //! Registers the certificates that broker nodes do not know, if the rule of an external authority accepts them
 //! or this cluster issued them.
 
+use async_recursion::async_recursion as boxed;
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, Revision, TenantName, UnregisteredCertificate};
 use revoq_pki::signer::device;
@@ -38,6 +39,7 @@ struct SubmittedLeaf {
 impl NodeOperations {
     /// Verifies and registers certificates, and returns a lookup of each. If two broker nodes submit a
     /// certificate concurrently, both get the same registration.
+    #[boxed]
     pub async fn register_on_first_use(
         &self,
         caller: &AuthenticatedCaller,
@@ -59,7 +61,7 @@ impl NodeOperations {
             Ok((batch.planner.missing_links(snapshot.reader)?, batch.respond(snapshot)))
         });
         let (links, responses) = finished.await?;
-        Box::pin(self.operations.cluster.write_links(&caller.to_string(), links)).await?;
+        self.operations.cluster.write_links(&caller.to_string(), links).await?;
         Ok(responses)
     }
 }

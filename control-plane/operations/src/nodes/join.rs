@@ -5,6 +5,7 @@
 //! replica can open the offer, and recognizes a request as repeated if a node with this certificate already
 //! exists.
 
+use async_recursion::async_recursion as boxed;
 use prost::Message as _;
 use prost::bytes::Bytes;
 use revoq_api::AuthenticatedCaller;
@@ -54,6 +55,7 @@ impl ParsedJoinRequest {
 }
 
 impl NodeOperations {
+    #[boxed]
     pub async fn join_node(&self, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
         let parsed = ParsedJoinRequest::parse(request)?;
         let (kind, name, operations) = (parsed.kind, &parsed.name, &self.operations);

@@ -1,5 +1,6 @@
 //! Verifies the JWTs that clients present to broker nodes.
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::login::jwt::{InvalidJwt, VerifiedJwt};
@@ -21,6 +22,7 @@ type JwtEvaluation = Result<Result<VerifiedJwt, JwtRejection>, Error>;
 
 impl NodeOperations {
     /// Fetches the keys of a JWT's issuer if none of them verifies it. Fetches are rate-limited.
+    #[boxed]
     pub async fn refresh_jwt_keys(&self, request: &v1::JwtLoginRequest) -> Result<(), Error> {
         let tenant: TenantName = parse("tenant", &request.tenant)?;
         let evaluated = self.evaluate_jwts(vec![request.clone()]).await?.pop();
@@ -32,6 +34,7 @@ impl NodeOperations {
 
     /// Verifies JWTs, and returns a result for each. The state may be stale, because the broker node checks the
     /// results against its view.
+    #[boxed]
     pub async fn verify_jwts(
         &self,
         caller: &AuthenticatedCaller,

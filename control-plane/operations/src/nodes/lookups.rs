@@ -1,6 +1,7 @@
 //! Lookups by broker nodes at a device's first use: certificates that no authority vouches for, passwords,
 //! and the client attributes that policies refer to.
 
+use async_recursion::async_recursion as boxed;
 use revoq_consensus::StateReader;
 use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
 use revoq_credentials::{Fingerprint, Password, TenantName, TokenText, Username, Verifier};
@@ -29,6 +30,7 @@ impl NodeOperations {
     }
 
     /// Performs lookups on one snapshot, and returns a result for each.
+    #[boxed]
     pub async fn find_credentials(
         &self,
         queries: Vec<v1::CredentialQuery>,

@@ -13,6 +13,7 @@ mod workers;
 
 use std::sync::Arc;
 
+use revoq_consensus::Opaque;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::admin::AdminOperations;
@@ -20,7 +21,7 @@ use crate::admin::AdminOperations;
 /// The operations for nodes. The transport must have authenticated the caller. Clones share their state.
 #[derive(Clone)]
 pub struct NodeOperations {
-    operations: AdminOperations,
+    operations: Arc<Opaque<AdminOperations>>,
     /// One permit for each thread that may work on lookups.
     workers: Arc<Semaphore>,
     /// Held while a usage report commits, so that reports do not queue up ahead of a suspension.
@@ -30,7 +31,7 @@ pub struct NodeOperations {
 impl NodeOperations {
     pub fn new(operations: AdminOperations) -> NodeOperations {
         NodeOperations {
-            operations,
+            operations: Arc::new(Opaque::new(operations)),
             workers: Arc::new(Semaphore::new(workers::count())),
             usage_turn: Arc::default(),
         }

@@ -1,5 +1,6 @@
 //! Receives the denials that broker nodes know from a lost history.
 
+use async_recursion::async_recursion as boxed;
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::{Change, Revision};
 use revoq_proto::v1;
@@ -11,6 +12,7 @@ use super::NodeOperations;
 
 impl NodeOperations {
     /// Repeats the denials that a recovery lost. Only a node that joined before it can know any.
+    #[boxed]
     pub async fn report_denials(
         &self,
         caller: &AuthenticatedCaller,
@@ -32,7 +34,7 @@ impl NodeOperations {
             response.tenants = epoch::kept_tenants(&state)?.iter().map(ToString::to_string).collect();
         }
         let denials = request.denials.into_iter().map(Change::try_from).collect::<Result<_, _>>()?;
-        Box::pin(self.operations.cluster.repeat_denials(&caller.to_string(), epoch.first, denials)).await?;
+        self.operations.cluster.repeat_denials(&caller.to_string(), epoch.first, denials).await?;
         Ok(response)
     }
 }

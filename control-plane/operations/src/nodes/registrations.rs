@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
 use revoq_api::AuthenticatedCaller;
 use revoq_credentials::TenantName;
@@ -32,6 +33,7 @@ pub(super) type FailedRegistrations = BTreeMap<usize, Error>;
 
 impl NodeOperations {
     /// Commits a usage report. A broker node sends one at a time, and repeats it after an error.
+    #[boxed]
     pub async fn record_usage(&self, request: &v1::RecordUsageRequest) -> Result<(), Error> {
         let count = request.fingerprints.len();
         if count > USAGE_REPORT_MAX {
@@ -42,7 +44,7 @@ impl NodeOperations {
             used.push(values::fingerprint("fingerprints", fingerprint)?);
         }
         let _turn = wait_for(self.usage_turn.lock()).await?;
-        Box::pin(self.operations.cluster.commit_usage(used, self.operations.now())).await
+        self.operations.cluster.commit_usage(used, self.operations.now()).await
     }
 
     /// Commits registrations. A refusal affects only its own registration.

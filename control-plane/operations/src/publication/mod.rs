@@ -10,6 +10,7 @@ mod ocsp;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use revoq_consensus::StateReader;
@@ -58,6 +59,7 @@ impl StatusPublisher {
     }
 
     /// Makes the cluster record the times of denials. Fails while a node does not support that.
+    #[boxed]
     pub async fn enable(&self) -> Result<(), Error> {
         let feature = Feature::PublishedRevocation;
         if !self.cluster.state.is_in_use(feature) {

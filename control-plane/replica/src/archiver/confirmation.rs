@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use async_recursion::async_recursion as boxed;
 use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
@@ -58,6 +59,7 @@ impl PeerArchive for Archiver {
 impl Archiver {
     /// Waits a few seconds for a committed revision of this cluster's history. Returns `None` if it is archived,
     /// and otherwise the obstacle, in words that a tenant may see.
+    #[boxed]
     pub async fn confirm(&self, revision: u64) -> Result<Option<&'static str>, Error> {
         let Some(progress) = self.leader_progress(revision, CONFIRM_TIMEOUT).await else {
             return Ok(Some(NO_LEADER));
@@ -86,6 +88,7 @@ impl Archiver {
     }
 
     /// Returns the leader's status.
+    #[boxed]
     pub async fn status(&self) -> v1::ArchiveStatus {
         if let Some(progress) = self.leader_progress(0, STATUS_TIMEOUT).await {
             return progress.status.unwrap_or_default();
@@ -95,6 +98,7 @@ impl Archiver {
     }
 
     /// Returns the warnings for the cluster's status. They can contain the location.
+    #[boxed]
     pub async fn warnings(&self) -> Result<Vec<String>, Error> {
         let Some(v1::ArchiveProgress { status, files }) = self.leader_progress(0, STATUS_TIMEOUT).await
         else {

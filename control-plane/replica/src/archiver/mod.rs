@@ -12,6 +12,7 @@ mod schedule_test;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use async_recursion::async_recursion as boxed;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use prometheus_client::metrics::counter::Counter;
@@ -75,6 +76,7 @@ impl Archiver {
     }
 
     /// Fails if a closed cluster would open without changes that the archive has, or may have.
+    #[boxed]
     pub async fn check_restored(&self) -> Result<(), Error> {
         let restored = query::restored(&self.state.stale_read()?)?;
         let (Some(settings), Some(restored)) = (&self.settings, restored) else { return Ok(()) };

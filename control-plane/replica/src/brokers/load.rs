@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use revoq_api::AuthenticatedCaller;
@@ -32,6 +33,7 @@ impl ShedLoad {
     }
 
     /// Returns the recent reports by node, from all replicas that respond.
+    #[boxed]
     pub async fn of_cluster(&self) -> BTreeMap<u64, v1::ShedConnections> {
         let raft = self.state.group.status();
         let queries = raft.members.iter().filter(|member| member.node != raft.node).map(|member| async {

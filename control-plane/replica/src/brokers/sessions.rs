@@ -2,6 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::future::{join, join_all};
 use prost::Message as _;
 use revoq_credentials::{AuthorityName, Fingerprint, NodeKind, TenantName, TopicMap};
@@ -61,6 +62,7 @@ pub struct BrokerResponses<T> {
 
 impl BrokerNodes {
     /// Returns at most `limit` live sessions, and their total number.
+    #[boxed]
     pub async fn list_sessions(&self, filter: SessionFilter, limit: u32) -> v1::ListSessionsResponse {
         let (replies, missing) = self.query_brokers(filter, Action::List, limit).await;
         let total = replies.iter().map(|reply| reply.count).sum();
@@ -70,6 +72,7 @@ impl BrokerNodes {
     }
 
     /// The most recently refused clients of one tenant, or of all; at most `limit` per broker node.
+    #[boxed]
     pub async fn refused_clients(
         &self,
         tenant: Option<&TenantName>,
@@ -85,6 +88,7 @@ impl BrokerNodes {
     }
 
     /// Returns the TCP and TLS listeners of the broker nodes that respond, in the order of the nodes' ids.
+    #[boxed]
     pub async fn listeners(&self) -> Vec<v1::MqttListener> {
         // Older nodes ignore the action and evaluate the filter, so it must be cheap.
         let nothing = SessionFilter::Credentials(Vec::new());
@@ -93,6 +97,7 @@ impl BrokerNodes {
     }
 
     /// Returns the `limit` live sessions with the largest queues, with their activity, and the total number.
+    #[boxed]
     pub async fn inspect_sessions(&self, filter: SessionFilter, limit: u32) -> v1::ListSessionsResponse {
         let (replies, missing) = self.query_brokers(filter, Action::Inspect, limit).await;
         let total = replies.iter().map(|reply| reply.count).sum();
@@ -105,6 +110,7 @@ impl BrokerNodes {
 
     /// Returns the recent traffic of one tenant, or of all, newest first. The nodes' samples are matched by
     /// age, so their clocks need not agree.
+    #[boxed]
     pub async fn traffic(&self, tenant: Option<&TenantName>) -> BrokerResponses<v1::TrafficSample> {
         let filter = tenant.cloned().map_or(SessionFilter::All, SessionFilter::Tenant);
         let (replies, missing) = self.query_brokers(filter, Action::Traffic, 0).await;
@@ -122,12 +128,14 @@ impl BrokerNodes {
     }
 
     /// Returns one count per broker node.
+    #[boxed]
     pub async fn count_sessions(&self, filter: SessionFilter) -> BrokerResponses<v1::SessionCount> {
         let (replies, missing) = self.query_brokers(filter, Action::Count, 0).await;
         BrokerResponses { items: replies.into_iter().map(count).collect(), missing }
     }
 
     /// Disconnects live sessions, and counts them.
+    #[boxed]
     pub async fn disconnect_sessions(&self, filter: SessionFilter) -> BrokerResponses<v1::SessionCount> {
         let (replies, missing) = self.query_brokers(filter, Action::Disconnect, 0).await;
         BrokerResponses { items: replies.into_iter().map(count).collect(), missing }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Error as ConsensusError, StateReader};
 use revoq_credentials::{Feature, Millis, Revision};
 use revoq_state::query::crls;
@@ -23,6 +24,7 @@ const RETRIES_MAX: u32 = 5;
 impl Cluster {
     /// Imports a verified list. Only one of its commands is in the log at a time, so that other commands
     /// wait for at most one batch.
+    #[boxed]
     pub async fn import_crl(&self, actor: &str, mut import: CrlImport) -> Result<CrlImportReport, Error> {
         // The migration indexes the intermediates that earlier releases registered.
         self.migrate().await?;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
 use revoq_consensus::Member;
 use revoq_credentials::{Feature, Node, NodeId, NodeKind, features};
@@ -49,6 +50,7 @@ impl NodeFeatures {
 
 impl Cluster {
     /// Queries all replicas concurrently for their features and those of the brokers they serve.
+    #[boxed]
     pub async fn node_features(&self) -> NodeFeatures {
         let status = self.state.group.status();
         let others = status.members.iter().filter(|member| member.node != status.node);
@@ -101,6 +103,7 @@ impl Cluster {
     }
 
     /// Rejects the first use of a feature while a node may not support it, or the upgrade is on hold.
+    #[boxed]
     pub async fn require_feature(&self, feature: Feature) -> Result<(), Error> {
         if self.state.is_in_use(feature) {
             return Ok(());
@@ -122,6 +125,7 @@ impl Cluster {
     }
 
     /// Like [`Cluster::require_feature`], but a dry run tolerates nodes that are down.
+    #[boxed]
     pub async fn require_feature_for_change(&self, feature: Feature, dry_run: bool) -> Result<(), Error> {
         if dry_run && self.require_feature_for_query(feature).await.is_ok() {
             if !self.is_final(feature.release()) {
@@ -134,6 +138,7 @@ impl Cluster {
 
     /// Rejects a query that a running node would misread. Unlike [`Cluster::require_feature`], it
     /// tolerates nodes that are down, because a query leaves nothing in the log for them to apply.
+    #[boxed]
     pub async fn require_feature_for_query(&self, feature: Feature) -> Result<(), Error> {
         if self.state.is_in_use(feature) {
             return Ok(());

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_credentials::{Authority, Revision, TenantName};
 use revoq_state::cluster::epoch::{self, RecoveryStep};
 use revoq_state::plan::{self, MissingAuthorityLink, MissingLinkScan};
@@ -45,6 +46,7 @@ pub struct LinkingLocks {
 }
 
 /// Runs until `stop`.
+#[boxed]
 pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
     let work = async {
         loop {
@@ -85,6 +87,7 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
 
 impl Cluster {
     /// Links the certificates below an authority, examining at most `pages_max` pages of them.
+    #[boxed]
     pub async fn link(
         &self,
         actor: &str,
@@ -124,6 +127,7 @@ impl Cluster {
     }
 
     /// Links all certificates of a tenant, without waiting for new first-use templates.
+    #[boxed]
     pub async fn link_tenant(&self, tenant: &TenantName) -> Result<(), Error> {
         let mut scanned = BTreeMap::new();
         loop {
@@ -140,6 +144,7 @@ impl Cluster {
     }
 
     /// Applies the new first-use templates of an authority, without waiting for the leader's work for other tenants.
+    #[boxed]
     pub async fn apply_templates(&self, authority: &Authority) -> Result<(), Error> {
         if !query::has_alias_update(&self.state.read().await?, authority)? {
             return Ok(());
@@ -155,12 +160,14 @@ impl Cluster {
         Ok(())
     }
 
+    #[boxed]
     pub async fn link_scan(&self, authority: &Authority) -> Result<MissingLinkScan, Error> {
         let (reader, authority) = (self.state.read().await?, authority.clone());
         run_blocking(move || Ok(MissingLinkScan::new(&reader, &authority)?)).await
     }
 
     /// Returns the revision of the last command; zero if there was none.
+    #[boxed]
     pub async fn write_links(
         &self,
         actor: &str,

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_consensus::{Group, Machine, Member};
+use async_recursion::async_recursion as boxed;
+use revoq_consensus::{Group, Member};
 use revoq_credentials::{Node, NodeId, NodeKind};
 use revoq_state::{Operation, query};
 use tokio::sync::watch;
@@ -24,9 +25,10 @@ use crate::error::Error;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until `stop`. `nodes` changes with the node rows.
-pub async fn run<M: Machine>(
+#[boxed]
+pub async fn run(
     cluster: Arc<Cluster>,
-    group: Group<M>,
+    group: Group,
     mut nodes: watch::Receiver<u64>,
     stop: CancellationToken,
 ) {
@@ -88,7 +90,7 @@ impl DesiredMembership {
 /// Makes at most one membership change, and returns whether there was nothing to do. `tried` is the replica
 /// that was last considered for promotion. The other replicas are tried before `tried`, which may be
 /// unreachable.
-async fn adjust<M: Machine>(cluster: &Cluster, group: &Group<M>, tried: &mut u64) -> Result<bool, Error> {
+async fn adjust(cluster: &Cluster, group: &Group, tried: &mut u64) -> Result<bool, Error> {
     group.finish_membership_change().await?;
     let DesiredMembership { addresses, unwanted, seats } = DesiredMembership::read(cluster).await?;
     if addresses.is_empty() {

@@ -24,6 +24,7 @@ mod upkeep;
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use revoq_consensus::Status;
 use revoq_credentials::{Millis, Outcome, Refusal, Revision};
 use revoq_pki::Keyring;
@@ -63,6 +64,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Proposes a command. The inner result is the state machine's response.
+    #[boxed]
     pub async fn propose(
         &self,
         actor: &str,
@@ -73,6 +75,7 @@ impl Cluster {
 
     /// Proposes the command of a request that may be retried, and returns the revision at which it was
     /// applied. The outcome has a different revision if the request was already executed.
+    #[boxed]
     pub async fn propose_once(
         &self,
         actor: &str,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 use revoq_credentials::{Feature, NodeFenceStep};
@@ -22,6 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CONCURRENT_PROPOSALS: usize = 16;
 
 /// Runs until `stop`.
+#[boxed]
 pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
     let mut leadership = cluster.state.group.leadership();
     let work = async {
@@ -37,6 +39,7 @@ pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
 }
 
 /// Puts the feature in use. Fails if a node does not support it.
+#[boxed]
 pub async fn enable(cluster: &Cluster) -> Result<(), Error> {
     cluster.propose(ACTOR, Operation::UseFeature { name: Feature::NodeFencing.name().to_owned() }).await??;
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::future::try_join_all;
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::{Config, Group, StateReader, Store, Survivor, force_single_member};
@@ -28,6 +29,7 @@ const CONCURRENT_DENIALS: usize = 64;
 
 /// Makes a stopped replica the only member of its groups, in a new epoch. `config` is the credentials group's.
 /// The replica first catches up from `archives`.
+#[boxed]
 pub async fn force(
     data: &DataDirectory,
     config: &Config,
@@ -74,10 +76,7 @@ fn has_begun_epoch(data: &DataDirectory, state: &StateReader) -> Result<bool, Er
 }
 
 /// Whether a recovery began the current epoch, and every later event is still stored.
-fn has_all_events_of_epoch(
-    group: &Group<CredentialStateMachine>,
-    state: &StateReader,
-) -> Result<bool, Error> {
+fn has_all_events_of_epoch(group: &Group, state: &StateReader) -> Result<bool, Error> {
     let Some(epoch) = epoch::current(state)? else { return Ok(false) };
     match group.changes(epoch.first.0, 1) {
         Err(revoq_consensus::Error::Compacted { .. }) => Ok(false),
@@ -88,6 +87,7 @@ fn has_all_events_of_epoch(
 impl Cluster {
     /// Puts denials in force that the broker node `actor` has from the history before the revision `first`.
     /// When this returns, this replica has applied them.
+    #[boxed]
     pub async fn repeat_denials(
         &self,
         actor: &str,

@@ -1,5 +1,6 @@
 //! Revokes renewed certificates once their successors have connected.
 
+use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
 use revoq_credentials::{Feature, Fingerprint};
 use revoq_state::query::renewals;
@@ -14,6 +15,7 @@ const BATCH_SIZE: usize = 64;
 impl Cluster {
     /// Supersedes the certificates that are replaced by these, which have just authenticated. Safe to repeat.
     /// A refusal is returned after all others have been superseded.
+    #[boxed]
     pub async fn supersede_predecessors(&self, used: Vec<Fingerprint>) -> Result<(), Error> {
         if !self.state.is_in_use(Feature::Renewal) {
             return Ok(());

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
 use revoq_credentials::Feature;
 use revoq_credentials::features::Release;
@@ -59,6 +60,7 @@ impl Cluster {
     }
 
     /// Returns why a feature must wait even if every running node supports it, and how to proceed.
+    #[boxed]
     pub async fn postponement(
         &self,
         feature: Feature,
@@ -105,6 +107,7 @@ impl Cluster {
     ///
     /// # Errors
     /// A replica or a leased broker node may not be upgraded.
+    #[boxed]
     pub async fn finalize_upgrade(&self) -> Result<bool, Error> {
         self.state.read().await?;
         if self.is_final(Release::CURRENT) {

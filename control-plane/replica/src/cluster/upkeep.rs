@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_credentials::{Fingerprint, Millis};
 use revoq_pki::fresh_ticket_keys;
 use revoq_state::cluster::key_rotation::SealingKeyId;
@@ -47,6 +48,7 @@ impl Cluster {
     }
 
     /// Commits uses of credentials, and supersedes the certificates that they replace. Safe to repeat.
+    #[boxed]
     pub async fn commit_usage(&self, used: Vec<Fingerprint>, time: Millis) -> Result<(), Error> {
         match self.supersede_predecessors(used.clone()).await {
             Err(Error::Refused(refusal)) => {
@@ -70,7 +72,7 @@ impl Cluster {
                 usage.reported().await;
                 sleep(USAGE_INTERVAL).await;
                 for (used, time) in usage.batches() {
-                    if let Err(error) = Box::pin(self.commit_usage(used.clone(), time)).await {
+                    if let Err(error) = self.commit_usage(used.clone(), time).await {
                         debug!(%error, "cannot record the use of credentials; retrying");
                         break;
                     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use revoq_consensus::Error as ConsensusError;
@@ -86,6 +87,7 @@ impl CrlLoader {
 
     /// Imports a file, or else downloads the source's URLs. Once the job has started, it completes even if the
     /// caller disconnects.
+    #[boxed]
     pub async fn load_for_request(&self, job: CrlJob, file: Option<Bytes>) -> Result<CrlOutcome, Error> {
         let request = self.acquire(&self.requests).await;
         let is_large = file.as_ref().is_some_and(|content| content.len() > SMALL_BYTES_MAX);

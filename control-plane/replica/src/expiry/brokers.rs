@@ -60,7 +60,7 @@ impl NodeRenewalService {
     }
 
     async fn propose(&self, actor: &str, step: AuthorityStep) -> Result<(), Error> {
-        Box::pin(self.cluster.propose(actor, Operation::ClusterAuthority(step))).await??;
+        self.cluster.propose(actor, Operation::ClusterAuthority(step)).await??;
         Ok(())
     }
 }

@@ -9,6 +9,7 @@ mod trust;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
 use revoq_credentials::expiry::Validity;
 use revoq_state::query;
@@ -107,6 +108,7 @@ impl ExpiryMonitor {
     }
 
     /// Returns current summaries, except for devices, whose summary is that of the last scan.
+    #[boxed]
     pub async fn refresh(&self) -> Result<ExpirySummaries, Error> {
         let reports = self.reports.of_cluster().await;
         let (reader, now) = (self.state.stale_read()?, self.state.clock.now());

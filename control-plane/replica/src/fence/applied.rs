@@ -19,7 +19,7 @@ const REPORTING_PERIOD_MS: u64 = 10 * 60 * 1_000;
 
 /// The credentials group, and the state machine that encodes its events.
 pub(crate) struct AppliedCredentialState {
-    pub group: Group<CredentialStateMachine>,
+    pub group: Group,
     pub machine: Arc<CredentialStateMachine>,
 }
 

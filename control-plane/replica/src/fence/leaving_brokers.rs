@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_credentials::{NodeFencing, NodeId};
 use revoq_state::query;
 use tokio::time::{sleep, timeout};
@@ -16,6 +17,7 @@ const APPLY_TIME: Duration = Duration::from_secs(1);
 
 /// Waits for one lease, in which every broker node reports whether it is shutting down, and then until those
 /// nodes have left. Returns after `limit` at the latest.
+#[boxed]
 pub async fn wait(fencing: &Fencing, limit: Duration) {
     info!("stopping; checking first whether broker nodes are shutting down too");
     let departures = async {

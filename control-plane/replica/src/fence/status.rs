@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_credentials::{Node, NodeKind, NodeName};
 use revoq_proto::v1;
 use revoq_state::query;
@@ -23,6 +24,7 @@ pub fn may_serve(broker: &v1::NodeStatus) -> bool {
 
 impl Fencing {
     /// Returns the row of every broker node, with its lease status if the leader is reachable.
+    #[boxed]
     pub async fn broker_status(&self) -> Vec<v1::NodeStatus> {
         let leases = self.broker_leases().await.unwrap_or_else(|status| {
             debug!(reason = status.message(), "cannot get the broker status from the leader");
@@ -53,6 +55,7 @@ impl Fencing {
         brokers.map(|node| v1::NodeStatus { drained_ms: drained(&node.name), ..line(node) }).collect()
     }
 
+    #[boxed]
     pub async fn broker_leases(&self) -> Result<Vec<v1::BrokerLease>, Status> {
         let leadership = self.state.group.leadership().borrow().clone();
         if leadership.is_leader {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_credentials::login::jwt::{JwtIssuer, JwtIssuerConfig};
 use revoq_credentials::settings::control::OUTBOUND_ALLOW;
 use revoq_credentials::{JwtIssuerName, Refusal, TenantName};
@@ -33,6 +34,7 @@ impl JwksFetcher {
 
     /// Fetches and parses a JWKS, and changes nothing. The error is a `Precondition` unless the cluster is at
     /// fault.
+    #[boxed]
     pub async fn fetch(&self, config: &JwtIssuerConfig) -> Result<KeySet, Error> {
         let no_url =
             || Error::Precondition("the JWT issuer has no JWKS URL; replace its keys instead".to_owned());
@@ -51,6 +53,7 @@ impl JwksFetcher {
     }
 
     /// Updates an issuer's keys from its URL. A failure keeps the keys, and is stored with the issuer.
+    #[boxed]
     pub async fn refresh(
         &self,
         actor: &str,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_credentials::login::jwt::JwtIssuer;
 use revoq_credentials::{JwtIssuerName, State, TenantName};
 use revoq_proto::convert::parse;
@@ -22,6 +23,7 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl JwksFetcher {
     /// Requests an early fetch, and waits briefly if one is running. A linearizable read then sees its keys.
+    #[boxed]
     pub async fn refresh_for_unknown_key(&self, tenant: &TenantName, name: &JwtIssuerName) {
         self.cluster.state.counts.jwks.unknown_keys.inc();
         let result = timeout(FORWARD_TIMEOUT, self.report_to_leader(tenant, name)).await;

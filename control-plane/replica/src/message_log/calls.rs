@@ -34,10 +34,7 @@ pub struct RaftRouter {
 
 impl RaftRouter {
     pub fn new(messages: &Arc<MessageLogHost>) -> RaftRouter {
-        RaftRouter {
-            credentials: service([messages.credentials.clone().into()]),
-            messages: Arc::clone(messages),
-        }
+        RaftRouter { credentials: service([messages.credentials.clone()]), messages: Arc::clone(messages) }
     }
 }
 

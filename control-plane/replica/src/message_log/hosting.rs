@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Error as Fault, Group, Store, Survivor, service};
 use revoq_credentials::{NodeId, SessionStorageMode};
 use revoq_state::cluster::epoch::INDEXES_PER_MS;
@@ -27,6 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Runs until `stop`. `nodes` is notified when the setting `sessions` or a node row changes, and when
 /// `FoundMessages` is applied.
+#[boxed]
 pub async fn run(
     cluster: Arc<Cluster>,
     log: Arc<MessageLogHost>,
@@ -139,7 +141,7 @@ async fn choose_bootstrap_replica(cluster: &Cluster) -> Result<Option<NodeId>, E
 async fn bootstrap(
     cluster: &Cluster,
     log: &MessageLogHost,
-    group: &Group<MessageLog>,
+    group: &Group,
     founder: NodeId,
 ) -> Result<(), Error> {
     while founder.0 == group.status().node && !group.is_initialized() {
@@ -202,7 +204,7 @@ impl MessageLogHost {
         let started =
             workers.handle().spawn(async move { Group::start(config, &of_group, applies, dial).await });
         let group = started.await.map_err(|error| Error::Unavailable(error.to_string()))??;
-        let service = service([group.clone().into()]);
+        let service = service([group.clone()]);
         let (acceptor, stream_events) = StreamAcceptor::new();
         let is_bootstrapped = AtomicBool::new(false);
         let hosted = Arc::new(RunningMessageLog {

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Config, Dial, Error as Fault, Group, RaftService, Status, Store};
 use revoq_credentials::NodeKind;
 use revoq_proto::v1;
@@ -42,7 +43,6 @@ use crate::error::Error;
 use crate::memory::MemoryBudget;
 use crate::state::MESSAGES_GROUP;
 use crate::state::data::DataDirectory;
-use crate::state::machine::CredentialStateMachine;
 pub use calls::{HOST, RaftRouter};
 pub use hosting::run;
 use leader::StreamAcceptor;
@@ -64,7 +64,7 @@ pub struct MessageLogHost {
     data: DataDirectory,
     memory: MemoryBudget,
     dial: Arc<dyn Dial>,
-    credentials: Group<CredentialStateMachine>,
+    credentials: Group,
     tunnels: Arc<TunnelPool>,
     hosting: watch::Sender<MessageLogHostingState>,
     /// Sending a Raft term on this channel requests a forced recovery, which restarts the log in a later
@@ -83,7 +83,7 @@ enum MessageLogHostingState {
 
 /// The running group.
 struct RunningMessageLog {
-    group: Group<MessageLog>,
+    group: Group,
     machine: Arc<MessageLog>,
     service: RaftServer<RaftService>,
     acceptor: StreamAcceptor,
@@ -103,7 +103,7 @@ impl MessageLogHost {
         data: DataDirectory,
         memory: MemoryBudget,
         dial: Arc<dyn Dial>,
-        credentials: Group<CredentialStateMachine>,
+        credentials: Group,
     ) -> MessageLogHost {
         let config = Config {
             group: MESSAGES_GROUP,
@@ -147,7 +147,7 @@ impl MessageLogHost {
     }
 
     /// The group, whether or not it may serve.
-    pub fn group(&self) -> Option<Group<MessageLog>> {
+    pub fn group(&self) -> Option<Group> {
         self.hosted().map(|hosted| hosted.group.clone())
     }
 
@@ -169,7 +169,7 @@ impl MessageLogHost {
     ///
     /// # Errors
     /// The cluster has no message log, or it is still being bootstrapped.
-    pub fn serving(&self) -> Result<Group<MessageLog>, Error> {
+    pub fn serving(&self) -> Result<Group, Error> {
         let hosted = self.hosted().ok_or_else(absent)?;
         if !hosted.is_bootstrapped.load(Ordering::Relaxed) {
             if !is_bootstrapped(&hosted.group, &self.credentials)? {
@@ -219,6 +219,7 @@ impl MessageLogHost {
 
     /// Restarts the log with this replica as its only member, in a term after `term`. The caller must have
     /// established that the log has no quorum and that no replica has a more complete copy.
+    #[boxed]
     pub async fn recover(&self, term: u64) -> Result<(), Error> {
         let mut hosting = self.hosting.subscribe();
         let before = Arc::downgrade(&self.hosted().ok_or_else(absent)?);
@@ -233,6 +234,7 @@ impl MessageLogHost {
     }
 
     /// Stops the group; if this replica leads it, another takes over first.
+    #[boxed]
     pub async fn shutdown(&self) {
         if let Some(group) = self.group() {
             group.shutdown().await;
@@ -241,6 +243,7 @@ impl MessageLogHost {
 
     /// Closes the store, once [`run`] no longer uses it. That task may have started the group after
     /// [`MessageLogHost::shutdown`].
+    #[boxed]
     pub async fn release(&self) {
         let MessageLogHostingState::Running(hosted) =
             self.hosting.send_replace(MessageLogHostingState::Absent)
@@ -272,10 +275,7 @@ impl HostedGroup for MessageLogHost {
 /// Returns whether the bootstrap is complete: a majority of the replicas with rows are voters. With fewer
 /// voters, one disk failure could lose acknowledged data. A log that holds data has already served, and
 /// keeps serving while new replicas join.
-fn is_bootstrapped(
-    group: &Group<MessageLog>,
-    credentials: &Group<CredentialStateMachine>,
-) -> Result<bool, Error> {
+fn is_bootstrapped(group: &Group, credentials: &Group) -> Result<bool, Error> {
     if !group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
         return Ok(true);
     }

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use revoq_consensus::{Group, StateReader};
 
-use super::MessageLog;
 use super::pinned::PinnedStates;
 use crate::error::Error;
 
@@ -25,7 +24,7 @@ pub(super) struct RetainedSnapshots {
 impl RetainedSnapshots {
     /// Waits until the local state includes every command that was acknowledged before this call. All calls
     /// that arrive during one read barrier share the next one.
-    pub(super) async fn read_barrier(&self, group: &Group<MessageLog>) -> Result<(), Error> {
+    pub(super) async fn read_barrier(&self, group: &Group) -> Result<(), Error> {
         let arrived = self.started.load(Ordering::SeqCst);
         let mut finished = self.finished.lock().await;
         if finished.0 <= arrived {

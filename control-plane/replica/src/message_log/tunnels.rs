@@ -27,7 +27,6 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 use super::MessageLogHost;
 use crate::error::Error;
 use crate::peers::caller;
-use crate::state::machine::CredentialStateMachine;
 
 /// How long to look for a broker node.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,14 +36,14 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The idle calls that broker nodes have offered.
 pub(super) struct TunnelPool {
-    credentials: Group<CredentialStateMachine>,
+    credentials: Group,
     /// At most one per node, oldest first, so that the nodes take turns.
     offers: Mutex<VecDeque<(NodeId, TunnelEnd)>>,
     offered: Notify,
 }
 
 impl TunnelPool {
-    pub(super) fn new(credentials: Group<CredentialStateMachine>) -> Arc<TunnelPool> {
+    pub(super) fn new(credentials: Group) -> Arc<TunnelPool> {
         Arc::new(TunnelPool { credentials, offers: Mutex::default(), offered: Notify::new() })
     }
 

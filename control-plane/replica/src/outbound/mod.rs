@@ -16,6 +16,7 @@ use std::error::Error as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use reqwest::header::LOCATION;
 use reqwest::{Client, Response, StatusCode, Url, redirect};
 use revoq_credentials::limits::URL_BYTES_MAX;
@@ -88,11 +89,13 @@ pub struct HttpClient {
 
 impl HttpClient {
     /// Downloads a resource. Only status 200 is a success.
+    #[boxed]
     pub async fn get(&self, url: &str) -> Result<Vec<u8>, HttpError> {
         self.get_authorized(url, Authorization::default()).await
     }
 
     /// Like [`HttpClient::get`]. The header is sent to `url`, but not to the target of a redirect.
+    #[boxed]
     pub async fn get_authorized(
         &self,
         url: &str,
@@ -166,6 +169,7 @@ impl HttpClient {
 }
 
 /// Returns the allowed addresses of a host, with port 0, which stands for the port of the URL.
+#[boxed]
 pub async fn resolve(allowed: &AllowList, host: &str) -> Result<Vec<SocketAddr>, HttpError> {
     let mut addresses = Vec::new();
     // A DNS query is outbound traffic too.

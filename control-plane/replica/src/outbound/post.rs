@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use async_recursion::async_recursion as boxed;
 use reqwest::header::{CONTENT_TYPE, DATE, HeaderMap, HeaderName, RETRY_AFTER};
 use reqwest::{Client, StatusCode, Url};
 use tokio::time::{Instant, timeout_at};
@@ -25,6 +26,7 @@ pub struct PostResponse {
 
 impl HttpClient {
     /// Resolves a URL, and checks its addresses against the allow list. Opens no connection.
+    #[boxed]
     pub async fn endpoint(self, url: &str) -> Result<HttpEndpoint, HttpError> {
         let url = parse_url(url)?;
         let client = timeout_at(Instant::now() + self.timeout, self.client_for(&url)).await;
@@ -45,6 +47,7 @@ impl HttpEndpoint {
     }
 
     /// Posts JSON. Redirects are not followed.
+    #[boxed]
     pub async fn post(&self, headers: &[(&str, String)], body: Vec<u8>) -> Result<PostResponse, HttpError> {
         let request = self.client.post(self.url.clone()).header(CONTENT_TYPE, "application/json").body(body);
         let request = request.headers(self.authorization.0.clone());

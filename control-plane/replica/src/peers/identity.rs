@@ -1,5 +1,6 @@
 //! The replica's own certificates and trust anchors, which can be replaced at run time.
 
+use async_recursion::async_recursion as boxed;
 use revoq_credentials::x509;
 use revoq_proto::client::Identity;
 use revoq_proto::pem;
@@ -59,6 +60,7 @@ impl ReplicaIdentity {
     }
 
     /// Completes once a verified chain, in DER, no longer leads to a trust anchor.
+    #[boxed]
     pub async fn until_distrusted(self, chain: Vec<Vec<u8>>) {
         let mut changes = self.0.subscribe();
         while is_trusted(&chain, &self.issuers()) && changes.changed().await.is_ok() {}

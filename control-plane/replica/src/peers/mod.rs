@@ -5,6 +5,7 @@ mod identity;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::Dial;
@@ -38,6 +39,7 @@ impl PeerClients {
     }
 
     /// Makes the replica at `address` the only member of the message log, in a term after `term`.
+    #[boxed]
     pub async fn recover_messages(&self, address: &str, term: u64) -> Result<(), Status> {
         self.client(address)?.recover_messages(PeerRecoverMessagesRequest { term }).await.map(drop)
     }

@@ -184,8 +184,7 @@ impl TestCluster {
     pub(super) async fn restore(&mut self) -> Result {
         let (mut host, memory, now) =
             (ReplicaHost::new(0)?, MemoryBudget::new(MEMORY_BYTES), Clock::system().now());
-        host.member =
-            Box::pin(restore((None, memory), &self.source(), &host.data, host.member.clone(), now)).await?;
+        host.member = restore((None, memory), &self.source(), &host.data, host.member.clone(), now).await?;
         self.start(host).await?;
         self.grow().await
     }
@@ -266,7 +265,7 @@ impl TestReplica {
         let (incoming, stop_server) =
             (TcpIncoming::from(listener).with_nodelay(Some(true)), CancellationToken::new());
         let server = Server::builder()
-            .add_service(service([state.group.clone().into()]))
+            .add_service(service([state.group.clone()]))
             .add_service(PeerArchiveServer::from_arc(archiver.clone()));
         tokio::spawn(server.serve_with_incoming_shutdown(incoming, stop_server.clone().cancelled_owned()));
         let archiving = tokio::spawn(archiver.clone().run());

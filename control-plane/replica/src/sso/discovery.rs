@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use async_recursion::async_recursion as boxed;
 use reqwest::Url;
 use revoq_state::sso::{SsoEndpoints, SsoProvider};
 use serde::Deserialize;
@@ -27,6 +28,7 @@ struct ProviderMetadata {
 impl RelyingParty {
     /// Completes the provider's endpoints and scopes. Fails unless its keys are usable and the allow list has
     /// every endpoint that replicas call.
+    #[boxed]
     pub async fn discover(mut self) -> Result<SsoProvider, Error> {
         let issuer = secure_url("issuer", &self.provider.issuer)?;
         if issuer.path().contains(WELL_KNOWN) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use async_recursion::async_recursion as boxed;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -86,6 +87,7 @@ impl RelyingParty {
     }
 
     /// Redeems an authorization code, and returns the authenticated person with their groups.
+    #[boxed]
     pub async fn authenticate(
         &self,
         code: String,

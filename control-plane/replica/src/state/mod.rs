@@ -11,6 +11,7 @@ pub mod machine;
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Features, Group, StateReader};
 use revoq_credentials::{Feature, Revision};
 use revoq_state::cluster::epoch;
@@ -21,7 +22,6 @@ use crate::error::Error;
 use crate::peers::PeerClients;
 use cluster_clock::ClusterClock;
 use data::DataDirectory;
-use machine::CredentialStateMachine;
 
 /// The ID of the credentials group among the Raft groups of a process.
 pub const GROUP: u32 = 0;
@@ -37,7 +37,7 @@ pub const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and acc
 /// Reads the credential state and cluster time.
 pub struct CredentialState {
     /// The credentials group.
-    pub group: Group<CredentialStateMachine>,
+    pub group: Group,
     pub clock: ClusterClock,
     /// The features that this binary supports, and those that the state requires.
     pub features: Arc<Features>,
@@ -49,6 +49,7 @@ pub struct CredentialState {
 
 impl CredentialState {
     /// Returns a linearizable view of the state, which includes every change acknowledged before this call.
+    #[boxed]
     pub async fn read(&self) -> Result<StateReader, Error> {
         self.group.read_barrier().await?;
         // Callers compare the state with the time.
@@ -57,6 +58,7 @@ impl CredentialState {
     }
 
     /// Returns a state that includes the committed `revision`.
+    #[boxed]
     pub async fn including(&self, revision: Revision) -> Result<StateReader, Error> {
         let state = self.stale_read()?;
         // The local state keeps a round trip out of the fence time.

@@ -137,7 +137,7 @@ pub(crate) struct TestReplica {
     process: SimulatedProcess,
     pub(crate) node: u64,
     pub(crate) address: String,
-    pub(crate) group: Group<KvMachine>,
+    pub(crate) group: Group,
     pub(crate) machine: Arc<KvMachine>,
     pub(crate) config: Config,
     dir: PathBuf,
@@ -168,9 +168,7 @@ impl TestReplica {
                 let group = Group::start(config, &store, machine, Arc::new(PlaintextDialer)).await?;
                 let incoming = TcpIncoming::from(TcpListener::from_std(listener)?).with_nodelay(Some(true));
                 tokio::spawn(
-                    Server::builder()
-                        .add_service(service([group.clone().into()]))
-                        .serve_with_incoming(incoming),
+                    Server::builder().add_service(service([group.clone()])).serve_with_incoming(incoming),
                 );
                 anyhow::Ok(group)
             })
@@ -180,7 +178,7 @@ impl TestReplica {
     }
 
     /// Runs `work` on the replica's runtime.
-    pub(crate) async fn run<T, F>(&self, work: impl FnOnce(Group<KvMachine>) -> F) -> T
+    pub(crate) async fn run<T, F>(&self, work: impl FnOnce(Group) -> F) -> T
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,

@@ -196,7 +196,7 @@ impl AdminOperations {
             query::crls::source(&self.state.stale_read()?, &tenant, &name)?.and_then(|of| of.imported);
         let revision = imported.map_or(Revision(response.revision), |(revision, _)| revision);
         let targets = vec![DenialTarget::Crl(tenant, name)];
-        let mut assessment = Box::pin(self.assess_denial(targets, revision, dry_run)).await?;
+        let mut assessment = self.assess_denial(targets, revision, dry_run).await?;
         // The list applies to a later CA by itself, so a repeat only needs a later fence.
         if assessment.doubts.extract_if(.., |doubt| matches!(doubt, DenialDoubt::LaterIssuer)).count() > 0 {
             response.revision = self.covering_revision(permit).await?.0;

@@ -6,6 +6,7 @@ pub(super) mod overlaps;
 pub(super) mod published_crls;
 mod requests;
 
+use async_recursion::async_recursion as boxed;
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::{
     Authority, AuthorityName, Fingerprint, Millis, Refusal, Revision, Role, Status, TenantName, x509,
@@ -114,7 +115,7 @@ impl AdminOperations {
         self.check_overlap(permit, &authority).await?;
         self.needed_links(permit, &authority, false).await?;
         let added = self.add_authority(permit, &authority).await?;
-        let linked = Box::pin(self.link_trusted(permit, &authority)).await?;
+        let linked = self.link_trusted(permit, &authority).await?;
         let mut warnings: Vec<String> = warnings::of_key_usage(&(&authority).into()).into_iter().collect();
         if let Some(earlier) = plan::revoked_predecessor(&self.read(permit).await?, &authority)? {
             warnings.push(format!(
@@ -141,7 +142,7 @@ impl AdminOperations {
         let Some(authority) = self.external_authority(permit, &tenant, &name).await? else {
             return Ok(revision);
         };
-        let linked = Box::pin(self.link_trusted(permit, &authority)).await?;
+        let linked = self.link_trusted(permit, &authority).await?;
         Ok(revision.max(Revision(linked.revision)))
     }
 
@@ -157,9 +158,10 @@ impl AdminOperations {
     }
 
     /// Links the certificates below a new authority. In a recovered cluster, applying its templates does that.
-    async fn link_trusted(
-        &self,
-        permit: AuthorizationProof<'_>,
+    #[boxed]
+    async fn link_trusted<'a>(
+        &'a self,
+        permit: AuthorizationProof<'a>,
         authority: &Authority,
     ) -> Result<v1::ChangeResponse, Error> {
         let mut linked = AuthorityLinkingResult { is_complete: true, ..Default::default() };

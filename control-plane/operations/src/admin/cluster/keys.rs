@@ -42,6 +42,6 @@ impl AdminOperations {
         _: v1::RotateKeyRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         self.access.permit(caller, AdminAction::RotateKey)?;
-        Box::pin(self.cluster.rotate_key(&caller.to_string())).await
+        self.cluster.rotate_key(&caller.to_string()).await
     }
 }

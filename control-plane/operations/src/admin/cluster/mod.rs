@@ -15,6 +15,7 @@ mod settings;
 pub(super) mod upgrade;
 pub(super) mod warnings;
 
+use async_recursion::async_recursion as boxed;
 use aws_lc_rs::rand;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::{Feature, Fingerprint, Millis, Node, NodeFenceStep, NodeId, NodeKind};
@@ -115,6 +116,7 @@ impl AdminOperations {
 
     /// Creates a join token. If `uses` is `None`, it can be used any number of times (broker nodes only). A
     /// `ttl_ms` of 0 means one hour.
+    #[boxed]
     pub async fn new_join_token(
         &self,
         caller: &AuthenticatedCaller,

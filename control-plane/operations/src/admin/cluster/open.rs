@@ -120,7 +120,7 @@ impl AdminOperations {
         let restored = pending.filter(|pending| pending.forced.is_none());
         let mut warnings = Vec::new();
         if let Some(pending) = pending {
-            Box::pin(self.archiver.check_restored()).await?;
+            self.archiver.check_restored().await?;
             pending.check_replayed(&state, archive.is_some())?;
             warnings = pending.warnings(&state)?;
         }

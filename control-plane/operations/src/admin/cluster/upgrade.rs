@@ -41,7 +41,7 @@ impl AdminOperations {
         _: v1::FinalizeUpgradeRequest,
     ) -> Result<v1::ChangeResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::FinalizeUpgrade)?;
-        let finalized = Box::pin(self.cluster.finalize_upgrade()).await;
+        let finalized = self.cluster.finalize_upgrade().await;
         // Even an interrupted attempt may have made a rollback impossible.
         if finalized.is_ok() || FINAL_FEATURES.into_iter().any(|feature| self.state.is_in_use(feature)) {
             self.committed.set();
@@ -49,7 +49,7 @@ impl AdminOperations {
         if finalized? {
             self.audit(permit, FINALIZE_ACTION, "cluster".to_owned(), String::new()).await?;
         }
-        Box::pin(self.cluster.migrate_to_format_4()).await?;
+        self.cluster.migrate_to_format_4().await?;
         Ok(v1::ChangeResponse { revision: self.covering_revision(permit).await?.0, warnings: Vec::new() })
     }
 

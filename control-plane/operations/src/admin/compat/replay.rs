@@ -40,7 +40,7 @@ impl AdminOperations {
         let pending = PendingRecovery::of(&self.read(permit).await?)?;
         let pending = pending.ok_or_else(|| Error::Precondition(text.to_owned()))?;
         if is_complete {
-            Box::pin(self.archiver.check_restored()).await?;
+            self.archiver.check_restored().await?;
         }
         self.migrate_recovered(permit, pending).await?;
         let PendingRecovery { restored, forced } = pending;

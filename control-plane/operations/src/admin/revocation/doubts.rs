@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use revoq_consensus::StateReader;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::{Authority, Feature, FirstUse, Revision, TenantName};
@@ -34,6 +35,7 @@ pub(crate) struct DenialAssessment {
 impl AdminOperations {
     /// Assesses a denial that was committed at `revision`. First finishes a running migration and applies new first-use
     /// templates, if the denial depends on them. For a dry run, the doubts are those that the current state shows.
+    #[boxed]
     pub(crate) async fn assess_denial(
         &self,
         targets: Vec<DenialTarget>,
@@ -53,7 +55,7 @@ impl AdminOperations {
             state = Box::pin(self.await_migration(revision, targets.clone())).await?;
             while let Some(authority) = plan::awaited_templates(&state, &targets)? {
                 drop(state);
-                Box::pin(self.cluster.apply_templates(&authority)).await?;
+                self.cluster.apply_templates(&authority).await?;
                 state = self.state.read().await?;
             }
         }
@@ -89,7 +91,7 @@ impl AdminOperations {
         }
         // Every release accepts this command, and it changes nothing.
         let empty = Operation::RecordUsage { used: Vec::new(), time: self.now() };
-        Ok(Box::pin(self.cluster.propose(ACTOR, empty)).await??.revision)
+        Ok(self.cluster.propose(ACTOR, empty).await??.revision)
     }
 
     /// Returns a state that includes `revision`, and in which no migration is running that can extend its denial.

@@ -24,7 +24,7 @@ impl AdminOperations {
         self.state.including(revision).await?;
         let targets = self.targets_to_assess(revision, permit.tenant().cloned()).await?;
         let linked = Box::pin(self.relink_for_older_nodes(permit, &targets)).await?;
-        let assessment = Box::pin(self.assess_denial(targets, revision, false)).await?;
+        let assessment = self.assess_denial(targets, revision, false).await?;
         withhold_success(&assessment.doubts, false).map_err(|error| {
             Error::Precondition(format!("{error}. To repeat the denial, use a new idempotency key"))
         })?;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::StreamExt;
 use revoq_api::{AdminAction, ApiError, AuthenticatedCaller, ResponseStream};
 use revoq_credentials::limits::COMMENT_BYTES_MAX;
@@ -172,9 +173,9 @@ impl AdminOperations {
         let is_counted = concerns_ca && self.state.is_in_use(Feature::Renewal);
         let before =
             if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
-        let mut done = Box::pin(self.change_state(permit, operation.clone(), dry_run)).await?;
+        let mut done = self.change_state(permit, operation.clone(), dry_run).await?;
         // Done afterwards, so that it does not delay the change.
-        done.doubts = Box::pin(self.assess_denial(targets, done.revision, dry_run)).await?.doubts;
+        done.doubts = self.assess_denial(targets, done.revision, dry_run).await?.doubts;
         if done.doubts.is_empty() && !dry_run && !done.is_committed {
             done.revision = match self.store_unchanged_outcome(permit).await? {
                 Some(stored) => stored,
@@ -194,9 +195,10 @@ impl AdminOperations {
         Ok(done)
     }
 
-    async fn change_state(
-        &self,
-        permit: AuthorizationProof<'_>,
+    #[boxed]
+    async fn change_state<'a>(
+        &'a self,
+        permit: AuthorizationProof<'a>,
         operation: Operation,
         dry_run: bool,
     ) -> Result<TransitionOutcome, Error> {

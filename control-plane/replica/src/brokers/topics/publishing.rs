@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use revoq_proto::client::is_unsent;
 use revoq_proto::v1;
 use tokio::time::timeout;
@@ -15,6 +16,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl BrokerNodes {
     /// Publishes a message through a broker node of any replica. Returns whether the topic has subscribers.
+    #[boxed]
     pub async fn publish(&self, message: v1::PublishRequest) -> Result<v1::PublishResponse, Status> {
         let status = self.state.group.status();
         let others = status.members.iter().filter(|member| member.node != status.node);

@@ -5,7 +5,7 @@
 //! Otherwise the archived state replaces the survivor's.
 
 use revoq_archive::{Archive, Plan};
-use revoq_consensus::{Machine, StateReader, Store, Survivor};
+use revoq_consensus::{StateReader, Store, Survivor};
 use revoq_credentials::NodeId;
 use revoq_pki::{Keyring, KeysById};
 use revoq_state::query;
@@ -24,8 +24,8 @@ const SCRATCH_DIRECTORY: &str = "archived";
 
 /// Uses each of `sources`, or only the one that names a revision. An archive changes the survivor only after it
 /// was read completely.
-pub(crate) async fn catch_up<M: Machine>(
-    survivor: &mut Survivor<M>,
+pub(crate) async fn catch_up(
+    survivor: &mut Survivor,
     (data, keyring): (&DataDirectory, &Keyring),
     (sources, memory): (&[RestoreSource], MemoryBudget),
 ) -> Result<(), Error> {
@@ -97,8 +97,8 @@ async fn needed_files(
     Ok(if is_needed { Some((archive, source.plan(&catalog, Some(own.epoch))?)) } else { None })
 }
 
-async fn merge<M: Machine>(
-    survivor: &mut Survivor<M>,
+async fn merge(
+    survivor: &mut Survivor,
     (data, keyring): (&DataDirectory, &Keyring),
     (source, archive, plan): (&RestoreSource, &Archive, &Plan),
     scratch: &Store,

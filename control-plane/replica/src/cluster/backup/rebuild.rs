@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use aws_lc_rs::digest::{Context, SHA256};
 use revoq_archive::{Archive, ChangeReader, Plan, Segment};
 use revoq_consensus::{Seed, StateReader, Store};
@@ -58,6 +59,7 @@ pub struct RebuiltState {
 
 /// Rebuilds the state in an empty store, which must be deleted after an error. Reading an archive needs a
 /// multi-threaded runtime.
+#[boxed]
 pub async fn rebuild(source: &RestoreSource, store: &Store) -> Result<RebuiltState, Error> {
     if source.is_archive() {
         let (archive, catalog) = source.list().await?;

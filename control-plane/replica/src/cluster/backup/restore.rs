@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use revoq_api::AuthenticatedCaller;
 use revoq_consensus::{Beginning, Seed, StateReader, Store};
 use revoq_credentials::{Millis, NodeId, Outcome, Revision};
@@ -23,6 +24,7 @@ use crate::state::data::{DataDirectory, ReplicaMetadata};
 use crate::state::{AWAITS_REPLAY, MESSAGES_GROUP};
 
 /// Fills the data directory of the first replica. Returns `member` with its node number and cluster name.
+#[boxed]
 pub async fn restore(
     (roster, memory): (Option<&Roster>, MemoryBudget),
     source: &RestoreSource,

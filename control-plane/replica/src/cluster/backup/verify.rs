@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
+use async_recursion::async_recursion as boxed;
 use revoq_archive::{Archive, Catalog, Plan};
 use revoq_pki::signer::ClusterAuthority;
 use revoq_state::query;
@@ -39,6 +40,7 @@ impl fmt::Display for Verification {
 ///
 /// A digest covers only changes. The state is therefore restored again from the previous base backup, and must
 /// have the same rows.
+#[boxed]
 pub async fn verify(
     source: &RestoreSource,
     temporary: &Path,

@@ -1,6 +1,7 @@
 //! Driver: the migrations to formats 3 and 4. The free functions are the leader's background steps, and return
 //! whether they had something to do.
 
+use async_recursion::async_recursion as boxed;
 use revoq_credentials::Feature;
 use revoq_state::certificates::ExpiryCommand;
 use revoq_state::{Operation, query};
@@ -49,11 +50,13 @@ async fn may_enable(cluster: &Cluster, feature: Feature) -> bool {
 
 impl Cluster {
     /// Ensures that the next audit entry has a record, without which a restore cannot replay it.
+    #[boxed]
     pub async fn enable_audit_records(&self) -> Result<(), Error> {
         if self.state.is_in_use(Feature::DurableRevocation) { Ok(()) } else { self.repair().await }
     }
 
     /// Takes one step of the repair. Fails if a node does not support it.
+    #[boxed]
     pub async fn repair(&self) -> Result<(), Error> {
         let was_migrated = query::is_migrated(&self.state.stale_read()?)?;
         self.propose(ACTOR, Operation::Repair {}).await??;
@@ -64,12 +67,14 @@ impl Cluster {
     }
 
     /// Indexes the next batch of certificates by expiry time. Fails if a node does not support it.
+    #[boxed]
     pub async fn index_expiry(&self) -> Result<(), Error> {
         self.propose(ACTOR, Operation::Expiry(ExpiryCommand::BuildIndex)).await??;
         Ok(())
     }
 
     /// Returns once the rows of earlier releases are migrated.
+    #[boxed]
     pub async fn migrate(&self) -> Result<(), Error> {
         while !query::is_migrated(&self.state.read().await?)? {
             self.repair().await?;
@@ -78,6 +83,7 @@ impl Cluster {
     }
 
     /// Returns once the rows are in format 4. Fails if a node does not support it.
+    #[boxed]
     pub async fn migrate_to_format_4(&self) -> Result<(), Error> {
         self.migrate().await?;
         while !query::has_format_4(&self.state.read().await?)? {
@@ -87,6 +93,7 @@ impl Cluster {
     }
 
     /// Takes one step of the migration to format 4. Fails if a node does not support it.
+    #[boxed]
     pub async fn step_to_format_4(&self) -> Result<(), Error> {
         let has_unknown_brokers = self.fencing.leases.has_unknown_brokers(&self.state.read().await?, &[])?;
         self.propose(ACTOR, Operation::MigrateToFormat4 { has_unknown_brokers }).await??;
@@ -94,6 +101,7 @@ impl Cluster {
     }
 
     /// Completes the migration to format 4 if it has begun, because the indexes by issuer are split until then.
+    #[boxed]
     pub async fn finish_migration(&self) -> Result<(), Error> {
         if self.state.is_in_use(Feature::DerivedDenials) {
             self.migrate_to_format_4().await?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
 use revoq_consensus::Member;
 use revoq_pki::{KeyEncryptionKey, SealingKey};
@@ -43,6 +44,7 @@ impl PeerKeys for PeerKeysService {
 
 impl Cluster {
     /// Returns the keys and secrets of every replica that responds, with its node number.
+    #[boxed]
     pub async fn key_inventories(&self) -> Vec<(u64, v1::KeyInventory)> {
         let others =
             self.call_key_peers(|mut peer| async move { peer.inventory(v1::ShowKeysRequest {}).await });

@@ -1,5 +1,6 @@
 //! Proposes the steps of a rotation.
 
+use async_recursion::async_recursion as boxed;
 use revoq_credentials::{NodeKind, Revision};
 use revoq_pki::signer::ClusterAuthority;
 use revoq_pki::{KeyEncryptionKey, Seal as _, SealingKey, fresh_ticket_keys};
@@ -18,6 +19,7 @@ const RESEAL_BATCH_BYTES: usize = 256 * 1024;
 
 impl Cluster {
     /// Replaces the key-encryption key. If this is interrupted after the activation, the leader finishes it.
+    #[boxed]
     pub async fn rotate_key(&self, actor: &str) -> Result<v1::ChangeResponse, Error> {
         // Without the migration, the audit entry would lack the record that repeats the rotation after a restore.
         self.migrate().await?;
@@ -120,6 +122,6 @@ impl Cluster {
     }
 
     async fn propose_rotation_step(&self, actor: &str, step: KeyRotationStep) -> Result<Revision, Error> {
-        Ok(Box::pin(self.propose(actor, Operation::RotateKey { step })).await??.revision)
+        Ok(self.propose(actor, Operation::RotateKey { step }).await??.revision)
     }
 }

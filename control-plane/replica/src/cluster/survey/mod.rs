@@ -8,8 +8,9 @@ mod group;
 
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
-use revoq_consensus::{Group, Machine, Progress};
+use revoq_consensus::{Group, Progress};
 use revoq_credentials::{Node, NodeKind};
 use revoq_proto::v1;
 use revoq_proto::v1::group_progress::Voters;
@@ -50,6 +51,7 @@ impl ClusterSurvey {
 
 impl Cluster {
     /// Queries all replicas. This needs no quorum.
+    #[boxed]
     pub async fn survey(&self) -> Result<ClusterSurvey, Error> {
         let (mut rows, has_messages) = {
             let reader = self.state.stale_read()?;
@@ -117,7 +119,8 @@ impl Cluster {
     }
 }
 
-pub async fn progress<M: Machine>(group: &Group<M>, index: u64) -> v1::GroupProgress {
+#[boxed]
+pub async fn progress(group: &Group, index: u64) -> v1::GroupProgress {
     // If the index is not reached, the response shows the lag.
     let _ = group.wait_applied(index, IN_TRANSIT).await;
     let Progress { leader, term, applied, committed, last_log: (last_term, last_index), voter_sets } =

@@ -11,7 +11,6 @@ use revoq_state::query;
 use crate::error::Error;
 use crate::fence::compat::removals::{RemovalSearch, has_unknown_brokers};
 use crate::state::cluster_clock::ClusterClock;
-use crate::state::machine::CredentialStateMachine;
 
 /// The number of stored events per read.
 const EVENTS_PER_READ: usize = 1_000;
@@ -55,7 +54,7 @@ pub trait LeaseBackend: Send + Sync + 'static {
 }
 
 #[tonic::async_trait]
-impl LeaseBackend for Group<CredentialStateMachine> {
+impl LeaseBackend for Group {
     fn brokers(&self) -> Result<(u64, Vec<BrokerNodeRow>), Error> {
         let reader = self.reader()?;
         Ok((reader.applied(), BrokerNodeRow::all(query::nodes(&reader)?, &query::node_fences(&reader)?)))

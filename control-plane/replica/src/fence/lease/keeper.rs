@@ -3,6 +3,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
 use revoq_credentials::{NodeId, Settings};
@@ -132,6 +133,7 @@ impl LeaseKeeper {
     }
 
     /// Serves renewals until `stop`.
+    #[boxed]
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         loop {
             let unsettled = self.unsettled();

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
 use revoq_credentials::limits::SKEW_TOLERANCE_MS;
 use revoq_credentials::{Fingerprint, Millis};
@@ -57,6 +58,7 @@ impl UsageReportBatcher {
     }
 
     /// Waits until reports are pending.
+    #[boxed]
     pub async fn reported(&self) {
         while self.pending.lock().is_empty() {
             self.has_pending.notified().await;

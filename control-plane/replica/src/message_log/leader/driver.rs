@@ -132,15 +132,17 @@ impl LeaderDriver {
         let own_commands = mpsc::channel(OWN_COMMANDS_MAX);
         let ((urgent, urgent_commands), will_fired) = (mpsc::channel(1), Arc::new(Notify::new()));
         let (mut tasks, ended) = (JoinSet::new(), LeaderTaskResult::TaskEnded);
-        tasks.spawn(purges::follow(Arc::clone(&context), own_commands.0.clone()).map(ended));
-        tasks.spawn(quotas::commit_limits(Arc::clone(&context), urgent.clone()).map(Ok).map(ended));
-        tasks.spawn(quotas::evict(Arc::clone(&context), own_commands.0.clone()).map(ended));
-        tasks.spawn(events::follow(Arc::clone(&context), own_commands.0.clone()).map(ended));
-        tasks.spawn(rules::enable(Arc::clone(&context), urgent.clone()).map(ended));
-        tasks.spawn(wills::authorize(Arc::clone(&context), Arc::clone(&will_fired), urgent).map(ended));
+        tasks.spawn(purges::follow(Arc::clone(&context), own_commands.0.clone()).boxed().map(ended));
+        tasks.spawn(quotas::commit_limits(Arc::clone(&context), urgent.clone()).map(Ok).boxed().map(ended));
+        tasks.spawn(quotas::evict(Arc::clone(&context), own_commands.0.clone()).boxed().map(ended));
+        tasks.spawn(events::follow(Arc::clone(&context), own_commands.0.clone()).boxed().map(ended));
+        tasks.spawn(rules::enable(Arc::clone(&context), urgent.clone()).boxed().map(ended));
+        tasks.spawn(
+            wills::authorize(Arc::clone(&context), Arc::clone(&will_fired), urgent).boxed().map(ended),
+        );
         let consumers = Consumers::new();
         let senders = consumers::run(Arc::clone(&context), Arc::clone(&consumers), own_commands.0.clone());
-        tasks.spawn(senders.map(ended));
+        tasks.spawn(senders.boxed().map(ended));
         Ok(LeaderDriver {
             context,
             term,

@@ -65,7 +65,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The dependencies of the driver.
 pub(super) struct LeaderContext {
-    pub(super) group: Group<MessageLog>,
+    pub(super) group: Group,
     pub(super) machine: Arc<MessageLog>,
     /// Credentials, nodes and settings.
     pub(super) cluster: Arc<Cluster>,

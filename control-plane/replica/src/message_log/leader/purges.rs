@@ -19,7 +19,6 @@ use super::{LeaderCommand, LeaderContext};
 use crate::blocking::run_blocking;
 use crate::clock::millis;
 use crate::error::Error;
-use crate::state::machine::CredentialStateMachine;
 
 /// Without a stored cursor, a new leader repeats the purges of the last lease period plus this time, in case
 /// its predecessor did not finish them.
@@ -136,7 +135,7 @@ fn first_cursor(context: &LeaderContext, stored: Option<PurgeCursor>) -> Result<
 }
 
 /// Returns a revision before which all stored changes are older than `time`.
-fn revision_before(group: &Group<CredentialStateMachine>, time: u64) -> Result<u64, Error> {
+fn revision_before(group: &Group, time: u64) -> Result<u64, Error> {
     let mut revision = group.reader()?.applied();
     while revision > 0 {
         revision = revision.saturating_sub(STRIDE);

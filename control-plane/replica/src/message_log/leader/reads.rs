@@ -6,7 +6,7 @@ use revoq_message_log::query::{SharedSubscription, SweepFinder, TenantUsage, Unc
 use revoq_message_log::{Position, Process, query};
 use tokio::sync::{Notify, mpsc};
 
-use super::{LeaderCommand, LeaderContext, MessageLog};
+use super::{LeaderCommand, LeaderContext};
 use crate::error::Error;
 
 /// The bytes of filters that are handed over at a time: about one frame, because one frame is sent per part.
@@ -67,7 +67,7 @@ pub(super) struct InitialStreamStatePart {
 /// Sends the claims of a process and, unless its stream was resumed, all filters. They are sent in parts, as
 /// fast as they are consumed, and `ready` is notified after each part.
 pub(super) fn filters(
-    group: &Group<MessageLog>,
+    group: &Group,
     process: &Process,
     is_resumed: bool,
     parts: &mpsc::Sender<InitialStreamStatePart>,

@@ -15,7 +15,6 @@ use tokio::task::spawn_blocking;
 use tracing::debug;
 
 use crate::error::Error;
-use crate::message_log::MessageLog;
 
 /// Counting offline sessions reads all sessions. The pause after a count is this many times its duration.
 const PAUSE_FACTOR: u32 = 50;
@@ -32,7 +31,7 @@ pub(super) struct OfflineSessionStatistics {
 
 impl OfflineSessionStatistics {
     /// Starts a count in the background, if one is due and the state has changed.
-    pub(super) fn refresh(self: &Arc<OfflineSessionStatistics>, group: Group<MessageLog>) {
+    pub(super) fn refresh(self: &Arc<OfflineSessionStatistics>, group: Group) {
         let (statistics, start) = (Arc::clone(self), Instant::now());
         let due = Arc::clone(&self.due).try_lock_owned().ok();
         let Some(mut due) = due.filter(|due| due.is_none_or(|due| due <= start)) else { return };
@@ -72,7 +71,7 @@ impl OfflineSessionStatistics {
     }
 }
 
-fn count(group: &Group<MessageLog>) -> Result<HashMap<String, OfflineSessionCounts>, Error> {
+fn count(group: &Group) -> Result<HashMap<String, OfflineSessionCounts>, Error> {
     let (reader, mut offline) = (group.reader()?, HashMap::new());
     if query::are_sessions_counted(&reader)? {
         return Ok(offline);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
 use revoq_consensus::Member;
 use revoq_credentials::Millis;
@@ -30,6 +31,7 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(SKEW_TOLERANCE_MS / 2);
 const CHECKPOINT_INTERVAL_MS: u64 = 60_000;
 
 /// Keeps cluster time current, stores it and logs skew, until `stop`.
+#[boxed]
 pub async fn run(state: Arc<CredentialState>, stop: CancellationToken) {
     let (mut log, mut saved) = (ClockSkewLogger::default(), Millis(0));
     while stop.run_until_cancelled(state.exchange_clocks()).await.is_some() {

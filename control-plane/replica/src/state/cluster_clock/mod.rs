@@ -9,6 +9,7 @@ mod skew;
 
 use std::sync::Arc;
 
+use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
 use revoq_credentials::Millis;
 use revoq_state::cluster::time::{ClusterTime, ClusterTimeCheckpoint, LocalClocks, PeerClockReading};
@@ -77,6 +78,7 @@ impl ClusterClock {
     }
 
     /// Stores the time in the data directory, if it is verified.
+    #[boxed]
     pub async fn save(&self, data: &DataDirectory) -> Result<(), Error> {
         let (clock, data) = (self.clone(), data.clone());
         run_blocking(move || {

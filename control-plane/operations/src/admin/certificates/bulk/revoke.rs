@@ -74,7 +74,7 @@ impl AdminOperations {
             true => Box::pin(self.count_revocations(permit, planner, response)).await,
             false => Box::pin(self.commit_revocations(permit, planner, &targets, response)).await,
         }?;
-        let assessment = Box::pin(self.assess_denial(targets, Revision(response.revision), dry_run)).await?;
+        let assessment = self.assess_denial(targets, Revision(response.revision), dry_run).await?;
         response.warnings.extend(withhold_success(&assessment.doubts, dry_run)?);
         if response.revision > 0 {
             response.revision = match response.credentials {

@@ -77,7 +77,7 @@ impl AdminOperations {
     async fn require_jwt_history(&self, dry_run: bool) -> Result<(), Error> {
         match dry_run {
             true => self.cluster.require_feature_for_change(Feature::DerivedDenials, true).await,
-            false => Box::pin(self.cluster.migrate_to_format_4()).await,
+            false => self.cluster.migrate_to_format_4().await,
         }
     }
 

@@ -34,7 +34,7 @@ impl AdminOperations {
         let permit = self.access.permit(caller, AdminAction::ConfigureSso)?;
         let provider = self.parse_provider(request)?;
         let party = RelyingParty::new(&self.read(permit).await?, provider)?;
-        let provider = Box::pin(party.discover()).await?;
+        let provider = party.discover().await?;
         self.change_sso(permit, SsoStep::Configure(provider.into())).await
     }
 
