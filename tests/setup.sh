@@ -6,7 +6,7 @@ export PATH=$PWD/target/nextest/bin:$PATH:/usr/sbin:/sbin:$PWD/target/vault/bin:
 
 # The commit of each release, oldest first.
 # shellcheck disable=SC2034
-released_commits=(0965c52 17c233c f75ae69)
+released_commits=(0965c52 17c233c f75ae69 39d3677)
 
 # skip TEXT…: reports what does not run, and why. tests/run repeats it in its summary.
 skip() {

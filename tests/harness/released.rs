@@ -1,12 +1,13 @@
 //! The binaries of earlier releases, which `tests/install-releases` provides.
 //!
-//! A test that uses them is in a module named `released`, or its name ends in `_with_releases`. `tests/run`
-//! reports those tests as skipped if the releases are unavailable.
+//! A test that uses them is in a module named `released`, or its name ends in `_with_releases`. Only
+//! `tests/run --full` runs those tests.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use async_recursion::async_recursion as boxed;
 use tokio::process::Command;
 
 use crate::process::run_with;
@@ -18,6 +19,8 @@ pub const FIRST: &str = "0965c52";
 pub const SECOND: &str = "17c233c";
 /// The third release, 0.3.0.
 pub const THIRD: &str = "f75ae69";
+/// The fourth release, 0.4.0.
+pub const FOURTH: &str = "39d3677";
 
 /// The binaries of a release.
 pub struct UnpackedRelease {
@@ -44,6 +47,7 @@ impl UnpackedRelease {
     }
 
     /// Like [`ClusterAccess::revoqctl_ok`], with the release's `revoqctl`.
+    #[boxed]
     pub async fn revoqctl_ok(&self, cluster: &ClusterAccess, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new(self.path("revoqctl"));
         command.args(arguments).args(["--timeout", "60s"]).current_dir(cluster.directory());

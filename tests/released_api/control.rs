@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use revoq_control::{
-    Args, Config, Error, Join, KeyEncryptionKey, Limits, NodeKind, Replica, Roster, Seal, SealError,
-    ServerFiles, Timings,
+    Args, Config, Error, ExtendedArgs, ExtendedConfig, Join, KeyEncryptionKey, Limits, NodeKind, Replica,
+    Roster, Seal, SealError, ServerFiles, Timings, Verification, verify_archive,
 };
 use revoq_proto::secret::Secret;
 use zeroize::Zeroizing;
@@ -54,6 +54,18 @@ pub(crate) async fn run(address: SocketAddr) -> Result<(), Error> {
     }
     replica.shutdown().await;
     Ok(())
+}
+
+pub(crate) async fn run_with_archive(address: SocketAddr) -> Result<Replica, Error> {
+    let _: [fn(&ExtendedArgs) -> _; 2] = [ExtendedConfig::load, ExtendedConfig::load_partial];
+    let mut config = ExtendedConfig::from(config(address));
+    config.archive = None::<String>;
+    config.archive_keep = 1_usize;
+    config.archive_every = Duration::ZERO;
+    config.journal_bytes = None::<u64>;
+    let Verification { point: _, compared } = verify_archive("archive".as_ref(), &config.base).await?;
+    let _: Result<String, String> = compared;
+    Replica::start_extended(config).await
 }
 
 fn config(address: SocketAddr) -> Config {

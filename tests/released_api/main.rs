@@ -1,4 +1,4 @@
-//! A program written against the public Rust API of release 0.3.0. CI compiles it, and nothing runs it.
+//! A program written against the public Rust API of release 0.4.0. CI compiles it, and nothing runs it.
 //!
 //! Its struct literals name every field, so a new field breaks it. If it no longer compiles, restore the API
 //! instead of changing this program. Extend it with each release.
@@ -11,14 +11,15 @@ mod proto;
 use std::path::PathBuf;
 
 use revoq_broker::{Broker, Listener, ListenerKind};
-use revoq_control::Replica;
+use revoq_control::{Replica, Verification};
 use revoq_local::{BrokerAddresses, Cluster, ConfigFiles, Layout, Options, Ports, ReplicaAddresses};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let address = "127.0.0.1:0".parse()?;
+    let address = revoq_local::reserve_address()?;
     mqtt::round_trip()?;
     control::run(address).await?;
+    control::run_with_archive(address).await?;
     broker::run(address).await?;
 
     let options = Options {
@@ -30,6 +31,9 @@ async fn main() -> anyhow::Result<()> {
         listeners: vec![Listener::new(ListenerKind::Quic, address)],
         config_files: ConfigFiles { broker: None, control: None },
     };
+    let _: Verification = options.verify_archive("archive".as_ref()).await?;
+    let _: Cluster =
+        Cluster::start_control_plane_with_archive(options.clone(), None::<PathBuf>, None::<String>).await?;
     let mut cluster = Cluster::start(options).await?;
     cluster.wait_ready().await?;
     let Layout { replicas, brokers } = cluster.layout();

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use rcgen::RevocationReason;
 use revoq_mqtt::Version;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::released::{FIRST, SECOND, THIRD, UnpackedRelease};
+use revoq_tests::released::{FIRST, FOURTH, SECOND, THIRD, UnpackedRelease};
 use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet};
 
 use super::current;
@@ -78,6 +78,11 @@ pub(super) const SINCE_THIRD: Commands = Commands {
         "jwt revoke sso --jti stolen --yes --wait",
     ],
     lists: &["crl list", "jwt list", "renewal token list"],
+};
+
+pub(super) const SINCE_FOURTH: Commands = Commands {
+    changes: &["sso map support --role auditor", "setting set presence_address off"],
+    lists: &["sso mappings"],
 };
 
 pub(super) fn words(line: &str) -> Vec<&str> {
@@ -164,4 +169,9 @@ async fn revoqctl_of_the_second_release_administers_a_current_cluster() -> Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoqctl_of_the_third_release_administers_a_current_cluster() -> Result<()> {
     administer(THIRD, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoqctl_of_the_fourth_release_administers_a_current_cluster() -> Result<()> {
+    administer(FOURTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH]).await
 }

@@ -4,12 +4,12 @@ use anyhow::{Context, Result, ensure};
 use revoq_local::{Layout, Ports};
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
-use revoq_tests::released::{FIRST, SECOND, THIRD, UnpackedRelease};
+use revoq_tests::released::{FIRST, FOURTH, SECOND, THIRD, UnpackedRelease};
 use revoq_tests::{MqttTestClient, ProcessFleet, packets, until};
 use serde_json::Value;
 
 use super::commands::{
-    Commands, SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, expect_admission, leaf, populate, words,
+    Commands, SINCE_FIRST, SINCE_FOURTH, SINCE_SECOND, SINCE_THIRD, expect_admission, leaf, populate, words,
 };
 use super::{TIMEOUT, current, start_released};
 
@@ -135,17 +135,26 @@ async fn the_data_of_the_second_release_opens_without_loss_and_is_migrated() -> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_of_the_third_release_opens_without_loss() -> Result<()> {
-    let (release, commands) = (UnpackedRelease::find(THIRD)?, [SINCE_FIRST, SINCE_SECOND, SINCE_THIRD]);
+    populate_and_upgrade(THIRD, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_the_fourth_release_opens_without_loss() -> Result<()> {
+    populate_and_upgrade(FOURTH, &[SINCE_FIRST, SINCE_SECOND, SINCE_THIRD, SINCE_FOURTH]).await
+}
+
+async fn populate_and_upgrade(commit: &str, commands: &[Commands]) -> Result<()> {
+    let release = UnpackedRelease::find(commit)?;
     let fleet = start_released(&release, current(3)).await?;
     fleet.wait_message_log().await?;
-    populate(&release, &fleet, &commands).await?;
+    populate(&release, &fleet, commands).await?;
     enqueue(&fleet).await?;
     until("the certificate is activated", TIMEOUT, || async {
         let log = release.revoqctl_ok(&fleet, &words("audit list --all --output json")).await?;
         Ok(log.contains("\"activate\"").then_some(()))
     })
     .await?;
-    upgrade_without_loss(&release, &fleet, &commands).await?;
+    upgrade_without_loss(&release, &fleet, commands).await?;
     expect_queued(&fleet).await
 }
 

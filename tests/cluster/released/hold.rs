@@ -1,4 +1,4 @@
-//! An upgrade from the third release can be rolled back until it is final.
+//! An upgrade can be rolled back until it is final.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use rcgen::RevocationReason::KeyCompromise;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
-use revoq_tests::released::{THIRD, UnpackedRelease};
+use revoq_tests::released::{FOURTH, THIRD, UnpackedRelease};
 use revoq_tests::{FleetConfig, LeafCertificate, MqttTestClient, ProcessFleet, packets, until};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -75,7 +75,7 @@ async fn expect_traffic(count: &watch::Sender<u64>) -> Result<()> {
 }
 
 /// Only the last replica has the hold, which must bind the others too.
-async fn upgrade_with_hold(fleet: &ProcessFleet, count: &watch::Sender<u64>) -> Result<()> {
+async fn upgrade_replicas_with_hold(fleet: &ProcessFleet, count: &watch::Sender<u64>) -> Result<()> {
     for (n, variables) in [vec![], vec![], vec![HOLD]].iter().enumerate() {
         fleet.replica_process(n).terminate(TIMEOUT).await?;
         fleet.replica_process(n).replace_binary(binary("revoq-control")?).await;
@@ -83,6 +83,11 @@ async fn upgrade_with_hold(fleet: &ProcessFleet, count: &watch::Sender<u64>) -> 
         fleet.wait_ready().await?;
         expect_traffic(count).await?;
     }
+    Ok(())
+}
+
+async fn upgrade_with_hold(fleet: &ProcessFleet, count: &watch::Sender<u64>) -> Result<()> {
+    upgrade_replicas_with_hold(fleet, count).await?;
     fails(fleet, FINALIZE, "broker-1").await?;
     fails(fleet, "cluster authority renew", "authority-renewal").await?;
     fleet.upgrade_broker(0).await?;
@@ -129,15 +134,54 @@ async fn expect_registered(fleet: &ProcessFleet, leaves: &[LeafCertificate]) -> 
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_traffic_without_loss() -> Result<()> {
-    let release = UnpackedRelease::find(THIRD)?;
-    let fleet = &start_released(&release, current(3)).await?;
-    let (leaf, count) = (&fleet.issue("meter").await?.leaf, &watch::Sender::new(0));
+/// Runs `steps` while a client publishes. Afterwards, offline subscribers must receive every acknowledged message.
+async fn under_traffic(
+    fleet: &ProcessFleet,
+    count: &watch::Sender<u64>,
+    steps: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let leaf = &fleet.issue("meter").await?.leaf;
     for (id, filter) in SUBSCRIBERS {
         connect(fleet, leaf, id).await?.subscribe(filter).await?;
     }
     fleet.wait_feature("session-ordering").await?;
+    tokio::select! {
+        done = steps => done?,
+        failed = publish(fleet, leaf, count) => failed?,
+    }
+    let acknowledged = *count.borrow();
+    for (id, _) in SUBSCRIBERS {
+        let (mut client, mut expected) = (connect(fleet, leaf, id).await?, 0);
+        while expected < acknowledged {
+            let number: u64 = std::str::from_utf8(&client.next_message().await?.payload)?.parse()?;
+            ensure!(number <= expected, "{id} received message {number}, but not {expected}");
+            expected = expected.max(number + 1);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgrade_from_the_fourth_release_is_rolled_back_under_traffic_without_loss() -> Result<()> {
+    let release = UnpackedRelease::find(FOURTH)?;
+    let (fleet, count) = (&start_released(&release, current(3)).await?, &watch::Sender::new(0));
+    let steps = async {
+        upgrade_replicas_with_hold(fleet, count).await?;
+        let leaves = register_and_revoke(fleet).await?;
+        fleet.upgrade_broker(0).await?;
+        expect_registered(fleet, &leaves).await?;
+        roll_back(fleet, &release, count).await?;
+        expect_registered(fleet, &leaves).await
+    };
+    under_traffic(fleet, count, Box::pin(steps)).await?;
+    fleet.wait_for_agreement(TIMEOUT).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_traffic_without_loss() -> Result<()> {
+    let release = UnpackedRelease::find(THIRD)?;
+    let fleet = &start_released(&release, current(3)).await?;
+    let count = &watch::Sender::new(0);
     std::fs::write(fleet.directory().join("jwt.secret"), [b's'; 64])?;
     let trust = "jwt trust sso --issuer sso --audience mqtt --secret-file jwt.secret";
     let steps = async {
@@ -152,19 +196,7 @@ async fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_traffic_with
         expect_registered(fleet, &leaves).await?;
         expect_traffic(count).await
     };
-    tokio::select! {
-        done = Box::pin(steps) => done?,
-        failed = publish(fleet, leaf, count) => failed?,
-    }
-    let acknowledged = *count.borrow();
-    for (id, _) in SUBSCRIBERS {
-        let (mut client, mut expected) = (connect(fleet, leaf, id).await?, 0);
-        while expected < acknowledged {
-            let number: u64 = std::str::from_utf8(&client.next_message().await?.payload)?.parse()?;
-            ensure!(number <= expected, "{id} received message {number}, but not {expected}");
-            expected = expected.max(number + 1);
-        }
-    }
+    under_traffic(fleet, count, Box::pin(steps)).await?;
     fleet.revoqctl_ok(&words(trust)).await?;
     fleet.wait_for_agreement(TIMEOUT).await.map(drop)
 }

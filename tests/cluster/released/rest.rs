@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_tests::ProcessFleet;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{OutputFollower, run_with};
-use revoq_tests::released::{SECOND, THIRD, UnpackedRelease};
+use revoq_tests::released::{FOURTH, SECOND, THIRD, UnpackedRelease};
 use serde_json::Value;
 
 use super::commands::words;
@@ -17,6 +17,8 @@ use crate::rest_client::RestClient;
 const CALLS: &str = include_str!("calls.txt");
 /// Calls of routes that the third release added. They follow [`CALLS`].
 const THIRD_CALLS: &str = include_str!("third_calls.txt");
+/// The same for the fourth release. `{peer}` is the address of a server that never responds.
+const FOURTH_CALLS: &str = include_str!("fourth_calls.txt");
 const PARAMETERS: [(&str, &str); 4] =
     [("{name}", "example"), ("{username}", "example"), ("{key}", "stale_grace"), ("{revision}", "1")];
 
@@ -87,6 +89,13 @@ async fn every_route_of_the_second_release_responds_as_it_did() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn routes_of_the_third_release_respond_as_they_did() -> Result<()> {
     compare(THIRD, &[CALLS, THIRD_CALLS].concat()).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn routes_of_the_fourth_release_respond_as_they_did() -> Result<()> {
+    let peer = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let calls = FOURTH_CALLS.replace("{peer}", &peer.local_addr()?.to_string());
+    compare(FOURTH, &[CALLS, THIRD_CALLS, &calls].concat()).await.map(drop)
 }
 
 /// Makes the calls to a release and to the current binaries. Returns the method and path of the release's
