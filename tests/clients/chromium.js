@@ -10,7 +10,7 @@ const { chromium } = require("playwright-core");
 // Background services would contact hosts that a test machine may not reach.
 const QUIET = ["--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
 // The headless shell has the same engine, and needs less CPU time.
-const PROGRAMS = ["chromium-headless-shell", "chromium"];
+const PROGRAMS = ["chromium-headless-shell", "chromium", "chromium-browser"];
 const AXE = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
 
 function launch(...flags) {

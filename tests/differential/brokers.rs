@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-const MOSQUITTO: &str = "/usr/sbin/mosquitto";
+const MOSQUITTO: &str = "mosquitto";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Another process can take the chosen port before mosquitto binds it.
 const START_ATTEMPTS: usize = 5;
@@ -95,7 +95,7 @@ impl RunningBroker {
 }
 
 async fn start_revoq(target: BrokerUnderTest, nodes: usize, sessions: &str) -> Result<RunningBroker> {
-    let lab = Box::pin(InProcessTestCluster::start(1, nodes)).await?;
+    let lab = InProcessTestCluster::start(1, nodes).await?;
     lab.set("sessions", sessions).await?;
     lab.set("client_certificate", "optional").await?;
     lab.wait_linked().await?;

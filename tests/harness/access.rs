@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use async_recursion::async_recursion as boxed;
 use revoq_broker::ListenerKind;
 use revoq_mqtt::{Connect, Version};
 use revoq_proto::client::{Identity, Options as ClientOptions, Tls, endpoint};
@@ -35,6 +36,7 @@ pub const TENANT: &str = "default";
 pub const AUTHORITY: &str = "factory";
 
 /// Requests a state transition over `channel`.
+#[boxed]
 pub async fn change_state(
     channel: Channel,
     transition: v1::Transition,
@@ -51,6 +53,7 @@ pub async fn change_state(
 }
 
 /// Issues a certificate with a generated key over `channel`.
+#[boxed]
 pub async fn issue(
     channel: Channel,
     tenant: &str,
@@ -180,6 +183,7 @@ impl ClusterAccess {
     }
 
     /// Creates an authority in the tenant `default`.
+    #[boxed]
     pub async fn create_authority(&self, name: &str) -> Result<v1::Authority> {
         let request =
             v1::CreateAuthorityRequest { tenant: TENANT.into(), name: name.into(), ..Default::default() };
@@ -188,16 +192,19 @@ impl ClusterAccess {
     }
 
     /// Issues a certificate with a generated key from the authority `factory`.
+    #[boxed]
     pub async fn issue(&self, device: &str) -> Result<DeviceWithCertificate> {
         self.issue_by(AUTHORITY, device).await
     }
 
     /// Issues a certificate with a generated key from `authority`.
+    #[boxed]
     pub async fn issue_by(&self, authority: &str, device: &str) -> Result<DeviceWithCertificate> {
         self.issue_in(TENANT, authority, device).await
     }
 
     /// Issues a certificate with a generated key in `tenant`.
+    #[boxed]
     pub async fn issue_in(
         &self,
         tenant: &str,
@@ -208,6 +215,7 @@ impl ClusterAccess {
     }
 
     /// Like [`Self::issue`], but the certificate is valid for `ttl_ms` milliseconds.
+    #[boxed]
     pub async fn issue_for(&self, device: &str, ttl_ms: u64) -> Result<DeviceWithCertificate> {
         let request = v1::IssueCertificateRequest {
             tenant: TENANT.into(),
@@ -220,6 +228,7 @@ impl ClusterAccess {
     }
 
     /// Registers an existing leaf certificate.
+    #[boxed]
     pub async fn register(&self, device: &str, certificate: &[u8]) -> Result<v1::Certificate, Status> {
         let channel = self.channel(0).map_err(|error| Status::internal(error.to_string()))?;
         let request = v1::RegisterCertificateRequest {
@@ -232,11 +241,13 @@ impl ClusterAccess {
     }
 
     /// Registers an existing token for a device in the tenant `default`.
+    #[boxed]
     pub async fn create_token(&self, device: &str, text: &str) -> Result<v1::Token> {
         self.create_token_until(device, text, 0).await
     }
 
     /// Like [`Self::create_token`], with an expiry in milliseconds since the Unix epoch. 0 means no expiry.
+    #[boxed]
     pub async fn create_token_until(&self, device: &str, text: &str, not_after_ms: u64) -> Result<v1::Token> {
         let (tenant, device, text) = (TENANT.into(), device.into(), text.into());
         let request = v1::CreateTokenRequest { tenant, device, not_after_ms, text };
@@ -245,6 +256,7 @@ impl ClusterAccess {
     }
 
     /// Requests a state transition from replica `n`.
+    #[boxed]
     pub async fn transition(
         &self,
         n: usize,
@@ -257,6 +269,7 @@ impl ClusterAccess {
     }
 
     /// Waits until the fence of a revision is complete, and returns the last update.
+    #[boxed]
     pub async fn fence(&self, n: usize, revision: u64) -> Result<v1::FenceUpdate> {
         let mut client = v1::credentials_client::CredentialsClient::new(self.channel(n)?);
         let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
@@ -272,6 +285,7 @@ impl ClusterAccess {
     }
 
     /// Returns the current state of a revision's fence.
+    #[boxed]
     pub async fn first_fence_update(&self, n: usize, revision: u64) -> Result<v1::FenceUpdate> {
         let mut client = v1::credentials_client::CredentialsClient::new(self.channel(n)?);
         let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
@@ -280,6 +294,7 @@ impl ClusterAccess {
     }
 
     /// Requests a state transition from replica `n` and waits for its fence.
+    #[boxed]
     pub async fn change(
         &self,
         n: usize,
@@ -291,6 +306,7 @@ impl ClusterAccess {
     }
 
     /// Sets a replicated setting and waits for its fence.
+    #[boxed]
     pub async fn set(&self, key: &str, value: &str) -> Result<v1::FenceUpdate> {
         let request = v1::SetSettingRequest { key: key.into(), value: value.into(), before: None };
         let response =
@@ -301,6 +317,7 @@ impl ClusterAccess {
     /// Sets `sessions` to the value of `REVOQ_SESSIONS` (`node` or `replicated`), if that variable is set.
     ///
     /// A test that needs a specific mode sets `sessions` itself afterwards.
+    #[boxed]
     pub async fn set_sessions(&self) -> Result<()> {
         if let Ok(mode) = std::env::var("REVOQ_SESSIONS") {
             self.set("sessions", &mode).await?;
@@ -309,6 +326,7 @@ impl ClusterAccess {
     }
 
     /// Applies a policy to `clients` and waits for its fence.
+    #[boxed]
     pub async fn apply_policy(
         &self,
         name: &str,
@@ -324,6 +342,7 @@ impl ClusterAccess {
     }
 
     /// Returns the cluster status as replica `n` reports it.
+    #[boxed]
     pub async fn status(&self, n: usize) -> Result<v1::ClusterStatusResponse, Status> {
         let channel = self.channel(n).map_err(|error| Status::internal(error.to_string()))?;
         let mut request = tonic::Request::new(v1::ClusterStatusRequest {});
@@ -333,6 +352,7 @@ impl ClusterAccess {
 
     /// Waits until the cluster has enabled a feature. The leader enables the features of the message log one
     /// after another, shortly after the log starts.
+    #[boxed]
     pub async fn wait_feature(&self, feature: &str) -> Result<()> {
         until(&format!("{feature} is enabled"), Duration::from_secs(60), || async {
             let features = self.status(0).await.map(|status| status.features).unwrap_or_default();
@@ -342,6 +362,7 @@ impl ClusterAccess {
     }
 
     /// All live sessions.
+    #[boxed]
     pub async fn sessions(&self) -> Result<v1::ListSessionsResponse> {
         let request = v1::ListSessionsRequest { limit: 10_000, ..Default::default() };
         let mut client = v1::sessions_client::SessionsClient::new(self.channel(0)?);
@@ -368,6 +389,7 @@ impl ClusterAccess {
     }
 
     /// Returns whether broker `n` reports ready, and the response body.
+    #[boxed]
     pub async fn readiness(&self, n: usize) -> Result<(bool, String)> {
         let (code, text) = http::get(self.brokers[n].http, "/readyz").await?;
         Ok((code == 200, text))
@@ -379,6 +401,7 @@ impl ClusterAccess {
     }
 
     /// Connects a device to broker `n` with MQTT 5.0.
+    #[boxed]
     pub async fn connect(
         &self,
         n: usize,
@@ -390,6 +413,7 @@ impl ClusterAccess {
     }
 
     /// Like [`Self::connect`], but returns a rejection as the inner error.
+    #[boxed]
     pub async fn try_connect(
         &self,
         n: usize,
@@ -400,6 +424,7 @@ impl ClusterAccess {
     }
 
     /// Like [`Self::connect`], with a custom CONNECT.
+    #[boxed]
     pub async fn connect_with(
         &self,
         n: usize,
@@ -412,6 +437,7 @@ impl ClusterAccess {
     }
 
     /// Connects to broker `n`, retrying for up to `limit` while it rejects the client.
+    #[boxed]
     pub async fn connect_retrying(
         &self,
         n: usize,
@@ -427,6 +453,7 @@ impl ClusterAccess {
     }
 
     /// Connects to broker `n` with any certificate. Returns `None` if the client is rejected.
+    #[boxed]
     pub async fn connect_leaf(
         &self,
         n: usize,
@@ -437,6 +464,7 @@ impl ClusterAccess {
     }
 
     /// Opens a TLS connection to broker `n` for a byte-level client, without sending CONNECT.
+    #[boxed]
     pub async fn open_raw(
         &self,
         n: usize,
@@ -468,11 +496,13 @@ impl ClusterAccess {
     }
 
     /// Runs `revoqctl` as the first administrator.
+    #[boxed]
     pub async fn revoqctl(&self, arguments: &[&str]) -> Result<ProcessOutput> {
         run_with(&mut self.revoqctl_command(arguments)?).await
     }
 
     /// Like [`Self::revoqctl`], but requires success and returns the standard output.
+    #[boxed]
     pub async fn revoqctl_ok(&self, arguments: &[&str]) -> Result<String> {
         let done = self.revoqctl(arguments).await?;
         anyhow::ensure!(done.code == 0, "revoqctl {arguments:?}: {done:?}");
@@ -480,17 +510,20 @@ impl ClusterAccess {
     }
 
     /// Like [`Self::revoqctl_ok`], but requests and parses JSON.
+    #[boxed]
     pub async fn revoqctl_json(&self, arguments: &[&str]) -> Result<serde_json::Value> {
         let out = self.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?;
         serde_json::from_str(&out).context(out)
     }
 
     /// Waits until every broker has a link to every other. All brokers must be running.
+    #[boxed]
     pub async fn wait_linked(&self) -> Result<()> {
         self.wait_links(0..self.brokers(), self.brokers() - 1).await
     }
 
     /// Waits until every broker holds a lease from the message log's leader.
+    #[boxed]
     pub async fn wait_message_log(&self) -> Result<()> {
         for n in 0..self.brokers() {
             until("the message log is available", LINK_TIMEOUT, || async {
@@ -502,6 +535,7 @@ impl ClusterAccess {
     }
 
     /// Waits until each of `brokers` has at least `links` mesh links.
+    #[boxed]
     pub async fn wait_links(&self, brokers: Range<usize>, links: usize) -> Result<()> {
         until("the brokers have established their mesh links", LINK_TIMEOUT, || async {
             for n in brokers.clone() {
@@ -515,6 +549,7 @@ impl ClusterAccess {
     }
 
     /// Waits until [`Self::metric`] returns `value`.
+    #[boxed]
     pub async fn wait_metric(&self, n: usize, name: &str, label: &str, value: f64) -> Result<()> {
         until(&format!("{name}{{{label}}} of broker {n} is {value}"), METRIC_TIMEOUT, || async {
             Ok((self.metric(n, name, label).await? == value).then_some(()))
@@ -523,11 +558,13 @@ impl ClusterAccess {
     }
 
     /// All metrics of broker `n`.
+    #[boxed]
     pub async fn metrics(&self, n: usize) -> Result<String> {
         http::page(self.brokers[n].http, "/metrics").await
     }
 
     /// The sum of a metric of broker `n` over the rows that contain `label`.
+    #[boxed]
     pub async fn metric(&self, n: usize, name: &str, label: &str) -> Result<f64> {
         http::metric(self.brokers[n].http, name, label).await
     }

@@ -8,6 +8,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use async_recursion::async_recursion as boxed;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 use tokio::sync::Mutex;
@@ -66,11 +67,13 @@ impl NodeProcess {
     }
 
     /// Replaces the binary for subsequent starts.
+    #[boxed]
     pub async fn replace_binary(&self, binary: PathBuf) {
         *self.binary.lock().await = binary;
     }
 
     /// Whether the process was started and has not exited.
+    #[boxed]
     pub async fn is_running(&self) -> Result<bool> {
         match &mut *self.running.lock().await {
             Some(child) => Ok(child.try_wait()?.is_none()),
@@ -79,16 +82,19 @@ impl NodeProcess {
     }
 
     /// The resident memory in KiB.
+    #[boxed]
     pub async fn resident_kib(&self) -> Result<u64> {
         status_field(&self.proc_directory().await?, "VmRSS").with_context(|| self.host.to_string())
     }
 
     /// The peak resident memory in KiB.
+    #[boxed]
     pub async fn resident_peak_kib(&self) -> Result<u64> {
         status_field(&self.proc_directory().await?, "VmHWM").with_context(|| self.host.to_string())
     }
 
     /// The number of voluntary context switches, summed over all threads.
+    #[boxed]
     pub async fn context_switches(&self) -> Result<u64> {
         let mut context_switches = 0;
         for thread in std::fs::read_dir(self.proc_directory().await?.join("task"))? {
@@ -99,6 +105,7 @@ impl NodeProcess {
     }
 
     /// The CPU time used so far, summed over all threads.
+    #[boxed]
     pub async fn cpu_time(&self) -> Result<Duration> {
         let mut nanoseconds = 0;
         for thread in std::fs::read_dir(self.proc_directory().await?.join("task"))? {
@@ -110,6 +117,7 @@ impl NodeProcess {
     }
 
     /// The ID of the running process.
+    #[boxed]
     pub async fn id(&self) -> Result<u32> {
         self.running.lock().await.as_ref().and_then(Child::id).with_context(|| self.not_running())
     }
@@ -119,18 +127,21 @@ impl NodeProcess {
     }
 
     /// Sends SIGKILL and waits for the process to exit.
+    #[boxed]
     pub async fn kill(&self) -> Result<()> {
         let mut child = self.running.lock().await.take().with_context(|| self.not_running())?;
         child.kill().await.with_context(|| format!("killing {}", self.host))
     }
 
     /// Sends SIGTERM and returns the exit status.
+    #[boxed]
     pub async fn terminate(&self, limit: Duration) -> Result<ExitStatus> {
         self.signal(Signal::TERM).await?;
         self.wait_for_exit(limit).await
     }
 
     /// Sends SIGSTOP and waits until all threads have stopped.
+    #[boxed]
     pub async fn pause(&self) -> Result<()> {
         let pid = self.signal(Signal::STOP).await?;
         let what = format!("{} stops", self.host);
@@ -138,6 +149,7 @@ impl NodeProcess {
     }
 
     /// Sends SIGCONT.
+    #[boxed]
     pub async fn resume(&self) -> Result<()> {
         self.signal(Signal::CONT).await.map(|_| ())
     }
@@ -153,6 +165,7 @@ impl NodeProcess {
     }
 
     /// Waits for the process to exit, and returns the exit status.
+    #[boxed]
     pub async fn wait_for_exit(&self, limit: Duration) -> Result<ExitStatus> {
         let what = format!("{} exits", self.host);
         let status = until(&what, limit, || async {

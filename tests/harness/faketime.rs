@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use crate::fleet::ProcessFleet;
+use crate::process::system_library;
 
 /// The wall clock of one replica, which a test can set at run time. Monotonic clocks are unaffected.
 pub struct FakeClock {
@@ -34,7 +35,7 @@ impl FakeClock {
 
     /// The variables that make a process use this clock.
     pub fn environment(&self) -> Result<[(&'static str, String); 5]> {
-        let library = libfaketime_path()?;
+        let library = system_library("faketime/libfaketimeMT.so.1")?;
         let variables = [
             ("LD_PRELOAD", library.to_str().context("the path is not UTF-8")?),
             ("FAKETIME_TIMESTAMP_FILE", self.file.to_str().context("the path is not UTF-8")?),
@@ -51,10 +52,4 @@ impl FakeClock {
         std::fs::write(&new, format!("{seconds:+}\n"))?;
         Ok(std::fs::rename(new, &self.file)?)
     }
-}
-
-fn libfaketime_path() -> Result<PathBuf> {
-    let directories = std::fs::read_dir("/usr/lib")?.flatten();
-    let mut candidates = directories.map(|directory| directory.path().join("faketime/libfaketimeMT.so.1"));
-    candidates.find(|path| path.is_file()).context("install the package libfaketime")
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use async_recursion::async_recursion as boxed;
 use futures_util::future::join_all;
 use revoq_broker::ListenerKind;
 use revoq_proto::v1;
@@ -149,6 +150,7 @@ impl Deref for ProcessFleet {
 
 impl ProcessFleet {
     /// Starts the cluster, and waits until every replica is a voter and every broker is ready.
+    #[boxed]
     pub async fn start(config: FleetConfig) -> Result<ProcessFleet> {
         ensure!(config.replicas > 0, "a cluster needs at least one replica");
         let directory = TempDir::with_prefix("revoq-")?;
@@ -265,17 +267,20 @@ impl ProcessFleet {
     }
 
     /// The sum of a metric of replica `n`.
+    #[boxed]
     pub async fn replica_metric(&self, n: usize, name: &str) -> Result<f64> {
         http::metric(self.replicas[n].http.reached, name, "").await
     }
 
     /// All metrics of replica `n`.
+    #[boxed]
     pub async fn replica_metrics(&self, n: usize) -> Result<String> {
         http::page(self.replicas[n].http.reached, "/metrics").await
     }
 
     /// Starts the stopped replica `n` from its data directory. If the directory is empty, the replica joins
     /// the cluster.
+    #[boxed]
     pub async fn start_replica(&self, n: usize) -> Result<()> {
         let replica = &self.replicas[n];
         if self.has_static_peers || replica.data.join("node.toml").exists() {
@@ -289,12 +294,14 @@ impl ProcessFleet {
     }
 
     /// Starts the stopped replica `n` with additional environment variables.
+    #[boxed]
     pub async fn start_replica_with(&self, n: usize, variables: &[(&str, &str)]) -> Result<()> {
         self.replicas[n].daemon.start(&self.hosts, variables).await
     }
 
     /// Removes the stopped replica `n` from the cluster and empties its data directory, so that it joins as a
     /// new member on its next start.
+    #[boxed]
     pub async fn wipe_replica(&self, n: usize) -> Result<()> {
         ensure!(!self.replicas[n].daemon.is_running().await?, "replica {n} is still running");
         let leader = self.leader().await?;
@@ -313,6 +320,7 @@ impl ProcessFleet {
     }
 
     /// Restarts replica `n` with the current binary, and waits until the cluster is ready.
+    #[boxed]
     pub async fn upgrade_replica(&self, n: usize) -> Result<()> {
         self.replica_process(n).terminate(START_TIMEOUT).await?;
         self.replica_process(n).replace_binary(binary("revoq-control")?).await;
@@ -321,6 +329,7 @@ impl ProcessFleet {
     }
 
     /// Suspends a new device, and returns the revision once replica 0 has stored its fence. Needs the feature `access`.
+    #[boxed]
     pub async fn store_a_fence(&self) -> Result<u64> {
         let suspend = async |device| {
             let selector = self.issue(device).await?.selector();
@@ -338,6 +347,7 @@ impl ProcessFleet {
     }
 
     /// Restarts broker `n` with the current binary, and waits until it is ready.
+    #[boxed]
     pub async fn upgrade_broker(&self, n: usize) -> Result<()> {
         self.broker_process(n).terminate(START_TIMEOUT).await?;
         self.broker_process(n).replace_binary(binary("revoq-broker")?).await;
@@ -346,6 +356,7 @@ impl ProcessFleet {
     }
 
     /// Starts broker `n`, which is not running. It joins as a new node.
+    #[boxed]
     pub async fn start_broker(&self, n: usize) -> Result<()> {
         let (by_token, by_secret) = ("REVOQ_BROKER_JOIN_TOKEN", "REVOQ_BROKER_JOIN_SECRET");
         let token = if self.has_static_peers {
@@ -357,11 +368,13 @@ impl ProcessFleet {
     }
 
     /// Starts broker `n` with additional environment variables, which must include a join token or secret.
+    #[boxed]
     pub async fn start_broker_with(&self, n: usize, variables: &[(&str, &str)]) -> Result<()> {
         self.brokers[n].daemon.start(&self.hosts, variables).await
     }
 
     /// The replicas that are running, whether or not they respond.
+    #[boxed]
     pub async fn running_replicas(&self) -> Result<Vec<usize>> {
         let mut running = Vec::new();
         for (n, replica) in self.replicas.iter().enumerate() {
@@ -373,11 +386,13 @@ impl ProcessFleet {
     }
 
     /// Waits until a majority of all replicas agrees on a leader, and returns its index.
+    #[boxed]
     pub async fn leader(&self) -> Result<usize> {
         until("a majority agrees on a leader", START_TIMEOUT, || async { self.known_leader().await }).await
     }
 
     /// The index of a replica that reports being the leader of the message log.
+    #[boxed]
     pub async fn messages_leader(&self) -> Option<usize> {
         for n in 0..self.replicas.len() {
             if self.replica_metric(n, "revoq_control_messages_leader").await.is_ok_and(|leads| leads == 1.0) {
@@ -388,6 +403,7 @@ impl ProcessFleet {
     }
 
     /// Waits for up to `limit` until a replica leads the message log, and returns its index.
+    #[boxed]
     pub async fn wait_messages_leader(&self, limit: Duration) -> Result<usize> {
         until("the message log has a leader", limit, || async { Ok(self.messages_leader().await) }).await
     }
@@ -412,6 +428,7 @@ impl ProcessFleet {
     }
 
     /// Waits until every running replica is a voter or the leader, and every running node is ready.
+    #[boxed]
     pub async fn wait_ready(&self) -> Result<()> {
         let running = self.running_replicas().await?;
         until("every replica is a voter", START_TIMEOUT, || async {
@@ -442,16 +459,19 @@ impl ProcessFleet {
     }
 
     /// Whether replica `n` reports ready.
+    #[boxed]
     pub async fn replica_ready(&self, n: usize) -> bool {
         returns_ok(self.replicas[n].http, "/readyz").await
     }
 
     /// The status code and body of a monitoring page of replica `n`.
+    #[boxed]
     pub async fn replica_page(&self, n: usize, path: &str) -> Result<(u16, String)> {
         http::get(self.replicas[n].http.reached, path).await
     }
 
     /// Waits until broker `n` is ready.
+    #[boxed]
     pub async fn broker_ready(&self, n: usize, limit: Duration) -> Result<()> {
         let ready = || async { Ok(returns_ok(self.brokers[n].http, "/readyz").await.then_some(())) };
         until(&format!("{} is ready", TestClusterHost::Broker(n)), limit, ready).await
@@ -460,6 +480,7 @@ impl ProcessFleet {
     /// Waits until all running replicas are at the same revision, and returns it with the digest.
     ///
     /// Fails if the digests differ. No changes may be in progress.
+    #[boxed]
     pub async fn wait_for_agreement(&self, limit: Duration) -> Result<(u64, Vec<u8>)> {
         let running = self.running_replicas().await?;
         let last = until("all replicas are at the same revision", limit, || async {

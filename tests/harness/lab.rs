@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Deref;
 
 use anyhow::{Context, Result};
+use async_recursion::async_recursion as boxed;
 use revoq_broker::{Listener, ListenerKind};
 use revoq_local::{Cluster, ConfigFiles, Options, Ports};
 use tempfile::TempDir;
@@ -42,6 +43,7 @@ impl Deref for InProcessTestCluster {
 
 impl InProcessTestCluster {
     /// Starts a new cluster and waits until it is ready.
+    #[boxed]
     pub async fn start(replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
         let directory = TempDir::new()?;
         let lab = InProcessTestCluster::open(directory, replicas, brokers).await?;
@@ -71,11 +73,13 @@ impl InProcessTestCluster {
     }
 
     /// Starts the cluster stored in the subdirectory `data` of `directory`, or a new one.
+    #[boxed]
     pub async fn open(directory: TempDir, replicas: usize, brokers: usize) -> Result<InProcessTestCluster> {
         InProcessTestCluster::open_with_control(directory, replicas, brokers, "").await
     }
 
     /// Like [`Self::open`], with additional lines for the replicas' configuration file.
+    #[boxed]
     pub async fn open_with_control(
         directory: TempDir,
         replicas: usize,
@@ -86,6 +90,7 @@ impl InProcessTestCluster {
     }
 
     /// Like [`Self::open_with_control`], with additional listeners after the usual ones.
+    #[boxed]
     pub async fn open_with_listeners(
         directory: TempDir,
         (replicas, brokers): (usize, usize),
@@ -104,7 +109,7 @@ impl InProcessTestCluster {
         let config_files = ConfigFiles { control: Some(control), ..ConfigFiles::default() };
         let options =
             Options { data, replicas, brokers, ports: Ports::Free, tcp: false, listeners, config_files };
-        let cluster = Box::pin(Cluster::start(options)).await?;
+        let cluster = Cluster::start(options).await?;
         let layout = cluster.layout();
         let replicas = layout.replicas.iter().map(|replica| replica.grpc).collect();
         let brokers = layout.brokers.iter();
@@ -142,6 +147,7 @@ impl InProcessTestCluster {
     }
 
     /// Stops all replicas and brokers, and restarts them from their directories.
+    #[boxed]
     pub async fn restart(self) -> Result<InProcessTestCluster> {
         let (replicas, brokers) = (self.cluster.layout().replicas.len(), self.cluster.layout().brokers.len());
         self.cluster.shutdown().await;

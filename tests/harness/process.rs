@@ -135,3 +135,11 @@ impl OutputFollower {
         Ok(status.code().unwrap_or(-1))
     }
 }
+
+/// Finds `name` below the directories in which Linux distributions install libraries.
+pub fn system_library(name: &str) -> Result<PathBuf> {
+    let multiarch = std::fs::read_dir("/usr/lib")?.flatten().map(|entry| entry.path());
+    let directories = ["/usr/lib64", "/usr/lib"].map(PathBuf::from).into_iter().chain(multiarch);
+    let found = directories.map(|directory| directory.join(name)).find(|path| path.is_file());
+    found.with_context(|| format!("{name} is missing: run tests/install-tools"))
+}

@@ -63,7 +63,7 @@ async fn a_block_with_a_certificate_is_carried_over() -> Result<()> {
 }
 
 async fn carry_over(peer: &Peer) -> Result<()> {
-    let (fleet, remote) = (Box::pin(ProcessFleet::start(fleet_config(1, 1))).await?, &peer.endpoint);
+    let (fleet, remote) = (ProcessFleet::start(fleet_config(1, 1)).await?, &peer.endpoint);
     let directory = fleet.directory().join("site");
     std::fs::create_dir(&directory)?;
     let mut site = Mosquitto::install(&directory, &["tester"], ACL).await?;

@@ -58,7 +58,7 @@ async fn start(replicas: usize, brokers: usize) -> Result<(ProcessFleet, Endpoin
 }
 
 async fn start_with(config: FleetConfig) -> Result<(ProcessFleet, Endpoint)> {
-    let fleet = Box::pin(ProcessFleet::start(config)).await?;
+    let fleet = ProcessFleet::start(config).await?;
     succeed(&fleet, "setting set message_access allow").await?;
     succeed(&fleet, "setting set outbound_allow 127.0.0.1").await?;
     let endpoint = Endpoint::new(&fleet, 0, &fleet.issue("tester").await?)?;

@@ -76,7 +76,7 @@ impl Mosquitto {
     }
 
     pub(super) async fn start(&mut self) -> Result<()> {
-        let mut command = Command::new("/usr/sbin/mosquitto");
+        let mut command = Command::new("mosquitto");
         command.args(["-c", "mosquitto.conf"]).current_dir(&self.directory).kill_on_drop(true);
         self.process = Some(command.stderr(File::create(self.directory.join("mosquitto.log"))?).spawn()?);
         let is_running = || async { Ok(self.log().contains(" running\n").then_some(())) };

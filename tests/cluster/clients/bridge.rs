@@ -45,7 +45,7 @@ fn start_bridge(lab: &InProcessTestCluster, socket: &Path, protocol: &str) -> Re
          remote_clientid edge\nbridge_protocol_version {protocol}\ntopic # both 1\n"
     );
     std::fs::write(&config, text)?;
-    OutputFollower::start(Command::new("/usr/sbin/mosquitto").arg("-c").arg(config))
+    OutputFollower::start(Command::new("mosquitto").arg("-c").arg(config))
 }
 
 async fn bridge_behaves_as_with_mosquitto(protocol: &str) -> Result<()> {

@@ -23,7 +23,7 @@ async fn join(lab: &InProcessTestCluster, config: Config) -> Result<Broker> {
         mesh_listen: Some("127.0.0.1:0".parse()?),
         ..config
     };
-    let broker = Box::pin(Broker::start(config)).await?;
+    let broker = Broker::start(config).await?;
     broker.wait_ready(TIMEOUT).await?;
     lab.wait_links(0..1, 1).await?;
     Ok(broker)

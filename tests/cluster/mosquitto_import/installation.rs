@@ -144,7 +144,7 @@ impl Installation {
 
     pub(super) async fn start_mosquitto(&self, listeners: usize) -> Result<Child> {
         start(
-            Command::new("/usr/sbin/mosquitto").args(["-c", "mosquitto.conf"]).current_dir(&self.directory),
+            Command::new("mosquitto").args(["-c", "mosquitto.conf"]).current_dir(&self.directory),
             listeners,
         )
         .await

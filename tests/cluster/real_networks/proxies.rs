@@ -35,7 +35,7 @@ struct Proxy {
 
 impl Proxy {
     async fn haproxy(broker: &ConfiguredBroker, config: &str) -> Result<Proxy> {
-        Proxy::start(broker, Command::new("/usr/sbin/haproxy").args(["-db", "-f"]), config, 8883).await
+        Proxy::start(broker, Command::new("haproxy").args(["-db", "-f"]), config, 8883).await
     }
 
     /// Runs nginx as one process that writes only to the test's directory.
@@ -44,15 +44,15 @@ impl Proxy {
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|name| format!("{name}_temp_path {files};"));
         let config = config.replace("http {", &format!("http {{ access_log off; {}", paths.join(" ")));
+        let module = revoq_tests::process::system_library("nginx/modules/ngx_stream_module.so")?;
         let config = format!(
-            "load_module /usr/lib/nginx/modules/ngx_stream_module.so; daemon off; master_process off; pid {files}/nginx.pid; \
+            "load_module {module:?}; daemon off; master_process off; pid {files}/nginx.pid; \
              events {{}} {}",
             config
                 .replace("/etc/nginx/server.pem", &format!("{files}/chain.pem"))
                 .replace("/etc/nginx/server.key", &format!("{files}/key.pem"))
         );
-        Proxy::start(broker, Command::new("/usr/sbin/nginx").args(["-e", "stderr", "-c"]), &config, port)
-            .await
+        Proxy::start(broker, Command::new("nginx").args(["-e", "stderr", "-c"]), &config, port).await
     }
 
     /// Both broker nodes of the manual become `broker`.

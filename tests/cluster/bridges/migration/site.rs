@@ -36,7 +36,7 @@ pub(super) struct Site {
 impl Site {
     /// Starts mosquitto, and three replicas without broker nodes.
     pub(super) async fn start(users: &[&str]) -> Result<Site> {
-        let fleet = Box::pin(ProcessFleet::start(fleet_config(3, 0))).await?;
+        let fleet = ProcessFleet::start(fleet_config(3, 0)).await?;
         let mut mosquitto = Mosquitto::install(fleet.directory(), users, ACL).await?;
         let old = mosquitto.add_tls_listener("").await?;
         mosquitto.configure("")?;

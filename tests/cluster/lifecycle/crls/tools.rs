@@ -10,7 +10,7 @@ use tokio::process::Command;
 use super::server::FileServer;
 use super::{TIMEOUT, ctl, fails, trust, wait_for_source, write};
 
-const EASY_RSA: &str = "/usr/share/easy-rsa/easyrsa --batch --use-algo=ec --curve=prime256v1";
+const EASY_RSA: &str = "easyrsa --batch --use-algo=ec --curve=prime256v1";
 /// Without `crlnumber`, OpenSSL writes version 1 CRLs.
 pub(super) const OPENSSL_CONFIG: &str = "
 [ca]
