@@ -62,6 +62,8 @@ async fn accept(
 fn openssl(address: SocketAddr, arguments: &[String]) -> String {
     let output = Command::new("openssl")
         .args(["s_client", "-quiet", "-connect", &address.to_string()])
+        // Loading the system's CAs would take most of the time.
+        .arg("-no-CAfile")
         .args(arguments)
         .stdin(Stdio::null())
         .output()

@@ -11,7 +11,8 @@ use super::super::{FRAMES_MAX, WebSocket};
 /// Encodes `count` packets, with sizes that cover every frame header form.
 fn packets(count: usize) -> Vec<u8> {
     let mut bytes = bytes::BytesMut::new();
-    for size in [0, 1, 100, 125, 126, 300, 70_000].into_iter().cycle().take(count) {
+    let small = [0, 1, 100, 125, 126, 300].into_iter();
+    for size in small.clone().chain([70_000]).chain(small.cycle()).take(count) {
         let publish = Publish {
             dup: false,
             qos: QoS::AtMostOnce,
