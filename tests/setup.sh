@@ -1,17 +1,37 @@
 # Sourced after deploy/setup.sh by test scripts: installs tools below target/, and reports skipped tests.
 # shellcheck shell=bash
 
-# Debian leaves sbin out of a non-root user's PATH.
-export PATH=$PWD/target/nextest/bin:$PATH:/usr/sbin:/sbin:$PWD/target/vault/bin:$PWD/target/seaweedfs/bin
+export PATH=$PWD/target/nextest/bin:$PATH:$PWD/target/vault/bin:$PWD/target/seaweedfs/bin
+# The tests start hundreds of Node.js clients, which would each compile the same modules.
+export NODE_COMPILE_CACHE=$PWD/target/node/compiled
 
 # The commit of each release, oldest first.
 # shellcheck disable=SC2034
 released_commits=(0965c52 17c233c f75ae69 39d3677)
 
+# Too many tests need these to skip them.
+# shellcheck disable=SC2034
+required_tools=(curl mosquitto mosquitto-clients openssl python3-pip)
+optional_tools() { sed '/^#/d' tests/optional-tools; }
+
 # skip TEXT…: reports what does not run, and why. tests/run repeats it in its summary.
 skip() {
   say "skipped: $*"
   [ -z "${REVOQ_SKIPPED:-}" ] || printf '%s\n' "$*" >>"$REVOQ_SKIPPED"
+}
+
+# skip_for_tool TEXT…: like `skip`, for something that could be installed. CI sets REVOQ_REQUIRE_TOOLS, which makes it an error.
+skip_for_tool() {
+  [ -z "${REVOQ_REQUIRE_TOOLS:-}" ] || die "$*"
+  skip "$@"
+}
+
+# has_tools_for WHAT PACKAGE…: installs the tools if possible. Otherwise skips WHAT, and fails.
+has_tools_for() {
+  optional_packages "${@:2}"
+  has_packages "${@:2}" && return
+  skip_for_tool "$1 needs $(installation_advice "${@:2}")"
+  return 1
 }
 
 # python_environment NAME REQUIREMENT…: creates the virtual environment target/python/NAME, unless it is up to date.
@@ -20,7 +40,7 @@ python_environment() {
   local directory=target/python/$1
   shift
   if [ -x "$directory/bin/python" ] && [ "$(cat "$directory/installed" 2>/dev/null)" = "$*" ]; then return; fi
-  python3 -c 'import pip' 2>/dev/null || packages python3-pip
+  packages python3-pip
   say "installing $* into $directory"
   python3 -m venv --clear --without-pip "$directory"
   python3 -m pip --python "$directory/bin/python" install --quiet --disable-pip-version-check --no-compile --use-pep517 "$@"
