@@ -170,7 +170,7 @@ pub(super) fn thresholds(runs: &[SingleSuspensionRun]) -> Vec<(&'static str, f64
     let p99 = MedianAndRange::of(runs.iter().map(|run| run.commit_to_farthest_gate.p99_us / 1e3));
     let mut figures = vec![
         ("sessions wrongly cut or left open", wrong as f64, 0.0),
-        ("commit → last gate, p99, ms, best run", p99.low, COMMIT_TO_GATE_P99_MS_MAX),
+        ("commit → last gate, p99, ms", p99.median, COMMIT_TO_GATE_P99_MS_MAX),
     ];
     for flood in runs.iter().flat_map(|run| &run.flood) {
         figures.push(("saturation / flood", flood.saturated_per_s / flood.per_s, SATURATION_TO_FLOOD_MAX));
