@@ -215,7 +215,6 @@ impl Cluster {
             config.join =
                 Some(revoq_control::Join { token: self.token(NodeKind::Replica).await?, endpoints });
         }
-        // Boxed here and below, because the futures are large.
         let replica = Box::pin(Replica::start_extended(config))
             .await
             .with_context(|| format!("starting replica {}", n + 1))?;

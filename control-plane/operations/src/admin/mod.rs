@@ -147,8 +147,7 @@ impl AdminOperations {
         self.propose(permit, operation, None).await.map(|(_, outcome)| outcome)
     }
 
-    /// Proposes a command, and returns the revision at which it was applied with its outcome. Callers box the
-    /// future, which would otherwise nest too deeply for the compiler.
+    /// Proposes a command, and returns the revision at which it was applied with its outcome.
     #[boxed]
     async fn propose<'a>(
         &'a self,
