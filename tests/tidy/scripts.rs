@@ -9,9 +9,27 @@ use crate::root;
 #[test]
 fn the_rustc_wrapper_preserves_variables_with_dashes() {
     let mut wrapper = Command::new(root().join("deploy/rustc-wrapper"));
+    wrapper.env_remove("REVOQ_RUSTC_WRAPPER");
     let output = wrapper.env("WITH-DASH", "kept").arg("env").output().expect("bash is installed");
     let variables = String::from_utf8_lossy(&output.stdout);
     assert!(variables.lines().any(|line| line == "WITH-DASH=kept"), "{variables}");
+}
+
+#[test]
+fn the_rustc_wrapper_leaves_only_ordinary_tests_unoptimized() {
+    for (name, flags, is_optimized) in [
+        ("revoq_broker", "-C debug-assertions=on --test", false),
+        ("revoq_broker", "-C debug-assertions=on", true),
+        ("revoq_broker", "--test", true),
+        ("simulation", "-C debug-assertions=on --test", true),
+    ] {
+        let mut wrapper = Command::new(root().join("deploy/rustc-wrapper"));
+        wrapper.env("CARGO_CRATE_NAME", name).env_remove("REVOQ_RUSTC_WRAPPER");
+        wrapper.args(["echo", "-C", "opt-level=2"]).args(flags.split(' '));
+        let output = wrapper.output().expect("bash is installed");
+        let passed = String::from_utf8_lossy(&output.stdout);
+        assert!(passed.contains(flags) && passed.contains("opt-level=0") != is_optimized, "{name}: {passed}");
+    }
 }
 
 /// Runs `script` after the set-up scripts, with only these commands in `PATH`. The commands do nothing.
