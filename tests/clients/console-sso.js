@@ -150,6 +150,15 @@ async function roles() {
   assert.deepEqual(await statuses(ada), [200]);
   await ctl("sso remove");
   assert.deepEqual([await statuses(ada), await items("sso mappings")], [[401], []]);
+  await addressesAsGroups();
+}
+
+async function addressesAsGroups() {
+  await configure({ "groups-claim": "email" });
+  await ctl("sso map ada@example.com --role administrator");
+  const [ada, zed] = [await signIn("ada"), await signIn("zed")];
+  assert.deepEqual(await statuses(ada, zed), [200, 401]);
+  await shows(zed, /No access for subject id-zed.*email_verified/);
 }
 
 async function tenantScope() {

@@ -8,6 +8,8 @@ const { readFileSync } = require("node:fs");
 const { Provider } = require("oidc-provider");
 
 const GROUPS = { ada: ["platform"], bob: ["/acme/Field service"], cy: ["/acme/Field service", "audit"], eve: ["sales"], zed: undefined };
+// This account has entered a colleague's address.
+const OVERRIDES = { "id-zed": { email: "ada@example.com", email_verified: false } };
 const SCOPES = { openid: ["sub"], email: ["email", "email_verified"], profile: ["name"], groups: ["groups"] };
 const CERTIFICATE = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=provider -addext subjectAltName=IP:127.0.0.1";
 const key = generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey;
@@ -45,7 +47,10 @@ async function start(redirect, secret, { scheme = "http", ...options } = {}) {
     ttl: Object.fromEntries(["AccessToken", "AuthorizationCode", "Grant", "IdToken", "Interaction", "Session"].map((kind) => [kind, 600])),
     features: { devInteractions: { enabled: false } },
     renderError: (context, error) => void (context.body = error),
-    findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, email: `${sub.slice(3)}@example.com`, email_verified: true, groups: GROUPS[sub.slice(3)] }) }),
+    findAccount: (_, sub) => ({
+      accountId: sub,
+      claims: () => ({ sub, email: `${sub.slice(3)}@example.com`, email_verified: true, groups: GROUPS[sub.slice(3)], ...OVERRIDES[sub] }),
+    }),
     ...options,
   });
   provider.use(async (context, next) => {

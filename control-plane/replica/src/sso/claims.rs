@@ -36,8 +36,29 @@ pub(super) fn check(claims: &Value, provider: &SsoProvider, nonce: &str, now: Mi
 }
 
 /// Looks a claim up by its name, or else as a JSON pointer.
-pub(super) fn find<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
+fn find<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
     claims.get(name).or_else(|| claims.pointer(name)).filter(|value| !value.is_null())
+}
+
+/// Returns the claim with which a provider vouches for one that people can enter themselves (section 5.1).
+pub fn verification_claim(name: &str) -> Option<&'static str> {
+    match name.strip_prefix('/').unwrap_or(name) {
+        "email" => Some("email_verified"),
+        "phone_number" => Some("phone_number_verified"),
+        _ => None,
+    }
+}
+
+/// Like [`find`], but ignores a claim that needs verification, unless the same document has it.
+fn find_verified<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
+    // Some providers send the flag as a string.
+    let is_set = |flag: &str| claims[flag] == true || claims[flag] == "true";
+    find(claims, name).filter(|_| verification_claim(name).is_none_or(is_set))
+}
+
+/// Whether [`person`] can do without a userinfo response.
+pub(super) fn is_complete(token: &Value, provider: &SsoProvider) -> bool {
+    find_verified(token, &provider.groups_claim).is_some() && find(token, &provider.name_claim).is_some()
 }
 
 /// Reads the person and the groups from the ID token, or else from the userinfo response, which may be null.
@@ -49,21 +70,19 @@ pub(super) fn person(
     if !userinfo.is_null() && userinfo["sub"] != token["sub"] {
         return Err(unusable("userinfo response")("its claim `sub` is not that of the ID token"));
     }
-    let claim = |name: &str| find(token, name).or_else(|| find(userinfo, name));
+    let documents = [token, userinfo];
     let subject = check_text("sub", token["sub"].as_str().unwrap_or_default(), SSO_TEXT_BYTES_MAX)?;
-    let name = audit_name(&subject, claim(&provider.name_claim).and_then(Value::as_str), [token, userinfo])?;
-    let groups = claim(&provider.groups_claim).map(list).unwrap_or_default();
+    let name = documents.into_iter().find_map(|claims| find(claims, &provider.name_claim));
+    let name = audit_name(&subject, name.and_then(Value::as_str), documents)?;
+    let groups = documents.into_iter().find_map(|claims| find_verified(claims, &provider.groups_claim));
+    let groups = groups.map(list).unwrap_or_default();
     Ok((SsoPerson { subject, name }, groups.iter().filter_map(Value::as_str).map(str::to_owned).collect()))
 }
 
 /// Only a verified address stands alone, because anyone may be able to enter a colleague's name or address. It has no
 /// space, so it cannot imitate the other forms.
 fn audit_name(subject: &str, name: Option<&str>, documents: [&Value; 2]) -> Result<String, Error> {
-    let verifies = |document: &Value| {
-        // Some providers send the flag as a string.
-        let flag = &document["email_verified"];
-        document["email"].as_str() == name && (flag.as_bool() == Some(true) || flag.as_str() == Some("true"))
-    };
+    let verifies = |claims: &Value| find_verified(claims, "email").and_then(Value::as_str) == name;
     let full = match name.filter(|name| !name.is_empty()) {
         Some(name) if !name.contains(char::is_whitespace) && documents.into_iter().any(verifies) => {
             name.to_owned()

@@ -106,8 +106,7 @@ impl RelyingParty {
             UnverifiedJwt::parse(tokens.extra_fields().id_token.as_bytes()).map_err(unusable("ID token"))?;
         let token = token.signed_claims(&self.keys().await?).map_err(unusable("ID token"))?;
         claims::check(&token, provider, &attempt.nonce, now)?;
-        let is_complete = claims::find(&token, &provider.groups_claim).is_some()
-            && claims::find(&token, &provider.name_claim).is_some();
+        let is_complete = claims::is_complete(&token, provider);
         let userinfo = match &provider.endpoints.userinfo {
             Some(url) if !is_complete => self.userinfo(url, tokens.access_token().secret()).await?,
             _ => Value::Null,

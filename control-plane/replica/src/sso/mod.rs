@@ -21,7 +21,7 @@ use revoq_state::sso::SsoProvider;
 
 use crate::error::Error;
 use crate::outbound::HttpClient;
-pub use claims::check_text;
+pub use claims::{check_text, verification_claim};
 pub use discovery::console_origin;
 pub use flow::SignInAttempt;
 

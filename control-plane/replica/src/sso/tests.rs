@@ -64,6 +64,29 @@ fn a_verified_address_vouches_for_no_other_name() {
 }
 
 #[test]
+fn an_address_or_phone_number_is_a_group_only_if_it_is_verified() {
+    for claim in ["email", "/email", "phone_number"] {
+        let provider =
+            SsoProvider { groups_claim: claim.to_owned(), name_claim: "sub".to_owned(), ..provider() };
+        let name = claim.trim_start_matches('/');
+        let claims =
+            |value: &str, flag: Value| json!({"sub": "1", name: value, format!("{name}_verified"): flag});
+        let groups = |token: &Value, userinfo: Value| {
+            Vec::from_iter(claims::person(token, &userinfo, &provider).expect("valid").1)
+        };
+        for token in [json!(true), json!("true")].map(|flag| claims("ada", flag)) {
+            assert!(claims::is_complete(&token, &provider));
+            assert_eq!(groups(&token, Value::Null), ["ada"]);
+        }
+        for token in [json!(false), json!("false"), Value::Null].map(|flag| claims("ada", flag)) {
+            assert!(!claims::is_complete(&token, &provider));
+            assert!(groups(&token, Value::Null).is_empty() && groups(&token, token.clone()).is_empty());
+            assert_eq!(groups(&token, claims("eve", json!(true))), ["eve"]);
+        }
+    }
+}
+
+#[test]
 fn metadata_must_name_the_issuer_and_use_https() {
     let apply = |name: &str, value: Value| {
         let mut document = json!({"issuer": ISSUER, "authorization_endpoint": ISSUER, "token_endpoint": ISSUER, "jwks_uri": ISSUER});

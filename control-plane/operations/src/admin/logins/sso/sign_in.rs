@@ -16,7 +16,7 @@ use revoq_proto::convert::parse_optional;
 use revoq_replica::Error;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::counts::LimitKind;
-use revoq_replica::sso::{RelyingParty, SignInAttempt};
+use revoq_replica::sso::{RelyingParty, SignInAttempt, verification_claim};
 use revoq_state::sso::{SsoPerson, SsoProvider, SsoSession, SsoStep};
 use revoq_state::{Operation, query};
 use zeroize::Zeroizing;
@@ -132,9 +132,13 @@ impl AdminOperations {
         person: &SsoPerson,
         groups: &BTreeSet<String>,
     ) -> Error {
-        let cause = match groups.is_empty() {
-            true => format!("the identity provider sent no groups in the claim `{}`", provider.groups_claim),
-            false => format!(
+        let claim = &provider.groups_claim;
+        let cause = match (groups.is_empty(), verification_claim(claim)) {
+            (true, Some(flag)) => {
+                format!("the identity provider sent no `{claim}` with `{flag}` set to true")
+            }
+            (true, None) => format!("the identity provider sent no groups in the claim `{claim}`"),
+            (false, _) => format!(
                 "none of these groups has a role in the cluster or an active tenant: {}",
                 format_truncated_list(groups.iter().map(String::as_str).map(shortened))
             ),
