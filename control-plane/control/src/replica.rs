@@ -290,11 +290,14 @@ impl Replica {
                 sleep(CATCH_UP_PAUSE).await;
             }
         };
-        if timeout(CATCH_UP_TIMEOUT, arrived).await.is_err() {
-            warn!(
+        tokio::select! {
+            () = arrived => {}
+            // The caller of `stopped` reports the cause.
+            _ = self.stopped() => {}
+            () = sleep(CATCH_UP_TIMEOUT) => warn!(
                 "joined, but the cluster has not sent its state yet: check that the other replicas can reach this \
                  one. A single replica that grows to three or more waits until two have joined"
-            );
+            ),
         }
     }
 

@@ -181,6 +181,7 @@ async fn exit_code_indicates_whether_a_restart_can_help() -> Result<()> {
     ensure!(commit_until_exit(&replicas, &mut process).await? == 3, "{}", process.log());
     let log = process.log();
     ensure!(log.contains("ERROR") && log.contains("stopping this replica: disk error at"), "{log}");
+    ensure!(!log.contains("has not sent its state"), "it kept waiting to join: {log}");
     let last = log.lines().last().unwrap_or_default();
     ensure!(last.starts_with("revoq-control: disk error") && last.contains("File too large"), "{log}");
     // Restart with the same data and no file size limit.
