@@ -12,7 +12,6 @@ use revoq_tests::scram::set_password;
 use revoq_tests::transports::open;
 use revoq_tests::{FleetConfig, ProcessFleet, packets};
 use rustls::ClientConfig;
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
 /// Returns the name of a transport, for use in topics and client identifiers.
@@ -57,8 +56,8 @@ struct MeshLinkFlusher {
 impl MeshLinkFlusher {
     async fn new(fleet: &ProcessFleet, from: usize, to: usize) -> Result<MeshLinkFlusher> {
         let connect = async |node: usize| {
-            let mut raw =
-                RawMqttClient::new(Box::new(TcpStream::connect(fleet.broker_tcp(node)).await?), Version::V5);
+            let stream = open(ListenerKind::Tcp, fleet.broker_tcp(node), fleet.tls(None)?).await?;
+            let mut raw = RawMqttClient::new(stream, Version::V5);
             let id = format!("courier from {from} to {to} on {node}").parse()?;
             raw.send_packet(&Packet::Connect(Box::new(Connect::new(Version::V5, id)))).await?;
             raw.packet().await?;
