@@ -220,7 +220,7 @@ async fn only_cluster_time_shows_that_a_removed_node_has_stopped_with_releases()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_unbounded_grace_a_removal_before_the_upgrade_is_no_declaration_with_releases() -> Result<()> {
     let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..2);
-    let settings = vec![("stale_grace", "never")];
+    let settings = vec![("lease", "3s"), ("stale_grace", "never")];
     let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 2) }).await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
     fleet.broker_process(0).kill().await?;

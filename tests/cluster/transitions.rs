@@ -1,6 +1,7 @@
 //! Every pair of a state and a transition, through the API, for every kind of credential.
 
 use anyhow::{Result, ensure};
+use futures_util::future::try_join_all;
 use revoq_mqtt::Version;
 use revoq_proto::v1::{State, Transition};
 use revoq_tests::credential::{CredentialKind, TestCredential};
@@ -97,9 +98,9 @@ async fn every_state_and_transition_pair_matches_the_table() -> Result<()> {
     lab.set("client_certificate", "optional").await?;
     for kind in CredentialKind::ALL {
         for (from, row) in TABLE {
-            for (transition, result) in TRANSITIONS.into_iter().zip(row) {
-                check(&lab, kind, from, transition, expected(kind, from, result)).await?;
-            }
+            let cells = TRANSITIONS.into_iter().zip(row);
+            try_join_all(cells.map(|(by, result)| check(&lab, kind, from, by, expected(kind, from, result))))
+                .await?;
         }
     }
     lab.cluster.shutdown().await;

@@ -14,7 +14,7 @@ const RUNS_LARGE: usize = 2;
 
 struct ScriptTestCase {
     script: String,
-    /// The script for mosquitto, if mosquitto needs a different script to produce the required outcome.
+    /// The script for mosquitto, if a different one produces the required outcome there, or produces it sooner.
     reference: Option<String>,
     /// A client, and the last message that it must receive. This checks that the script works as intended.
     last: (&'static str, String),
@@ -178,7 +178,8 @@ pub(crate) async fn an_unacknowledged_message_survives_unsubscribe(target: Broke
     let script = "a connect; b connect node=1 resume v3; b subscribe data qos=2; b hold; sync
                   a publish data first qos=1; a publish data second qos=2; sync
                   b unsubscribe data; sync; b drop; elapse; elapse; elapse; elapse; b connect node=2 resume v3";
-    check(target, [ScriptTestCase::new(script, "b", "data a:second qos=2 dup same-packet-id")]).await
+    let case = ScriptTestCase::new(script, "b", "data a:second qos=2 dup same-packet-id");
+    check(target, [ScriptTestCase { reference: Some(script.replace("elapse", "sync")), ..case }]).await
 }
 
 pub(crate) async fn a_resumed_session_repeats_exactly_its_unacknowledged_messages(

@@ -2,6 +2,7 @@
 //! that they support.
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use revoq_broker::ListenerKind;
 use revoq_tests::process::{OutputFollower, run_with};
 use revoq_tests::{DeviceWithCertificate, InProcessTestCluster};
@@ -51,10 +52,12 @@ async fn paho_c_receives_a_burst_of_retained_messages() -> Result<()> {
     let lab = InProcessTestCluster::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("gateway").await?;
-    for n in 0..RETAINED {
-        let mut publisher = client("paho_c_pub", &lab, KINDS[0], "311", &device)?;
-        publish(publisher.args(["-q", "1", "-r"]), &format!("kept/{n}"), "kept").await?;
-    }
+    let retain = async |n| {
+        let (topic, mut publisher) =
+            (format!("kept/{n}"), client("paho_c_pub", &lab, KINDS[0], "311", &device)?);
+        publish(publisher.args(["-i", &topic, "-q", "1", "-r"]), &topic, "kept").await
+    };
+    try_join_all((0..RETAINED).map(&retain)).await?;
     for kind in KINDS {
         for (publisher, subscriber) in APIS {
             for version in VERSIONS {

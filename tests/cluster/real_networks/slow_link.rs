@@ -20,7 +20,8 @@ use tokio::time::sleep;
 
 use super::{ConfiguredBroker, TIMEOUT, node_script};
 
-const MESSAGES: usize = 900;
+/// These take 34 s. If the first PINGRESP had to wait for them, the client would give up after 22.5 s.
+const MESSAGES: usize = 550;
 const BYTES_PER_SECOND: f64 = 5_000.0;
 /// The bytes that the link holds at QoS 0, which the broker node cannot overtake.
 const LINK_BUFFER: u32 = 4_096;

@@ -1,6 +1,7 @@
 //! Authorization of webhooks and their requests.
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
 use revoq_proto::v1::webhooks_client::WebhooksClient;
 use revoq_proto::{pem, v1};
@@ -127,9 +128,8 @@ async fn the_limit_of_filter_shapes_is_checked_first() -> Result<()> {
     succeed(&lab, &create("last")).await?;
     fails(&lab, &create("last"), "exists").await?;
     let bridge = |rules| format!("bridge create more --url mqtts://127.0.0.1:1 {rules}");
-    for line in [create("more"), bridge("--in a")] {
-        fails(&lab, &line, "has reached its limit of filter shapes (1 needed, 0 free)").await?;
-    }
+    let cause = "has reached its limit of filter shapes (1 needed, 0 free)";
+    try_join_all([create("more"), bridge("--in a")].iter().map(|line| fails(&lab, line, cause))).await?;
     succeed(&lab, "webhook delete last --yes").await?;
     succeed(&lab, &create("next")).await?;
     succeed(&lab, "webhook delete next --yes").await?;

@@ -4,6 +4,7 @@ use anyhow::{Result, anyhow, ensure};
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures_util::future::try_join_all;
 use revoq_credentials::limits::JWT_BYTES_MAX;
 use revoq_mqtt::{Connect, ReasonCode, Version};
 use revoq_tests::mqtt::login;
@@ -91,12 +92,12 @@ async fn check_persistent_session(fleet: &ProcessFleet) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wills_and_persistent_sessions_follow_their_jwt() -> Result<()> {
-    for sessions in ["replicated", "node"] {
+    let check = async |sessions| {
         let fleet = start_with_issuer(sessions).await?;
         check_wills(&fleet).await?;
-        check_persistent_session(&fleet).await?;
-    }
-    Ok(())
+        check_persistent_session(&fleet).await
+    };
+    try_join_all(["replicated", "node"].map(&check)).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -179,9 +179,10 @@ async fn live_messages_wait_for_retained_ones_while_the_log_serves_other_reads()
     let (mut reader, mut other) = (broker.tcp("reader").await, broker.tcp("other").await);
     other.publish_retained("busy/1", b"retained").await;
     replica.refuse_reads_of(Some("busy/#"));
+    broker.apply(setting("lease", "12s"));
     let serve_other_reads = async {
         // Longer than half of the lease.
-        for _ in 0..17 {
+        for _ in 0..8 {
             other.subscribe("idle").await;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
