@@ -37,7 +37,12 @@ async fn start_traffic(cluster: &ClusterAccess) -> Result<JoinSet<()>> {
 async fn stop(process: &NodeProcess) -> Result<()> {
     let status = process.terminate(STOP_TIMEOUT).await?;
     ensure!(status.success(), "{status}");
-    check(&process.log())
+    let log = process.log();
+    ensure!(
+        log.contains(concat!("version=\"", env!("CARGO_PKG_VERSION"))),
+        "the release is not named:\n{log}"
+    );
+    check(&log)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

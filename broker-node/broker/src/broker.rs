@@ -125,6 +125,7 @@ impl Broker {
         tracing::info!(
             node = broker.node.id.0,
             name = broker.node.name,
+            version = env!("CARGO_PKG_VERSION"),
             open_files_max,
             "broker node started"
         );

@@ -139,6 +139,7 @@ impl Replica {
             cluster = startup.member.cluster,
             %address,
             advertised = startup.member.address,
+            version = env!("CARGO_PKG_VERSION"),
             open_files_max,
             "replica started"
         );
