@@ -83,12 +83,12 @@ pub(super) fn loopback_source(n: usize) -> Result<IpAddr> {
 pub(super) fn open_spread(
     targets: &[ServerTarget],
     name: &str,
-    count: usize,
+    (count, in_flight): (usize, usize),
     prepare: impl Fn(usize, &mut LoadClient) -> Result<()> + Sync,
 ) -> Result<Vec<LoadClient>> {
     let configs = targets.iter().map(|target| target.tls.as_ref().map(|own| own.config(false)).transpose());
     let configs = configs.collect::<Result<Vec<_>>>()?;
-    let threads = CONNECTS_IN_FLIGHT.min(count);
+    let threads = in_flight.min(count);
     let groups = open_in_parallel(threads, count, |_, n| {
         let (server, client_id) = (n % targets.len(), format!("{name}-{n}"));
         connect(&targets[server], configs[server].as_ref(), None, &client_id)

@@ -14,7 +14,7 @@ use rustix::fd::OwnedFd;
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
 use super::clients::{LoadPublisher, LoadSubscriber, read_stamp};
-use super::connection::{LoadClient, blocking, open_spread};
+use super::connection::{CONNECTS_IN_FLIGHT, LoadClient, blocking, open_spread};
 use super::order::SequenceTracker;
 use super::wire::frame;
 use super::{DeliveryCounts, DeliveryResults, MessagesJob, TrafficShape};
@@ -131,11 +131,16 @@ impl<'a> LoadEventLoop<'a> {
             TrafficShape::FanIn => format!("{}/+", job.name),
             TrafficShape::Pairs => topic(n),
         };
-        let mut links = open_spread(&job.from, &format!("{}-from", job.name), publishers, |_, _| Ok(()))?;
+        let mut links = open_spread(
+            &job.from,
+            &format!("{}-from", job.name),
+            (publishers, CONNECTS_IN_FLIGHT),
+            |_, _| Ok(()),
+        )?;
         let (name, count) = (format!("{}-to", job.name), job.shared.unwrap_or(subscribers));
         let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
         let subscribe = |n, link: &mut LoadClient| blocking(link.subscribe_all(&[filter(n)], options));
-        links.extend(open_spread(&job.to, &name, count, subscribe)?);
+        links.extend(open_spread(&job.to, &name, (count, CONNECTS_IN_FLIGHT), subscribe)?);
         let links: Vec<_> = links.into_iter().map(|client| client.stream).collect();
         let subscribers = (0..subscribers).map(|n| match job.shape {
             TrafficShape::FanOut => LoadSubscriber::new(0, 1),

@@ -141,6 +141,7 @@ pub(crate) struct ConnectsJob {
     pub(crate) processes: Vec<u32>,
     pub(crate) name: String,
     pub(crate) count: usize,
+    pub(crate) in_flight: usize,
     /// Whether each client also subscribes to a topic of its own.
     pub(crate) subscribes: bool,
 }

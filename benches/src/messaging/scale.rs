@@ -1,6 +1,7 @@
 //! `revoq-bench scale`: how the cost per delivery and per connect grows with the number of broker nodes.
 //!
-//! The total load is the same for every size. Clients are spread evenly, so with `n` nodes, one message in
+//! With `--cpu-quota`, the rates show how capacity grows. Without it, the total load is the same for every size.
+//! Clients are spread evenly, so with `n` nodes, one message in
 //! `n` stays on its publisher's node.
 
 use anyhow::{Result, ensure};

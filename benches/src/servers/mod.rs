@@ -11,6 +11,7 @@ mod revoq;
 mod roles;
 mod rumqttd;
 pub(crate) mod s3;
+pub(crate) mod simulated_node;
 mod work;
 
 use std::net::SocketAddr;

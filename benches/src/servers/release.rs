@@ -21,6 +21,7 @@ use crate::load::{LoadProcess, ServerTarget};
 use crate::report::statistics::LatencySummary;
 use crate::servers::admin::{AUTHORITY, TENANT, create_authority, join_token};
 use crate::system::clock::{now_ns, within};
+use crate::system::cpu_quota::CpuQuota;
 use crate::system::http::{metric, until_metric, until_ready, until_ready_within};
 use crate::system::process::terminate;
 use crate::system::usage::ResourceUsage;
@@ -68,6 +69,7 @@ pub(crate) struct ReleaseCluster {
     launches: Vec<NodeLaunch>,
     data: PathBuf,
     temporary: TempDir,
+    quotas: Vec<CpuQuota>,
 }
 
 struct NodeLaunch {
@@ -128,7 +130,17 @@ impl ReleaseCluster {
         let root = root.context("the bundle has no authority")?;
         bundle.endpoints = replicas.iter().map(|replica| replica.grpc.clone()).collect();
         let (nodes, launches) = (Vec::new(), Vec::new());
-        Ok(ReleaseCluster { nodes, channel, root, bundle, replicas, launches, data, temporary })
+        Ok(ReleaseCluster {
+            nodes,
+            channel,
+            root,
+            bundle,
+            replicas,
+            launches,
+            data,
+            temporary,
+            quotas: Vec::new(),
+        })
     }
 
     /// Like [`ReleaseCluster::start`]. `configure` receives the index and the command of each broker node.
@@ -217,6 +229,12 @@ impl ReleaseCluster {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(channel)
+    }
+
+    /// Limits each broker node to this many cores.
+    pub(crate) fn limit_nodes(&mut self, cores: f64) -> Result<()> {
+        self.quotas = self.nodes.iter().map(|node| CpuQuota::apply(node.id, cores)).collect::<Result<_>>()?;
+        Ok(())
     }
 
     pub(crate) fn bundle_path(&self) -> PathBuf {

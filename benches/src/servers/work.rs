@@ -13,7 +13,7 @@ const INCREASE_MAX: f64 = 0.5;
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct WorkCounts {
-    message_log_commands: f64,
+    pub(crate) message_log_commands: f64,
     credential_entries: f64,
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -86,6 +86,45 @@ impl UsageMeter {
 impl IntervalUsage {
     pub(crate) fn cpu_us(&self) -> f64 {
         self.processes.iter().map(|process| process.cpu_us).sum()
+    }
+}
+
+/// Measures the CPU time of the threads that have one name.
+pub(crate) struct ThreadMeter {
+    process: u32,
+    name: &'static str,
+    /// The latest reading of each thread, including those that have exited.
+    threads_ns: BTreeMap<PathBuf, u64>,
+}
+
+impl ThreadMeter {
+    /// Shorter than the time for which a thread is idle before it exits.
+    const INTERVAL: Duration = Duration::from_millis(70);
+
+    pub(crate) fn new(process: u32, name: &'static str) -> ThreadMeter {
+        ThreadMeter { process, name, threads_ns: BTreeMap::new() }
+    }
+
+    /// Returns the microseconds that the threads used while `work` ran.
+    pub(crate) async fn during(mut self, work: impl Future<Output = Result<()>>) -> Result<f64> {
+        let (before, mut work) = (self.read()?, std::pin::pin!(work));
+        while tokio::time::timeout(Self::INTERVAL, &mut work).await.ok().transpose()?.is_none() {
+            self.read()?;
+        }
+        Ok((self.read()? - before) as f64 / 1e3)
+    }
+
+    fn read(&mut self) -> Result<u64> {
+        for thread in std::fs::read_dir(format!("/proc/{}/task", self.process))? {
+            let thread = thread?.path();
+            let read = |file| std::fs::read_to_string(thread.join(file)).unwrap_or_default();
+            if read("comm").trim() == self.name
+                && let Some(ns) = number_after("", &read("schedstat"))
+            {
+                self.threads_ns.insert(thread, ns);
+            }
+        }
+        Ok(self.threads_ns.values().sum())
     }
 }
 

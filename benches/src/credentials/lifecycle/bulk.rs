@@ -1,5 +1,7 @@
 //! `revoq-bench bulk`: `revoqctl` imports a PEM bundle, and then revokes its certificates from a file.
 
+use std::path::{Path, PathBuf};
+
 use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
@@ -14,6 +16,9 @@ pub(crate) struct BulkArguments {
     /// Certificates to import and revoke, each of its own device.
     #[arg(long, default_value_t = 100_000)]
     certificates: usize,
+    /// Also measure the servers in this directory, with the revoqctl of this build.
+    #[arg(long, value_name = "DIR")]
+    beside: Option<PathBuf>,
     #[command(flatten)]
     #[serde(flatten)]
     common: CommonArguments,
@@ -21,12 +26,24 @@ pub(crate) struct BulkArguments {
 
 pub(crate) async fn run(arguments: &BulkArguments) -> Result<()> {
     let fleet = ExternalFleet::generate(arguments.certificates)?;
-    repeat("bulk", arguments, arguments.common.runs, async || measure(arguments, &fleet).await).await?;
+    let both = async || {
+        let mut figures = measure(arguments, None, &fleet).await?;
+        if let Some(directory) = &arguments.beside {
+            let beside = measure(arguments, Some(directory), &fleet).await?;
+            beside.0.iter().for_each(|(name, value)| figures.add("beside", name, *value));
+        }
+        Ok(figures)
+    };
+    repeat("bulk", arguments, arguments.common.runs, both).await?;
     Ok(())
 }
 
-async fn measure(arguments: &BulkArguments, fleet: &ExternalFleet) -> Result<Figures> {
-    let cluster = LifecycleCluster::start(arguments.common, fleet).await?;
+async fn measure(
+    arguments: &BulkArguments,
+    binaries: Option<&Path>,
+    fleet: &ExternalFleet,
+) -> Result<Figures> {
+    let cluster = LifecycleCluster::start(arguments.common, binaries, fleet).await?;
     let import = cluster.revoqctl("certificate import {}/fleet.pem --wait");
     let (result, import) = cluster.measure_with_suspensions("import", import).await?;
     ensure!(result["imported"] == arguments.certificates, "the import is incomplete: {result}");

@@ -74,7 +74,7 @@ async fn measure(
     server: &CrlServer,
     [first, second]: [Bytes; 2],
 ) -> Result<Figures> {
-    let cluster = LifecycleCluster::start(arguments.common, fleet).await?;
+    let cluster = LifecycleCluster::start(arguments.common, None, fleet).await?;
     cluster.revoqctl("certificate import {}/fleet.pem --wait").await?;
     set(&cluster.channel, "outbound_allow", "127.0.0.1").await?;
     let (sessions, mut client) = (cluster.connect_last().await?, CrlsClient::new(cluster.channel.clone()));

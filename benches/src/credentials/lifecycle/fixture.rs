@@ -1,5 +1,6 @@
 //! An external CA with its certificates, and a cluster that trusts it.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -68,10 +69,11 @@ pub(super) struct LifecycleCluster<'a> {
 impl<'a> LifecycleCluster<'a> {
     pub(super) async fn start(
         arguments: CommonArguments,
+        binaries: Option<&Path>,
         fleet: &'a ExternalFleet,
     ) -> Result<LifecycleCluster<'a>> {
         let size = ClusterSize { replicas: arguments.replicas, nodes: arguments.brokers.get() };
-        let cluster = ReleaseCluster::start(&broker_binary(None)?, size, None).await?;
+        let cluster = ReleaseCluster::start(&broker_binary(binaries)?, size, None).await?;
         std::fs::copy(cluster.bundle_path(), fleet.directory.path().join("administrator.toml"))?;
         let suspensions = SuspensionLoad::new(cluster.connect(0).await?, arguments.suspension_rate).await?;
         let channel = cluster.channel.clone();

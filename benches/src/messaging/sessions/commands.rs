@@ -10,7 +10,7 @@ use revoq_mqtt::{QoS, SubscribeOptions};
 use crate::servers::admin::TENANT;
 
 /// Longer than any run.
-const EXPIRY_S: u32 = 24 * 3_600;
+pub(crate) const EXPIRY_S: u32 = 24 * 3_600;
 
 fn client(id: &str) -> Client<'_> {
     Client { tenant: TENANT, device: "", id }
@@ -43,7 +43,7 @@ pub(super) fn subscribe<'a>(
 }
 
 /// Encodes the terms of a QoS 1 subscription as the log stores them.
-pub(super) fn terms() -> Bytes {
+pub(crate) fn terms() -> Bytes {
     let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
     let mut terms = Vec::new();
     SubscriptionParameters { options, ..SubscriptionParameters::default() }.encode(&mut terms);

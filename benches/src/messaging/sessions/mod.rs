@@ -1,7 +1,7 @@
 //! `revoq-bench sessions`: the cost of persistent sessions with `sessions = replicated`.
 
 mod claims;
-mod commands;
+pub(crate) mod commands;
 mod delivery;
 mod fan_out;
 mod log_client;

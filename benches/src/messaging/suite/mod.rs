@@ -34,6 +34,9 @@ pub(crate) struct SuiteOptions {
     /// Replicas of the control plane: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     pub(crate) replicas: usize,
+    /// Limit each broker node to this part of a core, from 0.01 to 1. Connects are then per node. Needs root.
+    #[arg(long, value_name = "CORES")]
+    cpu_quota: Option<f64>,
     /// Messages in flight per publisher at saturation; by default each workload has its own window.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..60_000))]
     window: Option<u16>,
@@ -57,6 +60,10 @@ impl SuiteOptions {
     fn check(&self) -> Result<()> {
         ensure!(self.runs > 0, "--runs must be at least 1");
         ensure!([1, 3, 5].contains(&self.replicas), "--replicas must be 1, 3 or 5");
+        ensure!(
+            self.cpu_quota.is_none_or(|cores| (0.01..=1.0).contains(&cores)),
+            "--cpu-quota must be from 0.01 to 1"
+        );
         ensure!((0.01..=36_000.0).contains(&self.seconds), "--seconds must be from 0.01 to 36000");
         Ok(())
     }
@@ -114,6 +121,9 @@ impl Suite<'_> {
             "{machine}\nMQTT 3.1.1, messages at QoS 1 over TCP; warm-up {warm_ms} ms, {seconds} s, {runs} run(s)"
         );
         println!("CPU, disk and network are per delivery or connect, summed over the processes");
+        if let Some(cores) = self.options.cpu_quota {
+            println!("each broker node has {cores} cores; the numbers of connects are per node");
+        }
         self.workloads.iter().for_each(|(name, workload)| println!("  {name:<20} {workload}"));
         let mut results = SuiteResults::default();
         for round in 0..*runs {
@@ -149,7 +159,7 @@ impl Suite<'_> {
                 continue;
             }
             if running.is_none() {
-                running = start(name, plan, results).await?;
+                running = start(name, plan, self.options, results).await?;
             }
             let Some(server) = &running else { break };
             let measured = within(timeout, "measuring", workload.measure(case, server, self.options)).await;
@@ -174,8 +184,13 @@ impl Suite<'_> {
 }
 
 /// Starts a server, and describes it the first time. Returns `None` if it is not installed.
-async fn start(name: &str, plan: &ServerPlan, results: &mut SuiteResults) -> Result<Option<RunningServer>> {
-    let started = Box::pin(plan.start()).await?;
+async fn start(
+    name: &str,
+    plan: &ServerPlan,
+    options: &SuiteOptions,
+    results: &mut SuiteResults,
+) -> Result<Option<RunningServer>> {
+    let started = Box::pin(plan.start(options.cpu_quota)).await?;
     let Ok((server, description)) = started.inspect_err(|remedy| println!("  skipped: {remedy}")) else {
         return Ok(None);
     };

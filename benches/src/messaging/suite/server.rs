@@ -6,7 +6,8 @@ use anyhow::{Result, ensure};
 
 use crate::load::ServerTarget;
 use crate::servers::{
-    ClusterSize, ComparedServers, NatsCluster, ProcessRoles, ReleaseCluster, ServerKind, TcpOrTls,
+    ClusterOptions, ClusterSize, ComparedServers, NatsCluster, ProcessRoles, ReleaseCluster, ServerKind,
+    TcpOrTls,
 };
 
 /// A server to start.
@@ -26,10 +27,16 @@ pub(crate) enum RunningServer {
 
 impl ServerPlan {
     /// Returns the server with its version and durability settings, or installation instructions.
-    pub(super) async fn start(&self) -> Result<Result<(RunningServer, String), String>> {
+    pub(super) async fn start(
+        &self,
+        cpu_quota: Option<f64>,
+    ) -> Result<Result<(RunningServer, String), String>> {
         Ok(match self {
             ServerPlan::Revoq(broker, size) => {
-                let cluster = ReleaseCluster::start_with_message_log(broker, *size).await?;
+                // A node that starts within such a quota has one worker too.
+                let options = ClusterOptions { worker_threads: cpu_quota.map(|_| 1), ..Default::default() };
+                let mut cluster = ReleaseCluster::start_with(broker, *size, options).await?;
+                cpu_quota.into_iter().try_for_each(|cores| cluster.limit_nodes(cores))?;
                 let (version, path, ClusterSize { replicas, nodes }) =
                     (cluster.version(), broker.display(), size);
                 let description = format!(

@@ -83,7 +83,10 @@ impl Workload {
                 // The server may still be closing the connections of the previous workload.
                 sleep(options.warm()).await;
                 let (targets, name) = (server.targets(transport, is_persistent)?, name.to_owned());
-                let job = ConnectsJob { targets, processes, name, count, subscribes: is_persistent };
+                let scale = options.cpu_quota.map_or(1, |_| targets.len());
+                let (count, in_flight) = (scale * count, scale * CONNECTS_IN_FLIGHT);
+                let job =
+                    ConnectsJob { targets, processes, name, count, in_flight, subscribes: is_persistent };
                 WorkloadCost::new(CostUnit::Connect, count as f64, &LoadProcess::connects(job).await?, roles)
             }
         };

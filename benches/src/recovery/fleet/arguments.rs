@@ -15,6 +15,8 @@ use crate::system::machine::raise_file_limit;
 const DEVICES_PER_NODE: usize = 12_000;
 /// Keeps the source addresses of all clients within 127.0.0.0/8.
 const COUNT_MAX: u64 = 5_000_000;
+/// The default quota of retained messages.
+const SESSIONS_MAX: u64 = 1_000_000;
 
 /// Options of `revoq-bench fleet`.
 #[derive(Args, Serialize)]
@@ -25,9 +27,19 @@ pub(crate) struct FleetArguments {
     /// How the devices authenticate.
     #[arg(long, value_enum, default_value = "issued")]
     pub(super) credentials: CredentialKind,
-    /// The events, in order. Begin with `first` or `steady` [default: all that are possible, except failover].
+    /// The events, in order. Begin with `first` or `steady` [default: all that are possible, except failover and ceiling].
     #[arg(long, value_enum, value_delimiter = ',')]
     events: Vec<Event>,
+    /// Begin a new TLS handshake for every attempt, instead of repeating an unanswered one.
+    #[arg(long)]
+    pub(super) fresh_handshakes: bool,
+    /// The sizes of the simulated fleet in the event `ceiling`, in ascending order.
+    #[arg(long, value_delimiter = ',', default_values_t = [10_000, 100_000, 1_000_000])]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=SESSIONS_MAX))]
+    pub(super) sessions: Vec<usize>,
+    /// The most devices that the event `ceiling` reconnects at each size [default: all].
+    #[arg(long, value_parser = count(1))]
+    pub(super) reconnects: Option<usize>,
     /// Enable presence events.
     #[arg(long)]
     pub(super) presence: bool,
@@ -140,6 +152,8 @@ pub(super) enum Event {
     Restart,
     /// The message log's leader is killed, without and with many persistent filters.
     Failover,
+    /// Broker nodes without sockets take --sessions further devices through an outage.
+    Ceiling,
 }
 
 impl Event {
@@ -166,13 +180,20 @@ impl FleetArguments {
             events.iter().filter(|event| **event == Event::Failover).count() <= 1,
             "--events can have failover only once; repeat it with --failovers"
         );
+        if let Some(at) = events.iter().position(|event| *event == Event::Ceiling) {
+            ensure!(
+                at + 1 == events.len() && events[at - 1] == Event::Outage,
+                "--events must end with outage,ceiling, because ceiling checks its commands against that outage"
+            );
+        }
+        ensure!(self.sessions.is_sorted_by(|a, b| a < b), "--sessions must be in ascending order");
         OutputArguments { json: None, html: self.html.clone() }.check(self.ca.as_slice())?;
         if self.context.is_none() {
             return raise_file_limit(self.devices.div_ceil(self.nodes()), "--devices, or raise --brokers");
         }
         ensure!(
-            !events.iter().any(|event| matches!(event, Event::Restart | Event::Failover)),
-            "the events restart and failover kill servers, so they cannot run with --context"
+            !events.iter().any(|event| matches!(event, Event::Restart | Event::Failover | Event::Ceiling)),
+            "the events restart, failover and ceiling kill or add servers, so they cannot run with --context"
         );
         ensure!(self.credentials == CredentialKind::Issued, "with --context, --credentials must be issued");
         Ok(())

@@ -69,9 +69,9 @@ impl FleetTenant {
         Ok(issued.into_iter().map(|(leaf, _)| Credential::Certificate(leaf)).collect())
     }
 
-    /// Trusts a CA, and signs certificates that share one key. Imports all but the first `unregistered`.
+    /// Trusts a CA, and signs certificates that each have their own key. Imports all but the first `unregistered`.
     async fn external_certificates(&self, count: usize, unregistered: usize) -> Result<Vec<Credential>> {
-        let (issuer, key) = (external_ca(EXTERNAL, None)?, KeyPair::generate()?);
+        let issuer = external_ca(EXTERNAL, None)?;
         let request = v1::TrustAuthorityRequest {
             tenant: self.name.clone(),
             name: EXTERNAL.to_owned(),
@@ -81,7 +81,7 @@ impl FleetTenant {
         self.control.trust_authority(request).await?;
         let mut leaves = Vec::new();
         for number in 0..count {
-            let mut leaf = named(&device_name(number));
+            let (mut leaf, key) = (named(&device_name(number)), KeyPair::generate()?);
             leaf.serial_number = Some(rand::random_range(1..u64::MAX).into());
             let chain = vec![leaf.signed_by(&key, &issuer)?.der().to_vec()];
             leaves.push(ClientCertificate { chain, key: key.serialize_der() });

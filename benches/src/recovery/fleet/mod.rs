@@ -1,6 +1,7 @@
 //! `revoq-bench fleet`: takes a fleet of devices through outages, and checks that it always comes back.
 
 mod arguments;
+mod ceiling;
 mod credentials;
 mod failover;
 mod fences;
@@ -103,7 +104,10 @@ async fn run_release(
         ("fleet", TcpOrTls::Tls)
     };
     let tenant = FleetTenant { control, name: name.to_owned() };
-    let [devices, tls] = [transport, TcpOrTls::Tls].map(|kind| Network::local(cluster.addresses(kind)));
+    let [devices, tls] = [transport, TcpOrTls::Tls].map(|kind| Network {
+        reuses_hellos: !arguments.fresh_handshakes,
+        ..Network::local(cluster.addresses(kind))
+    });
     let mut run = FleetRun::prepare(arguments, tenant, [&devices, &tls], Some(&mut cluster)).await?;
     let outcome = run.run(&mut results.events).await;
     drop(run);
@@ -114,7 +118,8 @@ async fn run_existing(arguments: &FleetArguments, context: &str) -> Result<Vec<R
     let flags = ControlArguments { context: context.to_owned(), endpoints: arguments.endpoints.clone() };
     let control = ControlPlane::new(&flags)?;
     let roots = remote::read_roots(arguments.ca.as_deref(), &control.bundle().authority)?;
-    let mut network = Network { brokers: Vec::new(), roots: Some(roots) };
+    let mut network =
+        Network { brokers: Vec::new(), roots: Some(roots), reuses_hellos: !arguments.fresh_handshakes };
     for given in &arguments.listeners {
         let Listener { addresses, server_name, .. } =
             Listener::resolve(given, arguments.server_name.as_deref()).await?;

@@ -8,6 +8,7 @@ use revoq_proto::v1::Transition;
 use tokio::time::sleep;
 
 use super::arguments::{CredentialKind, Event, FleetArguments, seconds};
+use super::ceiling::Ceiling;
 use super::credentials::FleetTenant;
 use super::failover;
 use super::fences::FenceProbe;
@@ -18,7 +19,7 @@ use crate::devices::{
     count_online_statuses,
 };
 use crate::report::progress::note;
-use crate::servers::ReleaseCluster;
+use crate::servers::{ReleaseCluster, WorkCounts};
 use crate::system::clock::now_ns;
 
 const BYSTANDERS: usize = 10;
@@ -43,6 +44,8 @@ pub(super) struct FleetRun<'a> {
     fences: FenceProbe,
     monitor: BrokerMonitor,
     first_unused_number: usize,
+    /// The message log commands per device in the latest storm, apart from telemetry.
+    commands: f64,
 }
 
 impl<'a> FleetRun<'a> {
@@ -71,6 +74,7 @@ impl<'a> FleetRun<'a> {
             backend: Backend::start(status_reader.clone(), TELEMETRY_FILTER).await?,
             monitor: BrokerMonitor::new(cluster.as_deref())?,
             first_unused_number: spares.end,
+            commands: 0.0,
             fences: FenceProbe::new(tenant.clone(), spares),
             arguments,
             tenant,
@@ -111,6 +115,11 @@ impl<'a> FleetRun<'a> {
                 let (arguments, first) = (self.arguments, self.first_unused_number);
                 failover::measure(arguments, self.local()?, first, results).await?;
             }
+            Event::Ceiling => {
+                let cluster = self.cluster.as_deref().context("this event needs a local cluster")?;
+                let mut ceiling = Ceiling::start(self.arguments, cluster, &self.tenant.control).await?;
+                ceiling.measure(&mut self.fences, self.commands, results).await?;
+            }
             _ => is_complete = self.bring_online(results).await?,
         }
         let verified = if is_complete { self.verify(results).await } else { Ok(()) };
@@ -147,6 +156,7 @@ impl<'a> FleetRun<'a> {
             Event::Restart => self.restart().await?,
             _ => {}
         }
+        let commands = self.count_commands().await?;
         let (meter, started_ns) = (self.cpu_meter()?, now_ns());
         let is_complete = self.follow(&meter, started_ns, results).await?;
         let report = &self.devices.report;
@@ -167,6 +177,10 @@ impl<'a> FleetRun<'a> {
         results.set_latency("puback", pubacks_ns(report));
         self.bystanders.update().await?;
         results.set_latency("puback_bystanders", pubacks_ns(&self.bystanders.report));
+        if let Some((before, after)) = commands.zip(self.count_commands().await?) {
+            self.commands = (after - before) / arguments.devices as f64;
+            results.set("commands_per_device", self.commands);
+        }
         self.bystanders.disconnect().await?;
         self.fences.record(results).await;
         Ok(is_complete)
@@ -197,7 +211,7 @@ impl<'a> FleetRun<'a> {
                 Event::Suspension => {
                     self.tenant.transition_all(arguments.credentials, Transition::Reactivate).await?;
                 }
-                Event::Restart | Event::Rest | Event::Failover => {}
+                Event::Restart | Event::Rest | Event::Failover | Event::Ceiling => {}
             }
             self.devices.until(arguments.timeout(), observe).await
         };
@@ -286,6 +300,14 @@ impl<'a> FleetRun<'a> {
             results.require_none("revoked_accepted", revoked.arrivals_ns.len().max(revoked.dropped.total()));
         }
         Ok(())
+    }
+
+    /// Returns the commands of a local cluster's message log, minus two for each telemetry message: its publish,
+    /// and the backend's acknowledgement. Acknowledgements can share a command, so a long --period-s is more exact.
+    async fn count_commands(&self) -> Result<Option<f64>> {
+        let Some(cluster) = &self.cluster else { return Ok(None) };
+        let messages = self.devices.report.acknowledged.len() + self.bystanders.report.acknowledged.len();
+        Ok(Some(WorkCounts::read(cluster).await?.message_log_commands - 2.0 * messages as f64))
     }
 
     fn cpu_meter(&self) -> Result<CpuMeter> {
