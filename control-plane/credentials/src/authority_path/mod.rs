@@ -81,10 +81,20 @@ impl PathCertificate {
         check
     }
 
+    /// The SHA-256 of a key with which the signature has been verified.
+    pub fn verified_key(&self) -> Option<Fingerprint> {
+        let verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        verified.iter().find(|(_, check)| *check == SignatureCheck::Valid).map(|(key, _)| *key)
+    }
+
+    /// Records the [`verified_key`](Self::verified_key) of a certificate with the same DER.
+    pub fn record_verified_key(&self, key: Fingerprint) {
+        self.verified.lock().unwrap_or_else(PoisonError::into_inner).push((key, SignatureCheck::Valid));
+    }
+
     /// Records a signature that path validation has verified.
     pub(crate) fn record_signer(&self, signer: &PathCertificate) {
-        let check = (Fingerprint::of(&signer.outline.public_key), SignatureCheck::Valid);
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner).push(check);
+        self.record_verified_key(Fingerprint::of(&signer.outline.public_key));
     }
 }
 

@@ -23,7 +23,8 @@ pub fn verify_path(
     authority: &[u8],
     now: Millis,
 ) -> Result<(), String> {
-    let verify = if parse(leaf).is_ok_and(|leaf| leaf.version == 1) {
+    let is_version_3 = EndEntityCert::try_from(&CertificateDer::from(leaf)).is_ok();
+    let verify = if !is_version_3 && parse(leaf).is_ok_and(|leaf| leaf.version == 1) {
         version_1::verify_path
     } else {
         verify_version_3

@@ -100,7 +100,10 @@ impl FirstUseBatch {
         index: usize,
         chain: UnregisteredCertificate,
     ) -> Result<(), Error> {
-        if let Some(issued) = device::describe_issued(snapshot.reader, &chain.leaf)? {
+        let parsed = device::parse(&chain.leaf);
+        if let Ok(parsed) = &parsed
+            && let Some(issued) = device::describe_issued(snapshot.reader, parsed, &chain.leaf)?
+        {
             return self.plan_issued(snapshot, index, issued);
         }
         let leaf = &mut self.leaves[index];
@@ -117,7 +120,7 @@ impl FirstUseBatch {
         leaf.set_device(&matched.tenant, &matched.device);
         let registration = Some(self.planner.place(snapshot.reader, &matched)?);
         let FirstUseMatch { tenant, authority, device, taken, .. } = matched;
-        let new = device::describe(tenant.clone(), device, Some(authority), chain.leaf)?;
+        let new = device::describe_parsed(tenant.clone(), device, Some(authority), parsed?, chain.leaf)?;
         let certificate = Box::new(NewCertificate { registration, taken: Some(taken), ..new });
         let operation = Operation::AddCertificate { certificate };
         dry_run.add(std::slice::from_ref(&operation))?;

@@ -17,7 +17,7 @@ use super::workers::wait_for;
 use crate::access::AuthorizationProof;
 
 /// The most that a replica proposes at once, and therefore the most that a suspension waits for.
-const ROUND_OPERATIONS_MAX: usize = 32;
+const ROUND_OPERATIONS_MAX: usize = 64;
 const ROUND_BYTES_MAX: usize = 128 * 1024;
 
 /// The operation that records the first use of a certificate or JWT.
@@ -117,7 +117,7 @@ mod tests {
                 tenant: TenantName::default(),
                 operation: Operation::UseFeature { name: "x".repeat(bytes) },
             };
-            let mut planned: Vec<_> = (0..40).map(one).collect();
+            let mut planned: Vec<_> = (0..80).map(one).collect();
             assert_eq!(take_round(&mut planned)[&TenantName::default()].len(), taken);
             assert_eq!(planned[0].index, taken);
         }

@@ -106,11 +106,11 @@ fn check_path(reader: &dyn Reader, authority: &Authority, leaf: &[u8], now: Mill
     })
 }
 
-/// Rejects the registration of a certificate whose key no device can authenticate with.
-pub fn ensure_key_supported(der: &[u8]) -> Result<(), Error> {
+/// Parses a certificate, and rejects it if no device can authenticate with its key.
+pub fn ensure_key_supported(der: &[u8]) -> Result<ParsedCertificate, Error> {
     let parsed = parse(der)?;
     if parsed.key.can_authenticate() {
-        return Ok(());
+        return Ok(parsed);
     }
     let remedy = format!("no device can connect with this key: {SUPPORTED_KEYS}");
     Err(Error::invalid("certificate", parsed.key, remedy))
@@ -123,7 +123,17 @@ pub fn describe(
     authority: Option<AuthorityName>,
     der: Vec<u8>,
 ) -> Result<NewCertificate, Error> {
-    let parsed = parse(&der)?;
+    describe_parsed(tenant, device, authority, parse(&der)?, der)
+}
+
+/// Like [`describe`], with the result of [`parse`].
+pub fn describe_parsed(
+    tenant: TenantName,
+    device: DeviceName,
+    authority: Option<AuthorityName>,
+    parsed: ParsedCertificate,
+    der: Vec<u8>,
+) -> Result<NewCertificate, Error> {
     Ok(NewCertificate {
         id: revoq_credentials::CertificateId(random_id()?),
         tenant,
@@ -143,9 +153,12 @@ pub fn describe(
 }
 
 /// Builds the row for a certificate, if an issuing authority of the tenant that it names signed it.
-pub fn describe_issued(reader: &dyn Reader, der: &[u8]) -> Result<Option<NewCertificate>, Error> {
-    let uri = x509::parse(der).ok().and_then(|parsed| parsed.uris.iter().find_map(|uri| uri.parse().ok()));
-    let Some(DeviceUri { tenant, device }) = uri else { return Ok(None) };
+pub fn describe_issued(
+    reader: &dyn Reader,
+    parsed: &ParsedCertificate,
+    der: &[u8],
+) -> Result<Option<NewCertificate>, Error> {
+    let Some(DeviceUri { tenant, device }) = parsed.device_uri() else { return Ok(None) };
     let mut authorities = query::list_authorities(reader, &tenant)?.into_iter();
     let issuer = authorities.find(|one| one.sealed_key.is_some() && x509::is_signed_by(der, &one.der));
     issuer.map(|issuer| describe(tenant, device, Some(issuer.name), der.to_vec())).transpose()

@@ -1,6 +1,6 @@
 //! Issuing, registering and reading device certificates.
 
-mod bulk;
+pub(super) mod bulk;
 pub(super) mod expiry;
 pub(super) mod first_use;
 mod renewals;

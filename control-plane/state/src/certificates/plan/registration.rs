@@ -132,7 +132,8 @@ impl CertificatePlacer {
         self.place_parsed(reader, &leaf, is_ca, given)
     }
 
-    pub(crate) fn place_parsed(
+    /// Like [`CertificatePlacer::place`], for a leaf that has been parsed strictly.
+    pub fn place_parsed(
         &mut self,
         reader: &dyn Reader,
         leaf: &PathCertificate,
@@ -177,7 +178,9 @@ impl CertificatePlacer {
                 .push(Companion { issuer: parsed.issuer, der: certificate.der().to_vec() });
         }
         registration.authorities = above.authorities.iter().map(|node| node.authority.name.clone()).collect();
-        check_path(&self.hierarchy, tenant, query::chain(der, registration.clone()))?;
+        let chain =
+            CertificateChain { leaf: Some(leaf.clone().into()), ..query::chain(&[], registration.clone()) };
+        check_path(&self.hierarchy, tenant, chain)?;
         let authority = (!registration.authorities.is_empty()).then(|| registration.authorities.remove(0));
         let mut foreign = index.above(leaf, all, None).authorities;
         foreign.retain(|node| node.authority.tenant != *tenant);

@@ -13,8 +13,8 @@ use crate::fence::{require_effective, rows_of_batches};
 use crate::progress::ProgressIndicator;
 use crate::view::Fence;
 
-/// One request is prepared while another commits. More would only delay other commands.
-const IN_FLIGHT_MAX: usize = 2;
+/// Requests are prepared while another commits. A replica commits one batch at a time, whatever their number.
+const IN_FLIGHT_MAX: usize = 3;
 /// The size at which a request is full, well below the limit of a gRPC message.
 const REQUEST_BYTES: usize = 1024 * 1024;
 

@@ -1,12 +1,16 @@
 //! Registers many certificates.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
 
+use lru::LruCache;
+use parking_lot::Mutex;
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::x509::Fields;
+use revoq_credentials::x509::{Fields, ParsedCertificate};
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceName, Feature, Fingerprint, FirstUse, Labels, Refusal, Revision, State,
-    TenantName,
+    AuthorityName, Certificate, DeviceName, Feature, Fingerprint, FirstUse, Labels, PathCertificate, Refusal,
+    Revision, State, TenantName,
 };
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, parse_optional};
@@ -29,6 +33,19 @@ use crate::admin::{AdminOperations, ensure_tenant_exists};
 const REGISTRATION_COST: usize = 4;
 /// The maximum number of certificates supplied with a leaf. Path building is quadratic in it.
 const SUPPLIED_MAX: usize = 32;
+/// They take 12 MB.
+const VERIFIED_MAX: NonZeroUsize = NonZeroUsize::new(100_000).expect("it is not zero");
+
+/// The signatures that dry runs have verified, so that the imports that follow need not. It maps the fingerprint of
+/// a certificate to its [`PathCertificate::verified_key`], which no change of state can invalidate.
+#[derive(Clone)]
+pub(crate) struct VerifiedSignatures(Arc<Mutex<LruCache<Fingerprint, Fingerprint>>>);
+
+impl Default for VerifiedSignatures {
+    fn default() -> VerifiedSignatures {
+        VerifiedSignatures(Arc::new(Mutex::new(LruCache::sparse(VERIFIED_MAX))))
+    }
+}
 
 impl AdminOperations {
     pub(crate) async fn import_certificates(
@@ -44,10 +61,11 @@ impl AdminOperations {
         ensure_tenant_exists(&reader, &tenant)?;
         self.cluster.require_feature_for_change(Feature::Batches, dry_run).await?;
         let (may_cross_tenants, time) = (overlaps::may_cross_tenants(permit), self.state.clock.stamp());
-        let read_at = reader.applied();
+        let (read_at, verified) = (reader.applied(), self.verified_signatures.clone());
         let planner = run_blocking(move || {
             let reader = CachedReader::new(&reader);
-            let mut planner = ImportPlanner::new(&reader, tenant, naming, may_cross_tenants)?;
+            let mut planner =
+                ImportPlanner::new(&reader, tenant, naming, may_cross_tenants, (verified, dry_run))?;
             let mut planned = BatchDryRun::new(&reader, Revision(read_at + 1), time);
             for (index, entry) in (0..).zip(&entries) {
                 planner
@@ -75,6 +93,8 @@ struct ImportPlanner {
     tenant: TenantName,
     may_cross_tenants: bool,
     placer: CertificatePlacer,
+    verified: VerifiedSignatures,
+    is_dry_run: bool,
     /// The first-use rules, unless the request has its own templates.
     rules: BTreeMap<AuthorityName, FirstUse>,
     default_rule: FirstUse,
@@ -90,6 +110,7 @@ impl ImportPlanner {
         tenant: TenantName,
         naming: Option<v1::FirstUse>,
         may_cross_tenants: bool,
+        (verified, is_dry_run): (VerifiedSignatures, bool),
     ) -> Result<ImportPlanner, Error> {
         let authorities = match &naming {
             Some(naming) if naming.needs_approval => {
@@ -106,6 +127,8 @@ impl ImportPlanner {
             placer: CertificatePlacer::new(reader, &tenant)?,
             tenant,
             may_cross_tenants,
+            verified,
+            is_dry_run,
             rules: authorities.into_iter().filter_map(|one| Some((one.name, one.first_use?))).collect(),
             default_rule: naming.unwrap_or_default().try_into()?,
             plan: BulkPlan::default(),
@@ -122,10 +145,11 @@ impl ImportPlanner {
         entry: &Entry,
     ) -> Result<(), Error> {
         let (der, given) = certificates(entry)?;
-        let (fingerprint, named) = (Fingerprint::of(&der), parse_optional("device", &entry.device)?);
+        let parsed = device::ensure_key_supported(&der)?;
+        let (fingerprint, named) = (parsed.fingerprint, parse_optional("device", &entry.device)?);
         self.leaves.push(fingerprint);
         let known = query::certificate_by_fingerprint(planned, &fingerprint)?;
-        let placed = self.placer.place(reader, &der, &given);
+        let placed = self.place(reader, &parsed, &der, &given);
         if known.as_ref().is_some_and(|known| self.is_imported(known, named.as_ref())) {
             self.response.unchanged += 1;
             return Ok(());
@@ -148,8 +172,10 @@ impl ImportPlanner {
         }
         let registration =
             (authority.is_some() || registration != Default::default()).then_some(registration);
-        let new =
-            NewCertificate { registration, ..device::describe(self.tenant.clone(), name, authority, der)? };
+        let new = NewCertificate {
+            registration,
+            ..device::describe_parsed(self.tenant.clone(), name, authority, parsed, der)?
+        };
         operations.push(Operation::AddCertificate { certificate: Box::new(new) });
         match planned.add(&operations) {
             Err(revoq_state::Error::Refused(refusal)) => {
@@ -160,6 +186,23 @@ impl ImportPlanner {
         operations.into_iter().for_each(|operation| self.plan.push(operation, REGISTRATION_COST));
         self.response.imported.push(imported);
         Ok(())
+    }
+
+    fn place(
+        &mut self,
+        reader: &dyn Reader,
+        parsed: &ParsedCertificate,
+        der: &[u8],
+        given: &[Vec<u8>],
+    ) -> Result<CertificatePlacement, Error> {
+        let leaf =
+            PathCertificate::new(der).ok_or_else(|| Error::invalid("certificate", "DER", "give X.509"))?;
+        self.verified.0.lock().pop(&parsed.fingerprint).inspect(|key| leaf.record_verified_key(*key));
+        let placed = self.placer.place_parsed(reader, &leaf, parsed.is_ca, given)?;
+        if let Some(key) = leaf.verified_key().filter(|_| self.is_dry_run) {
+            self.verified.0.lock().put(parsed.fingerprint, key);
+        }
+        Ok(placed)
     }
 
     /// Whether nothing is left to do. A certificate that was restored without its DER is registered again.
@@ -211,7 +254,6 @@ impl ImportPlanner {
 fn certificates(entry: &Entry) -> Result<(Vec<u8>, Vec<Vec<u8>>), Error> {
     let mut given = parse_certificates(&entry.certificate)?;
     let der = given.remove(0);
-    device::ensure_key_supported(&der)?;
     given.extend(entry.intermediates.iter().map(|der| der.to_vec()));
     if given.len() > SUPPLIED_MAX {
         return Err(Error::invalid("intermediates", given.len(), format!("give at most {SUPPLIED_MAX}")));

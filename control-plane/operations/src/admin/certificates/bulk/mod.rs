@@ -1,7 +1,7 @@
 //! Bulk changes. A request is checked as a whole, and then committed in small batches, one at a time, so that
 //! a suspension never waits long behind it.
 
-mod import;
+pub(in crate::admin) mod import;
 mod revoke;
 
 use revoq_credentials::limits::BULK_ENTRIES_MAX;
