@@ -3,12 +3,13 @@ use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use revoq_rows::{ReadError, Reader, Write};
+use revoq_rows::{FetchRows, ReadError, Reader, Write};
 
 /// A deterministic state machine.
 ///
 /// It holds no state of its own: it reads rows and returns the rows to write, so the same log produces the
-/// same rows on every replica. All methods are called from one task, in log order.
+/// same rows on every replica. All methods except
+/// [`Machine::prefetch`] are called from one task, in log order.
 pub trait Machine: Send + Sync + 'static {
     /// The event type that [`Machine::publish`] delivers within this process.
     type Event: Send + Sync + 'static;
@@ -24,6 +25,15 @@ pub trait Machine: Send + Sync + 'static {
         index: u64,
         command: &Bytes,
     ) -> Result<Applied<Self::Event>, ReadError>;
+
+    /// Names the rows that `command` will probably read from a write-back store. Called on any thread, before
+    /// the command is committed.
+    fn prefetch(&self, _command: &Bytes, _fetch: &mut FetchRows<'_>) {}
+
+    /// Whether the machine never writes this key twice. A write-back store then need not look for an earlier value.
+    fn is_written_once(&self, _key: &[u8]) -> bool {
+        false
+    }
 
     /// Delivers the events of a batch, in order and exactly once, after the batch is written and before its
     /// proposers get their responses. `applied` may exceed the index of the last event.
@@ -71,6 +81,14 @@ impl<M: Machine> Machine for Erased<M> {
     ) -> Result<Applied<AnyEvent>, ReadError> {
         let Applied { writes, change, response, event } = self.0.apply(reader, index, command)?;
         Ok(Applied { writes, change, response, event: event.map(|event| Box::new(event) as AnyEvent) })
+    }
+
+    fn prefetch(&self, command: &Bytes, fetch: &mut FetchRows<'_>) {
+        self.0.prefetch(command, fetch);
+    }
+
+    fn is_written_once(&self, key: &[u8]) -> bool {
+        self.0.is_written_once(key)
     }
 
     fn publish(&self, applied: u64, events: Vec<(u64, AnyEvent)>) {

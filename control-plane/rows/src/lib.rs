@@ -43,6 +43,9 @@ pub trait Reader {
     }
 }
 
+/// Reads the rows with these keys ahead of time, and visits some or all of those that exist, in any order.
+pub type FetchRows<'a> = dyn FnMut(Vec<Vec<u8>>, &mut dyn FnMut(&[u8], &[u8])) + 'a;
+
 /// The store failed, or a row cannot be decoded. This is never the caller's fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("reading the store: {0}")]

@@ -219,6 +219,7 @@ impl Group {
         };
         let mut states = StateMachine::open(Arc::clone(&shared_state), Arc::clone(&machine))?;
         states.replay(&mut log).await?;
+        states.prefetch_from(&mut log);
         // An interrupted `Survivor::restart` can leave nothing but this replica's vote for itself.
         let was_initialized = vote.is_some_and(|vote| vote.leader_id.voted_for != config.node)
             || log.get_log_state().await?.last_log_id.is_some()

@@ -37,6 +37,8 @@ pub(crate) struct LogStore {
     vote: Arc<RwLock<Option<Vote>>>,
     log_size: Arc<LogSize>,
     cache: Arc<RwLock<LogCache>>,
+    /// Called with each entry that is appended.
+    pub(crate) on_append: Arc<dyn Fn(&LogEntry) + Send + Sync>,
 }
 
 /// Number of segments in which the size of an existing log is estimated at startup.
@@ -45,7 +47,13 @@ const ESTIMATE_SEGMENTS: u64 = 64;
 impl LogStore {
     pub(crate) fn open(store: Arc<GroupStore>) -> Result<Self, Error> {
         let vote = Arc::new(RwLock::new(store.meta(VOTE)?));
-        let log = Self { store, vote, log_size: Arc::default(), cache: Arc::default() };
+        let log = Self {
+            store,
+            vote,
+            log_size: Arc::default(),
+            cache: Arc::default(),
+            on_append: Arc::new(|_| {}),
+        };
         if let Some(reason) = log.find_damage()? {
             return Err(log.store.shared.database.damaged(reason));
         }
@@ -113,6 +121,7 @@ impl LogStore {
         let mut batch = WriteBatch::with_capacity_bytes(encoded_bytes_hint(&entries));
         let mut added = Vec::new();
         for entry in entries {
+            (self.on_append)(&entry);
             let row = encode_with_entries(&entry, std::slice::from_ref(&entry))?;
             batch.put_cf(&family, key(entry.log_id.index), &row);
             added.push((entry, row.len()));

@@ -1,9 +1,10 @@
 //! openraft's state machine interface, implemented on RocksDB. Entries are applied in batches.
 
 mod overlay;
+mod prefetcher;
 pub(crate) mod reclaim;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,8 +18,9 @@ use parking_lot::Mutex;
 use revoq_rows::{Reader, Write, WriteBuffer};
 use rocksdb::WriteBatch;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
-use crate::blocking::blocking_if_heavy;
+use crate::blocking::{blocking_if_heavy, spawn_helper};
 use crate::config::BATCH_BYTES_MAX;
 use crate::digest::{self, Digest, RecentDigests};
 use crate::journal::{Journal, RecordHeader};
@@ -27,13 +29,14 @@ use crate::machine::{AnyEvent, AnyMachine, Applied};
 use crate::reader::StateReader;
 use crate::snapshot::{Snapshot, SnapshotData, SnapshotTransfers, StateSnapshotBuilder};
 use crate::store::{
-    GroupStore, StateMachineMetadata, change_key, membership, put_membership, put_state_meta, row_key,
-    state_meta, without_wal,
+    GroupStore, PrefetchedRows, StateMachineMetadata, change_key, membership, put_membership, put_state_meta,
+    row_key, state_meta, without_wal,
 };
 use crate::types::{
     LogEntry, LogId, Membership, OpaquePayload, SnapshotMeta, TypeConfig, command_bytes, io_error,
 };
 use overlay::{OverlayReader, StoredRowReader, StoredValueSizes, WriteBackReader};
+use prefetcher::Prefetcher;
 
 /// Up to this many change rows are deleted individually, because range deletions slow down readers.
 const POINT_DELETES_MAX: u64 = 4096;
@@ -94,12 +97,19 @@ impl SharedMachineState {
 
     /// Writes the write-back buffer to RocksDB. A failure is reported as a fault of the store.
     pub(crate) async fn flush_buffer(&self) {
-        let store = Arc::clone(&self.store);
-        if store.is_dirty()
-            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.write_back().flush()).await
-        {
-            self.store.shared.database.report(format!("buffered rows cannot be written: {error}"));
+        if self.store.is_dirty() {
+            // This fails only after a panic.
+            let _ = self.spawn_flush(GroupStore::flush_buffer).await;
         }
+    }
+
+    fn spawn_flush(&self, flush: fn(&GroupStore) -> io::Result<()>) -> JoinHandle<()> {
+        let store = Arc::clone(&self.store);
+        spawn_helper(move || {
+            if let Err(error) = flush(&store) {
+                store.shared.database.report(format!("buffered rows cannot be written: {error}"));
+            }
+        })
     }
 
     pub(crate) async fn flush_journal(&self) {
@@ -156,6 +166,7 @@ impl SharedMachineState {
 pub(crate) struct StateMachine {
     shared_state: Arc<SharedMachineState>,
     machine: AnyMachine,
+    prefetcher: Arc<Prefetcher>,
     state_meta: StateMachineMetadata,
     membership: Membership,
     /// Bytes applied since the last check for congestion.
@@ -179,7 +190,8 @@ impl StateMachine {
     pub(crate) fn open(shared_state: Arc<SharedMachineState>, machine: AnyMachine) -> io::Result<Self> {
         let state_meta = shared_state.store.with_state(state_meta)?;
         let membership = shared_state.store.with_state(membership)?;
-        Ok(Self { shared_state, machine, state_meta, membership, unchecked_bytes: 0 })
+        let prefetcher = Prefetcher::new(Arc::clone(&shared_state.store), Arc::clone(&machine));
+        Ok(Self { shared_state, machine, prefetcher, state_meta, membership, unchecked_bytes: 0 })
     }
 
     /// Applies the committed entries that the state lost in a crash. openraft would do this too, but it reads
@@ -191,6 +203,12 @@ impl StateMachine {
         self.apply(stream::iter(entries.map(|entry| entry.map(|entry| (entry, None))))).await
     }
 
+    /// Reads the rows of entries as soon as they are appended to `log`.
+    pub(crate) fn prefetch_from(&self, log: &mut LogStore) {
+        let prefetcher = Arc::clone(&self.prefetcher);
+        log.on_append = Arc::new(move |entry| prefetcher.start(entry));
+    }
+
     fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.state_meta.applied, last_membership: self.membership.clone() }
     }
@@ -200,10 +218,15 @@ impl StateMachine {
     }
 
     /// Applies one entry on top of the earlier ones, and returns its response.
-    fn apply_entry(&mut self, entry: LogEntry, work: &mut ApplyBatch) -> io::Result<Bytes> {
+    fn apply_entry(
+        &mut self,
+        entry: LogEntry,
+        rows: PrefetchedRows,
+        work: &mut ApplyBatch,
+    ) -> io::Result<Bytes> {
         blocking_if_heavy(command_bytes(&entry), || {
             if self.is_write_back() {
-                self.apply_to_buffer(entry, work)
+                self.apply_to_buffer(entry, rows, work)
             } else {
                 self.apply_to_batch(entry, work)
             }
@@ -222,12 +245,21 @@ impl StateMachine {
     }
 
     /// Adds the entry's writes to the write-back buffer.
-    fn apply_to_buffer(&mut self, entry: LogEntry, work: &mut ApplyBatch) -> io::Result<Bytes> {
+    fn apply_to_buffer(
+        &mut self,
+        entry: LogEntry,
+        rows: PrefetchedRows,
+        work: &mut ApplyBatch,
+    ) -> io::Result<Bytes> {
         let store = Arc::clone(&self.shared_state.store);
         let mut buffer = store.write_back();
+        buffer.use_prefetched(rows);
         let (dirty, sizes) = (buffer.rows(), RefCell::new(&mut work.sizes));
-        let cache = RefCell::new(&mut *buffer.cache);
-        let applied = self.evaluate(&entry, &WriteBackReader { store: &store, dirty, cache, sizes })?;
+        let (cache, prefetched, reads) =
+            (RefCell::new(&mut *buffer.cache), &buffer.prefetched, &Cell::new(0));
+        let applied = self
+            .evaluate(&entry, &WriteBackReader { store: &store, dirty, prefetched, reads, cache, sizes })?;
+        self.prefetcher.record_reads(reads.get());
         if applied.change.is_some() {
             return Err(io::Error::other(
                 "the machine returned a change row, which needs a write-through store",
@@ -236,8 +268,17 @@ impl StateMachine {
         let (writes, response) = self.record(entry, applied, work);
         self.raise_changes_floor();
         let membership = std::mem::take(&mut work.membership_changed).then_some(&self.membership);
-        let freed =
-            buffer.commit(writes, &self.state_meta, membership, |write| work.sizes.freed_by(write))?;
+        let is_written_once = |key: &[u8]| self.machine.is_written_once(key);
+        let freed = buffer.commit(
+            writes,
+            &self.state_meta,
+            membership,
+            |write| work.sizes.freed_by(write),
+            is_written_once,
+        )?;
+        if buffer.freeze_if_nearly_full() {
+            self.shared_state.spawn_flush(GroupStore::flush_frozen);
+        }
         self.shared_state.freed.fetch_add(freed as u64, Ordering::Relaxed);
         Ok(response)
     }
@@ -386,7 +427,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut work = ApplyBatch::default();
         let mut has_pending = false;
         while let Some((entry, responder)) = entries.try_next().await? {
-            let response = self.apply_entry(entry, &mut work)?;
+            let rows = self.prefetcher.take(entry.log_id.index).await;
+            let response = self.apply_entry(entry, rows, &mut work)?;
             work.responses.extend(responder.map(|responder| (responder, response)));
             has_pending = true;
             if work.bytes > BATCH_BYTES_MAX {
@@ -409,6 +451,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         });
         self.state_meta = installed.await.map_err(io::Error::other)??;
         self.membership = meta.last_membership.clone();
+        self.prefetcher.clear();
         tracing::info!(revision = self.state_meta.index(), "installed a snapshot");
         self.shared_state.replaced(self.state_meta.clone());
         let (state, machine) = (StateReader::new(&self.shared_state.store)?, Arc::clone(&self.machine));

@@ -1,20 +1,25 @@
 //! The readers that a machine sees while it applies an entry.
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 
 use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
 use rocksdb::ReadOptions;
 
 use crate::reader::{collect_rows, each_stored_row};
-use crate::store::{ColumnFamilyHandle, Db, DirtyRows, GroupStore, ReadCache, RowVisitor, row_key};
+use crate::store::{
+    ColumnFamilyHandle, Db, DirtyRows, GroupStore, PrefetchedRows, ReadCache, RowVisitor, row_key,
+};
 
 /// Sizes are recorded only for values of at least this many bytes.
 const LARGE_VALUE_BYTES: usize = 256;
 
-/// Reads a write-back store: first the dirty rows, then the cache, and only then RocksDB.
+/// Reads a write-back store: first the dirty rows, then the prefetched and cached ones, and only then RocksDB.
 pub(crate) struct WriteBackReader<'a> {
     pub(crate) store: &'a GroupStore,
     pub(crate) dirty: DirtyRows,
+    pub(crate) prefetched: &'a PrefetchedRows,
+    /// Counts the rows that came from RocksDB.
+    pub(crate) reads: &'a Cell<usize>,
     pub(crate) cache: RefCell<&'a mut ReadCache>,
     pub(crate) sizes: RefCell<&'a mut StoredValueSizes>,
 }
@@ -37,11 +42,17 @@ impl Reader for WriteBackReader<'_> {
                 visit(value);
             }
         };
+        if let Some(value) = self.prefetched.get(key) {
+            self.reads.update(|reads| reads + 1);
+            visit_stored(value);
+            return Ok(());
+        }
         let mut cache = self.cache.borrow_mut();
         if let Some(value) = cache.get(key) {
             visit_stored(value);
             return Ok(());
         }
+        self.reads.update(|reads| reads + 1);
         let read = self.store.with_stored_row(key, |value| {
             cache.insert_if_repeated(key, value);
             visit_stored(value);

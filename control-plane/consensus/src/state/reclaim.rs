@@ -15,7 +15,7 @@ use super::SharedMachineState;
 /// The minimum time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// While entries keep arriving, the write-back buffer is flushed at one in this many checks. Less frequent
-/// flushes would write fewer short-lived rows, but each would delay the next entry for longer.
+/// flushes would write fewer short-lived rows, but a crash would need a longer replay.
 const CHECKS_PER_FLUSH: u32 = 3;
 
 /// Checks for reclaimable space at startup and whenever entries have been applied, until the state is
@@ -55,6 +55,6 @@ fn reclaim_if_due(state: &SharedMachineState) -> io::Result<()> {
         return Ok(());
     }
     state.reset_freed_bytes();
-    store.write_back().flush()?;
+    store.flush_buffer()?;
     store.compact_state()
 }

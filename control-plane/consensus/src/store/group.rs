@@ -149,6 +149,22 @@ impl GroupStore {
         })
     }
 
+    /// Like [`GroupStore::with_stored_row`] for each key, but cheaper. The keys must be sorted.
+    pub(super) fn with_stored_rows(
+        &self,
+        keys: Vec<Vec<u8>>,
+        mut work: impl FnMut(Vec<u8>, Option<&[u8]>),
+    ) -> io::Result<()> {
+        let raw_keys: Vec<_> = keys.iter().map(|key| row_key(key)).collect();
+        self.with_state(|db, family| {
+            let values = db.batched_multi_get_cf_opt(family, &raw_keys, true, &self.read_options);
+            for (key, value) in keys.into_iter().zip(values) {
+                work(key, value.map_err(io_error)?.as_deref());
+            }
+            Ok(())
+        })
+    }
+
     /// Reads a row of `meta`.
     pub(crate) fn meta<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
         let value = self.db().get_pinned_cf(&self.meta_family()?, key).map_err(io_error)?;
@@ -160,7 +176,7 @@ impl GroupStore {
         if self.flushed.load(Ordering::Acquire) >= index {
             return Ok(());
         }
-        self.write_back().flush()?;
+        self.flush_buffer()?;
         self.with_state(|db, family| {
             let reached = state_meta(db, family)?.index();
             db.flush_cf(family).map_err(io_error)?;

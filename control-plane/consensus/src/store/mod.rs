@@ -40,7 +40,7 @@ use maintenance::MaintenanceThread;
 pub use options::Budget;
 pub(crate) use options::{StoreTuning, without_wal};
 pub use write_back::WriteBackUsage;
-pub(crate) use write_back::{DirtyRows, PinnedState, ReadCache, RowVisitor};
+pub(crate) use write_back::{DirtyRows, PinnedState, PrefetchedRows, ReadCache, RowVisitor};
 
 pub(crate) type Db = DBWithThreadMode<MultiThreaded>;
 pub(crate) type ColumnFamilyHandle<'a> = Arc<BoundColumnFamily<'a>>;

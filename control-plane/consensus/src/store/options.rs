@@ -12,8 +12,8 @@ const MIB: usize = 1024 * 1024;
 pub(super) const WRITE_BUFFERS: u8 = 3;
 /// The working space that a store uses on a large disk, in bytes.
 const WORKSPACE_MAX: usize = 1024 * MIB;
-/// A larger block cache gains little over the kernel's page cache.
-const CACHE_BYTES_MAX: usize = 128 * MIB;
+/// Beyond this size, the block cache takes a quarter of the budget instead of half.
+const LARGE_CACHE_BYTES: usize = 128 * MIB;
 
 /// The resources that a store may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,9 +55,11 @@ impl StoreTuning {
     pub(super) fn new(budget: Budget, disk: DiskUsage) -> Self {
         let workspace = usize::try_from(disk.reserve()).unwrap_or(usize::MAX).min(WORKSPACE_MAX);
         let mut cache = LruCacheOptions::default();
-        cache.set_capacity((budget.memory / 2 - budget.read_cache_bytes()).min(CACHE_BYTES_MAX));
+        let bytes =
+            (budget.memory / 2 - budget.read_cache_bytes()).min(LARGE_CACHE_BYTES).max(budget.memory / 4);
+        cache.set_capacity(bytes);
         // A block holds at least one whole row, so only a large cache shard can hold a large message.
-        cache.set_num_shard_bits(2);
+        cache.set_num_shard_bits(if bytes < 4 * LARGE_CACHE_BYTES { 2 } else { 4 });
         let open_tables = (revoq_proto::open_files::limit() / 16).clamp(256, 8192) as u16;
         Self { budget, workspace, open_tables, cache: Cache::new_lru_cache_opts(&cache) }
     }

@@ -132,6 +132,47 @@ async fn the_machine_and_old_readers_see_the_rows_of_a_plain_map() -> Result<()>
     Ok(())
 }
 
+/// Entries are appended well ahead of being applied, so flushes begin and end in between.
+#[tokio::test]
+async fn prefetched_rows_are_never_outdated() -> Result<()> {
+    let (dir, mut model) = (tempfile::tempdir()?, Model::default());
+    let replica = bootstrap(config(1), dir.path()).await?;
+    model.steps(&replica, 1).await?;
+    for _ in 0..25 {
+        let (mut commands, mut expected) = (Vec::new(), Vec::new());
+        for _ in 0..12 {
+            let gets: Vec<_> = (0..200).map(|_| model.below(3_000).to_be_bytes().to_vec()).collect();
+            let writes = gets.iter().map(|key| match model.below(2) {
+                0 => Write::Delete(key.clone()),
+                _ => Write::Put(key.clone(), model.random.to_be_bytes().repeat(model.below(200))),
+            });
+            let writes = writes.collect();
+            let script = Script { gets, ..model.reads() }.with_writes(writes);
+            expected.push(script.read(&model.rows)?);
+            model.rows.commit(&script.writes());
+            commands.push(script.encode());
+        }
+        let responses = replica.run(|group| async move {
+            let mut pending = Vec::new();
+            for command in commands {
+                pending.push(group.submit(command.into()).await?);
+            }
+            futures_util::future::try_join_all(pending).await
+        });
+        ensure!(
+            responses.await?.iter().map(|done| &done.response).eq(&expected),
+            "the machine read other rows"
+        );
+        ensure_rows(&replica.group.reader()?, &model.rows)?;
+    }
+    ensure!(
+        replica.machine.prefetched.load(Ordering::Relaxed) > 1_000
+            && replica.group.write_back_usage().flushes > 10
+    );
+    replica.stop().await;
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_crash_loses_the_buffer_and_the_log_restores_it() -> Result<()> {
     let (dir, mut model) = (tempfile::tempdir()?, Model::default());

@@ -11,7 +11,7 @@ use super::rows::{DirtyRows, RowVisitor};
 /// The memory that a cached item takes in addition to its keys and values.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 /// The size of the largest row or scan result that is cached.
-const ITEM_BYTES_MAX: usize = 4096;
+pub(super) const ITEM_BYTES_MAX: usize = 4096;
 /// Scan results take up to one part in this many of the cache.
 const SCAN_SHARE: usize = 8;
 
@@ -128,7 +128,7 @@ impl ReadCache {
         }
     }
 
-    /// Records that a row is being flushed. A row that the machine has not read is not added.
+    /// Records that a row was flushed. A row that the machine has not read is not added.
     pub(super) fn update(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Some(earlier) = self.rows.pop(key) else { return };
         self.row_bytes -= item_bytes(key, earlier.as_deref());
@@ -168,6 +168,6 @@ impl ReadCache {
     }
 }
 
-fn item_bytes(key: &[u8], value: Option<&[u8]>) -> usize {
+pub(super) fn item_bytes(key: &[u8], value: Option<&[u8]>) -> usize {
     ITEM_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len)
 }

@@ -1,12 +1,15 @@
 //! The write-back buffer: applied rows stay in memory, so that short-lived rows never reach RocksDB.
 //!
-//! A flush writes all dirty rows in one batch with the applied index, the digest and the membership. RocksDB
-//! therefore always holds the exact state at some index, and the Raft log restores the rest after a crash.
+//! A flush *freezes* the dirty rows, writes them in one batch with the applied index, the digest and the
+//! membership, and then *retires* them. Entries are applied on top of the frozen rows meanwhile. RocksDB
+//! always holds the exact state at some index, and the Raft log restores the rest after a crash.
 //!
 //! A reader combines a clone of the dirty rows with a RocksDB snapshot. During a flush, the snapshot may
 //! already contain those rows, which gives the same result.
 mod cache;
+mod filter;
 mod key;
+mod prefetch;
 mod rows;
 
 use std::io;
@@ -23,8 +26,9 @@ use super::{
 use crate::blocking::blocking_if_heavy;
 use crate::types::Membership;
 pub(crate) use cache::ReadCache;
-use rows::RowChange;
+pub(crate) use prefetch::PrefetchedRows;
 pub(crate) use rows::{DirtyRows, RowVisitor};
+use rows::{RowChange, RowChanges};
 
 /// The state of a group's write-back buffer. See [`Budget::write_back`](crate::Budget::write_back).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,19 +47,25 @@ pub struct WriteBackUsage {
 
 /// The buffer of one group. It stays empty in a write-through store.
 pub(super) struct WriteBackBuffer {
-    /// Its lock is held while an entry is applied and during a flush, and is taken before `published`.
+    /// Its lock is held while an entry is applied, and to freeze or retire rows. It is taken first.
     cache: Mutex<ReadCache>,
+    /// Locked while rows are written. Holds the number of flushes whose rows RocksDB has.
+    written: Mutex<u64>,
     /// Never locked while the machine runs or rows are read from or written to RocksDB.
     published: Mutex<Published>,
     /// The sum of the sizes of all [`PinnedState`]s.
     pinned_bytes: Arc<AtomicUsize>,
     bytes_max: usize,
+    /// The limit for all versions of the dirty rows together.
+    versions_bytes_max: usize,
 }
 
 #[derive(Default)]
 struct Published {
     /// `None` if RocksDB has every applied entry.
     dirty: Option<DirtyState>,
+    /// The version of `dirty` that is being flushed.
+    frozen: Option<DirtyState>,
     /// The clone of `dirty` that readers share. Without readers, `dirty` is changed in place.
     pinned: Weak<PinnedState>,
     cached_bytes: usize,
@@ -88,16 +98,18 @@ impl WriteBackBuffer {
     pub(super) fn new(tuning: &StoreTuning) -> Self {
         Self {
             cache: Mutex::new(ReadCache::new(tuning.budget.read_cache_bytes())),
+            written: Mutex::default(),
             published: Mutex::default(),
             pinned_bytes: Arc::default(),
             bytes_max: tuning.buffer_bytes(),
+            versions_bytes_max: (2 * tuning.buffer_bytes()).max(tuning.budget.memory / 8),
         }
     }
 
     /// Returns the current limit for the dirty rows. It shrinks to zero as readers hold on to earlier
-    /// versions, so that all versions together take about twice `bytes_max` at most.
+    /// versions.
     fn limit(&self) -> usize {
-        (2 * self.bytes_max).saturating_sub(self.pinned_bytes.load(Ordering::Relaxed)).min(self.bytes_max)
+        self.versions_bytes_max.saturating_sub(self.pinned_bytes.load(Ordering::Relaxed)).min(self.bytes_max)
     }
 
     fn dirty_bytes(&self) -> usize {
@@ -106,11 +118,15 @@ impl WriteBackBuffer {
 }
 
 impl GroupStore {
-    /// Returns exclusive access to the buffer, after waiting for a running flush or entry.
+    /// Returns exclusive access to the buffer, after waiting for a running entry.
     pub(crate) fn write_back(&self) -> WriteBackGuard<'_> {
         let buffer = &self.buffer;
         let wait = || blocking_if_heavy(buffer.dirty_bytes(), || buffer.cache.lock());
-        WriteBackGuard { store: self, cache: buffer.cache.try_lock().unwrap_or_else(wait) }
+        WriteBackGuard {
+            store: self,
+            cache: buffer.cache.try_lock().unwrap_or_else(wait),
+            prefetched: PrefetchedRows::default(),
+        }
     }
 
     /// Returns the buffer's contents, and the result of calling `snapshot` while they are current.
@@ -127,6 +143,50 @@ impl GroupStore {
             Some(pinned)
         });
         (pinned, snapshot())
+    }
+
+    /// Like [`WriteBackGuard::flush`], but entries can be applied meanwhile.
+    pub(crate) fn flush_buffer(&self) -> io::Result<()> {
+        // Either call may find rows that another thread froze. For the second, that was after this call began.
+        self.flush_frozen()?;
+        self.write_back().freeze();
+        self.flush_frozen()
+    }
+
+    /// Writes and retires the frozen rows, if there are any.
+    pub(crate) fn flush_frozen(&self) -> io::Result<()> {
+        if let Some((flushes, frozen)) = self.write_frozen()? {
+            self.write_back().retire(flushes, &frozen);
+        }
+        Ok(())
+    }
+
+    /// Ensures that RocksDB has the frozen rows. Returns them, with the number of earlier flushes.
+    fn write_frozen(&self) -> io::Result<Option<(u64, DirtyState)>> {
+        let (mut written, published) = (self.buffer.written.lock(), self.buffer.published.lock());
+        let (flushes, Some(frozen)) = (published.flushes, published.frozen.clone()) else { return Ok(None) };
+        drop(published);
+        if *written <= flushes {
+            self.write_rows(&frozen)?;
+            *written = flushes + 1;
+        }
+        Ok(Some((flushes, frozen)))
+    }
+
+    fn write_rows(&self, dirty: &DirtyState) -> io::Result<()> {
+        self.with_state(|db, family| {
+            let mut batch = WriteBatch::with_capacity_bytes(dirty.rows.bytes());
+            dirty.rows.active.for_each(&[ROW], |key, change| match change {
+                RowChange::Put { value, .. } => batch.put_cf(family, key, value.as_slice()),
+                RowChange::Delete => batch.delete_cf(family, key),
+                RowChange::DeleteOnce => batch.single_delete_cf(family, key),
+            });
+            if let Some(membership) = &dirty.membership {
+                put_membership(&mut batch, family, membership)?;
+            }
+            put_state_meta(&mut batch, family, &dirty.state_meta)?;
+            db.write_opt(batch, &without_wal()).map_err(|error| self.shared.database.failed(error))
+        })
     }
 
     /// Returns whether RocksDB lacks an applied entry.
@@ -147,16 +207,24 @@ impl GroupStore {
     }
 }
 
-/// While it exists, nothing else changes the buffer or the stored rows.
+/// While it exists, nothing else changes the buffer, or a stored row that the buffer does not hide.
 pub(crate) struct WriteBackGuard<'a> {
     store: &'a GroupStore,
     pub(crate) cache: MutexGuard<'a, ReadCache>,
+    pub(crate) prefetched: PrefetchedRows,
 }
 
 impl WriteBackGuard<'_> {
     /// Returns the dirty rows. Drop them before [`WriteBackGuard::commit`], or it has to copy tree nodes.
     pub(crate) fn rows(&self) -> DirtyRows {
         self.store.buffer.published.lock().dirty.as_ref().map(|dirty| dirty.rows.clone()).unwrap_or_default()
+    }
+
+    /// Adopts prefetched rows, unless they are outdated.
+    pub(crate) fn use_prefetched(&mut self, rows: PrefetchedRows) {
+        if self.store.buffer.published.lock().flushes <= rows.flushes {
+            self.prefetched = rows;
+        }
     }
 
     /// Makes the effects of one entry visible to readers. Returns the sum of `freed_by` over the writes that
@@ -167,18 +235,27 @@ impl WriteBackGuard<'_> {
         state_meta: &StateMachineMetadata,
         membership: Option<&Membership>,
         freed_by: impl Fn(&Write) -> usize,
+        is_written_once: impl Fn(&[u8]) -> bool,
     ) -> io::Result<usize> {
         let buffer = &self.store.buffer;
         let (growth, limit) = (writes.iter().map(DirtyRows::growth_max).sum::<usize>(), buffer.limit());
-        if buffer.dirty_bytes() + growth > limit {
-            self.flush()?;
+        // The running flush may make enough room.
+        for flush in [Self::flush_frozen, Self::flush] {
+            if buffer.dirty_bytes() + growth > limit {
+                flush(self)?;
+            }
         }
         self.look_up_deleted(&writes)?;
         let mut freed = 0;
         let extend = |mut dirty: DirtyState| {
             for write in writes {
                 let bytes = freed_by(&write);
-                if dirty.rows.add(write, |key| self.cache.get(key) == Some(None)) {
+                let is_unstored = match &write {
+                    Write::Put(key, _) => is_written_once(key) || self.prefetched.get(key) == Some(None),
+                    Write::Delete(key) => self.cache.get(key) == Some(None),
+                    Write::DeleteOnce(_) => false,
+                };
+                if dirty.rows.add(write, is_unstored) {
                     freed += bytes;
                 }
             }
@@ -188,7 +265,8 @@ impl WriteBackGuard<'_> {
         if growth > limit {
             // The buffer was just flushed, so the entry can bypass it.
             let dirty = blocking_if_heavy(growth, || extend(DirtyState::default()));
-            blocking_if_heavy(growth, || self.write(&dirty))?;
+            buffer.published.lock().frozen = Some(dirty);
+            blocking_if_heavy(growth, || self.flush_frozen())?;
         } else {
             let mut published = buffer.published.lock();
             published.pinned = Weak::new();
@@ -203,7 +281,7 @@ impl WriteBackGuard<'_> {
         let rows = self.rows();
         for write in writes {
             if let Write::Delete(key) = write
-                && matches!(rows.get(key), Some(Some(_)))
+                && rows.may_hide_stored_row(key)
                 && self.cache.get(key).is_none()
             {
                 self.store.with_stored_row(key, |value| self.cache.insert(key, value))?;
@@ -214,8 +292,9 @@ impl WriteBackGuard<'_> {
 
     /// Writes the buffer to RocksDB. That alone does not make it durable: see [`GroupStore::flush_state`].
     pub(crate) fn flush(&mut self) -> io::Result<()> {
-        let Some(dirty) = self.store.buffer.published.lock().dirty.clone() else { return Ok(()) };
-        blocking_if_heavy(dirty.rows.bytes(), move || self.write(&dirty))
+        self.flush_frozen()?;
+        self.freeze();
+        self.flush_frozen()
     }
 
     /// Empties the buffer and the cache, before the stored rows are replaced.
@@ -224,35 +303,48 @@ impl WriteBackGuard<'_> {
         self.flush()
     }
 
-    /// Writes `dirty`, which includes all of the buffer, and empties the buffer.
-    fn write(&mut self, dirty: &DirtyState) -> io::Result<()> {
-        let mut count = 0;
+    /// Freezes the rows while there is room for the entries that are applied during their flush. If it returns
+    /// true, [`GroupStore::flush_frozen`] should follow.
+    pub(crate) fn freeze_if_nearly_full(&mut self) -> bool {
+        let buffer = &self.store.buffer;
+        buffer.dirty_bytes() > buffer.limit() / 3 * 2 && self.freeze()
+    }
+
+    /// Returns false if there is nothing to flush, or earlier rows are still frozen.
+    fn freeze(&mut self) -> bool {
+        let Published { dirty: Some(dirty), frozen: frozen @ None, .. } =
+            &mut *self.store.buffer.published.lock()
+        else {
+            return false;
+        };
+        *frozen = Some(dirty.clone());
+        dirty.rows.frozen = std::mem::take(&mut dirty.rows.active);
+        true
+    }
+
+    fn flush_frozen(&mut self) -> io::Result<()> {
+        blocking_if_heavy(self.store.buffer.dirty_bytes(), || {
+            self.store.write_frozen()?.inspect(|(flushes, frozen)| self.retire(*flushes, frozen));
+            Ok(())
+        })
+    }
+
+    /// Removes the frozen rows that followed this many flushes, unless another thread has done so.
+    fn retire(&mut self, flushes: u64, frozen: &DirtyState) {
+        if self.store.buffer.published.lock().flushes != flushes {
+            return;
+        }
+        self.prefetched = PrefetchedRows::default();
         self.cache.clear_scans();
-        let written = self.store.with_state(|db, family| {
-            let (mut batch, mut raw_key) = (WriteBatch::with_capacity_bytes(dirty.rows.bytes()), vec![ROW]);
-            for (key, change) in dirty.rows.iter() {
-                raw_key.truncate(1);
-                key.append_to(&mut raw_key);
-                match change {
-                    RowChange::Put(value) => batch.put_cf(family, &raw_key, value.as_slice()),
-                    RowChange::Delete => batch.delete_cf(family, &raw_key),
-                    RowChange::DeleteOnce => batch.single_delete_cf(family, &raw_key),
-                }
-                self.cache.update(&raw_key[1..], change.value());
-                count += 1;
-            }
-            if let Some(membership) = &dirty.membership {
-                put_membership(&mut batch, family, membership)?;
-            }
-            put_state_meta(&mut batch, family, &dirty.state_meta)?;
-            db.write_opt(batch, &without_wal()).map_err(|error| self.store.shared.database.failed(error))
-        });
-        written.inspect_err(|_| self.cache.clear())?;
+        frozen.rows.active.for_each(&[], |key, change| self.cache.update(key, change.value()));
         let mut published = self.store.buffer.published.lock();
-        (published.dirty, published.pinned) = (None, Weak::new());
+        published.dirty.take_if(|dirty| {
+            dirty.rows.frozen = RowChanges::default();
+            dirty.state_meta.applied == frozen.state_meta.applied
+        });
+        (published.frozen, published.pinned) = (None, Weak::new());
         published.cached_bytes = self.cache.bytes();
         published.flushes += 1;
-        published.flushed_rows += count;
-        Ok(())
+        published.flushed_rows += frozen.rows.active.len() as u64;
     }
 }

@@ -28,6 +28,7 @@ pub(crate) struct KvMachine {
     pub(crate) published: Mutex<Vec<(u64, Vec<u8>)>>,
     pub(crate) restored: Mutex<Vec<u64>>,
     pub(crate) applied: AtomicUsize,
+    pub(crate) prefetched: AtomicUsize,
     /// When set, the machine writes different values from the other replicas.
     pub(crate) wrong: AtomicBool,
     /// While set, `apply` does not return.
@@ -66,6 +67,12 @@ impl Machine for KvMachine {
             response,
             event: Some(command.to_vec()),
         })
+    }
+
+    fn prefetch(&self, command: &Bytes, fetch: &mut revoq_rows::FetchRows<'_>) {
+        if let Some(script) = script::Script::decode(command) {
+            fetch(script.gets, &mut |_, _| _ = self.prefetched.fetch_add(1, Ordering::Relaxed));
+        }
     }
 
     fn publish(&self, applied: u64, events: Vec<(u64, Vec<u8>)>) {
