@@ -288,8 +288,20 @@ async fn a_small_fleet_comes_back_after_every_event() -> Result<()> {
 #[tokio::test]
 async fn a_small_fleet_is_reactivated_with_every_kind_of_credential() -> Result<()> {
     for kind in ["anonymous", "imported", "first-use", "password", "jwt"] {
-        small_fleet("first,suspension", &format!("--credentials {kind} --revoked 2")).await?;
+        small_fleet("first,suspension", &format!("--credentials {kind} --revoked 2 --fresh-handshakes"))
+            .await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn simulated_nodes_reconnect_a_fleet_with_the_commands_of_real_nodes() -> Result<()> {
+    let line = "--devices 500 --credentials anonymous --events first,outage,ceiling --sessions 300,2000 \
+                --period-s 60000 --backoff-ms 2000 --settle-s 0 --stall-s 300";
+    let runs = bench("fleet", &words(line)).await?;
+    let figures = &runs.first().context("one run")?["events"][2]["figures"];
+    ensure!(figures["simulated_statuses_not_online"] == 0.0, "{figures:#}");
+    ensure!(figures["serial_us_at_2000"].as_f64() > Some(0.0), "{figures:#}");
     Ok(())
 }
 

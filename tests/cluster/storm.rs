@@ -3,7 +3,6 @@
 //!
 //! The part `fleet-password` of `benches/run` limits the duration of such a storm.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,32 +20,20 @@ use tokio::runtime::Builder;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-/// The maximum number of concurrent connection attempts. Additional attempts would only wait in the listen
-/// backlog.
-const CONCURRENT_CONNECTS: usize = 2_000;
+/// The maximum number of concurrent connection attempts. The node works off this many in a few seconds.
+const CONCURRENT_CONNECTS: usize = 500;
 /// The number of passwords that are set concurrently.
 const CONCURRENT_COMMANDS: usize = 64;
 /// The pause between messages of the live session.
 const MESSAGE_INTERVAL: Duration = Duration::from_millis(5);
-/// The longest time in which no device is admitted. A single device may wait for the whole storm, because an
-/// overloaded node serves the newest connection first.
+/// The longest time in which no device is admitted.
 const STALL_MAX: Duration = Duration::from_secs(60);
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How a handshake fails when the node sheds its connection.
-const SHED: [ErrorKind; 3] = [ErrorKind::ConnectionReset, ErrorKind::UnexpectedEof, ErrorKind::BrokenPipe];
 
-/// Retries as a device does, because a busy node closes some connections before their handshake.
 async fn log_in(fleet: &ProcessFleet, username: &str) -> Result<RawMqttClient> {
-    loop {
-        match open(ListenerKind::Tls, fleet.broker(0), fleet.tls(None)?).await {
-            Ok(stream) => match send_connect(stream, username).await? {
-                (raw, ReasonCode::Success) => return Ok(raw),
-                (_, reason) => ensure!(reason == ReasonCode::ServerUnavailable, "{username}: {reason:?}"),
-            },
-            Err(error) => ensure!(SHED.contains(&error.kind()), "{username}: {error}"),
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
+    let stream = open(ListenerKind::Tls, fleet.broker(0), fleet.tls(None)?).await?;
+    let (raw, reason) = send_connect(stream, username).await?;
+    ensure!(reason == ReasonCode::Success, "{username}: {reason:?}");
+    Ok(raw)
 }
 
 /// Sends CONNECT, and returns the reason code of CONNACK.

@@ -11,21 +11,24 @@ use super::sources::{read, tracked};
 
 /// The modules that each module of `revoq-broker` may use. Every module is listed after its dependencies.
 const EDGES: &[(&str, &[&str])] = &[
-    ("batcher", &[]),
     ("cache", &[]),
     ("clock", &[]),
     ("error", &[]),
     ("scram", &[]),
     ("config", &["error", "scram"]),
     ("identity", &["clock", "config", "error"]),
-    ("access", &["batcher", "cache", "clock", "config"]),
+    ("overload", &["clock"]),
+    ("batcher", &["overload"]),
+    ("access", &["batcher", "cache", "clock", "config", "overload"]),
     ("metrics", &["access"]),
-    ("overload", &["clock", "metrics"]),
     ("transport", &["access", "cache", "clock", "config", "error", "metrics", "overload"]),
     ("receive_progress", &[]),
     ("mesh", &["clock", "config", "error", "metrics", "receive_progress"]),
     ("router", &["access", "clock", "config", "mesh", "metrics"]),
-    ("log_client", &["access", "batcher", "clock", "mesh", "metrics", "receive_progress", "router"]),
+    (
+        "log_client",
+        &["access", "batcher", "clock", "mesh", "metrics", "overload", "receive_progress", "router"],
+    ),
     ("sessions", &["access", "clock", "log_client", "mesh", "metrics", "router"]),
     (
         "connection",

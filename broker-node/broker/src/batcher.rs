@@ -9,7 +9,9 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
-/// How long a batch that is not full waits for the previous call.
+use crate::overload::LoadShedder;
+
+/// How long a batch that is not full waits for the previous call, or for more connecting clients.
 const GATHER_MAX: Duration = Duration::from_millis(25);
 
 /// The limits of a [`Batcher`].
@@ -32,6 +34,7 @@ type BatchCall<Q, R> = Box<dyn Fn(Vec<Q>) -> BoxFuture<'static, Vec<R>> + Send +
 
 struct BatcherState<Q, R> {
     limits: BatchLimits,
+    shedder: Option<Arc<LoadShedder>>,
     call: BatchCall<Q, R>,
     calls: Arc<Semaphore>,
     /// `None` while no task dispatches requests.
@@ -45,13 +48,16 @@ struct PendingRequest<Q, R> {
 }
 
 impl<Q: Send + 'static, R: Send + 'static> Batcher<Q, R> {
-    /// `call` returns the responses in request order. It may return fewer, or none if it failed.
+    /// `call` returns the responses in request order. It may return fewer, or none if it failed. With a
+    /// `shedder`, the requests are those of connecting clients, and wait for each other when it says so.
     pub(crate) fn new<F: Future<Output = Vec<R>> + Send + 'static>(
         limits: BatchLimits,
+        shedder: Option<Arc<LoadShedder>>,
         call: impl Fn(Vec<Q>) -> F + Send + Sync + 'static,
     ) -> Batcher<Q, R> {
         Batcher(Arc::new(BatcherState {
             limits,
+            shedder,
             call: Box::new(move |requests| call(requests).boxed()),
             calls: Arc::new(Semaphore::new(limits.calls)),
             pending: Mutex::default(),
@@ -97,7 +103,9 @@ impl<Q: Send + 'static, R: Send + 'static> BatcherState<Q, R> {
                 }
                 drop(permit);
             });
-            if !is_full {
+            if !is_full && self.shedder.as_ref().is_some_and(|shedder| shedder.is_gathering()) {
+                tokio::time::sleep(GATHER_MAX).await;
+            } else if !is_full {
                 let _ = tokio::time::timeout(GATHER_MAX, call).await;
             }
         }
@@ -130,7 +138,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_requests_share_calls_within_the_limits() {
-        let batcher = Batcher::new(LIMITS, |batch: Vec<usize>| async move { vec![batch.len(); batch.len()] });
+        let batcher =
+            Batcher::new(LIMITS, None, |batch: Vec<usize>| async move { vec![batch.len(); batch.len()] });
         let sizes = [1, 1, 1, 1, 60, 40, 1, 500];
         let batches = join_all(sizes.map(|bytes| batcher.request(bytes, bytes))).await;
         assert_eq!(batches, [4, 4, 4, 4, 2, 2, 1, 1].map(Some));
@@ -139,7 +148,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn abandoned_requests_are_neither_kept_nor_sent() {
-        let batcher = Batcher::new(LIMITS, |batch: Vec<usize>| async move { vec![batch] });
+        let batcher = Batcher::new(LIMITS, None, |batch: Vec<usize>| async move { vec![batch] });
         for request in 1..10_000 {
             assert!(batcher.request(request, 1).now_or_never().is_none());
         }

@@ -145,7 +145,7 @@ impl Broker {
             issuers: watch::Sender::new(None),
             may_renew: member.joined,
         };
-        let load = crate::overload::report(channel.clone(), self.node.metrics.clone());
+        let load = crate::overload::report(channel.clone(), self.node.server.limiter.shedder.clone());
         self.spawn(load);
         let (identity, server) = (renewal.identity.subscribe(), self.node.certificate.clone());
         let reports = crate::node::expiry::report(channel.clone(), identity, server);

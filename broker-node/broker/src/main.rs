@@ -44,8 +44,7 @@ fn main() -> ExitCode {
 fn run(config: Config) -> anyhow::Result<()> {
     let threads = match config.worker_threads {
         Some(threads) => threads,
-        // Leave one CPU for the kernel, which needs as much time as the workers, and for the watch thread.
-        None => available_parallelism()?.get().saturating_sub(1).max(1),
+        None => available_parallelism()?.get(),
     };
     let mut runtime = match threads {
         // A single-threaded runtime avoids synchronization and cross-thread wakeups.

@@ -10,7 +10,6 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use revoq_credentials::admission::will::WillDenial;
 use revoq_mqtt::ReasonCode;
-use revoq_overload::Bottleneck;
 
 use crate::access::DisconnectCounters;
 
@@ -91,8 +90,8 @@ impl Drop for GaugeGuard {
 /// Admission control.
 pub(crate) struct SheddingMetrics {
     pub(crate) waiting: U64Gauge,
-    /// Indexed by [`Bottleneck`].
-    shed: [Counter; 4],
+    /// Indexed by [`revoq_overload::Bottleneck`].
+    pub(crate) counters: [Counter; 4],
 }
 
 /// Handshakes by result.
@@ -350,13 +349,8 @@ impl SheddingMetrics {
         let shed = b.counters("connections_shed", "New connections that did not get their turn", "reason");
         SheddingMetrics {
             waiting: b.gauge("connections_waiting", "New connections that wait for their turn"),
-            shed: ["cpu", "credentials", "message_log", "network"].map(|reason| shed.of(reason)),
+            counters: ["cpu", "credentials", "message_log", "network"].map(|reason| shed.of(reason)),
         }
-    }
-
-    /// Returns the counter of connections that were refused, or left, while they waited for this resource.
-    pub(crate) fn of(&self, bottleneck: Bottleneck) -> &Counter {
-        &self.shed[bottleneck as usize]
     }
 }
 

@@ -3,29 +3,51 @@
 use std::net::IpAddr;
 
 use crate::Window;
+use crate::gathering::Gathering;
 use crate::handshakes::{Handshake, Handshakes};
-use crate::queue::WaitQueue;
+use crate::queue::{FairQueue, Place, Share};
 use crate::rejected::RejectedAddresses;
 
 /// The connections that start per worker thread between two turns of the connected clients.
 const STARTS_PER_ROUND: usize = 32;
-/// One connection starts this often despite congestion, because it may not need the congested step.
+/// More waiting clients than this are a *storm*. Handshakes then wait for the later steps, because most would be
+/// wasted. Fewer all get their handshakes, which reveal their tenants and the resources that they need.
+const BURST_MAX: usize = 4_096;
+/// One handshake starts this often despite congestion, because its client may not need the congested step.
 const TRICKLE_MS: u64 = 20;
-/// While others wait, rejected addresses get one in this many starts. Valid devices may share such an address.
-const REJECTED_SHARE: u64 = 8;
+/// The passwords that keep the hashing threads busy, per worker thread.
+const HASHES_PER_WORKER: usize = 128;
+/// Rejected addresses together get this many times fewer starts than any other share. Valid devices may use such
+/// an address too.
+const REJECTED_COST: u64 = 7;
 
-/// The indexes of the queues.
-const START: usize = 0;
-const START_REJECTED: usize = 1;
-const CLAIM: usize = 2;
+/// The indexes of the queues, after one for each [`Request`].
+const HANDSHAKE: usize = REQUESTS.len();
+const CONNECT: usize = HANDSHAKE + 1;
+const REQUESTS: [Request; 4] = [Request::Claim, Request::Lookup, Request::Registration, Request::Jwt];
 
 /// A step of a connection for which it needs a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The first work for a client from this address.
-    Start(IpAddr),
-    /// Claiming the client ID and resuming the session. [`AdmissionControl::end_claim`] must follow.
+    /// The TLS handshake of a client from this address.
+    Handshake(IpAddr),
+    /// The first work for a client without TLS from this address.
+    Connect(IpAddr),
+    /// [`AdmissionControl::end_request`] must follow.
+    Request(Request),
+}
+
+/// A kind of request to the control plane. Each has its own queue, so that reads never wait for commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// Claiming the client ID and resuming the session.
     Claim,
+    /// Reading a credential.
+    Lookup,
+    /// Registering a certificate on first use.
+    Registration,
+    /// Verifying a JWT.
+    Jwt,
 }
 
 /// The resource for which connections wait.
@@ -44,10 +66,10 @@ pub enum Bottleneck {
 /// The end of a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// The client may take [`Step::Start`].
+    /// The client may take its first step.
     Start,
-    /// The client may take [`Step::Claim`].
-    Claim,
+    /// The client may make its request.
+    Request(Request),
     /// The client must be refused.
     Shed(Bottleneck),
 }
@@ -56,7 +78,7 @@ pub enum Decision {
 #[derive(Clone, Copy, Debug)]
 pub struct Ticket {
     queue: usize,
-    number: u64,
+    place: Place,
 }
 
 /// Admission control for clients that the driver identifies by a `T`.
@@ -69,60 +91,82 @@ pub struct Ticket {
 /// other method may move.
 #[derive(Debug)]
 pub struct AdmissionControl<T> {
-    queues: [WaitQueue<T>; 3],
+    queues: [FairQueue<T>; CONNECT + 1],
+    windows: [Window; REQUESTS.len()],
     handshakes: Handshakes,
-    credentials: Window,
-    claims: Window,
     rejected: RejectedAddresses,
-    starts_per_round: usize,
+    gathering: Gathering,
+    /// See [`AdmissionControl::count_hash`].
+    hashes: usize,
+    workers: usize,
+    lookups_max: usize,
     starts_left: usize,
-    starts: u64,
+    /// The order in which the two queues get the next start.
+    start_order: [usize; 2],
     trickle_at: u64,
 }
 
+impl Step {
+    fn queue(self) -> usize {
+        match self {
+            Step::Handshake(_) => HANDSHAKE,
+            Step::Connect(_) => CONNECT,
+            Step::Request(request) => request as usize,
+        }
+    }
+}
+
 impl<T> AdmissionControl<T> {
-    /// Creates the state of a node with this many worker threads. `seed` must be unpredictable.
+    /// Creates the state of a node with this many worker threads. `lookups_max` limits the concurrent requests of
+    /// each kind other than claims. `seed` must be unpredictable.
     #[must_use]
-    pub fn new(workers: usize, seed: u64) -> AdmissionControl<T> {
+    pub fn new(workers: usize, lookups_max: usize, seed: u64) -> AdmissionControl<T> {
         AdmissionControl {
-            queues: std::array::from_fn(|_| WaitQueue::new()),
+            queues: Default::default(),
+            windows: Default::default(),
             handshakes: Handshakes::default(),
-            credentials: Window::default(),
-            claims: Window::default(),
             rejected: RejectedAddresses::new(seed),
-            starts_per_round: workers * STARTS_PER_ROUND,
+            gathering: Gathering::default(),
+            hashes: 0,
+            workers,
+            lookups_max,
             starts_left: workers * STARTS_PER_ROUND,
-            starts: 0,
+            start_order: [HANDSHAKE, CONNECT],
             trickle_at: 0,
         }
     }
 
     /// Takes a turn if it needs no wait.
     pub fn try_enter(&mut self, now: u64, step: Step) -> bool {
-        match step {
-            Step::Start(_) => self.waiting_to_start() == 0 && self.try_start(now),
-            Step::Claim => self.queues[CLAIM].len() == 0 && self.try_claim(),
-        }
+        self.queues[step.queue()].len() == 0
+            && match step {
+                Step::Request(request) => self.try_request(now, request),
+                _ => self.try_start(now, step.queue()),
+            }
     }
 
-    /// Makes a client wait for a turn.
-    pub fn enqueue(&mut self, now: u64, step: Step, client: T) -> Ticket {
-        let queue = match step {
-            Step::Start(address) if self.rejected.contains(now, address) => START_REJECTED,
-            Step::Start(_) => START,
-            Step::Claim => CLAIM,
+    /// Makes a client wait for a turn. Before its first step, its tenant may be unknown, so each source network
+    /// of `share` counts as a share of its own.
+    pub fn enqueue(&mut self, now: u64, step: Step, share: Share, client: T) -> Ticket {
+        let share = match step {
+            Step::Handshake(address) | Step::Connect(address) => match address {
+                _ if self.rejected.contains(now, address) => Share::REJECTED,
+                IpAddr::V4(address) => Share::of((share, &address.octets()[..2])),
+                IpAddr::V6(address) => Share::of((share, &address.octets()[..4])),
+            },
+            Step::Request(_) => share,
         };
-        Ticket { queue, number: self.queues[queue].push(now, client) }
+        Ticket { queue: step.queue(), place: self.queues[step.queue()].push(now, share, client) }
     }
 
     /// Removes a client that gave up. Returns what it was waiting for, if it timed out in the queue.
     pub fn leave(&mut self, now: u64, ticket: Ticket) -> Option<Bottleneck> {
-        self.queues[ticket.queue].leave(now, ticket.number).then(|| self.bottleneck(ticket.queue))
+        self.queues[ticket.queue].leave(now, ticket.place).then(|| self.bottleneck(ticket.queue))
     }
 
-    /// Records that the node responds to a `ClientHello`.
-    pub fn begin_handshake(&mut self, now: u64) -> Handshake {
-        self.handshakes.begin(now)
+    /// Records that the node responds to a `ClientHello` that arrived at `since`.
+    pub fn begin_handshake(&mut self, now: u64, since: u64) -> Handshake {
+        self.handshakes.begin(now, now.saturating_sub(since))
     }
 
     /// Ends a handshake, whose client has either responded, validly or not, or left.
@@ -131,23 +175,28 @@ impl<T> AdmissionControl<T> {
     }
 
     /// Records that a client left between CONNECT and CONNACK.
-    pub fn record_departure(&mut self) {
-        self.handshakes.record_departure();
+    pub fn record_departure(&mut self, now: u64) {
+        self.handshakes.record_departure(now);
     }
 
-    /// Records that a credential check has to wait.
-    pub fn begin_credential_check(&mut self) {
-        self.credentials.begin();
+    /// Records that a password begins or ceases to wait for its hash. Count only hashes that cost about as much as
+    /// a handshake: saving handshakes would not help a slower one, but would make other tenants wait for it.
+    pub fn count_hash(&mut self, is_waiting: bool) {
+        self.hashes = if is_waiting { self.hashes + 1 } else { self.hashes - 1 };
     }
 
-    /// Ends such a check. See [`Window::end`].
-    pub fn end_credential_check(&mut self, now: u64, latency_ms: Option<u64>) {
-        self.credentials.end(now, latency_ms);
+    /// Ends a turn for [`Step::Request`]. See [`Window::end`].
+    pub fn end_request(&mut self, now: u64, request: Request, latency_ms: Option<u64>) {
+        self.windows[request as usize].end(now, latency_ms);
+        if latency_ms.is_some() {
+            self.queues[request as usize].record_progress(now);
+        }
     }
 
-    /// Ends a turn for [`Step::Claim`]. See [`Window::end`].
-    pub fn end_claim(&mut self, now: u64, latency_ms: Option<u64>) {
-        self.claims.end(now, latency_ms);
+    /// Until when the requests of connecting clients should wait briefly for each other.
+    #[must_use]
+    pub fn gathers_until(&self) -> u64 {
+        self.gathering.until
     }
 
     /// Records whether the credentials of a client were rejected.
@@ -157,7 +206,7 @@ impl<T> AdmissionControl<T> {
 
     /// Records that the tasks of the previous round have run.
     pub fn begin_round(&mut self) {
-        self.starts_left = self.starts_per_round;
+        self.starts_left = self.workers * STARTS_PER_ROUND;
     }
 
     /// Begins a round although earlier tasks still wait for the CPU. New clients only trickle in.
@@ -167,80 +216,99 @@ impl<T> AdmissionControl<T> {
 
     /// Returns the next client whose wait ends. Clients that have started come first.
     pub fn poll(&mut self, now: u64) -> Option<(T, Decision)> {
-        for queue in [START, START_REJECTED, CLAIM] {
-            if let Some(client) = self.queues[queue].pop_excess(now) {
-                return Some((client, Decision::Shed(self.bottleneck(queue))));
+        if let Some((queue, client)) =
+            (0..=CONNECT).find_map(|queue| Some((queue, self.queues[queue].pop_excess(now)?)))
+        {
+            return Some((client, Decision::Shed(self.bottleneck(queue))));
+        }
+        for request in REQUESTS {
+            if self.queues[request as usize].len() > 0 && self.try_request(now, request) {
+                return Some((self.queues[request as usize].pop(now)?.1, Decision::Request(request)));
             }
         }
-        debug_assert!(
-            self.queues.iter().all(|queue| queue.len() <= crate::queue::WAITING_MAX),
-            "shedding precedes turns"
-        );
-        if self.queues[CLAIM].len() > 0 && self.try_claim() {
-            return Some((self.queues[CLAIM].pop(now)?, Decision::Claim));
+        let queue = self
+            .start_order
+            .into_iter()
+            .find(|queue| self.queues[*queue].len() > 0 && self.try_start(now, *queue))?;
+        self.start_order.reverse();
+        let (share, client) = self.queues[queue].pop(now)?;
+        if share == Share::REJECTED {
+            self.queues[queue].charge(share, REJECTED_COST - 1);
         }
-        if self.waiting_to_start() == 0 || !self.try_start(now) {
-            return None;
-        }
-        let order = if self.starts.is_multiple_of(REJECTED_SHARE) {
-            [START_REJECTED, START]
-        } else {
-            [START, START_REJECTED]
-        };
-        Some((order.into_iter().find_map(|queue| self.queues[queue].pop(now))?, Decision::Start))
+        Some((client, Decision::Start))
     }
 
     /// When the next round is due, or `None` if no client waits.
     #[must_use]
     pub fn next_timeout(&self, now: u64) -> Option<u64> {
-        let is_due = (self.queues[CLAIM].len() > 0 && self.claims.has_room())
-            || (self.waiting_to_start() > 0 && self.congestion().is_none());
+        let is_due = REQUESTS
+            .into_iter()
+            .any(|request| self.queues[request as usize].len() > 0 && self.has_room(request))
+            || self.queues[CONNECT].len() > 0
+            || (self.queues[HANDSHAKE].len() > 0 && self.congestion().is_none());
         (self.waiting() > 0).then_some(if is_due { now } else { now + TRICKLE_MS })
     }
 
     /// The number of waiting clients.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.queues.iter().map(WaitQueue::len).sum()
+        self.queues.iter().map(FairQueue::len).sum()
     }
 
-    fn waiting_to_start(&self) -> usize {
-        self.waiting() - self.queues[CLAIM].len()
-    }
-
-    fn try_start(&mut self, now: u64) -> bool {
-        let may_start = self.starts_left > 0 && (self.trickle_at <= now || self.congestion().is_none());
+    fn try_start(&mut self, now: u64, queue: usize) -> bool {
+        if queue == HANDSHAKE {
+            self.handshakes.record_demand(now);
+        }
+        let may_start = self.starts_left > 0
+            && (queue == CONNECT || self.trickle_at <= now || self.congestion().is_none());
         if may_start {
-            (self.starts, self.starts_left) = (self.starts + 1, self.starts_left - 1);
-            self.trickle_at = now + TRICKLE_MS;
+            self.starts_left -= 1;
+            self.queues[queue].record_progress(now);
+            if queue == HANDSHAKE || self.queues[HANDSHAKE].len() == 0 {
+                self.trickle_at = now + TRICKLE_MS;
+            }
         }
         may_start
     }
 
-    fn try_claim(&mut self) -> bool {
-        let has_room = self.claims.has_room();
+    fn try_request(&mut self, now: u64, request: Request) -> bool {
+        let (has_room, window) = (self.has_room(request), &mut self.windows[request as usize]);
         if has_room {
-            self.claims.begin();
+            if request == Request::Claim {
+                self.gathering.record(now, window.in_flight() > 0);
+            }
+            window.begin();
         }
         has_room
     }
 
-    /// The claim queue may fill one more window, which keeps the log busy during the next handshakes.
+    fn has_room(&self, request: Request) -> bool {
+        let window = &self.windows[request as usize];
+        window.has_room() && (request == Request::Claim || window.in_flight() < self.lookups_max)
+    }
+
+    /// The reason for which handshakes wait. A queue may fill one more window, which keeps the control plane busy
+    /// during the next handshakes.
     fn congestion(&self) -> Option<Bottleneck> {
-        if self.claims.is_filled_by(self.queues[CLAIM].len()) {
-            return Some(Bottleneck::MessageLog);
-        }
-        if !self.credentials.has_room() {
-            return Some(Bottleneck::Credentials);
+        if (self.waiting() + self.hashes) as u64 + self.handshakes.unanswered() > BURST_MAX as u64 {
+            if let Some(queue) =
+                (0..HANDSHAKE).find(|queue| self.windows[*queue].is_filled_by(self.queues[*queue].len()))
+            {
+                return Some(self.bottleneck(queue));
+            }
+            if self.hashes >= self.workers * HASHES_PER_WORKER {
+                return Some(Bottleneck::Credentials);
+            }
         }
         (!self.handshakes.has_room()).then_some(Bottleneck::Network)
     }
 
     fn bottleneck(&self, queue: usize) -> Bottleneck {
-        if queue == CLAIM || self.queues[CLAIM].len() > 0 {
-            return Bottleneck::MessageLog;
+        match REQUESTS.get(queue) {
+            Some(Request::Claim) => Bottleneck::MessageLog,
+            Some(_) => Bottleneck::Credentials,
+            None => self.congestion().filter(|_| queue == HANDSHAKE).unwrap_or(Bottleneck::Cpu),
         }
-        self.congestion().unwrap_or(Bottleneck::Cpu)
     }
 }
 
@@ -249,9 +317,25 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::{WAIT_MAX_MS, WAITING_MAX};
+    use crate::{STALL_MAX_MS, WAITING_MAX};
 
-    const STEP: Step = Step::Start(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    const STEP: Step = Step::Handshake(HERE);
+
+    fn control() -> AdmissionControl<usize> {
+        AdmissionControl::new(1, 256, 0)
+    }
+
+    fn enqueue(control: &mut AdmissionControl<usize>, step: Step, clients: usize) {
+        (0..clients).for_each(|client| _ = control.enqueue(0, step, Share::of("fleet"), client));
+    }
+
+    fn congested(request: Request, clients: usize) -> AdmissionControl<usize> {
+        let mut control = control();
+        while control.try_enter(0, Step::Request(request)) {}
+        enqueue(&mut control, Step::Request(request), clients);
+        control
+    }
 
     fn round(control: &mut AdmissionControl<usize>, now: u64) -> Vec<(usize, Decision)> {
         control.begin_round();
@@ -260,27 +344,32 @@ mod tests {
 
     #[test]
     fn a_queue_is_limited_in_length_and_in_time() {
-        let (mut control, shed) = (AdmissionControl::new(1, 0), Decision::Shed(Bottleneck::MessageLog));
-        while control.try_enter(0, Step::Claim) {}
-        (0..WAITING_MAX).for_each(|client| _ = control.enqueue(0, Step::Claim, client));
-        assert_eq!(round(&mut control, 0), []);
-        control.enqueue(0, Step::Claim, WAITING_MAX);
-        assert_eq!(round(&mut control, WAIT_MAX_MS - 1), [(0, shed)]);
-        assert_eq!(round(&mut control, WAIT_MAX_MS).len(), WAITING_MAX);
-        assert_eq!(control.next_timeout(WAIT_MAX_MS), None);
+        let mut control = congested(Request::Claim, WAITING_MAX + 1);
+        assert_eq!(round(&mut control, STALL_MAX_MS - 1), [(0, Decision::Shed(Bottleneck::MessageLog))]);
+        assert_eq!(round(&mut control, STALL_MAX_MS).len(), WAITING_MAX);
+        assert_eq!(control.next_timeout(STALL_MAX_MS), None);
+    }
+
+    #[test]
+    fn lookups_have_a_configured_limit() {
+        let mut control = AdmissionControl::<()>::new(1, 2, 0);
+        assert_eq!(
+            [0; 3].map(|now| control.try_enter(now, Step::Request(Request::Lookup))),
+            [true, true, false]
+        );
     }
 
     #[test]
     fn clients_that_never_finish_their_handshakes_hold_nothing() {
-        let mut control = AdmissionControl::new(1, 0);
-        (0..100 * STARTS_PER_ROUND).for_each(|client| _ = control.enqueue(0, STEP, client));
+        let mut control = control();
+        enqueue(&mut control, STEP, 100 * STARTS_PER_ROUND);
         assert!((0..100).all(|_| round(&mut control, 0).len() == STARTS_PER_ROUND));
     }
 
     #[test]
     fn a_node_that_is_behind_starts_only_a_trickle() {
-        let mut control = AdmissionControl::new(1, 0);
-        (0..100).for_each(|client| _ = control.enqueue(0, STEP, client));
+        let mut control = control();
+        enqueue(&mut control, STEP, 100);
         let starts = [0, TRICKLE_MS - 1, TRICKLE_MS].map(|now| {
             control.begin_early_round(now);
             std::iter::from_fn(|| control.poll(now)).count()
@@ -290,12 +379,43 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_step_slows_other_clients_but_does_not_stop_them() {
-        let mut control = AdmissionControl::new(1, 0);
-        (0..100).for_each(|_| control.begin_credential_check());
-        (0..3).for_each(|client| _ = control.enqueue(0, STEP, client));
+    fn a_congested_step_delays_no_other_step_and_no_other_tenant() {
+        for request in REQUESTS {
+            let mut control = congested(request, BURST_MAX);
+            assert!((0..STARTS_PER_ROUND).all(|_| control.try_enter(0, STEP)));
+            assert!(
+                REQUESTS
+                    .into_iter()
+                    .all(|other| control.try_enter(0, Step::Request(other)) == (other != request))
+            );
+            control.enqueue(0, Step::Request(request), Share::of("other"), usize::MAX);
+            (0..2).for_each(|_| control.end_request(1, request, Some(1)));
+            assert_eq!(round(&mut control, 1)[1], (usize::MAX, Decision::Request(request)));
+        }
+    }
+
+    #[test]
+    fn a_storm_slows_handshakes_but_other_networks_keep_their_share() {
+        let mut control = congested(Request::Registration, 100);
+        enqueue(&mut control, STEP, BURST_MAX);
+        control.enqueue(
+            0,
+            Step::Handshake(Ipv4Addr::new(192, 0, 2, 1).into()),
+            Share::of("fleet"),
+            usize::MAX,
+        );
         assert_eq!(round(&mut control, 0), [(0, Decision::Start)]);
-        assert_eq!(round(&mut control, TRICKLE_MS), [(1, Decision::Start)]);
-        assert_eq!(round(&mut control, WAIT_MAX_MS), [(2, Decision::Shed(Bottleneck::Credentials))]);
+        assert!(control.try_enter(TRICKLE_MS, Step::Connect(HERE)), "there is no handshake to save");
+        assert_eq!(round(&mut control, TRICKLE_MS), [(usize::MAX, Decision::Start)]);
+    }
+
+    #[test]
+    fn the_limit_on_handshakes_ends_with_its_cause() {
+        for (now, starts) in [(1_500, 1), (6_000, STARTS_PER_ROUND)] {
+            let mut control = control();
+            let abandoned: Vec<_> = (0..100).map(|_| control.begin_handshake(0, 0)).collect();
+            abandoned.into_iter().for_each(|handshake| control.end_handshake(1_000, handshake, false));
+            assert_eq!((0..100).filter(|_| control.try_enter(now, STEP)).count(), starts);
+        }
     }
 }

@@ -2,20 +2,21 @@
 //! under overload as at its best pace. Sans-IO. Times are milliseconds on a monotonic clock.
 //!
 //! ```text
-//!  ClientHello ─▶ start queue ─▶ TLS, CONNECT ─▶ credential check ─▶ claim queue ─▶ claim ─▶ CONNACK
-//!                      ▲              │                 │                 │
-//!                      └────────── waits while any is congested ──────────┘
+//!  ClientHello ─▶ start queue ─▶ TLS, CONNECT ─▶ lookup queues ─▶ password hash ─▶ claim queue ─▶ CONNACK
+//!                      ▲                              │                │               │
+//!                      └───────── in a storm, waits while any is congested ────────────┘
 //! ```
 //!
-//! A connection counts only while it waits for the server or a congested network, so a slow client delays no other.
+//! A client waits only in the queues of the resources that it needs, and tenants share each queue fairly.
 
 mod control;
+mod gathering;
 mod handshakes;
 mod queue;
 mod rejected;
 mod window;
 
-pub use control::{AdmissionControl, Bottleneck, Decision, Step, Ticket};
+pub use control::{AdmissionControl, Bottleneck, Decision, Request, Step, Ticket};
 pub use handshakes::Handshake;
-pub use queue::{WAIT_MAX_MS, WAITING_MAX};
+pub use queue::{FairQueue, Place, STALL_MAX_MS, Share, WAIT_MAX_MS, WAITING_MAX};
 pub use window::Window;

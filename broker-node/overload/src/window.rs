@@ -41,6 +41,10 @@ impl Window {
         f64::from(self.in_flight) < self.limit
     }
 
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight as usize
+    }
+
     /// Whether this many requests reach the limit.
     pub(crate) fn is_filled_by(&self, requests: usize) -> bool {
         requests as f64 >= self.limit

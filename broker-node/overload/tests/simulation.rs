@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
 
-use revoq_overload::{AdmissionControl, Decision, Handshake, Step, Ticket};
+use revoq_overload::{AdmissionControl, Decision, Handshake, Request, Share, Step, Ticket};
 
 const STEP_MS: u64 = 10;
 
@@ -45,6 +45,7 @@ struct Attempt {
     device: u32,
     number: u32,
     node: usize,
+    since: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -93,7 +94,7 @@ impl Scenario {
     /// Runs for this percentage of the time that the valid devices need at the best pace.
     fn run(self, percent: u64) -> Outcome {
         let node = |number| Node {
-            control: AdmissionControl::new(1, self.seed + u64::from(number)),
+            control: AdmissionControl::new(1, 256, self.seed + u64::from(number)),
             handshakes: VecDeque::new(),
         };
         let mut world = World {
@@ -170,7 +171,7 @@ impl World {
             let Some(attempt) = self.nodes[node].handshakes.pop_front() else { break };
             if !self.has_left(attempt) {
                 self.devices[attempt.device as usize].handshake =
-                    Some(self.nodes[node].control.begin_handshake(self.now));
+                    Some(self.nodes[node].control.begin_handshake(self.now, attempt.since));
                 self.uplink.push_back(attempt);
             }
         }
@@ -180,9 +181,10 @@ impl World {
         match event {
             Event::Connect(device) => {
                 let node = usize::try_from(self.random(self.scenario.nodes.into())).expect("a small number");
-                let attempt = Attempt { device, number: self.devices[device as usize].attempt, node };
+                let attempt =
+                    Attempt { device, number: self.devices[device as usize].attempt, node, since: self.now };
                 self.schedule(self.scenario.timeout_ms, Event::Timeout(attempt));
-                self.request(attempt, Step::Start(address(device)), Decision::Start);
+                self.request(attempt, Step::Handshake(address(device)), Decision::Start);
             }
             Event::Timeout(attempt) | Event::HandshakeDone(attempt) if self.has_left(attempt) => {}
             Event::Timeout(attempt) => self.fail(attempt),
@@ -197,12 +199,16 @@ impl World {
                 if is_revoked {
                     self.fail(attempt);
                 } else {
-                    self.request(attempt, Step::Claim, Decision::Claim);
+                    self.request(attempt, Step::Request(Request::Claim), Decision::Request(Request::Claim));
                 }
             }
             Event::Claimed(attempt, since) => {
                 if self.scenario.has_control {
-                    self.nodes[attempt.node].control.end_claim(self.now, Some(self.now - since));
+                    self.nodes[attempt.node].control.end_request(
+                        self.now,
+                        Request::Claim,
+                        Some(self.now - since),
+                    );
                 }
                 if self.has_left(attempt) {
                     self.outcome.wasted_claims += 1;
@@ -223,7 +229,8 @@ impl World {
         if !self.scenario.has_control || control.try_enter(self.now, step) {
             self.proceed(attempt, granted);
         } else {
-            self.devices[attempt.device as usize].ticket = Some(control.enqueue(self.now, step, attempt));
+            self.devices[attempt.device as usize].ticket =
+                Some(control.enqueue(self.now, step, Share::of("fleet"), attempt));
         }
     }
 
@@ -231,7 +238,7 @@ impl World {
         self.devices[attempt.device as usize].ticket = None;
         match decision {
             Decision::Start => self.nodes[attempt.node].handshakes.push_back(attempt),
-            Decision::Claim => self.log.push_back((attempt, self.now)),
+            Decision::Request(_) => self.log.push_back((attempt, self.now)),
             Decision::Shed(_) => self.fail(attempt),
         }
     }

@@ -77,6 +77,8 @@ struct UnsentOutput {
     bytes: usize,
     /// Whether it includes anything other than deferrable commands.
     is_awaited: bool,
+    /// Whether it includes a deferrable item.
+    has_items: bool,
     /// Whether earlier commands may have to be sent too.
     has_backlog: bool,
     /// When deferrable commands are due. Set by the first poll that finds them.
@@ -201,10 +203,16 @@ impl CommandQueue {
 
     /// Sends an item other than a command. It is not resent on the next stream.
     pub fn send_item(&mut self, item: &NodeToLeader<'_>) {
+        self.enqueue_item(item, false);
+    }
+
+    /// Like [`CommandQueue::send_item`], for an item that may wait as deferrable commands do.
+    pub fn enqueue_item(&mut self, item: &NodeToLeader<'_>, is_deferrable: bool) {
         if !self.is_open {
             return;
         }
-        self.unsent.is_awaited = true;
+        self.unsent.is_awaited |= !is_deferrable;
+        self.unsent.has_items |= is_deferrable;
         if self.items.back().is_none_or(|frame| frame.len() >= FRAME_BYTES) {
             self.items.push_back(Vec::new());
         }
@@ -216,7 +224,7 @@ impl CommandQueue {
     /// When [`CommandQueue::poll_frame`] is due, which may be in the past. `None` if there is nothing to send.
     #[must_use]
     pub fn next_timeout(&self) -> Option<MonotonicTime> {
-        let UnsentOutput { commands, bytes, is_awaited, has_backlog, deadline } = self.unsent;
+        let UnsentOutput { commands, bytes, is_awaited, has_items, has_backlog, deadline } = self.unsent;
         if !self.is_open {
             None
         } else if has_backlog || commands >= FLUSH_COMMANDS || bytes >= FLUSH_BYTES {
@@ -224,13 +232,13 @@ impl CommandQueue {
         } else if is_awaited {
             Some(if self.awaited > LONE_COMMANDS_MAX { self.next_frame_at } else { MonotonicTime::ZERO })
         } else {
-            (commands > 0).then_some(deadline.unwrap_or_default())
+            (commands > 0 || has_items).then_some(deadline.unwrap_or_default())
         }
     }
 
     /// Returns the next frame if it is due. Each stream may measure `now` from a different origin.
     pub fn poll_frame(&mut self, now: MonotonicTime) -> Option<Vec<u8>> {
-        if self.unsent.commands > 0 {
+        if self.unsent.commands > 0 || self.unsent.has_items {
             self.unsent.deadline.get_or_insert(now + DEFERRAL_MAX);
         }
         if self.next_timeout()? > now {

@@ -358,6 +358,11 @@ pub(crate) fn unconfirmed_will(will: Position) -> Vec<u8> {
     of_tenant("", b'L', &[&number(will)])
 }
 
+/// Whether a key is from [`unconfirmed_will`] or [`pending_will`].
+pub(crate) fn is_fired_will(key: &[u8]) -> bool {
+    matches!(key, [0, b'L' | b'J', ..])
+}
+
 /// The prefix of the wills that a broker node has yet to publish.
 pub(crate) fn all_unconfirmed_wills() -> Vec<u8> {
     of_tenant("", b'L', &[])

@@ -39,7 +39,7 @@ mod transaction;
 pub mod webhook;
 mod wire;
 
-pub use apply::{AppliedEntry, apply};
+pub use apply::{AppliedEntry, apply, is_written_once, prefetch};
 pub use command::{
     ClaimCommand, Client, ClientKey, CopyInFlightCommand, DetachCommand, DiscardTarget, EVICTED_QUEUES_MAX,
     EvictCommand, FETCHED_MAX, FetchRetainedCommand, Fingerprint, GROUPS_MAX, InFlightCopy, InFlightMessage,

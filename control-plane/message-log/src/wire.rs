@@ -111,10 +111,11 @@ pub enum LeaderToNode<'b> {
         #[cbor(b(3), with = "minicbor::bytes")]
         message: &'b [u8],
     },
-    /// The response to [`NodeToLeader::StartDelivery`]. The node must read the messages up to this position;
-    /// later messages are pushed.
+    /// The response to [`NodeToLeader::StartDelivery`]. The node must read the messages up to the first
+    /// position; later messages are pushed. None was published to the requested queues between the second position
+    /// and the first. Release 0.4.0 omits the second.
     #[n(3)]
-    DeliveryStarted(#[n(0)] Position),
+    DeliveryStarted(#[n(0)] Position, #[n(1)] Option<Position>),
     /// Whether persistent sessions subscribe to a filter.
     #[n(4)]
     Interest {

@@ -5,7 +5,7 @@ use revoq_consensus::Budget;
 const MIB: usize = 1024 * 1024;
 /// The limit to assume if the system reports none.
 const ASSUMED_LIMIT: usize = 1024 * MIB;
-/// The shares stop growing at this limit. The kernel's page cache makes better use of the rest.
+/// Beyond this limit, only the shares of the stores grow.
 const USEFUL_LIMIT: usize = 2048 * MIB;
 /// Space for one response that carries the largest message.
 const RESPONSES_MIN: usize = 20 * MIB;
@@ -46,11 +46,11 @@ impl MemoryBudget {
     }
 
     pub fn credential_store(self) -> Budget {
-        Budget { memory: self.share(8), may_use_reserve: true, write_back: false }
+        Budget { memory: self.limit / 8, may_use_reserve: true, write_back: false }
     }
 
     pub(crate) fn message_store(self) -> Budget {
-        Budget { memory: self.share(4), may_use_reserve: false, write_back: true }
+        Budget { memory: self.limit / 4, may_use_reserve: false, write_back: true }
     }
 
     fn share(self, divisor: usize) -> usize {
@@ -67,7 +67,8 @@ mod tests {
         for limit in [256 * MIB, 1024 * MIB, usize::MAX] {
             let budget = MemoryBudget::of(Some(limit));
             let stores = budget.credential_store().memory + budget.message_store().memory;
-            assert!(stores + budget.responses() + budget.changes() < limit.min(USEFUL_LIMIT) / 2, "{limit}");
+            assert!(stores + budget.responses() + budget.changes() < limit / 2, "{limit}");
+            assert!(stores > limit / 3, "{limit}");
         }
         assert_eq!(MemoryBudget::new(1024 * MIB).responses(), 64 * MIB);
     }

@@ -1,5 +1,7 @@
 //! A client that resumes its session and repeats its subscriptions.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Packet, PacketId, QoS, Unsubscribe};
 use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, packets};
@@ -70,6 +72,33 @@ async fn an_unchanged_subscription_receives_retained_messages_and_keeps_its_orde
         && message != "marker"
     {
         ensure!(message == "retained", "the SUBSCRIBE took effect after the UNSUBSCRIBE");
+    }
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+/// A session whose queues were empty when it was read skips its first page. Some of these messages are stored
+/// between that read and the start of the leader's pushes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_is_stored_while_a_session_resumes_is_delivered() -> Result<()> {
+    const ROUNDS: u32 = 100;
+    let lab = lab(1, 2).await?;
+    let device = lab.issue("device").await?;
+    let mut publisher = lab.connect(1, &device, "publisher").await?;
+    let (mut client, _) = connect_persistent(&lab, 0, &device, "lasting").await?;
+    client.subscribe_at("command", QoS::AtLeastOnce).await?;
+    let mut connect_time = Duration::ZERO;
+    for round in 0..ROUNDS {
+        let (started, delay, payload) = (Instant::now(), connect_time * round / ROUNDS, round.to_string());
+        let resume =
+            async { Ok((connect_persistent(&lab, 0, &device, "lasting").await?.0, started.elapsed())) };
+        let publish = async {
+            tokio::time::sleep(delay).await;
+            publisher.publish_acknowledged("command", &payload).await
+        };
+        ((client, connect_time), _) = tokio::try_join!(resume, publish)?;
+        while next(&mut client).await? != payload {}
+        client.ping().await?;
     }
     lab.cluster.shutdown().await;
     Ok(())

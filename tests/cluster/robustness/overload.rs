@@ -1,11 +1,13 @@
-//! More clients connect than the control plane can serve.
+//! More clients connect than the cluster can serve.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Packet, ReasonCode, Version};
+use revoq_proto::{scram, v1};
+use revoq_tests::link::PacketConnection;
 use revoq_tests::{FleetConfig, ProcessFleet, until};
 use tokio::task::JoinSet;
 
-use super::{OTHER_LISTENERS, TIMEOUT, connected, open, tcp};
+use super::{OTHER_LISTENERS, TIMEOUT, connected, open, tcp, tls};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shed_clients_are_told_and_the_operator_sees_why() -> Result<()> {
@@ -33,4 +35,56 @@ async fn shed_clients_are_told_and_the_operator_sees_why() -> Result<()> {
         Ok(format!("{status:?}").contains("because the message log cannot keep up").then_some(()))
     })
     .await
+}
+
+/// Sets the password `pencil` for 200 devices of a new tenant, and returns their CONNECT packets.
+async fn logins(fleet: &ProcessFleet, tenant: &str, iterations: u32) -> Result<Vec<Connect>> {
+    fleet.revoqctl_ok(&["tenant", "create", tenant]).await?;
+    let verifier =
+        v1::Verifier::from(&scram::verifier("pencil", vec![7; 16], 4_096).expect("a valid password"));
+    let (mut passwords, mut logins) =
+        (v1::passwords_client::PasswordsClient::new(fleet.channel(0)?), Vec::new());
+    for device in (0..200).map(|number| format!("pump-{number}")) {
+        let (username, password) = (Some(format!("{tenant}/{device}").parse()?), Some("pencil".into()));
+        logins.push(Connect { username, password, ..Connect::new(Version::V5, device.parse()?) });
+        let (tenant, verifier) = (tenant.to_owned(), Some(v1::Verifier { iterations, ..verifier.clone() }));
+        passwords
+            .set(v1::SetPasswordRequest {
+                tenant,
+                username: device.clone(),
+                device,
+                verifier,
+                ..Default::default()
+            })
+            .await?;
+    }
+    Ok(logins)
+}
+
+/// With their iterations, the first tenant's passwords are wrong, and each costs more than all of the second's.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_with_slow_password_hashes_keeps_no_other_tenant_waiting() -> Result<()> {
+    let fleet = super::fleet(Vec::new()).await?;
+    let (slow, quick) = tokio::try_join!(logins(&fleet, "slow", 1_000_000), logins(&fleet, "quick", 4_096))?;
+    let (mut waiting, mut attempts) = (Vec::new(), JoinSet::new());
+    for connect in slow {
+        let mut link = PacketConnection::open(&tcp(&fleet), Version::V5).await?;
+        link.send(&[Packet::Connect(Box::new(connect))]).await?;
+        waiting.push(link);
+    }
+    for connect in quick {
+        let route = tls(&fleet)?;
+        attempts.spawn(async move { open(&route, connect).await });
+    }
+    for attempt in attempts.join_all().await {
+        let (_, response) = attempt?;
+        ensure!(
+            matches!(&response, Packet::ConnAck(ack) if ack.reason == ReasonCode::Success),
+            "{response:?}"
+        );
+    }
+    let hashed = fleet.metric(0, "revoq_broker_authentications_total", "result=\"wrong\"").await?;
+    let cpus = std::thread::available_parallelism()?.get();
+    ensure!(hashed < (50 * cpus) as f64, "the second tenant waited for {hashed} hashes of the first");
+    Ok(())
 }

@@ -1,11 +1,10 @@
 //! Verifies the passwords in CONNECT on separate threads, because hashing one takes about as long as handling
 //! a thousand messages.
 //!
-//! A few low-priority threads process the requests in order. Verified passwords are cached as an HMAC under a
+//! Tenants get equal shares of the time of these low-priority threads. Verified passwords are cached as an HMAC under a
 //! per-process key, so a device that reconnects with the same password skips the iterated hash. The view is
 //! still checked each time, in case the password has been denied.
 
-use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::thread;
@@ -18,32 +17,38 @@ use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256, PBKDF2_HMAC_SHA512};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use revoq_credentials::{Fingerprint, MosquittoAlgorithm, MosquittoHash, ScramVerifier, Verifier};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use revoq_overload::{Bottleneck, FairQueue, Place, Share};
+use tokio::sync::oneshot;
 
+use super::StoredPassword;
 use super::guesses::{GuessThrottle, LoginClient, PasswordVerdict};
-use super::hashing_budget::{HashingBudget, WAIT_MAX};
+use super::hashing_budget::HashingBudget;
 use super::replaced_passwords::ReplacedPasswords;
 use crate::cache::SharedCache;
 use crate::clock;
+use crate::overload::LoadShedder;
 
 /// bcrypt ignores the rest of a password.
 const BCRYPT_BYTES_MAX: usize = 72;
 /// Longer than any password that can be set. It bounds the normalization on connection threads.
 const NORMALIZED_BYTES_MAX: usize = 4_096;
 /// The nice value of the verifier threads. They use the CPU time that connection threads leave idle, and
-/// about a tenth under full load.
-const NICENESS: i32 = 10;
+/// about a quarter under full load.
+const NICENESS: i32 = 5;
+/// A hash with more iterations costs far more than a TLS handshake.
+const QUICK_ITERATIONS_MAX: u32 = 20_000;
 
 /// Verifies passwords, and throttles clients that guess them.
 pub(crate) struct PasswordVerifier {
     shared: Arc<PasswordVerifierState>,
-    budget: HashingBudget,
+    shedder: Arc<LoadShedder>,
     pub(crate) replaced: ReplacedPasswords,
 }
 
 struct PasswordVerifierState {
     queue: Mutex<VerificationQueue>,
     arrived: Condvar,
+    budget: HashingBudget,
     /// By the password's fingerprint.
     proven: SharedCache<ProvenPassword>,
     key: hmac::Key,
@@ -61,7 +66,7 @@ struct ProvenPassword {
 /// The requests that are waiting for a verifier thread.
 #[derive(Default)]
 struct VerificationQueue {
-    requests: VecDeque<VerificationRequest>,
+    requests: FairQueue<VerificationRequest>,
     /// Set when the verifier is dropped, to make the threads exit.
     is_closed: bool,
 }
@@ -72,20 +77,28 @@ struct VerificationRequest {
     password: Bytes,
     client: LoginClient,
     reply: oneshot::Sender<PasswordVerdict>,
-    /// The request is rejected unless a thread takes it before this time.
-    deadline: Instant,
-    /// Held until the hash is computed, even if the client has disconnected.
-    _reservation: Option<OwnedSemaphorePermit>,
+}
+
+/// A place in the queue, which is given up on drop.
+struct QueuedPassword<'a> {
+    verifier: &'a PasswordVerifier,
+    place: Place,
 }
 
 impl PasswordVerifier {
     /// Starts `threads` threads, at least one. Up to `proven_max` verified passwords are cached, and
     /// imported hashes share `hashing_bytes_max` bytes of memory.
-    pub(crate) fn new(proven_max: usize, threads: usize, hashing_bytes_max: usize) -> PasswordVerifier {
+    pub(crate) fn new(
+        proven_max: usize,
+        threads: usize,
+        hashing_bytes_max: usize,
+        shedder: Arc<LoadShedder>,
+    ) -> PasswordVerifier {
         let key = hmac::Key::new(HMAC_SHA256, &rand::random::<[u8; 32]>());
         let shared = Arc::new(PasswordVerifierState {
             queue: Mutex::default(),
             arrived: Condvar::new(),
+            budget: HashingBudget::new(hashing_bytes_max),
             proven: SharedCache::new(proven_max),
             key,
             guesses: GuessThrottle::new(proven_max),
@@ -98,19 +111,17 @@ impl PasswordVerifier {
                 tracing::error!(%error, "cannot start a thread to verify passwords");
             }
         }
-        let budget = HashingBudget::new(hashing_bytes_max, threads);
-        PasswordVerifier { shared, budget, replaced: ReplacedPasswords::new() }
+        PasswordVerifier { shared, shedder, replaced: ReplacedPasswords::new() }
     }
 
     /// Verifies a password. Wrong passwords are counted against `client`.
     pub(crate) async fn check(
         &self,
-        fingerprint: Fingerprint,
-        verifier: &Verifier,
+        stored: &StoredPassword,
         password: &Bytes,
         client: LoginClient,
     ) -> PasswordVerdict {
-        let tag = self.shared.tag(password);
+        let (fingerprint, verifier, tag) = (stored.fingerprint, &stored.verifier, self.shared.tag(password));
         if let Some(is_correct) = self.shared.compare_with_cache(&fingerprint, verifier, password, &tag) {
             return self.guesses().attempt(
                 &client,
@@ -120,13 +131,6 @@ impl PasswordVerifier {
                 || is_correct,
             );
         }
-        let reservation = match verifier {
-            Verifier::Imported(hash) => match self.budget.reserve(hash.memory_kib()).await {
-                None => return PasswordVerdict::Busy,
-                reserved => reserved,
-            },
-            Verifier::Scram(_) | Verifier::Mosquitto(_) => None,
-        };
         let (reply, response) = oneshot::channel();
         let request = VerificationRequest {
             fingerprint,
@@ -134,13 +138,16 @@ impl PasswordVerifier {
             password: password.clone(),
             client,
             reply,
-            deadline: Instant::now() + WAIT_MAX,
-            _reservation: reservation,
         };
-        self.shared.queue.lock().requests.push_back(request);
+        let place =
+            self.shared.queue.lock().requests.push(clock::now().boot, Share::of(&stored.tenant), request);
+        let _waiting =
+            (QueuedPassword { verifier: self, place }, is_quick(verifier).then(|| self.shedder.count_hash()));
         self.shared.arrived.notify_one();
-        // The threads run for as long as the verifier exists.
-        response.await.unwrap_or(PasswordVerdict::Wrong)
+        response.await.unwrap_or_else(|_| {
+            self.shedder.shed(Bottleneck::Credentials).inc();
+            PasswordVerdict::Busy
+        })
     }
 
     /// Returns the previous password of a username, if `client` is to be challenged for it instead of `current`.
@@ -157,6 +164,11 @@ impl PasswordVerifier {
         self.replaced.previous(client, username, current).filter(|_| is_exhausted)
     }
 
+    /// The number of passwords that wait for a thread.
+    pub(crate) fn waiting(&self) -> usize {
+        self.shared.queue.lock().requests.len()
+    }
+
     /// The throttle, which SCRAM exchanges share.
     pub(crate) fn guesses(&self) -> &GuessThrottle {
         &self.shared.guesses
@@ -170,29 +182,39 @@ impl Drop for PasswordVerifier {
     }
 }
 
+impl Drop for QueuedPassword<'_> {
+    fn drop(&mut self) {
+        if self.verifier.shared.queue.lock().requests.leave(clock::now().boot, self.place) {
+            self.verifier.shedder.shed(Bottleneck::Credentials).inc();
+        }
+    }
+}
+
 impl PasswordVerifierState {
     fn work(&self) {
         lower_priority();
-        while let Some(request) = self.next() {
-            // The client may have disconnected while the request was queued.
-            if !request.reply.is_closed() {
-                let verdict = if Instant::now() < request.deadline {
-                    self.verify(&request, clock::now().boot)
-                } else {
-                    PasswordVerdict::Busy
-                };
-                // The client may also have disconnected during verification.
-                let _ = request.reply.send(verdict);
-            }
+        while let Some((share, request)) = self.next() {
+            let started = Instant::now();
+            let verdict = self.verify(&request, clock::now().boot);
+            self.queue
+                .lock()
+                .requests
+                .charge(share, started.elapsed().as_micros().try_into().unwrap_or_default());
+            // The client may have disconnected during verification.
+            let _ = request.reply.send(verdict);
         }
     }
 
-    /// Waits for the next request. Returns `None` once the queue is closed and empty.
-    fn next(&self) -> Option<VerificationRequest> {
+    /// Waits for the next request, and drops those beyond the queue's limits. Returns `None` once the queue is
+    /// closed and empty.
+    fn next(&self) -> Option<(Share, VerificationRequest)> {
         let mut queue = self.queue.lock();
         loop {
-            if let Some(request) = queue.requests.pop_front() {
-                return Some(request);
+            let now = clock::now().boot;
+            queue.requests.record_progress(now);
+            while queue.requests.pop_excess(now).is_some() {}
+            if let Some(next) = queue.requests.pop(now) {
+                return Some(next);
             }
             if queue.is_closed {
                 return None;
@@ -207,7 +229,7 @@ impl PasswordVerifierState {
         self.guesses.attempt(client, *fingerprint, Some(shorten(exact)), now, || {
             // Another connection may have verified the password in the meantime.
             self.compare_with_cache(fingerprint, verifier, password, &exact).unwrap_or_else(|| {
-                let is_correct = is_correct(verifier, password);
+                let is_correct = is_correct(verifier, password, &self.budget);
                 if is_correct {
                     let significant = self.tag(&significant_part(verifier, password));
                     self.proven.insert(*fingerprint, ProvenPassword { exact, significant });
@@ -265,11 +287,19 @@ fn lower_priority() {
     }
 }
 
-fn is_correct(verifier: &Verifier, password: &[u8]) -> bool {
+fn is_quick(verifier: &Verifier) -> bool {
+    match verifier {
+        Verifier::Scram(scram) => scram.iterations() <= QUICK_ITERATIONS_MAX,
+        Verifier::Mosquitto(hash) => hash.iterations() <= QUICK_ITERATIONS_MAX,
+        Verifier::Imported(_) => false,
+    }
+}
+
+fn is_correct(verifier: &Verifier, password: &[u8], budget: &HashingBudget) -> bool {
     match verifier {
         Verifier::Scram(scram) => matches_scram(scram, password),
         Verifier::Mosquitto(hash) => matches_mosquitto(hash, password),
-        Verifier::Imported(hash) => hash.matches(password),
+        Verifier::Imported(hash) => budget.run(hash.memory_kib(), || hash.matches(password)),
     }
 }
 
@@ -321,17 +351,26 @@ mod tests {
         Verifier::new(salt, 4_096, stored_key, [0; 32]).expect("in range")
     }
 
+    fn stored() -> StoredPassword {
+        let (tenant, device) = (Default::default(), "pump".parse().expect("a name"));
+        StoredPassword { tenant, device, fingerprint: PUMP, verifier: verifier(), client_id: None }
+    }
+
+    fn with_threads(threads: usize) -> PasswordVerifier {
+        PasswordVerifier::new(10, threads, 1024, LoadShedder::new(1, Default::default()))
+    }
+
     fn at(network: IpAddr) -> LoginClient {
         LoginClient { network, client_id: None }
     }
 
     async fn check(passwords: &PasswordVerifier, password: &'static str, network: IpAddr) -> PasswordVerdict {
-        passwords.check(PUMP, &verifier(), &Bytes::from(password), at(network)).await
+        passwords.check(&stored(), &Bytes::from(password), at(network)).await
     }
 
     #[tokio::test]
     async fn only_the_correct_password_is_accepted() {
-        let passwords = PasswordVerifier::new(10, 2, 1024);
+        let passwords = with_threads(2);
         assert_eq!(check(&passwords, "pencil", HERE).await, PasswordVerdict::Correct);
         assert_eq!(
             check(&passwords, "pen\u{ad}cil", HERE).await,
@@ -342,23 +381,12 @@ mod tests {
             assert_eq!(check(&passwords, wrong, HERE).await, PasswordVerdict::Wrong, "{wrong:?}");
         }
         let invalid = Bytes::from_static(b"\xff");
-        assert_eq!(passwords.check(PUMP, &verifier(), &invalid, at(HERE)).await, PasswordVerdict::Wrong);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_exhausted_budget_rejects_only_imported_hashes() {
-        let passwords = PasswordVerifier::new(10, 1, 1024);
-        let imported = Verifier::Imported(format!("$2b$04${}", ".".repeat(53)).parse().expect("a hash"));
-        let running = passwords.budget.reserve(0).await;
-        assert_eq!(passwords.check(PUMP, &imported, &Bytes::new(), at(HERE)).await, PasswordVerdict::Busy);
-        assert_eq!(check(&passwords, "pencil", HERE).await, PasswordVerdict::Correct);
-        drop(running);
-        assert_eq!(passwords.check(PUMP, &imported, &Bytes::new(), at(HERE)).await, PasswordVerdict::Wrong);
+        assert_eq!(passwords.check(&stored(), &invalid, at(HERE)).await, PasswordVerdict::Wrong);
     }
 
     #[test]
     fn only_the_guessing_address_is_throttled() {
-        let passwords = PasswordVerifier::new(10, 1, 1024);
+        let passwords = with_threads(1);
         let elsewhere = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
         let verify = |password: &'static str, network| {
             let (password, reply) = (Bytes::from(password), oneshot::channel().0);
@@ -368,8 +396,6 @@ mod tests {
                 password,
                 client: at(network),
                 reply,
-                deadline: Instant::now(),
-                _reservation: None,
             };
             passwords.shared.verify(&request, 1)
         };
@@ -383,14 +409,14 @@ mod tests {
 
     #[tokio::test]
     async fn guesses_at_a_cached_password_are_counted_without_waiting() {
-        let passwords = PasswordVerifier::new(10, 1, 1024);
+        let passwords = with_threads(1);
         assert_eq!(check(&passwords, "pencil", HERE).await, PasswordVerdict::Correct);
         assert_eq!(check(&passwords, "pen", HERE).now_or_never(), Some(PasswordVerdict::Wrong));
     }
 
     #[tokio::test]
     async fn devices_that_retry_old_passwords_do_not_lock_out_the_new_one() {
-        let passwords = PasswordVerifier::new(10, 2, 1024);
+        let passwords = with_threads(2);
         for old in ["old", "older"].into_iter().cycle().take(100) {
             assert_eq!(check(&passwords, old, HERE).await, PasswordVerdict::Wrong);
         }
@@ -398,24 +424,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn abandoned_and_overdue_passwords_are_not_hashed() {
-        let (passwords, skipped) = (PasswordVerifier::new(10, 1, 1024), Fingerprint([2; 32]));
-        let (overdue, verdict) = oneshot::channel();
-        let (abandoned, client) = oneshot::channel();
-        drop(client);
-        for (reply, wait) in [(abandoned, WAIT_MAX), (overdue, Duration::ZERO)] {
-            passwords.shared.queue.lock().requests.push_back(VerificationRequest {
-                fingerprint: skipped,
-                verifier: verifier(),
-                password: Bytes::from("pencil"),
-                client: at(HERE),
-                reply,
-                deadline: Instant::now() + wait,
-                _reservation: None,
-            });
+    async fn abandoned_and_excess_passwords_are_not_hashed() {
+        let (passwords, stored, pencil) = (with_threads(1), stored(), Bytes::from("pencil"));
+        // The thread exits, and the test takes its place.
+        passwords.shared.queue.lock().is_closed = true;
+        while Arc::strong_count(&passwords.shared) > 1 {
+            passwords.shared.arrived.notify_one();
+            thread::yield_now();
         }
-        passwords.shared.arrived.notify_one();
-        assert_eq!(verdict.await, Ok(PasswordVerdict::Busy));
-        assert!(passwords.shared.proven.find(&skipped).is_none());
+        let check = |_| passwords.check(&stored, &pencil, at(HERE)).boxed();
+        let mut waiting: Vec<_> = (0..=revoq_overload::WAITING_MAX).map(check).collect();
+        assert!(waiting.iter_mut().all(|check| check.now_or_never().is_none()));
+        assert_eq!(passwords.waiting(), waiting.len());
+        let _served = passwords.shared.next().expect("a request");
+        assert_eq!(waiting.swap_remove(0).await, PasswordVerdict::Busy);
+        assert_eq!(passwords.shedder.shed(Bottleneck::Credentials).get(), 1);
+        drop(waiting);
+        assert!(passwords.shared.next().is_none());
     }
 }

@@ -204,11 +204,7 @@ const KEYS: &[ConfigKey] = &[
     key!(shared_strategy, strategy, "How a shared subscription selects a member [default: round_robin]"),
     key!(drain_delay => drain.delay, pause, "On shutdown, how long to keep accepting new clients [default: 0s]"),
     key!(drain_duration => drain.duration, pause, "After drain_delay, disconnect clients evenly over this period [default: 0s]"),
-    key!(
-        worker_threads,
-        worker_threads,
-        "Threads that serve connections, 1 to 1024 [default: CPU count minus one]"
-    ),
+    key!(worker_threads, worker_threads, "Threads that serve connections, 1 to 1024 [default: CPU count]"),
 ];
 
 fn directory(text: &str) -> Result<Option<PathBuf>, String> {

@@ -105,7 +105,7 @@ pub struct Config {
     pub sys_interval: Option<Duration>,
     /// How shared subscriptions choose the member that gets a message.
     pub shared_strategy: SharedSubscriptionStrategy,
-    /// Threads that serve connections, 1 to 1024. Default: the CPU count minus one, and at least one. Only
+    /// Threads that serve connections, 1 to 1024. Default: the CPU count. Only
     /// the `revoq-broker` binary uses this. As a library, the node runs on the caller's runtime.
     pub worker_threads: Option<usize>,
     /// How clients are disconnected at shutdown. Default: all at once.

@@ -11,7 +11,7 @@ use revoq_credentials::{
     State, TenantName, TransportCredential, UnregisteredCertificate, View,
 };
 use revoq_mqtt::{ClientId, ReasonCode};
-use revoq_overload::{Bottleneck, Step};
+use revoq_overload::{Bottleneck, Request, Share, Step};
 use revoq_session::{AcceptOptions, AdmissionDecision, ConnectRequest, map_will};
 use rustls::CertificateError;
 use tokio::time::Instant;
@@ -108,10 +108,11 @@ pub(super) async fn admit(
     check_service(server, clock::now())?;
     // Other transports have had their turn before TLS.
     if matches!(peer_info.transport, ClientTransportKind::Tcp | ClientTransportKind::WebSocket) {
-        client.unless_left(shedder.turn(Step::Start(network(peer_info.address.ip()))).err_into()).await?;
+        let step = Step::Connect(network(peer_info.address.ip()));
+        client.unless_left(shedder.turn(step, Share::of(&peer_info.listener.tenant)).err_into()).await?;
     }
     let identified = Box::pin(identify(server, peer_info, request, &auth_method, owner));
-    let principal = client.unless_left(shedder.check_credentials(identified)).await?;
+    let principal = client.unless_left(identified).await?;
     let own_token =
         required.map(|pattern| own_token(pattern, &principal, auth_method, request)).transpose()?;
     let assigned = request.client_id.is_none().then(new_client_id).transpose()?;
@@ -137,7 +138,7 @@ pub(super) async fn admit(
     let principal = entry.principal();
     let rights =
         Box::pin(access.rights(&principal, &entry.client_id, now.boot).map_err(login::lookup_failure));
-    let (mut rights, policy_version) = client.unless_left(shedder.check_credentials(rights)).await?;
+    let (mut rights, policy_version) = client.unless_left(rights).await?;
     rights.own_token = own_token.map(Arc::new);
     if !rights.may_connect() {
         server.metrics.denials.connect.inc();
@@ -262,7 +263,7 @@ async fn await_claim_turn(
     }
     let permit = tokio::select! {
         biased;
-        turn = server.limiter.shedder.turn(Step::Claim) => turn?,
+        turn = server.limiter.shedder.turn(Step::Request(Request::Claim), Share::of(&entry.tenant)) => turn?,
         () = server.sessions.until_log_unavailable(), if request.session_expiry_s == 0 => None,
     };
     if !entry.gate.is_open() {
@@ -362,7 +363,10 @@ async fn record(
     };
     if !is_decided(&access.view.load()) {
         let fingerprint = Fingerprint::of(&certificate.leaf);
-        let recorded = access.lookups.register_on_first_use(fingerprint, Ok(certificate), now.boot).await;
+        let recorded = access
+            .lookups
+            .register_on_first_use(fingerprint, Ok((&principal.tenant, certificate)), now.boot)
+            .await;
         if let CertificateLookupResult::Rejected { why, device } = recorded.map_err(login::lookup_failure)? {
             return Err(ConnectRejection { device, ..ConnectRejection::with_remedy(why) });
         }
@@ -376,7 +380,7 @@ pub(super) async fn principal(
     access: &AccessControl,
     identity: &HandshakeIdentity,
 ) -> Result<Principal, ConnectRejection> {
-    let (fingerprint, not_after, candidate) = match identity {
+    let (fingerprint, not_after, issuer, candidate) = match identity {
         HandshakeIdentity::Anonymous => {
             let tenant = TenantName::default();
             let credential = TransportCredential::Anonymous;
@@ -394,8 +398,8 @@ pub(super) async fn principal(
         HandshakeIdentity::Unrecorded(principal, certificate) => {
             return Box::pin(record(access, principal, certificate)).await.map(|()| principal.clone());
         }
-        HandshakeIdentity::UnknownLeaf { fingerprint, not_after, candidate } => {
-            (*fingerprint, *not_after, candidate)
+        HandshakeIdentity::UnknownLeaf { fingerprint, not_after, issuer, candidate } => {
+            (*fingerprint, *not_after, *issuer, candidate)
         }
     };
     // Skip the lookup for a certificate that is known to be denied, because rejected clients retry
@@ -410,7 +414,7 @@ pub(super) async fn principal(
     if not_after < now.millis() {
         return Err(ConnectRejection::denied(RejectionCause::Expired));
     }
-    let mut found = access.lookups.find(fingerprint, now.boot).await;
+    let mut found = access.lookups.find(fingerprint, issuer, now.boot).await;
     if let (Ok(CertificateLookupResult::Unknown), Some(candidate)) = (&found, candidate) {
         found = access
             .lookups

@@ -149,9 +149,7 @@ impl MqttConnection {
             return AuthStage::Rejected(not_authorized("admission is already in progress"), None);
         };
         let client = LoginClient { network: network(address.ip()), client_id };
-        let lookup = look_up(self.server.access.clone(), default_tenant, client, data);
-        let shedder = self.server.limiter.shedder.clone();
-        AuthStage::LookingUp(async move { shedder.check_credentials(lookup).await }.boxed())
+        AuthStage::LookingUp(look_up(self.server.access.clone(), default_tenant, client, data).boxed())
     }
 
     fn continue_exchange(&self, now: ClockReading, challenged: ScramChallenge, data: &[u8]) -> AuthStage {

@@ -172,10 +172,7 @@ async fn verify_password(
     if let Some(denial) = server.access.view.load().denied(&known.fingerprint) {
         return Err(ConnectRejection::denied(RejectionCause::Password(denial.state)));
     }
-    count_outcome(
-        server,
-        server.access.passwords.check(known.fingerprint, &known.verifier, &password, client).await,
-    )
+    count_outcome(server, server.access.passwords.check(known, &password, client).await)
 }
 
 /// Counts the outcome of a password check and converts it to a result.

@@ -1,5 +1,6 @@
 //! Batches the reads that many sessions make at once, when they connect or after an election.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_proto::client::{ControlChannel, Persistence};
@@ -9,6 +10,7 @@ use revoq_proto::v1::{self, small_read, small_reply};
 use super::driver::client;
 use super::reads::{READ_RETRY_POLICY, unless_stalled};
 use crate::batcher::{BatchLimits, Batcher};
+use crate::overload::LoadShedder;
 
 const LIMITS: BatchLimits = BatchLimits { calls: 4, requests: 500, bytes: 256 * 1024 };
 /// The single reads that follow a failed batch do the retrying.
@@ -21,11 +23,11 @@ pub(crate) struct BatchedReads {
 }
 
 impl BatchedReads {
-    pub(crate) fn new(replicas: &ControlChannel) -> BatchedReads {
+    pub(crate) fn new(replicas: &ControlChannel, shedder: Arc<LoadShedder>) -> BatchedReads {
         let (for_pages, for_small) = (replicas.clone(), replicas.clone());
         BatchedReads {
-            pages: Batcher::new(LIMITS, move |pages| read_pages(for_pages.clone(), pages)),
-            small: Batcher::new(LIMITS, move |reads| read_small(for_small.clone(), reads)),
+            pages: Batcher::new(LIMITS, None, move |pages| read_pages(for_pages.clone(), pages)),
+            small: Batcher::new(LIMITS, Some(shedder), move |reads| read_small(for_small.clone(), reads)),
         }
     }
 

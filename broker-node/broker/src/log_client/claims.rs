@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::future::ready;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
@@ -32,6 +33,8 @@ use crate::clock;
 pub(super) const PENDING_BYTES_MAX: u32 = 4 * 1024 * 1024;
 /// The size charged for a claim apart from its client id and will. It limits the number of claims likewise.
 const CLAIM_BYTES: usize = 2048;
+/// A device typically follows its CONNECT with a subscription and a status message.
+const CONNECT_COMMANDS: u8 = 2;
 
 /// A client's request to claim its id.
 #[derive(Clone)]
@@ -102,6 +105,8 @@ pub(crate) struct SessionClaim {
     pub(crate) reason: Option<&'static str>,
     streams_opened: u32,
     last_message: LastMessage,
+    /// Counts up to [`CONNECT_COMMANDS`].
+    commands_sent: AtomicU8,
     /// Receives the response to the report that the connection has ended.
     on_release: Option<oneshot::Sender<LogCommandResult>>,
     /// Set if the log stores the session.
@@ -257,7 +262,7 @@ impl LogClient {
         (
             self.submit(
                 None,
-                EncodedCommand::new(&command),
+                self.gathered(&command),
                 Some(CommandWaiter { sender, action: LogResponseAction::RecordClaim(entry.clone()) }),
             ),
             receiver,
@@ -314,6 +319,7 @@ impl SessionClaim {
             queue_reader,
             reason: None,
             last_message: LastMessage::at(clock::now().boot),
+            commands_sent: AtomicU8::new(0),
             on_release: None,
             provisional: None,
         })
@@ -362,6 +368,7 @@ impl SessionClaim {
             queue_reader: None,
             reason: None,
             last_message: LastMessage::at(clock::now().boot),
+            commands_sent: AtomicU8::new(0),
             on_release: None,
             provisional: Some(provisional),
         }
@@ -394,9 +401,18 @@ impl SessionClaim {
         Session { tenant: self.tenant(), number: self.number, claim: self.claim }
     }
 
+    /// Encodes a command for which the client waits. The first few count as part of its connect.
+    pub(super) fn encode(&self, command: &LogCommand<'_>) -> EncodedCommand {
+        let count = |sent| (sent < CONNECT_COMMANDS).then(|| sent + 1);
+        match self.commands_sent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count) {
+            Ok(_) => self.log_client.gathered(command),
+            Err(_) => EncodedCommand::new(command),
+        }
+    }
+
     /// Submits a command, unless the log that granted the claim has been replaced.
     pub(super) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
-        let mut encoded = EncodedCommand::new(command);
+        let mut encoded = self.encode(command);
         encoded.is_deferrable |= matches!(command, LogCommand::Publish(_))
             && self.last_message.may_defer(&self.log_client.last_sparse_message, clock::now().boot);
         self.log_client.command_in_generation(self.generation, encoded)
@@ -443,13 +459,14 @@ impl SessionClaim {
             self.queue_reader = Some(queue_reader);
             return Ok(None);
         };
-        // The first page is read once the leader has said where its pushes start, so that one read suffices.
+        // The first page is read once the leader has said where its pushes start, if it is needed at all.
         let queue_reader = queue_reader((DeliveryCursor::following(floor), floor), sent);
         for RestoredSubscription { filter, terms, queue, .. } in &subscriptions {
             queue_reader.subscribe(filter, *terms);
             queue_reader.assign_queue(filter, *queue);
         }
-        self.log_client.register_resumed_session(&queue_reader);
+        // The floor passes the claim only if the replica found the queues empty.
+        self.log_client.register_resumed_session(&queue_reader, (floor >= self.since).then_some(floor));
         self.queue_reader = Some(queue_reader);
         Ok(Some((subscriptions, state)))
     }
@@ -492,14 +509,15 @@ impl Drop for SessionClaim {
         let may_wait = matches!(self.reason, Some("connection_lost" | "keep_alive_timeout" | "denied"))
             && self.expiry_s == self.requested_expiry_s
             && self.streams_opened == 0;
+        let detach = self.log_client.gathered(&detach);
         let mut state = self.log_client.state.lock();
         let is_uncontested = self.generation.is_some_and(|generation| state.release(generation, self.claim));
         if may_wait && is_uncontested {
-            return state.submit_departure(self.claim, EncodedCommand::new(&detach));
+            return state.submit_departure(self.claim, detach);
         }
         drop(state);
         let waiter =
             self.on_release.take().map(|sender| CommandWaiter { sender, action: LogResponseAction::Nothing });
-        self.log_client.submit(self.generation, EncodedCommand::new(&detach), waiter);
+        self.log_client.submit(self.generation, detach, waiter);
     }
 }

@@ -404,8 +404,8 @@ impl<'a> LogStreamReader<'a> {
                     self.log_client.mark_missed_in(&queues, until);
                 }
                 LeaderToNode::Checkpoint(_) | LeaderToNode::Resumed => {}
-                LeaderToNode::DeliveryStarted(position) => {
-                    self.log_client.handle_push_start(position, self.resumption.is_resumed());
+                LeaderToNode::DeliveryStarted(position, changed) => {
+                    self.log_client.handle_push_start(position, changed, self.resumption.is_resumed());
                 }
                 LeaderToNode::Missed(position) => self.log_client.mark_missed(position),
                 LeaderToNode::Members { tenant, filter, members, present } => {

@@ -57,6 +57,7 @@ use crate::access::DisconnectCause;
 use crate::clock::{self, ClusterEpoch};
 use crate::mesh::Mesh;
 use crate::metrics::Metrics;
+use crate::overload::LoadShedder;
 use crate::receive_progress::ReceiveProgress;
 use crate::router::{NodeMessageRouter, TenantRouter};
 use batches::BatchedReads;
@@ -132,6 +133,7 @@ pub(crate) struct LogClient {
     router: Arc<NodeMessageRouter>,
     view: Arc<ArcSwap<View>>,
     metrics: Arc<Metrics>,
+    shedder: Arc<LoadShedder>,
 }
 
 /// The dependencies of a [`LogClient`].
@@ -145,6 +147,7 @@ pub(crate) struct LogClientDependencies {
     pub(crate) router: Arc<NodeMessageRouter>,
     pub(crate) view: Arc<ArcSwap<View>>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) shedder: Arc<LoadShedder>,
     pub(crate) outbound: QueuedMemoryTracker,
 }
 
@@ -167,11 +170,22 @@ impl LogCommandResult {
 
 impl LogClient {
     pub(crate) fn new(parts: LogClientDependencies) -> LogClient {
-        let LogClientDependencies { channel, node, name, epoch, mesh, router, view, metrics, outbound } =
-            parts;
+        let LogClientDependencies {
+            channel,
+            node,
+            name,
+            epoch,
+            mesh,
+            router,
+            view,
+            metrics,
+            shedder,
+            outbound,
+        } = parts;
         LogClient {
             leader: channel.for_message_log().in_order_of(node),
-            batches: BatchedReads::new(&channel),
+            batches: BatchedReads::new(&channel, shedder.clone()),
+            shedder,
             replicas: channel,
             wants_tunnels: watch::Sender::new(false),
             queues: Mutex::default(),
@@ -230,6 +244,13 @@ impl LogClient {
     /// Submits a command without waiting for the response.
     pub(crate) fn submit_no_wait(&self, command: &LogCommand<'_>) {
         self.submit(None, EncodedCommand::new(command), None);
+    }
+
+    /// Encodes a command that begins or ends a connection. On a busy node, it waits for others.
+    fn gathered(&self, command: &LogCommand<'_>) -> EncodedCommand {
+        let mut encoded = EncodedCommand::new(command);
+        encoded.is_deferrable |= self.shedder.is_gathering();
+        encoded
     }
 
     /// Submits a command, unless its generation has ended. Returns the current generation.

@@ -37,7 +37,8 @@ pub(crate) struct QueueReaderIndex {
 enum PendingQueuePushRequest {
     /// The request is continued by the next one.
     Part,
-    One(Arc<QueueReader>),
+    /// With the position up to which the session is known to have no queued messages.
+    One(Arc<QueueReader>, Option<Position>),
     All,
 }
 
@@ -48,6 +49,7 @@ impl QueueReaderIndex {
         state: &mut LogClientState,
         mut wanted: &[Position],
         request: PendingQueuePushRequest,
+        is_deferrable: bool,
     ) {
         while wanted.len() > QUEUES_PER_ITEM_MAX {
             let part;
@@ -56,13 +58,11 @@ impl QueueReaderIndex {
             state.send(&NodeToLeader::StartDelivery(part.to_vec()));
         }
         self.requests.push_back(request);
-        state.send(&NodeToLeader::StartDelivery(wanted.to_vec()));
+        state.enqueue_item(&NodeToLeader::StartDelivery(wanted.to_vec()), is_deferrable);
     }
 
-    /// Adds a reader. Returns `true` if it is the queue's only one.
-    fn add(&mut self, queue: Position, reader: &Arc<QueueReader>) -> bool {
+    fn add(&mut self, queue: Position, reader: &Arc<QueueReader>) {
         self.readers.insert((queue, Arc::as_ptr(reader).addr()), reader.clone());
-        self.readers_of(queue).nth(1).is_none()
     }
 
     fn remove(&mut self, queue: Position, reader: &Arc<QueueReader>) {
@@ -91,14 +91,19 @@ impl LogClient {
         self.queues.lock().sessions.insert(reader.session, reader.clone());
     }
 
-    /// Registers a resumed session and requests its queues.
-    pub(super) fn register_resumed_session(&self, reader: &Arc<QueueReader>) {
+    /// Registers a resumed session and requests its queues, which may be known to be empty at a position.
+    pub(super) fn register_resumed_session(&self, reader: &Arc<QueueReader>, empty_at: Option<Position>) {
         let mut queues = self.queues.lock();
         queues.sessions.insert(reader.session, reader.clone());
-        let mut wanted = reader.queues();
-        wanted.retain(|queue| queues.add(*queue, reader));
+        let wanted = reader.queues();
+        wanted.iter().for_each(|queue| queues.add(*queue, reader));
         reader.pause_pushes();
-        queues.request_queues(&mut self.state.lock(), &wanted, PendingQueuePushRequest::One(reader.clone()));
+        // The response to the last part of a request says nothing about the other parts.
+        let request = PendingQueuePushRequest::One(
+            reader.clone(),
+            empty_at.filter(|_| wanted.len() <= QUEUES_PER_ITEM_MAX),
+        );
+        queues.request_queues(&mut self.state.lock(), &wanted, request, self.shedder.is_gathering());
     }
 
     /// Unregisters a session that has disconnected.
@@ -142,7 +147,7 @@ impl LogClient {
         match (reader.assign_queue(filter, queue), queue) {
             (Some(before), queue) => {
                 // The leader has been pushing this queue's messages since it responded.
-                queue.into_iter().for_each(|queue| _ = queues.add(queue, reader));
+                queue.into_iter().for_each(|queue| queues.add(queue, reader));
                 before.into_iter().for_each(|before| queues.remove(before, reader));
             }
             (None, Some(queue)) if !queues.has_readers(queue) => queues.unused.push(queue),
@@ -170,7 +175,7 @@ impl LogClient {
         let mut unused = std::mem::take(&mut queues.unused);
         unused.retain(|queue| !queues.has_readers(*queue));
         for part in unused.chunks(QUEUES_PER_ITEM_MAX) {
-            self.state.lock().send(&NodeToLeader::StopDelivery(part.to_vec()));
+            self.state.lock().enqueue_item(&NodeToLeader::StopDelivery(part.to_vec()), true);
         }
     }
 
@@ -185,7 +190,7 @@ impl LogClient {
         wanted.dedup();
         let mut state = self.state.lock();
         let stream = state.begin_stream();
-        queues.request_queues(&mut state, &wanted, PendingQueuePushRequest::All);
+        queues.request_queues(&mut state, &wanted, PendingQueuePushRequest::All, false);
         stream
     }
 
@@ -213,12 +218,19 @@ impl LogClient {
         }
     }
 
-    /// Handles the leader's confirmation that it pushes the requested queues from this position on.
-    pub(super) fn handle_push_start(&self, from: Position, is_resumed: bool) {
+    /// Handles the leader's confirmation that it pushes the requested queues from this position on. They
+    /// have had no new message since `changed`.
+    pub(super) fn handle_push_start(&self, from: Position, changed: Option<Position>, is_resumed: bool) {
         let mut queues = self.queues.lock();
         match queues.requests.pop_front() {
             Some(PendingQueuePushRequest::Part) => {}
-            Some(PendingQueuePushRequest::One(reader)) => reader.resume_pushes(from),
+            Some(PendingQueuePushRequest::One(reader, Some(empty_at)))
+                if changed.unwrap_or(from) <= empty_at =>
+            {
+                reader.add_page(std::iter::empty(), empty_at);
+                reader.resume_pushes(empty_at);
+            }
+            Some(PendingQueuePushRequest::One(reader, _)) => reader.resume_pushes(from),
             Some(PendingQueuePushRequest::All) | None => {
                 // A subscription in flight may have missed any message up to here.
                 queues.last_seen = queues.last_seen.max(from);

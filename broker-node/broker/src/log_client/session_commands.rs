@@ -15,8 +15,7 @@ use revoq_session::DeliveryProgress;
 use tokio::sync::oneshot;
 
 use super::{
-    CommandWaiter, EncodedCommand, LogClient, LogCommandResult, LogResponseAction, RestoredSubscription,
-    SessionClaim,
+    CommandWaiter, LogClient, LogCommandResult, LogResponseAction, RestoredSubscription, SessionClaim,
 };
 use crate::clock;
 
@@ -81,7 +80,7 @@ impl SessionClaim {
         let then = LogResponseAction::AddQueueReader(queue_reader.clone(), filter.clone());
         self.log_client().submit(
             self.generation,
-            EncodedCommand::new(&LogCommand::Subscribe(command)),
+            self.encode(&LogCommand::Subscribe(command)),
             Some(CommandWaiter { sender, action: then }),
         );
         Some(receiver)

@@ -111,6 +111,7 @@ impl LogClientState {
         if let Some(CommandWaiter { action: LogResponseAction::RecordClaim(_), .. }) = waiter {
             // Connections must not end faster than their ends are reported.
             self.expedite_departure(None);
+            self.departures.claims += 1;
         }
         self.overflow_bytes += command.memory();
         self.overflow.push_back((command, waiter));
@@ -180,6 +181,7 @@ impl LogClientState {
         self.departures.handle_response(|| clock::now().boot, number);
         self.drain_overflow();
         let waiter = self.waiters.remove(&number)?;
+        self.departures.claims -= usize::from(matches!(waiter.action, LogResponseAction::RecordClaim(_)));
         if let (LogResponseAction::RecordClaim(entry), Outcome::Claimed { claim, .. }) =
             (&waiter.action, result.outcome)
         {
@@ -199,7 +201,10 @@ impl LogClientState {
         if self.commands.has_room() {
             self.overflow.shrink_to(OVERFLOW_IDLE_CAPACITY);
             // Without overflow, no report overtakes the commands of its own connection.
-            self.departures.send_due(|| clock::now().boot, |report| self.commands.push(report.bytes));
+            self.departures.send_due(
+                || clock::now().boot,
+                |report| self.commands.enqueue(report.bytes, report.is_deferrable),
+            );
             self.until_room.clear();
         }
         self.wake_if_due_sooner();
@@ -309,7 +314,11 @@ impl LogClientState {
     }
 
     pub(super) fn send(&mut self, item: &NodeToLeader<'_>) {
-        self.commands.send_item(item);
+        self.enqueue_item(item, false);
+    }
+
+    pub(super) fn enqueue_item(&mut self, item: &NodeToLeader<'_>, is_deferrable: bool) {
+        self.commands.enqueue_item(item, is_deferrable);
         self.wake_if_due_sooner();
     }
 

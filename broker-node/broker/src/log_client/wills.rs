@@ -45,7 +45,9 @@ impl LogClient {
             if let Some(flushed) = flushed {
                 flushed.await;
             }
-            wills.into_iter().for_each(|will| log_client.submit_no_wait(&LogCommand::ConfirmWill(will)));
+            for will in wills {
+                log_client.submit(None, log_client.gathered(&LogCommand::ConfirmWill(will)), None);
+            }
         });
     }
 }

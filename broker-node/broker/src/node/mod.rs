@@ -24,6 +24,7 @@ use crate::listeners::{ListenerStarter, quic};
 use crate::log_client::{self, LogClient};
 use crate::mesh::Mesh;
 use crate::metrics::Metrics;
+use crate::overload::LoadShedder;
 use crate::router::NodeMessageRouter;
 use crate::sessions::{self, SessionManager};
 use crate::transport::tls::{
@@ -67,11 +68,8 @@ impl NodeComponents {
         let NodeDependencies { id, name, limits, shared_strategy, channel, certificate } = dependencies;
         let metrics = Arc::new(Metrics::new());
         let session_config = Arc::new(session_config(&limits));
-        let lookups = CredentialLookupClient::new(channel.clone(), &limits, metrics.limits.lookups.clone());
-        let usage = CredentialUsageTracker::new(metrics.limits.usage.clone());
-        let passwords =
-            PasswordVerifier::new(limits.lookups_cached_max, verifier_threads(), limits.hashing_bytes_max);
-        let access = Arc::new(AccessControl::new(lookups, usage, passwords, metrics.cuts.clone()));
+        let shedder = LoadShedder::new(limits.lookups_max, metrics.shed.counters.clone());
+        let access = Arc::new(access_control(&limits, &channel, &shedder, &metrics));
         let (epoch, queue_bytes_max) = (ClusterEpoch::default(), limits.mesh_queue_bytes_max);
         let mesh = Arc::new(Mesh::new(id, shared_strategy, queue_bytes_max, epoch.clone(), metrics.clone()));
         let router = NodeMessageRouter::new(
@@ -92,6 +90,7 @@ impl NodeComponents {
             router: router.clone(),
             view: access.view.clone(),
             metrics: metrics.clone(),
+            shedder: shedder.clone(),
             outbound: session_config.backlog.clone(),
         }));
         let keeper: Weak<LogClient> = Arc::downgrade(&log_client);
@@ -102,7 +101,7 @@ impl NodeComponents {
         let algorithms = provider().signature_verification_algorithms;
         let trust = Arc::new(ClientTrustStore::new(algorithms, limits.identities_cached_max));
         let server = MqttServer {
-            limiter: ConnectionLimiter::new(&limits, access.refusals.clone(), metrics.clone()),
+            limiter: ConnectionLimiter::new(&limits, shedder, access.refusals.clone(), metrics.clone()),
             handshaker: handshaker(&limits, &trust, &access, &metrics),
             renewals: RenewalClient::new(channel, metrics.limits.renewals.clone()),
             access: access.clone(),
@@ -182,7 +181,10 @@ impl NodeComponents {
         metrics.outbound_bytes.set(self.server.session_config.backlog.bytes() as u64);
         metrics.followers.set(self.router.taps().len() as u64);
         metrics.connect_rate_addresses.set(self.server.limiter.tracked_addresses() as u64);
-        metrics.shed.waiting.set(self.server.limiter.shedder.waiting() as u64);
+        metrics
+            .shed
+            .waiting
+            .set((self.server.limiter.shedder.waiting() + self.access.passwords.waiting()) as u64);
         metrics.lookups_cached.set(access.lookups.cached() as u64);
         metrics.identities_cached.set(self.trust.cached() as u64);
         self.mesh.update_metrics();
@@ -214,9 +216,19 @@ fn handshaker(
     }
 }
 
-/// Returns the number of password verifier threads: half the CPU count, rounded up.
-fn verifier_threads() -> usize {
-    std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
+fn access_control(
+    limits: &Limits,
+    channel: &ControlChannel,
+    shedder: &Arc<LoadShedder>,
+    metrics: &Metrics,
+) -> AccessControl {
+    let lookups =
+        CredentialLookupClient::new(channel.clone(), limits, shedder, metrics.limits.lookups.clone());
+    let usage = CredentialUsageTracker::new(metrics.limits.usage.clone());
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let passwords =
+        PasswordVerifier::new(limits.lookups_cached_max, cpus, limits.hashing_bytes_max, shedder.clone());
+    AccessControl::new(lookups, usage, passwords, metrics.cuts.clone())
 }
 
 /// Builds the session configuration, filling in the limits that are set for the whole node.

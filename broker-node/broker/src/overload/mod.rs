@@ -3,18 +3,17 @@
 mod report;
 
 use std::net::IpAddr;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_overload::{AdmissionControl, Bottleneck, Decision, Handshake, Step, Ticket};
+use prometheus_client::metrics::counter::Counter;
+use revoq_overload::{AdmissionControl, Bottleneck, Decision, Handshake, Request, Share, Step, Ticket};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 use crate::clock;
-use crate::metrics::Metrics;
 pub(crate) use report::report;
 
 /// The lost connections that are cleaned up per worker thread between two turns of the connected clients.
@@ -22,7 +21,7 @@ const TEARDOWNS_PER_ROUND: usize = 128;
 /// With more tasks in the runtime's shared queue, the node is behind. A task that yields can overtake those.
 const READY_TASKS_MAX: usize = 64;
 
-/// The response to a waiting connection. Only a claim has a permit.
+/// The response to a waiting connection. Only a request has a permit.
 type Turn = Result<Option<Permit>, Bottleneck>;
 type Control = AdmissionControl<oneshot::Sender<Turn>>;
 
@@ -32,7 +31,10 @@ pub(crate) struct LoadShedder {
     /// Notified when a round is due.
     due: Notify,
     teardowns: Semaphore,
-    metrics: Arc<Metrics>,
+    /// A copy of [`AdmissionControl::gathers_until`], which needs no lock.
+    gathers_until: AtomicU64,
+    /// Indexed by [`Bottleneck`].
+    shed: [Counter; 4],
 }
 
 struct ShedderState {
@@ -44,7 +46,7 @@ struct ShedderState {
 /// Counts a connection as waiting for the server, until it is dropped.
 pub(crate) struct Permit {
     shedder: Arc<LoadShedder>,
-    end: fn(&mut Control, u64, Option<u64>),
+    request: Request,
     since: u64,
     is_complete: bool,
 }
@@ -56,6 +58,9 @@ pub(crate) struct StartedHandshake<'a> {
     has_responded: bool,
 }
 
+/// Counts a password as waiting for its hash, until it is dropped.
+pub(crate) struct WaitingHash<'a>(&'a Arc<LoadShedder>);
+
 /// A place in a queue, which is given up on drop.
 struct QueuePlace<'a> {
     shedder: &'a Arc<LoadShedder>,
@@ -63,42 +68,45 @@ struct QueuePlace<'a> {
 }
 
 impl LoadShedder {
-    pub(crate) fn new(metrics: Arc<Metrics>) -> Arc<LoadShedder> {
+    pub(crate) fn new(lookups_max: usize, shed: [Counter; 4]) -> Arc<LoadShedder> {
         let workers = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
-        let state =
-            ShedderState { control: AdmissionControl::new(workers, rand::random()), is_running: false };
+        let state = ShedderState {
+            control: AdmissionControl::new(workers, lookups_max, rand::random()),
+            is_running: false,
+        };
         Arc::new(LoadShedder {
             state: Mutex::new(state),
             due: Notify::new(),
             teardowns: Semaphore::new(workers * TEARDOWNS_PER_ROUND),
-            metrics,
+            gathers_until: AtomicU64::new(0),
+            shed,
         })
     }
 
     /// Waits until the connection may take a step, or is shed.
-    pub(crate) async fn turn(self: &Arc<Self>, step: Step) -> Turn {
+    pub(crate) async fn turn(self: &Arc<Self>, step: Step, share: Share) -> Turn {
         let queued = self.update(|control, now| {
             (!control.try_enter(now, step)).then(|| {
                 let (sender, receiver) = oneshot::channel();
-                (QueuePlace { shedder: self, ticket: control.enqueue(now, step, sender) }, receiver)
+                (QueuePlace { shedder: self, ticket: control.enqueue(now, step, share, sender) }, receiver)
             })
         });
         let Some((_place, receiver)) = queued else {
-            return Ok((step == Step::Claim).then(|| self.permit(Control::end_claim)));
+            return Ok(if let Step::Request(request) = step { Some(self.permit(request)) } else { None });
         };
         // The sender is dropped only when the runtime shuts down.
         receiver.await.unwrap_or(Err(Bottleneck::Cpu))
     }
 
-    /// Records that the node responds to a `ClientHello`.
-    pub(crate) fn begin_handshake<'a>(self: &'a Arc<Self>) -> StartedHandshake<'a> {
-        let handshake = self.state.lock().control.begin_handshake(clock::now().boot);
+    /// Records that the node responds to a `ClientHello` that arrived at the boot time `since`.
+    pub(crate) fn begin_handshake<'a>(self: &'a Arc<Self>, since: u64) -> StartedHandshake<'a> {
+        let handshake = self.state.lock().control.begin_handshake(clock::now().boot, since);
         StartedHandshake { shedder: self, handshake, has_responded: false }
     }
 
     /// Records that a client left between CONNECT and CONNACK.
     pub(crate) fn record_departure(&self) {
-        self.state.lock().control.record_departure();
+        self.state.lock().control.record_departure(clock::now().boot);
     }
 
     /// Waits until a lost connection may be cleaned up.
@@ -107,22 +115,20 @@ impl LoadShedder {
         tokio::task::yield_now().await;
     }
 
-    /// Runs a credential check, and counts it while it waits.
-    pub(crate) async fn check_credentials<T>(self: &Arc<Self>, check: impl Future<Output = T>) -> T {
-        let (mut check, mut permit) = (pin!(check), None);
-        std::future::poll_fn(|cx| {
-            let polled = check.as_mut().poll(cx);
-            match polled {
-                Poll::Ready(_) => permit.take().into_iter().for_each(Permit::complete),
-                Poll::Pending if permit.is_none() => {
-                    self.state.lock().control.begin_credential_check();
-                    permit = Some(self.permit(Control::end_credential_check));
-                }
-                Poll::Pending => {}
-            }
-            polled
-        })
-        .await
+    /// See [`AdmissionControl::count_hash`].
+    pub(crate) fn count_hash<'a>(self: &'a Arc<Self>) -> WaitingHash<'a> {
+        self.state.lock().control.count_hash(true);
+        WaitingHash(self)
+    }
+
+    /// Whether the requests of connecting clients should wait briefly for each other.
+    pub(crate) fn is_gathering(&self) -> bool {
+        clock::now().boot < self.gathers_until.load(Ordering::Relaxed)
+    }
+
+    /// Returns the counter of connections that were refused, or left, while they waited for this resource.
+    pub(crate) fn shed(&self, bottleneck: Bottleneck) -> &Counter {
+        &self.shed[bottleneck as usize]
     }
 
     /// Records whether the credentials of a client from this network were rejected.
@@ -135,14 +141,15 @@ impl LoadShedder {
         self.state.lock().control.waiting()
     }
 
-    fn permit(self: &Arc<Self>, end: fn(&mut Control, u64, Option<u64>)) -> Permit {
-        Permit { shedder: self.clone(), end, since: clock::now().boot, is_complete: false }
+    fn permit(self: &Arc<Self>, request: Request) -> Permit {
+        Permit { shedder: self.clone(), request, since: clock::now().boot, is_complete: false }
     }
 
     /// Changes the state, and schedules the round that this may have made due.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Control, u64) -> T) -> T {
         let (mut state, now) = (self.state.lock(), clock::now().boot);
         let result = change(&mut state.control, now);
+        self.gathers_until.store(state.control.gathers_until(), Ordering::Relaxed);
         if let Some(due) = state.control.next_timeout(now) {
             let was_running = std::mem::replace(&mut state.is_running, true);
             drop(state);
@@ -185,9 +192,9 @@ impl LoadShedder {
         for (sender, decision) in decisions {
             let _ = sender.send(match decision {
                 Decision::Start => Ok(None),
-                Decision::Claim => Ok(Some(self.permit(Control::end_claim))),
+                Decision::Request(request) => Ok(Some(self.permit(request))),
                 Decision::Shed(bottleneck) => {
-                    self.metrics.shed.of(bottleneck).inc();
+                    self.shed(bottleneck).inc();
                     Err(bottleneck)
                 }
             });
@@ -206,7 +213,7 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         self.shedder.update(|control, now| {
-            (self.end)(control, now, self.is_complete.then(|| now.saturating_sub(self.since)));
+            control.end_request(now, self.request, self.is_complete.then(|| now.saturating_sub(self.since)));
         });
     }
 }
@@ -224,10 +231,16 @@ impl Drop for StartedHandshake<'_> {
     }
 }
 
+impl Drop for WaitingHash<'_> {
+    fn drop(&mut self) {
+        self.0.update(|control, _| control.count_hash(false));
+    }
+}
+
 impl Drop for QueuePlace<'_> {
     fn drop(&mut self) {
         if let Some(bottleneck) = self.shedder.update(|control, now| control.leave(now, self.ticket)) {
-            self.shedder.metrics.shed.of(bottleneck).inc();
+            self.shedder.shed(bottleneck).inc();
         }
     }
 }

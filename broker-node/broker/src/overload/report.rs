@@ -8,17 +8,17 @@ use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1::ShedConnections;
 use revoq_proto::v1::load_reports_client::LoadReportsClient;
 
-use crate::metrics::Metrics;
+use super::LoadShedder;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Never returns.
-pub(crate) async fn report(channel: ControlChannel, metrics: Arc<Metrics>) {
+pub(crate) async fn report(channel: ControlChannel, shedder: Arc<LoadShedder>) {
     let mut reported = [0; 4];
     loop {
         tokio::time::sleep(INTERVAL).await;
         let totals = [Bottleneck::Cpu, Bottleneck::Credentials, Bottleneck::MessageLog, Bottleneck::Network]
-            .map(|bottleneck| metrics.shed.of(bottleneck).get());
+            .map(|bottleneck| shedder.shed(bottleneck).get());
         if totals == reported {
             continue;
         }

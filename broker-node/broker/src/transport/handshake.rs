@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use revoq_credentials::{DeviceName, TenantName, UnregisteredCertificate, View};
-use revoq_overload::Step;
+use revoq_overload::{Share, Step};
 use rustls::pki_types::CertificateDer;
 use rustls::{HandshakeKind, ProtocolVersion, ServerConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -118,11 +118,14 @@ impl ClientHandshakeContext {
                 HandshakeIdentity::Unrecorded(principal, Box::new(certificate))
             }
             Ok(CertificateIdentity::Issued(principal)) => HandshakeIdentity::Issued(principal),
-            Ok(CertificateIdentity::Unknown { fingerprint, not_after }) => HandshakeIdentity::UnknownLeaf {
-                fingerprint,
-                not_after,
-                candidate: self.trust.candidate(chain),
-            },
+            Ok(CertificateIdentity::Unknown { fingerprint, not_after, issuer }) => {
+                HandshakeIdentity::UnknownLeaf {
+                    issuer,
+                    fingerprint,
+                    not_after,
+                    candidate: self.trust.candidate(chain),
+                }
+            }
             Err(error) => HandshakeIdentity::Invalid(error),
         }
     }
@@ -187,7 +190,7 @@ impl<'a> HandshakeAttempt<'a> {
                 ClientTransportKind::WebSocket,
             ),
             (Some(tls), websocket) => {
-                let stream = self.accept_tls(socket, tls, websocket.is_some()).await?;
+                let stream = self.accept_tls(socket, tls, &layers.rules, websocket.is_some()).await?;
                 let connection = stream.get_ref().1;
                 let identity = self.handshake.identify(connection.peer_certificates());
                 let transport = transport(connection, websocket.is_some());
@@ -221,10 +224,11 @@ impl<'a> HandshakeAttempt<'a> {
     /// Waits until admission control lets the handshake start, unless the peer has `left` by then.
     async fn await_turn(
         &mut self,
+        listener: &ListenerRules,
         left: impl Future<Output = ()>,
     ) -> Result<StartedHandshake<'a>, HandshakeFailure> {
-        let shedder = &self.connection_permit.limiter().shedder;
-        let turn = shedder.turn(Step::Start(network(self.address.ip())));
+        let (shedder, since) = (&self.connection_permit.limiter().shedder, clock::now().boot);
+        let turn = shedder.turn(Step::Handshake(network(self.address.ip())), Share::of(&listener.tenant));
         let turn = tokio::select! {
             biased;
             turn = turn => turn,
@@ -238,13 +242,14 @@ impl<'a> HandshakeAttempt<'a> {
             return Err(HandshakeFailure::Closed);
         }
         self.slot.start();
-        Ok(shedder.begin_handshake())
+        Ok(shedder.begin_handshake(since))
     }
 
     async fn accept_tls(
         &mut self,
         socket: TcpStream,
         tls: &ClientTlsAcceptor,
+        listener: &ListenerRules,
         is_websocket: bool,
     ) -> Result<TlsStream<TlsSocket>, HandshakeFailure> {
         let handshakes = &self.handshake.metrics.handshakes;
@@ -252,7 +257,7 @@ impl<'a> HandshakeAttempt<'a> {
         let accepted = match socket.read_client_hello().await {
             Ok(()) if socket.is_silent() => return Err(HandshakeFailure::Closed),
             Ok(()) => {
-                let started = self.await_turn(until_closed(socket.tcp())).await?;
+                let started = self.await_turn(listener, until_closed(socket.tcp())).await?;
                 let accepted = tls.accept(socket).await;
                 started.end(
                     accepted.as_ref().err().is_none_or(|(error, _)| error.kind() == ErrorKind::InvalidData),
@@ -329,7 +334,7 @@ impl<'a> HandshakeAttempt<'a> {
         multi_stream: bool,
         listener: ListenerRules,
     ) -> Result<(TransportStream, PeerInfo), HandshakeFailure> {
-        let started = self.await_turn(std::future::pending()).await?;
+        let started = self.await_turn(&listener, std::future::pending()).await?;
         let connected = async { incoming.accept()?.await }.await;
         started.end(matches!(connected, Ok(_) | Err(quinn::ConnectionError::TransportError(_))));
         let connection = connected.map_err(|error| {

@@ -60,13 +60,14 @@ pub(crate) struct ConnectionPermit {
 impl ConnectionLimiter {
     pub(crate) fn new(
         limits: &Limits,
+        shedder: Arc<LoadShedder>,
         refusals: Arc<RefusalLog>,
         metrics: Arc<Metrics>,
     ) -> Arc<ConnectionLimiter> {
         Arc::new(ConnectionLimiter {
             connections: Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS))),
             handshakes: HandshakeSlots::new(limits.handshakes_max),
-            shedder: LoadShedder::new(metrics.clone()),
+            shedder,
             per_address_max: limits.connections_per_address_max,
             addresses: Mutex::default(),
             rates: SharedCache::new(TRACKED_ADDRESSES_MAX),

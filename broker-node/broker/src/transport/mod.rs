@@ -109,6 +109,8 @@ pub(crate) enum HandshakeIdentity {
     UnknownLeaf {
         fingerprint: Fingerprint,
         not_after: Millis,
+        /// Stands for the tenant until the certificate is looked up.
+        issuer: revoq_overload::Share,
         /// Used if the certificate is not registered.
         candidate: Option<Box<FirstUseCandidate>>,
     },

@@ -14,6 +14,7 @@ mod groups;
 mod handovers;
 mod maintenance;
 mod offline_counts;
+mod prefetch;
 mod progress;
 mod publishing;
 mod queues;
@@ -35,6 +36,7 @@ use crate::process::Process;
 use crate::records::NodeRow;
 use crate::transaction::{LogEntryTransaction, STEP_ROWS};
 use crate::{Effect, LogCommand, Outcome, Position};
+pub use prefetch::{is_written_once, prefetch};
 use quotas::QueueRejectionHandling;
 
 /// The result of applying an entry.

@@ -70,6 +70,8 @@ pub struct LogLeader {
     streams: BTreeMap<u64, NodeStream>,
     /// For each filter, the nodes with connected sessions that subscribe to it.
     wanted_by: HashMap<Position, Vec<u64>>,
+    /// The index of the last entry that stored a message for any queue with each [`queue_slot`].
+    queues_changed: Vec<u64>,
     /// The nodes that have resumed, and may not have requested all their queues again yet.
     resuming: Vec<u64>,
     /// The index of the last entry whose effects were handled.
@@ -111,6 +113,11 @@ struct CommandResponse {
     outcome: Outcome,
 }
 
+/// A multiplicative hash of 16 bits.
+fn queue_slot(queue: Position) -> usize {
+    usize::from((queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16)
+}
+
 /// These leases have no grace period: without a lease, a node must not rely on the interest that it has
 /// received.
 fn terms(lease: Duration) -> LeaseTerms {
@@ -140,6 +147,7 @@ impl LogLeader {
             batcher: EntryBatcher::new(term),
             streams: BTreeMap::new(),
             wanted_by: HashMap::new(),
+            queues_changed: vec![0; 1 << u16::BITS],
             resuming: Vec::new(),
             applied,
             interest: applied,
@@ -284,7 +292,14 @@ impl LogLeader {
                 nodes.push(node);
             }
         }
-        self.send(node, &LeaderToNode::DeliveryStarted(Position::end_of(self.applied)));
+        let changed = filters
+            .iter()
+            .map(|queue| self.queues_changed[queue_slot(*queue)])
+            .fold(self.elected_at, u64::max);
+        self.send(
+            node,
+            &LeaderToNode::DeliveryStarted(Position::end_of(self.applied), Some(Position::end_of(changed))),
+        );
     }
 
     fn stop_delivery(&mut self, node: u64, filters: &[Position]) {
@@ -446,6 +461,7 @@ impl LogLeader {
                     filters: filters.clone(),
                     message: if message.len() > COMMAND_BYTES_PORTABLE { &[] } else { &message[..] },
                 };
+                filters.iter().for_each(|queue| self.queues_changed[queue_slot(*queue)] = index);
                 self.deliver(filters, *position, &item);
             }
             Effect::Interest { .. } | Effect::Members { .. } => {

@@ -42,7 +42,7 @@ pub use persistent::{
 pub use quotas::{
     DropCounts, QueueInfo, drops, evictions, largest_queues, needs_eviction, quota, quota_settings, quotas,
 };
-pub use resume::{in_flight, in_flight_copy, resume_state, subscriptions};
+pub use resume::{are_drained, in_flight, in_flight_copy, queues_of, resume_state, subscriptions};
 pub use retained::{MessageContent, StoredRetainedMessage, retained, retained_matching};
 pub use rewind::rewind_audit_cursor;
 pub use sweeps::{SweepFinder, SweepableQueue, sweepable_queues};
@@ -87,6 +87,8 @@ pub struct Subscription {
     pub terms: Vec<u8>,
     /// Retained messages after this topic have yet to be read for the subscription. Empty means all of them.
     pub reads_after: Option<String>,
+    /// The number of the queue of its retained messages, if it has one.
+    pub fetched: Option<Position>,
 }
 
 fn row<T: for<'b> minicbor::Decode<'b, ()>>(reader: &dyn Reader, key: &[u8]) -> Result<Option<T>, ReadError> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
-use super::pages::ROWS_PER_SCAN;
+use super::pages::{ROWS_PER_SCAN, queue};
 use super::{SessionResumeState, Subscription, each_with_prefix, row};
 use crate::records::{DeliveryProgressRow, SubscriptionRow};
 use crate::{InFlightMessage, Position, keys};
@@ -89,9 +89,9 @@ pub fn subscriptions(
         let rows = reader.scan(&from, &to, ROWS_PER_SCAN)?;
         let is_last = rows.len() < ROWS_PER_SCAN;
         for (key, row) in rows {
-            let SubscriptionRow { terms, filter: number, reads_after, .. } = decode_row(&key, &row)?;
+            let SubscriptionRow { terms, filter: number, reads_after, fetched, .. } = decode_row(&key, &row)?;
             let filter = String::from_utf8_lossy(&key[below.len()..]).into_owned();
-            found.push(Subscription { filter, number, terms, reads_after });
+            found.push(Subscription { filter, number, terms, reads_after, fetched });
             bytes += key.len() + row.len();
             if bytes >= bytes_max {
                 return Ok((found, true));
@@ -101,4 +101,29 @@ pub fn subscriptions(
             return Ok((found, false));
         }
     }
+}
+
+/// Returns the numbers of the queues from which these subscriptions are served.
+#[must_use]
+pub fn queues_of(subscriptions: &[Subscription]) -> Vec<Position> {
+    subscriptions
+        .iter()
+        .flat_map(|subscription| [subscription.number, subscription.fetched])
+        .flatten()
+        .collect()
+}
+
+/// Whether none of these queues has a message after `floor`.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn are_drained(
+    reader: &dyn Reader,
+    tenant: &str,
+    queues: &[Position],
+    floor: Position,
+) -> Result<bool, ReadError> {
+    queues
+        .iter()
+        .try_fold(true, |so_far, number| Ok(so_far && queue(reader, (tenant, *number), floor, 1)?.is_empty()))
 }

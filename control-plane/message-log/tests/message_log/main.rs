@@ -21,6 +21,7 @@ mod maintenance;
 mod model;
 mod offline_counts;
 mod oracle;
+mod prefetch;
 mod progress;
 mod publishing;
 mod quotas;

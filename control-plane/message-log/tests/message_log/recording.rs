@@ -31,7 +31,7 @@ pub(crate) struct RecordingLog {
     pub(crate) hash: u64,
     /// The queue and position of each message that was stored.
     pub(crate) stored: Vec<(Position, Position)>,
-    next_number: u64,
+    pub(crate) next_number: u64,
 }
 
 impl RecordingLog {

@@ -107,6 +107,20 @@ fn messages_are_reported_until_the_node_has_requested_its_queues_again() {
 }
 
 #[test]
+fn the_leader_says_since_when_requested_queues_are_unchanged() {
+    let mut pair = LeaderAndNode::new();
+    [7, 8, 9].into_iter().for_each(|queue| pair.apply(&[stored(queue, 1)]));
+    // It knows nothing about the entries up to its election.
+    for (queues, changed) in [([5, 6], 1), ([6, 7], 2), ([8, 7], 3)] {
+        pair.receive();
+        pair.send(&NodeToLeader::StartDelivery(queues.map(Position).to_vec()));
+        let frame = pair.leader.take_frame(A.node).expect("a response");
+        let expected = LeaderToNode::DeliveryStarted(Position::end_of(4), Some(Position::end_of(changed)));
+        assert_eq!(FrameDecoder::new(&frame).take().expect("an item"), Some(expected));
+    }
+}
+
+#[test]
 fn no_checkpoint_passes_a_skipped_message() {
     let mut pair = LeaderAndNode::new();
     pair.send(&NodeToLeader::StartDelivery(vec![Position(7)]));

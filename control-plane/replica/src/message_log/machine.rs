@@ -4,7 +4,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use revoq_consensus::{Applied, Machine};
 use revoq_message_log::{ChangeHistory, Effect, MessageLogEntry};
-use revoq_rows::{ReadError, Reader};
+use revoq_rows::{FetchRows, ReadError, Reader};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::drop_history::DropHistory;
@@ -59,6 +59,14 @@ impl Machine for MessageLog {
         }
         let event = (!effects.is_empty()).then_some(effects);
         Ok(Applied { writes, change: None, response: Vec::new(), event })
+    }
+
+    fn prefetch(&self, command: &Bytes, fetch: &mut FetchRows<'_>) {
+        revoq_message_log::prefetch(command, fetch);
+    }
+
+    fn is_written_once(&self, key: &[u8]) -> bool {
+        revoq_message_log::is_written_once(key)
     }
 
     fn publish(&self, applied: u64, entries: Vec<(u64, Vec<Effect>)>) {

@@ -8,9 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// Workers wake each other several times per entry, so only a large machine has more than one.
-const CPUS_PER_WORKER: usize = 4;
-const WORKERS_MAX: usize = 4;
+/// Workers wake each other several times per entry, and rows are read and written on further threads.
+const CPUS_PER_WORKER: usize = 2;
 /// How long a blocking thread waits for more work. Until it exits, an idle thread keeps the memory that it has
 /// freed, which is tens of megabytes after a burst of large messages.
 const IDLE_THREAD_TIMEOUT: Duration = Duration::from_millis(100);
@@ -23,8 +22,7 @@ pub(super) struct MessageLogRuntime {
 
 impl MessageLogRuntime {
     pub(super) fn start(name: &str) -> io::Result<MessageLogRuntime> {
-        let workers =
-            available_parallelism().map_or(1, |cpus| cpus.get() / CPUS_PER_WORKER).clamp(1, WORKERS_MAX);
+        let workers = available_parallelism().map_or(1, |cpus| cpus.get() / CPUS_PER_WORKER).max(1);
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(workers).thread_keep_alive(IDLE_THREAD_TIMEOUT);
         let runtime = builder.thread_name(name).enable_all().build()?;

@@ -90,7 +90,7 @@ impl SimulatedBroker {
                 self.seen = self.seen.max(*position);
                 self.offer(engine, *position, filters, message);
             }
-            LeaderToNode::DeliveryStarted(until) => self.handle_delivery_started(engine, *until),
+            LeaderToNode::DeliveryStarted(until, _) => self.handle_delivery_started(engine, *until),
             LeaderToNode::Interest { tenant, filter, is_wanted, .. } => {
                 self.table.change(tenant, filter, *is_wanted);
             }

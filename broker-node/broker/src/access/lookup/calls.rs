@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
+use revoq_overload::{Request, Share, Step};
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1::credential_query::Query;
 use revoq_proto::v1::jwt_login_client::JwtLoginClient;
@@ -14,19 +15,16 @@ use revoq_proto::v1::lookup_result::Found;
 use revoq_proto::v1::lookups_client::LookupsClient;
 use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::{GRPC_PAGE_MAX, v1};
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, async_trait};
 
 use super::LookupError;
 use crate::batcher::{BatchLimits, Batcher};
+use crate::overload::{LoadShedder, Permit};
 
 const LOOKUPS_PER_CALL_MAX: usize = 64;
 const CALL_BYTES_MAX: usize = 256 * 1024;
-/// How long a lookup waits for a permit when `lookups_max` lookups are in progress. A longer queue would serve only
-/// clients that are about to give up.
-const PERMIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// A lookup may wait for the previous call, and then for its own.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,6 +36,7 @@ type BatchResponse = Result<Response<v1::LookupResults>, Status>;
 /// A kind of lookup.
 #[async_trait]
 pub(super) trait LookupRequest: prost::Message + Clone + 'static {
+    const KIND: Request;
     /// The maximum number of concurrent batches.
     const CALLS_MAX: usize;
 
@@ -49,7 +48,7 @@ pub(super) trait LookupRequest: prost::Message + Clone + 'static {
 /// The lookups of one kind. Kinds do not share calls or permits, so reads never wait for commits.
 pub(super) struct LookupQueue<Q> {
     batcher: Batcher<Q, Result<Found, CallFailure>>,
-    permits: Semaphore,
+    shedder: Arc<LoadShedder>,
     /// Counts the lookups that failed because of overload.
     refused: Counter,
 }
@@ -62,13 +61,18 @@ enum CallFailure {
 }
 
 impl<Q: LookupRequest> LookupQueue<Q> {
-    pub(super) fn new(channel: ControlChannel, lookups_max: usize, refused: Counter) -> LookupQueue<Q> {
+    pub(super) fn new(
+        channel: ControlChannel,
+        shedder: Arc<LoadShedder>,
+        refused: Counter,
+    ) -> LookupQueue<Q> {
         let limits =
             BatchLimits { calls: Q::CALLS_MAX, requests: LOOKUPS_PER_CALL_MAX, bytes: CALL_BYTES_MAX };
         let unbatched_until = Arc::new(Mutex::new(Instant::now()));
-        let batcher =
-            Batcher::new(limits, move |batch: Vec<Q>| send(channel.clone(), unbatched_until.clone(), batch));
-        LookupQueue { batcher, permits: Semaphore::new(lookups_max.min(Semaphore::MAX_PERMITS)), refused }
+        let batcher = Batcher::new(limits, Some(shedder.clone()), move |batch: Vec<Q>| {
+            send(channel.clone(), unbatched_until.clone(), batch)
+        });
+        LookupQueue { batcher, shedder, refused }
     }
 
     /// Performs a lookup. `decode` returns `None` for a malformed response. Requests may contain tokens, so they
@@ -76,9 +80,10 @@ impl<Q: LookupRequest> LookupQueue<Q> {
     pub(super) async fn request<T>(
         &self,
         request: Q,
+        share: Share,
         decode: impl FnOnce(Found) -> Option<T>,
     ) -> Result<T, LookupError> {
-        match Box::pin(self.fetch(request)).await {
+        match Box::pin(self.fetch(request, share)).await {
             Some(Ok(found)) => decode(found).ok_or_else(|| {
                 tracing::warn!("cannot decode the response to a credential lookup");
                 LookupError::Unavailable
@@ -91,8 +96,8 @@ impl<Q: LookupRequest> LookupQueue<Q> {
         }
     }
 
-    async fn fetch(&self, request: Q) -> Option<Result<Found, CallFailure>> {
-        let Ok(_permit) = timeout(PERMIT_TIMEOUT, self.permits.acquire()).await else {
+    async fn fetch(&self, request: Q, share: Share) -> Option<Result<Found, CallFailure>> {
+        let Ok(permit) = self.shedder.turn(Step::Request(Q::KIND), share).await else {
             return Some(Err(CallFailure::Final(Code::ResourceExhausted)));
         };
         let bytes = request.encoded_len();
@@ -103,7 +108,8 @@ impl<Q: LookupRequest> LookupQueue<Q> {
                 result => result,
             }
         };
-        timeout(RESULT_TIMEOUT, attempts).await.ok()?
+        let result = timeout(RESULT_TIMEOUT, attempts).await.ok()??;
+        Some(result.inspect(|_| permit.into_iter().for_each(Permit::complete)))
     }
 }
 
@@ -161,6 +167,7 @@ pub(super) async fn call<T, R: Future<Output = Result<T, Status>>>(
 
 #[async_trait]
 impl LookupRequest for v1::CredentialQuery {
+    const KIND: Request = Request::Lookup;
     const CALLS_MAX: usize = 4;
 
     async fn send_batch(mut client: LookupsClient<Channel>, queries: Vec<Self>) -> BatchResponse {
@@ -180,6 +187,7 @@ impl LookupRequest for v1::CredentialQuery {
 
 #[async_trait]
 impl LookupRequest for v1::FirstUseRequest {
+    const KIND: Request = Request::Registration;
     /// The replica verifies one batch while it commits the other.
     const CALLS_MAX: usize = 2;
 
@@ -194,6 +202,7 @@ impl LookupRequest for v1::FirstUseRequest {
 
 #[async_trait]
 impl LookupRequest for v1::JwtLoginRequest {
+    const KIND: Request = Request::Jwt;
     const CALLS_MAX: usize = 4;
 
     async fn send_batch(mut client: LookupsClient<Channel>, logins: Vec<Self>) -> BatchResponse {

@@ -104,7 +104,7 @@ impl CredentialLookupClient {
             let revision = principal.device.as_ref().map(read_at).unwrap_or_default();
             Some(ClientDetails { revision, ..decode(response)? })
         };
-        self.read(Query::Details(request), dated).await
+        self.read(&principal.tenant, Query::Details(request), dated).await
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use revoq_credentials::login::jwt::{JwtBasis, VerifiedJwt};
 use revoq_credentials::{DeviceName, Fingerprint, Millis, TenantName, View};
+use revoq_overload::Share;
 use revoq_proto::v1;
 use revoq_proto::v1::jwt_login_response::Missing;
 use tokio::time::timeout;
@@ -70,7 +71,10 @@ impl CredentialLookupClient {
         drop(view);
         let jwt = Bytes::copy_from_slice(jwt);
         let request = v1::JwtLoginRequest { tenant: tenant.to_string(), jwt, refreshes_keys: false };
-        let mut found = self.jwt_logins.request(request.clone(), |found| decode(tenant, found)).await?;
+        let mut found = self
+            .jwt_logins
+            .request(request.clone(), Share::of(tenant), |found| decode(tenant, found))
+            .await?;
         if matches!(found, JwtLookupResult::Rejected { missing: Missing::Key, .. }) {
             found =
                 self.refresh_keys(request).await?.and_then(|found| decode(tenant, found)).unwrap_or(found);

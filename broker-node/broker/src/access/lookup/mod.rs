@@ -16,6 +16,7 @@ use revoq_credentials::{
     AuthorityName, CertificateChain, CertificateId, DeviceName, Fingerprint, Millis, NotTaken,
     PathCertificate, Principal, Revision, State, TenantName, TransportCredential, UnregisteredCertificate,
 };
+use revoq_overload::Share;
 use revoq_proto::client::ControlChannel;
 use revoq_proto::v1;
 use revoq_proto::v1::credential_query::Query;
@@ -26,6 +27,7 @@ use tonic::Code;
 
 use crate::cache::SharedCache;
 use crate::config::Limits;
+use crate::overload::LoadShedder;
 use calls::LookupQueue;
 pub(crate) use details::ClientDetails;
 pub(crate) use jwts::JwtLookupResult;
@@ -114,11 +116,16 @@ struct LookupCache<T> {
 
 impl CredentialLookupClient {
     /// Creates the caches. `refused` counts the lookups that fail because too many are in flight.
-    pub(crate) fn new(channel: ControlChannel, limits: &Limits, refused: Counter) -> CredentialLookupClient {
+    pub(crate) fn new(
+        channel: ControlChannel,
+        limits: &Limits,
+        shedder: &Arc<LoadShedder>,
+        refused: Counter,
+    ) -> CredentialLookupClient {
         CredentialLookupClient {
-            reads: LookupQueue::new(channel.clone(), limits.lookups_max, refused.clone()),
-            first_uses: LookupQueue::new(channel.clone(), limits.lookups_max, refused.clone()),
-            jwt_logins: LookupQueue::new(channel.clone(), limits.lookups_max, refused.clone()),
+            reads: LookupQueue::new(channel.clone(), shedder.clone(), refused.clone()),
+            first_uses: LookupQueue::new(channel.clone(), shedder.clone(), refused.clone()),
+            jwt_logins: LookupQueue::new(channel.clone(), shedder.clone(), refused.clone()),
             channel,
             refused,
             cache: LookupCache::new(limits.lookups_cached_max),
@@ -138,6 +145,7 @@ impl CredentialLookupClient {
     pub(crate) async fn find(
         &self,
         fingerprint: Fingerprint,
+        share: Share,
         now: u64,
     ) -> Result<CertificateLookupResult, LookupError> {
         if let Some(found) =
@@ -146,7 +154,8 @@ impl CredentialLookupClient {
             return Ok(found);
         }
         let query = Query::Certificate(v1::LookUpRequest { fingerprint: fingerprint.0.to_vec().into() });
-        self.fetch_owner(&self.reads, v1::CredentialQuery { query: Some(query) }, fingerprint, now).await
+        self.fetch_owner(&self.reads, v1::CredentialQuery { query: Some(query) }, share, fingerprint, now)
+            .await
     }
 
     /// Tries to register an unknown certificate on its first use, and caches the result. `newcomer` is the
@@ -154,7 +163,7 @@ impl CredentialLookupClient {
     pub(crate) async fn register_on_first_use(
         &self,
         fingerprint: Fingerprint,
-        newcomer: Result<&UnregisteredCertificate, NotTaken>,
+        newcomer: Result<(&TenantName, &UnregisteredCertificate), NotTaken>,
         now: u64,
     ) -> Result<CertificateLookupResult, LookupError> {
         if let Some(found @ CertificateLookupResult::Rejected { .. }) =
@@ -162,21 +171,22 @@ impl CredentialLookupClient {
         {
             return Ok(found);
         }
-        let request = match newcomer {
-            Ok(newcomer) => {
+        let (tenant, request) = match newcomer {
+            Ok((tenant, newcomer)) => {
                 let chain = std::iter::once(&newcomer.leaf).chain(&newcomer.intermediates);
-                v1::FirstUseRequest { chain: chain.map(|der| der.clone().into()).collect() }
+                (tenant, v1::FirstUseRequest { chain: chain.map(|der| der.clone().into()).collect() })
             }
             // This is not cached, because it depends on the intermediates, and on the view during the handshake.
             Err(why) => return Ok(CertificateLookupResult::Rejected { why: why.to_string(), device: None }),
         };
-        self.fetch_owner(&self.first_uses, request, fingerprint, now).await
+        self.fetch_owner(&self.first_uses, request, Share::of(tenant), fingerprint, now).await
     }
 
     async fn fetch_owner<Q: calls::LookupRequest>(
         &self,
         queue: &LookupQueue<Q>,
         request: Q,
+        share: Share,
         fingerprint: Fingerprint,
         now: u64,
     ) -> Result<CertificateLookupResult, LookupError> {
@@ -186,7 +196,7 @@ impl CredentialLookupClient {
             Found::Certificate(response) => decode(fingerprint, response, &self.intermediates),
             _ => None,
         };
-        let found = queue.request(request, decode).await?;
+        let found = queue.request(request, share, decode).await?;
         if let CertificateLookupResult::Registered(principal) = &found {
             self.cache.insert(fingerprint, found.clone(), now.saturating_add(ttl_ms(principal)), accepted);
         } else {
@@ -195,8 +205,13 @@ impl CredentialLookupClient {
         Ok(found)
     }
 
-    async fn read<T>(&self, query: Query, decode: impl FnOnce(Found) -> Option<T>) -> Result<T, LookupError> {
-        self.reads.request(v1::CredentialQuery { query: Some(query) }, decode).await
+    async fn read<T>(
+        &self,
+        tenant: &TenantName,
+        query: Query,
+        decode: impl FnOnce(Found) -> Option<T>,
+    ) -> Result<T, LookupError> {
+        self.reads.request(v1::CredentialQuery { query: Some(query) }, Share::of(tenant), decode).await
     }
 
     /// Returns once a usage report is committed.

@@ -81,7 +81,7 @@ impl CredentialLookupClient {
     ) -> Result<PasswordLookupResult, LookupError> {
         let request = v1::PasswordName { tenant: tenant.to_string(), username: username.to_string() };
         let decode = |found| if let Found::Password(response) = found { decode(response) } else { None };
-        self.read(Query::Password(request), decode).await
+        self.read(tenant, Query::Password(request), decode).await
     }
 }
 

@@ -102,7 +102,8 @@ impl CredentialLookupClient {
         let request =
             v1::LookUpUserRequest { tenant: default_tenant.to_string(), username: username.to_owned() };
         let decode = |found| if let Found::User(response) = found { decode(response) } else { None };
-        self.read(Query::User(request), decode).await
+        let named = Username::within(username, default_tenant.clone()).map(|(tenant, _)| tenant);
+        self.read(named.as_ref().unwrap_or(default_tenant), Query::User(request), decode).await
     }
 }
 

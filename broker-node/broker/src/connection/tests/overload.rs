@@ -1,9 +1,7 @@
-use std::future::pending;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::join_all;
-use revoq_overload::{Bottleneck, WAIT_MAX_MS};
+use revoq_overload::{Bottleneck, STALL_MAX_MS};
 use rustls::version::TLS13;
 use tokio::net::TcpStream;
 
@@ -53,16 +51,15 @@ async fn excess_clients_are_closed_before_tls() {
     let clock = FrozenClock::new();
     let broker = broker();
     let (mut connected, shedder) = (broker.tcp("connected").await, &broker.node.server.limiter.shedder);
-    let mut stalled: Vec<_> = (0..32).map(|_| shedder.check_credentials(pending::<()>()).boxed()).collect();
-    assert!(stalled.iter_mut().all(|check| check.now_or_never().is_none()));
+    let stalled: Vec<_> = (0..5_000).map(|_| shedder.count_hash()).collect();
     let config = client(None, &TLS13);
     let (handshake, ()) = tokio::join!(broker.handshake(&config), async {
         broker.until("the client to wait", |_| shedder.waiting() == 1).await;
         connected.ping().await;
-        clock.advance(Duration::from_millis(WAIT_MAX_MS)).await;
+        clock.advance(Duration::from_millis(STALL_MAX_MS)).await;
     });
     assert!(handshake.is_err());
-    assert_eq!(broker.node.metrics.shed.of(Bottleneck::Credentials).get(), 1);
+    assert_eq!(shedder.shed(Bottleneck::Credentials).get(), 1);
     drop(stalled);
     assert_eq!(broker.handshake(&config).await.expect("a handshake").connect("next").await, 0);
 }

@@ -10,6 +10,7 @@ use revoq_credentials::{
     AuthorityName, AuthorityView, DeviceName, ExternalAuthorities, Fingerprint, Millis, NotTaken, Principal,
     TenantName, TransportCredential, UnregisteredCertificate, View, lineage,
 };
+use revoq_overload::Share;
 use rustls::CertificateError;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
@@ -28,6 +29,8 @@ pub(crate) enum CertificateIdentity {
         fingerprint: Fingerprint,
         /// The leaf's notAfter time.
         not_after: Millis,
+        /// Stands for the tenant until the leaf is looked up. All self-issued leaves have one share.
+        issuer: Share,
     },
 }
 
@@ -39,10 +42,10 @@ pub(crate) struct FirstUseCandidate {
 }
 
 impl FirstUseCandidate {
-    /// Returns the request for the control plane to decide on, or the reason why the leaf can be rejected
-    /// locally.
-    pub(crate) fn evaluate(&self, now: Millis) -> Result<&UnregisteredCertificate, NotTaken> {
-        self.authorities.registering_authority(&self.newcomer, now).map(|_| &self.newcomer)
+    /// Returns the tenant and the request for the control plane to decide on, or the reason why the leaf can be
+    /// rejected locally.
+    pub(crate) fn evaluate(&self, now: Millis) -> Result<(&TenantName, &UnregisteredCertificate), NotTaken> {
+        self.authorities.registering_authority(&self.newcomer, now).map(|by| (&by.tenant, &self.newcomer))
     }
 }
 
@@ -176,7 +179,8 @@ impl ClientTrustStore {
                 secret: None,
             }))
         });
-        let unknown = CertificateIdentity::Unknown { fingerprint, not_after: parsed.not_after };
+        let issuer = Share::of((parsed.issuer != parsed.subject).then_some(&parsed.issuer));
+        let unknown = CertificateIdentity::Unknown { fingerprint, not_after: parsed.not_after, issuer };
         let leaf =
             CachedLeafCertificate { identity: issued.unwrap_or(unknown), not_before: parsed.not_before };
         self.known.insert(fingerprint, leaf.clone());

@@ -142,7 +142,7 @@ impl FakeLogClient {
                 LeaderToNode::Announced(index) => self.queue.send_item(&NodeToLeader::AckInterest(index)),
                 LeaderToNode::Will { message, .. } => self.wills.push(payload(message)?),
                 LeaderToNode::Grant { lease_ms, .. } => self.has_lease = lease_ms > 0,
-                LeaderToNode::DeliveryStarted(_)
+                LeaderToNode::DeliveryStarted(..)
                 | LeaderToNode::Missed(_)
                 | LeaderToNode::Checkpoint(_)
                 | LeaderToNode::Resumed

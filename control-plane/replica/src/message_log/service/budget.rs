@@ -29,8 +29,10 @@ use crate::blocking::run_blocking;
 use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
 
-/// The maximum number of concurrent reads.
-const READS_MAX: usize = 4;
+/// The number of concurrent reads on a small machine.
+const READS_MIN: usize = 4;
+/// A larger machine runs one read per CPU, if the budget has this many bytes for each.
+const BYTES_PER_READ: usize = 8 * 1024 * 1024;
 /// Each broker node may hold at most `1 / SHARES` of the budget, so that a stalled node cannot exhaust it.
 const SHARES: usize = 4;
 /// The reserve is this many times smaller than the budget, and a small response than a node's share of the reserve.
@@ -70,8 +72,9 @@ struct MemoryReservation {
 
 impl ResponseBudget {
     pub(super) fn new(bytes: usize, counts: ReplicaCounters) -> ResponseBudget {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         ResponseBudget {
-            reads: Arc::new(Semaphore::new(READS_MAX)),
+            reads: Arc::new(Semaphore::new(cpus.min(bytes / BYTES_PER_READ).max(READS_MIN))),
             shared: MemoryPool::new(bytes),
             reserve: MemoryPool::new(bytes / RESERVE_DIVISOR as usize),
             counts,

@@ -66,6 +66,7 @@ pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Resul
     }
     let bytes_max = if *is_paged { PAGE_BYTES_MAX } else { UNPAGED_BYTES_MAX };
     let (subscriptions, has_more) = query::subscriptions(reader, (tenant, session), after, bytes_max)?;
+    let queues = (after.is_empty() && !has_more).then(|| query::queues_of(&subscriptions));
     let mut reply = v1::ResumeReply {
         next: subscriptions.last().filter(|_| has_more).map(|last| last.filter.clone()).unwrap_or_default(),
         subscriptions: subscriptions.into_iter().map(subscription).collect(),
@@ -76,6 +77,12 @@ pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Resul
     if !is_paged && (has_more || !is_complete) {
         let why = "the session is too large for this broker node to resume: upgrade the node";
         return Err(Error::Precondition(why.to_owned()));
+    }
+    // This floor spares the broker node its first page.
+    if let Some(queues) = queues.filter(|queues| queues.len() <= SMALL_READ_MAX && reply.exchanges.is_empty())
+        && query::are_drained(reader, tenant, &queues, Position(reply.floor))?
+    {
+        reply.floor = Position::end_of(reader.applied()).0;
     }
     Ok(reply)
 }
@@ -136,7 +143,7 @@ fn in_flight_message(
 }
 
 fn subscription(
-    query::Subscription { filter, number, terms, reads_after }: query::Subscription,
+    query::Subscription { filter, number, terms, reads_after, .. }: query::Subscription,
 ) -> Subscription {
     Subscription { filter, queue: number.unwrap_or_default().0, terms: terms.into(), reads_after }
 }
