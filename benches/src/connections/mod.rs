@@ -27,7 +27,7 @@ pub(crate) struct ConnectionsArguments {
     /// Servers to measure, in this order.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [ServerKind::Revoq, ServerKind::Mosquitto, ServerKind::Rumqttd])]
     servers: Vec<ServerKind>,
-    /// Worker threads of the broker node; by default one fewer than the number of CPUs. mosquitto has one.
+    /// Worker threads of the broker node; by default one per CPU. mosquitto has one.
     #[arg(long)]
     worker_threads: Option<usize>,
     /// Idle connections to open. 0 skips this measurement.

@@ -36,8 +36,8 @@ pub(crate) struct Network {
     /// The CA certificates of an existing cluster, in DER. `None` for a cluster that the benchmark started on
     /// loopback, whose certificates are not verified.
     pub(crate) roots: Option<Vec<Vec<u8>>>,
-    /// See [`UnansweredHello`].
-    pub(crate) reuses_hellos: bool,
+    /// Whether clients repeat an [`UnansweredHello`], and delay attempts while their process is busy.
+    pub(crate) spares_cpu: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub(crate) struct BrokerAddress {
 impl Network {
     pub(crate) fn local(listeners: impl IntoIterator<Item = SocketAddr>) -> Network {
         let broker = |address| BrokerAddress { addresses: vec![address], server_name: "localhost".into() };
-        Network { brokers: listeners.into_iter().map(broker).collect(), roots: None, reuses_hellos: true }
+        Network { brokers: listeners.into_iter().map(broker).collect(), roots: None, spares_cpu: true }
     }
 
     /// Returns a connector for each credential. The clients are numbered from `first`.
@@ -86,7 +86,7 @@ impl Network {
 #[derive(Clone)]
 pub(crate) struct Connector {
     pub(super) number: usize,
-    network: Arc<Network>,
+    pub(super) network: Arc<Network>,
     tls: Option<Arc<ClientConfig>>,
     login: Option<(String, String)>,
 }
@@ -126,7 +126,7 @@ impl Connector {
             socket.connect(broker.addresses[0]).await?
         };
         tcp.set_nodelay(true)?;
-        hello.take_if(|_| !self.network.reuses_hellos);
+        hello.take_if(|_| !self.network.spares_cpu);
         let stream = match &self.tls {
             Some(tls) => handshake(tcp, tls, &broker.server_name, hello).await?,
             None => BufferedStream::open(tcp, None).await?,

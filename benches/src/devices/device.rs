@@ -120,9 +120,10 @@ impl Device {
 
     /// Makes one attempt to get online, and records its outcome.
     async fn attempt(&mut self) -> Option<MqttClient> {
-        let turn = STARTS.acquire().await;
-        tokio::task::yield_now().await;
-        drop(turn);
+        if self.connector.network.spares_cpu {
+            let _turn = STARTS.acquire().await;
+            tokio::task::yield_now().await;
+        }
         let outcome = Box::pin(self.open_session()).await;
         let activity = &mut self.recorder.lock().report.activity;
         match outcome {

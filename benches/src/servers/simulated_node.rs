@@ -106,7 +106,7 @@ impl LogStream {
                     _ = self.waiters.remove(&number).map(|waiter| waiter.send((position, outcome)));
                 }
                 LeaderToNode::Will { position, .. } => {
-                    _ = self.queue.push(encode(&LogCommand::ConfirmWill(position)))
+                    _ = self.queue.push(encode(&LogCommand::ConfirmWill(position)));
                 }
                 LeaderToNode::Announced(index) => self.queue.send_item(&NodeToLeader::AckInterest(index)),
                 LeaderToNode::Gap(from) => self.queue.resend(from),

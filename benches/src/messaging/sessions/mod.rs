@@ -25,7 +25,7 @@ pub(crate) struct SessionsArguments {
     /// Replicas of the control plane: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     replicas: usize,
-    /// Worker threads per broker node; by default one fewer than the number of CPUs.
+    /// Worker threads per broker node; by default one per CPU.
     #[arg(long)]
     worker_threads: Option<usize>,
     /// Number of clients. The default is 100000 for fan-out, 20000 for claims and 1000000 for offline.

@@ -21,7 +21,7 @@ const IN_FLIGHT_PER_SUBSCRIBER_MAX: usize = 1_000;
 /// Traffic options.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct TrafficOptions {
-    /// Worker threads per broker node; by default one fewer than the number of CPUs. mosquitto has one.
+    /// Worker threads per broker node; by default one per CPU. mosquitto has one.
     #[arg(long)]
     pub(crate) worker_threads: Option<usize>,
     /// Traffic shapes: one to many, many to one, or pairs.

@@ -30,7 +30,7 @@ pub(crate) struct FleetArguments {
     /// The events, in order. Begin with `first` or `steady` [default: all that are possible, except failover and ceiling].
     #[arg(long, value_enum, value_delimiter = ',')]
     events: Vec<Event>,
-    /// Begin a new TLS handshake for every attempt, instead of repeating an unanswered one.
+    /// Make every attempt on time and with a new TLS handshake, instead of sparing the CPU for the servers.
     #[arg(long)]
     pub(super) fresh_handshakes: bool,
     /// The sizes of the simulated fleet in the event `ceiling`, in ascending order.

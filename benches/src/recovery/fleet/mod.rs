@@ -105,7 +105,7 @@ async fn run_release(
     };
     let tenant = FleetTenant { control, name: name.to_owned() };
     let [devices, tls] = [transport, TcpOrTls::Tls].map(|kind| Network {
-        reuses_hellos: !arguments.fresh_handshakes,
+        spares_cpu: !arguments.fresh_handshakes,
         ..Network::local(cluster.addresses(kind))
     });
     let mut run = FleetRun::prepare(arguments, tenant, [&devices, &tls], Some(&mut cluster)).await?;
@@ -119,7 +119,7 @@ async fn run_existing(arguments: &FleetArguments, context: &str) -> Result<Vec<R
     let control = ControlPlane::new(&flags)?;
     let roots = remote::read_roots(arguments.ca.as_deref(), &control.bundle().authority)?;
     let mut network =
-        Network { brokers: Vec::new(), roots: Some(roots), reuses_hellos: !arguments.fresh_handshakes };
+        Network { brokers: Vec::new(), roots: Some(roots), spares_cpu: !arguments.fresh_handshakes };
     for given in &arguments.listeners {
         let Listener { addresses, server_name, .. } =
             Listener::resolve(given, arguments.server_name.as_deref()).await?;

@@ -179,7 +179,6 @@ impl<'a> FleetRun<'a> {
         results.set_latency("puback_bystanders", pubacks_ns(&self.bystanders.report));
         if let Some((before, after)) = commands.zip(self.count_commands().await?) {
             self.commands = (after - before) / arguments.devices as f64;
-            results.set("commands_per_device", self.commands);
         }
         self.bystanders.disconnect().await?;
         self.fences.record(results).await;

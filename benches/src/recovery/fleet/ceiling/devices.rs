@@ -49,9 +49,9 @@ impl DeviceBatch {
             (device.session, device.claim, since) = (session, claim, since.max(position.0));
         }
         if self.0[0].queue.is_some() {
-            self.resume(node, since).await?
+            self.resume(node, since).await?;
         } else {
-            self.subscribe(node).await?
+            self.subscribe(node).await?;
         }
         let published = node.submit(&[], self.each(SimulatedDevice::publish)).await?;
         ensure!(

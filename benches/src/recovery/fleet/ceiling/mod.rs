@@ -74,6 +74,7 @@ impl<'a> Ceiling<'a> {
                 results.violations.push(text);
             }
         }
+        results.set("commands_on_real_nodes", real_commands);
         fences.record(results).await;
         let online = devices::count_online(&self.nodes[0]).await.context("reading the statuses")?;
         results.require_none("simulated_statuses_not_online", stored - online);
