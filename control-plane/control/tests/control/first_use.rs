@@ -183,12 +183,12 @@ async fn first_uses_share_commits_and_fail_independently() -> Result<()> {
     ensure!(found[..2] == [None, None] && found[2] == found[3]);
     ensure!((3..64).all(|n| found[n].as_ref().is_some_and(|own| own.device == format!("pump-{n}"))));
     ensure!(certificates(other.register(request(0..64)).await?) == found);
-    ensure!(entries_and_commits(&channel, before).await? == (61, 2));
+    ensure!(entries_and_commits(&channel, before).await? == (61, 1));
 
     // The response to a usage report follows its commit.
     let fingerprints: Vec<_> = found.into_iter().flatten().map(|own| own.fingerprint).collect();
     one.record_usage(v1::RecordUsageRequest { fingerprints: fingerprints.clone() }).await?;
-    ensure!(entries_and_commits(&channel, before).await? == (122, 3));
+    ensure!(entries_and_commits(&channel, before).await? == (122, 2));
     let query = |fingerprint| v1::CredentialQuery {
         query: Some(Query::Certificate(v1::LookUpRequest { fingerprint })),
     };
