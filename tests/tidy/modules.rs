@@ -61,6 +61,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "log_client",
             "mesh",
             "metrics",
+            "overload",
             "router",
             "sessions",
             "transport",

@@ -410,6 +410,11 @@ impl SessionClaim {
         }
     }
 
+    /// Sends further commands without waiting for other connecting clients.
+    pub(super) fn stop_gathering(&self) {
+        self.commands_sent.store(CONNECT_COMMANDS, Ordering::Relaxed);
+    }
+
     /// Submits a command, unless the log that granted the claim has been replaced.
     pub(super) fn command(&self, command: &LogCommand<'_>) -> oneshot::Receiver<LogCommandResult> {
         let mut encoded = self.encode(command);
@@ -509,7 +514,7 @@ impl Drop for SessionClaim {
         let may_wait = matches!(self.reason, Some("connection_lost" | "keep_alive_timeout" | "denied"))
             && self.expiry_s == self.requested_expiry_s
             && self.streams_opened == 0;
-        let detach = self.log_client.gathered(&detach);
+        let detach = EncodedCommand::new(&detach);
         let mut state = self.log_client.state.lock();
         let is_uncontested = self.generation.is_some_and(|generation| state.release(generation, self.claim));
         if may_wait && is_uncontested {

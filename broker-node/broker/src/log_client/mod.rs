@@ -246,7 +246,7 @@ impl LogClient {
         self.submit(None, EncodedCommand::new(command), None);
     }
 
-    /// Encodes a command that begins or ends a connection. On a busy node, it waits for others.
+    /// Encodes a command that a connect waits for. On a busy node, it waits for others.
     fn gathered(&self, command: &LogCommand<'_>) -> EncodedCommand {
         let mut encoded = EncodedCommand::new(command);
         encoded.is_deferrable |= self.shedder.is_gathering();

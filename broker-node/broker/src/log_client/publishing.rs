@@ -53,6 +53,10 @@ impl SessionClaim {
         groups: &LogGroups,
         must_retain: bool,
     ) -> PendingLogResult {
+        if token.is_none() {
+            // The publisher waits for no acknowledgement, so its next action could overtake a delayed message.
+            self.stop_gathering();
+        }
         let session = self.is_persistent().then(|| self.session());
         let packet_id = token.and_then(|token| token.packet_id()).filter(|_| session.is_some());
         let is_fenced = session.is_none() && message.retain() && self.claim != Position::START;
