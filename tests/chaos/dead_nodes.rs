@@ -13,13 +13,11 @@ use revoq_tests::{FleetConfig, ProcessFleet, TestClusterHost, UnpackedRelease, r
 use crate::successor::{TIMEOUT, expect_waiting, has_status, only_node, suspend};
 
 const PRUNE: [&str; 5] = ["audit", "prune", "archive", "--older-than", "1h"];
-const CREATE_API_TOKEN: [&str; 5] = ["api-token", "create", "reader", "--role", "auditor"];
 
 /// Starts three replicas and two broker nodes, and returns the id of the first broker node.
 async fn start(stale_grace: &'static str, config: FleetConfig) -> Result<(ProcessFleet, u64)> {
     let settings = vec![("lease", "3s"), ("stale_grace", stale_grace)];
     let fleet = ProcessFleet::start(FleetConfig { settings, ..config }).await?;
-    fleet.wait_feature("node-fencing").await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
     Ok((fleet, node))
 }
@@ -55,11 +53,8 @@ async fn declare_dead(fleet: &ProcessFleet, node: u64) -> Result<()> {
 
 /// Returns the state in which the fence of a new suspension leaves a node.
 async fn final_state(fleet: &ProcessFleet, device: &str, node: u64) -> Result<Option<FenceState>> {
-    state_after_the_wait(fleet, suspend(fleet, device).await?, node).await
-}
-
-/// The fence may still be waiting for other nodes.
-async fn state_after_the_wait(fleet: &ProcessFleet, revision: u64, node: u64) -> Result<Option<FenceState>> {
+    let revision = suspend(fleet, device).await?;
+    // The fence may still be waiting for other nodes.
     until("the wait for the node ends", TIMEOUT, || async {
         let update = fleet.first_fence_update(0, revision).await?;
         let state = update.nodes.iter().find(|line| line.node == node).map(FenceNode::state);
@@ -140,111 +135,6 @@ async fn an_administrator_can_declare_a_node_dead() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_may_serve_is_not_removed_during_an_upgrade_with_releases() -> Result<()> {
-    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..1);
-    let settings = vec![("lease", "3s"), ("stale_grace", "1s")];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 1) }).await?;
-    fleet.upgrade_replica(0).await?;
-    has_status(&fleet, "broker-1", "fresh").await?;
-    let remove = ["cluster", "remove", &only_node(&fleet, "broker-1", 0).await?.to_string()];
-    let refused = fleet.revoqctl(&remove).await?;
-    ensure!(refused.code != 0 && refused.err.contains("may still serve clients"), "{refused:?}");
-    fleet.broker_process(0).kill().await?;
-    has_status(&fleet, "broker-1", "fenced").await?;
-    fleet.revoqctl_ok(&remove).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgraded_replica_waits_for_a_node_that_was_removed_before_with_releases() -> Result<()> {
-    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..2);
-    let settings = vec![("stale_grace", "1h")];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 2) }).await?;
-    let node = only_node(&fleet, "broker-1", 0).await?;
-    // To the replica, this is the same as a partition.
-    fleet.broker_process(0).kill().await?;
-    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
-    fleet.upgrade_replica(0).await?;
-    expect_waiting(&fleet, suspend(&fleet, "device").await?, node).await?;
-    let early = fleet.revoqctl(&["node", "declare-dead", &node.to_string(), "--yes"]).await?;
-    ensure!(early.code == 4 && early.err.contains("finalize-upgrade"), "{early:?}");
-
-    fleet.upgrade_broker(1).await?;
-    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
-    fleet.wait_feature("node-fencing").await?;
-    // After a clean shutdown, the replica does not apply the removal again.
-    fleet.upgrade_replica(0).await?;
-    expect_waiting(&fleet, suspend(&fleet, "after-restart").await?, node).await?;
-
-    fleet.wait_feature("derived-denials").await?;
-    declare_dead(&fleet, node).await?;
-    for device in ["after-declaration", "after-second-restart"] {
-        let line = first_line(&fleet, device, node).await?.context("the node is not listed")?;
-        ensure!(line.state() == FenceState::Fenced && !line.declared_dead_by.is_empty(), "{line:?}");
-        fleet.upgrade_replica(0).await?;
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_cluster_time_shows_that_a_removed_node_has_stopped_with_releases() -> Result<()> {
-    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..1);
-    let settings = vec![("stale_grace", "1h")];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 1) }).await?;
-    let node = only_node(&fleet, "broker-1", 0).await?;
-    fleet.broker_process(0).kill().await?;
-    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
-    let restart = async |hours| restart_ahead(&fleet, binary("revoq-control")?, hours).await;
-    // The clock that recorded the removal turns out to have been behind.
-    restart(2).await?;
-    expect_waiting(&fleet, suspend(&fleet, "device").await?, node).await?;
-    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
-    fleet.wait_feature("node-fencing").await?;
-    let young = fleet.revoqctl(&["audit", "prune", "archive", "--older-than", "3h"]).await?;
-    ensure!(young.code == 0 && !young.err.contains("may still serve"), "{young:?}");
-    let pruned = fleet.revoqctl(&PRUNE).await?;
-    restart(2).await?;
-    expect_waiting(&fleet, suspend(&fleet, "after-pruning").await?, node).await?;
-    ensure!(pruned.code == 0 && pruned.err.contains("may still serve"), "{pruned:?}");
-
-    restart(4).await?;
-    fleet.revoqctl_ok(&["cluster", "accept-clock"]).await?;
-    restart(4).await?;
-    let line = first_line(&fleet, "much-later", node).await?;
-    ensure!(line.is_none(), "{line:?}");
-    let pruned = fleet.revoqctl(&PRUNE).await?;
-    ensure!(pruned.code == 0 && !pruned.err.contains("may still serve"), "{pruned:?}");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_unbounded_grace_a_removal_before_the_upgrade_is_no_declaration_with_releases() -> Result<()> {
-    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..2);
-    let settings = vec![("lease", "3s"), ("stale_grace", "never")];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 2) }).await?;
-    let node = only_node(&fleet, "broker-1", 0).await?;
-    fleet.broker_process(0).kill().await?;
-    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
-    fleet.set("stale_grace", "1s").await?;
-    fleet.upgrade_replica(0).await?;
-    fleet.upgrade_broker(1).await?;
-    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
-    fleet.wait_feature("derived-denials").await?;
-    for device in ["first", "after-restart"] {
-        let update = fleet.fence(0, suspend(&fleet, device).await?).await?;
-        let is_unconfirmed = |line: &FenceNode| line.node == node && line.state() == FenceState::Unconfirmed;
-        ensure!(update.nodes.iter().any(is_unconfirmed), "{update:?}");
-        let line = first_line(&fleet, &format!("{device}-again"), node).await?;
-        ensure!(line.as_ref().is_some_and(is_unconfirmed), "{line:?}");
-        fleet.upgrade_replica(0).await?;
-    }
-    declare_dead(&fleet, node).await?;
-    fleet.upgrade_replica(0).await?;
-    let line = first_line(&fleet, "declared", node).await?.context("the node is not listed")?;
-    ensure!(line.state() == FenceState::Fenced && !line.declared_dead_by.is_empty(), "{line:?}");
-    Ok(())
-}
-
 /// Starts a cluster whose only broker node is unreachable, and knows a grace period that only the audit log records.
 async fn start_with_a_silent_node(release: &UnpackedRelease) -> Result<(ProcessFleet, u64)> {
     let fleet = ProcessFleet::start(FleetConfig {
@@ -277,9 +167,8 @@ async fn prune_with_the_third_release_and_upgrade(fleet: &ProcessFleet) -> Resul
     restart_ahead(fleet, binary("revoq-control")?, 2).await
 }
 
-async fn waits_for_unknown_brokers_once_final(fleet: &ProcessFleet) -> Result<()> {
-    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
-    for device in ["final", "after-restart"] {
+async fn waits_for_unknown_brokers(fleet: &ProcessFleet) -> Result<()> {
+    for device in ["migrated", "after-restart"] {
         assert_eq!(final_state(fleet, device, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
         restart_ahead(fleet, binary("revoq-control")?, 2).await?;
     }
@@ -290,159 +179,19 @@ async fn waits_for_unknown_brokers_once_final(fleet: &ProcessFleet) -> Result<()
     Ok(())
 }
 
-/// Returns the state in which the fence of the current revision leaves a node.
-async fn state_without_a_change(fleet: &ProcessFleet, node: u64) -> Result<Option<FenceState>> {
-    state_after_the_wait(fleet, fleet.status(0).await?.revision, node).await
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fences_wait_for_a_node_whose_removal_was_pruned_with_releases() -> Result<()> {
     let (fleet, node) = start_with_a_silent_node(&UnpackedRelease::find(released::SECOND)?).await?;
     fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
     prune_with_the_third_release_and_upgrade(&fleet).await?;
-    assert_eq!(state_without_a_change(&fleet, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
-    waits_for_unknown_brokers_once_final(&fleet).await
+    waits_for_unknown_brokers(&fleet).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fences_wait_for_a_node_whose_grace_period_was_pruned_with_releases() -> Result<()> {
-    let (fleet, node) = start_with_a_silent_node(&UnpackedRelease::find(released::THIRD)?).await?;
+    let (fleet, _) = start_with_a_silent_node(&UnpackedRelease::find(released::THIRD)?).await?;
     prune_with_the_third_release_and_upgrade(&fleet).await?;
-    assert_eq!(state_without_a_change(&fleet, node).await?, Some(FenceState::Unconfirmed));
-    waits_for_unknown_brokers_once_final(&fleet).await
-}
-
-/// Starts release 0.3.0, which fences its only broker node after a decrease of the grace period, and then forgets it.
-async fn start_with_a_forgotten_node(replicas: usize) -> Result<ProcessFleet> {
-    let binaries = UnpackedRelease::find(released::THIRD)?.binaries(0..replicas, 0..1);
-    let settings = vec![("lease", "3s"), ("stale_grace", "never")];
-    let fleet =
-        ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(replicas, 1) }).await?;
-    let node = only_node(&fleet, "broker-1", 0).await?;
-    // The audit log does not show that the node has confirmed this. Without the confirmation, that release fences
-    // the node only five minutes after a restart.
-    fleet.revoqctl_ok(&["setting", "set", "stale_grace", "1s", "--wait"]).await?;
-    fleet.broker_process(0).kill().await?;
-    until_audited(&fleet, node, 2).await?;
-    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
-    until_audited(&fleet, node, 3).await?;
-    Ok(fleet)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fences_wait_for_a_node_that_may_have_been_fenced_early_with_releases() -> Result<()> {
-    let fleet = start_with_a_forgotten_node(1).await?;
-    fleet.set("stale_grace", "never").await?;
-    restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
-    assert_eq!(state_without_a_change(&fleet, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
-    let early = fleet.revoqctl(&["node", "declare-dead", "0", "--yes"]).await?;
-    ensure!(early.code == 4 && early.err.contains("finalize-upgrade"), "{early:?}");
-    ensure!(fleet.status(0).await?.warnings.iter().any(|warning| warning.contains("declare-dead 0`, after")));
-    waits_for_unknown_brokers_once_final(&fleet).await
-}
-
-async fn upgrade_a_follower(fleet: &ProcessFleet) -> Result<usize> {
-    let follower = (fleet.leader().await? + 1) % fleet.replicas();
-    fleet.upgrade_replica(follower).await.map(|()| follower)
-}
-
-/// Returns the state of a node in the completed fence that a replica reports.
-async fn state_at(
-    fleet: &ProcessFleet,
-    replica: usize,
-    revision: u64,
-    node: u64,
-) -> Result<Option<FenceState>> {
-    let update = fleet.fence(replica, revision).await?;
-    Ok(update.nodes.iter().find(|line| line.node == node).map(FenceNode::state))
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgraded_follower_checks_the_fence_of_an_older_leader_with_releases() -> Result<()> {
-    let fleet = start_with_a_forgotten_node(3).await?;
-    let follower = upgrade_a_follower(&fleet).await?;
-    let revision = fleet.status(follower).await?.revision;
-    assert_eq!(state_at(&fleet, follower, revision, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
-    Ok(())
-}
-
-/// Starts release 0.2.0, removes its only broker node, and restarts the replicas, which then no longer wait for it.
-async fn start_with_a_forgotten_removal(replicas: usize) -> Result<(ProcessFleet, u64)> {
-    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..replicas, 0..1);
-    let settings = vec![("stale_grace", "1h")];
-    let fleet =
-        ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(replicas, 1) }).await?;
-    let node = only_node(&fleet, "broker-1", 0).await?;
-    fleet.broker_process(0).kill().await?;
-    fleet.revoqctl_ok(&["cluster", "remove", &node.to_string()]).await?;
-    for n in 0..fleet.replicas() {
-        fleet.replica_process(n).terminate(TIMEOUT).await?;
-    }
-    restart_replicas(&fleet).await?;
-    Ok((fleet, node))
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgraded_follower_knows_of_a_removal_that_an_older_leader_forgot_with_releases() -> Result<()> {
-    let (fleet, node) = start_with_a_forgotten_removal(3).await?;
-    let follower = upgrade_a_follower(&fleet).await?;
-    let revision = fleet.status(follower).await?.revision;
-    assert_eq!(state_at(&fleet, follower, revision, node).await?, Some(FenceState::Unconfirmed));
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stored_fence_lists_a_removal_that_an_older_leader_forgot_with_releases() -> Result<()> {
-    let (fleet, node) = start_with_a_forgotten_removal(1).await?;
-    fleet.revoqctl_ok(&CREATE_API_TOKEN).await?;
-    let revision = fleet.store_a_fence().await?;
-    fleet.upgrade_replica(0).await?;
-    assert_eq!(state_at(&fleet, 0, revision, node).await?, Some(FenceState::Unconfirmed));
-    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
-    assert_eq!(state_at(&fleet, 0, revision, node).await?, Some(FenceState::Unconfirmed));
-    declare_dead(&fleet, node).await?;
-    assert_eq!(state_at(&fleet, 0, revision, node).await?, None);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fence_that_an_older_leader_stored_is_checked_again_with_releases() -> Result<()> {
-    let fleet = start_with_a_forgotten_node(1).await?;
-    fleet.revoqctl_ok(&CREATE_API_TOKEN).await?;
-    stored_fence_waits_for_unknown_brokers(&fleet).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expiry_that_only_a_stored_fence_records_is_checked_again_with_releases() -> Result<()> {
-    let binaries = UnpackedRelease::find(released::SECOND)?.binaries(0..1, 0..1);
-    let settings = vec![("lease", "3s"), ("stale_grace", "never")];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 1) }).await?;
-    fleet.revoqctl_ok(&CREATE_API_TOKEN).await?;
-    // The audit log does not show that the node has confirmed this.
-    fleet.revoqctl_ok(&["setting", "set", "stale_grace", "1s", "--wait"]).await?;
-    fleet.broker_process(0).kill().await?;
-    stored_fence_waits_for_unknown_brokers(&fleet).await
-}
-
-/// Upgrades the only replica after it has stored a fence.
-async fn stored_fence_waits_for_unknown_brokers(fleet: &ProcessFleet) -> Result<()> {
-    let revision = fleet.store_a_fence().await?;
-    fleet.upgrade_replica(0).await?;
-    assert_eq!(state_at(fleet, 0, revision, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
-    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
-    assert_eq!(state_at(fleet, 0, revision, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
-    declare_dead(fleet, UNKNOWN_BROKERS.0).await?;
-    // Unlike a stored fence, a recomputed one would list the declaration.
-    assert_eq!(state_at(fleet, 0, revision, UNKNOWN_BROKERS.0).await?, None);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fences_wait_for_a_node_whose_fence_was_pruned_with_releases() -> Result<()> {
-    let fleet = start_with_a_forgotten_node(1).await?;
-    prune_with_the_third_release_and_upgrade(&fleet).await?;
-    assert_eq!(state_without_a_change(&fleet, UNKNOWN_BROKERS.0).await?, Some(FenceState::Unconfirmed));
-    waits_for_unknown_brokers_once_final(&fleet).await
+    waits_for_unknown_brokers(&fleet).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -450,21 +199,15 @@ async fn pruning_hides_no_node_that_is_known_to_have_stopped_with_releases() -> 
     let (fleet, node) = start_with_a_silent_node(&UnpackedRelease::find(released::THIRD)?).await?;
     declare_dead(&fleet, node).await?;
     prune_with_the_third_release_and_upgrade(&fleet).await?;
-    fleet.revoqctl_ok(&["cluster", "finalize-upgrade", "--yes"]).await?;
     assert_eq!(final_state(&fleet, "device", UNKNOWN_BROKERS.0).await?, None);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_earlier_grace_period_outlives_its_event_during_an_upgrade_with_releases() -> Result<()> {
+async fn an_earlier_grace_period_outlives_its_event_and_the_migration_with_releases() -> Result<()> {
     let (fleet, node) = start_with_a_silent_node(&UnpackedRelease::find(released::SECOND)?).await?;
-    // The silent node postpones the end of the upgrade.
     restart_ahead(&fleet, binary("revoq-control")?, 2).await?;
     assert_eq!(final_state(&fleet, "device", node).await?, Some(FenceState::Unconfirmed));
-    let refused = fleet.revoqctl(&["cluster", "remove", &node.to_string()]).await?;
-    ensure!(refused.code != 0 && refused.err.contains("may still serve clients"), "{refused:?}");
-    let kept = fleet.revoqctl(&PRUNE).await?;
-    ensure!(kept.out.contains(" 0 pruned") && kept.err.contains("upgrade is not final"), "{kept:?}");
     Ok(())
 }
 

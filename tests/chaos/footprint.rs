@@ -10,7 +10,7 @@ use rand::{Rng as _, SeedableRng as _};
 use revoq_mqtt::{Packet, PacketId};
 use revoq_tests::access::{AUTHORITY, issue};
 use revoq_tests::mqtt::message;
-use revoq_tests::released::SECOND;
+use revoq_tests::released::FOURTH;
 use revoq_tests::{
     DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, UnpackedRelease,
     is_long, packets, until,
@@ -171,7 +171,7 @@ async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_are_exchanged_with_the_previous_release_with_releases() -> Result<()> {
     const NEW: usize = 2;
-    let released = UnpackedRelease::find(SECOND)?;
+    let released = UnpackedRelease::find(FOURTH)?;
     let programs = [0, 1].map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).to_vec();
     let replica_environment = vec![("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "5")];
     let fleet = ProcessFleet::start(FleetConfig {
@@ -210,8 +210,7 @@ async fn snapshots_are_exchanged_with_the_previous_release_with_releases() -> Re
         fleet.replica_process(0).kill().await?;
         fleet.start_replica(1).await?;
         fleet.wait_for_agreement(SETTLE_TIMEOUT).await?;
-        let is_installed =
-            fleet.replica_process(1).log_since(offset).contains("the state is that of a snapshot now");
+        let is_installed = fleet.replica_process(1).log_since(offset).contains("installed a snapshot");
         fleet.start_replica(0).await?;
         Ok(is_installed.then_some(()))
     })

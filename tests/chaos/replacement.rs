@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1;
 use revoq_tests::process::run;
-use revoq_tests::released::{SECOND, UnpackedRelease};
+use revoq_tests::released::{FOURTH, UnpackedRelease};
 use revoq_tests::{
     DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, is_long, packets,
     until,
@@ -29,8 +29,8 @@ struct ReplacementFixture {
 impl ReplacementFixture {
     async fn start(binaries: Vec<(TestClusterHost, std::path::PathBuf)>) -> Result<ReplacementFixture> {
         let settings = vec![("sessions", "replicated")];
-        // A short Raft log makes new replicas need a snapshot. Earlier releases do not have the setting.
-        let is_scaled_down = binaries.is_empty() && !is_long();
+        // A short Raft log makes new replicas need a snapshot.
+        let is_scaled_down = !is_long();
         let replica_environment =
             Vec::from_iter(is_scaled_down.then_some(("REVOQ_CONTROL_LIMITS_LOG_BYTES", "2MiB")));
         let config = FleetConfig {
@@ -321,15 +321,12 @@ async fn forced_recovery_of_a_single_survivor_keeps_its_messages() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readiness_and_status_work_beside_replicas_of_the_previous_release_with_releases() -> Result<()> {
-    let released = UnpackedRelease::find(SECOND)?;
+    let released = UnpackedRelease::find(FOURTH)?;
     let binaries = (0..3).map(|n| (TestClusterHost::Replica(n), released.path("revoq-control"))).collect();
     let fixture = ReplacementFixture::start(binaries).await?;
     fixture.publish(0..3, 0).await?;
     fixture.fleet.upgrade_replica(0).await?;
-    let is_shown = |status: &v1::ClusterStatusResponse| {
-        mentions(status, "replica-2 runs a release") && message_log(status).is_some_and(|log| log.leader != 0)
-    };
-    fixture.wait_for_status(0, "the old replicas are shown as running", is_shown).await?;
+    fixture.wait_for_status(0, "the old replicas report progress", |status| status.safe_to_stop).await?;
     fixture.replace_disk(0).await?;
     for n in [1, 2] {
         fixture.fleet.upgrade_replica(n).await?;

@@ -15,10 +15,7 @@ use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::v1::node_client::NodeClient;
 use revoq_proto::v1::{self, ExitProof, FenceState, NodeKind, Transition};
 use revoq_tests::process::binary;
-use revoq_tests::released::SECOND;
-use revoq_tests::{
-    ClusterAccess, FleetConfig, InProcessTestCluster, ProcessFleet, TestClusterHost, UnpackedRelease, until,
-};
+use revoq_tests::{ClusterAccess, FleetConfig, InProcessTestCluster, ProcessFleet, TestClusterHost, until};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -367,23 +364,4 @@ async fn a_paused_or_partitioned_broker_is_waited_for_despite_nodes_of_the_same_
         with_original.kill().await?;
     }
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_exit_proof_is_kept_until_the_control_plane_is_upgraded_with_releases() -> Result<()> {
-    let released = UnpackedRelease::find(SECOND)?;
-    let directory = TempDir::new()?;
-    let binaries = vec![(TestClusterHost::Replica(0), released.path("revoq-control"))];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, ..fleet_config(1, 1, &directory) }).await?;
-    let node = only_node(&fleet, "broker-1", 0).await?;
-    fleet.broker_process(0).kill().await?;
-    fleet.start_broker(0).await?;
-    fleet.broker_ready(0, TIMEOUT).await?;
-    let revision = suspend(&fleet, "device").await?;
-    expect_waiting(&fleet, revision, node).await?;
-
-    fleet.upgrade_replica(0).await?;
-    only_node(&fleet, "broker-1", node).await?;
-    fleet.fence(0, revision).await?;
-    expect_confirmed(&fleet, "upgraded").await
 }

@@ -128,7 +128,7 @@ async fn awaits_confirmed_time(fleet: &ProcessFleet) -> Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_administrator_confirms_the_time_of_a_single_restored_replica() -> Result<()> {
+async fn opening_the_cluster_confirms_the_time_of_a_single_restored_replica() -> Result<()> {
     let fleet = ProcessFleet::start(single_replica_plan()).await?;
     succeed(&fleet, "cluster backup state.backup").await?;
     destroy_all_replicas(&fleet).await?;
@@ -136,11 +136,8 @@ async fn an_administrator_confirms_the_time_of_a_single_restored_replica() -> Re
     ensure!(
         succeed(&fleet, &format!("{context} cluster accept-clock")).await?.err.contains(UNCONFIRMED_TIME)
     );
-    succeed(&fleet, &format!("{context} audit replay --finish")).await?;
-    succeed(&fleet, "cluster accept-clock --dry-run").await?;
-    ensure!(succeed(&fleet, "cluster open").await?.err.contains("accept-clock"));
-    ensure!(awaits_confirmed_time(&fleet).await?);
-    ensure!(succeed(&fleet, "cluster accept-clock").await?.err.is_empty());
+    let opened = succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    ensure!(!opened.err.contains(UNCONFIRMED_TIME), "{opened:?}");
     ensure!(!awaits_confirmed_time(&fleet).await?);
     Ok(())
 }
@@ -191,7 +188,6 @@ async fn a_denial_reaches_a_certificate_that_the_lost_cluster_issued_with_a_fast
     destroy_all_replicas(&fleet).await?;
     let context = restore(&fleet, &fleet.directory().join("state.backup")).await?;
     succeed(&fleet, &format!("{context} audit replay --finish")).await?;
-    succeed(&fleet, "cluster accept-clock").await?;
     succeed(&fleet, NO_UNKNOWN_BROKERS).await?;
     succeed(&fleet, "certificate suspend --label hall=3 --yes --wait").await?;
     let connects = || async { Ok(is_accepted(&fleet, &other).await.then_some(())) };

@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join_all;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::released::{SECOND, UnpackedRelease};
 use revoq_tests::{FleetConfig, MqttTestClient, ProcessFleet, TestClusterHost, until};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -13,7 +12,7 @@ use tokio::time::timeout;
 use crate::backup::epochs::{restore_without_log, try_connect};
 use crate::backup::{NO_UNKNOWN_BROKERS, single_replica_plan};
 use crate::rest_client::RestClient;
-use crate::revoqctl::{fails, revision_of, succeed};
+use crate::revoqctl::{revision_of, succeed};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -27,7 +26,7 @@ async fn start(settings: Vec<(&'static str, &'static str)>) -> Result<ProcessFle
     ProcessFleet::start(config).await
 }
 
-/// Returns a restored cluster, and the session of the device `pump`, which the unconfirmed rule of `plant` has registered.
+/// Returns a restored cluster, and the session of the device `pump`, which the rule of `plant` has registered.
 async fn restored(root: &ExternalAuthority) -> Result<(ProcessFleet, MqttTestClient)> {
     let (fleet, leaf) =
         (start(vec![("stale_grace", "1h"), ("sessions", "node")]).await?, root.leaf("pump", 1)?);
@@ -42,61 +41,19 @@ async fn restored(root: &ExternalAuthority) -> Result<(ProcessFleet, MqttTestCli
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_retry_of_a_denial_that_has_missed_a_device_fails_too() -> Result<()> {
+async fn the_retry_of_a_denial_selects_no_further_device() -> Result<()> {
     let (fleet, mut live) = restored(&ExternalAuthority::root("Plant")?).await?;
-    succeed(&fleet, "authority registration plant on-first-use --label unit=${cn}").await?;
     let rest = RestClient::administrator(&fleet).await?;
     let denial = json!({"selector": {"label": "unit=pump"}, "state": "revoked"});
-    for cause in ["denial: default/pump", "use a new idempotency key"] {
-        let response = rest.post("transitions", "first", &denial).await?;
-        ensure!(is_conflict(&response, cause), "{response}");
-    }
-    live.ping().await?;
+    let first = rest.post("transitions", "first", &denial).await?;
     ensure!(fleet.replica_metric(0, "revoq_control_pending_transitions").await? == 1.0);
-
     succeed(&fleet, "device label pump unit=pump").await?;
-    let done = rest.post("transitions", "second", &denial).await?;
-    let retry = rest.post("transitions", "second", &denial).await?;
-    ensure!(retry["repeated"] == true && retry["revision"] == done["revision"], "{done}, then {retry}");
-    live.ended().await.map(drop)
-}
+    let retry = rest.post("transitions", "first", &denial).await?;
+    ensure!(retry["repeated"] == true && retry["revision"] == first["revision"], "{first}, then {retry}");
+    live.ping().await?;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_retry_of_trusting_an_authority_covers_the_denials_of_its_templates() -> Result<()> {
-    let root = ExternalAuthority::root("Plant")?;
-    let (fleet, live) = restored(&root).await?;
-    for command in
-        ["authority registration plant on-first-use", "device create new-pump", "device revoke new-pump"]
-    {
-        succeed(&fleet, command).await?;
-    }
-    let (rest, pem) = (RestClient::administrator(&fleet).await?, root.renewed_root_pem("Plant")?);
-    let new = json!({"name": "new", "certificate": pem, "registration": "on-first-use", "device_name": "new-${cn}"});
-    for _ in 0..2 {
-        let done = rest.post("authorities/trust", "key", &new).await?;
-        let denied = revision_of(&fleet, "revoke", "device default/pump").await?;
-        ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");
-    }
+    rest.post("transitions", "second", &denial).await?;
     live.ended().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeated_command_does_not_inherit_the_doubt_of_another_denial() -> Result<()> {
-    let root = ExternalAuthority::root("Plant")?;
-    let (fleet, _live) = restored(&root).await?;
-    std::fs::write(fleet.directory().join("valve.der"), &root.leaf("valve", 2)?.chain[0])?;
-    std::fs::write(fleet.directory().join("list.csv"), "serial_decimal\n2\n")?;
-    let commands = [
-        "certificate import valve.der --wait",
-        "certificate revoke --from list.csv --issuer plant.pem --wait",
-    ];
-    for (number, command) in commands.into_iter().enumerate() {
-        succeed(&fleet, command).await?;
-        succeed(&fleet, &format!("device create other-{number}")).await?;
-        fails(&fleet, &format!("device suspend other-{number}"), "lost registrations").await?;
-        succeed(&fleet, command).await?;
-    }
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,39 +89,11 @@ async fn the_retry_of_confirming_issuers_succeeds_only_within_the_tenant() -> Re
     };
     assert_eq!(confirm("acme", json!({})).await?["status"], 403);
     assert_eq!(confirm("default", json!({"confirmed": false})).await?["field"], "confirmed");
-    let (first, retry) = (confirm("default", json!({})).await?, confirm("default", json!({})).await?);
-    ensure!(retry["repeated"] == true && retry["revision"] == first["revision"], "{first}, then {retry}");
+    for _ in 0..2 {
+        let done = confirm("default", json!({})).await?;
+        ensure!(done["revision"].is_u64(), "{done}");
+    }
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_retry_of_denying_an_authority_covers_later_links_for_old_nodes_with_releases() -> Result<()> {
-    let binaries = UnpackedRelease::find(SECOND)?.binaries(0..1, 0..1);
-    let mut config = FleetConfig { binaries, settings: Vec::new(), ..FleetConfig::sized(1, 1) };
-    config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
-    let (fleet, root) = (ProcessFleet::start(config).await?, ExternalAuthority::root("Plant")?);
-    fleet.upgrade_replica(0).await?;
-    let line = root.intermediate("Line")?;
-    let mut leaf = line.leaf("pump", 1)?;
-    leaf.chain.truncate(1);
-    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
-    std::fs::write(fleet.directory().join("line.pem"), line.pem())?;
-    succeed(&fleet, "authority trust plant --certificate plant.pem").await?;
-    fleet.register("pump", &leaf.chain[0]).await?;
-    let live = until("the device connects", TIMEOUT, || try_connect(&fleet, &leaf)).await?;
-
-    let rest = RestClient::administrator(&fleet).await?;
-    let denial = json!({"selector": {"authority": "plant"}, "state": "suspended"});
-    let first = rest.post("transitions", "key", &denial).await?;
-    succeed(&fleet, "authority trust line --certificate line.pem").await?;
-    let retry = rest.post("transitions", "key", &denial).await?;
-    let linked = Some(revision_of(&fleet, "authority.link", "authority default/plant").await?);
-    ensure!(
-        first["revision"].as_u64() < linked && linked <= retry["revision"].as_u64(),
-        "{first}, then {retry}"
-    );
-    ensure!(retry["repeated"] == true, "{retry}");
-    live.ended().await.map(drop)
 }
 
 /// `body` is the request for a destination at the given address.

@@ -1,7 +1,5 @@
 //! Runs `revoqctl` with a command line whose arguments are separated by single spaces.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context, Result, ensure};
 use revoq_tests::ClusterAccess;
 use revoq_tests::process::ProcessOutput;
@@ -38,18 +36,9 @@ pub(crate) async fn fails(cluster: &ClusterAccess, line: &str, cause: &str) -> R
 
 /// The revision of the first audit entry with this action whose subject contains `subject`.
 pub(crate) async fn revision_of(cluster: &ClusterAccess, action: &str, subject: &str) -> Result<u64> {
-    revisions_of(cluster, action, subject).await?.pop_first().context("no such audit entry")
-}
-
-/// The revisions of all such entries.
-pub(crate) async fn revisions_of(
-    cluster: &ClusterAccess,
-    action: &str,
-    subject: &str,
-) -> Result<BTreeSet<u64>> {
     let entries = json(cluster, "audit list --all").await?;
     let matches =
         |entry: &&Value| entry["action"] == action && entry["subject"].to_string().contains(subject);
     let found = entries["items"].as_array().into_iter().flatten().filter(matches);
-    Ok(found.filter_map(|entry| entry["revision"].as_u64()).collect())
+    found.filter_map(|entry| entry["revision"].as_u64()).min().context("no such audit entry")
 }

@@ -328,22 +328,25 @@ impl ProcessFleet {
         self.wait_ready().await
     }
 
-    /// Suspends a new device, and returns the revision once replica 0 has stored its fence. Needs the feature `access`.
+    /// Stops all nodes, starts them with the current binaries, and waits until the cluster is ready.
     #[boxed]
-    pub async fn store_a_fence(&self) -> Result<u64> {
-        let suspend = async |device| {
-            let selector = self.issue(device).await?.selector();
-            let revision = self.transition(0, v1::Transition::Suspend, selector, false).await?.revision;
-            self.fence(0, revision).await.map(|_| revision)
-        };
-        let revision = suspend("device").await?;
-        // Fences are stored in order. Besides them, only a node's fence or a device's activation can be committed.
-        for device in ["second", "third", "fourth"] {
-            let later = suspend(device).await?;
-            let is_stored = || async { Ok((self.status(0).await?.revision > later).then_some(())) };
-            until("a batch of fences is stored", START_TIMEOUT, is_stored).await?;
+    pub async fn upgrade_all(&self) -> Result<()> {
+        let brokers = self.brokers.iter().map(|broker| (&broker.daemon, "revoq-broker"));
+        let replicas = self.replicas.iter().map(|replica| (&replica.daemon, "revoq-control"));
+        let processes: Vec<_> = brokers.chain(replicas).collect();
+        for (process, name) in processes {
+            if process.is_running().await? {
+                process.terminate(START_TIMEOUT).await?;
+            }
+            process.replace_binary(binary(name)?).await;
         }
-        Ok(revision)
+        for n in 0..self.replicas.len() {
+            self.start_replica(n).await?;
+        }
+        for n in 0..self.brokers.len() {
+            self.start_broker(n).await?;
+        }
+        self.wait_ready().await
     }
 
     /// Restarts broker `n` with the current binary, and waits until it is ready.

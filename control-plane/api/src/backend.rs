@@ -41,9 +41,7 @@ pub enum AuditVerification {
 
 /// A request whose operation continues after its commit, so that the stored outcome does not prove its success.
 pub enum RetriedRequest {
-    /// A change of state, which may be a denial that has missed a certificate.
-    Transition,
-    /// The creation of an authority, which may have certificates to link and templates to apply.
+    /// The creation of an authority, which may have certificates to link.
     Authority(v1::AuthorityName),
     /// The creation of a webhook, whose subscription must be in force.
     Webhook(v1::WebhookName),

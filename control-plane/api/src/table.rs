@@ -43,6 +43,12 @@ macro_rules! for_each_operation {
                 rpc ConfirmIssuers as ConfirmIssuers(AuthorityName) -> ChangeResponse
                     [Administrator, Tenant(tenant), POST "/authorities/{name}/confirm-issuers"];
             }
+            Recoveries {
+                rpc OpenWithoutLoss as OpenWithoutLoss(OpenClusterRequest) -> OpenClusterResponse
+                    [Administrator, Cluster] dry_run;
+                rpc ExplainFirstUse as ExplainFirstUse(FirstUseRequest) -> ExplainResponse
+                    [Auditor, Visible];
+            }
             Upgrades {
                 rpc Finalize as FinalizeUpgrade(FinalizeUpgradeRequest) -> ChangeResponse
                     [Administrator, Cluster];

@@ -7,6 +7,7 @@ use std::time::Duration;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::cluster::bootstrap::InitialMajority;
 use revoq_replica::plane::ControlPlane;
+use revoq_replica::state::AWAITS_MIGRATION;
 use revoq_state::query;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
@@ -84,6 +85,9 @@ impl ReplicaHealth {
         }
         if self.plane.state.group.leadership().borrow().leader.is_none() {
             return Some("no leader is known");
+        }
+        if query::needs_migration(&reader).unwrap_or(true) {
+            return Some(AWAITS_MIGRATION);
         }
         if self.plane.state.group.is_cut_off(PARTITION_TIMEOUT) {
             return Some("a majority of the replicas is unreachable");

@@ -41,9 +41,8 @@ use crate::health::ReplicaHealth;
 use crate::http::{self, HttpState};
 use crate::listener::TlsListener;
 use crate::metrics::Metrics;
-use crate::revocation;
-use crate::tls;
 use crate::web::WebServer;
+use crate::{revocation, tls};
 
 /// How long startup waits for the state of a newly joined cluster.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -104,7 +103,7 @@ impl Replica {
         }
         let (listener, address) = bind(&config, &data).await?;
         let clock = Clock::system();
-        let startup = begin(&config, &data, (&listener, address), &clock).await?;
+        let mut startup = begin(&config, &data, (&listener, address), &clock).await?;
         let clock = ClusterClock::open(clock, &data);
         if startup.initialize.is_some() || startup.is_restored {
             // The cluster's first certificates were issued with this clock's time, so accept it as correct.
@@ -115,24 +114,9 @@ impl Replica {
             force_recovery(&config, &data, &startup.member, &clock).await?;
         }
         let replica = Replica::run(&config, data, startup.member.clone(), clock, listener, address).await?;
-        match startup.initialize {
-            Some(initialize) => {
-                if let Err(error) = replica.bootstrap_cluster(&startup.member, initialize, &config).await {
-                    replica.shutdown().await;
-                    return Err(error);
-                }
-            }
-            None if is_forced_recovery => replica.remove_lost_replicas().await?,
-            None if startup.joined => replica.catch_up().await,
-            None if startup.is_restored => {
-                if let Err(error) =
-                    replica.await_leadership().await.and_then(|()| replica.data.complete(&startup.member))
-                {
-                    replica.shutdown().await;
-                    return Err(error);
-                }
-            }
-            None => {}
+        if let Err(error) = replica.finish_startup(&config, &mut startup, is_forced_recovery).await {
+            replica.shutdown().await;
+            return Err(error);
         }
         info!(
             node = startup.member.node,
@@ -216,6 +200,30 @@ impl Replica {
         })
     }
 
+    async fn finish_startup(
+        &self,
+        config: &Config,
+        startup: &mut StartupState,
+        is_forced_recovery: bool,
+    ) -> Result<(), Error> {
+        if let Some(initialize) = startup.initialize.take() {
+            return self.bootstrap_cluster(&startup.member, initialize, config).await;
+        }
+        if is_forced_recovery || startup.is_restored {
+            self.await_leadership().await?;
+            self.plane.cluster.migrate().await?;
+            return match is_forced_recovery {
+                true => self.remove_lost_replicas().await,
+                false => self.data.complete(&startup.member),
+            };
+        }
+        self.plane.spawn_migration();
+        if startup.joined {
+            self.catch_up().await;
+        }
+        Ok(())
+    }
+
     /// Bootstraps the cluster.
     async fn bootstrap_cluster(
         &self,
@@ -229,8 +237,8 @@ impl Replica {
         // A new cluster has no release to roll back to.
         self.plane.cluster.upgrade.lift_hold();
         self.plane.cluster.propose(&local, initialize).await??;
-        self.plane.cluster.migrate_to_format_4().await?;
-        revoq_replica::cluster::node_fencing::enable(&self.plane.cluster).await?;
+        self.plane.cluster.migrate().await?;
+        self.plane.cluster.finalize_upgrade().await?;
         self.plane.cluster.index_expiry().await?;
         let settings = config.settings.iter().cloned();
         let settings = settings.map(|(key, value)| Operation::set_setting(key, Some(value), None));
@@ -261,7 +269,6 @@ impl Replica {
 
     /// Removes the lost replicas. A lost replica that returns is rejected and must rejoin.
     async fn remove_lost_replicas(&self) -> Result<(), Error> {
-        self.await_leadership().await?;
         let own = self.plane.state.group.status().node;
         let mut others = query::nodes(&self.plane.state.stale_read()?)?;
         others.retain(|node| node.kind == NodeKind::Replica && node.id.0 != own);
@@ -364,6 +371,9 @@ impl Replica {
             reason = self.plane.stopped() => Error::Consensus(reason),
             () = self.plane.removed.cancelled() => Error::Removed,
             () = self.plane.ended.cancelled() => Error::Survivor,
+            problem = self.plane.migration_obstacle.wait() => {
+                Error::ConfigFile { path: self.data.state(), problem: problem.clone() }
+            }
         }
     }
 

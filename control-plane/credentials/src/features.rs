@@ -28,7 +28,7 @@ macro_rules! features {
     };
 }
 
-// Add new features at the end, because `Feature::release` depends on the order.
+// A release adds at most one feature, at the end.
 features! {
     /// Denying an authority also denies the registered certificates that it signed.
     LinkedCertificates = "linked-certificates",
@@ -128,35 +128,13 @@ features! {
     Bridges = "bridges",
     /// Messages can name their publisher, and presence events can omit addresses.
     PublisherIdentity = "publisher-identity",
-}
-
-/// A release that has added features.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Release {
-    /// 0.2.0.
-    Second,
-    /// 0.3.0.
-    Third,
-    /// 0.4.0.
-    Fourth,
-}
-
-impl Release {
-    /// The latest release that has added features.
-    pub const CURRENT: Release = Release::Fourth;
+    /// Everything that release 0.5.0 adds. A recovery ends with `cluster open`, and keeps no aliases.
+    Format5 = "format-5",
 }
 
 impl Feature {
-    /// The first release that supports the feature.
-    pub fn release(self) -> Release {
-        if self <= Feature::Access {
-            Release::Second
-        } else if self <= Feature::FirstUseOptions {
-            Release::Third
-        } else {
-            Release::Fourth
-        }
-    }
+    /// The only feature that a node can lack, because rolling upgrades start from the previous release.
+    pub const LATEST: Feature = Feature::Format5;
 }
 
 /// The names of all supported features, as announced to other nodes.

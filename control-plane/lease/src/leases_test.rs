@@ -363,36 +363,6 @@ fn a_removed_node_blocks_as_long_as_it_may_serve() {
 }
 
 #[test]
-fn a_recent_removal_blocks_a_replica_that_never_saw_the_node() {
-    let mut leases = leader();
-    leases.end(NODE);
-    leases.recall_removed(s(1), NODE, 9);
-    assert_eq!((leases.pending_nodes(s(2), 10).nodes, leases.oldest_removal()), (1, Some(9)));
-    leases.forget_removed(s(20));
-    assert_eq!((leases.pending_nodes(s(20), 10).nodes, leases.oldest_removal()), (0, None));
-}
-
-#[test]
-fn a_removed_node_blocks_without_end_only_if_it_may_know_an_unbounded_grace_period() {
-    for (removal, is_leader, blocks) in
-        [(4, true, false), (5, true, true), (9, false, true), (4, false, false)]
-    {
-        let mut leases = leader();
-        leases.set_terms(s(0), 5, LeaseTerms { grace: LeaseGracePeriod::Never, ..TERMS });
-        leases.set_terms(s(0), 7, TERMS);
-        leases.end(NODE);
-        if !is_leader {
-            leases.deposed();
-        }
-        leases.recall_removed(s(1), NODE, removal);
-        leases.forget_removed(s(10));
-        assert_eq!(leases.oldest_removal(), Some(removal), "the bounded grace period has not ended");
-        leases.forget_removed(s(100_000));
-        assert_eq!(leases.oldest_removal().is_some(), blocks, "removed at {removal}");
-    }
-}
-
-#[test]
 fn only_the_leader_tracks_leases() {
     let mut leases = leader();
     leases.deposed();

@@ -3,18 +3,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::stream::{Stream, StreamExt, unfold};
-use revoq_credentials::Revision;
 use revoq_proto::v1;
 use revoq_proto::v1::control_message::Action;
 use revoq_proto::v1::peer_server::Peer;
-use revoq_state::plan::may_be_in_doubt;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::error::Error;
-use crate::fence::MAY_BE_IN_DOUBT;
 use crate::fence::lease::{LeaseGrantSink, LeaseKeeper};
 use crate::fence::relay::LeaseGrantQueue;
 use crate::plane::ControlPlane;
@@ -68,11 +64,7 @@ impl Peer for PeerService {
         request: Request<v1::PeerFenceRequest>,
     ) -> Result<Response<Self::FenceStream>, Status> {
         let revision = request.into_inner().revision;
-        let mut response = Response::new(self.plane.fencing.leases.fence(revision).await?.boxed());
-        if may_be_in_doubt(&self.plane.state.stale_read()?, Revision(revision)).map_err(Error::from)? {
-            response.metadata_mut().insert(MAY_BE_IN_DOUBT, 1_u32.into());
-        }
-        Ok(response)
+        Ok(Response::new(self.plane.fencing.leases.fence(revision).await?.boxed()))
     }
 
     async fn brokers(

@@ -6,13 +6,14 @@ use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Config, Dial, Group, Store};
 use revoq_pki::Keyring;
 use revoq_proto::v1::SecretDigests;
+use tokio::sync::SetOnce;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::archiver::{ArchiveSettings, Archiver};
 use crate::brokers::BrokerNodes;
-use crate::cluster::maintenance::LinkingLocks;
+use crate::cluster::tenant_locks::TenantLocks;
 use crate::cluster::upgrade::UpgradeGate;
 use crate::cluster::{Cluster, keys, maintenance, membership, mesh, node_fencing, removal, stored_fences};
 use crate::counts::ReplicaCounters;
@@ -70,6 +71,8 @@ pub struct ControlPlane {
     pub removed: CancellationToken,
     /// Cancelled when this replica must restart for a forced recovery.
     pub ended: CancellationToken,
+    /// Why this replica must exit instead of migrating older data.
+    pub migration_obstacle: SetOnce<String>,
 }
 
 impl ControlPlane {
@@ -118,7 +121,7 @@ impl ControlPlane {
             seal,
             secrets,
             upgrade: UpgradeGate::new(upgrade_hold),
-            linking: LinkingLocks::default(),
+            linking: TenantLocks::default(),
         });
         let plane = Arc::new(ControlPlane {
             archiver: Arc::new(Archiver::new(state.clone(), cluster.seal.clone(), archive)),
@@ -134,6 +137,7 @@ impl ControlPlane {
             memory,
             removed: CancellationToken::new(),
             ended: CancellationToken::new(),
+            migration_obstacle: SetOnce::new(),
         });
         // Reads all stored changes now, so that no request has to wait for that.
         let keeper = Arc::clone(&plane.fencing.leases);
@@ -193,6 +197,16 @@ impl ControlPlane {
         let cluster = cluster.clone();
         let run_due = move |due| cluster.clone().run_due_tasks(due);
         tasks.spawn_graceful(run_leader_tasks(fencing.leases.clone(), marks, stop(), run_due));
+    }
+
+    /// Migrates older data once the other replicas are reachable.
+    pub fn spawn_migration(self: &Arc<Self>) {
+        let plane = Arc::clone(self);
+        self.tasks.spawn(async move {
+            if let Err(Error::ConfigFile { problem, .. }) = plane.cluster.migrate().await {
+                _ = plane.migration_obstacle.set(problem);
+            }
+        });
     }
 
     /// Stops the watch streams, the drivers and the groups. A leader transfers its leadership first.

@@ -8,8 +8,7 @@ use revoq_archive::{Archive, Location};
 use revoq_proto::v1;
 use revoq_proto::v1::archiving_client::ArchivingClient;
 use revoq_tests::disk::SmallDisk;
-use revoq_tests::process;
-use revoq_tests::{ProcessFleet, until};
+use revoq_tests::{ProcessFleet, process, until};
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -403,7 +403,6 @@ async fn forced_recovery_takes_changes_and_keys_from_the_archive() -> Result<()>
         until(&line, TIMEOUT, || async { Ok((run(&fleet, &line).await?.code == 0).then_some(())) }).await
     };
     fleet.issue("stolen").await?;
-    // The first rotation needs every replica.
     retry("cluster rotate-key").await?;
     retry(SAVE).await?;
     fleet.wait_for_agreement(TIMEOUT).await?;

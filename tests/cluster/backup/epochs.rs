@@ -3,34 +3,33 @@
 use revoq_mqtt::Version;
 use revoq_proto::v1;
 use revoq_tests::credential::{CredentialKind, TestCredential};
-use revoq_tests::released::{THIRD, UnpackedRelease};
+use revoq_tests::released::{FOURTH, THIRD, UnpackedRelease};
 
 use super::replay::export;
 use super::*;
-use crate::revoqctl::{fails, revision_of};
 
 /// The replica that survives.
 const SURVIVOR: usize = 0;
 
 /// Broker nodes keep their sessions through an outage.
-fn patient(plan: FleetConfig) -> FleetConfig {
+pub(crate) fn patient(plan: FleetConfig) -> FleetConfig {
     let settings = vec![("stale_grace", "1h"), ("client_certificate", "optional"), ("sessions", "node")];
     FleetConfig { settings, brokers: 1, ..plan }
 }
 
-async fn stop_survivor(fleet: &ProcessFleet) -> Result<()> {
+pub(crate) async fn stop_survivor(fleet: &ProcessFleet) -> Result<()> {
     fleet.wait_for_agreement(RESTORE_TIMEOUT).await?;
     fleet.replica_process(SURVIVOR).terminate(RESTORE_TIMEOUT).await?;
     fleet.leader().await.map(drop)
 }
 
 /// Runs `revoqctl` on a replica that will be lost.
-async fn in_lost_history(fleet: &ProcessFleet, line: &str) -> Result<String> {
+pub(crate) async fn in_lost_history(fleet: &ProcessFleet, line: &str) -> Result<String> {
     Ok(succeed(fleet, &format!("--context {} {line}", fleet.data(1).display())).await?.out)
 }
 
 /// Loses the other replicas, and returns their last revision.
-async fn force_recovery(fleet: &ProcessFleet) -> Result<u64> {
+pub(crate) async fn force_recovery(fleet: &ProcessFleet) -> Result<u64> {
     let last = fleet.status(1).await?.revision;
     for n in [1, 2] {
         fleet.replica_process(n).kill().await?;
@@ -75,16 +74,8 @@ async fn revoke_behind_a_broker(fleet: &ProcessFleet) -> Result<()> {
     fleet.broker_process(0).pause().await?;
     let last = force_recovery(fleet).await?;
     succeed(fleet, NO_UNKNOWN_BROKERS).await?;
-    let is_migrated = fleet.status(SURVIVOR).await?.features.iter().any(|name| name == "derived-denials");
-    let done = fleet.transition(SURVIVOR, v1::Transition::Revoke, stolen.selector(), false).await;
-    let revision = match done {
-        Err(error) if !is_migrated && format!("{error:?}").contains("is committed") => {
-            // That denial has no fence of its own.
-            fleet.issue("next").await?;
-            fleet.status(SURVIVOR).await?.revision
-        }
-        done => done?.revision,
-    };
+    let revision =
+        fleet.transition(SURVIVOR, v1::Transition::Revoke, stolen.selector(), false).await?.revision;
     for n in 0..20 {
         fleet.issue(&format!("later-{n}")).await?;
     }
@@ -102,15 +93,15 @@ async fn a_broker_that_is_ahead_of_the_survivor_takes_a_snapshot() -> Result<()>
     revoke_behind_a_broker(&ProcessFleet::start(patient(FleetConfig::default())).await?).await
 }
 
-/// Starts release 0.3.0 with `brokers` broker nodes.
-async fn start_released(plan: FleetConfig, brokers: usize) -> Result<ProcessFleet> {
-    let binaries = UnpackedRelease::find(THIRD)?.binaries(0..plan.replicas, 0..brokers);
+/// Starts the release of `commit` with `brokers` broker nodes.
+async fn start_released(commit: &str, plan: FleetConfig, brokers: usize) -> Result<ProcessFleet> {
+    let binaries = UnpackedRelease::find(commit)?.binaries(0..plan.replicas, 0..brokers);
     ProcessFleet::start(FleetConfig { binaries, brokers, ..patient(plan) }).await
 }
 
-/// Starts release 0.3.0, and upgrades only the replicas.
+/// Starts the previous release, and upgrades only the replicas.
 async fn with_old_broker(plan: FleetConfig) -> Result<ProcessFleet> {
-    let fleet = start_released(plan, 1).await?;
+    let fleet = start_released(FOURTH, plan, 1).await?;
     for n in 0..fleet.replicas() {
         fleet.upgrade_replica(n).await?;
     }
@@ -167,8 +158,6 @@ async fn forced_recovery_takes_a_lost_crl_source_from_a_saved_audit_log() -> Res
     std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
     std::fs::write(fleet.directory().join("plant.crl"), root.crl(1, [])?)?;
     succeed(&fleet, "authority trust plant --certificate plant.pem").await?;
-    // The first use of a feature needs every replica.
-    succeed(&fleet, "crl import kept plant.crl").await?;
     stop_survivor(&fleet).await?;
     in_lost_history(&fleet, "crl import lost plant.crl").await?;
     let saved = in_lost_history(&fleet, "audit list --all --output json").await?;
@@ -189,7 +178,6 @@ async fn forced_recovery_takes_a_lost_intermediate_from_a_saved_audit_log() -> R
     for (file, pem) in [("root.pem", root.pem()), ("line.pem", line.pem())] {
         std::fs::write(fleet.directory().join(file), pem)?;
     }
-    fleet.wait_feature("derived-denials").await?;
     succeed(&fleet, "authority trust root --certificate root.pem").await?;
     succeed(&fleet, "certificate register pump pump.der").await?;
     std::fs::write(
@@ -198,7 +186,6 @@ async fn forced_recovery_takes_a_lost_intermediate_from_a_saved_audit_log() -> R
     )?;
     fleet.broker_process(0).terminate(RESTORE_TIMEOUT).await?;
     stop_survivor(&fleet).await?;
-    // The first use of `linked-certificates`, while a replica is down.
     in_lost_history(&fleet, "authority trust line --certificate line.pem").await?;
     in_lost_history(&fleet, "authority suspend root").await?;
     std::fs::write(
@@ -436,53 +423,8 @@ async fn a_restarted_broker_waits_for_the_report_of_a_running_one() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_fails_after_a_forced_recovery_by_an_earlier_release_with_releases() -> Result<()> {
-    let fleet = start_released(FleetConfig::default(), 1).await?;
-    fleet.issue("meter").await?;
-    stop_survivor(&fleet).await?;
-    force_recovery(&fleet).await?;
-    fleet.replica_process(SURVIVOR).terminate(RESTORE_TIMEOUT).await?;
-    fleet.replica_process(SURVIVOR).replace_binary(revoq_tests::process::binary("revoq-control")?).await;
-    start_survivor(&fleet).await?;
-    let denied = run(&fleet, "device revoke meter --yes --wait").await?;
-    ensure!(denied.code != 0 && denied.err.contains("is committed, but"), "{denied:?}");
-    Ok(())
-}
-
-/// Upgrades the only replica of a cluster that an earlier release has recovered. The cluster needs no broker node,
-/// because one whose join is lost leaves no trace either.
-async fn upgrade_waits_for_unknown_brokers(fleet: &ProcessFleet) -> Result<()> {
-    fleet.replica_process(SURVIVOR).terminate(RESTORE_TIMEOUT).await?;
-    fleet.replica_process(SURVIVOR).replace_binary(revoq_tests::process::binary("revoq-control")?).await;
-    start_survivor(fleet).await?;
-    let change = "setting set anonymous refuse --wait";
-    for step in ["cluster finalize-upgrade --yes", NO_UNKNOWN_BROKERS] {
-        let fence = run(fleet, change).await?;
-        ensure!(fence.code == 7 && fence.out.contains("unknown-brokers"), "before `{step}`: {fence:?}");
-        until(step, RESTORE_TIMEOUT, || async { Ok(succeed(fleet, step).await.ok()) }).await?;
-    }
-    succeed(fleet, change).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fences_wait_for_nodes_that_an_earlier_release_lost_in_a_recovery_with_releases() -> Result<()> {
-    let fleet = start_released(FleetConfig::default(), 0).await?;
-    stop_survivor(&fleet).await?;
-    force_recovery(&fleet).await?;
-    upgrade_waits_for_unknown_brokers(&fleet).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fences_wait_for_nodes_that_an_earlier_release_lost_in_a_restore_with_releases() -> Result<()> {
-    let fleet = start_released(single_replica_plan(), 0).await?;
-    succeed(&fleet, "cluster backup state.backup").await?;
-    restore_without_log(&fleet).await?;
-    upgrade_waits_for_unknown_brokers(&fleet).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restoring_the_backup_of_an_earlier_release_needs_no_declaration_with_releases() -> Result<()> {
-    let fleet = start_released(single_replica_plan(), 0).await?;
+    let fleet = start_released(THIRD, single_replica_plan(), 0).await?;
     succeed(&fleet, "cluster backup state.backup").await?;
     fleet.upgrade_replica(0).await?;
     restore_without_log(&fleet).await?;
@@ -500,7 +442,7 @@ pub(crate) async fn try_connect(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_is_not_confirmed_while_a_lost_registration_can_defeat_it() -> Result<()> {
+async fn deleting_a_device_reaches_its_repeated_and_its_lost_registrations() -> Result<()> {
     let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
     let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
     let [stolen, old, honest] = [root.leaf("sn-1", 1)?, root.leaf("pump", 2)?, root.leaf("valve", 3)?];
@@ -516,20 +458,13 @@ async fn a_denial_is_not_confirmed_while_a_lost_registration_can_defeat_it() -> 
     let connect = |leaf| try_connect(fleet, leaf);
     until("first use continues", RESTORE_TIMEOUT, || connect(&honest)).await?;
 
-    let withheld = run(fleet, "device suspend pump --wait").await?;
-    ensure!(withheld.code != 0 && withheld.err.contains("is committed, but"), "{withheld:?}");
-    ensure!(warnings(fleet).await?.contains("lost registrations"), "the operator is not told");
-    let revision = revision_of(fleet, "suspend", "device default/pump").await?;
-    fails(fleet, &format!("cluster fence {revision}"), "lost registrations").await?;
-    let absent = run(fleet, "device delete absent --yes").await?;
-    ensure!(absent.code == 3 && !absent.err.contains("cluster fence"), "{absent:?}");
+    succeed(fleet, "device suspend pump --wait").await?;
     succeed(fleet, "certificate register pump stolen.der").await?;
-    succeed(fleet, "authority registration plant required").await?;
-    fails(fleet, &format!("cluster fence {revision}"), "lost registrations").await?;
-    succeed(fleet, "authority registration plant on-first-use").await?;
-    ensure!(!warnings(fleet).await?.contains("lost registrations"), "the warning stays");
     succeed(fleet, "device delete pump --yes --wait").await?;
     ensure!(connect(&stolen).await?.is_none() && connect(&old).await?.is_none(), "the device is back");
+    succeed(fleet, "authority registration plant on-first-use --label unit=${cn}").await?;
+    let removed = succeed(fleet, "authority registration plant required").await?;
+    ensure!(removed.err.contains("label unit=${cn}"), "the discarded template is not shown: {removed:?}");
     Ok(())
 }
 
@@ -554,15 +489,20 @@ async fn a_denial_by_time_reaches_registrations_that_a_restore_lost() -> Result<
     fleet.set("anonymous", "refuse").await?;
     let live = until("the rule registers it again", RESTORE_TIMEOUT, || connect(&returned)).await?;
 
-    succeed(fleet, "authority registration plant on-first-use").await?;
     succeed(fleet, &denial).await?;
     ensure!(connect(&returned).await?.is_none() && connect(&absent).await?.is_none(), "a device is back");
     live.ended().await.map(drop)
 }
 
+/// A recovery that precedes format 5 keeps the first-use rejections of release 0.4.0.
+async fn upgrade_to_format_5(fleet: &ProcessFleet) -> Result<()> {
+    fleet.upgrade_all().await?;
+    fleet.wait_feature("format-5").await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_rules_do_not_lift_the_denial_of_a_lost_registration() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+async fn other_rules_do_not_lift_the_denial_of_a_lost_registration_with_releases() -> Result<()> {
+    let fleet = &start_released(FOURTH, single_replica_plan(), 1).await?;
     let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
     let line = root.intermediate("Line")?;
     let issue = |(name, serial): (&str, u64)| {
@@ -595,8 +535,8 @@ async fn other_rules_do_not_lift_the_denial_of_a_lost_registration() -> Result<(
         succeed(fleet, command).await?;
     }
 
-    let removed = run(fleet, "authority registration plant required").await?;
-    ensure!(removed.code == 0 && removed.err.contains("device pump-${cn}, label other=${cn}"), "{removed:?}");
+    succeed(fleet, "authority registration plant required").await?;
+    upgrade_to_format_5(fleet).await?;
     let changes = [
         vec!["authority registration plant on-first-use".to_owned()],
         vec![trust("line", "line.pem")],
@@ -616,102 +556,6 @@ async fn other_rules_do_not_lift_the_denial_of_a_lost_registration() -> Result<(
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_by_label_fails_if_a_renewed_ca_has_given_a_lost_device_other_labels() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
-    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
-    let [returned, absent] = [root.leaf("pump", 1)?, root.leaf("valve", 2)?];
-    let connect = |leaf| try_connect(fleet, leaf);
-    std::fs::write(fleet.directory().join("old.pem"), root.pem())?;
-    std::fs::write(fleet.directory().join("new.pem"), root.renewed_root_pem("Plant")?)?;
-    let trust = |name: &str| {
-        format!(
-            "authority trust {name} --certificate {name}.pem --registration on-first-use --label {name}=${{cn}}"
-        )
-    };
-    succeed(fleet, &trust("old")).await?;
-    succeed(fleet, "cluster backup state.backup").await?;
-    restore_without_log(fleet).await?;
-    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
-    fleet.set("anonymous", "refuse").await?;
-    succeed(fleet, &trust("new")).await?;
-    succeed(fleet, "authority delete old --yes --wait").await?;
-    let live = until("first use", RESTORE_TIMEOUT, || connect(&returned)).await?;
-
-    let unmatched = run(fleet, "certificate revoke --label old=valve --yes --wait").await?;
-    ensure!(unmatched.code == 0 && unmatched.err.contains("matches no credential"), "{unmatched:?}");
-    ensure!(connect(&absent).await?.is_none(), "the absent device is back");
-    let denial = "certificate revoke --label old=pump --yes --wait";
-    fails(fleet, denial, "denial: default/pump").await?;
-    let revision = revision_of(fleet, "revoke", "old=pump").await?;
-    fails(fleet, &format!("cluster fence {revision}"), "default/pump").await?;
-    succeed(fleet, "certificate revoke --label new=pump --yes --wait").await?;
-    succeed(fleet, denial).await?;
-    live.ended().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_by_label_fails_if_a_device_has_returned_before_its_lost_templates() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
-    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
-    let leaf = root.leaf("pump", 1)?;
-    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
-    succeed(fleet, "authority trust plant --certificate plant.pem --registration on-first-use").await?;
-    succeed(fleet, "cluster backup state.backup").await?;
-    let change = "authority registration plant on-first-use --label unit=${cn}";
-    succeed(fleet, change).await?;
-    restore_without_log(fleet).await?;
-    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
-    fleet.set("anonymous", "refuse").await?;
-    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
-
-    let repeated = run(fleet, change).await?;
-    ensure!(repeated.code == 0 && repeated.err.contains("the device is denied too"), "{repeated:?}");
-    let denial = "certificate suspend --label unit=pump --yes --wait";
-    fails(fleet, denial, "denial: default/pump").await?;
-    // The fence must not be that of the failed denial, which is the latest change.
-    succeed(fleet, &format!("{change} --wait")).await?;
-    let hold = root.crl(1, [(1, rcgen::RevocationReason::CertificateHold)])?;
-    std::fs::write(fleet.directory().join("plant.crl"), hold)?;
-    succeed(fleet, "crl import plant plant.crl").await?;
-    fails(fleet, denial, "denial: default/pump").await?;
-    succeed(fleet, "device suspend pump").await?;
-    fails(fleet, denial, "denial: default/pump").await?;
-    succeed(fleet, "device label pump unit=pump").await?;
-    succeed(fleet, denial).await?;
-    live.ended().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_templates_cut_the_devices_whose_lost_names_were_denied() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
-    let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
-    let [stolen, honest] = [root.leaf("pump", 1)?, root.leaf("valve", 2)?];
-    std::fs::write(fleet.directory().join("plant.pem"), root.pem())?;
-    succeed(fleet, "authority trust plant --certificate plant.pem --registration on-first-use").await?;
-    succeed(fleet, "cluster backup state.backup").await?;
-    let change = "authority registration plant on-first-use --device-name new-${cn}";
-    succeed(fleet, change).await?;
-    restore_without_log(fleet).await?;
-    succeed(fleet, NO_UNKNOWN_BROKERS).await?;
-    fleet.set("anonymous", "refuse").await?;
-    until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &honest)).await?;
-    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &stolen)).await?;
-    succeed(fleet, "authority registration plant on-first-use").await?;
-    succeed(fleet, "device create new-pump").await?;
-    succeed(fleet, "device revoke new-pump --wait").await?;
-
-    let done = crate::revoqctl::json(fleet, &format!("{change} --wait")).await?;
-    let denied = revision_of(fleet, "revoke", "device default/pump").await?;
-    ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");
-    live.ended().await?;
-    ensure!(try_connect(fleet, &stolen).await?.is_none(), "the denied device is back");
-    ensure!(try_connect(fleet, &honest).await?.is_some(), "another device is denied");
-    let aliases = fleet.replica_metric(0, "revoq_control_registration_aliases").await?;
-    ensure!(aliases >= 2.0, "each device has the alias of its lost name, but there are {aliases}");
-    Ok(())
-}
-
 /// Restores a cluster that lacks the intermediate between the authorities `plant` and `line`, and returns a leaf of `line`.
 async fn restore_without_intermediate(fleet: &ProcessFleet) -> Result<revoq_tests::LeafCertificate> {
     let root = revoq_tests::external::ExternalAuthority::root("Plant")?;
@@ -719,8 +563,6 @@ async fn restore_without_intermediate(fleet: &ProcessFleet) -> Result<revoq_test
     let line = hall.intermediate("Line")?;
     let mut leaf = line.leaf("pump", 1)?;
     leaf.chain.truncate(1);
-    let other = revoq_proto::pem::encode(revoq_proto::pem::CERTIFICATE, &hall.leaf("valve", 2)?.chain[0]);
-    std::fs::write(fleet.directory().join("other.pem"), other + &hall.pem())?;
     std::fs::write(
         fleet.directory().join("plant.crl"),
         root.crl(1, [(77, rcgen::RevocationReason::CaCompromise)])?,
@@ -734,144 +576,47 @@ async fn restore_without_intermediate(fleet: &ProcessFleet) -> Result<revoq_test
         NO_UNKNOWN_BROKERS,
         "authority trust plant --certificate plant.pem --registration on-first-use --device-name old-${cn}",
         "authority trust line --certificate line.pem --registration on-first-use",
-        "device create old-pump",
     ] {
         succeed(fleet, command).await?;
     }
     Ok(leaf)
 }
 
-/// Also connects the device, and revokes the name that it has under the rule of `plant`.
-async fn connect_below_unknown_intermediate(fleet: &ProcessFleet) -> Result<MqttTestClient> {
-    let leaf = restore_without_intermediate(fleet).await?;
-    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
-    fails(fleet, "device revoke old-pump --wait", "by another authority: default/line.").await?;
-    Ok(live)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn confirming_the_issuers_of_an_authority_ends_the_doubt_and_cuts_nothing() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
-    let mut live = connect_below_unknown_intermediate(fleet).await?;
-    let repeated = run(fleet, "authority registration line on-first-use").await?;
-    ensure!(repeated.err.contains("confirm-issuers"), "{repeated:?}");
-    ensure!(warnings(fleet).await?.contains("default/line"));
-    succeed(fleet, "authority confirm-issuers line").await?;
-    ensure!(!warnings(fleet).await?.contains("default/line"));
-    let denial = revision_of(fleet, "revoke", "device default/old-pump").await?;
-    succeed(fleet, &format!("cluster fence {denial}")).await?;
-    live.ping().await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removing_a_rule_waits_for_the_templates_that_are_being_applied() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
-    let live = connect_below_unknown_intermediate(fleet).await?;
-    succeed(fleet, "certificate register valve other.pem").await?;
-    let done = crate::revoqctl::json(fleet, "authority registration line required").await?;
-    let denied = revision_of(fleet, "revoke", "device default/pump").await?;
-    ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");
-    live.ended().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_intermediate_from_another_chain_connects_a_device_to_the_templates_of_its_root() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
-    let live = connect_below_unknown_intermediate(fleet).await?;
-    succeed(fleet, "certificate register valve other.pem").await?;
-    succeed(fleet, "authority confirm-issuers plant").await?;
-    // The registration leaves the templates to the leader, so this denial has to wait for them.
-    succeed(fleet, "device suspend valve --wait").await?;
-    revision_of(fleet, "revoke", "device default/pump").await?;
-    live.ended().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trusted_intermediate_connects_a_device_to_the_templates_of_its_root() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
-    let live = connect_below_unknown_intermediate(fleet).await?;
-    let done = crate::revoqctl::json(fleet, "authority trust hall --certificate hall.pem").await?;
-    let denied = revision_of(fleet, "revoke", "device default/pump").await?;
-    ensure!(done["revision"].as_u64() >= Some(denied), "the fence does not cover {denied}: {done}");
-    live.ended().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trusted_intermediate_connects_a_deleted_predecessor_to_the_templates_of_its_root() -> Result<()> {
+async fn a_denial_by_time_follows_a_lost_intermediate_once_it_is_known() -> Result<()> {
     let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
     let leaf = restore_without_intermediate(fleet).await?;
-    for command in ["authority create own", "renewal enable --accept-external --authority own"] {
-        succeed(fleet, command).await?;
-    }
-    let successor = crate::released::rolling::renew(fleet, &leaf).await?;
-    let mut live =
-        until("the successor connects", RESTORE_TIMEOUT, || try_connect(fleet, &successor)).await?;
-    let old = revoq_credentials::Fingerprint::of(&leaf.chain[0]);
-    let show = format!("certificate show --fingerprint {old}");
-    until("the predecessor is superseded", RESTORE_TIMEOUT, || async {
-        Ok(succeed(fleet, &show).await?.out.contains("revoked").then_some(()))
-    })
-    .await?;
-    succeed(fleet, &format!("certificate delete --fingerprint {old} --wait")).await?;
-    fails(fleet, "device revoke old-pump", "confirm-issuers").await?;
+    let mut live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
+    let denial = "certificate revoke --authority plant --issued-before now --wait";
+    succeed(fleet, denial).await?;
     live.ping().await?;
     succeed(fleet, "authority trust hall --certificate hall.pem").await?;
-    revision_of(fleet, "revoke", "device default/pump").await?;
-    live.ended().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_by_time_above_an_unknown_intermediate_has_no_fence_until_it_is_repeated() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
-    let leaf = restore_without_intermediate(fleet).await?;
-    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
-    let denial = "certificate revoke --authority plant --issued-before now --wait";
-    fails(fleet, denial, "confirm-issuers").await?;
-    let first = revision_of(fleet, "revoke", "plant").await?;
-    for command in ["authority trust hall --certificate hall.pem", "authority confirm-issuers line"] {
-        succeed(fleet, command).await?;
-        fails(fleet, &format!("cluster fence {first}"), "a CA became known later").await?;
-    }
     succeed(fleet, denial).await?;
     live.ended().await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_by_issuer_above_an_unknown_intermediate_never_gets_a_fence() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
-    let leaf = restore_without_intermediate(fleet).await?;
-    let live = until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;
-    let import = "crl import plant plant.crl --wait";
-    for denial in [import, "certificate revoke --issuer plant.pem --serial 0x4e", "authority suspend plant"] {
-        fails(fleet, denial, "confirm-issuers").await?;
-    }
-    succeed(fleet, "authority trust hall --certificate hall.pem").await?;
-    let suspension = revision_of(fleet, "suspend", "plant").await?;
-    fails(fleet, &format!("cluster fence {suspension}"), "a CA became known later").await?;
-    succeed(fleet, import).await?;
-    live.ended().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleting_an_authority_rejects_its_lost_certificates_until_its_ca_is_trusted_again() -> Result<()> {
-    let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+async fn a_deleted_authority_rejects_lost_certificates_until_it_is_trusted_with_releases() -> Result<()> {
+    let fleet = &start_released(FOURTH, single_replica_plan(), 1).await?;
     let leaf = restore_without_intermediate(fleet).await?;
     for command in ["authority trust hall --certificate hall.pem", "authority delete plant --wait"] {
         succeed(fleet, command).await?;
     }
+    upgrade_to_format_5(fleet).await?;
     ensure!(try_connect(fleet, &leaf).await?.is_none(), "the device is back");
     succeed(fleet, "authority trust again --certificate plant.pem").await?;
     until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revoked_serial_number_rejects_first_use_until_the_intermediate_is_known() -> Result<()> {
+async fn a_revoked_serial_rejects_first_use_until_the_intermediate_is_known_with_releases() -> Result<()> {
     for denial in
         ["crl import plant plant.crl --wait", "certificate revoke --issuer plant.pem --serial 0x4e --wait"]
     {
-        let fleet = &ProcessFleet::start(patient(single_replica_plan())).await?;
+        let fleet = &start_released(FOURTH, single_replica_plan(), 1).await?;
         let leaf = restore_without_intermediate(fleet).await?;
         succeed(fleet, denial).await?;
+        upgrade_to_format_5(fleet).await?;
         ensure!(try_connect(fleet, &leaf).await?.is_none(), "the device is accepted after {denial}");
         succeed(fleet, "authority trust hall --certificate hall.pem").await?;
         until("first use", RESTORE_TIMEOUT, || try_connect(fleet, &leaf)).await?;

@@ -2,27 +2,18 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use rcgen::RevocationReason::KeyCompromise;
-use revoq_credentials::Millis;
+use anyhow::{Result, bail, ensure};
 use revoq_mqtt::{Packet, PacketId, QoS, ReasonCode};
-use revoq_proto::v1::{FenceState, Transition};
+use revoq_proto::v1::Transition;
 use revoq_tests::faketime::FakeClock;
-use revoq_tests::hosts::SlowDisks;
-use revoq_tests::wait::now_ms;
 use revoq_tests::{
-    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, UnpackedRelease,
-    packets, released, until,
+    ClusterAccess, DeviceWithCertificate, FleetConfig, MqttTestClient, ProcessFleet, packets, until,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{TIMEOUT, connect, disconnect, lab, next, prepare, prepare_acme, run, session, set_events};
-use crate::lifecycle::crls::write;
-use crate::lifecycle::renew::successors::Manufacturer;
-use crate::released::HOLD;
-use crate::rest_client::RestClient;
-use crate::revoqctl::{self, fails};
+use crate::revoqctl;
 
 const CHANGES: [&str; 2] = ["$revoq/events/credential/#", "$revoq/events/fence/#"];
 
@@ -136,62 +127,8 @@ async fn changes_do_not_wait_for_their_events_which_survive_a_leader_change() ->
     Ok(())
 }
 
-/// Creates a device, skips the events up to that change, and fails if the fence event of `revision` is among them.
-async fn expect_no_fence(
-    fleet: &ProcessFleet,
-    subscriber: &mut MqttTestClient,
-    revision: u64,
-    device: &str,
-) -> Result<()> {
-    run(fleet, &format!("device create {device}")).await?;
-    let mut event = Value::Null;
-    while event["device"] != device {
-        event = next_change(subscriber).await?;
-        ensure!(!is_fence_of(&event, revision), "{event}");
-    }
-    Ok(())
-}
-
 fn is_fence_of(event: &Value, revision: u64) -> bool {
     event["type"] == "fence.completed" && event["revision"] == revision
-}
-
-/// Release 0.3.0 stores a fence while events are paused. The audit log does not show that the expired node had received
-/// the shorter grace period.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fence_event_waits_for_a_node_that_an_older_leader_overlooked_with_releases() -> Result<()> {
-    let binaries = UnpackedRelease::find(released::THIRD)?.binaries(0..1, 0..2);
-    let settings = vec![("lease", "3s"), ("stale_grace", "never"), ("sessions", "replicated")];
-    let fleet = ProcessFleet::start(FleetConfig { binaries, settings, ..FleetConfig::sized(1, 2) }).await?;
-    fleet.wait_message_log().await?;
-    let (monitor, _) = prepare(&fleet).await?;
-    disconnect(subscribe_to_changes(&fleet, &monitor, true).await?).await?;
-    run(&fleet, "setting set sessions node").await?;
-    run(&fleet, "api-token create reader --role auditor").await?;
-    run(&fleet, "setting set stale_grace 1s --wait").await?;
-    fleet.broker_process(0).kill().await?;
-    let revision = fleet.store_a_fence().await?;
-
-    fleet.upgrade_replica(0).await?;
-    run(&fleet, "setting set sessions replicated").await?;
-    // A node that stops before it has reconnected cannot report its exit, so fences would wait for it too.
-    let latest = fleet.status(0).await?.revision;
-    until("the running node has reconnected", TIMEOUT, || async {
-        let nodes = fleet.fence(0, latest).await?.nodes;
-        Ok(nodes.iter().any(|node| node.state() == FenceState::Confirmed).then_some(()))
-    })
-    .await?;
-    fleet.upgrade_broker(1).await?;
-    let mut subscriber = connect(&fleet, (1, &monitor), session("m", true)?, &[]).await?;
-    expect_no_fence(&fleet, &mut subscriber, revision, "before").await?;
-    let finalized = revoqctl::json(&fleet, "cluster finalize-upgrade --yes").await?;
-    // The leader's first attempt to store the fence of the migration ends likewise.
-    let fence = revoqctl::run(&fleet, &format!("cluster fence {}", finalized["revision"])).await?;
-    ensure!(fence.code == 7 && fence.out.contains("unconfirmed"), "{fence:?}");
-    expect_no_fence(&fleet, &mut subscriber, revision, "after").await?;
-    run(&fleet, "node declare-dead 0 --yes").await?;
-    while !is_fence_of(&next_change(&mut subscriber).await?, revision) {}
-    Ok(())
 }
 
 /// Sets the clock that all replicas share, and waits until every node follows it.
@@ -209,20 +146,13 @@ async fn set_cluster_time(fleet: &ProcessFleet, clock: &FakeClock, seconds: i64)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_confirms_a_denial_by_time_that_has_missed_a_certificate_with_a_future_date() -> Result<()> {
+async fn a_denial_by_time_warns_of_a_future_date_and_has_a_fence_event() -> Result<()> {
     const CAUSE: &str = "cluster time was ahead";
-    let mut config = FleetConfig { settings: vec![("sessions", "replicated")], ..FleetConfig::sized(3, 1) };
-    config.replica_environment.push(("REVOQ_CONTROL_WEB_LISTEN", "127.0.0.1:0"));
-    let fleet = ProcessFleet::start(config).await?;
-    let (clock, disks) = (FakeClock::new(&fleet, 0)?, SlowDisks::build().await?);
-    let mut variables = clock.environment()?;
-    variables[0].1 += &format!(":{}", disks.variable().1);
+    let settings = vec![("sessions", "replicated")];
+    let fleet = ProcessFleet::start(FleetConfig { settings, ..FleetConfig::sized(3, 1) }).await?;
+    let clock = FakeClock::new(&fleet, 0)?;
     for n in 0..fleet.replicas() {
-        fleet.replica_process(n).kill().await?;
-        fleet
-            .start_replica_with(n, &variables.each_ref().map(|(name, value)| (*name, value.as_str())))
-            .await?;
-        fleet.wait_ready().await?;
+        clock.restart(&fleet, n).await?;
     }
     let (monitor, _) = prepare(&fleet).await?;
     disconnect(subscribe_to_changes(&fleet, &monitor, true).await?).await?;
@@ -232,115 +162,15 @@ async fn nothing_confirms_a_denial_by_time_that_has_missed_a_certificate_with_a_
     let misdated = fleet.issue_by("second", "meter").await?;
     set_cluster_time(&fleet, &clock, 0).await?;
 
-    // A follower with a hung disk has not applied the denial when it is queried.
-    let leader = fleet.leader().await?;
-    let (follower, at_leader) = ((leader + 1) % 3, format!("--endpoint {}", fleet.replica(leader)));
-    let pid = fleet.replica_process(follower).id().await?;
-    disks.set_delay(pid, TIMEOUT)?;
-    run(&fleet, &format!("{at_leader} device create first")).await?;
-    let denial = format!("{at_leader} certificate suspend --authority second --issued-before now --yes");
-    fails(&fleet, &denial, CAUSE).await?;
-    let entries = revoqctl::json(&fleet, &format!("{at_leader} audit list --all")).await?;
-    let entry = entries["items"].as_array().into_iter().flatten().find(|entry| entry["action"] == "suspend");
-    let revision = entry.and_then(|entry| entry["revision"].as_u64()).context("no audit entry")?;
-    let (fence, resumed) = tokio::join!(fleet.fence(follower, revision), async {
-        sleep(Duration::from_secs(1)).await;
-        disks.set_delay(pid, Duration::ZERO)
-    });
-    resumed?;
-    ensure!(format!("{fence:?}").contains(CAUSE), "{fence:?}");
-
-    let rest = RestClient::administrator(&fleet).await?;
-    let selector = json!({"issued_before": {"time": Millis(now_ms()?).to_string(), "authority": "second"}});
-    let request = json!({"selector": selector, "state": "suspended"});
-    let first = rest.post("transitions", "key", &request).await?;
-    let complete = fleet.change(0, Transition::Revoke, misdated.selector()).await?.revision;
-    for response in [first, rest.post("transitions", "key", &request).await?] {
-        ensure!(response["status"] == 409 && response["detail"].to_string().contains(CAUSE), "{response}");
-    }
-    fails(&fleet, &format!("cluster fence {revision}"), CAUSE).await?;
+    let denial = "certificate suspend --authority second --issued-before now --yes --wait";
+    let warned = revoqctl::succeed(&fleet, denial).await?;
+    ensure!(warned.err.contains(CAUSE), "{warned:?}");
+    let revision = revoqctl::revision_of(&fleet, "suspend", "").await?;
     let mut subscriber = connect(&fleet, (0, &monitor), session("m", true)?, &[]).await?;
-    while let event = next(&mut subscriber).await?
-        && !is_fence_of(&event, complete)
-    {
-        ensure!(!is_fence_of(&event, revision), "{event}");
-    }
-    run(&fleet, &format!("{denial} --wait")).await.map(drop)
-}
-
-/// Upgrades one replica and `brokers` nodes from release 0.3.0, with a hold. Returns the devices of [`prepare`].
-async fn upgrade_on_hold(
-    brokers: usize,
-) -> Result<(ProcessFleet, DeviceWithCertificate, DeviceWithCertificate)> {
-    let binaries = UnpackedRelease::find(released::THIRD)?.binaries(0..1, 0..brokers);
-    let settings = vec![("stale_grace", "1h"), ("sessions", "replicated")];
-    let mut config = FleetConfig { binaries, settings, ..FleetConfig::sized(1, brokers) };
-    config.replica_environment.push(HOLD);
-    let fleet = ProcessFleet::start(config).await?;
-    fleet.wait_message_log().await?;
-    let (monitor, pump) = prepare(&fleet).await?;
-    fleet.upgrade_replica(0).await?;
-    for n in 0..brokers {
-        fleet.upgrade_broker(n).await?;
-    }
-    Ok((fleet, monitor, pump))
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_that_may_miss_a_certificate_has_no_fence_event_with_releases() -> Result<()> {
-    let (fleet, monitor, pump) = upgrade_on_hold(1).await?;
-    run(&fleet, "renewal enable").await?;
-    fleet.create_authority("second").await?;
-    fleet.issue_by("second", "valve").await?;
-    let mut subscriber = connect(&fleet, (0, &monitor), session("m", false)?, &CHANGES[1..]).await?;
-    let by_time = "certificate suspend --authority second --issued-before now --yes";
-    fails(&fleet, by_time, "is committed, but").await?;
-    let complete = fleet.change(0, Transition::Revoke, pump.selector()).await?.revision;
-    let mut event = Value::Null;
-    while !is_fence_of(&event, complete) {
-        event = next(&mut subscriber).await?;
-        ensure!(event["action"] != "suspend", "{event}");
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crl_has_a_fence_event_during_a_hold_unless_it_misses_a_successor_with_releases() -> Result<()> {
-    let (fleet, monitor, pump) = upgrade_on_hold(1).await?;
-    run(&fleet, "renewal enable --accept-external").await?;
-    let (sound, stolen) =
-        (Manufacturer::exchanged(&fleet, "sound").await?, Manufacturer::exchanged(&fleet, "stolen").await?);
-    write(&fleet, "sound.crl", sound.root.crl(1, [(99, KeyCompromise)])?)?;
-    write(&fleet, "stolen.crl", stolen.root.crl(1, [(7, KeyCompromise)])?)?;
-    let mut subscriber = connect(&fleet, (0, &monitor), session("m", false)?, &CHANGES[1..]).await?;
-    let imported = revoqctl::json(&fleet, "crl import sound sound.crl").await?;
-    fails(&fleet, "crl import stolen stolen.crl", "is committed, but").await?;
-    let last = fleet.change(0, Transition::Revoke, pump.selector()).await?.revision;
-    let (mut event, mut of_crls) = (Value::Null, Vec::new());
-    while !is_fence_of(&event, last) {
-        event = next(&mut subscriber).await?;
-        if event["action"] == "crl.import" {
-            of_crls.push(event["revision"].clone());
-        }
-    }
-    ensure!(of_crls == [imported["revision"].clone()], "{of_crls:?} after {imported}");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fence_event_waits_until_every_node_has_the_migration_with_releases() -> Result<()> {
-    let (fleet, monitor, _) = upgrade_on_hold(2).await?;
-    disconnect(subscribe_to_changes(&fleet, &monitor, true).await?).await?;
-    // This pauses events.
-    run(&fleet, "setting set sessions node").await?;
-    let revision = fleet.store_a_fence().await?;
-    fleet.broker_process(0).pause().await?;
-    run(&fleet, "cluster finalize-upgrade --yes").await?;
-    run(&fleet, "setting set sessions replicated").await?;
-    let mut subscriber = connect(&fleet, (1, &monitor), session("m", true)?, &[]).await?;
-    expect_no_fence(&fleet, &mut subscriber, revision, "marker").await?;
-    fleet.broker_process(0).resume().await?;
-    while !is_fence_of(&next_change(&mut subscriber).await?, revision) {}
+    while !is_fence_of(&next(&mut subscriber).await?, revision) {}
+    fleet.change(0, Transition::Revoke, misdated.selector()).await?;
+    let repeated = revoqctl::succeed(&fleet, denial).await?;
+    ensure!(!repeated.err.contains(CAUSE), "{repeated:?}");
     Ok(())
 }
 

@@ -55,6 +55,25 @@ async fn administrators_and_tokens_stop_working_with_their_tenant() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_explanation_does_not_reveal_the_first_use_rule_of_another_tenant() -> Result<()> {
+    const EXPLAIN: &str = "Recoveries.ExplainFirstUse";
+    let fixture = IsolationFixture::start().await?;
+    let (lab, chain) = (&fixture.lab, &fixture.rival.credentials.first_use);
+    let (olga, request) = (administrator(lab, ACME, "olga").await?, prost::Message::encode_to_vec(chain));
+    let without_rule = grpc(olga.clone(), EXPLAIN, None, &request).await?.to_string();
+    let rule = message!(SetFirstUseRequest, tenant: RIVAL, name: "plant", first_use: v1::FirstUse::default());
+    call::<()>(lab, "Authorities.SetFirstUse", rule).await?;
+    let whole: v1::ExplainResponse = call(lab, EXPLAIN, chain.clone()).await?;
+    ensure!(whole.checks[0].subject.contains("rival/stock"), "{whole:?}");
+    for (channel, scope) in [(olga, None), (lab.channel(0)?, Some(ACME))] {
+        let reply = grpc(channel, EXPLAIN, scope, &request).await?;
+        ensure!(!reply.is_ok && reply.to_string() == without_rule, "{reply}, not {without_rule}");
+    }
+    fixture.lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conflict_with_another_tenant_says_only_in_use() -> Result<()> {
     let fixture = IsolationFixture::start().await?;
     let olga = administrator(&fixture.lab, ACME, "olga").await?;

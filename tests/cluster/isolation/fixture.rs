@@ -42,6 +42,8 @@ pub(super) fn field<T>(value: impl Into<T>) -> T {
 pub(super) struct UniqueCredentials {
     pub(super) authority_pem: String,
     pub(super) leaf_pem: String,
+    /// The chain of another leaf, which is never registered.
+    pub(super) first_use: v1::FirstUseRequest,
     pub(super) crl_pem: String,
     pub(super) token_text: String,
 }
@@ -51,7 +53,9 @@ impl UniqueCredentials {
         let authority = ExternalAuthority::root(issuer)?;
         let leaf_pem = pem::encode_certificates(&authority.leaf("meter", 7)?.chain);
         let crl_pem = pem::encode("X509 CRL", &authority.crl(1, [])?);
+        let chain = vec![authority.leaf("stock", 808)?.chain[0].to_vec().into()];
         Ok(UniqueCredentials {
+            first_use: v1::FirstUseRequest { chain },
             authority_pem: authority.pem(),
             crl_pem,
             leaf_pem,
@@ -330,7 +334,7 @@ async fn add_credentials(
     lab: &InProcessTestCluster,
     tenant: &str,
     mark: &str,
-    UniqueCredentials { authority_pem, leaf_pem, crl_pem, token_text }: &UniqueCredentials,
+    UniqueCredentials { authority_pem, leaf_pem, crl_pem, token_text, .. }: &UniqueCredentials,
 ) -> Result<(v1::Certificate, String)> {
     call::<()>(lab, "Authorities.Create", message!(CreateAuthorityRequest, tenant: tenant, name: "factory"))
         .await?;

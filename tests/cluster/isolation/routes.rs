@@ -243,7 +243,7 @@ fn additions(&RequestTarget { tenant, fresh, spare, .. }: &RequestTarget<'_>) ->
             json!({"name": "spare", "certificate": spare.authority_pem}),
         ),
         ("PUT /authorities/{name}/registration", OwnOnly, "plant", json!({"registration": "on-first-use"})),
-        ("POST /authorities/{name}/confirm-issuers", Refused, "plant", json!({})),
+        ("POST /authorities/{name}/confirm-issuers", OwnOnly, "plant", json!({})),
         ("POST /policies", OwnOnly, "", json!({"name": fresh, "text": "allow connect"})),
         ("POST /policies/{name}/attach", OwnOnly, "open", json!({"device": "pump"})),
         ("POST /messages", OwnOnly, "", json!({"topic": "commands", "payload": "stop"})),

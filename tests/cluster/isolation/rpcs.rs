@@ -277,6 +277,7 @@ fn cluster() -> Vec<RpcCase> {
         rpc("Keys.Show", Refused, ()),
         rpc("Keys.Rotate", Refused, ()),
         rpc("Restores.Open", Refused, ()),
+        rpc("Recoveries.OpenWithoutLoss", Refused, ()),
         rpc("Upgrades.Finalize", Refused, ()),
         rpc("Backups.Take", Refused, ()),
         rpc("Segments.Take", Refused, ()),
@@ -369,8 +370,9 @@ fn certificates(&RequestTarget { tenant, of, fresh, spare }: &RequestTarget<'_>,
             OwnOnly,
             message!(SetFirstUseRequest, tenant: tenant, name: "plant", first_use: first_use),
         ),
-        // The cluster is not recovered.
-        rpc("Restores.ConfirmIssuers", Refused, message!(AuthorityName, tenant: tenant, name: "plant")),
+        // `cases` covers this call while the other tenant has a rule.
+        rpc("Recoveries.ExplainFirstUse", OwnOnly, of.credentials.first_use.clone()),
+        rpc("Restores.ConfirmIssuers", OwnOnly, message!(AuthorityName, tenant: tenant, name: "plant")),
         rpc("Authorities.List", OwnOnly, message!(ListAuthoritiesRequest, tenant: tenant)),
         rpc("Authorities.Root", OwnOnly, message!(AuthorityName, tenant: tenant, name: "factory")),
         rpc("Devices.Create", OwnOnly, message!(CreateDeviceRequest, tenant: tenant, name: fresh)),
@@ -475,7 +477,8 @@ fn messages(&RequestTarget { tenant, .. }: &RequestTarget<'_>) -> Vec<RpcCase> {
 }
 
 fn bulk(&RequestTarget { tenant, of, spare, .. }: &RequestTarget<'_>, dry_run: bool) -> Vec<RpcCase> {
-    use v1::bulk_revoke_request::{Entry, Issuer, Serial, entry::Target};
+    use v1::bulk_revoke_request::entry::Target;
+    use v1::bulk_revoke_request::{Entry, Issuer, Serial};
     let leaf = v1::import_certificates_request::Entry {
         certificate: spare.leaf_pem.clone().into(),
         ..Default::default()
@@ -644,9 +647,10 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
     dry.insert("JwtIssuers.Set".to_owned());
     // A healthy cluster rejects these calls. `chaos::replacement` and `chaos::dead_nodes` cover their dry runs.
     dry.remove("Cluster.RecoverMessages");
-    // This one needs a restored cluster. `archive::restore` checks that its dry run opens nothing.
-    dry.remove("Restores.Open");
     dry.remove("Nodes.DeclareDead");
+    // These need a restored cluster. `archive::restore` checks that a dry run opens nothing.
+    dry.remove("Restores.Open");
+    dry.remove("Recoveries.OpenWithoutLoss");
     // These need a web server, so `lifecycle::crls` and `lifecycle::jwts` cover them.
     dry.remove("Jwts.Refresh");
     dry.remove("Crls.Refresh");

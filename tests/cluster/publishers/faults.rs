@@ -101,11 +101,8 @@ async fn properties_forged_before_an_upgrade_are_removed_with_releases() -> Resu
     retain(&mut client, "data/old").await?;
     drop(client);
 
-    let enable = format!("setting set {KEY} on");
-    fleet.upgrade_replica(0).await?;
-    fails(&fleet, &enable, "publisher-identity").await?;
-    fleet.upgrade_broker(0).await?;
-    retry(&fleet, &enable).await?;
+    fleet.upgrade_all().await?;
+    retry(&fleet, &format!("setting set {KEY} on")).await?;
     fleet.wait_feature("complete-delivery").await?;
     let list = retry(&fleet, "retained list --device victim").await?;
     ensure!(list["items"][0].is_null() && list["unrecorded"] == 1, "{list}");

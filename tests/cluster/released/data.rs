@@ -3,7 +3,6 @@
 use anyhow::{Context, Result, ensure};
 use revoq_local::{Layout, Ports};
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::process::binary;
 use revoq_tests::released::{FIRST, FOURTH, SECOND, THIRD, UnpackedRelease};
 use revoq_tests::{MqttTestClient, ProcessFleet, packets, until};
 use serde_json::Value;
@@ -47,21 +46,6 @@ async fn expect_queued(fleet: &ProcessFleet) -> Result<()> {
     Ok(())
 }
 
-/// Stops every node and then starts the current binaries, so that only stored data carries over.
-async fn restart(fleet: &ProcessFleet) -> Result<()> {
-    fleet.broker_process(0).terminate(TIMEOUT).await?;
-    fleet.broker_process(0).replace_binary(binary("revoq-broker")?).await;
-    for n in 0..fleet.replicas() {
-        fleet.replica_process(n).terminate(TIMEOUT).await?;
-        fleet.replica_process(n).replace_binary(binary("revoq-control")?).await;
-    }
-    for n in 0..fleet.replicas() {
-        fleet.start_replica(n).await?;
-    }
-    fleet.start_broker(0).await?;
-    fleet.wait_ready().await
-}
-
 /// Upgrades the cluster, compares every list with the release's output, and checks which devices can connect.
 async fn upgrade_without_loss(
     release: &UnpackedRelease,
@@ -75,8 +59,8 @@ async fn upgrade_without_loss(
         ensure!(then["items"][0].is_object(), "{line}: {then}");
         lists.push((arguments, then));
     }
-    restart(fleet).await?;
-    fleet.wait_feature("derived-denials").await?;
+    fleet.upgrade_all().await?;
+    fleet.wait_feature("format-5").await?;
     for (arguments, then) in lists {
         let now: Value = serde_json::from_str(&fleet.revoqctl_ok(&arguments).await?)?;
         ensure!(contains_all(&now["items"], &then["items"]), "{arguments:?}: expected {then:#}\ngot {now:#}");
@@ -99,7 +83,7 @@ async fn the_data_of_the_first_release_opens_without_loss_and_can_switch_to_repl
     ensure!(!is_present, "the upgrade switched to replicated sessions");
     fleet.revoqctl_ok(&words("setting set sessions replicated --wait")).await?;
     enqueue(&fleet).await?;
-    restart(&fleet).await?;
+    fleet.upgrade_all().await?;
     expect_queued(&fleet).await
 }
 

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
-use rcgen::RevocationReason::KeyCompromise;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::binary;
-use revoq_tests::released::{FOURTH, THIRD, UnpackedRelease};
+use revoq_tests::released::{FOURTH, UnpackedRelease};
 use revoq_tests::{FleetConfig, LeafCertificate, MqttTestClient, ProcessFleet, packets, until};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -18,8 +17,8 @@ use crate::backup::{NO_UNKNOWN_BROKERS, destroy_all_replicas, restore, single_re
 use crate::revoqctl::{fails, succeed};
 
 const FINALIZE: &str = "cluster finalize-upgrade --yes";
-const NEW_FEATURES: [&str; 3] = ["derived-denials", "incremental-maintenance", "complete-delivery"];
-/// Lets the leaders try to enable features, which they do once a second.
+const FEATURE: &str = "format-5";
+/// Lets the leader try to enable the feature, which it does once a second.
 const ENABLING_TIME: Duration = Duration::from_millis(2_500);
 const SUBSCRIBERS: [(&str, &str); 2] = [("archive", "readings"), ("worker", "$share/workers/readings")];
 
@@ -29,17 +28,12 @@ async fn expect_postponed(fleet: &ProcessFleet, reason: &str) -> Result<()> {
         Ok(Some(fleet.status(0).await?).filter(|status| status.warnings.concat().contains(reason)))
     })
     .await?;
-    ensure!(status.features.iter().all(|name| !NEW_FEATURES.contains(&name.as_str())), "{status:?}");
-    for fix in ["safety fix derived-denials", "safety fix complete-delivery"] {
-        ensure!(status.warnings.concat().contains(fix), "{status:?}");
-    }
+    ensure!(status.features.iter().all(|name| name != FEATURE), "{status:?}");
     Ok(())
 }
 
 async fn expect_final(fleet: &ProcessFleet) -> Result<()> {
-    for feature in NEW_FEATURES {
-        fleet.wait_feature(feature).await?;
-    }
+    fleet.wait_feature(FEATURE).await?;
     let warnings = fleet.status(0).await?.warnings;
     ensure!(!warnings.concat().contains("upgrade"), "{warnings:?}");
     Ok(())
@@ -75,7 +69,7 @@ async fn expect_traffic(count: &watch::Sender<u64>) -> Result<()> {
 }
 
 /// Only the last replica has the hold, which must bind the others too.
-async fn upgrade_replicas_with_hold(fleet: &ProcessFleet, count: &watch::Sender<u64>) -> Result<()> {
+async fn upgrade_with_hold(fleet: &ProcessFleet, count: &watch::Sender<u64>) -> Result<()> {
     for (n, variables) in [vec![], vec![], vec![HOLD]].iter().enumerate() {
         fleet.replica_process(n).terminate(TIMEOUT).await?;
         fleet.replica_process(n).replace_binary(binary("revoq-control")?).await;
@@ -83,13 +77,7 @@ async fn upgrade_replicas_with_hold(fleet: &ProcessFleet, count: &watch::Sender<
         fleet.wait_ready().await?;
         expect_traffic(count).await?;
     }
-    Ok(())
-}
-
-async fn upgrade_with_hold(fleet: &ProcessFleet, count: &watch::Sender<u64>) -> Result<()> {
-    upgrade_replicas_with_hold(fleet, count).await?;
     fails(fleet, FINALIZE, "broker-1").await?;
-    fails(fleet, "cluster authority renew", "authority-renewal").await?;
     fleet.upgrade_broker(0).await?;
     expect_traffic(count).await?;
     expect_postponed(fleet, "on hold").await
@@ -162,31 +150,16 @@ async fn under_traffic(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgrade_from_the_fourth_release_is_rolled_back_under_traffic_without_loss() -> Result<()> {
-    let release = UnpackedRelease::find(FOURTH)?;
-    let (fleet, count) = (&start_released(&release, current(3)).await?, &watch::Sender::new(0));
-    let steps = async {
-        upgrade_replicas_with_hold(fleet, count).await?;
-        let leaves = register_and_revoke(fleet).await?;
-        fleet.upgrade_broker(0).await?;
-        expect_registered(fleet, &leaves).await?;
-        roll_back(fleet, &release, count).await?;
-        expect_registered(fleet, &leaves).await
-    };
-    under_traffic(fleet, count, Box::pin(steps)).await?;
-    fleet.wait_for_agreement(TIMEOUT).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_traffic_without_loss() -> Result<()> {
-    let release = UnpackedRelease::find(THIRD)?;
+    let release = UnpackedRelease::find(FOURTH)?;
     let fleet = &start_released(&release, current(3)).await?;
     let count = &watch::Sender::new(0);
     std::fs::write(fleet.directory().join("jwt.secret"), [b's'; 64])?;
     let trust = "jwt trust sso --issuer sso --audience mqtt --secret-file jwt.secret";
     let steps = async {
         upgrade_with_hold(fleet, count).await?;
-        fails(fleet, trust, "on hold").await?;
+        // The first use of an older feature does not prevent the rollback.
+        succeed(fleet, trust).await?;
         let leaves = register_and_revoke(fleet).await?;
         roll_back(fleet, &release, count).await?;
         expect_registered(fleet, &leaves).await?;
@@ -197,13 +170,12 @@ async fn a_held_upgrade_is_rolled_back_repeated_and_finalized_under_traffic_with
         expect_traffic(count).await
     };
     under_traffic(fleet, count, Box::pin(steps)).await?;
-    fleet.revoqctl_ok(&words(trust)).await?;
     fleet.wait_for_agreement(TIMEOUT).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_hold_an_old_broker_can_return_after_a_shutdown_or_a_crash() -> Result<()> {
-    let release = UnpackedRelease::find(THIRD)?;
+    let release = UnpackedRelease::find(FOURTH)?;
     let binaries = release.binaries(0..1, 1..2);
     let mut config = FleetConfig { replicas: 1, binaries, ..FleetConfig::default() };
     config.settings.push(("sessions", "replicated"));
@@ -263,39 +235,13 @@ async fn lose_certificate(fleet: &ProcessFleet) -> Result<LeafCertificate> {
     Ok(lost)
 }
 
-async fn revoke_lost(fleet: &ProcessFleet, lost: &LeafCertificate) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_keeps_the_hold_and_denials_reach_lost_certificates() -> Result<()> {
+    let release = UnpackedRelease::find(FOURTH)?;
+    let fleet = &back_up_on_hold(&release).await?;
+    succeed(fleet, FINALIZE).await?;
+    let lost = lose_certificate(fleet).await?;
     succeed(fleet, "device revoke meter --yes --wait").await?;
-    ensure!(fleet.connect_leaf(0, lost, "").await?.is_none(), "the lost certificate is accepted");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_after_a_restore_fails_until_the_upgrade_is_final() -> Result<()> {
-    let release = UnpackedRelease::find(THIRD)?;
-    let fleet = &back_up_on_hold(&release).await?;
-    let lost = lose_certificate(fleet).await?;
-    for denial in ["device suspend meter", "device suspend meter", "certificate revoke --issued-before now"] {
-        fails(fleet, &format!("{denial} --yes --wait"), "is committed, but").await?;
-    }
-    ensure!(succeed(fleet, "device show meter").await?.out.contains("suspended"));
-    let supplier = ExternalAuthority::root("Supplier")?;
-    std::fs::write(fleet.directory().join("supplier.pem"), supplier.pem())?;
-    std::fs::write(fleet.directory().join("supplier.crl"), supplier.crl(1, [(7, KeyCompromise)])?)?;
-    succeed(fleet, "authority trust supplier --certificate supplier.pem").await?;
-    let import = "crl import supplier supplier.crl --wait";
-    for _ in 0..2 {
-        fails(fleet, import, "is committed, but").await?;
-    }
-    succeed(fleet, FINALIZE).await?;
-    succeed(fleet, import).await?;
-    revoke_lost(fleet, &lost).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replay_repeats_the_finalization_despite_a_hold() -> Result<()> {
-    let release = UnpackedRelease::find(THIRD)?;
-    let fleet = &back_up_on_hold(&release).await?;
-    succeed(fleet, FINALIZE).await?;
-    let lost = lose_certificate(fleet).await?;
-    revoke_lost(fleet, &lost).await
+    ensure!(fleet.connect_leaf(0, &lost, "").await?.is_none(), "the lost certificate is accepted");
+    expect_postponed(fleet, "on hold").await
 }

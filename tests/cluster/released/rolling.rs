@@ -1,5 +1,5 @@
-//! A rolling upgrade from the third release. Replicas of both releases write the same rows, and the migration to
-//! format 4 keeps every denial.
+//! A rolling upgrade from the previous release, in which replicas of both releases write the same rows, and the
+//! migration of older data. Both keep every denial.
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
@@ -8,14 +8,16 @@ use rcgen::{CertificateParams, KeyPair};
 use revoq_credentials::Fingerprint;
 use revoq_proto::pem;
 use revoq_tests::external::ExternalAuthority;
-use revoq_tests::released::{THIRD, UnpackedRelease};
+use revoq_tests::released::{FOURTH, THIRD, UnpackedRelease};
 use revoq_tests::{LeafCertificate, MqttTestClient, ProcessFleet, until};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
 use super::{TIMEOUT, current, start_released};
 use crate::revoqctl::stdout as run;
 
-const FEATURE: &str = "derived-denials";
+const FEATURE: &str = "format-5";
+/// In a tenant with a JWT issuer, denying a device writes further rows.
+const TRUST_JWTS: &str = "jwt trust sso --issuer sso --audience mqtt --secret-file jwt.secret";
 
 /// A device that has exchanged its manufacturer's certificate.
 struct RenewedDevice {
@@ -104,51 +106,63 @@ async fn renew_and_deny(fleet: &ProcessFleet, name: &str) -> Result<Vec<RenewedD
     Ok(devices)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mixed_cluster_renews_and_denies_without_diverging_and_then_migrates() -> Result<()> {
-    let release = UnpackedRelease::find(THIRD)?;
-    let fleet = start_released(&release, current(3)).await?;
+async fn start_renewing(release: &UnpackedRelease, replicas: usize) -> Result<ProcessFleet> {
+    let fleet = start_released(release, current(replicas)).await?;
     run(&fleet, "renewal enable --accept-external").await?;
     run(&fleet, "setting set client_certificate optional").await?;
     std::fs::write(fleet.directory().join("jwt.secret"), [b's'; 64])?;
-    let (_, current) = manufacture(&fleet, "current", 1).await?;
-    let (_, retired) = manufacture(&fleet, "retired", 1).await?;
-    let (_, mut denied) = manufacture(&fleet, "stolen", 1).await?;
-    run(&fleet, "authority revoke retired --yes").await?;
-    run(&fleet, "authority revoke stolen --reason ca-compromise --yes --wait").await?;
+    Ok(fleet)
+}
 
+/// Checks that the denials outlast the upgrade, and that the suspensions of `early`, which come first, can be lifted.
+async fn expect_denials_kept(fleet: &ProcessFleet, denied: &[RenewedDevice]) -> Result<()> {
+    fleet.wait_feature(FEATURE).await?;
+    expect_rejected(fleet, denied).await?;
+    run(fleet, &format!("certificate reactivate --fingerprint {}", denied[0].predecessor)).await?;
+    run(fleet, "device reactivate early-4").await?;
+    run(fleet, "crl remove early --yes").await?;
+    for serial in [1, 4, 8] {
+        session(fleet, &denied[serial - 1]).await?;
+    }
+    fleet.wait_for_agreement(TIMEOUT).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mixed_cluster_renews_and_denies_without_diverging() -> Result<()> {
+    let release = UnpackedRelease::find(FOURTH)?;
+    let fleet = start_renewing(&release, 3).await?;
     fleet.upgrade_replica(0).await?;
-    session(&fleet, &current[0]).await?;
-    denied.extend(renew_and_deny(&fleet, "early").await?);
+    let mut denied = renew_and_deny(&fleet, "early").await?;
     fleet.upgrade_replica(1).await?;
     fleet.upgrade_broker(0).await?;
-    // In a tenant with a JWT issuer, denying a device writes further rows. Only the old replica adds one now.
-    let trust = "jwt trust sso --issuer sso --audience mqtt --secret-file jwt.secret";
-    run(&fleet, &format!("--context {} {trust}", fleet.data(2).display())).await?;
+    run(&fleet, TRUST_JWTS).await?;
     denied.extend(renew_and_deny(&fleet, "late").await?);
 
     fleet.upgrade_replica(2).await?;
-    fleet.wait_feature(FEATURE).await?;
+    expect_denials_kept(&fleet, &denied).await?;
+    release.revoqctl_ok(&fleet, &["audit", "verify"]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_migration_keeps_the_denials_of_renewed_devices() -> Result<()> {
+    let release = UnpackedRelease::find(THIRD)?;
+    let fleet = start_renewing(&release, 1).await?;
+    let (_, current) = manufacture(&fleet, "current", 1).await?;
+    let mut denied = renew_and_deny(&fleet, "early").await?;
+    run(&fleet, TRUST_JWTS).await?;
+    denied.extend(renew_and_deny(&fleet, "late").await?);
+
+    fleet.upgrade_all().await?;
+    expect_denials_kept(&fleet, &denied).await?;
     let live = session(&fleet, &current[0]).await?;
     run(&fleet, "authority suspend current --wait").await?;
     live.ended().await?;
-    expect_rejected(&fleet, &denied).await?;
-    // The upgrade does not lock out the successors of a CA that was retired without a reason.
-    session(&fleet, &retired[0]).await?;
-    // Suspensions from before the migration can still be lifted.
-    run(&fleet, &format!("certificate reactivate --fingerprint {}", denied[1].predecessor)).await?;
-    run(&fleet, "device reactivate early-4").await?;
-    run(&fleet, "crl remove early --yes").await?;
-    for serial in [1, 4, 8] {
-        session(&fleet, &denied[serial]).await?;
-    }
-    fleet.wait_for_agreement(TIMEOUT).await?;
     release.revoqctl_ok(&fleet, &["audit", "verify"]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mixed_cluster_registers_on_first_use_and_records_usage() -> Result<()> {
-    let fleet = &start_released(&UnpackedRelease::find(THIRD)?, current(3)).await?;
+    let fleet = &start_released(&UnpackedRelease::find(FOURTH)?, current(3)).await?;
     let authority = ExternalAuthority::root("pumps")?;
     std::fs::write(fleet.directory().join("ca.pem"), authority.pem())?;
     run(fleet, "authority trust pumps --certificate ca.pem --registration on-first-use").await?;

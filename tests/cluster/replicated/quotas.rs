@@ -271,8 +271,7 @@ async fn an_upgrade_evicts_nothing_with_releases() -> Result<()> {
         Ok(())
     };
     publish_pictures(0..100).await?;
-    fleet.upgrade_replica(0).await?;
-    fleet.upgrade_broker(0).await?;
+    fleet.upgrade_all().await?;
     wait_for_quota(&fleet, |_| true).await?;
     publish_pictures(100..120).await?;
     let (mut archive, _) = connect_persistent(&fleet, 0, &device, "archive").await?;

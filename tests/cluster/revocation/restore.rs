@@ -358,11 +358,9 @@ async fn the_upgrade_suspends_what_a_released_replay_missed_with_releases() -> R
     let context = restore(&fleet, released.path("revoq-control")).await?;
     replay(&fleet, &context).await?;
     fleet.wait_ready().await?;
-    let wrongly_accepted = until("the device connects", TIMEOUT, || connect(&fleet, &revoked[0])).await?;
+    until("the release accepts the device", TIMEOUT, || connect(&fleet, &revoked[0])).await?;
 
-    fleet.upgrade_replica(0).await?;
-    upgrade::until_upgraded(&fleet).await?;
-    wrongly_accepted.ended().await?;
+    fleet.upgrade_all().await?;
     ensure!(is_rejected(&fleet, &revoked[0]).await? && is_rejected(&fleet, &revoked[1]).await?);
     let audit = succeed(&fleet, "audit list").await?.out;
     ensure!(audit.lines().any(|line| line.contains("repair") && line.contains("default/by-root")), "{audit}");

@@ -1,4 +1,4 @@
-//! Rolling upgrades from the second release, and the repair of the state that this release stored.
+//! Upgrades from the second release, and the repair of the state that this release stored.
 
 use anyhow::{Result, ensure};
 use rcgen::KeyUsagePurpose;
@@ -8,14 +8,6 @@ use revoq_tests::released::{SECOND, UnpackedRelease};
 use revoq_tests::{FleetConfig, ProcessFleet, until};
 
 use super::*;
-
-async fn is_upgraded(fleet: &ProcessFleet) -> Result<bool> {
-    Ok(fleet.status(0).await?.features.iter().any(|name| name == "durable-revocation"))
-}
-
-pub(super) async fn until_upgraded(fleet: &ProcessFleet) -> Result<()> {
-    until("the feature is in use", TIMEOUT, || async { Ok(is_upgraded(fleet).await?.then_some(())) }).await
-}
 
 async fn start(released: &UnpackedRelease, replicas: usize) -> Result<ProcessFleet> {
     let binaries = released.binaries(0..replicas, 0..1);
@@ -32,7 +24,7 @@ async fn cut_by_root(fleet: &ProcessFleet, leaf: &LeafCertificate) -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revocations_hold_at_every_step_of_a_rolling_upgrade_with_releases() -> Result<()> {
+async fn the_suspension_of_a_root_outlasts_an_upgrade_with_releases() -> Result<()> {
     let released = UnpackedRelease::find(SECOND)?;
     let fleet = start(&released, 3).await?;
     let root = ExternalAuthority::root("Root")?;
@@ -41,25 +33,11 @@ async fn revocations_hold_at_every_step_of_a_rolling_upgrade_with_releases() -> 
     trust(&fleet, "root", &root, "").await?;
     trust(&fleet, "line", &line, " --registration on-first-use").await?;
     let pump = line.leaf("pump", 1)?;
-    for n in 0..3 {
-        cut_by_root(&fleet, &pump).await?;
-        fleet.upgrade_replica(n).await?;
-        fleet.wait_for_agreement(TIMEOUT).await?;
-    }
     cut_by_root(&fleet, &pump).await?;
-    // The old broker node cannot fully enforce these revocations.
-    for line in [
-        "certificate revoke --issuer CN=Line --serial 0x99 --yes",
-        "certificate revoke --authority root --issued-before now --yes",
-    ] {
-        let refused = run(&fleet, line).await?;
-        ensure!(refused.code == 4 && refused.err.contains("broker-1"), "{line}: {refused:?}");
-    }
     succeed(&fleet, "authority suspend root --wait").await?;
-    ensure!(!is_upgraded(&fleet).await? && fleet.status(0).await?.denied == 1);
+    ensure!(fleet.status(0).await?.denied == 1);
 
-    fleet.upgrade_broker(0).await?;
-    until_upgraded(&fleet).await?;
+    fleet.upgrade_all().await?;
     let is_repaired = || async { Ok((fleet.status(0).await?.denied == 0).then_some(())) };
     until("the authority alone denies the certificate", TIMEOUT, is_repaired).await?;
     ensure!(is_rejected(&fleet, &pump).await?);
@@ -106,40 +84,13 @@ async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned_with_releases() 
     fleet.wait_ready().await?;
     until("the release accepts a revoked device", TIMEOUT, || connect(&fleet, &revoked.leaf)).await?;
 
-    fleet.upgrade_replica(0).await?;
-    fleet.upgrade_broker(0).await?;
+    fleet.upgrade_all().await?;
     until("both denials are back", TIMEOUT, || async {
         Ok((fleet.status(0).await?.denied == 2).then_some(()))
     })
     .await?;
     fleet.fence(0, fleet.status(0).await?.revision).await?;
     ensure!(is_rejected(&fleet, &revoked.leaf).await? && is_rejected(&fleet, &deleted.leaf).await?);
-    Ok(())
-}
-
-/// The number of certificates exceeds the fixed limit only with `--long`. The model test of
-/// `revoq-state` covers the case with a limit of two.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_root_above_too_many_certificates_waits_for_the_upgrade_with_releases() -> Result<()> {
-    let released = UnpackedRelease::find(SECOND)?;
-    let (fleet, count) = (start(&released, 1).await?, if is_long() { 55_000 } else { 60 });
-    let root = ExternalAuthority::root("Root")?;
-    let line = root.intermediate("Line")?;
-    trust(&fleet, "root", &root, "").await?;
-    trust(&fleet, "line", &line, "").await?;
-    let sample = register_many(&fleet, &line, count).await?;
-    // Until the upgrade, these calls examine every certificate.
-    succeed(&fleet, "authority suspend root --wait --timeout 2m").await?;
-    fleet.upgrade_replica(0).await?;
-    let done = run(&fleet, "authority revoke root --yes --wait --timeout 2m").await?;
-    ensure!(
-        if count > 50_000 { done.code == 4 && done.err.contains("broker-1") } else { done.code == 0 },
-        "{done:?}"
-    );
-    fleet.upgrade_broker(0).await?;
-    for leaf in &sample {
-        ensure!(is_rejected(&fleet, leaf).await?, "the release's suspension missed a certificate");
-    }
     Ok(())
 }
 
@@ -155,9 +106,7 @@ async fn an_intermediate_that_the_release_deleted_keeps_denying_with_releases() 
     succeed(&fleet, "authority revoke line --yes").await?;
     succeed(&fleet, "authority delete line --yes").await?;
 
-    fleet.upgrade_replica(0).await?;
-    fleet.upgrade_broker(0).await?;
-    until_upgraded(&fleet).await?;
+    fleet.upgrade_all().await?;
     trust(&fleet, "root", &root, "").await?;
     fleet.fence(0, fleet.status(0).await?.revision).await?;
     ensure!(is_rejected(&fleet, &pump).await?, "trusting the root undid the revocation");

@@ -15,7 +15,6 @@ use revoq_proto::open_files::{self, Peer};
 use revoq_replica::Error;
 use revoq_replica::counts::{LimitKind, ReplicaCounters};
 use revoq_replica::plane::ControlPlane;
-use revoq_replica::state::CredentialState;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -47,13 +46,13 @@ pub(crate) async fn serve(
     let address = listener.local_addr().map_err(failed)?;
     let router = routes::router(publisher.clone(), config.limits.revocation_requests, metrics.clone());
     plane.tasks.spawn(accept(listener, router, metrics.counts.clone()));
-    plane.tasks.spawn(enable(publisher, plane.state.clone()));
+    plane.tasks.spawn(enable(publisher));
     Ok(Some(address))
 }
 
 /// Starts recording revocation times without waiting for the first request.
-async fn enable(publisher: Arc<StatusPublisher>, state: Arc<CredentialState>) {
-    while !state.allows_automatic_features() || publisher.enable().await.is_err() {
+async fn enable(publisher: Arc<StatusPublisher>) {
+    while publisher.enable().await.is_err() {
         sleep(RETRY_INTERVAL).await;
     }
 }

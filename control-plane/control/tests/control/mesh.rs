@@ -9,7 +9,6 @@ use revoq_credentials::{Change, Event, Revision, View};
 use revoq_proto::v1::broker_message::{Ack, Hello, Message, Renew};
 use revoq_proto::v1::control_message::Message as Sent;
 use revoq_proto::v1::node_client::NodeClient;
-use revoq_proto::v1::nodes_client::NodesClient;
 use revoq_proto::v1::{self, BrokerMessage};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -145,38 +144,13 @@ async fn brokers_discover_each_other() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
+async fn a_broker_that_lacks_a_feature_in_use_is_rejected() -> Result<()> {
     let mut replicas = TestCluster::start(1).await?;
-    replicas.set(0, "lease", "1s").await?;
-    // New clusters use these from the start.
-    let initial = ["durable-revocation", "derived-denials", "node-fencing", "expiry-index", "login"];
-    let features = initial.map(str::to_owned).into();
-    let released = Hello { incarnation: vec![1; 16].into(), features, ..Hello::default() };
-    let mut old = FakeMeshBroker::start(&replicas, 0, "old", released.clone(), &[]).await?;
-    old.view.wait_for(|view| view.revision() > Revision(0)).await?;
-    let mut new = FakeMeshBroker::start(&replicas, 0, "new", hello_with_address("new:7001"), &[]).await?;
-    until("the new broker holds a lease", async || {
-        let nodes = replicas.status(0).await?.nodes;
-        Ok(nodes.iter().any(|node| node.name == "new" && node.status == "fresh").then_some(()))
-    })
-    .await?;
-    let revision = Revision(replicas.set(0, "cut_deadline", "1500ms").await?);
-    for broker in [&mut old, &mut new] {
-        broker.view.wait_for(|view| view.revision() >= revision).await?;
-        broker.wait_for_peers(&[]).await?;
-    }
-    // The old broker does not support draining, so the command must be rejected.
-    let request = v1::DrainNodeRequest { node: "new".to_owned(), duration_ms: 0 };
-    let drained = NodesClient::new(replicas.channel(0)?).drain(request).await;
-    expect_error(drained, Code::FailedPrecondition, &["this needs drain", "broker old (node", "upgrade"])?;
-    ensure!(replicas.status(0).await?.features == initial, "mesh is off");
-
-    drop(old);
-    new.wait_for_peers(&[("new", "new:7001")]).await?;
-    ensure!(replicas.status(0).await?.features == [&initial[..], &["mesh"]].concat(), "mesh is on");
-    let mut late = FakeMeshBroker::start(&replicas, 0, "late", released, &[]).await?;
-    let ended = timeout(WAIT_TIMEOUT, &mut late.task).await??;
-    ensure!(ended.is_err_and(|error| error.to_string().contains("does not know mesh")), "old broker");
+    let mut released = hello_with_address("old:7001");
+    released.features.retain(|name| name != "format-5");
+    let mut old = FakeMeshBroker::start(&replicas, 0, "old", released, &[]).await?;
+    let ended = timeout(WAIT_TIMEOUT, &mut old.task).await??;
+    ensure!(ended.is_err_and(|error| error.to_string().contains("does not know format-5")), "old broker");
     replicas.stop().await;
     Ok(())
 }

@@ -6,8 +6,7 @@ pub(crate) mod status;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use revoq_credentials::records::node_fence::former_name;
-use revoq_credentials::{LeaseGracePeriod, NodeFence, NodeId};
+use revoq_credentials::{LeaseGracePeriod, NodeFence};
 
 use crate::incarnation::{BrokerIncarnation, RenewOutcome, TrackedLease};
 use crate::messages::{BrokerNodeRow, LeadershipProof, LeaseGrant, LeaseRenewal, RevisionAck};
@@ -100,8 +99,6 @@ pub(crate) struct NodeRemoval {
     revision: u64,
     /// When this replica saw the removal.
     at: MonotonicTime,
-    /// Whether the node may have been running. Other nodes lose their rows only after they have stopped.
-    is_unproven: bool,
 }
 
 #[derive(Debug)]
@@ -234,7 +231,7 @@ impl LeaseTracker {
         }
         for id in gone {
             if let Some(node) = self.nodes.get_mut(&id) {
-                node.removed.get_or_insert(NodeRemoval { revision, at: now, is_unproven: false });
+                node.removed.get_or_insert(NodeRemoval { revision, at: now });
                 self.removed.insert(id);
             }
         }
@@ -242,31 +239,8 @@ impl LeaseTracker {
         self.forget_removed(now);
     }
 
-    /// Tracks a node whose row was deleted at `revision` without proof that it had stopped. This replica may never
-    /// have seen the row.
-    pub fn recall_removed(&mut self, now: MonotonicTime, id: u64, revision: u64) {
-        let unknown =
-            || TrackedNode { name: former_name(NodeId(id)).to_string(), ..TrackedNode::new(now, 0, true) };
-        self.nodes.entry(id).or_insert_with(unknown).removed =
-            Some(NodeRemoval { revision, at: now, is_unproven: true });
-        self.removed.insert(id);
-    }
-
-    /// Returns the revision of the oldest removal of a node that has no row and may still be serving.
-    pub fn oldest_removal(&self) -> Option<u64> {
-        self.removed.iter().filter_map(|id| Some(self.nodes.get(id)?.removed?.revision)).min()
-    }
-
-    /// Iterates over the [recalled](LeaseTracker::recall_removed) nodes that may still be serving.
-    pub fn unproven_removals(&self) -> impl Iterator<Item = u64> + '_ {
-        let is_unproven = |id: &u64| {
-            self.nodes.get(id).and_then(|node| node.removed).is_some_and(|removal| removal.is_unproven)
-        };
-        self.removed.iter().copied().filter(is_unproven)
-    }
-
     /// Returns how long a node can serve after its removal at `revision`, or `None` if there is no bound.
-    pub fn serving_time_max(&self, now: MonotonicTime, revision: u64) -> Option<Duration> {
+    fn serving_time_max(&self, now: MonotonicTime, revision: u64) -> Option<Duration> {
         match self.terms.grace_until(revision) {
             LeaseGracePeriod::Bounded(grace) => Some(with_margin(self.terms.lease_max(now) + grace)),
             LeaseGracePeriod::Never => None,
@@ -319,7 +293,7 @@ impl LeaseTracker {
             };
             let has_run_out = || match self.serving_time_max(now, removed.revision) {
                 Some(longest) => now >= removed.at + longest,
-                None => !removed.is_unproven && now >= removed.at + with_margin(self.terms.lease_max(now)),
+                None => now >= removed.at + with_margin(self.terms.lease_max(now)),
             };
             match self.leading.as_ref().map(|_| self.fence_status(node, removed.revision, now)) {
                 Some(FenceStatus::Waiting { .. }) => false,

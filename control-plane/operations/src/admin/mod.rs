@@ -7,7 +7,7 @@
 mod audit;
 mod authorities;
 mod bridges;
-mod certificates;
+pub(crate) mod certificates;
 mod cluster;
 mod commit_marker;
 mod compat;
@@ -211,6 +211,11 @@ impl AdminOperations {
         let reader = self.state.read().await?;
         self.access.check_not_withdrawn(&reader, permit.caller())?;
         Ok(reader)
+    }
+
+    /// Returns a revision whose fence covers every change so far.
+    async fn covering_revision(&self, permit: AuthorizationProof<'_>) -> Result<Revision, Error> {
+        Ok(Revision(self.read(permit).await?.applied()))
     }
 
     /// Authorizes an action on the contents of a tenant, and performs a linearizable read.

@@ -9,13 +9,14 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::cluster::ACTOR;
 use revoq_state::apply::BatchDryRun;
-use revoq_state::plan::{FirstUseMatch, FirstUsePlanner};
+use revoq_state::plan::FirstUsePlanner;
 use revoq_state::{Command, NewCertificate, Operation, query};
 use tracing::info;
 
 use super::NodeOperations;
 use super::registrations::{FailedRegistrations, PlannedRegistration};
 use super::workers::{LookupSnapshot, check_count};
+use crate::admin::certificates::first_use::plan_registration;
 
 /// The progress of one call.
 struct FirstUseBatch {
@@ -118,11 +119,9 @@ impl FirstUseBatch {
             }
         };
         leaf.set_device(&matched.tenant, &matched.device);
-        let registration = Some(self.planner.place(snapshot.reader, &matched)?);
-        let FirstUseMatch { tenant, authority, device, taken, .. } = matched;
-        let new = device::describe_parsed(tenant.clone(), device, Some(authority), parsed?, chain.leaf)?;
-        let certificate = Box::new(NewCertificate { registration, taken: Some(taken), ..new });
-        let operation = Operation::AddCertificate { certificate };
+        let tenant = matched.tenant.clone();
+        let operation =
+            plan_registration(snapshot.reader, &mut self.planner, matched, (parsed?, chain.leaf))?;
         dry_run.add(std::slice::from_ref(&operation))?;
         self.planned.push(PlannedRegistration { index, tenant, operation });
         Ok(())
@@ -135,8 +134,8 @@ impl FirstUseBatch {
         index: usize,
         issued: NewCertificate,
     ) -> Result<(), Error> {
-        if query::restored(snapshot.reader)?.is_some() || !query::has_format_4(snapshot.reader)? {
-            return Err(Error::Unavailable("the cluster is being restored or upgraded".to_owned()));
+        if query::restored(snapshot.reader)?.is_some() {
+            return Err(Error::Unavailable("the cluster is being restored".to_owned()));
         }
         self.leaves[index].set_device(&issued.tenant, &issued.device);
         let tenant = issued.tenant.clone();

@@ -23,6 +23,9 @@ impl NodeOperations {
         let state = self.operations.state.read().await?;
         let joined = query::node(&state, *node)?.and_then(|node| node.revision).unwrap_or_default();
         let lost = epoch::lost_by(&state, Revision(request.revision))?;
+        if lost.is_some() {
+            self.operations.cluster.fencing.links.reports.record_lost_view();
+        }
         let lost = lost.filter(|epoch| epoch.has_unknown_tail() && joined < epoch.first);
         // Only a node whose join was lost reports to a closed cluster. The time for the others begins later.
         if query::restored(&state)?.is_none() {

@@ -26,9 +26,6 @@ impl Cluster {
     /// wait for at most one batch.
     #[boxed]
     pub async fn import_crl(&self, actor: &str, mut import: CrlImport) -> Result<CrlImportReport, Error> {
-        // The migration indexes the intermediates that earlier releases registered.
-        self.migrate().await?;
-        self.finish_migration().await?;
         let mut retries = 0;
         loop {
             let reader = match self.propose_queued(actor, &mut import).await {
@@ -59,7 +56,6 @@ impl Cluster {
 
     /// Returns the state, its revision and the time for [`CrlImport::dry_run`] or [`CrlImport::check`].
     pub(crate) async fn read_for_crl(&self) -> Result<(StateReader, (Revision, Millis)), Error> {
-        self.require_feature_for_change(Feature::RevocationLists, true).await?;
         let reader = self.state.read().await?;
         let at = (Revision(reader.applied()), self.state.clock.stamp());
         Ok((reader, at))

@@ -18,6 +18,11 @@ use crate::error::Error;
 /// How long another replica may take to report its features and those of its brokers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A replica adds these names to the features that it reports, if it has a hold, and if a broker node has presented a
+/// revision that the latest recovery lost.
+pub(super) const HOLD: &str = "upgrade-hold";
+const LOST_VIEW: &str = "lost-view";
+
 /// The features that each node reported. Nodes that did not report are absent.
 #[derive(Default)]
 pub struct NodeFeatures(BTreeMap<u64, Vec<String>>);
@@ -26,6 +31,15 @@ impl NodeFeatures {
     /// Returns whether each node reported `name`.
     pub(super) fn support_for(&self, name: &str) -> BTreeMap<u64, bool> {
         self.0.iter().map(|(node, known)| (*node, known.iter().any(|known| known == name))).collect()
+    }
+
+    pub(super) fn any_reports(&self, name: &str) -> bool {
+        self.0.values().flatten().any(|known| known == name)
+    }
+
+    /// Whether a broker node has shown that the latest recovery lost a change.
+    pub fn has_lost_view(&self) -> bool {
+        self.any_reports(LOST_VIEW)
     }
 
     /// Returns the nodes whose report lacks a feature.
@@ -55,11 +69,18 @@ impl Cluster {
         let status = self.state.group.status();
         let others = status.members.iter().filter(|member| member.node != status.node);
         let mut known = self.local_broker_features();
-        known.0.insert(status.node, self.upgrade.reported_features());
+        known.0.insert(status.node, self.reported_features());
         for answer in join_all(others.map(|member| self.features_of(member))).await.into_iter().flatten() {
             known.0.extend(answer);
         }
         known
+    }
+
+    fn reported_features(&self) -> Vec<String> {
+        let flags = [(HOLD, self.upgrade.is_held()), (LOST_VIEW, self.fencing.links.reports.has_lost_view())];
+        let mut names = features::known();
+        names.extend(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name.to_owned()));
+        names
     }
 
     /// Returns the features of the brokers that this replica serves.
@@ -73,7 +94,7 @@ impl Cluster {
     pub(crate) fn features_for_peer(&self) -> v1::PeerFeaturesReply {
         let brokers = self.local_broker_features().0.into_iter();
         v1::PeerFeaturesReply {
-            features: self.upgrade.reported_features(),
+            features: self.reported_features(),
             brokers: brokers.map(|(node, features)| v1::BrokerFeatures { node, features }).collect(),
         }
     }
@@ -102,48 +123,10 @@ impl Cluster {
         })
     }
 
-    /// Rejects the first use of a feature while a node may not support it, or the upgrade is on hold.
-    #[boxed]
-    pub async fn require_feature(&self, feature: Feature) -> Result<(), Error> {
-        if self.state.is_in_use(feature) {
-            return Ok(());
-        }
-        // A node that is down can return only if it supports the features in use, and so those of earlier releases.
-        if self.newest_release_in_use() > Some(feature.release()) {
-            return self.require_feature_for_query(feature).await;
-        }
-        let known = self.node_features().await;
-        self.require_support(feature, &known).await?;
-        self.reject_if_postponed(feature, &known).await
-    }
-
     /// Fails if a replica or a leased broker node may not support a feature.
     pub(super) async fn require_support(&self, feature: Feature, known: &NodeFeatures) -> Result<(), Error> {
         let mut behind = self.unreported_nodes(known).await?;
         behind.extend(known.without(feature));
-        reject_unsupported(feature, &behind, &query::nodes(&self.state.stale_read()?)?)
-    }
-
-    /// Like [`Cluster::require_feature`], but a dry run tolerates nodes that are down.
-    #[boxed]
-    pub async fn require_feature_for_change(&self, feature: Feature, dry_run: bool) -> Result<(), Error> {
-        if dry_run && self.require_feature_for_query(feature).await.is_ok() {
-            if !self.is_final(feature.release()) {
-                self.reject_if_postponed(feature, &self.node_features().await).await?;
-            }
-            return Ok(());
-        }
-        self.require_feature(feature).await
-    }
-
-    /// Rejects a query that a running node would misread. Unlike [`Cluster::require_feature`], it
-    /// tolerates nodes that are down, because a query leaves nothing in the log for them to apply.
-    #[boxed]
-    pub async fn require_feature_for_query(&self, feature: Feature) -> Result<(), Error> {
-        if self.state.is_in_use(feature) {
-            return Ok(());
-        }
-        let behind = self.node_features().await.without(feature);
         reject_unsupported(feature, &behind, &query::nodes(&self.state.stale_read()?)?)
     }
 

@@ -1,8 +1,8 @@
 //! Driver: background maintenance of the credential state, which takes many commands.
 //!
-//! The leader migrates the rows of earlier releases, and links certificates to the authorities that were trusted
-//! after them. An operation that depends on either task completes that task first. The leader also confirms the time
-//! after a recovery.
+//! The leader repairs and indexes rows, and links certificates to the authorities that were trusted
+//! after them. An operation that depends on the links completes them first. The leader also confirms the time
+//! after a recovery, and finalizes upgrades.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use revoq_credentials::{Authority, Revision, TenantName};
+use revoq_state::certificates::ExpiryCommand;
 use revoq_state::cluster::epoch::{self, RecoveryStep};
 use revoq_state::plan::{self, MissingAuthorityLink, MissingLinkScan};
 use revoq_state::{Operation, query};
@@ -18,8 +19,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::blocking::run_blocking;
-use crate::cluster::compat::migrations;
-use crate::cluster::tenant_locks::TenantLocks;
 use crate::cluster::{ACTOR, Cluster};
 use crate::error::Error;
 
@@ -28,21 +27,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The result of linking.
 #[derive(Default)]
 pub struct AuthorityLinkingResult {
-    /// Certificates of the authority's own tenant that are newly linked to it.
-    pub certificates: u64,
     /// The revision of the last link; zero if there was none.
     pub revision: Revision,
     /// Every certificate was examined.
     pub is_complete: bool,
-}
-
-/// Orders the linking that a replica does for each tenant.
-#[derive(Default)]
-pub struct LinkingLocks {
-    /// Held while new first-use templates are applied, so that other requests do not repeat the scan.
-    templates: TenantLocks,
-    /// Held for one page of certificates, so that concurrent requests do not fill the log ahead of other tenants' changes.
-    commands: TenantLocks,
 }
 
 /// Runs until `stop`.
@@ -64,7 +52,7 @@ pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
 /// Returns whether there was something to do.
 async fn step(cluster: &Cluster) -> Result<bool, Error> {
     if !cluster.state.group.leadership().borrow().is_leader
-        || query::cluster(&cluster.state.stale_read()?)?.is_none()
+        || !query::has_format_4(&cluster.state.stale_read()?)?
     {
         return Ok(false);
     }
@@ -72,10 +60,11 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
         cluster.propose(ACTOR, RecoveryStep::ConfirmTime.into()).await??;
     }
     if query::needs_repair(&cluster.state.stale_read()?, cluster.state.clock.stamp())? {
-        return migrations::repair(cluster).await;
+        cluster.propose(ACTOR, Operation::Repair {}).await??;
+        return Ok(true);
     }
     let Some(authority) = query::next_to_link(&cluster.state.stale_read()?, None)? else {
-        return migrations::after_linking(cluster).await;
+        return Ok(cluster.index_expiry().await? || cluster.finalize_if_due().await?);
     };
     if query::has_alias_update(&cluster.state.stale_read()?, &authority)? {
         cluster.apply_templates(&authority).await?;
@@ -86,6 +75,16 @@ async fn step(cluster: &Cluster) -> Result<bool, Error> {
 }
 
 impl Cluster {
+    /// Indexes the next certificates by expiry time. Returns false if the index was complete.
+    #[boxed]
+    pub async fn index_expiry(&self) -> Result<bool, Error> {
+        if query::expiry::is_indexed(&self.state.stale_read()?)? {
+            return Ok(false);
+        }
+        self.propose(ACTOR, Operation::Expiry(ExpiryCommand::BuildIndex)).await??;
+        Ok(true)
+    }
+
     /// Links the certificates below an authority, examining at most `pages_max` pages of them.
     #[boxed]
     pub async fn link(
@@ -95,7 +94,6 @@ impl Cluster {
         pages_max: usize,
     ) -> Result<AuthorityLinkingResult, Error> {
         let mut linked = AuthorityLinkingResult::default();
-        self.finish_migration().await?;
         let scanned = Revision(self.state.read().await?.applied());
         let mut scan = self.link_scan(authority).await?;
         for _ in 0..pages_max {
@@ -106,14 +104,12 @@ impl Cluster {
                 linked.is_complete = true;
                 break;
             };
-            linked.certificates +=
-                links.iter().filter(|link| link.leads_to(authority) && !link.is_overlap()).count() as u64;
             if !links.is_empty() {
-                let _guard = self.linking.commands.of(&authority.tenant).lock_owned().await;
+                let _guard = self.linking.of(&authority.tenant).lock_owned().await;
                 linked.revision = linked.revision.max(self.write_links(actor, links).await?);
             }
         }
-        if linked.is_complete && self.state.has_link_indexes() {
+        if linked.is_complete {
             self.finish_linking(actor, authority, scanned).await?;
         }
         Ok(linked)
@@ -122,7 +118,7 @@ impl Cluster {
     /// Reports a complete scan, which also applies new templates to the next certificates. Returns false if that needs a later scan.
     async fn finish_linking(&self, actor: &str, of: &Authority, scanned: Revision) -> Result<bool, Error> {
         let (tenant, authority, scanned) = (of.tenant.clone(), of.name.clone(), Some(scanned));
-        let _guard = self.linking.commands.of(&tenant).lock_owned().await;
+        let _guard = self.linking.of(&tenant).lock_owned().await;
         Ok(self.propose(actor, Operation::FinishLinking { tenant, authority, scanned }).await??.changed > 0)
     }
 
@@ -143,13 +139,8 @@ impl Cluster {
         }
     }
 
-    /// Applies the new first-use templates of an authority, without waiting for the leader's work for other tenants.
-    #[boxed]
-    pub async fn apply_templates(&self, authority: &Authority) -> Result<(), Error> {
-        if !query::has_alias_update(&self.state.read().await?, authority)? {
-            return Ok(());
-        }
-        let _guard = self.linking.templates.of(&authority.tenant).lock_owned().await;
+    /// Applies first-use templates that were set in a recovered cluster before format 5.
+    pub(super) async fn apply_templates(&self, authority: &Authority) -> Result<(), Error> {
         while query::has_alias_update(&self.state.read().await?, authority)? {
             let scanned = Revision(self.state.stale_read()?.applied());
             self.link(ACTOR, authority, usize::MAX).await?;
@@ -160,8 +151,7 @@ impl Cluster {
         Ok(())
     }
 
-    #[boxed]
-    pub async fn link_scan(&self, authority: &Authority) -> Result<MissingLinkScan, Error> {
+    async fn link_scan(&self, authority: &Authority) -> Result<MissingLinkScan, Error> {
         let (reader, authority) = (self.state.read().await?, authority.clone());
         run_blocking(move || Ok(MissingLinkScan::new(&reader, &authority)?)).await
     }
@@ -171,10 +161,8 @@ impl Cluster {
     pub async fn write_links(
         &self,
         actor: &str,
-        mut links: Vec<MissingAuthorityLink>,
+        links: Vec<MissingAuthorityLink>,
     ) -> Result<Revision, Error> {
-        let notes_overlaps = self.state.has_link_indexes();
-        links.retain(|link| notes_overlaps || !link.is_overlap());
         // The audit log of one tenant must not name the administrators of another.
         let actor = if links.iter().any(MissingAuthorityLink::is_overlap) { ACTOR } else { actor };
         let mut revision = Revision(0);

@@ -3,9 +3,6 @@
 //! A broker reports its mesh address on its watch stream, and the leader receives it with each lease renewal.
 //! The leader updates rows that differ, and clears the address of a node that is gone. It stores at most
 //! [`MESH_NODES_MAX`] addresses. A broker node that finds the mesh full without itself accepts no clients.
-//!
-//! The first address puts [`Feature::Mesh`] in use. While a node does not support that feature, nothing is
-//! written, and the leader retries at its next check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::iter;
 use revoq_credentials::limits::MESH_NODES_MAX;
-use revoq_credentials::{Feature, Node, NodeId, NodeKind};
+use revoq_credentials::{Node, NodeId, NodeKind};
 use revoq_state::{Operation, query};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -55,10 +52,6 @@ pub(crate) async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
 
 async fn adjust(cluster: &Cluster, refused: &mut BTreeSet<NodeId>) -> Result<(), Error> {
     let due = due(cluster, refused)?;
-    if due.is_empty() {
-        return Ok(());
-    }
-    cluster.require_feature(Feature::Mesh).await?;
     let propose = |operation| async move {
         match cluster.propose(ACTOR, operation).await {
             Ok(Ok(_)) => {}

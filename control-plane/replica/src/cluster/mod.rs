@@ -4,7 +4,6 @@ mod absent_brokers;
 mod authority;
 pub mod backup;
 pub mod bootstrap;
-mod compat;
 pub(crate) mod crl_import;
 pub mod features;
 pub mod join;
@@ -12,7 +11,8 @@ pub mod keys;
 pub mod maintenance;
 pub mod membership;
 pub(crate) mod mesh;
-pub mod node_fencing;
+pub(crate) mod migration;
+pub(crate) mod node_fencing;
 pub mod recovery;
 pub(crate) mod removal;
 pub(crate) mod stored_fences;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
 use revoq_consensus::Status;
-use revoq_credentials::{Millis, Outcome, Refusal, Revision};
+use revoq_credentials::{Feature, Millis, Outcome, Refusal, Revision};
 use revoq_pki::Keyring;
 use revoq_proto::v1;
 use revoq_state::{Command, IdempotentRequest, Operation, query};
@@ -59,7 +59,8 @@ pub struct Cluster {
     /// The shared secrets that this replica accepts.
     pub secrets: v1::SecretDigests,
     pub upgrade: upgrade::UpgradeGate,
-    pub linking: maintenance::LinkingLocks,
+    /// Held for one page of certificates, so that linking does not fill the log ahead of other tenants' changes.
+    pub(crate) linking: tenant_locks::TenantLocks,
 }
 
 impl Cluster {
@@ -93,11 +94,23 @@ impl Cluster {
             idempotency: once,
             original_time,
         };
-        for feature in command.features() {
-            self.require_feature(feature).await?;
+        if !self.is_final() && query::needs_migration(&self.state.stale_read()?)? {
+            // This fails unless the local state was merely behind.
+            self.state.read().await?;
+        }
+        if command.features().any(|feature| feature == Feature::LATEST) {
+            self.require_upgrade().await?;
         }
         let proposed = self.state.group.propose(command.encode()).await?;
         Ok((Revision(proposed.index), decode_response(&proposed.response)?))
+    }
+
+    /// Commits a step to a later format. The caller has checked that the nodes support it.
+    async fn change_format(&self, operation: Operation) -> Result<(), Error> {
+        self.state.verify_time().await;
+        let command = Command::new(ACTOR, self.state.clock.stamp(), operation);
+        decode_response(&self.state.group.propose(command.encode()).await?.response)??;
+        Ok(())
     }
 
     /// Returns whether a replica is known to be a member of no group. Only the message log's leader can know

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_recursion::async_recursion as boxed;
 use futures_util::StreamExt;
 use futures_util::stream::iter;
-use revoq_credentials::{Feature, NodeFenceStep};
+use revoq_credentials::NodeFenceStep;
 use revoq_state::Operation;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -17,14 +17,14 @@ use crate::error::Error;
 
 /// The delay between checks. A fenced node that returns waits this long for the reversal.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The delay after a failure, such as a node that does not support the feature.
+/// The delay after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of concurrent proposals, which share writes to the log on disk.
 const CONCURRENT_PROPOSALS: usize = 16;
 
 /// Runs until `stop`.
 #[boxed]
-pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
+pub(crate) async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
     let mut leadership = cluster.state.group.leadership();
     let work = async {
         while leadership.wait_for(|now| now.is_leader).await.is_ok() {
@@ -38,21 +38,7 @@ pub async fn run(cluster: Arc<Cluster>, stop: CancellationToken) {
     stop.run_until_cancelled(work).await;
 }
 
-/// Puts the feature in use. Fails if a node does not support it.
-#[boxed]
-pub async fn enable(cluster: &Cluster) -> Result<(), Error> {
-    cluster.propose(ACTOR, Operation::UseFeature { name: Feature::NodeFencing.name().to_owned() }).await??;
-    Ok(())
-}
-
 async fn step(cluster: &Cluster) -> Result<(), Error> {
-    if !cluster.state.is_in_use(Feature::NodeFencing) {
-        // Enabling needs every replica, so it cannot wait for the outage in which it is needed.
-        if cluster.state.allows_automatic_features() {
-            enable(cluster).await?;
-        }
-        return Ok(());
-    }
     let due = cluster.fencing.leases.due_fence_steps().await;
     let due = due.map_err(|status| Error::Unavailable(status.message().to_owned()))?;
     let propose = |operation: Operation| async move {

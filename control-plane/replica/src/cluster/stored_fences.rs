@@ -50,7 +50,6 @@ async fn store_fences(cluster: &Arc<Cluster>) -> Result<(), Error> {
     let after = resume_revision(cluster)?;
     let mut events = pin!(cluster.fencing.events(after));
     let mut batch = CompletedFenceBatch::default();
-    let mut migration_end = None;
     loop {
         let wait = batch.deadline.map_or(Duration::MAX, |due| due.saturating_duration_since(Instant::now()));
         let Ok(event) = timeout(wait, events.next()).await else {
@@ -58,12 +57,7 @@ async fn store_fences(cluster: &Arc<Cluster>) -> Result<(), Error> {
             continue;
         };
         let Some(event) = event.transpose().map_err(unavailable)? else { return Ok(()) };
-        if migration_end.is_none() {
-            migration_end = query::migration_end(&cluster.state.stale_read()?)?;
-        }
-        // The fences of earlier revisions may depend on the fence of this one.
-        let ends_migration = migration_end == Some(event.revision);
-        if event.is_awaited() || ends_migration {
+        if event.is_awaited() {
             let mut ending = pin!(await_fence(cluster, event.revision));
             let fence = match timeout(BATCH_WINDOW, &mut ending).await {
                 Ok(fence) => fence?,
@@ -76,9 +70,6 @@ async fn store_fences(cluster: &Arc<Cluster>) -> Result<(), Error> {
             if let Some(fence) = fence {
                 batch.fences.push(fence);
                 batch.deadline.get_or_insert(Instant::now() + BATCH_WINDOW);
-            } else if ends_migration {
-                // Fence events wait for this fence, so the next attempt evaluates it again.
-                return batch.flush(cluster).await;
             }
         }
         batch.until = event.revision;
@@ -139,9 +130,7 @@ async fn await_fence(cluster: &Cluster, revision: Revision) -> Result<Option<Kep
     while let Some(update) = updates.next().await {
         let FenceUpdate { nodes, complete, .. } = update.map_err(unavailable)?;
         if complete {
-            let stores_exits = cluster.state.stores_exits();
-            let storable = |node: FenceNode| FenceNode { exited: node.exited && stores_exits, ..node };
-            let nodes: Option<_> = nodes.into_iter().map(storable).map(to_stored_node).collect();
+            let nodes: Option<_> = nodes.into_iter().map(to_stored_node).collect();
             return Ok(nodes.map(|nodes| KeptFence { revision, nodes }));
         }
     }

@@ -1,6 +1,6 @@
 //! Decides when an upgrade becomes final.
 //!
-//! An upgrade is final once any feature of the new release is in use. The previous release must be able to read
+//! An upgrade is final once the feature of the new release is in use. The previous release must be able to read
 //! the state until then, so a hold is not stored: it is part of a replica's configuration.
 
 use std::sync::Arc;
@@ -9,21 +9,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
 use revoq_credentials::Feature;
-use revoq_credentials::features::Release;
-use revoq_state::{Command, Operation};
+use revoq_state::{Operation, query};
 
+use super::Cluster;
 use super::absent_brokers::{ABSENCE_MINUTES, AbsentBrokers};
-use super::features::NodeFeatures;
-use super::{ACTOR, Cluster};
+use super::features::{HOLD, NodeFeatures};
 use crate::blocking::run_blocking;
 use crate::error::Error;
-use crate::state::machine::decode_response;
-
-/// A replica with a hold adds this name to the features that it reports. Earlier releases ignore it.
-const HOLD: &str = "upgrade-hold";
-
-/// The features of this release that need no migration of the credential state, and that finalizing enables.
-pub const FINAL_FEATURES: [Feature; 2] = [Feature::IncrementalMaintenance, Feature::CompleteDelivery];
 
 /// One replica's reasons to postpone the features of a new release.
 pub struct UpgradeGate {
@@ -41,43 +33,29 @@ impl UpgradeGate {
         self.is_held.store(false, Ordering::Relaxed);
     }
 
-    /// Returns the names that this replica reports to the others.
-    pub(super) fn reported_features(&self) -> Vec<String> {
-        let mut names = revoq_credentials::features::known();
-        names.extend(self.is_held.load(Ordering::Relaxed).then(|| HOLD.to_owned()));
-        names
+    pub(super) fn is_held(&self) -> bool {
+        self.is_held.load(Ordering::Relaxed)
     }
 }
 
 impl Cluster {
-    /// Whether the features in use already exclude every release before `release`.
-    pub fn is_final(&self, release: Release) -> bool {
-        self.newest_release_in_use() >= Some(release)
+    /// Whether the previous release is excluded.
+    pub fn is_final(&self) -> bool {
+        self.state.is_in_use(Feature::LATEST)
     }
 
-    pub(super) fn newest_release_in_use(&self) -> Option<Release> {
-        Feature::ALL.into_iter().filter(|feature| self.state.is_in_use(*feature)).map(Feature::release).max()
-    }
-
-    /// Returns why a feature must wait even if every running node supports it, and how to proceed.
+    /// Returns why the upgrade must wait even if every running node has it, and how to proceed.
     #[boxed]
-    pub async fn postponement(
-        &self,
-        feature: Feature,
-        known: &NodeFeatures,
-    ) -> Result<Option<String>, Error> {
-        if self.is_final(feature.release()) {
-            return Ok(None);
-        }
-        if known.support_for(HOLD).into_values().any(|is_held| is_held) {
+    pub async fn postponement(&self, known: &NodeFeatures) -> Result<Option<String>, Error> {
+        if known.any_reports(HOLD) {
             return Ok(Some(
                 "the upgrade is on hold, so that it can be rolled back; once every node is upgraded, run \
                  `revoqctl cluster finalize-upgrade`"
                     .to_owned(),
             ));
         }
-        // The broker nodes in a backup may be long gone, and its replay needs the migrations.
-        if !waits_for_absent_brokers(feature) || !self.state.is_open() {
+        // The broker nodes in a backup may be long gone.
+        if !self.state.is_open() {
             return Ok(None);
         }
         let (reader, now) = (self.state.stale_read()?, self.state.clock.now());
@@ -93,14 +71,27 @@ impl Cluster {
         }))
     }
 
-    pub(super) async fn reject_if_postponed(
-        &self,
-        feature: Feature,
-        known: &NodeFeatures,
-    ) -> Result<(), Error> {
-        self.postponement(feature, known).await?.map_or(Ok(()), |reason| {
+    /// Fails unless the upgrade is final, or may become final without an administrator.
+    #[boxed]
+    pub async fn require_upgrade(&self) -> Result<(), Error> {
+        if self.is_final() {
+            return Ok(());
+        }
+        let (feature, known) = (Feature::LATEST, self.node_features().await);
+        self.require_support(feature, &known).await?;
+        self.postponement(&known).await?.map_or(Ok(()), |reason| {
             Err(Error::Precondition(format!("nothing changed: this needs {feature}, but {reason}")))
         })
+    }
+
+    /// The leader's periodic attempt to make the upgrade final.
+    pub(super) async fn finalize_if_due(&self) -> Result<bool, Error> {
+        // Until an upgraded broker node connects, the others may merely be slow to reconnect.
+        if self.is_final() || !self.is_supported_by_a_broker(Feature::LATEST).await {
+            return Ok(false);
+        }
+        self.require_upgrade().await?;
+        self.finalize_upgrade().await
     }
 
     /// Makes the upgrade final despite a hold or absent broker nodes. Returns `false` if it already was.
@@ -110,24 +101,15 @@ impl Cluster {
     #[boxed]
     pub async fn finalize_upgrade(&self) -> Result<bool, Error> {
         self.state.read().await?;
-        if self.is_final(Release::CURRENT) {
+        if self.is_final() {
             return Ok(false);
         }
-        let known = self.node_features().await;
-        for feature in FINAL_FEATURES {
-            self.require_support(feature, &known).await?;
+        let next_update = || Ok::<_, Error>(query::next_alias_update(&self.state.stale_read()?, None)?);
+        while let Some(authority) = next_update()? {
+            self.apply_templates(&authority).await?;
         }
-        for feature in FINAL_FEATURES {
-            let operation = Operation::UseFeature { name: feature.name().to_owned() };
-            let command = Command::new(ACTOR, self.state.clock.stamp(), operation);
-            decode_response(&self.state.group.propose(command.encode()).await?.response)??;
-        }
+        self.require_support(Feature::LATEST, &self.node_features().await).await?;
+        self.change_format(Operation::UseFeature { name: Feature::LATEST.name().to_owned() }).await?;
         Ok(true)
     }
-}
-
-/// Among the features of earlier releases, only those wait that can end a rollback without an administrator.
-fn waits_for_absent_brokers(feature: Feature) -> bool {
-    feature.release() == Release::CURRENT
-        || matches!(feature, Feature::Mesh | Feature::DurableRevocation | Feature::Batches)
 }

@@ -61,7 +61,7 @@ impl MessageLogMetrics {
         );
         let help = "Session takeovers that this leader ended without a report from the previous node";
         registry.register("messages_takeover_timeouts", help, self.takeover_timeouts.clone());
-        let help = "Fence events that this leader holds until their denials are checked";
+        let help = "Always 0, because no fence event is held";
         registry.register("messages_held_fence_events", help, self.held_fences.clone());
         registry.register("messages_entries", "Message log entries applied as leader", entries.clone());
         registry.register(

@@ -84,8 +84,6 @@ pub enum LimitKind {
     RevocationConnections,
     /// CRL and OCSP requests above the rate limit.
     RevocationRequests,
-    /// Checks of denials for fence events that waited for those of other tenants.
-    FenceChecks,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -116,6 +114,8 @@ pub struct ReplicaCounters {
 
 impl ReplicaCounters {
     pub fn register(&self, registry: &mut Registry) {
+        // This series is released, although nothing counts in it.
+        self.named_limit("fence_checks", 0);
         let ReplicaCounters {
             bridges,
             webhooks,
@@ -187,7 +187,6 @@ impl ReplicaCounters {
             LimitKind::SsoExchanges => "sso_exchanges",
             LimitKind::RevocationConnections => "revocation_connections",
             LimitKind::RevocationRequests => "revocation_requests",
-            LimitKind::FenceChecks => "fence_checks",
         };
         if times > 0 {
             self.named_limit(name, u64::try_from(times).unwrap_or(u64::MAX));

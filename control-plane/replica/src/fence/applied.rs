@@ -10,9 +10,9 @@ use revoq_state::query;
 use crate::clock::moment;
 use crate::error::Error;
 use crate::fence::watch::{AppliedState, ChangeRowSource, ChangeRows, ViewSnapshotReader};
-use crate::state::AWAITS_REPLAY;
 use crate::state::feed::FeedEvent;
 use crate::state::machine::CredentialStateMachine;
+use crate::state::why_closed;
 
 /// How long after a recovery broker nodes may have to wait for the reports of others, in milliseconds.
 const REPORTING_PERIOD_MS: u64 = 10 * 60 * 1_000;
@@ -54,11 +54,16 @@ impl AppliedState for AppliedCredentialState {
     }
 
     fn why_closed(&self) -> Result<Option<&'static str>, Error> {
-        Ok(query::restored(&self.group.reader()?)?.map(|_| AWAITS_REPLAY))
+        why_closed(&self.group.reader()?)
     }
 
     fn is_of_earlier_epoch(&self, revision: u64) -> Result<bool, Error> {
         Ok(epoch::is_earlier(&self.group.reader()?, Revision(revision))?)
+    }
+
+    fn is_lost(&self, revision: u64) -> Result<bool, Error> {
+        let epoch = epoch::current(&self.group.reader()?)?;
+        Ok(epoch.is_some_and(|epoch| (epoch.kept.0 + 1..epoch.first.0).contains(&revision)))
     }
 
     fn expected_reporters(&self, now: Millis) -> Result<Option<Vec<NodeId>>, Error> {
@@ -69,6 +74,9 @@ impl AppliedState for AppliedCredentialState {
         let Some(epoch) = recent.filter(|epoch| epoch.lost_log.is_some() || epoch.archive.is_some()) else {
             return Ok(None);
         };
+        if epoch::lost_nothing(&reader, &epoch)? {
+            return Ok(None);
+        }
         let mut nodes = query::nodes(&reader)?;
         nodes.retain(|node| node.kind == NodeKind::Broker && node.revision < Some(epoch.first));
         Ok(Some(nodes.iter().map(|node| node.id).collect()))

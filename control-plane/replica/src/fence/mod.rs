@@ -1,8 +1,6 @@
 //! Streams changes to broker nodes, grants their leases, and tracks fences.
 
 pub mod applied;
-pub(crate) mod compat;
-mod doubts;
 pub mod lease;
 pub mod leaving_brokers;
 mod progress;
@@ -12,7 +10,6 @@ pub mod stored;
 pub mod watch;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use futures_util::stream::Stream;
 use revoq_credentials::{Event, NodeId};
@@ -28,7 +25,6 @@ use crate::state::machine::CredentialStateMachine;
 use crate::tasks::Tasks;
 use applied::AppliedCredentialState;
 use lease::LeaseKeeper;
-pub(crate) use progress::MAY_BE_IN_DOUBT;
 use relay::LeaderRelay;
 pub use status::may_serve;
 use watch::{MessageTaps, UsageReportBatcher, WatchContext, WatcherRegistry};
@@ -44,8 +40,6 @@ pub struct Fencing {
     pub watchers: Arc<WatcherRegistry>,
     pub links: Arc<WatchContext>,
     pub tasks: Tasks,
-    /// The audit entries up to this number show no recovery by an earlier release.
-    audit_searched: AtomicU64,
 }
 
 impl Fencing {
@@ -78,15 +72,7 @@ impl Fencing {
             counts: counts.clone(),
             features: Arc::clone(features),
         });
-        Fencing {
-            state: state.clone(),
-            feed,
-            leases,
-            watchers,
-            links,
-            tasks,
-            audit_searched: AtomicU64::new(0),
-        }
+        Fencing { state: state.clone(), feed, leases, watchers, links, tasks }
     }
 
     /// Serves the watch stream of a broker node.

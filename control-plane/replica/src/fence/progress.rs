@@ -16,7 +16,6 @@ use tracing::debug;
 
 use crate::error::Error;
 use crate::fence::Fencing;
-use crate::fence::compat::older_leader;
 use crate::fence::stored::stored_fence;
 
 /// How long a fence waits for a leader before it gives up.
@@ -24,10 +23,6 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The delay between attempts. An election takes a few hundred milliseconds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Response metadata from the leader: the revision [may be in doubt](revoq_state::plan::may_be_in_doubt), which a
-/// follower may only see once it has applied that revision.
-pub(crate) const MAY_BE_IN_DOUBT: &str = "revoq-may-be-in-doubt";
 
 type FenceUpdateStream = Pin<Box<dyn Stream<Item = Result<v1::FenceUpdate, Status>> + Send>>;
 
@@ -40,7 +35,6 @@ struct FenceSubscription {
 
 impl Fencing {
     /// Streams the fence of a revision. Fails immediately if the revision is not committed, or was lost.
-    /// Afterwards, the local state shows whether it [may be in doubt](revoq_state::plan::may_be_in_doubt).
     pub async fn fence(
         self: &Arc<Self>,
         Revision(revision): Revision,
@@ -93,7 +87,7 @@ fn is_retryable(status: &Status) -> bool {
 /// Returns the stored fence, or else follows it at the leader, waiting for an election if necessary.
 async fn open_updates(fencing: &Arc<Fencing>, revision: u64) -> Result<FenceUpdateStream, Status> {
     if let Some(over) = stored_fence(&fencing.state, revision)? {
-        return Ok(Box::pin(once(ready(Ok(older_leader::check_stored(fencing, over)?)))));
+        return Ok(Box::pin(once(ready(Ok(over)))));
     }
     let lost = epoch::lost_by(&fencing.state.stale_read()?, Revision(revision)).map_err(Error::from)?;
     if let Some(epoch::Epoch { time, kept, .. }) = lost {
@@ -121,15 +115,5 @@ async fn at_leader(fencing: &Arc<Fencing>, revision: u64) -> Result<FenceUpdateS
     }
     let address = leadership.leader_address.ok_or_else(|| Status::unavailable("no leader is known"))?;
     let updates = fencing.state.peers.client(&address)?.fence(v1::PeerFenceRequest { revision }).await?;
-    if updates.metadata().contains_key(MAY_BE_IN_DOUBT) {
-        fencing.state.including(Revision(revision)).await?;
-    }
-    if !older_leader::is_older(fencing, &address).await? {
-        return Ok(Box::pin(updates.into_inner()));
-    }
-    let fencing = Arc::clone(fencing);
-    Ok(Box::pin(updates.into_inner().then(move |update| {
-        let fencing = Arc::clone(&fencing);
-        async move { older_leader::check_relayed(&fencing, update?).await }
-    })))
+    Ok(Box::pin(updates.into_inner()))
 }

@@ -91,11 +91,14 @@ struct RecoveryRun {
 impl RecoveryRun {
     async fn perform_all(&mut self, initialize: Operation, order: Order) -> Result {
         self.commit(initialize).await?;
+        for operation in workload::migration() {
+            self.commit(operation).await?;
+        }
         self.confirm().await?;
         let script = workload::script();
         let mut operations = script.clone();
         for _ in 0..script.len() {
-            let first = if order == Order::Mixed { 1 } else { script.len() };
+            let first = if order == Order::Mixed { 2 } else { script.len() };
             let sample = script[self.random.random_range(0..script.len())].clone();
             operations.insert(self.random.random_range(first..=operations.len()), sample);
         }

@@ -28,10 +28,26 @@ use crate::clock::Clock;
 const STEP_MS: u64 = USE_RESOLUTION_MS;
 const REASON: RevocationReason = RevocationReason::Unspecified;
 
-/// The samples, and the steps that they leave to the model. The script starts in the first format.
+/// Nothing is archived before these operations. The migration makes a rematch of their CRL source due.
+pub(super) fn migration() -> [Operation; 4] {
+    [
+        Operation::CreateTenant { name: name("migrated") },
+        on_migrated_source(CrlStep::Configure { config: fixtures::config(0) }),
+        Operation::Repair {},
+        Operation::MigrateToFormat4 { has_unknown_brokers: false },
+    ]
+}
+
+fn on_migrated_source(step: CrlStep) -> Operation {
+    step.on(&name("migrated"), &name("list"))
+}
+
+/// The samples, and the steps that they leave to the model. The script follows the [`migration`].
 pub(super) fn script() -> Vec<Operation> {
     let (old, new) = (leaf(12, "d"), leaf(13, "d"));
-    let mut script = Vec::new();
+    let from = revoq_rows::decode(&revoq_rows::encode(&[Revision(0)])).expect("the start of a rematch");
+    let batch = CrlBatch { entries: Vec::new(), are_issuers: false };
+    let mut script = vec![on_migrated_source(CrlStep::Rematch { from, to: None, batch })];
     for (_, sample) in samples::all() {
         let following = match sample {
             Operation::SetEvents(_) => {
@@ -91,7 +107,7 @@ fn jwt_steps() -> Vec<Operation> {
     steps.map(|step| step.on(&t(), &name("provider"))).into()
 }
 
-/// The migration makes a rematch due. [`adapt_crl_step`] fills in the revisions and times.
+/// [`adapt_crl_step`] fills in the revisions and times.
 fn crl_steps() -> Vec<Operation> {
     let (scope, unknown) = (CrlScope::of(&[0x30, 0]).expect("an empty sequence is a scope"), Revision(0));
     let header = CrlHeader {
@@ -103,15 +119,10 @@ fn crl_steps() -> Vec<Operation> {
         this_update: START,
         next_update: None,
     };
-    let from = revoq_rows::decode(&revoq_rows::encode(&[unknown])).expect("the start of a rematch");
-    let batch = |entries| CrlBatch { entries, are_issuers: false };
+    let entries = vec![fixtures::entry(&leaf(18, "d").serial, Some(REASON))];
     let steps = [
-        CrlStep::Rematch { from, to: None, batch: batch(Vec::new()) },
         CrlStep::Begin { header, entries: 1 },
-        CrlStep::Write {
-            begun: unknown,
-            batch: batch(vec![fixtures::entry(&leaf(18, "d").serial, Some(REASON))]),
-        },
+        CrlStep::Write { begun: unknown, batch: CrlBatch { entries, are_issuers: false } },
         CrlStep::Finish { begun: unknown, entries: 1 },
         CrlStep::UpdateLockout {},
         CrlStep::DescribeScope { scope },

@@ -14,9 +14,8 @@ use revoq_lease::MonotonicTime;
 use revoq_pki::{Keyring, open_ticket_keys};
 use revoq_proto::convert::event_for_broker;
 use revoq_rows::{ReadError, Reader};
-use revoq_state::cluster::epoch::{self, PastSetting};
+use revoq_state::cluster::epoch::{self};
 use revoq_state::cluster::key_rotation::{KeyRotationStep, SealingKeyId};
-use revoq_state::compat::NodeHistory;
 use revoq_state::{Command, Operation, apply, query};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -39,16 +38,6 @@ pub(crate) struct SettingChange {
     pub value: String,
 }
 
-/// The history of lease settings and nodes, as of the start of this replica or its last snapshot.
-#[derive(Debug)]
-pub(crate) struct LeaseHistory {
-    pub revision: u64,
-    /// Every value that the lease settings may have had.
-    pub settings: Vec<PastSetting>,
-    /// Present before format 4.
-    pub nodes: Option<NodeHistory>,
-}
-
 /// Records which parts of the state have changed. Updated before any watcher is woken.
 #[derive(Debug, Default)]
 pub struct ChangeTracker {
@@ -56,9 +45,8 @@ pub struct ChangeTracker {
     nodes: watch::Sender<u64>,
     /// When the ticket keys were last rotated, in wall-clock milliseconds.
     ticket_keys: AtomicU64,
-    /// How often the whole state was replaced by a snapshot.
+    /// How often the whole state was replaced by a snapshot, or migrated.
     restored: AtomicU64,
-    lease_history: Mutex<Option<LeaseHistory>>,
     settings: Mutex<VecDeque<SettingChange>>,
     /// Broker nodes that are removed and have stopped serving.
     gone: Mutex<Vec<u64>>,
@@ -82,11 +70,6 @@ impl ChangeTracker {
 
     pub fn restored(&self) -> u64 {
         self.restored.load(Ordering::SeqCst)
-    }
-
-    /// Returns the history if the state was loaded or replaced since the last call.
-    pub(crate) fn take_lease_history(&self) -> Option<LeaseHistory> {
-        self.lease_history.lock().take()
     }
 
     /// Returns the setting changes since the last call, in order.
@@ -212,6 +195,7 @@ impl Machine for CredentialStateMachine {
                 | Operation::RemoveNode { .. }
                 | Operation::FenceNode { .. }
                 | Operation::MigrateToFormat4 { .. }
+                | Operation::Recovery(epoch::RecoveryStep::OpenWithoutLoss)
                 | Operation::FoundMessages { .. }
                 | Operation::Resize { .. }
         ) || matches!(&command.operation, Operation::SetSetting { key, .. } if key == "sessions" || key == "stale_grace");
@@ -224,6 +208,8 @@ impl Machine for CredentialStateMachine {
         for (_, event) in &events {
             self.marks.record(&event.event);
             if event.nodes {
+                // The migration to format 4 adds the earlier lease settings.
+                self.marks.restored.fetch_add(u64::from(event.event.action == "repair"), Ordering::SeqCst);
                 self.marks.nodes.send_replace(applied);
             }
         }
@@ -233,12 +219,6 @@ impl Machine for CredentialStateMachine {
     fn restored(&self, applied: u64, state: &dyn Reader) -> Result<(), ReadError> {
         self.features.need(query::features(state)?);
         self.seal.activate(query::sealing_keys(state)?.current);
-        // Before format 4, this reads the whole audit log, which the lease keeper must not do under its lock.
-        let nodes = NodeHistory::read(state)?;
-        let settings = nodes
-            .as_ref()
-            .map_or_else(|| epoch::lease_settings(state), |nodes| nodes.lease_settings(state))?;
-        *self.marks.lease_history.lock() = Some(LeaseHistory { revision: applied, settings, nodes });
         self.marks.nodes.send_replace(applied);
         self.marks.restored.fetch_add(1, Ordering::SeqCst);
         self.feed.restored(applied);

@@ -34,6 +34,16 @@ pub const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and acc
      with a replica's data directory as the context, run `revoqctl cluster open`, or `revoqctl audit replay` if \
      the backup had no segments";
 
+/// Why a cluster with the data of release 0.3.0 or earlier does not serve yet.
+pub const AWAITS_MIGRATION: &str = "the cluster is migrating the data of an earlier release";
+
+/// Returns why a cluster may neither serve devices nor contact other systems.
+pub(crate) fn why_closed(state: &StateReader) -> Result<Option<&'static str>, Error> {
+    Ok(query::restored(state)?
+        .map(|_| AWAITS_REPLAY)
+        .or(query::needs_migration(state)?.then_some(AWAITS_MIGRATION)))
+}
+
 /// Reads the credential state and cluster time.
 pub struct CredentialState {
     /// The credentials group.
@@ -49,20 +59,18 @@ pub struct CredentialState {
 
 impl CredentialState {
     /// Returns a linearizable view of the state, which includes every change acknowledged before this call.
+    /// It has format 4 or later.
     #[boxed]
     pub async fn read(&self) -> Result<StateReader, Error> {
         self.group.read_barrier().await?;
         // Callers compare the state with the time.
         self.verify_time().await;
-        self.stale_read()
-    }
-
-    /// Returns a state that includes the committed `revision`.
-    #[boxed]
-    pub async fn including(&self, revision: Revision) -> Result<StateReader, Error> {
         let state = self.stale_read()?;
-        // The local state keeps a round trip out of the fence time.
-        if state.applied() < revision.0 { self.read().await } else { Ok(state) }
+        if query::needs_migration(&state)? {
+            Err(Error::Unavailable(AWAITS_MIGRATION.to_owned()))
+        } else {
+            Ok(state)
+        }
     }
 
     /// Returns this replica's local state. Fails after a fault, because the state may be wrong.
@@ -74,7 +82,7 @@ impl CredentialState {
     /// Returns whether the cluster may serve devices and contact other systems. A restored cluster is closed
     /// until an operator opens it.
     pub fn is_open(&self) -> bool {
-        self.stale_read().is_ok_and(|state| matches!(query::restored(&state), Ok(None)))
+        self.stale_read().is_ok_and(|state| matches!(why_closed(&state), Ok(None)))
     }
 
     /// Returns the first revision of the current epoch, or 0 if the cluster was never recovered.

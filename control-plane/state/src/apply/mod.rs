@@ -22,7 +22,6 @@ use revoq_rows::{ReadError, Reader, Write};
 use crate::audit::apply::entries::record_refusal;
 use crate::authorities::apply::{first_use, links, subordinates};
 pub use crate::certificates::apply::lost_certificates::GapMarker;
-use crate::certificates::apply::lost_certificates::unknown_issuers;
 use crate::certificates::apply::{expiry, lost_certificates, renewals, usage};
 use crate::cluster::apply::{
     administrators, authority, drain, idempotency, kept_fences, key_rotation, node_fences, nodes, recovery,
@@ -30,6 +29,7 @@ use crate::cluster::apply::{
 };
 use crate::command::{COMMAND_VERSION, Command, Operation};
 use crate::compat::apply::{format_4, recall, repair};
+use crate::compat::format_4::unknown_issuers;
 use crate::error::Error;
 use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::logins::apply::{jwt, passwords, tokens};

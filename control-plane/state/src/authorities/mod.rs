@@ -6,7 +6,6 @@
 pub(crate) mod apply;
 mod command;
 pub(crate) mod keys;
-pub(crate) mod past_rules;
 pub(crate) mod plan;
 pub(crate) mod query;
 mod rows;

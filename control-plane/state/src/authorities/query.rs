@@ -1,8 +1,8 @@
 //! Queries about authorities.
 
 use revoq_credentials::{
-    Authority, AuthorityName, AuthorityView, ExternalAuthorities, Fingerprint, FirstUse, PathDenial,
-    Revision, State, TenantName,
+    Authority, AuthorityName, AuthorityView, ExternalAuthorities, Fingerprint, PathDenial, Revision, State,
+    TenantName,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -91,17 +91,6 @@ pub fn linking_restarted(reader: &dyn Reader, tenant: &TenantName) -> Result<Opt
 /// Whether the cluster has been recovered, and has format 4.
 pub fn tracks_lost_certificates(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(!lineages::gaps(reader)?.is_empty() && derives_denials(reader)?)
-}
-
-/// Whether the rule of an authority in a recovered cluster has other templates than `before`.
-pub fn has_new_templates(
-    reader: &dyn Reader,
-    authority: &Authority,
-    before: Option<&FirstUse>,
-) -> Result<bool, ReadError> {
-    let Some(rule) = &authority.first_use else { return Ok(false) };
-    Ok(before.is_none_or(|before| (before.device(), before.labels()) != (rule.device(), rule.labels()))
-        && tracks_lost_certificates(reader)?)
 }
 
 /// The number of names, labels and times that are kept because a lost registration may have had them.

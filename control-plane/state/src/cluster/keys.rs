@@ -24,6 +24,7 @@
 //! | `rs` | | the desired replicas |
 //! | `mf` | | the replica that bootstraps the message log |
 //! | `ep` | first revision | [`Epoch`](crate::cluster::epoch::Epoch) |
+//! | `eb` | | the fences of nodes and the states of CRL sources before the latest recovery |
 //! | `ed` | fingerprint | a [`Denial`](revoq_credentials::Denial) of a lost history, while its credential has no row |
 //! | `ec` | id in a lost history | the certificate's fingerprint |
 //! | `rb` | | [`RestoreState`](crate::RestoreState), until the audit log of the lost cluster was replayed |
@@ -155,6 +156,10 @@ pub(crate) const REPLACED_SETTINGS: [u8; 2] = *b"sh";
 
 pub(crate) fn replaced_setting(revision: Revision, key: &str) -> Vec<u8> {
     RowKeyBuilder::of(&REPLACED_SETTINGS).number(revision.0).text(key).end()
+}
+
+pub(crate) fn before_recovery() -> Vec<u8> {
+    table(*b"eb")
 }
 
 pub(crate) const EPOCHS: [u8; 2] = *b"ep";

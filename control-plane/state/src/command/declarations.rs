@@ -271,6 +271,7 @@ declare! {
         Itself;
     Self::Recovery(RecoveryStep::Force { .. }) => "recovery.force", "cluster", [], Never;
     Self::Recovery(RecoveryStep::NoteReport { .. }) => "recovery.report", "cluster", [DerivedDenials], Never;
+    Self::Recovery(RecoveryStep::OpenWithoutLoss) => "cluster.open", "cluster", [Format5], Never;
     Self::Recovery(RecoveryStep::ConfirmTime) => "recovery.confirm-time", "cluster", [DerivedDenials], Never;
     Self::Recovery(RecoveryStep::NoteCertificate(..) | RecoveryStep::NoteReplay(_)) =>
         "replay", "cluster", [DerivedDenials], Never;

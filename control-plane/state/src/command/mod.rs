@@ -157,7 +157,7 @@ pub enum Operation {
         #[n(2)]
         first_use: Option<FirstUse>,
     },
-    /// Confirms an authority's issuers; see [`unconfirmed_issuers`](crate::cluster::epoch::unconfirmed_issuers).
+    /// Confirms an authority's issuers, which matters only after a recovery that precedes format 5.
     #[n(461)]
     ConfirmIssuers {
         /// The tenant.
@@ -723,7 +723,7 @@ pub enum Operation {
     /// Runs the next step of the migration to format 4; see [`query::has_format_4`](crate::query::has_format_4).
     #[n(300)]
     MigrateToFormat4 {
-        /// The result of [`NodeHistory::has_unknown_brokers`](crate::compat::NodeHistory::has_unknown_brokers).
+        /// Whether release 0.4.0 found that an earlier release may have lost track of a broker node.
         #[cbor(n(0), skip_if = "is_false")]
         has_unknown_brokers: bool,
     },

@@ -2,16 +2,14 @@
 
 pub(crate) mod apply;
 pub(crate) mod format_3;
+pub mod format_4;
 pub(crate) mod keys;
-mod node_history;
 mod node_removal;
 pub(crate) mod plan;
 pub(crate) mod query;
 pub mod replay;
-pub mod unknown_brokers;
+mod unknown_brokers;
 mod unrecorded_recovery;
 
-pub use node_history::NodeHistory;
 pub use node_removal::{NodeRemoval, RemovedBy};
 use unrecorded_recovery::follows_gap;
-pub use unrecorded_recovery::may_be_recovered;

@@ -45,6 +45,6 @@ impl NodeRemoval<'_> {
 }
 
 /// Parses the start of `node 7` or `node 7, fingerprint …`.
-pub(super) fn node_id(text: &str) -> Option<NodeId> {
+fn node_id(text: &str) -> Option<NodeId> {
     text.strip_prefix("node ")?.split(',').next()?.parse().ok().map(NodeId)
 }

@@ -1,13 +1,13 @@
-//! The progress of the repair and of the migration to format 4.
+//! The progress of the repair and of the migrations.
 
 use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
-use revoq_credentials::{Millis, NodeId, Revision, TenantName};
+use revoq_credentials::{Feature, Millis, NodeId, Revision, TenantName};
 use revoq_rows::{ReadError, Reader};
 
 use crate::keys;
-use crate::query::{counts, horizon, jwt, kept_fences_after, node, node_fence, row};
+use crate::query::{cluster, counts, horizon, in_use_since, jwt, node, node_fence, row};
 
 /// The progress of the repair.
 #[derive(Debug, Encode, Decode)]
@@ -84,19 +84,22 @@ pub fn migration_end(reader: &dyn Reader) -> Result<Option<Revision>, ReadError>
     Ok(format_4_progress(reader)?.end)
 }
 
-/// The [`migration_end`], if it follows `revision` and no stored fence covers it. The migration applies earlier
-/// denials to the credentials that they missed, so the fence of `revision` may need that fence too.
-pub fn unfenced_migration(reader: &dyn Reader, revision: Revision) -> Result<Option<Revision>, ReadError> {
-    let Some(end) = migration_end(reader)?.filter(|end| revision < *end) else { return Ok(None) };
-    Ok(kept_fences_after(reader, Revision(end.0 - 1), 1)?.is_empty().then_some(end))
-}
-
 /// Whether an id is taken, but has no row of any kind, as after a removal before node fencing was in use.
 pub fn has_left_no_row(reader: &dyn Reader, id: NodeId) -> Result<bool, ReadError> {
     Ok(id <= counts(reader)?.last_node && node(reader, id)?.is_none() && node_fence(reader, id)?.is_none())
 }
 
-/// Whether a revision precedes the start of the migration to format 4.
-pub(crate) fn precedes_migration(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {
-    Ok(format_4_progress(reader)?.start.is_none_or(|start| revision < start))
+/// Whether the state is older than format 4, so that the cluster must migrate it before it serves.
+pub fn needs_migration(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(!has_format_4(reader)? && cluster(reader)?.is_some())
+}
+
+/// Whether format 5 is in use. Until then, `apply` writes exactly the rows of release 0.4.0.
+pub fn has_format_5(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(in_use_since(reader, Feature::Format5)?.is_some())
+}
+
+/// Whether a revision precedes format 5.
+pub fn precedes_format_5(reader: &dyn Reader, revision: Revision) -> Result<bool, ReadError> {
+    Ok(in_use_since(reader, Feature::Format5)?.is_none_or(|since| revision < since))
 }

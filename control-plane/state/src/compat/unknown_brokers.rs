@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
-use revoq_credentials::{Feature, Millis, NodeFencing, NodeKind, Revision};
+use revoq_credentials::{Feature, NodeFencing, NodeKind};
 use revoq_rows::{ReadError, Reader};
 
 use crate::query;
@@ -13,14 +13,8 @@ use crate::query;
 const FIRST_REMOVAL: u64 = 5;
 
 /// The revisions at which the removal of a broker node has left no row.
-pub fn unfenced_revisions(reader: &dyn Reader) -> Result<Range<u64>, ReadError> {
+fn unfenced_revisions(reader: &dyn Reader) -> Result<Range<u64>, ReadError> {
     Ok(FIRST_REMOVAL..query::in_use_since(reader, Feature::NodeFencing)?.map_or(u64::MAX, |since| since.0))
-}
-
-/// The time of the first audit entry at or after a revision.
-pub fn time_at(reader: &dyn Reader, revision: Revision) -> Result<Option<Millis>, ReadError> {
-    let before = query::last_audit_where(reader, |entry| entry.revision < revision)?;
-    Ok(query::audit(reader, before, 1)?.pop().map(|entry| entry.time))
 }
 
 /// Whether an administrator has declared the unknown broker nodes dead.

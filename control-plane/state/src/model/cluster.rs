@@ -225,16 +225,22 @@ impl ModelCluster {
         };
         if !self.is_upgraded() {
             let is_linked = self.link(&authority);
-            if !is_linked || plan::exceeds_listed_denials(&self.store, &authority, 0).expect(READ_SUCCEEDS) {
+            if !is_linked || self.linked(&authority).len() > limits::LINKED_PER_AUTHORITY_MAX {
                 self.upkeep();
             }
         }
         if matches!(selector, Selector::IssuedBefore { .. })
-            && (self.is_upgraded() || plan::has_indirect_links(&self.store, &authority).expect(READ_SUCCEEDS))
+            && (self.is_upgraded()
+                || self.linked(&authority).iter().any(|one| one.authority.as_ref() != Some(name)))
         {
             while !query::is_migrated(&self.store).expect(READ_SUCCEEDS) && self.upkeep() {}
             while self.link_next(Some(tenant)) {}
         }
+    }
+
+    fn linked(&self, authority: &Authority) -> Vec<Certificate> {
+        let range = revoq_rows::prefix(keys::linked(&authority.tenant, &authority.name));
+        query::rows_of_index(&self.store, range, usize::MAX).expect(READ_SUCCEEDS)
     }
 
     /// Goes back to earlier rows. The next command has the first revision of an epoch.

@@ -170,6 +170,23 @@ fn histories_around_a_recovery_keep_the_promises() {
 }
 
 #[test]
+fn histories_keep_the_promises_in_format_5() {
+    let reached = |last| {
+        vec![
+            "enable format 5",
+            "returns without a row, accepted: true",
+            "returns without a row, accepted: false",
+            last,
+        ]
+    };
+    // Some histories begin in format 5, and the others reach it after a recovery.
+    let general = |seed| Script::new(seed).with_format_5(if seed % 3 == 0 { 25 } else { 0 });
+    run_histories(general, seeds().into_iter(), reached("ForceAndReplay, keeps denials: true"));
+    let around = |seed| Script::around_recovery(seed).with_format_5(if seed % 3 == 0 { 18 } else { 0 });
+    run_histories(around, seeds().into_iter(), reached("gives up a lost certificate"));
+}
+
+#[test]
 fn a_recovery_restores_a_limited_number_of_intermediates() {
     let mut cluster = cluster::ModelCluster::initialized(None);
     while cluster.upkeep() {}

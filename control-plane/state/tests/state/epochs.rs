@@ -265,9 +265,6 @@ fn earlier_lease_settings_survive_the_migration_and_pruning() {
         epoch::lease_settings(&plane.store).expect("reads").into_iter().map(|past| past.value).collect()
     };
     plane.run(set("1h")).expect("sets");
-    let history = compat::NodeHistory::read(&plane.store).expect("reads").expect("is in format 3");
-    let before = history.lease_settings(&plane.store).expect("reads");
-    assert_eq!(before.iter().map(|past| &past.value).collect::<Vec<_>>(), ["5s", "5m", "1h"]);
     plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
     plane.run(set("2s")).expect("sets");
     plane.run(Operation::PruneAudit { until: plane.last_entry().number }).expect("prunes");
@@ -314,7 +311,7 @@ fn each_recovery_voids_the_declarations_that_nodes_are_dead() {
 fn a_forced_recovery_by_an_earlier_release_is_recognized() {
     // The replicas above `kept` are removed. A forced recovery keeps one.
     for (kept, is_pruned) in [(1, false), (1, true), (3, false), (3, true), (5, true)] {
-        let (mut plane, mut searched) = (TestControlPlane::new(), 0);
+        let mut plane = TestControlPlane::new();
         plane.run_unchecked(Operation::Repair {}).expect("migrates to format 3");
         let token = crate::apply_admin::token(1, NodeKind::Replica, Some(5));
         plane.run(Operation::CreateJoinToken { token }).expect("creates the token");
@@ -330,30 +327,10 @@ fn a_forced_recovery_by_an_earlier_release_is_recognized() {
         if is_pruned {
             plane.run(Operation::PruneAudit { until: plane.last_entry().number }).expect("prunes");
         }
-        for _ in 0..2 {
-            assert_eq!(compat::may_be_recovered(&plane.store, &mut searched).expect("reads"), kept == 1);
-        }
         plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
         let lost = certificate("default", "pump", 1, Some("ca"), START);
         if is_pruned {
             assert_eq!(plane.verdict(&lost) == AdmissionVerdict::Deny(RejectionCause::Unrecorded), kept == 1);
-        }
-    }
-}
-
-#[test]
-fn only_denials_that_the_migration_can_extend_depend_on_it() {
-    let lost = TestControlPlane::new();
-    let password = Selector::Password { tenant: TenantName::default(), username: name("pump") };
-    let targets = [password, device("pump"), authority_selector("ca")]
-        .map(|selector| [plan::DenialTarget::Selected(selector, REVOKE)]);
-    for (mut plane, expected) in [(copy(&lost), [false, false, true]), (restore(&lost), [false, true, true])]
-    {
-        for operation in [Operation::Repair {}, Operation::MigrateToFormat4 { has_unknown_brokers: false }] {
-            plane.run_unchecked(operation).expect("migrates");
-            let depends =
-                |targets: &[_; 1]| plan::depends_on_migration(&plane.store, targets, &mut 0).expect("reads");
-            assert_eq!(targets.each_ref().map(depends), expected);
         }
     }
 }
@@ -386,4 +363,17 @@ fn only_the_first_confirmed_time_of_an_open_cluster_ends_the_lost_history() {
     plane.time = plane.time.plus(DAY);
     confirm_time(&mut plane);
     assert!(!epoch::may_have_lasted(&plane.store, plane.time).expect("reads"));
+}
+
+/// Enables format 5.
+pub(crate) fn finalize(plane: &mut TestControlPlane) {
+    plane
+        .run_unchecked(Operation::UseFeature { name: Feature::Format5.name().to_owned() })
+        .expect("finalizes");
+}
+
+pub(crate) fn finalized() -> TestControlPlane {
+    let mut plane = migrated();
+    finalize(&mut plane);
+    plane
 }

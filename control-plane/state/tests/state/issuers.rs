@@ -286,7 +286,6 @@ fn denials_reach_other_encodings_and_unverifiable_signatures_also_after_an_upgra
         deny(&mut site, &ca);
         if is_upgrade {
             assert!(sessions.iter().all(|one| site.allows(one)), "replicas of 0.3.0 must agree");
-            assert_eq!(plan::denied_only_in_format_4(&site.0.store, &tenant()).expect("reads").len(), 2);
             site.maintain();
         }
         assert!(!sessions.iter().any(|one| site.allows(one)) && site.allows(&namesake));

@@ -408,11 +408,13 @@ fn a_cutoff_after_the_recovery_selects_a_lost_certificate_with_a_later_date() {
     }
 }
 
-/// Whether the fence of `revision` is withheld, long after every date has passed.
-fn stays_in_doubt(plane: &TestControlPlane, revision: Revision) -> bool {
-    let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
-    let doubts = plan::denial_doubts(&plane.store, &targets, revision, START.plus(100 * DAY), &mut 0);
-    plan::may_be_in_doubt(&plane.store, revision).expect("reads") && !doubts.expect("reads").is_empty()
+/// Whether the denial at `revision` is the last one that format 4 has recorded as missing a date.
+fn has_missed_a_date(plane: &TestControlPlane, revision: Revision) -> bool {
+    let rows = revoq_rows::Reader::scan_prefix(&plane.store, b"dm".to_vec(), 1).expect("reads");
+    let decode = |row: &[u8]| {
+        minicbor::decode::<(Revision, Revision, query::future_dates::FutureDate)>(row).expect("decodes")
+    };
+    rows.first().is_some_and(|(_, row)| decode(row).1 == revision)
 }
 
 fn suspend_by_time(plane: &mut TestControlPlane, cutoff: Millis, now: Millis) -> Revision {
@@ -421,7 +423,7 @@ fn suspend_by_time(plane: &mut TestControlPlane, cutoff: Millis, now: Millis) ->
 }
 
 #[test]
-fn a_date_beyond_the_clock_tolerance_keeps_an_earlier_cutoff_in_doubt() {
+fn a_date_beyond_the_clock_tolerance_needs_a_repeat_only_of_denials_before_format_5() {
     let (mut plane, _) = start();
     let (early, date) = (START.plus(1), START.plus(DAY));
     plane.time = date;
@@ -431,18 +433,20 @@ fn a_date_beyond_the_clock_tolerance_keeps_an_earlier_cutoff_in_doubt() {
     let revisions = cases.map(|(cutoff, now)| suspend_by_time(&mut plane, cutoff, now));
     plane.transition(Selector::Id(misdated.id), REVOKE).expect("revokes");
     let repeat = suspend_by_time(&mut plane, early, START);
-    assert_eq!(revisions.map(|revision| stays_in_doubt(&plane, revision)), [false, true, false, true]);
-    assert!(!plan::may_be_in_doubt(&plane.store, repeat).expect("reads"));
+    assert!(
+        !compat::format_4::needs_repeat(&plane.store, None, revisions[1]).expect("reads"),
+        "during a hold"
+    );
+    crate::epochs::finalize(&mut plane);
     plane.time = date;
     plane.add("valve", 101, Some("ca"));
-    let targets = plan::DenialTarget::at(&plane.store, repeat, None).expect("reads");
-    let doubts = plan::denial_doubts(&plane.store, &targets, repeat, START, &mut 0).expect("reads");
-    assert!(doubts.is_empty(), "a later certificate casts no doubt");
-    for (scope, count) in [(None, 1), (Some("default"), 1), (Some("acme"), 0)] {
-        let pruned = [plan::DenialTarget::Pruned(scope.map(name))];
-        let doubts = plan::denial_doubts(&plane.store, &pruned, revisions[1], date, &mut 0).expect("reads");
-        assert_eq!(doubts.len(), count, "{scope:?}");
-    }
+    let later = suspend_by_time(&mut plane, early, START);
+    let needs_repeat = |scope: Option<&str>, revision| {
+        compat::format_4::needs_repeat(&plane.store, scope.map(name).as_ref(), revision).expect("reads")
+    };
+    assert_eq!(revisions.map(|revision| needs_repeat(None, revision)), [false, true, true, true]);
+    assert_eq!([repeat, later].map(|revision| needs_repeat(None, revision)), [false; 2]);
+    assert_eq!(["default", "acme"].map(|scope| needs_repeat(Some(scope), revisions[1])), [true, false]);
 }
 
 #[test]
@@ -453,7 +457,7 @@ fn a_replayed_denial_by_time_is_in_doubt_only_if_the_original_was() {
     for (time, is_missed) in [(START, true), (backup.time, false)] {
         let mut plane = recover(&backup, &backup);
         replay_as_of(&mut plane, time, issued_before(None, START.plus(1)), REVOKE);
-        assert_eq!(stays_in_doubt(&plane, plane.revision), is_missed);
+        assert_eq!(has_missed_a_date(&plane, plane.revision), is_missed);
     }
 }
 
@@ -471,10 +475,10 @@ fn the_future_date_of_a_superseded_certificate_casts_doubt_until_its_successors_
         }
         let missed = suspend_by_time(&mut plane, START.plus(1), START.plus(3));
         assert!(admits(&mut plane, &successor));
-        assert!(stays_in_doubt(&plane, missed), "{is_deleted}");
+        assert!(has_missed_a_date(&plane, missed), "{is_deleted}");
         plane.transition(Selector::Id(misdated.id), REVOKE).expect("revokes");
         let repeat = suspend_by_time(&mut plane, START.plus(1), START.plus(3));
-        assert!(!admits(&mut plane, &successor) && !stays_in_doubt(&plane, repeat), "{is_deleted}");
+        assert!(!admits(&mut plane, &successor) && !has_missed_a_date(&plane, repeat), "{is_deleted}");
     }
 }
 
@@ -488,7 +492,7 @@ fn a_full_page_of_revoked_certificates_may_hide_another_future_date() {
         plane.transition(Selector::Id(misdated.id), REVOKE).expect("revokes");
         if number >= page - 1 {
             let revision = suspend_by_time(&mut plane, START.plus(1), START);
-            assert_eq!(stays_in_doubt(&plane, revision), number == page);
+            assert_eq!(has_missed_a_date(&plane, revision), number == page);
         }
     }
 }
@@ -504,7 +508,11 @@ fn a_cutoff_is_in_doubt_if_it_misses_a_lost_certificate_because_the_recovery_has
             (TestControlPlane { time: now, ..copy(&recovered) }, issued_before(None, cutoff));
         let revision = plane.transition(by_time, REVOKE).expect("revokes").revision;
         plane.time = late;
-        assert_eq!([admits(&mut plane, &new), stays_in_doubt(&plane, revision)], [is_missed; 2], "{cutoff}");
+        assert_eq!(
+            [admits(&mut plane, &new), has_missed_a_date(&plane, revision)],
+            [is_missed; 2],
+            "{cutoff}"
+        );
     }
 }
 

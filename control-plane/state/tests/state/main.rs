@@ -24,7 +24,6 @@ mod lineage;
 mod links;
 mod messages;
 mod model;
-mod node_history;
 mod passwords;
 mod peers;
 mod policies;

@@ -176,7 +176,7 @@ pub(super) async fn put_registration(
 #[serde(deny_unknown_fields)]
 pub(super) struct IssuerConfirmation {}
 
-/// After a recovery, confirm that no unknown CA certificate places an authority's devices below another authority.
+/// After a recovery by release 0.4.0, confirm that no other authority can have registered this one's devices.
 #[utoipa::path(post, path = AdminAction::ConfirmIssuers.path(), params(("name" = inline(NameText), Path), TenantParameter), request_body = IssuerConfirmation, responses((status = 200, body = Made<CommittedChange>)))]
 pub(super) async fn confirm_issuers(
     RestPathExtractor(name): RestPathExtractor<String>,

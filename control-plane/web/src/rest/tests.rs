@@ -11,6 +11,8 @@ const WITHOUT_ROUTE: &[(AdminAction, &str)] = &[
     (AdminAction::RecoverMessages, "discards data, so `revoqctl` first shows the loss and confirms it"),
     (AdminAction::TakeSegments, "continues a directory that `revoqctl` maintains"),
     (AdminAction::SignIn, "a console session must belong to a certificate, not to an API token"),
+    (AdminAction::ExplainFirstUse, "a certificate without a record is not a resource"),
+    (AdminAction::OpenWithoutLoss, "a restored cluster rejects API tokens until it is open"),
     (AdminAction::OpenCluster, "a restored cluster rejects API tokens until it is open"),
     (AdminAction::Replay, "a restored cluster rejects API tokens until the replay has finished"),
 ];

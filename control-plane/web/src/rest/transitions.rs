@@ -2,7 +2,7 @@
 
 use axum::Json;
 use revoq_api::view::{CommandTarget, IssuerName, Timestamp, TransitionResult};
-use revoq_api::{AdminAction, ApiError, Operations, RetriedRequest};
+use revoq_api::{AdminAction, ApiError, Operations};
 use revoq_credentials::{Issuer, Outcome, Selector, TenantName, x509};
 use revoq_proto::{pem, v1};
 use serde::Deserialize;
@@ -134,9 +134,8 @@ pub(super) async fn transition(
     let target = selector.target(&client.tenant)?;
     let (transition, message) =
         wire(target.wire.clone(), DesiredStateBody { state, reason, comment }, dry_run);
-    let recall = async |outcome @ Outcome { changed: credentials, unchanged, .. }| {
-        let revision = client.finish(RetriedRequest::Transition, outcome).await?;
-        Ok(v1::TransitionResponse { revision, credentials, unchanged, ..Default::default() })
+    let recall = async |Outcome { revision, changed: credentials, unchanged, .. }| {
+        Ok(v1::TransitionResponse { revision: revision.0, credentials, unchanged, ..Default::default() })
     };
     let made = client.call(Operations::ensure_state, message, recall).await?;
     Ok(Json(made.map(|response| result(transition, &target, dry_run, response))))

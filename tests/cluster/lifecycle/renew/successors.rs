@@ -1,9 +1,6 @@
 //! A denial reaches renewed certificates: across authorities, after a restore, and after an upgrade.
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rcgen::RevocationReason::{CaCompromise, CertificateHold, KeyCompromise, Superseded};
-use revoq_proto::v1;
-use revoq_tests::access::change_state;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::fleet::SECRET;
 use revoq_tests::released::{THIRD, UnpackedRelease};
@@ -11,8 +8,7 @@ use revoq_tests::{FleetConfig, InProcessTestCluster, ProcessFleet};
 
 use super::*;
 use crate::lifecycle::crls::write;
-use crate::released::HOLD;
-use crate::revoqctl::{fails, json, revision_of, revisions_of, run};
+use crate::revoqctl::{json, revision_of, run};
 
 async fn session(cluster: &ClusterAccess, leaf: &LeafCertificate) -> Result<MqttTestClient> {
     until("the certificate is accepted", TIMEOUT, || connect(cluster, leaf)).await
@@ -32,8 +28,8 @@ async fn cuts(cluster: &ClusterAccess, leaf: &LeafCertificate, command: &str) ->
 }
 
 /// A trusted root, its intermediate with the serial number 7, and a device with the serial number 1.
-pub(crate) struct Manufacturer {
-    pub(crate) root: ExternalAuthority,
+struct Manufacturer {
+    root: ExternalAuthority,
     line: ExternalAuthority,
     birth: LeafCertificate,
     successor: LeafCertificate,
@@ -54,7 +50,7 @@ impl Manufacturer {
         Ok(Manufacturer { root, line, birth, successor })
     }
 
-    pub(crate) async fn exchanged(cluster: &ClusterAccess, name: &str) -> Result<Manufacturer> {
+    async fn exchanged(cluster: &ClusterAccess, name: &str) -> Result<Manufacturer> {
         let maker = Manufacturer::new(cluster, name).await?;
         session(cluster, &maker.successor).await?;
         wait_until_superseded(cluster, &maker.birth).await.map(|()| maker)
@@ -211,31 +207,20 @@ async fn an_upgrade_cuts_only_the_successors_of_compromised_manufacturers_with_r
     listed.delete_birth(&fleet).await?;
     ctl(&fleet, "crl import listed leaf.crl --issuer line.pem --wait").await?;
     ctl(&fleet, "authority revoke retired --yes --wait").await?;
+    ctl(&fleet, "authority revoke stolen --reason ca-compromise --yes --wait").await?;
 
-    fleet.upgrade_replica(0).await?;
-    let revoke = "authority revoke stolen --reason ca-compromise --yes --wait";
-    fails(&fleet, revoke, "not every node is upgraded").await?;
-    write(&fleet, "list.crl", stolen.root.crl(1, [(7, CertificateHold)])?)?;
-    fails(&fleet, "crl import listed leaf.crl --wait", "not every node is upgraded").await?;
-    for _ in 0..2 {
-        fails(&fleet, "crl import stolen list.crl --wait", "not every node is upgraded").await?;
-    }
-    fleet.upgrade_broker(0).await?;
+    fleet.upgrade_all().await?;
     let is_reported =
         async || Ok(fleet.status(0).await?.warnings.concat().contains("default/retired (1)").then_some(()));
     until("the retired authority is reported", TIMEOUT, &is_reported).await?;
     fleet.fence(0, fleet.status(0).await?.revision).await?;
     session(&fleet, &retired.successor).await?;
-    let retirement = revision_of(&fleet, "revoke", "authority default/retired").await?;
-    fails(&fleet, &format!("cluster fence {retirement}"), "default/retired (1)").await?;
     ctl(
         &fleet,
         &format!("cluster fence {}", revision_of(&fleet, "revoke", "authority default/stolen").await?),
     )
     .await?;
     ctl(&fleet, "authority delete retired --yes").await?;
-    let repeated = run(&fleet, "authority delete retired --yes").await?;
-    ensure!(repeated.code == 3 && !repeated.err.contains("cluster fence"), "{repeated:?}");
     ensure!(
         connect(&fleet, &stolen.successor).await?.is_none()
             && connect(&fleet, &listed.successor).await?.is_none()
@@ -243,103 +228,6 @@ async fn an_upgrade_cuts_only_the_successors_of_compromised_manufacturers_with_r
     cuts(&fleet, &retired.successor, "authority revoke retired --yes").await?;
     ensure!(is_reported().await?.is_none());
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_has_no_fence_until_every_node_has_the_migration_with_releases() -> Result<()> {
-    let binaries = UnpackedRelease::find(THIRD)?.binaries(0..1, 0..1);
-    let mut config = FleetConfig { binaries, settings: vec![("stale_grace", "1h")], ..single_node() };
-    config.replica_environment.push(HOLD);
-    let fleet = ProcessFleet::start(config).await?;
-    ctl(&fleet, "renewal enable --accept-external").await?;
-    let stolen = Manufacturer::exchanged(&fleet, "stolen").await?;
-    fleet.upgrade_replica(0).await?;
-    fleet.upgrade_broker(0).await?;
-    ctl(&fleet, "renewal disable").await?;
-    fails(&fleet, "certificate suspend --authority stolen --issued-before now --yes", "by time of issue")
-        .await?;
-    fails(&fleet, "authority revoke stolen --reason ca-compromise --yes", "is committed, but").await?;
-    let fence = format!("cluster fence {}", revision_of(&fleet, "revoke", "authority default/stolen").await?);
-    let live = session(&fleet, &stolen.successor).await?;
-    fails(&fleet, &fence, "obtained by renewal").await?;
-    fails(&fleet, "authority revoke stolen --reason ca-compromise --yes", "is committed, but").await?;
-    let repeat = revisions_of(&fleet, "revoke", "default/stolen").await?.pop_last().context("an entry")?;
-    fails(&fleet, &format!("cluster fence {repeat}"), "obtained by renewal").await?;
-
-    // The node thereby confirms the denial's own revision.
-    fleet.set("anonymous", "refuse").await?;
-    fleet.broker_process(0).pause().await?;
-    ctl(&fleet, "cluster finalize-upgrade --yes").await?;
-    let blocked = run(&fleet, &format!("{fence} --wait-timeout 2s")).await?;
-    ensure!(blocked.code == 7, "the paused node still serves the successor: {blocked:?}");
-    fleet.broker_process(0).resume().await?;
-    ctl(&fleet, &fence).await?;
-    ensure!(connect(&fleet, &stolen.successor).await?.is_none(), "the successor is accepted");
-    live.ended().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_denial_that_is_repeated_during_the_migration_waits_for_it_with_releases() -> Result<()> {
-    let binaries = UnpackedRelease::find(THIRD)?.binaries(0..1, 0..1);
-    let mut config = FleetConfig { binaries, ..single_node() };
-    config.replica_environment.push(HOLD);
-    let fleet = ProcessFleet::start(config).await?;
-    ctl(&fleet, "renewal enable --accept-external").await?;
-    let stolen = Manufacturer::exchanged(&fleet, "stolen").await?;
-    // The migration reads their audit entries first, in several commands.
-    let devices = v1::devices_client::DevicesClient::new(fleet.channel(0)?);
-    let create = async |number| {
-        let (tenant, name) = ("default".to_owned(), format!("filler-{number}"));
-        devices.clone().create(v1::CreateDeviceRequest { tenant, name, ..Default::default() }).await.map(drop)
-    };
-    stream::iter(0..3_000).map(create).buffer_unordered(64).try_collect::<()>().await?;
-    fleet.upgrade_replica(0).await?;
-    fleet.upgrade_broker(0).await?;
-    fails(&fleet, "authority revoke stolen --reason ca-compromise --yes", "is committed, but").await?;
-    let live = session(&fleet, &stolen.successor).await?;
-
-    let repeat = async {
-        let authority = v1::AuthorityName { tenant: "default".to_owned(), name: "stolen".to_owned() };
-        let selector = v1::selector::Selector::Authority(authority);
-        // Without a pause, one of the repeats arrives while the migration is running.
-        let revision = loop {
-            let result =
-                change_state(fleet.channel(0)?, v1::Transition::Revoke, selector.clone(), false).await;
-            let refusal = result.err().context("the authority is revoked twice")?;
-            match refusal.metadata().get("revoq-revision") {
-                Some(revision) => break revision.to_str()?.parse()?,
-                None => ensure!(refusal.message().contains("is committed, but"), "{refusal}"),
-            }
-        };
-        fleet.fence(0, revision).await?;
-        ensure!(connect(&fleet, &stolen.successor).await?.is_none(), "the successor is accepted");
-        Ok(())
-    };
-    tokio::try_join!(ctl(&fleet, "cluster finalize-upgrade --yes"), repeat)?;
-    live.ended().await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_templates_apply_to_the_successor_of_a_deleted_certificate() -> Result<()> {
-    let fleet =
-        ProcessFleet::start(FleetConfig { settings: vec![("stale_grace", "1h")], ..single_node() }).await?;
-    ctl(&fleet, "renewal enable --accept-external").await?;
-    ctl(&fleet, "cluster backup state.backup").await?;
-    let context =
-        crate::revocation::restore::restore(&fleet, revoq_tests::process::binary("revoq-control")?).await?;
-    ctl(&fleet, &format!("{context} audit replay --finish")).await?;
-    ctl(&fleet, crate::backup::NO_UNKNOWN_BROKERS).await?;
-    fleet.wait_ready().await?;
-    let maker = Manufacturer::exchanged(&fleet, "maker").await?;
-    maker.delete_birth(&fleet).await?;
-    write(&fleet, "line.pem", maker.line.pem())?;
-    ctl(&fleet, "authority trust line --certificate line.pem --registration on-first-use --label unit=${cn}")
-        .await?;
-    ctl(&fleet, "authority confirm-issuers maker").await?;
-    let denial = "certificate revoke --label unit=maker --yes";
-    fails(&fleet, denial, "denial: default/maker").await?;
-    ctl(&fleet, "device label maker unit=maker").await?;
-    cuts(&fleet, &maker.successor, denial).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

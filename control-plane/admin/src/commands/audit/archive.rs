@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use revoq_credentials::Millis;
 use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use revoq_proto::v1::audit_retention_client::AuditRetentionClient;
@@ -85,22 +84,13 @@ pub(crate) async fn prune(app: &mut CommandContext<'_>, arguments: PruneAuditArg
     let (last, hash) = archive.chain.last().expect("the archive has entries");
     let (older_than_ms, exported_hash) = (ttl_ms(Some(older_than)), hash.to_vec().into());
     let request = v1::PruneAuditRequest { older_than_ms, exported: last, exported_hash, dry_run };
-    // Cluster time has reached that of the newest entry, even if this clock is behind.
-    let now = entry_time(&api, last).await?.unwrap_or_default().max(parse::clock());
     let (pruned, first) = delete(&api, request).await?;
-    if first <= last && entry_time(&api, first).await?.is_some_and(|time| time <= now.minus(older_than_ms)) {
-        app.note(&format!("The entries from {first} are kept while an upgrade is not final, or a removed broker node may still serve."));
-    }
     app.output.document_or_text(&AuditPruned { dry_run, exported, pruned, first }, || match dry_run {
         true => format!(
             "would export {exported} entries and prune {pruned}; the log would start at entry {first}\n"
         ),
         false => format!("{exported} entries exported, {pruned} pruned; the log starts at entry {first}\n"),
     })
-}
-
-async fn entry_time(api: &ControlPlaneClient, number: u64) -> Result<Option<Millis>, Error> {
-    Ok(page(api, number.saturating_sub(1), 1).await?.entries.first().map(|entry| Millis(entry.time_ms)))
 }
 
 /// Repeats the request until it is complete. Returns the number of deleted entries, and the oldest that is left.

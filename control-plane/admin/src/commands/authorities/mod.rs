@@ -45,10 +45,10 @@ pub enum AuthorityCommand {
     /// If you omit --device-name or --label, its current value is kept. The mode `required` discards both.
     /// Existing devices keep their names and labels.
     Registration(RegistrationArgs),
-    /// After a recovery, confirm that no unknown CA certificate places an authority's devices below another authority
+    /// After a recovery by release 0.4.0, confirm that no other authority can have registered this one's devices
     ///
-    /// The other authority's rule may have registered the same certificates under other names and labels. If such a
-    /// CA certificate exists, trust it first. Otherwise denials of that authority, its names and its labels miss the devices.
+    /// Run this only if a rejected certificate's reason asks for it. First trust any CA certificate that also places the
+    /// devices below another authority, so that its denials apply.
     ConfirmIssuers(AuthorityNameArgs),
     /// List the authorities of a tenant
     List,

@@ -12,15 +12,17 @@ use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::v1::devices_client::DevicesClient;
 use revoq_proto::v1::expiry_client::ExpiryClient;
+use revoq_proto::v1::recoveries_client::RecoveriesClient;
 
 use super::arguments::{CertificateSelectorArgs, LimitArg, SelectorArgs, ttl_ms};
 use super::pages::{self, FetchedPage};
 use super::revocation::transition::{self, NamedTransitionArgs, TransitionArgs};
 use crate::api::{ControlPlaneClient, rpc};
 use crate::app::CommandContext;
-use crate::error::Error;
+use crate::error::{Error, exit};
+use crate::files;
 use crate::output::rows;
-use crate::parse::{self, CommandTarget};
+use crate::parse::{self};
 use crate::view::{Certificate, CredentialExplanation, List};
 use issue::{IssueCertificateArgs, SignCertificateArgs};
 
@@ -120,7 +122,7 @@ pub async fn run(app: &mut CommandContext<'_>, command: CertificateCommand) -> R
             let answer = app.api()?.read(selector, rpc!(CertificatesClient::show)).await?;
             app.output.one(&Certificate::from(answer))
         }
-        CertificateCommand::Explain(arguments) => explain(app, &arguments.target(app).await?).await,
+        CertificateCommand::Explain(arguments) => explain(app, &arguments).await,
         CertificateCommand::Suspend(of) => {
             transition::run(app, of.name.target(app).await?, Transition::Suspend, &of.how).await
         }
@@ -169,10 +171,18 @@ async fn list(app: &mut CommandContext<'_>, arguments: &ListCertificatesArgs) ->
     app.output.list(&list)
 }
 
-async fn explain(app: &mut CommandContext<'_>, target: &CommandTarget) -> Result<(), Error> {
-    let api = app.api()?;
+async fn explain(app: &mut CommandContext<'_>, arguments: &SelectorArgs) -> Result<(), Error> {
+    let (target, api) = (arguments.target(app).await?, app.api()?);
     let Selector::Device { tenant, name } = &target.selector else {
-        let explanation = explain_one(&api, target.wire.clone()).await?;
+        let file = arguments.one.certificate.as_ref().map(PathBuf::from).filter(|path| path.exists());
+        let explanation = match (explain_one(&api, target.wire.clone()).await, file) {
+            (Err(unknown), Some(file)) if unknown.exit_code() == exit::NOT_FOUND => {
+                let chain = files::read_certificates(&file)?.into_iter().map(Into::into).collect();
+                let call = rpc!(RecoveriesClient::explain_first_use);
+                api.read(v1::FirstUseRequest { chain }, call).await.map_err(|_| unknown)?.into()
+            }
+            (explained, _) => explained?,
+        };
         return app.output.document_or_text(&explanation, || text(&explanation));
     };
     // A device can authenticate with any of its certificates, so explain each one.

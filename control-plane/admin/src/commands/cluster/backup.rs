@@ -26,9 +26,8 @@ use crate::api::channel_with_secret;
 use crate::app::CommandContext;
 use crate::commands::audit::export::AuditExport;
 use crate::error::Error;
-use crate::files;
-use crate::parse;
 use crate::view::{AuditEntry, List};
+use crate::{files, parse};
 
 const BACKUP_SUFFIX: &str = ".backup";
 pub(crate) const AUDIT_PREFIX: &str = "audit-";

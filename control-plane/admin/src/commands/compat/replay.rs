@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use revoq_proto::v1;
 use revoq_proto::v1::backups_client::BackupsClient;
+use revoq_proto::v1::restores_client::RestoresClient;
 use serde::Serialize;
 use tonic::{Code, Status};
 
@@ -120,6 +121,12 @@ pub(crate) async fn run(app: &mut CommandContext<'_>, arguments: ReplayAuditArgs
     }
     if replayed.finished {
         app.warn(&replayed.warnings());
+        // The cluster is open even if this fails.
+        if let Ok(opened) =
+            api.read(v1::OpenClusterRequest { dry_run: true }, rpc!(RestoresClient::open)).await
+        {
+            app.warn(&opened.warnings);
+        }
     }
     app.output.document_or_text(&replayed, || replayed.text())?;
     match obstacle {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
-use revoq_credentials::AuditEntry;
 use revoq_credentials::settings::format_duration;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -39,17 +38,7 @@ impl AdminOperations {
             )));
         }
         let cutoff = self.state.clock.stamp().minus(older_than_ms);
-        // A replica that restarts learns of a removed node that may still serve only from its audit entry.
-        let kept = self
-            .fencing
-            .leases
-            .oldest_removal()
-            .map_err(|status| Error::Unavailable(status.message().to_owned()))?
-            .unwrap_or(u64::MAX);
-        // Until the migration has read the log, nothing else has the earlier lease settings and denials.
-        let is_migrated = query::has_format_4(&reader)?;
-        let is_due = |entry: &AuditEntry| is_migrated && entry.time <= cutoff && entry.revision.0 < kept;
-        let until = query::last_audit_where(&reader, is_due)?.min(exported);
+        let until = query::last_audit_where(&reader, |entry| entry.time <= cutoff)?.min(exported);
         drop(reader);
         let (mut pruned, mut last) = (0, start.number);
         for _ in 0..COMMANDS_MAX {

@@ -13,13 +13,12 @@ use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::crl_sources::{CrlJob, CrlOutcome, default_config, problems};
 use revoq_replica::outbound::parse_url;
-use revoq_state::plan::{DenialDoubt, DenialTarget};
+use revoq_state::compat::format_4;
 use revoq_state::revocation::crl::{CrlHeader, CrlSource, CrlSourceConfig, CrlStep};
 use revoq_state::revocation::crl_import::CrlImportReport;
 use revoq_state::{Operation, plan, query};
 
 use crate::access::AuthorizationProof;
-use crate::admin::revocation::doubts::withhold_success;
 use crate::admin::revocation::successors;
 use crate::admin::revocation::transitions::denied_session_filters;
 use crate::admin::{AdminOperations, DAY_MS, YEAR_MS, changed, ensure_tenant_exists};
@@ -176,7 +175,7 @@ impl AdminOperations {
         job: CrlJob,
         file: Option<Bytes>,
     ) -> Result<v1::CrlImportResponse, Error> {
-        let (tenant, name, dry_run) = (job.tenant.clone(), job.name.clone(), job.dry_run);
+        let dry_run = job.dry_run;
         let CrlOutcome { reports, changes, warnings, .. } = self.crls.load_for_request(job, file).await?;
         let mut response = v1::CrlImportResponse { warnings, ..totals(&reports) };
         if dry_run {
@@ -190,19 +189,11 @@ impl AdminOperations {
             response.sessions = self.count_for_dry_run(permit, filters, &mut response.warnings).await;
         } else {
             self.committed.set();
+            // A repeat has the revision of the first import.
+            if format_4::needs_repeat(&self.state.stale_read()?, None, Revision(response.revision))? {
+                response.revision = self.covering_revision(permit).await?.0;
+            }
         }
-        // A repeated import proves no more than the first one.
-        let imported =
-            query::crls::source(&self.state.stale_read()?, &tenant, &name)?.and_then(|of| of.imported);
-        let revision = imported.map_or(Revision(response.revision), |(revision, _)| revision);
-        let targets = vec![DenialTarget::Crl(tenant, name)];
-        let mut assessment = self.assess_denial(targets, revision, dry_run).await?;
-        // The list applies to a later CA by itself, so a repeat only needs a later fence.
-        if assessment.doubts.extract_if(.., |doubt| matches!(doubt, DenialDoubt::LaterIssuer)).count() > 0 {
-            response.revision = self.covering_revision(permit).await?.0;
-        }
-        response.warnings.extend(withhold_success(&assessment.doubts, dry_run)?);
-        response.revision = response.revision.max(assessment.extended_at.0);
         Ok(response)
     }
 }

@@ -6,7 +6,6 @@ pub(super) mod overlaps;
 pub(super) mod published_crls;
 mod requests;
 
-use async_recursion::async_recursion as boxed;
 use revoq_api::{AdminAction, AuthenticatedCaller, has_role};
 use revoq_credentials::{
     Authority, AuthorityName, Fingerprint, Millis, Refusal, Revision, Role, Status, TenantName, x509,
@@ -19,7 +18,6 @@ use revoq_proto::convert::parse;
 use revoq_proto::{pem, v1};
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
-use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
 use revoq_state::{Operation, plan, query};
 
 use super::cluster::warnings;
@@ -113,9 +111,8 @@ impl AdminOperations {
             return Err(Error::invalid("certificate", parsed.subject_text, remedy));
         }
         self.check_overlap(permit, &authority).await?;
-        self.needed_links(permit, &authority, false).await?;
         let added = self.add_authority(permit, &authority).await?;
-        let linked = self.link_trusted(permit, &authority).await?;
+        let linked = self.link(permit, &authority).await?;
         let mut warnings: Vec<String> = warnings::of_key_usage(&(&authority).into()).into_iter().collect();
         if let Some(earlier) = plan::revoked_predecessor(&self.read(permit).await?, &authority)? {
             warnings.push(format!(
@@ -123,8 +120,8 @@ impl AdminOperations {
                  below it are accepted again. If you did not intend that, suspend this authority"
             ));
         }
-        warnings.extend(linked.warnings);
-        let revision = added.revision.max(linked.revision);
+        warnings.extend((!linked.is_complete).then(|| INDEXING_WARNING.to_owned()));
+        let revision = added.revision.max(linked.revision.0);
         // Count again, because the leader may have linked some certificates in the background.
         let count = query::authority_count(&self.read(permit).await?, &authority.tenant, &authority.name)?;
         Ok(v1::CreateAuthorityResponse { linked: count, revision, warnings, ..added })
@@ -142,8 +139,8 @@ impl AdminOperations {
         let Some(authority) = self.external_authority(permit, &tenant, &name).await? else {
             return Ok(revision);
         };
-        let linked = self.link_trusted(permit, &authority).await?;
-        Ok(revision.max(Revision(linked.revision)))
+        let linked = self.link(permit, &authority).await?;
+        Ok(revision.max(linked.revision))
     }
 
     /// Returns `None` if the authority does not exist, or issues its certificates in this cluster.
@@ -155,22 +152,6 @@ impl AdminOperations {
     ) -> Result<Option<Authority>, Error> {
         let authority = query::authority(&self.read(permit).await?, tenant, name)?;
         Ok(authority.filter(|authority| authority.sealed_key.is_none()))
-    }
-
-    /// Links the certificates below a new authority. In a recovered cluster, applying its templates does that.
-    #[boxed]
-    async fn link_trusted<'a>(
-        &'a self,
-        permit: AuthorizationProof<'a>,
-        authority: &Authority,
-    ) -> Result<v1::ChangeResponse, Error> {
-        let mut linked = AuthorityLinkingResult { is_complete: true, ..Default::default() };
-        if !query::has_alias_update(&self.read(permit).await?, authority)? {
-            linked = self.link(permit, authority).await?;
-        }
-        let mut done = self.apply_templates(permit, authority, None).await?.unwrap_or_default();
-        done.warnings.extend((!linked.is_complete).then(|| INDEXING_WARNING.to_owned()));
-        Ok(v1::ChangeResponse { revision: done.revision.max(linked.revision.0), ..done })
     }
 
     pub(super) async fn check_overlap(

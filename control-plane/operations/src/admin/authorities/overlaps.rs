@@ -5,10 +5,10 @@ use revoq_credentials::{Authority, Role};
 use revoq_replica::Error;
 use revoq_rows::{ReadError, Reader};
 use revoq_state::plan::{self, CrossTenantOverlap};
+use revoq_state::query;
 
 use crate::access::AuthorizationProof;
 use crate::admin::cluster::warnings::format_truncated_list;
-use crate::admin::compat::is_linking;
 
 /// Whether the caller may create an overlap between tenants.
 pub(crate) fn may_cross_tenants(permit: AuthorizationProof<'_>) -> bool {
@@ -48,7 +48,7 @@ pub(crate) fn warnings(
         )],
         None => overlaps.iter().map(describe).collect(),
     };
-    if is_linking(reader, &authority.tenant)? {
+    if !query::is_linked(reader, &authority.tenant)? {
         warnings.push(format!(
             "this applies to every certificate below authority {path} in its tenant, but they are still \
              being indexed: the count may be too low, and certificates in other tenants may be unreported"

@@ -2,7 +2,7 @@
 
 pub(super) mod bulk;
 pub(super) mod expiry;
-pub(super) mod first_use;
+pub(crate) mod first_use;
 mod renewals;
 pub(super) mod serials;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_consensus::StateReader;
 use revoq_credentials::{
-    Certificate, DeviceCredential, Feature, Fingerprint, Outcome, Revision, Selector, Status, TenantName,
+    Certificate, DeviceCredential, Fingerprint, Outcome, Revision, Selector, Status, TenantName,
 };
 use revoq_pki::signer::device::DeviceSigningRequest;
 use revoq_pki::signer::{GeneratedKey, NAMES_MAX, SubjectAltName, VerifiedCsr, device};
@@ -137,12 +137,10 @@ impl AdminOperations {
             return Err(overlaps::forbidden("this certificate's issuer"));
         }
         let CertificatePlacement { authority, registration, .. } = placed;
-        // Without an authority, the intermediates matter only if one is trusted later. The first release does
-        // not store them.
+        // Without an authority, the intermediates matter only if one is trusted later.
         let is_stored = authority.is_some()
             || registration.hierarchy_revision.is_some()
-            || (!registration.companions.is_empty()
-                && self.cluster.require_feature(Feature::LinkedCertificates).await.is_ok());
+            || !registration.companions.is_empty();
         let registration = is_stored.then_some(registration);
         let new = NewCertificate { registration, ..device::describe(tenant, device, authority, der)? };
         let (certificate, revision) = self.add_certificate(permit, new).await?;

@@ -6,6 +6,7 @@ use revoq_replica::Error;
 use revoq_rows::Reader;
 use revoq_state::cluster::epoch::{self, RecoveryStep};
 
+use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
 
 impl AdminOperations {
@@ -30,11 +31,17 @@ impl AdminOperations {
             self.audit(permit, "cluster.accept-clock", "cluster".to_owned(), detail).await?;
             clock.accept();
             clock.save(&self.state.data).await?;
-            if epoch::awaits_confirmed_time(&self.state.stale_read()?)? {
-                self.change(permit, RecoveryStep::ConfirmTime.into()).await?;
-            }
+            self.confirm_time(permit).await?;
         }
         Ok(v1::AcceptClockResponse { before_ms: before.0, after_ms: after.0 })
+    }
+
+    /// Confirms the time of a recovery, if there is no other replica's clock to do so.
+    pub(crate) async fn confirm_time(&self, permit: AuthorizationProof<'_>) -> Result<(), Error> {
+        if self.state.is_only_voter() && epoch::awaits_confirmed_time(&self.read(permit).await?)? {
+            self.change(permit, RecoveryStep::ConfirmTime.into()).await?;
+        }
+        Ok(())
     }
 
     /// Warns if the time of a recovery will not be confirmed without an operator.
@@ -42,15 +49,11 @@ impl AdminOperations {
         if self.state.clock.is_confirmed() || !epoch::has_unconfirmed_time(reader)? {
             return Ok(None);
         }
-        let remedy = match (self.state.is_only_voter(), epoch::awaits_confirmed_time(reader)?) {
-            (false, _) => "start all replicas, and correct their clocks",
-            (true, true) => {
-                "add replicas, or check this replica's clock and run `revoqctl cluster accept-clock`"
+        let remedy = match self.state.is_only_voter() {
+            true => {
+                "check this replica's clock, which `revoqctl cluster open` or `cluster accept-clock` confirms"
             }
-            (true, false) => {
-                "add replicas, or check this replica's clock and run `revoqctl cluster accept-clock` once the \
-                 cluster is open and any upgrade is final"
-            }
+            false => "start all replicas, and correct their clocks",
         };
         Ok(Some(format!(
             "the time of the recovery is not confirmed, so earlier denials can keep new certificates from \

@@ -59,10 +59,9 @@ impl AdminOperations {
         let mut warnings = warnings::of_settings(&settings);
         warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
         if permit.tenant().is_none() {
-            warnings.extend(self.upgrade_warnings(&known).await?);
+            warnings.extend(self.upgrade_warning(&known).await?);
             warnings.extend(restore::status_warning(&reader)?);
             warnings.extend(self.unconfirmed_time_warning(&reader)?);
-            warnings.extend(self.lost_brokers_warning(&reader)?);
             warnings.extend(self.authority_warning(&reader));
             warnings.extend(archive?);
             warnings.extend(warnings::of_tenants(&reader, has_policies)?);
@@ -72,7 +71,7 @@ impl AdminOperations {
         warnings.extend(overload::warnings(&brokers, &shed));
         warnings.extend(warnings::of_drained(&reader)?);
         warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
-        warnings.extend(super::revocation::doubts::status_warnings(&reader, caller.scope())?);
+        warnings.extend(warnings::of_spared_successors(&reader, caller.scope())?);
         warnings.extend(self.state.clock_warnings());
         warnings.extend(summaries.iter().filter_map(expiry::warning));
         let mut nodes = replicas(&query::nodes(&reader)?, &survey.credentials, &group);
@@ -177,12 +176,9 @@ impl AdminOperations {
         if replica.is_some() {
             self.check_removal(&[node.0]).await?;
         }
-        let operation = if is_broker && self.state.is_in_use(Feature::NodeFencing) {
+        let operation = if is_broker {
             Operation::FenceNode { node, step: NodeFenceStep::Remove }
         } else {
-            if is_broker {
-                self.check_not_serving(node).await?;
-            }
             Operation::RemoveNode { node }
         };
         self.change(permit, operation).await.map(changed)

@@ -10,7 +10,6 @@ use revoq_state::{Operation, query};
 
 use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
-use crate::admin::compat::check_declarable;
 
 impl AdminOperations {
     /// Drains the broker nodes with a given name: they accept no new clients, and disconnect their clients
@@ -73,7 +72,6 @@ impl AdminOperations {
                 self.fencing.leases.lease().as_secs() + 1
             )));
         }
-        check_declarable(&self.read(permit).await?, node)?;
         if request.dry_run {
             return Ok(v1::DeclareDeadResponse { name: lease.name, revision: 0 });
         }

@@ -3,24 +3,27 @@
 use std::time::Duration;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_consensus::StateReader;
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{NodeKind, Revision};
+use revoq_credentials::{AuthorityView, FirstUse, Revision, State};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_rows::Reader;
 use revoq_state::cluster::epoch::{self, RecoveryStep};
+use revoq_state::cluster::restore_options;
 use revoq_state::{Operation, ReplayProgress, RestoreState, query};
 
+use super::opening::opening_warnings;
 use super::restore::unknown_brokers_warning;
 use super::warnings::format_truncated_list;
-use crate::access::AuthorizationProof;
 use crate::admin::AdminOperations;
 
-/// A running broker node tries to connect at least once in this time.
-const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
+/// A running broker node tries each of five replicas in this time.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
 const NEVER_RECOVERED: &str = "there is nothing to open, because this cluster was never restored; a replica \
     ignores `restore` unless its data directory is empty";
+const ALREADY_OPEN: &str = "nothing changed: --nothing-lost applies only to a recovery that has not ended";
 const WITHOUT_REPLAY: &str = "Only if neither a denial nor an increase of `lease` or `stale_grace` is missing, open \
     the cluster with `revoqctl audit replay --finish` instead";
 const UNFINISHED_REPLAY: &str =
@@ -70,7 +73,8 @@ impl PendingRecovery {
     }
 
     /// Fails if an audit log must be replayed first.
-    fn check_replayed(self, state: &dyn Reader, has_segments: bool) -> Result<(), Error> {
+    fn check_replayed(self, state: &dyn Reader) -> Result<(), Error> {
+        let has_segments = epoch::current(state)?.is_some_and(|epoch| epoch.archive.is_some());
         let replayed = self.restored.replayed.number;
         let problem = match self.restored.progress {
             _ if self.forced.is_some() => return Ok(()),
@@ -102,8 +106,19 @@ impl PendingRecovery {
     }
 }
 
+/// Shows the first-use rules, which decide the names and labels of certificates whose registrations were lost.
+fn rule_warnings(state: &dyn Reader) -> Result<Vec<String>, Error> {
+    let mut authorities = query::all_authorities(state)?;
+    authorities.retain(|of| of.first_use.is_some() && of.state < State::Revoked);
+    let warning = |of: &AuthorityView| {
+        let rule = FirstUse::text(of.first_use.as_ref());
+        format!("check that the first-use rule of authority {}/{} is current: {rule}", of.tenant, of.name)
+    };
+    Ok(authorities.iter().map(warning).collect())
+}
+
 impl AdminOperations {
-    /// Opens a restored cluster, or ends the warning about a forced recovery. It is safe to repeat.
+    /// Ends a restore or a forced recovery. It is safe to repeat.
     pub(crate) async fn open_cluster(
         &self,
         caller: &AuthenticatedCaller,
@@ -111,61 +126,98 @@ impl AdminOperations {
     ) -> Result<v1::OpenClusterResponse, Error> {
         let permit = self.access.permit(caller, AdminAction::OpenCluster)?;
         let state = self.read(permit).await?;
-        let (pending, epoch) = (PendingRecovery::of(&state)?, epoch::current(&state)?);
-        let kept =
-            pending.map(|pending| pending.restored.revision).or(epoch.as_ref().map(|epoch| epoch.kept));
-        let kept = kept.ok_or_else(|| Error::Precondition(NEVER_RECOVERED.to_owned()))?;
-        let archive = epoch.and_then(|epoch| epoch.archive);
-        let digest = archive.and_then(|archive| archive.digest);
-        let restored = pending.filter(|pending| pending.forced.is_none());
-        let mut warnings = Vec::new();
+        let (pending, mut response) = self.summarize_recovery(&state).await?;
         if let Some(pending) = pending {
-            self.archiver.check_restored().await?;
-            pending.check_replayed(&state, archive.is_some())?;
-            warnings = pending.warnings(&state)?;
+            pending.check_replayed(&state)?;
+            response.warnings.extend(pending.warnings(&state)?);
         }
-        warnings.extend(unknown_brokers_warning(&state)?);
-        warnings.extend(self.unconfirmed_time_warning(&state)?);
-        let response = v1::OpenClusterResponse {
-            revision: kept.0,
-            time_ms: restored.map(|pending| pending.restored.time.0),
-            digest: digest.map(|digest| digest.to_string()).unwrap_or_default(),
-            was_pending: pending.is_some(),
-            warnings,
-        };
+        response.warnings.extend(rule_warnings(&state)?);
         drop(state);
-        if let Some(pending) = pending.filter(|_| !request.dry_run) {
-            Box::pin(self.migrate_recovered(permit, pending)).await?;
-            let detail = format!("accepted the loss of any change after revision {kept}");
-            self.audit(permit, "cluster.open", "cluster".to_owned(), detail).await?;
-            self.change(permit, pending.note(pending.restored.replayed, true, None)).await?;
+        if !request.dry_run {
+            if let Some(pending) = pending {
+                let detail = format!("accepted the loss of any change after revision {}", response.revision);
+                self.audit(permit, "cluster.open", "cluster".to_owned(), detail).await?;
+                self.change(permit, pending.note(pending.restored.replayed, true, None)).await?;
+            }
+            self.confirm_time(permit).await?;
+        }
+        let state = self.read(permit).await?;
+        response.warnings.extend(unknown_brokers_warning(&state)?);
+        response.warnings.extend(self.unconfirmed_time_warning(&state)?);
+        Ok(response)
+    }
+
+    /// Ends a recovery that lost nothing. It is safe to repeat.
+    pub(crate) async fn open_without_loss(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::OpenClusterRequest,
+    ) -> Result<v1::OpenClusterResponse, Error> {
+        let permit = self.access.permit(caller, AdminAction::OpenWithoutLoss)?;
+        // Running broker nodes need this time to present their revisions.
+        tokio::time::sleep(RECONNECT_INTERVAL).await;
+        let state = self.read(permit).await?;
+        let (pending, mut response) = self.summarize_recovery(&state).await?;
+        let epoch = epoch::current(&state)?.ok_or_else(|| Error::Precondition(ALREADY_OPEN.to_owned()))?;
+        let Some(pending) = pending else {
+            return epoch::lost_nothing(&state, &epoch)?
+                .then_some(response)
+                .ok_or_else(|| Error::Precondition(ALREADY_OPEN.to_owned()));
+        };
+        let witnesses = [
+            ("--drop-later-denials", restore_options::dropped_denials(&state, epoch.first)?.is_some()),
+            (
+                "the choice of an earlier point in the archive",
+                epoch.archive.is_some_and(|archive| archive.is_partial),
+            ),
+            ("the saved audit log", pending.progress(&state)?.submitted > epoch.last_entry),
+            (
+                "a broker node",
+                epoch.repeated + epoch.failed > 0 || self.cluster.node_features().await.has_lost_view(),
+            ),
+        ];
+        if let Some((witness, _)) = witnesses.into_iter().find(|(_, is_ahead)| *is_ahead) {
+            return Err(Error::Precondition(format!(
+                "nothing changed: {witness} shows a change after revision {}; restore a later state, or open the \
+                 cluster without --nothing-lost",
+                response.revision
+            )));
+        }
+        drop(state);
+        self.cluster.require_upgrade().await?;
+        if !request.dry_run {
+            self.change(permit, RecoveryStep::OpenWithoutLoss.into()).await?;
+            response.warnings.extend(unknown_brokers_warning(&self.read(permit).await?)?);
         }
         Ok(response)
     }
 
-    /// Migrates a recovered state, so that denials reach the certificates that were lost.
-    pub(crate) async fn migrate_recovered(
+    /// Fails if the cluster was never recovered, or its archive has later changes.
+    async fn summarize_recovery(
         &self,
-        permit: AuthorizationProof<'_>,
-        pending: PendingRecovery,
-    ) -> Result<(), Error> {
-        if pending.forced.is_some() {
-            return self.cluster.migrate_to_format_4().await;
+        state: &StateReader,
+    ) -> Result<(Option<PendingRecovery>, v1::OpenClusterResponse), Error> {
+        let (pending, epoch) = (PendingRecovery::of(state)?, epoch::current(state)?);
+        let kept =
+            pending.map(|pending| pending.restored.revision).or(epoch.as_ref().map(|epoch| epoch.kept));
+        let kept = kept.ok_or_else(|| Error::Precondition(NEVER_RECOVERED.to_owned()))?;
+        let restored = pending.filter(|pending| pending.forced.is_none());
+        let mut warnings = Vec::new();
+        if restored.is_some() {
+            self.archiver.check_restored().await?;
+            warnings.extend(self.archiver.opening_warning());
+            warnings.extend(opening_warnings(state)?);
         }
-        let state = self.read(permit).await?;
-        self.cluster.migrate().await?;
-        if query::has_format_4(&state)? {
-            return Ok(());
-        }
-        // A running node of release 0.3.0 postpones the migration, which would lock it out.
-        if pending.restored.progress.is_none()
-            && query::nodes(&state)?.iter().any(|node| node.kind == NodeKind::Broker)
-        {
-            tokio::time::sleep(RECONNECT_INTERVAL).await;
-        }
-        match self.cluster.migrate_to_format_4().await {
-            Err(Error::Precondition(_)) => Ok(()),
-            migrated => migrated,
-        }
+        let response = v1::OpenClusterResponse {
+            revision: kept.0,
+            time_ms: restored.map(|pending| pending.restored.time.0),
+            digest: epoch
+                .and_then(|epoch| epoch.archive?.digest)
+                .map(|digest| digest.to_string())
+                .unwrap_or_default(),
+            was_pending: pending.is_some(),
+            warnings,
+        };
+        Ok((pending, response))
     }
 }

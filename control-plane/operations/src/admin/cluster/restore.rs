@@ -30,7 +30,7 @@ impl AdminOperations {
         _: v1::RestoreRequest,
     ) -> Result<v1::RestoreResponse, Error> {
         self.access.permit(caller, AdminAction::Restore)?;
-        if matches!(timeout(QUORUM_TIMEOUT, self.state.read()).await, Ok(Ok(_))) {
+        if matches!(timeout(QUORUM_TIMEOUT, self.state.group.read_barrier()).await, Ok(Ok(_))) {
             return Err(Error::Precondition(
                 "nothing changed: a majority of the replicas is reachable; remove the lost replicas with \
                  `revoqctl cluster remove`, then add new ones"
@@ -133,10 +133,12 @@ fn lost_changes_warning(reader: &StateReader) -> Result<Option<String>, Error> {
         0 => String::new(),
         _ => format!(" Lost denials that broker nodes reported: {repeated} in force again, {failed} failed."),
     };
+    let paused =
+        if epoch::pauses_first_use(reader)? { ". Registration on first use waits until then" } else { "" };
     Ok(Some(format!(
         "the forced recovery at {time} may have lost revocations and other changes after revision {}.{reported} \
          Review `revoqctl audit list --after {last_entry}`, pass any saved audit log to `revoqctl audit replay`, \
-         and then run `revoqctl cluster open`",
+         repeat the other lost changes, and then run `revoqctl cluster open`{paused}",
         lost.revision
     )))
 }
@@ -153,9 +155,6 @@ fn plan(
         let problem = match report {
             RaftProgressReport::Unreachable if !others_are_lost => {
                 "is unreachable and may have the most complete copy; start it or, if its data is lost, add --others-are-lost"
-            }
-            RaftProgressReport::OldRelease => {
-                "runs a release that cannot take part in a recovery; upgrade it"
             }
             RaftProgressReport::Starting => "is opening the message log; try again",
             RaftProgressReport::Unreachable | RaftProgressReport::Progress(_) => continue,

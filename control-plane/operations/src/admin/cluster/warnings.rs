@@ -4,7 +4,7 @@ use revoq_credentials::limits::{MESH_NODES_MAX, PAGE_SIZE_MAX};
 use revoq_credentials::x509::CertificateSummary;
 use revoq_credentials::{
     AnonymousClientPolicy, Authority, AuthorityView, ClientCertificateMode, DeviceCredential, Drained,
-    Policy, RevocationReason, Selector, Settings, State, TenantName, Transition,
+    Millis, Policy, RevocationReason, Selector, Settings, State, TenantName, Transition,
 };
 use revoq_proto::v1;
 use revoq_rows::{ReadError, Reader};
@@ -44,6 +44,41 @@ pub(crate) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
             authority.tenant, authority.name
         )
     })
+}
+
+/// The warning for a denial by time, if cluster time was once ahead.
+pub(crate) fn of_future_date(
+    reader: &dyn Reader,
+    operation: &Operation,
+    now: Millis,
+) -> Result<Option<String>, ReadError> {
+    let Operation::Transition { selector, transition, .. } = operation else { return Ok(None) };
+    let date =
+        query::future_dates::beyond(reader, selector, now)?.filter(|_| *transition != Transition::Reactivate);
+    Ok(date.map(|date| {
+        let subject = date.certificate.map_or("a recovery".to_owned(), |id| format!("certificate {id}"));
+        format!(
+            "this may miss certificates from a period in which cluster time was ahead: {subject} is dated {}. \
+             Repeat it with a cutoff after that date",
+            date.time
+        )
+    }))
+}
+
+/// Lists the denials of CAs that the migration to format 4 did not apply to renewed certificates.
+pub(super) fn of_spared_successors(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+) -> Result<Option<String>, ReadError> {
+    let spared = query::lineages::spared_by_upgrade(reader, scope)?;
+    Ok((!spared.is_empty()).then(|| {
+        format!(
+            "these were denied before the upgrade to 0.4.0, and the renewed certificates that descend from them \
+             are still accepted: {}. Revoke each CA again, with `--reason superseded` to keep those \
+             certificates, or with another reason to cut them. A suspension can be repeated instead",
+            format_truncated_list(spared.iter().map(|(subject, count)| format!("{subject} ({count})")))
+        )
+    }))
 }
 
 /// The warning for a transition by label or time that has succeeded without a match, as it can after a recovery.

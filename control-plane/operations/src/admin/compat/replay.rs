@@ -3,19 +3,16 @@
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::audit::AuditChainVerifier;
 use revoq_credentials::records::AuditHead;
-use revoq_credentials::{AuditEntry, Certificate, Feature, Refusal};
+use revoq_credentials::{AuditEntry, Certificate, Refusal};
 use revoq_proto::v1;
 use revoq_proto::v1::replay_response::Unfinished;
 use revoq_replica::Error;
 use revoq_state::compat::replay::{self, ReplayAction, action_for, missing_device, original_time};
-use revoq_state::plan::DenialDoubt;
 use revoq_state::{Operation, ReplayProgress, query};
 
 use super::precautions;
 use crate::access::AuthorizationProof;
 use crate::admin::cluster::open::PendingRecovery;
-use crate::admin::cluster::upgrade;
-use crate::admin::revocation::doubts::withhold_success;
 use crate::admin::{AdminOperations, RequestedSelector};
 
 const LACKS_DATA: &str = "the audit log lacks its data: repeat it manually";
@@ -42,7 +39,6 @@ impl AdminOperations {
         if is_complete {
             self.archiver.check_restored().await?;
         }
-        self.migrate_recovered(permit, pending).await?;
         let PendingRecovery { restored, forced } = pending;
         let note = |until, is_complete, progress| {
             self.change(permit, pending.note(until, is_complete, Some(progress)))
@@ -81,6 +77,9 @@ impl AdminOperations {
         progress.unfinished += unfinished.len() as u64;
         if until != restored.replayed || is_complete {
             note(until, is_complete, progress).await?;
+        }
+        if is_complete {
+            self.confirm_time(permit).await?;
         }
         let ReplayProgress { unfinished: unfinished_total, submitted, .. } = progress;
         Ok(v1::ReplayResponse { until: until.number, unfinished, unfinished_total, submitted })
@@ -141,13 +140,9 @@ impl AdminOperations {
                     precautions::REMEDY.to_owned(),
                 ));
             }
-            let original_time = self.state.is_in_use(Feature::DerivedDenials).then(|| original_time(&entry));
+            let original_time = Some(original_time(&entry));
             done =
                 AdminOperations { original_time, ..self.clone() }.replay_operation(permit, operation).await;
-        } else if entry.action == upgrade::FINALIZE_ACTION {
-            done = Box::pin(self.finalize_upgrade(permit.caller(), v1::FinalizeUpgradeRequest {}))
-                .await
-                .map(drop);
         }
         let reason = match done {
             _ if redo.is_lost && done.as_ref().err().is_none_or(needs_no_replay) => if_lost.to_owned(),
@@ -183,22 +178,7 @@ impl AdminOperations {
                     .await
                 {
                     Err(Error::NothingToDelete { cause, .. }) => Err(*cause),
-                    Err(error) => Err(error),
-                    Ok(mut done) => {
-                        // These follow from a recovery and not from the replay, so they do not make an entry unfinished.
-                        done.doubts.retain(|doubt| {
-                            !matches!(
-                                doubt,
-                                DenialDoubt::LostCertificates
-                                    | DenialDoubt::LostRegistrations(_)
-                                    | DenialDoubt::UnconfirmedIssuers(_)
-                                    | DenialDoubt::UnknownIssuers(_)
-                                    | DenialDoubt::Aliases(_)
-                                    | DenialDoubt::FutureDate(_)
-                            )
-                        });
-                        withhold_success(&done.doubts, false).map(drop)
-                    }
+                    done => done.map(drop),
                 }
             }
             Operation::RotateKey { .. } => {

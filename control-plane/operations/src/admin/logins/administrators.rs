@@ -59,8 +59,6 @@ impl AdminOperations {
         let Administrator { role, tenant, .. } = resolve_administrator(same_name, permit.tenant(), &name)?;
         let (administrator, response) =
             self.sign_administrator(permit, (name, role, tenant), request.ttl_ms, &request.csr).await?;
-        // Otherwise a restore revives the old certificate.
-        self.cluster.enable_audit_records().await?;
         let reissue = Operation::Expiry(ExpiryCommand::ReissueAdministrator(administrator));
         let revision = self.change(permit, reissue).await?.revision.0;
         Ok(v1::IssueAdministratorResponse { revision, ..response })

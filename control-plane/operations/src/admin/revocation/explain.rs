@@ -1,19 +1,26 @@
 //! Explains why a credential is accepted or rejected, using the same code as broker nodes.
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
+use revoq_consensus::StateReader;
 use revoq_credentials::x509::SUPPORTED_KEYS;
 use revoq_credentials::{
-    AdmissionVerdict, Certificate, CertificateId, DeviceCredential, DeviceName, Millis, PathDenial,
-    Principal, RejectionCause, Selector, State, Status, TenantName, View,
+    AdmissionVerdict, Certificate, CertificateId, DeviceCredential, DeviceName, Fingerprint, Millis,
+    PathDenial, Principal, RejectionCause, Revision, Selector, State, Status, TenantName,
+    UnregisteredCertificate, View,
 };
+use revoq_pki::signer;
 use revoq_proto::v1;
 use revoq_proto::v1::explain_response::Check;
 use revoq_replica::Error;
+use revoq_replica::blocking::run_blocking;
 use revoq_rows::{ReadError, Reader};
+use revoq_state::apply::BatchDryRun;
+use revoq_state::plan::{FirstUseMatch, FirstUsePlanner};
 use revoq_state::query::{self, AdmissionEvaluator, renewals};
 use revoq_state::revocation::crl;
 
 use crate::admin::AdminOperations;
+use crate::admin::certificates::first_use::plan_registration;
 use crate::admin::certificates::serials::parse_selector;
 use crate::admin::certificates::single_certificate;
 
@@ -31,6 +38,25 @@ impl AdminOperations {
         let checks = checks(&reader, &certificate, self.now())?;
         let allowed = checks.iter().all(|check| check.passed);
         Ok(v1::ExplainResponse { allowed, checks, revision: reader.applied() })
+    }
+
+    /// Explains the first use of a certificate that has no record.
+    pub(crate) async fn explain_first_use(
+        &self,
+        caller: &AuthenticatedCaller,
+        request: v1::FirstUseRequest,
+    ) -> Result<v1::ExplainResponse, Error> {
+        let permit = self.access.permit(caller, AdminAction::ExplainFirstUse)?;
+        let (reader, scope, now) = (self.read(permit).await?, permit.tenant().cloned(), self.now());
+        let chain = UnregisteredCertificate::from_chain(request.chain.into_iter().map(Into::into))
+            .ok_or_else(|| {
+                Error::invalid("chain", "", "give the chain that the client presents, leaf first")
+            })?;
+        run_blocking(move || {
+            let check = first_use(&reader, scope.as_ref(), chain, now)?;
+            Ok(v1::ExplainResponse { allowed: check.passed, checks: vec![check], revision: reader.applied() })
+        })
+        .await
     }
 
     /// Returns the verdict on each credential of a device, as if it were the only one presented.
@@ -56,6 +82,37 @@ impl AdminOperations {
             |of: &DeviceCredential| !matches!(of, DeviceCredential::Jwt(jwts) if jwts.first_used.is_none());
         credentials.into_iter().filter(is_known).map(with_verdict).collect()
     }
+}
+
+/// Performs a dry run of a certificate's registration by a rule within `scope`.
+fn first_use(
+    reader: &StateReader,
+    scope: Option<&TenantName>,
+    chain: UnregisteredCertificate,
+    now: Millis,
+) -> Result<Check, Error> {
+    let (mut planner, fingerprint) = (FirstUsePlanner::new(reader)?, Fingerprint::of(&chain.leaf));
+    let is_new = query::certificate_by_fingerprint(reader, &fingerprint)?.is_none();
+    let matched = planner.match_rule(&chain, now).ok();
+    let matched = matched.filter(|of| is_new && scope.is_none_or(|scope| *scope == of.tenant));
+    let matched = matched.ok_or_else(|| Error::NotFound {
+        what: "first-use rule for certificate",
+        value: fingerprint.to_string(),
+    })?;
+    let FirstUseMatch { tenant, authority, device, taken, .. } = &matched;
+    let subject = format!("first use as device {tenant}/{device}, by authority {authority}");
+    let needs_approval = taken.needs_approval;
+    let mut dry_run = BatchDryRun::new(reader, Revision(reader.applied() + 1), now);
+    let planned =
+        plan_registration(reader, &mut planner, matched, (signer::device::parse(&chain.leaf)?, chain.leaf));
+    let (finding, passed) = match planned.and_then(|operation| Ok(dry_run.add(&[operation])?)) {
+        Ok(()) if needs_approval => ("it would await approval".to_owned(), false),
+        Ok(()) => ("it would be registered".to_owned(), true),
+        Err(Error::Refused(refusal)) => (refusal.to_string(), false),
+        Err(Error::Unavailable(reason)) => (reason, false),
+        Err(error) => return Err(error),
+    };
+    Ok(Check { subject, finding, passed })
 }
 
 /// Returns the inputs of the verdict in evaluation order, up to the first check that fails.

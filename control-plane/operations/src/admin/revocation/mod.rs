@@ -2,7 +2,6 @@
 
 mod affected_sessions;
 mod discarded_sessions;
-pub(super) mod doubts;
 pub(super) mod effective_state;
 mod explain;
 mod fences;

@@ -15,12 +15,9 @@ use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_replica::brokers::sessions::SessionFilter;
-use revoq_replica::cluster::maintenance::AuthorityLinkingResult;
 use revoq_state::Operation;
-use revoq_state::plan::{DenialDoubt, DenialTarget, MissingAuthorityLink};
 use tracing::warn;
 
-use super::doubts::withhold_success;
 use super::successors;
 use crate::access::AuthorizationProof;
 use crate::admin::authorities::overlaps;
@@ -44,20 +41,9 @@ pub(crate) struct TransitionOutcome {
     pub(crate) serial: Option<Serial>,
     /// Consequences that the caller may not expect. Every front end shows them, also for a dry run.
     pub(crate) warnings: Vec<String>,
-    /// The reasons why a denial may have missed a certificate.
-    pub(crate) doubts: Vec<DenialDoubt>,
     /// Set if the single selected resource was already in the requested state. The fence of `revision` covers
     /// the earlier change.
     pub(crate) repeat: Option<Refusal>,
-    /// Whether the command was accepted, and so has stored the request's idempotency key.
-    pub(super) is_committed: bool,
-}
-
-/// An external authority that changes its state.
-struct ExternalAuthorityChange {
-    authority: Authority,
-    /// See [`AdminOperations::needed_links`].
-    links: Vec<MissingAuthorityLink>,
 }
 
 impl AdminOperations {
@@ -69,8 +55,7 @@ impl AdminOperations {
         let selector = parse_selector(request.selector.unwrap_or_default())?;
         let transition = transition(request.transition, request.reason)?;
         let (comment, dry_run) = (request.comment, request.dry_run);
-        let mut done = self.apply_transition(caller, selector, transition, comment, dry_run).await?;
-        done.warnings.extend(withhold_success(&done.doubts, dry_run)?);
+        let done = self.apply_transition(caller, selector, transition, comment, dry_run).await?;
         let response = v1::TransitionResponse {
             revision: done.revision.0,
             credentials: done.credentials,
@@ -97,14 +82,14 @@ impl AdminOperations {
     ) -> Result<TransitionOutcome, Error> {
         let permit = self.access.permit_transition(caller, &requested.selector)?;
         check_comment(&comment)?;
-        let deleted = (transition == Transition::Delete && !dry_run).then(|| requested.selector.clone());
+        let is_deletion = transition == Transition::Delete && !dry_run;
         let (serial, done) = match self.operation(permit, requested, transition, comment, dry_run).await {
             Ok((serial, operation)) => {
                 (serial, Box::pin(self.change_with_successors(permit, operation, dry_run)).await)
             }
             Err(error) => (None, Err(error)),
         };
-        let mut done = self.or_nothing_to_delete(permit, deleted, done).await?;
+        let mut done = self.or_nothing_to_delete(permit, is_deletion, done).await?;
         done.warnings.extend(warnings::of_transition(transition));
         Ok(TransitionOutcome { serial, ..done })
     }
@@ -121,11 +106,7 @@ impl AdminOperations {
         if let Transition::Revoke(reason) = transition
             && let Some(serial) = self.unregistered_serial_revocation(permit, &requested, reason).await?
         {
-            let operation = Operation::RevokeSerial { serial, comment };
-            for feature in operation.features() {
-                self.cluster.require_feature_for_change(feature, dry_run).await?;
-            }
-            return Ok((None, operation));
+            return Ok((None, Operation::RevokeSerial { serial, comment }));
         }
         let resolved = match dry_run {
             true => self.resolve_selector(permit, requested).await?,
@@ -163,8 +144,6 @@ impl AdminOperations {
         operation: Operation,
         dry_run: bool,
     ) -> Result<TransitionOutcome, Error> {
-        let targets = Vec::from_iter(DenialTarget::of(&operation));
-        self.prepare_successors(&targets, dry_run).await?;
         let concerns_ca = matches!(
             operation,
             Operation::Transition { selector: Selector::Authority { .. }, .. }
@@ -174,15 +153,10 @@ impl AdminOperations {
         let before =
             if is_counted && dry_run { self.read(permit).await? } else { self.state.stale_read()? };
         let mut done = self.change_state(permit, operation.clone(), dry_run).await?;
-        // Done afterwards, so that it does not delay the change.
-        done.doubts = self.assess_denial(targets, done.revision, dry_run).await?.doubts;
-        if done.doubts.is_empty() && !dry_run && !done.is_committed {
-            done.revision = match self.store_unchanged_outcome(permit).await? {
-                Some(stored) => stored,
-                None if done.repeat.is_some() => self.covering_revision(permit).await?,
-                None => done.revision,
-            };
+        if !dry_run && done.repeat.is_some() {
+            done.revision = self.store_unchanged_outcome(permit).await?.unwrap_or(done.revision);
         }
+        done.warnings.extend(warnings::of_future_date(&before, &operation, self.now())?);
         done.warnings.extend(
             warnings::of_empty_selection(&operation).filter(|_| done.credentials + done.unchanged == 0),
         );
@@ -202,9 +176,9 @@ impl AdminOperations {
         operation: Operation,
         dry_run: bool,
     ) -> Result<TransitionOutcome, Error> {
-        let external = self.prepare(permit, &operation, dry_run).await?;
         let is_denial =
             !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. });
+        let denied = self.prepare(permit, &operation).await?.filter(|_| is_denial);
         let mut warnings = Vec::new();
         warnings.extend(warnings::of_hold(&self.state.stale_read()?, &operation)?);
         if let Operation::RevokeSerial { serial, .. } = &operation {
@@ -214,17 +188,15 @@ impl AdminOperations {
                  certificates for its key"
             ));
         }
-        if let Some(ExternalAuthorityChange { authority, .. }) = external.as_ref().filter(|_| is_denial) {
+        if let Some(authority) = &denied {
             warnings.extend(overlaps::warnings(&self.read(permit).await?, permit, authority)?);
         }
         let precautions =
             if is_denial { self.precautions_warning(permit, &operation, dry_run).await? } else { None };
-        let denied = external.as_ref().filter(|_| is_denial).map(|external| external.authority.clone());
         let done = if dry_run {
-            let links = external.map(|external| external.links).unwrap_or_default();
-            self.dry_run_transition(permit, operation, links, &mut warnings).await
+            self.dry_run_transition(permit, operation, &mut warnings).await
         } else {
-            self.commit_transition(permit, operation, external, is_denial).await
+            self.commit_transition(permit, operation, is_denial).await
         };
         let done = match (self.or_repeat(permit, dry_run, done).await, precautions) {
             (Err(error @ Error::Refused(_)), Some(precautions)) => {
@@ -250,8 +222,7 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
         operation: &Operation,
-        dry_run: bool,
-    ) -> Result<Option<ExternalAuthorityChange>, Error> {
+    ) -> Result<Option<Authority>, Error> {
         let Operation::Transition { selector, .. } = operation else { return Ok(None) };
         let (Selector::Authority { tenant, name }
         | Selector::IssuedBefore { tenant, authority: Some(name), .. }) = selector
@@ -261,58 +232,27 @@ impl AdminOperations {
         let Some(authority) = self.external_authority(permit, tenant, name).await? else {
             return Ok(None);
         };
-        if !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. }) {
-            self.find_incomplete_certificates(permit, &authority, dry_run).await?;
-        }
         if matches!(selector, Selector::IssuedBefore { .. }) {
-            return self.complete_index(permit, &authority, dry_run).await.map(|()| None);
+            // The leader is doing the same, so a dry run changes nothing that would not change anyway.
+            return self.cluster.link_tenant(tenant).await.map(|()| None);
         }
-        Ok(Some(ExternalAuthorityChange {
-            links: self.needed_links(permit, &authority, dry_run).await?,
-            authority,
-        }))
+        Ok(Some(authority))
     }
 
     async fn commit_transition(
         &self,
         permit: AuthorizationProof<'_>,
         operation: Operation,
-        external: Option<ExternalAuthorityChange>,
         is_denial: bool,
     ) -> Result<TransitionOutcome, Error> {
         let is_authority =
             matches!(operation, Operation::Transition { selector: Selector::Authority { .. }, .. });
-        let links = external.as_ref().map_or(&[][..], |external| &external.links);
-        // Linked first, so that the fence of the denial's own revision covers these certificates.
-        let early = match external.as_ref().filter(|_| is_denial && !links.is_empty()) {
-            Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
-            None => AuthorityLinkingResult::default(),
-        };
-        let result = self.change_idempotently(permit, operation).await;
-        let is_committed = result.is_ok();
-        let outcome = match result {
-            Err(Error::Refused(refusal)) => Outcome {
-                revision: early.revision,
-                changed: early.certificates,
-                ..accept_repeat_with_pending_links(refusal, links)?
-            },
-            changed => changed?,
-        };
+        let Outcome { revision, changed: credentials, unchanged, .. } =
+            self.change_idempotently(permit, operation).await?;
         if is_authority && is_denial {
             self.invalidate_tls_tickets(permit).await;
         }
-        // Certificates may have been registered meanwhile.
-        let linked = match &external {
-            Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
-            None => AuthorityLinkingResult::default(),
-        };
-        Ok(TransitionOutcome {
-            revision: outcome.revision.max(linked.revision),
-            is_committed,
-            credentials: outcome.changed + linked.certificates,
-            unchanged: outcome.unchanged,
-            ..Default::default()
-        })
+        Ok(TransitionOutcome { revision, credentials, unchanged, ..Default::default() })
     }
 
     /// Rotates the ticket keys, so that TLS session tickets issued under a now denied authority cannot be
@@ -331,7 +271,6 @@ impl AdminOperations {
         &self,
         permit: AuthorizationProof<'_>,
         operation: Operation,
-        unlinked: Vec<MissingAuthorityLink>,
         warnings: &mut Vec<String>,
     ) -> Result<TransitionOutcome, Error> {
         let reader = self.read(permit).await?;
@@ -339,20 +278,10 @@ impl AdminOperations {
         let mut filters = dry_run_result.event.as_ref().map(denied_session_filters).unwrap_or_default();
         successors::count(&reader, dry_run_result.event.as_ref(), &mut filters)?;
         drop(reader);
-        let outcome = match dry_run_result.result {
-            Err(refusal) => accept_repeat_with_pending_links(refusal, &unlinked)?,
-            Ok(outcome) => outcome,
-        };
-        if !unlinked.is_empty() {
-            let discards = filters.iter().any(|(_, discards)| *discards);
-            filters.push((
-                SessionFilter::Credentials(unlinked.iter().map(|link| link.fingerprint).collect()),
-                discards,
-            ));
-        }
+        let outcome = dry_run_result.result?;
         let sessions = self.count_for_dry_run(permit, filters, warnings).await;
         Ok(TransitionOutcome {
-            credentials: outcome.changed + unlinked.len() as u64,
+            credentials: outcome.changed,
             unchanged: outcome.unchanged,
             sessions,
             ..Default::default()
@@ -365,18 +294,6 @@ pub(crate) fn check_comment(comment: &str) -> Result<(), Error> {
         return Err(Error::invalid("comment", comment, format!("at most {COMMENT_BYTES_MAX} bytes")));
     }
     Ok(())
-}
-
-/// Accepts a repeated transition if there are certificates left to link. The authority may have entered the
-/// state before they could be linked to it, in which case only those certificates change.
-fn accept_repeat_with_pending_links(
-    refusal: Refusal,
-    unlinked: &[MissingAuthorityLink],
-) -> Result<Outcome, Refusal> {
-    match refusal {
-        Refusal::Illegal { from, to, .. } if from == to && !unlinked.is_empty() => Ok(Outcome::default()),
-        refusal => Err(refusal),
-    }
 }
 
 /// Returns filters for the sessions that an event cuts, each with whether offline sessions are discarded too.

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use revoq_api::{AdminAction, AuthenticatedCaller, InspectedClients, Traffic};
-use revoq_credentials::{Feature, Selector, TenantName};
+use revoq_credentials::{Selector, TenantName};
 use revoq_proto::v1;
 use revoq_replica::Error;
 use revoq_replica::brokers::sessions::{BrokerResponses, SessionFilter};
@@ -136,7 +136,6 @@ impl AdminOperations {
             (SessionSelection::All, Some(tenant)) => Ok(SessionFilter::Tenant(tenant.clone())),
             (SessionSelection::ClientId(client_id), None) => Ok(SessionFilter::ClientId(client_id)),
             (SessionSelection::ClientId(client_id), Some(tenant)) => {
-                self.cluster.require_feature_for_query(Feature::TenantScope).await?;
                 Ok(SessionFilter::TenantClient(tenant.clone(), client_id))
             }
             (SessionSelection::Selector(requested), _) => {

@@ -65,7 +65,6 @@ impl WebBackend for AdminOperations {
         revision: Revision,
     ) -> Result<Revision, ApiError> {
         let finished = match request {
-            RetriedRequest::Transition => self.finish_transition(caller, revision).await,
             RetriedRequest::Authority(name) => self.finish_authority(caller, name, revision).await,
             RetriedRequest::Webhook(name) => self.finish_webhook(caller, name, revision).await,
             RetriedRequest::Bridge(name) => self.finish_bridge(caller, name, revision).await,

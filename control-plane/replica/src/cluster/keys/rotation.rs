@@ -21,8 +21,6 @@ impl Cluster {
     /// Replaces the key-encryption key. If this is interrupted after the activation, the leader finishes it.
     #[boxed]
     pub async fn rotate_key(&self, actor: &str) -> Result<v1::ChangeResponse, Error> {
-        // Without the migration, the audit entry would lack the record that repeats the rotation after a restore.
-        self.migrate().await?;
         self.finish_key_rotation().await?;
         let id = SealingKeyId(self.propose_rotation_step(actor, KeyRotationStep::Begin).await?.0);
         let key = SealingKey { id, key: KeyEncryptionKey::generate()?.into() };

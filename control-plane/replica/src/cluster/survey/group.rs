@@ -43,8 +43,6 @@ impl fmt::Display for RaftGroupKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RaftProgressReport {
     Unreachable,
-    /// The replica is running, but its release does not report progress.
-    OldRelease,
     /// The replica is running, but has not opened the group yet.
     Starting,
     Progress(Progress),
@@ -54,9 +52,7 @@ impl RaftProgressReport {
     pub fn progress(&self) -> Option<&Progress> {
         match self {
             RaftProgressReport::Progress(progress) => Some(progress),
-            RaftProgressReport::Unreachable
-            | RaftProgressReport::OldRelease
-            | RaftProgressReport::Starting => None,
+            RaftProgressReport::Unreachable | RaftProgressReport::Starting => None,
         }
     }
 }
@@ -240,9 +236,6 @@ impl RaftGroupSurvey {
         let describe = |replica: &SurveyedReplica| {
             let problem = match &replica.report {
                 RaftProgressReport::Unreachable => "is unreachable".to_owned(),
-                RaftProgressReport::OldRelease => {
-                    "runs a release that does not report its progress".to_owned()
-                }
                 RaftProgressReport::Starting => "is starting".to_owned(),
                 RaftProgressReport::Progress(_) if !self.is_voter(replica.node) => {
                     "is not a voter yet".to_owned()
@@ -296,11 +289,9 @@ mod tests {
     fn stopping_is_safe_only_with_a_caught_up_voter_to_spare() {
         let voter = |index| at(index, Some(1), &[&[1, 2, 3]]);
         assert_eq!(group([voter(9), voter(9), voter(9)]).risk_of_stopping(), None);
-        for (third, reason) in [
-            (voter(4), "r3 is 5 entries behind"),
-            (RaftProgressReport::Unreachable, "r3 is unreachable"),
-            (RaftProgressReport::OldRelease, "r3 runs a release"),
-        ] {
+        for (third, reason) in
+            [(voter(4), "r3 is 5 entries behind"), (RaftProgressReport::Unreachable, "r3 is unreachable")]
+        {
             assert_mentions(group([voter(9), voter(9), third]).risk_of_stopping(), reason);
         }
         let joint = || at(9, Some(1), &[&[1, 2], &[1, 2, 3]]);

@@ -16,7 +16,6 @@ use revoq_proto::v1;
 use revoq_proto::v1::group_progress::Voters;
 use revoq_state::query;
 use tokio::time::timeout;
-use tonic::Code;
 
 use crate::cluster::Cluster;
 use crate::error::Error;
@@ -99,9 +98,6 @@ impl Cluster {
         };
         match timeout(RESPONSE_TIMEOUT, query).await {
             Ok(Ok(reply)) if reply.node == row.id.0 => (report(reply.credentials), report(reply.messages)),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                (RaftProgressReport::OldRelease, RaftProgressReport::OldRelease)
-            }
             _ => (RaftProgressReport::Unreachable, RaftProgressReport::Unreachable),
         }
     }

@@ -2,15 +2,13 @@
 use std::time::Duration;
 
 use revoq_consensus::Group;
-use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
-use revoq_credentials::{Event, NodeFence, Revision, Settings};
+use revoq_credentials::{Event, Settings};
 use revoq_lease::{BrokerNodeRow, LeadershipProof};
-use revoq_state::compat::NodeHistory;
+use revoq_state::cluster::epoch::{self, PastSetting};
 use revoq_state::query;
 
 use crate::error::Error;
-use crate::fence::compat::removals::{RemovalSearch, has_unknown_brokers};
-use crate::state::cluster_clock::ClusterClock;
+use crate::state::why_closed;
 
 /// The number of stored events per read.
 const EVENTS_PER_READ: usize = 1_000;
@@ -24,6 +22,11 @@ pub trait LeaseBackend: Send + Sync + 'static {
     /// Returns the applied revision and the settings.
     fn settings(&self) -> Result<(u64, Settings), Error>;
 
+    /// Returns the applied revision and every value that the lease settings have had, if those are stored.
+    fn lease_history(&self) -> Result<Option<(u64, Vec<PastSetting>)>, Error> {
+        Ok(None)
+    }
+
     /// Calls `each` for every stored event after a revision, in order.
     fn each_event_after(&self, after: u64, each: &mut dyn FnMut(&Event)) -> Result<(), Error>;
 
@@ -33,20 +36,6 @@ pub trait LeaseBackend: Send + Sync + 'static {
     /// Returns whether leases must be withheld for now.
     fn withholds_leases(&self) -> Result<bool, Error> {
         Ok(false)
-    }
-
-    /// Like `brokers`, but includes the row that the migration to format 4 would add for unknown broker nodes.
-    fn possible_brokers(
-        &self,
-        _history: &mut Option<NodeHistory>,
-        _clock: &ClusterClock,
-    ) -> Result<(u64, Vec<BrokerNodeRow>), Error> {
-        self.brokers()
-    }
-
-    /// Returns the broker nodes that lost their rows without proof that they had stopped.
-    fn unfenced_removals(&self, _search: &RemovalSearch<'_>) -> Result<Vec<(u64, Revision)>, Error> {
-        Ok(Vec::new())
     }
 
     /// Waits until `index` is applied.
@@ -65,27 +54,14 @@ impl LeaseBackend for Group {
         Ok((reader.applied(), query::settings(&reader)?))
     }
 
-    /// A cluster that was restored from a backup may not know of every denial.
-    fn withholds_leases(&self) -> Result<bool, Error> {
-        Ok(query::restored(&self.reader()?)?.is_some())
-    }
-
-    fn possible_brokers(
-        &self,
-        history: &mut Option<NodeHistory>,
-        clock: &ClusterClock,
-    ) -> Result<(u64, Vec<BrokerNodeRow>), Error> {
+    fn lease_history(&self) -> Result<Option<(u64, Vec<PastSetting>)>, Error> {
         let reader = self.reader()?;
-        let mut fences = query::node_fences(&reader)?;
-        if has_unknown_brokers(history, &reader, clock, &[])? {
-            // This takes precedence over the row of a restore, whose wait is bounded.
-            fences.push(NodeFence::without_row(UNKNOWN_BROKERS, Revision(0)));
-        }
-        Ok((reader.applied(), BrokerNodeRow::all(query::nodes(&reader)?, &fences)))
+        Ok(Some((reader.applied(), epoch::lease_settings(&reader)?)))
     }
 
-    fn unfenced_removals(&self, search: &RemovalSearch<'_>) -> Result<Vec<(u64, Revision)>, Error> {
-        Ok(search.run(&self.reader()?)?)
+    /// A cluster that was restored from a backup, or is not migrated yet, may not know of every denial.
+    fn withholds_leases(&self) -> Result<bool, Error> {
+        Ok(why_closed(&self.reader()?)?.is_some())
     }
 
     fn each_event_after(&self, after: u64, each: &mut dyn FnMut(&Event)) -> Result<(), Error> {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
+use revoq_credentials::Settings;
 use revoq_credentials::records::node_fence::UNKNOWN_BROKERS;
-use revoq_credentials::{NodeId, Settings};
 use revoq_lease::{
     IncarnationId, LeaseRenewal, LeaseTerms, LeaseTracker, RenewalBatch, RenewalError, RevisionAck,
     SessionCutReport,
@@ -15,8 +15,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::leader_message::Grant;
 use revoq_proto::v1::peer_message;
 use revoq_proto::v1::peer_message::Message;
-use revoq_rows::Reader;
-use revoq_state::compat::NodeHistory;
+use revoq_state::cluster::epoch::PastSetting;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -28,10 +27,9 @@ use super::served::{BrokerRenewalInfo, LeaseGrantSink};
 use crate::clock::{millis, moment};
 use crate::counts::{LimitKind, ReplicaCounters};
 use crate::error::Error;
-use crate::fence::compat::removals::{RemovalSearch, has_unknown_brokers};
 use crate::state::cluster_clock::ClusterClock;
 use crate::state::feed::EventFeed;
-use crate::state::machine::{ChangeTracker, LeaseHistory};
+use crate::state::machine::ChangeTracker;
 
 /// The number of leadership proofs per lease period. A thousand brokers send a renewal every two
 /// milliseconds, and each proof needs a quorum, so renewals that arrive in between share the next proof.
@@ -49,10 +47,6 @@ pub(super) struct LeaseTable {
     settings: Settings,
     /// Setting changes up to this revision are in `leases`.
     settings_at: u64,
-    /// The revision at which the node rows were last read.
-    rows_at: u64,
-    /// Present before format 4.
-    node_history: Option<NodeHistory>,
     /// The last values read from [`ChangeTracker`].
     nodes: u64,
     restored: u64,
@@ -61,9 +55,9 @@ pub(super) struct LeaseTable {
 }
 
 impl LeaseTable {
-    fn record_history(&mut self, history: LeaseHistory) {
-        (self.settings_at, self.node_history) = (history.revision, history.nodes);
-        for changes in history.settings.chunk_by(|a, b| a.revision == b.revision) {
+    fn record_history(&mut self, (revision, history): (u64, Vec<PastSetting>)) {
+        self.settings_at = revision;
+        for changes in history.chunk_by(|a, b| a.revision == b.revision) {
             for past in changes {
                 _ = self.settings.set(&past.key, Some(&past.value));
             }
@@ -112,8 +106,6 @@ impl LeaseKeeper {
             leases: LeaseTracker::new(LeaseTerms::from(&settings)),
             settings,
             settings_at: 0,
-            rows_at: 0,
-            node_history: None,
             nodes: 0,
             // Forces the initial read.
             restored: u64::MAX,
@@ -171,7 +163,7 @@ impl LeaseKeeper {
     async fn serve(&self, batch: &RenewalBatch) {
         let proof = self.backend.prove().await;
         let proof = proof.and_then(|proof| match self.backend.withholds_leases()? {
-            true => Err(Error::Unavailable("the lost cluster's audit log has not been replayed".to_owned())),
+            true => Err(Error::Unavailable("the cluster is closed".to_owned())),
             false => Ok(proof),
         });
         let mut table = self.table.lock();
@@ -313,7 +305,7 @@ impl LeaseKeeper {
         if table.restored != restored {
             // A broker may still use an earlier value of a setting, if it has not received the change yet.
             self.backend.each_event_after(table.settings_at, &mut |event| self.marks.record(event))?;
-            if let Some(history) = self.marks.take_lease_history() {
+            if let Some(history) = self.backend.lease_history()? {
                 table.record_history(history);
             }
             self.take_settings(table);
@@ -348,18 +340,9 @@ impl LeaseKeeper {
     }
 
     fn read_rows(&self, table: &mut LeaseTable) -> Result<(), Error> {
-        let (revision, rows) = self.backend.possible_brokers(&mut table.node_history, &self.clock)?;
-        let search = RemovalSearch {
-            revisions: table.rows_at + 1..=revision,
-            leases: &table.leases,
-            clock: &self.clock,
-        };
-        for (node, removal) in self.backend.unfenced_removals(&search)? {
-            table.leases.recall_removed(moment(), node, removal.0);
-        }
-        table.rows_at = revision;
+        let (revision, rows) = self.backend.brokers()?;
         table.served.retain(|node, _| rows.binary_search_by_key(node, |row| row.node).is_ok());
-        // A row that was not stored disappears without an event.
+        // After a recovery that lost nothing, this row disappears without an event.
         if rows.first().is_none_or(|row| row.node != UNKNOWN_BROKERS.0) {
             table.leases.end(UNKNOWN_BROKERS.0);
         }
@@ -399,33 +382,6 @@ impl LeaseKeeper {
         covered.map_err(Status::from)?.then_some(()).ok_or_else(leader_changed)
     }
 
-    /// See [`LeaseTracker::oldest_removal`].
-    pub fn oldest_removal(&self) -> Result<Option<u64>, Status> {
-        self.leases(|leases| {
-            leases.forget_removed(moment());
-            leases.oldest_removal()
-        })
-    }
-
-    /// See [`NodeHistory::has_unknown_brokers`].
-    pub fn has_unknown_brokers(&self, state: &dyn Reader, expired: &[NodeId]) -> Result<bool, Error> {
-        let mut table = self.table.lock();
-        self.catch_up(&mut table)?;
-        Ok(has_unknown_brokers(&mut table.node_history, state, &self.clock, expired)?)
-    }
-
-    /// See [`LeaseTracker::unproven_removals`]. Includes the removals up to `revision`, even if their events are not
-    /// published yet.
-    pub(crate) fn unproven_removals(&self, revision: u64) -> Result<Vec<NodeId>, Error> {
-        let mut table = self.table.lock();
-        self.catch_up(&mut table)?;
-        if table.rows_at < revision {
-            self.read_rows(&mut table)?;
-        }
-        table.leases.forget_removed(moment());
-        Ok(table.leases.unproven_removals().map(NodeId).collect())
-    }
-
     /// The length of a lease.
     pub fn lease(&self) -> Duration {
         self.table.lock().settings.lease
@@ -436,10 +392,9 @@ impl LeaseKeeper {
         self.table.lock().settings.ticket_rotation
     }
 
-    /// Catches up with the state even without a request, because past settings bound current leases. Before format 4,
-    /// it also follows the audit log, so that no fence has to wait for a long read.
+    /// Catches up with the state even without a request, because past settings bound current leases.
     pub(crate) fn refresh(&self) {
-        _ = self.with(|table| table.node_history.is_some().then(|| self.read_rows(table)));
+        _ = self.with(|_| ());
     }
 }
 

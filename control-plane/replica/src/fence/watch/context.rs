@@ -39,6 +39,11 @@ pub trait AppliedState: ChangeRowSource {
     /// Returns whether a revision predates the latest recovery.
     fn is_of_earlier_epoch(&self, revision: u64) -> Result<bool, crate::Error>;
 
+    /// Returns whether the latest recovery has lost a revision.
+    fn is_lost(&self, _revision: u64) -> Result<bool, crate::Error> {
+        Ok(false)
+    }
+
     /// Shortly after an unfinished forced recovery, returns the broker nodes that predate it.
     fn expected_reporters(&self, now: Millis) -> Result<Option<Vec<NodeId>>, crate::Error>;
 

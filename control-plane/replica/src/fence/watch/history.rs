@@ -1,10 +1,7 @@
 //! Decides whether a broker's view belongs to this cluster's current epoch.
 use std::time::Duration;
 
-use revoq_credentials::Feature;
 use revoq_proto::v1::broker_message::{Hello, Message};
-use revoq_proto::v1::control_message::{Action, SessionsQuery};
-use revoq_proto::v1::{SessionFilter, session_filter};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -14,9 +11,6 @@ use super::context::WatchContext;
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 const BARRIER_RETRY: Duration = Duration::from_millis(50);
 
-/// Other session queries are numbered from 1.
-const DISCONNECT_QUERY: u64 = 0;
-
 /// The steps that a broker must take before the revisions that it reports count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EpochChange {
@@ -24,9 +18,6 @@ pub(crate) enum EpochChange {
     None,
     /// Acknowledge a snapshot.
     Snapshot,
-    /// Take a snapshot and disconnect its clients. A release that knows no epochs would keep the sessions of
-    /// credentials that were lost, and that no selector finds.
-    SnapshotAndDisconnect,
 }
 
 impl EpochChange {
@@ -36,35 +27,14 @@ impl EpochChange {
         let is_foreign = revision > 0
             && (context.stored.is_of_earlier_epoch(revision)?
                 || (revision > context.feed.revision() && revision > commit_index(context).await?));
-        let knows_epochs = hello.features.iter().any(|name| name == Feature::DerivedDenials.name());
-        Ok(match (is_foreign, knows_epochs) {
-            (false, _) => EpochChange::None,
-            (true, true) => EpochChange::Snapshot,
-            (true, false) => EpochChange::SnapshotAndDisconnect,
-        })
-    }
-
-    /// The query to send after the snapshot.
-    pub(super) fn query(self) -> Option<SessionsQuery> {
-        (self == EpochChange::SnapshotAndDisconnect).then(|| SessionsQuery {
-            query: DISCONNECT_QUERY,
-            filter: Some(SessionFilter { filter: Some(session_filter::Filter::All(true)) }),
-            action: Action::Disconnect.into(),
-            limit: 0,
-        })
+        Ok(if is_foreign { EpochChange::Snapshot } else { EpochChange::None })
     }
 
     /// Clears the revision in a message from the broker, until the change is complete.
     pub(super) fn filter(&mut self, message: &mut Message) {
         match (*self, message) {
             (EpochChange::Snapshot, Message::Ack(_)) => *self = EpochChange::None,
-            (EpochChange::SnapshotAndDisconnect, Message::Sessions(reply))
-                if reply.query == DISCONNECT_QUERY =>
-            {
-                *self = EpochChange::None;
-            }
-            (EpochChange::SnapshotAndDisconnect, Message::Ack(ack)) => ack.revision = 0,
-            (change, Message::Renew(renew)) if change != EpochChange::None => renew.revision = 0,
+            (EpochChange::Snapshot, Message::Renew(renew)) => renew.revision = 0,
             _ => {}
         }
     }

@@ -74,18 +74,17 @@ async fn open(context: &WatchContext, node: NodeId, hello: &Hello) -> Result<Wat
     })?;
     check_mesh_address(&hello.address)?;
     context.admit(&hello.features)?;
+    if context.stored.is_lost(hello.revision)? {
+        context.reports.record_lost_view();
+    }
     // Until the replay, a snapshot would remove later denials from a broker node that may still be serving.
     if let Some(reason) = context.stored.why_closed()? {
         context.watchers.record_waiting(node, &hello.features);
         return Err(Status::unavailable(reason));
     }
     let change = EpochChange::of(context, hello).await?;
-    let cannot_report = change == EpochChange::SnapshotAndDisconnect;
-    if cannot_report {
-        context.reports.record_return(moment(), node, false);
-    }
     // A node that has reported opens its stream at revision 0, like one that has restarted.
-    if (cannot_report || hello.revision == 0)
+    if hello.revision == 0
         && let Some(known) = context.stored.expected_reporters(context.clock.now())?
         && context.reports.delays(moment(), node, &known)
     {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::stream::{Stream, unfold};
 use revoq_credentials::Change;
-use revoq_proto::v1::control_message::{Events, Grant, Message, Progress, SessionsQuery};
+use revoq_proto::v1::control_message::{Events, Grant, Message, Progress};
 use revoq_proto::v1::{ControlMessage, leader_message};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -81,7 +81,6 @@ struct OutboundWatchStream {
     /// Fires at `progress_due`, or at the deadline of a removed node.
     timer: Pin<Box<Sleep>>,
     wants_snapshot: Option<ResyncReason>,
-    after_snapshot: Option<SessionsQuery>,
     /// A grant whose progress frame has been sent.
     granted: Option<leader_message::Grant>,
     /// The revision that removed this node, and the deadline for closing the stream.
@@ -103,7 +102,6 @@ impl OutboundWatchStream {
                 0 => Some(ResyncReason::New),
                 _ => (opening.change != EpochChange::None).then_some(ResyncReason::Foreign),
             },
-            after_snapshot: opening.change.query(),
             granted: None,
             removed: None,
             context,
@@ -179,9 +177,6 @@ impl OutboundWatchStream {
         // Closing discards a snapshot in progress, so nothing that depends on it may follow.
         if let Some(reason) = self.watcher.reason() {
             return Err(reason);
-        }
-        if let Some(query) = self.after_snapshot.take() {
-            return Ok(Some(Message::Sessions(query)));
         }
         if let Some(message) = self.next_grant() {
             return Ok(Some(message));

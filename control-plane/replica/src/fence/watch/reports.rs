@@ -23,6 +23,7 @@ pub struct DenialReports(Mutex<ReportProgress>);
 struct ReportProgress {
     first_contact: Option<MonotonicTime>,
     busy_until: MonotonicTime,
+    has_lost_view: bool,
     /// The nodes that have kept a view through the recovery, and whether they report its denials.
     returned: HashMap<NodeId, bool>,
 }
@@ -36,6 +37,15 @@ impl DenialReports {
         if is_reporting {
             progress.busy_until = now + REPORT_PAUSE;
         }
+    }
+
+    /// Records that a node has a view at a revision that the recovery lost.
+    pub fn record_lost_view(&self) {
+        self.0.lock().has_lost_view = true;
+    }
+
+    pub(crate) fn has_lost_view(&self) -> bool {
+        self.0.lock().has_lost_view
     }
 
     /// Records that a report is still being applied.

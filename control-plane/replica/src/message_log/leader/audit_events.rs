@@ -36,19 +36,6 @@ pub(super) fn next_events(
     Ok(batch)
 }
 
-/// Reads the fence events of a page of entries again. Returns them with the last entry of the page, unless no entry up
-/// to `last` remains.
-pub(super) fn reread_fences(
-    state: &dyn Reader,
-    (after, last): (u64, u64),
-    now: Millis,
-) -> Result<(Vec<TenantEvent>, Option<u64>), ReadError> {
-    let from = AuditCursor { credentials: last, fences: after };
-    let mut batch = EventBatch { from, to: from, events: Vec::new() };
-    add_fences(state, &mut batch, Revision(u64::MAX), now)?;
-    Ok((batch.events, Some(batch.to.fences).filter(|end| after < *end && *end < last)))
-}
-
 /// The last audit entry that was pruned, or whose stored fence may have been deleted.
 pub(super) fn last_incomplete_entry(state: &dyn Reader) -> Result<u64, ReadError> {
     match query::deleted_fences_before(state)? {
@@ -80,7 +67,7 @@ fn add_fences(
     now: Millis,
 ) -> Result<(), ReadError> {
     let entries = query::audit(state, batch.to.fences, ENTRIES_MAX + 1)?;
-    // Its fence is stored, but belongs to no tenant's change.
+    // Release 0.4.0 has stored its fence, which belongs to no tenant's change.
     let migration_end = query::migration_end(state)?;
     for (index, entry) in entries.iter().enumerate().take(ENTRIES_MAX) {
         if entry.revision > completed || entry.number > batch.to.credentials {
@@ -180,26 +167,28 @@ mod tests {
     }
 
     /// The revisions of the fence events after an audit entry.
-    fn reread(state: &TestState, after: u64) -> Vec<u64> {
-        let (mut revisions, mut next) = (Vec::new(), Some(after));
-        while let Some(after) = next {
-            let events;
-            (events, next) =
-                reread_fences(&state.store, (after, last_entry(state)), Millis(0)).expect("reads");
-            revisions.extend(events.into_iter().map(|event| match event.body {
+    fn fences_after(state: &TestState, after: u64) -> Vec<u64> {
+        let settings = query::event_settings(&state.store).expect("reads");
+        let (mut revisions, mut cursor) =
+            (Vec::new(), AuditCursor { credentials: last_entry(state), fences: after });
+        while cursor.fences < cursor.credentials {
+            let batch =
+                next_events(&state.store, &settings, cursor, state.revision, Millis(0)).expect("reads");
+            revisions.extend(batch.events.into_iter().map(|event| match event.body {
                 EventBody::Fence(fence) => fence.revision,
                 other => panic!("{other:?}"),
             }));
+            cursor = batch.to;
         }
         revisions
     }
 
     #[test]
-    fn deferred_fence_events_are_read_again_in_pages() {
+    fn fence_events_are_read_in_pages() {
         let mut state = with_events();
         let start = last_entry(&state);
         let revisions = Vec::from_iter((0..=2 * ENTRIES_MAX).map(|_| change(&mut state, 1)));
-        assert_eq!(reread(&state, start), revisions);
+        assert_eq!(fences_after(&state, start), revisions);
     }
 
     #[test]
@@ -210,7 +199,7 @@ mod tests {
         let deleted = last_entry(&state);
         assert_eq!(last_incomplete_entry(&state.store).expect("reads"), 0);
         let kept = change(&mut state, KEPT_FENCE_NODES_MAX);
-        assert_eq!(reread(&state, start), [kept]);
+        assert_eq!(fences_after(&state, start), [kept]);
         assert_eq!(last_incomplete_entry(&state.store).expect("reads"), deleted);
     }
 

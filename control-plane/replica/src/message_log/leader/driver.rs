@@ -463,7 +463,6 @@ impl Drop for LeaderDriver {
     fn drop(&mut self) {
         let metrics = &self.context.cluster.state.counts.messages;
         metrics.streams.set(0);
-        metrics.held_fences.set(0);
         metrics.set_stored(&[]);
         metrics.set_usage(0, 0.0);
     }

@@ -1,4 +1,4 @@
-//! Enables each upgrade rule of the message log as soon as every node supports it.
+//! Enables each upgrade rule of the message log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +27,8 @@ const RULES: [(UpgradeRule, Feature); 6] = [
 ];
 /// How often a log that has never served a broker node is checked.
 const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);
-/// How often the nodes of a cluster that is being upgraded are queried.
-const UPGRADE_POLL: Duration = Duration::from_secs(1);
+/// The delay after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns when every rule is enabled or queued for proposal.
 ///
@@ -43,17 +43,13 @@ pub(super) async fn enable(
     while context.group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
         sleep(BOOTSTRAP_POLL).await;
     }
-    // The leader of the credential group decides when the upgrade is complete.
-    while !context.cluster.state.allows_automatic_features() {
-        sleep(UPGRADE_POLL).await;
-    }
     for (rule, feature) in RULES {
         if query::is_enabled(&context.group.reader()?, rule)? {
             continue;
         }
         while let Err(error) = put_in_use(&context.cluster, feature).await {
             debug!(%feature, %error, "a feature of the message log is not enabled yet");
-            sleep(UPGRADE_POLL).await;
+            sleep(RETRY_INTERVAL).await;
         }
         info!(%feature, "enabling a feature of the message log");
         // If the driver has stopped, the next leader does this.

@@ -12,11 +12,8 @@ use revoq_proto::convert::values::optional_time;
 use revoq_proto::v1;
 use revoq_state::cluster::time::{PeerClockReading, VoterMembership};
 use revoq_state::query;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status};
 use tracing::warn;
 
 use super::skew::ClockSkewLogger;
@@ -97,11 +94,8 @@ impl CredentialState {
         let sent = self.clock.tick();
         let response = timeout(ROUND_TRIP_MAX, client.clock(v1::PeerClockRequest {})).await.ok()?;
         let round_trip = self.clock.tick() - sent;
-        let (wall, verified) = match response.map(tonic::Response::into_inner) {
-            Ok(reply) => (Millis(reply.wall_ms), optional_time(reply.verified_ms)),
-            Err(status) if status.code() == Code::Unimplemented => (http_date(&status)?, None),
-            Err(_) => return None,
-        };
+        let reply = response.ok()?.into_inner();
+        let (wall, verified) = (Millis(reply.wall_ms), optional_time(reply.verified_ms));
         // The timeout does not fire if this process was stopped after the response had arrived.
         let is_precise = Duration::from_millis(round_trip) <= ROUND_TRIP_MAX;
         is_precise
@@ -113,13 +107,4 @@ impl CredentialState {
         let Some(head) = query::audit_head(&reader)? else { return Ok(None) };
         Ok(query::audit(&reader, head.number.saturating_sub(1), 1)?.first().map(|entry| entry.time))
     }
-}
-
-/// Reads a peer's wall clock from the `Date` header (RFC 9110 section 6.6.1) of its error response.
-///
-/// Earlier releases do not implement the call. The header is truncated to seconds, so this returns the middle
-/// of the second.
-fn http_date(status: &Status) -> Option<Millis> {
-    let date = OffsetDateTime::parse(status.metadata().get("date")?.to_str().ok()?, &Rfc2822).ok()?;
-    Some(Millis(u64::try_from(date.unix_timestamp()).ok()? * 1_000 + 500))
 }

@@ -1,18 +1,16 @@
 //! First-use rules of external authorities, and the certificates that these rules register.
 
 use revoq_credentials::{
-    Authority, AuthorityName, AuthorityView, Change, Device, Fingerprint, FirstUse, Refusal, State, Status,
-    Taken, TenantName,
+    Authority, AuthorityName, AuthorityView, Change, Device, Fingerprint, FirstUse, Labels, Refusal, State,
+    Status, Taken, TenantName,
 };
-use revoq_rows::ReadError;
 
-use super::links;
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
-use crate::authorities::past_rules;
 use crate::certificates::NewCertificate;
-use crate::certificates::apply::lost_certificates::registrations::LostRegistration;
-use crate::cluster::epoch;
+use crate::certificates::apply::lost_certificates::registrations::LostPeriod;
+use crate::compat::format_4::registrations::LostRegistration;
+use crate::compat::format_4::rules;
 use crate::error::Error;
 use crate::query::{self, expect_found};
 use crate::{keys, tenants};
@@ -25,131 +23,19 @@ pub(crate) fn set(
     first_use: Option<&FirstUse>,
 ) -> Result<OperationResult, Error> {
     let path = format!("{tenant}/{name}");
-    let before = expect_found(epoch::authority_of_rule(transaction, tenant, name)?, "authority", &path)?;
+    let before = expect_found(rules::authority_of_rule(transaction, tenant, name)?, "authority", &path)?;
     let authority = Authority { first_use: first_use.cloned(), ..before.clone() };
     check_rule(&authority)?;
-    if before.first_use.is_some() {
-        keep_rule(transaction, &before, before.first_use.as_ref())?;
-    }
+    rules::note_change(transaction, &before, &authority)?;
     if authority.status.state != State::Deleted {
-        admit_templates(transaction, &authority, before.first_use.as_ref())?;
         transaction.put(keys::authority(tenant, name), &authority);
         transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
-    }
-    // An operator who only stops the rule has not dealt with the certificates that it has registered.
-    if epoch::accepts_unknown(&authority) || !epoch::accepts_unknown(&before) {
-        confirm_rule(transaction, &authority, Some(&before))?;
     }
     transaction
         .audit(format!("authority {path}"))
         .before(FirstUse::text(before.first_use.as_ref()))
         .after(FirstUse::text(first_use));
     Ok(OperationResult::one())
-}
-
-/// Adds a rule of an authority to its [`past_rules`].
-pub(crate) fn keep_rule(
-    transaction: &mut CommandTransaction<'_>,
-    authority: &Authority,
-    rule: Option<&FirstUse>,
-) -> Result<(), ReadError> {
-    if let Some((key, past)) = past_rules::entry(transaction, authority, rule)? {
-        transaction.put(key, &past);
-    }
-    Ok(())
-}
-
-/// Records the rule of a new authority, and requests an update of the aliases if more templates apply below it now.
-pub(super) fn admit_authority(
-    transaction: &mut CommandTransaction<'_>,
-    authority: &Authority,
-) -> Result<(), Error> {
-    confirm_rule(transaction, authority, None)?;
-    admit_templates(transaction, authority, None)?;
-    if authority.sealed_key.is_none() && note_extension(transaction, &authority.tenant, &authority.der)? {
-        links::queue_alias_update(transaction, authority);
-    }
-    Ok(())
-}
-
-/// Requests an update of a tenant's aliases if an untrusted DER intermediate may connect certificates to more templates.
-pub(crate) fn admit_intermediate(
-    transaction: &mut CommandTransaction<'_>,
-    tenant: &TenantName,
-    der: &[u8],
-) -> Result<(), ReadError> {
-    if !note_extension(transaction, tenant, der)? {
-        return Ok(());
-    }
-    let all = query::rows::<Authority>(transaction, keys::authorities(tenant), usize::MAX)?;
-    let external = all.iter().filter(|authority| authority.sealed_key.is_none());
-    let (deleted, present): (Vec<_>, Vec<_>) =
-        external.partition(|authority| authority.status.state == State::Deleted);
-    // The update of a deleted authority reads the whole tenant, so one such update is enough.
-    for authority in present.iter().chain(deleted.first()) {
-        links::queue_alias_update(transaction, authority);
-    }
-    Ok(())
-}
-
-/// Records a new DER CA certificate that may [restore a lost path](epoch::has_later_issuer). Returns whether that path
-/// can lead to other templates.
-fn note_extension(
-    transaction: &mut CommandTransaction<'_>,
-    tenant: &TenantName,
-    der: &[u8],
-) -> Result<bool, ReadError> {
-    if !past_rules::may_be_extended_by(transaction, tenant, der)? {
-        return Ok(false);
-    }
-    // The fences of earlier denials wait for the end of the migration.
-    if !query::is_migrating(transaction)? {
-        let revision = transaction.revision;
-        transaction.put(keys::path_extended(tenant), &revision);
-    }
-    past_rules::differ(transaction, tenant)
-}
-
-/// In a recovered cluster, requests an update of the aliases if a rule has other templates than `before`.
-fn admit_templates(
-    transaction: &mut CommandTransaction<'_>,
-    authority: &Authority,
-    before: Option<&FirstUse>,
-) -> Result<(), Error> {
-    if query::has_new_templates(transaction, authority, before)? {
-        past_rules::check_limit(transaction, authority)?;
-        keep_rule(transaction, authority, authority.first_use.as_ref())?;
-        links::queue_alias_update(transaction, authority);
-    }
-    Ok(())
-}
-
-/// Records that an operator has set a rule since the latest recovery, which [ends the
-/// doubt](epoch::unconfirmed_rules). A replayed rule predates that recovery.
-fn confirm_rule(
-    transaction: &mut CommandTransaction<'_>,
-    authority: &Authority,
-    before: Option<&Authority>,
-) -> Result<(), ReadError> {
-    let (Authority { tenant, name, .. }, now) = (authority, transaction.revision);
-    let is_needed = epoch::needs_confirmation(transaction, authority)?;
-    if (authority.first_use.is_none() && !is_needed)
-        || !query::derives_denials(transaction)?
-        || query::restored(transaction)?.is_some()
-    {
-        return Ok(());
-    }
-    // Denials before this revision have no fence; see `epoch::has_later_rule`.
-    let since = match query::lineages::gaps(transaction)?.last() {
-        Some(_) if !epoch::predates_recovery(transaction, tenant, name)? => return Ok(()),
-        // The rule is not in doubt, but only a denial in format 4 reaches the certificates that the rule will register.
-        Some(gap) if !is_needed && !before.is_some_and(epoch::accepts_unknown) => {
-            gap.revision.max(query::migration_end(transaction)?.unwrap_or(now))
-        }
-        _ => now,
-    };
-    transaction.put(keys::confirmed_rule(tenant, name), &since);
-    Ok(())
 }
 
 /// Refuses a first-use rule for an issuing authority, whose certificates are registered when they are issued.
@@ -168,7 +54,6 @@ pub(crate) fn check(
     new: &NewCertificate,
     taken: &Taken,
     device: Option<&Device>,
-    lost: Option<&LostRegistration>,
 ) -> Result<(), Error> {
     let Taken { needs_approval, labels, twin } = taken;
     let by = new.authority.as_ref().ok_or_else(|| {
@@ -182,9 +67,7 @@ pub(crate) fn check(
     }
     tenants::apply::check_labels(labels)?;
     check_not_seen_before(transaction, new, twin.as_ref())?;
-    if let Some(lost) = lost {
-        check_not_denied(transaction, new, by, lost)?;
-    }
+    check_not_denied(transaction, new, by, labels)?;
     let is_accepted = |device: &Device| {
         authority.first_use.iter().any(|rule| rule.accepts_existing(labels, &device.labels))
     };
@@ -203,11 +86,20 @@ fn check_not_denied(
     transaction: &CommandTransaction<'_>,
     new: &NewCertificate,
     by: &AuthorityName,
-    lost: &LostRegistration,
+    labels: &Labels,
 ) -> Result<(), Error> {
-    let remedy = if lost.may_be_denied(transaction, new)? {
+    let Some(period) = LostPeriod::of_new(transaction, new)? else { return Ok(()) };
+    let earlier = match query::precedes_format_5(transaction, period.gap.revision)? {
+        true => Some(LostRegistration::of_new(transaction, new, period)?),
+        false => None,
+    };
+    let is_denied = match &earlier {
+        Some(lost) => lost.may_be_denied(transaction, new)?,
+        None => period.is_denied(transaction, new, labels)?,
+    };
+    let remedy = if is_denied {
         format!("to accept it: {}", register_command(new))
-    } else if lost.may_be_denied_below_others(transaction, new, by)? {
+    } else if earlier.map_or(Ok(false), |lost| lost.may_be_denied_below_others(transaction, new, by))? {
         let tenant = tenant_flag(&new.tenant);
         format!(
             "if no other authority can have registered it: `revoqctl authority confirm-issuers {by}{tenant}`"

@@ -9,10 +9,10 @@ use revoq_rows::{ReadError, Reader};
 use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length};
 use crate::certificates::apply::lineages;
-use crate::certificates::apply::lost_certificates::alias_updates;
 use crate::certificates::{self, NewCertificate, Registration};
 use crate::compat::apply::format_2_links;
 use crate::compat::format_3;
+use crate::compat::format_4::alias_updates;
 use crate::error::Error;
 use crate::keys;
 use crate::limits::{
@@ -181,7 +181,7 @@ pub(crate) fn queue(
 }
 
 /// Queues an authority, even a deleted one, for an update of its aliases. That is the [last step of linking](finish).
-pub(super) fn queue_alias_update(transaction: &mut CommandTransaction<'_>, authority: &Authority) {
+pub(crate) fn queue_alias_update(transaction: &mut CommandTransaction<'_>, authority: &Authority) {
     alias_updates::request(transaction, &authority.tenant, &authority.name);
     enqueue(transaction, authority);
 }

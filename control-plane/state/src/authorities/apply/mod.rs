@@ -11,6 +11,7 @@ use crate::apply::transaction::CommandTransaction;
 use crate::apply::{OperationResult, check_length, check_limit};
 use crate::cluster::apply::key_rotation;
 use crate::compat::format_3;
+use crate::compat::format_4::rules;
 use crate::error::Error;
 use crate::keys;
 use crate::limits::{
@@ -34,7 +35,7 @@ pub(crate) fn create_authority(
     transaction.put(keys::authority_fingerprint(fingerprint), &(tenant, name));
     transaction.count(|counts| counts.authorities += 1)?;
     transaction.count_tenant(tenant, |counts| counts.authorities += 1)?;
-    first_use::admit_authority(transaction, &authority)?;
+    rules::admit_authority(transaction, &authority)?;
     links::queue(transaction, &authority)?;
     if authority.sealed_key.is_none() && query::derives_denials(transaction)? {
         links::note_new_ca(transaction, tenant);

@@ -17,7 +17,7 @@ use super::intermediates::add_announced;
 use super::{all_authorities, companions};
 use crate::command::Operation;
 use crate::keys;
-use crate::limits::{LINK_MAX, LINKED_PER_AUTHORITY_MAX, PAGE_SIZE_MAX};
+use crate::limits::{LINK_MAX, PAGE_SIZE_MAX};
 use crate::query::{self, IssuerSearchKind};
 
 /// A missing link between a certificate and an authority above it.
@@ -200,35 +200,5 @@ impl MissingLinkScan {
             self.searches.pop();
         }
         Ok(Some(links))
-    }
-}
-
-/// Whether an authority, after `more` links are added, would have more linked certificates than a cluster
-/// without [`Feature::DurableRevocation`](revoq_credentials::Feature) can deny.
-pub fn exceeds_listed_denials(
-    reader: &dyn Reader,
-    authority: &Authority,
-    more: usize,
-) -> Result<bool, ReadError> {
-    Ok(reader
-        .scan_prefix(keys::linked(&authority.tenant, &authority.name), LINKED_PER_AUTHORITY_MAX + 1)?
-        .len()
-        + more
-        > LINKED_PER_AUTHORITY_MAX)
-}
-
-/// Whether any certificate linked to this authority has a different authority in its row. Until the rows are
-/// migrated, a selection by time of issue misses such certificates.
-pub fn has_indirect_links(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
-    let mut token = None;
-    loop {
-        let page = query::indexed(reader, keys::linked(&authority.tenant, &authority.name), token.as_ref())?;
-        if page.items.iter().any(|certificate| certificate.authority.as_ref() != Some(&authority.name)) {
-            return Ok(true);
-        }
-        token = page.next;
-        if token.is_none() {
-            return Ok(false);
-        }
     }
 }

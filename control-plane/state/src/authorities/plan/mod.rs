@@ -17,10 +17,7 @@ pub(crate) use cas::KnownCas;
 pub use gaps::{UnknownIssuers, gaps};
 pub(crate) use intermediates::registered_issuers_of;
 pub use issuers::{known_issuers, listable_issuers, uncovered_issuers};
-pub use links::{
-    MissingAuthorityLink, MissingLinkScan, exceeds_listed_denials, has_indirect_links, link_operations,
-    missing_links,
-};
+pub use links::{MissingAuthorityLink, MissingLinkScan, link_operations, missing_links};
 pub use overlaps::{CrossTenantOverlap, crosses_tenants, overlaps};
 
 /// The authorities of all tenants, including the deleted ones.

@@ -8,9 +8,9 @@ use revoq_credentials::{Certificate, CertificateId, RevocationReason, State, Sta
 use revoq_rows::ReadError;
 
 use super::lineages;
-use super::lost_certificates::aliases;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::renewal::{Ancestry, Succession};
+use crate::compat::format_4::aliases;
 use crate::keys;
 use crate::query::renewals::{
     ancestry, deleted_predecessor_key, imposed_by, passed_on, predecessors, succession, successors,

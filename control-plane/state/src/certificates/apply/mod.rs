@@ -24,14 +24,14 @@ use crate::authorities::apply::{first_use, links};
 use crate::cluster::apply::recovery;
 use crate::compat::apply::{format_2_links, format_3_successors, incomplete};
 use crate::compat::format_3;
+use crate::compat::format_4::aliases;
 use crate::error::Error;
 use crate::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATES_PER_DEVICE_MAX, DISTINGUISHED_NAME_BYTES_MAX};
 use crate::query::renewals::{deleted_predecessor_key, is_registered};
 use crate::query::{self, expect_found};
 use crate::revocation::apply::{compromised, crls, denials};
 use crate::{keys, tenants};
-use lost_certificates::aliases;
-use lost_certificates::registrations::LostRegistration;
+use lost_certificates::registrations::LostPeriod;
 
 pub(crate) fn add(
     transaction: &mut CommandTransaction<'_>,
@@ -48,9 +48,9 @@ pub(crate) fn add(
     compromised::check(transaction, &new.tenant, &new.der)?;
     crls::check_certificate(transaction, new)?;
     let device = query::device(transaction, &new.tenant, &new.device)?;
-    let lost = LostRegistration::of_new(transaction, new)?;
+    let lost = LostPeriod::of_new(transaction, new)?;
     if let Some(taken) = &new.taken {
-        first_use::check(transaction, new, taken, device.as_ref(), lost.as_ref())?;
+        first_use::check(transaction, new, taken, device.as_ref())?;
     }
     device.as_ref().map_or(Ok(()), check_device)?;
     let certificate = row(transaction, new, first_use::status(new));
@@ -121,7 +121,7 @@ fn insert_and_match(
     certificate: &Certificate,
 ) -> Result<OperationResult, Error> {
     crls::learn_from_registration(transaction, new)?;
-    let lost = LostRegistration::of_restored(transaction, new)?;
+    let lost = LostPeriod::of_restored(transaction, new)?;
     let done = insert(transaction, new, certificate, lost)?;
     crls::match_certificate(transaction, &certificate.id, new)?;
     Ok(done)
@@ -132,15 +132,22 @@ fn insert(
     transaction: &mut CommandTransaction<'_>,
     new: &NewCertificate,
     certificate: &Certificate,
-    lost: Option<LostRegistration>,
+    lost: Option<LostPeriod>,
 ) -> Result<OperationResult, Error> {
     let status = recovery::take_lost_denial(transaction, &certificate.fingerprint, certificate.status)?;
     let certificate = &mut Certificate { status, ..certificate.clone() };
+    let aliased = aliases::lost_registration(transaction, new, lost)?;
     let mut device = match query::device(transaction, &new.tenant, &new.device)? {
         Some(device) => device,
         None => add_device(transaction, new)?,
     };
-    if let Some(lost) = lost {
+    // An approval by time must not select a certificate that was presented after that time.
+    if let Some(lost) = lost.filter(|_| new.taken.as_ref().is_some_and(|taken| !taken.needs_approval))
+        && query::derives_denials(transaction)?
+    {
+        certificate.issued = certificate.issued.min(lost.time);
+    }
+    if let Some(lost) = aliased {
         aliases::add_for_new(transaction, &lost, new.taken.as_ref(), certificate, &device)?;
     }
     device.certificates += 1;

@@ -70,24 +70,6 @@ pub fn successors(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<Certifi
     Ok(row(reader, &keys::successors(id))?.unwrap_or_default())
 }
 
-/// Before format 4, whether a certificate below this authority was ever renewed by another authority.
-pub(crate) fn has_successors_elsewhere(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    authority: &AuthorityName,
-) -> Result<bool, ReadError> {
-    Ok(reader.get(&keys::renewed_elsewhere(tenant, authority))?.is_some())
-}
-
-/// Before format 4, whether any certificate of a tenant has, or is known to have had, a successor from another issuer.
-pub(crate) fn has_exchanged_certificates(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-) -> Result<bool, ReadError> {
-    Ok(!reader.scan_prefix(keys::exchanged_in(tenant), 1)?.is_empty()
-        || !reader.scan_prefix(keys::renewed_elsewhere_in(tenant), 1)?.is_empty())
-}
-
 pub(crate) fn ancestry(reader: &dyn Reader, id: &CertificateId) -> Result<Ancestry, ReadError> {
     if let Some(stored) = row(reader, &keys::ancestry(id))? {
         return Ok(stored);

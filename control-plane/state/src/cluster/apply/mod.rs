@@ -6,6 +6,7 @@ pub(crate) mod drain;
 pub(crate) mod idempotency;
 pub(crate) mod kept_fences;
 pub(crate) mod key_rotation;
+mod lossless;
 pub(crate) mod node_fences;
 pub(crate) mod nodes;
 pub(crate) mod recovery;

@@ -7,7 +7,7 @@ use revoq_credentials::{
 };
 use revoq_rows::ReadError;
 
-use super::nodes;
+use super::{lossless, nodes};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::{enrolment_tokens, lost_certificates};
@@ -56,6 +56,7 @@ pub(crate) fn step(txn: &mut CommandTransaction<'_>, step: &RecoveryStep) -> Res
             Some("the lost history ended before this time".to_owned())
         }
         RecoveryStep::ConfirmTime => None,
+        RecoveryStep::OpenWithoutLoss => Some(lossless::open(txn)?),
     };
     let Some(detail) = detail else { return Ok(OperationResult::default()) };
     txn.audit(Operation::from(step.clone()).subject()).detail(detail);
@@ -74,6 +75,7 @@ pub(super) fn begin_epoch(
     let last_entry = query::audit_head(transaction)?.map_or(0, |head| head.number);
     let epoch = Epoch { first, kept, time, last_entry, is_forced, lost_log, repeated: 0, failed: 0, archive };
     transaction.put(keys::epoch(first), &epoch);
+    lossless::save(transaction)?;
     lost_certificates::begin_gap(transaction)?;
     // These may have been used up, deleted or ended in the lost history.
     enrolment_tokens::remove_all(transaction)?;

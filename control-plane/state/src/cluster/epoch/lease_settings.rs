@@ -51,15 +51,14 @@ impl ReplacedSetting {
     }
 }
 
-/// The past and current values of `lease` and `stale_grace`, oldest first. Before format 4, use
-/// [`NodeHistory`](crate::compat::NodeHistory) instead.
+/// The past and current values of `lease` and `stale_grace`, oldest first.
 pub fn lease_settings(reader: &dyn Reader) -> Result<Vec<PastSetting>, ReadError> {
     let changes = query::rows(reader, keys::table(keys::REPLACED_SETTINGS), usize::MAX)?;
     Ok(past_settings(&query::settings(reader)?, &changes))
 }
 
 /// The values that led to the `current` ones. The changes and the result are oldest first.
-pub(crate) fn past_settings(current: &Settings, changes: &[ReplacedSetting]) -> Vec<PastSetting> {
+fn past_settings(current: &Settings, changes: &[ReplacedSetting]) -> Vec<PastSetting> {
     let mut earliest = KEYS.map(|key| PastSetting {
         revision: Revision(0),
         key: key.to_owned(),

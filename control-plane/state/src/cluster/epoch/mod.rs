@@ -12,9 +12,7 @@
 //! the denials that the archive lacked back from the views of broker nodes ([`repeat_denial`]). A backup without
 //! segments relies on the [replay](crate::compat::replay) of the audit log instead.
 
-mod issuers;
 pub(super) mod lease_settings;
-mod registrations;
 mod reported;
 mod step;
 
@@ -25,14 +23,8 @@ use revoq_rows::{ReadError, Reader};
 
 use super::restored::{RestoreState, RestoredArchive};
 use crate::{keys, query};
-pub(crate) use issuers::{
-    IssuerConfirmation, PossibleIssuers, authority_with_rule, may_have_lost_issuers, possibly_below,
-};
-pub use issuers::{UnknownIssuer, has_later_issuer, unconfirmed_issuers, unknown_issuers};
+pub(crate) use lease_settings::ReplacedSetting;
 pub use lease_settings::{PastSetting, lease_settings};
-pub(crate) use lease_settings::{ReplacedSetting, past_settings};
-pub(crate) use registrations::{NEEDS_CONFIRMATION, accepts_unknown, needs_confirmation, predates_recovery};
-pub use registrations::{authority_of_rule, has_later_rule, unconfirmed_rules};
 pub use reported::{ChangesSinceRecovery, STEPS_PER_DENIAL_MAX, kept_tenants, repeat_denial};
 pub use step::RecoveryStep;
 
@@ -112,6 +104,17 @@ pub fn may_have_lasted(reader: &dyn Reader, time: Millis) -> Result<bool, ReadEr
 /// When the cluster was opened, if the latest recovery was a restore. It is not recorded before format 4.
 pub fn opened(reader: &dyn Reader) -> Result<Option<Millis>, ReadError> {
     Ok(query::lineages::gaps(reader)?.pop().and_then(|gap| gap.opened))
+}
+
+/// Whether the operator has declared that the recovery which began an epoch lost nothing.
+pub fn lost_nothing(reader: &dyn Reader, epoch: &Epoch) -> Result<bool, ReadError> {
+    Ok(query::lineages::gaps(reader)?.iter().all(|gap| gap.revision != epoch.first))
+}
+
+/// Whether registration on first use waits for an operator to end a forced recovery, which may have lost rules.
+pub fn pauses_first_use(reader: &dyn Reader) -> Result<bool, ReadError> {
+    let Some(epoch) = current(reader)?.filter(|epoch| epoch.lost_log.is_some()) else { return Ok(false) };
+    Ok(!query::precedes_format_5(reader, epoch.first)?)
 }
 
 /// Whether a lost history has no known end.

@@ -45,6 +45,9 @@ pub enum RecoveryStep {
     /// several replicas' clocks or an administrator have confirmed.
     #[n(6)]
     ConfirmTime,
+    /// Ends the pending recovery, and removes its precautions, because an administrator declares that it lost nothing.
+    #[n(7)]
+    OpenWithoutLoss,
     /// Restores an intermediate through which denials pass.
     #[n(310)]
     Announce(#[n(0)] KnownIntermediate),

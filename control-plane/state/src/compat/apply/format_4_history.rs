@@ -11,14 +11,15 @@ use revoq_credentials::{
 use revoq_rows::{ReadError, decode_row};
 
 use crate::apply::transaction::CommandTransaction;
-use crate::authorities::apply::first_use::keep_rule;
-use crate::certificates::apply::lost_certificates::{self, aliases, pending};
+use crate::certificates::apply::lost_certificates::{self, pending};
 use crate::certificates::apply::{ancestry, lineages};
 use crate::certificates::renewal::{RenewalCommand, RenewalProof};
 use crate::certificates::{self, NewCertificate};
 use crate::cluster::apply::restore::OPENING_DETAIL;
-use crate::cluster::epoch::{NEEDS_CONFIRMATION, ReplacedSetting};
+use crate::cluster::epoch::ReplacedSetting;
 use crate::command::Operation;
+use crate::compat::format_4::aliases;
+use crate::compat::format_4::rules::{NEEDS_CONFIRMATION, keep_rule};
 use crate::compat::{follows_gap, replay};
 use crate::keys;
 use crate::query::renewals::succession;

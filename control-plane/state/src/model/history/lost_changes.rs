@@ -5,12 +5,11 @@ use super::clients::Held;
 use super::recoveries::Recovery;
 use super::{DEVICES, History, Script, Step, tenant};
 use crate::cluster::epoch::{self, ChangesSinceRecovery};
-use crate::limits;
 use crate::model::SeededRng;
 use crate::model::cluster::READ_SUCCEEDS;
 use crate::model::promises::{Ban, Basis, Provenance};
 use crate::model::steps::name;
-use crate::*;
+use crate::{limits, *};
 use revoq_credentials::*;
 
 /// The device that the rule names for a certificate that was registered by hand. No step denies it.
@@ -146,14 +145,14 @@ impl History {
     }
 
     fn change_device(&mut self, device: usize) {
-        self.confirm_rule_if_asked();
+        self.confirm_recovery();
         let change = self.draw_transition();
         self.change_selected(change, device_selector(device), vec![Basis::Device(device)]);
     }
 
-    /// No denial of a device is confirmed before this. The operator leaves lost certificates to the rule.
-    fn confirm_rule_if_asked(&mut self) {
-        if epoch::unconfirmed_rules(&self.cluster.store, None).expect(READ_SUCCEEDS).is_empty() {
+    /// The operator leaves lost certificates to the rule, by opening the cluster or, in format 4, by setting the rule.
+    fn confirm_recovery(&mut self) {
+        if !std::mem::take(&mut self.is_unconfirmed) {
             return;
         }
         let other: DeviceName = name("d", OTHER_DEVICE);
@@ -165,8 +164,14 @@ impl History {
                 origin.device = OTHER_DEVICE;
             }
         }
-        let confirm =
-            Operation::SetFirstUse { tenant: tenant(), authority: name("a", ROOT), first_use: Some(rule()) };
+        let confirm = match query::has_format_5(&self.cluster.store).expect(READ_SUCCEEDS) {
+            true => epoch::RecoveryStep::NoteReplay(None).into(),
+            false => Operation::SetFirstUse {
+                tenant: tenant(),
+                authority: name("a", ROOT),
+                first_use: Some(rule()),
+            },
+        };
         self.cluster.commit(confirm).expect("the authority exists");
     }
 
@@ -180,7 +185,7 @@ impl History {
     }
 
     fn reactivate_label(&mut self) {
-        self.confirm_rule_if_asked();
+        self.confirm_recovery();
         let (selector, selected) = self.labelled();
         self.change_selected((Transition::Reactivate, None), selector, selected);
     }

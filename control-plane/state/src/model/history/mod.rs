@@ -75,6 +75,12 @@ impl Script {
         }
     }
 
+    /// The same history, but the cluster finalizes its upgrade before the step with this index.
+    pub(super) fn with_format_5(mut self, index: usize) -> Script {
+        self.steps.insert(index, (|history, _| history.finalize(), 0));
+        self
+    }
+
     /// Returns the trace. In an error, it ends with the broken promise.
     pub(super) fn run(&self) -> Result<String, String> {
         let mut history = History::new(self.seed);
@@ -119,6 +125,8 @@ struct History {
     ever_held: BTreeMap<usize, BTreeSet<Basis>>,
     saved: SavedState,
     promises: Promises,
+    /// Whether an operator has yet to confirm the latest recovery.
+    is_unconfirmed: bool,
     trace: Vec<String>,
 }
 
@@ -151,6 +159,7 @@ impl History {
             lists: BTreeMap::new(),
             ever_held: BTreeMap::new(),
             promises: Promises::default(),
+            is_unconfirmed: false,
             trace: vec![format!("start in format {}", if starts_in_format_3 { 3 } else { 4 })],
         }
     }

@@ -3,10 +3,11 @@
 use super::History;
 use super::certificates::OWN;
 use super::clients::{Client, Held};
+use crate::Operation;
 use crate::cluster::epoch;
 use crate::model::cluster::{ModelCluster, READ_SUCCEEDS};
 use crate::model::promises::{Ban, Basis, Confirmed, Promises, is_of_device};
-use revoq_credentials::AffectedPrincipals;
+use revoq_credentials::{AffectedPrincipals, Feature};
 
 /// A backup, or a replica that has fallen behind.
 #[derive(Clone)]
@@ -43,6 +44,16 @@ impl History {
         let steps = if has_begun || self.random.one_in(2) { usize::MAX } else { self.random.below(40) };
         let done = (0..steps).take_while(|_| self.cluster.upkeep()).count();
         self.trace.push(format!("migrate for {done} steps, complete: {}", self.is_upgraded()));
+    }
+
+    /// Enables format 5. A recovery during an unfinished upgrade is outside the fault model.
+    pub(super) fn finalize(&mut self) {
+        if self.is_upgraded() {
+            let name = Feature::Format5.name().to_owned();
+            self.cluster.commit(Operation::UseFeature { name }).expect("the feature exists");
+            self.trace.push("enable format 5".to_owned());
+            self.save();
+        }
     }
 
     /// Any other denial from before the upgrade must only keep rejecting what it did reject.
@@ -105,6 +116,7 @@ impl History {
             self.promises.confirmed.issuers = confirmed.issuers;
         }
         self.begin_epoch();
+        self.is_unconfirmed = true;
         if matches!(recovery, RestoreWithoutLog | RestoreAndReplay) {
             self.lists.clone().into_keys().for_each(|ca| self.import_list(ca));
         }

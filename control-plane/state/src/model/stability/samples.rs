@@ -42,6 +42,11 @@ pub(super) fn all() -> impl Iterator<Item = (u64, Operation)> {
         vec![Operation::set_setting("publisher_identity".into(), Some("on".into()), None)],
         vec![Operation::ConfirmIssuers { tenant: t(), authority: name("ca") }],
         vec![RecoveryStep::ConfirmTime.into()],
+        vec![
+            Operation::UseFeature { name: Feature::Format5.name().to_owned() },
+            RecoveryStep::Force { kept: Revision(1_500) }.into(),
+            RecoveryStep::OpenWithoutLoss.into(),
+        ],
     ];
     (1..).zip(groups).flat_map(|(number, group)| (100 * number..).zip(group))
 }

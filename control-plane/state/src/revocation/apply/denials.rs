@@ -5,8 +5,8 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::transitions;
 use crate::apply::transaction::CommandTransaction;
-use crate::certificates::apply::lost_certificates::aliases;
 use crate::compat::format_3;
+use crate::compat::format_4::aliases;
 use crate::limits::{DENIED_AFTER_EXPIRY_MS, REPAIR_MAX};
 use crate::query::{self, effective_state};
 use crate::{certificates, keys};

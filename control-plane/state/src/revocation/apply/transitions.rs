@@ -12,17 +12,17 @@ use revoq_rows::ReadError;
 use super::{compromised, crls, device_denials, exemptions};
 use crate::apply::transaction::{AuditEntryDraft, CommandTransaction};
 use crate::apply::{OperationResult, check_length};
-use crate::authorities::apply::first_use::keep_rule;
 use crate::authorities::apply::subordinates;
 use crate::certificates::apply::lost_certificates::pending;
 use crate::certificates::apply::{ancestry, enrolment_tokens};
 use crate::cluster::apply::settings;
 use crate::compat::apply::format_2_links;
 use crate::compat::format_3;
+use crate::compat::format_4::missed_dates;
+use crate::compat::format_4::rules::keep_rule;
 use crate::error::Error;
 use crate::limits::COMMENT_BYTES_MAX;
 use crate::logins::apply::{jwt, passwords, tokens};
-use crate::query::future_dates::{self, MissedDates};
 use crate::query::{self, SelectorMatches, select};
 use crate::{bridges, certificates, keys, policies, sso, tenants, webhooks};
 
@@ -55,34 +55,10 @@ pub(crate) fn change(
     // The event makes broker nodes forget that they have rejected a lost certificate.
     done.announce |= is_pending;
     jwt::identities::record_without_issuer(transaction, selector, transition)?;
-    note_future_date(transaction, selector, transition)?;
+    missed_dates::note(transaction, selector, transition)?;
     draft.detail = detail(transition, &done, comment);
     transaction.entries.push(draft);
     Ok(done)
-}
-
-/// Records that a denial by time has missed a [future date](future_dates), if it has.
-fn note_future_date(
-    transaction: &mut CommandTransaction<'_>,
-    selector: &Selector,
-    transition: Transition,
-) -> Result<(), ReadError> {
-    let Selector::IssuedBefore { tenant, .. } = selector else { return Ok(()) };
-    let (time, mut gaps) = (transaction.effective_time, query::lineages::gaps(transaction)?);
-    // A replayed denial preceded the recovery that replays it.
-    gaps.pop_if(|_| time != transaction.time);
-    if transition != Transition::Reactivate
-        && query::derives_denials(transaction)?
-        && let Some(date) = future_dates::missed_by(transaction, selector, time, &gaps)?
-    {
-        let last = transaction.revision;
-        for key in [Some(tenant), None].map(keys::missed_dates) {
-            let earlier: Option<MissedDates> = query::row(transaction, &key)?;
-            let (first, latest) = earlier.map_or((last, date), |of| (of.first, of.latest.max(date)));
-            transaction.put(key, &MissedDates { first, last, latest });
-        }
-    }
-    Ok(())
 }
 
 /// See [`IMPORT_REMOVAL_COMMENT`].

@@ -2,14 +2,14 @@
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::lineage::HistoryGap;
-use revoq_credentials::{CertificateId, Millis, Revision, Selector, State, TenantName};
+use revoq_credentials::{CertificateId, Millis, Selector, State};
 use revoq_rows::{ReadError, Reader};
 
 use super::select::time_index;
 use crate::keys;
 use crate::limits::{PAGE_SIZE_MAX, SKEW_TOLERANCE_MS};
 use crate::query::renewals::{deleted_predecessors, imposed_by};
-use crate::query::{row, rows_of_index};
+use crate::query::{lineages, rows_of_index};
 
 /// The date of a certificate, or of a recovery, whose lost certificates may have any date up to then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -20,17 +20,6 @@ pub struct FutureDate {
     /// `None` for a recovery.
     #[n(1)]
     pub certificate: Option<CertificateId>,
-}
-
-/// The first and the last denial that missed a future date. They stay in doubt after the date has passed.
-#[derive(Encode, Decode)]
-pub(crate) struct MissedDates {
-    #[n(0)]
-    pub(crate) first: Revision,
-    #[n(1)]
-    pub(crate) last: Revision,
-    #[n(2)]
-    pub(crate) latest: FutureDate,
 }
 
 /// A date that is in the future at `now`, and that a selector by time does not reach. `gaps` are those before the denial.
@@ -65,12 +54,11 @@ pub(crate) fn missed_by(
         .max(recovery.map(|time| FutureDate { time, certificate: None })))
 }
 
-/// The latest date that a denial at `revision` may have missed, in one tenant or in any.
-pub(crate) fn missed_at(
+/// The latest date in the future that a selector by time does not reach.
+pub fn beyond(
     reader: &dyn Reader,
-    scope: Option<&TenantName>,
-    revision: Revision,
+    selector: &Selector,
+    now: Millis,
 ) -> Result<Option<FutureDate>, ReadError> {
-    let missed: Option<MissedDates> = row(reader, &keys::missed_dates(scope))?;
-    Ok(missed.filter(|of| (of.first..=of.last).contains(&revision)).map(|of| of.latest))
+    missed_by(reader, selector, now, &lineages::gaps(reader)?)
 }

@@ -1,10 +1,7 @@
 //! Manual registrations of certificates whose registration on first use a recovery may have lost.
 
-use revoq_state::certificates::renewal::{RenewalCommand, RenewalPolicy};
-
 use super::*;
 use crate::lineage::{SUPERSEDE, admits};
-use crate::renewal::renew_and_connect;
 
 fn site_rule() -> Option<FirstUse> {
     Some(rule_with("${cn}", "site"))
@@ -44,40 +41,13 @@ fn open(plane: &mut TestControlPlane) {
 }
 
 #[test]
-fn it_overrides_only_earlier_denials() {
+fn it_overrides_earlier_denials() {
     for selector in [north("site"), device("pump"), before_recovery()] {
         let mut plane = recovered(site_rule());
         plane.run(create_device("default", "pump", &[])).expect("creates");
-        let earlier = plane.transition(selector.clone(), Transition::Suspend).expect("suspends").revision;
+        plane.transition(selector, Transition::Suspend).expect("suspends");
         let new = registered(&mut plane, "factory");
         assert_eq!(plane.verdict(&new), AdmissionVerdict::Allow);
-        assert_eq!(missed_at(&plane, earlier), [""; 0]);
-        assert_eq!(missed_by(&mut plane, &selector, REVOKE), ["spare"], "{selector}");
-        plane.transition(device("spare"), REVOKE).expect("revokes");
-        let again = if selector == device("pump") { Transition::Delete } else { REVOKE };
-        assert_eq!(missed_by(&mut plane, &selector, again), [""; 0]);
-    }
-}
-
-#[test]
-fn it_does_not_override_a_deletion_whose_revision_is_unknown() {
-    let mut plane = recovered(site_rule());
-    registered(&mut plane, "factory");
-    let deletion = [plan::DenialTarget::Selected(device("pump"), Transition::Delete)];
-    let doubts =
-        plan::denial_doubts(&plane.store, &deletion, Revision(0), plane.time, &mut 0).expect("reads");
-    assert!(matches!(doubts.last(), Some(plan::DenialDoubt::Aliases(_))), "{doubts:?}");
-}
-
-#[test]
-fn it_raises_no_doubt_if_no_rule_can_have_registered_the_certificate() {
-    for (rule, issuer) in [(None, "factory"), (None, "unknown"), (site_rule(), "pump")] {
-        let mut plane = recovered(rule);
-        registered(&mut plane, issuer);
-        plane.run(create_device("default", "pump", &[])).expect("creates");
-        for selector in [device("pump"), before_recovery(), authority_selector("factory")] {
-            assert_eq!(missed_by(&mut plane, &selector, REVOKE), [""; 0], "{issuer}: {selector}");
-        }
     }
 }
 
@@ -93,38 +63,6 @@ fn new_templates_suspend_its_device_for_a_later_denial() {
         plane.transition(north("later"), REVOKE).expect("revokes");
         set_rule(&mut plane, Some(rule_with("${cn}", key)));
         assert_eq!(device_row(&plane, "spare").status.state, expected, "{key}");
-        for selector in [north(key), before_recovery()] {
-            assert_eq!(missed_by(&mut plane, &selector, REVOKE), ["spare"], "{selector}");
-        }
-    }
-}
-
-fn is_in_doubt(plane: &TestControlPlane, selector: &Selector) -> bool {
-    let mut plane = copy(plane);
-    let revision = plane.transition(selector.clone(), REVOKE).expect("revokes").revision;
-    !doubts_at(&plane, revision).is_empty()
-}
-
-#[test]
-fn a_chain_that_misses_a_rule_needs_a_confirmation_of_issuers() {
-    for (issuer, confirmed) in [("unknown", "factory"), ("other", "other")] {
-        let mut plane = migrated();
-        trust(&mut plane, "factory", site_rule());
-        trust(&mut plane, "other", None);
-        plane.run(create_device("default", "pump", &[])).expect("creates");
-        force(&mut plane);
-        set_rule(&mut plane, site_rule());
-        let [whole, by_time] = [false, true].map(|is_by_time| by_authority(&plane, "factory", is_by_time));
-        let selectors = [north("site"), device("pump"), whole, by_time];
-        let doubts = |plane: &TestControlPlane| selectors.each_ref().map(|one| is_in_doubt(plane, one));
-        registered(&mut plane, issuer);
-        assert_eq!(doubts(&plane), [true; 4], "{issuer}");
-        assert!(is_in_doubt(&plane, &before_recovery()));
-        confirm_issuers(&mut plane, confirmed).expect("confirms");
-        registered(&mut plane, issuer);
-        assert_eq!(doubts(&plane), [false; 4], "{issuer}");
-        registered(&mut plane, "third");
-        assert_eq!(doubts(&plane), [true; 4], "{issuer}");
     }
 }
 
@@ -138,8 +76,6 @@ fn its_missing_intermediate_applies_the_templates_above() {
     plane.run(Operation::LinkCertificates { tenant, authority, certificates }).expect("links");
     update_aliases(&mut plane, "factory");
     assert_eq!(device_row(&plane, "spare").status.state, State::Suspended);
-    confirm_issuers(&mut plane, "factory").expect("confirms");
-    assert_eq!(missed_by(&mut plane, &north("site"), REVOKE), ["spare"]);
 }
 
 /// A certificate that the device `pump` obtained shortly before the recovery.
@@ -193,32 +129,6 @@ fn a_lost_successor_with_too_many_possible_predecessors_is_revoked() {
 }
 
 #[test]
-fn superseding_it_does_not_stand_in_for_a_denial_of_its_lost_successors() {
-    let mut plane = recovered(site_rule());
-    let id = Selector::Id(registered(&mut plane, "factory").id);
-    plane.transition(id.clone(), SUPERSEDE).expect("supersedes");
-    assert_eq!(missed_by(&mut plane, &north("site"), SUPERSEDE), [""; 0]);
-    for transition in [Transition::Suspend, REVOKE] {
-        assert_eq!(missed_by(&mut plane, &north("site"), transition), ["spare"]);
-        plane.transition(id.clone(), transition).expect("denies");
-        assert_eq!(missed_by(&mut plane, &north("site"), transition), [""; 0]);
-    }
-}
-
-#[test]
-fn its_suspension_stands_in_for_that_of_its_successor() {
-    let mut plane = recovered(site_rule());
-    let policy = Some(RenewalPolicy { authority: None, ttl_ms: DAY, accepts_external: true });
-    plane.run(RenewalCommand::SetPolicy { tenant: TenantName::default(), policy }.into()).expect("enables");
-    let new = NewCertificate { device: name("pump"), ..manual(&plane, "factory", 1) };
-    register(&mut plane, &new).expect("registers");
-    renew_and_connect(&mut plane, &new);
-    assert_eq!(missed_by(&mut plane, &north("site"), Transition::Suspend), ["pump"]);
-    plane.transition(Selector::Id(new.id), Transition::Suspend).expect("suspends");
-    assert_eq!(missed_by(&mut plane, &north("site"), Transition::Suspend), [""; 0]);
-}
-
-#[test]
 fn its_aliases_move_to_the_next_registration() {
     let mut plane = recovered(site_rule());
     let first = registered(&mut plane, "factory");
@@ -226,7 +136,7 @@ fn its_aliases_move_to_the_next_registration() {
     plane.transition(Selector::Id(first.id), Transition::Delete).expect("deletes");
     let NewCertificate { id, device, .. } = newcomer(&plane, "valve", 2, "factory", false);
     register(&mut plane, &NewCertificate { id, device, ..first }).expect("registers");
-    assert_eq!(missed_by(&mut plane, &north("site"), REVOKE), ["valve"]);
+    assert_eq!(aliases(&plane), 3, "the name, the label and the time");
     assert_eq!(query::alias_count(&plane.store).expect("reads"), count);
 }
 
@@ -253,7 +163,7 @@ fn it_has_aliases_if_it_precedes_the_opening_of_a_restored_cluster() {
     registered(&mut plane, "factory");
     open(&mut plane);
     set_rule(&mut plane, site_rule());
-    assert_eq!(missed_by(&mut plane, &north("site"), REVOKE), ["spare"]);
+    assert_eq!(aliases(&plane), 3, "the name, the label and the time");
 }
 
 #[test]
@@ -267,5 +177,5 @@ fn the_migration_finds_it() {
     registered(&mut plane, "factory");
     plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
     set_rule(&mut plane, site_rule());
-    assert_eq!(missed_by(&mut plane, &north("site"), REVOKE), ["spare"]);
+    assert_eq!(aliases(&plane), 3, "the name, the label and the time");
 }

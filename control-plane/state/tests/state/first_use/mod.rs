@@ -1,5 +1,6 @@
 //! Certificates and devices that an external authority's first-use rule registers.
 
+mod format_5;
 mod manual;
 
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ use revoq_credentials::*;
 use revoq_state::cluster::epoch;
 use revoq_state::*;
 
-use crate::epochs::{confirm_time, migrated};
+use crate::epochs::{confirm_time, finalize, finalized, migrated};
 use crate::replay::{copy, replay, restore};
 use crate::support::*;
 
@@ -74,8 +75,8 @@ fn update_aliases(plane: &mut TestControlPlane, named: &str) -> usize {
     commands
 }
 
-fn in_doubt(plane: &TestControlPlane) -> usize {
-    epoch::unconfirmed_rules(&plane.store, None).expect("reads").len()
+fn aliases(plane: &TestControlPlane) -> u64 {
+    query::alias_count(&plane.store).expect("reads")
 }
 
 fn newcomer(
@@ -330,7 +331,7 @@ fn force(plane: &mut TestControlPlane) {
 
 #[test]
 fn a_slow_clock_at_a_recovery_does_not_make_a_lost_registration_look_new() {
-    let mut plane = migrated();
+    let mut plane = finalized();
     trust(&mut plane, "factory", Some(rule(false)));
     crate::epochs::force(&mut plane);
     plane.transition(north("site"), REVOKE).expect("denies");
@@ -343,7 +344,7 @@ fn a_slow_clock_at_a_recovery_does_not_make_a_lost_registration_look_new() {
 
 #[test]
 fn a_fast_clock_before_a_recovery_does_not_make_a_new_device_look_kept() {
-    let mut plane = migrated();
+    let mut plane = finalized();
     let (accepting, now) = (FirstUseOptions { existing_devices: true, direct_only: false }, plane.time);
     plane.time = now.plus(DAY);
     trust(&mut plane, "factory", Some(rule(false).with_options(accepting)));
@@ -361,7 +362,7 @@ fn a_lost_registration_does_not_outlive_the_denial_of_its_device() {
     for (selector, transition) in
         [(device("pump"), Transition::Delete), (label.clone(), REVOKE), (label, Transition::Suspend)]
     {
-        let mut plane = migrated();
+        let mut plane = finalized();
         trust(&mut plane, "factory", Some(rule(false)));
         let [kept, lost, mut unrelated] = [("pump", 1), ("pump", 2), ("valve", 3)]
             .map(|(of, number)| newcomer(&plane, of, number, "factory", false));
@@ -390,7 +391,7 @@ fn a_denial_by_time_or_label_reaches_a_device_that_a_recovery_lost() {
     let by_label = Selector::Label { tenant: tenant.clone(), key: name("site"), value: name("north") };
     for selector in [by_time(None), by_time(Some(name("factory"))), by_label] {
         for transition in [REVOKE, Transition::Suspend] {
-            let mut plane = migrated();
+            let mut plane = finalized();
             trust(&mut plane, "factory", Some(rule(false)));
             let [returned, absent] = [("pump", 1), ("valve", 2)]
                 .map(|(of, number)| newcomer(&plane, of, number, "factory", false));
@@ -420,7 +421,7 @@ fn a_denial_by_time_or_label_reaches_a_device_that_a_recovery_lost() {
 #[test]
 fn a_denial_by_label_succeeds_if_only_lost_devices_can_have_the_label() {
     let label = |key| Selector::Label { tenant: TenantName::default(), key: name(key), value: name("north") };
-    let mut plane = migrated();
+    let mut plane = finalized();
     trust(&mut plane, "factory", Some(rule(false)));
     let lost = newcomer(&plane, "pump", 1, "factory", false);
     force(&mut plane);
@@ -472,7 +473,7 @@ fn templates_apply_if_their_authority_is_deleted_before_its_certificates_are_lin
     add_authority(&mut plane, "renewed", "factory", Some(rule_with("${cn}", "vendor")));
     plane.transition(authority_selector("renewed"), Transition::Delete).expect("deletes");
     update_aliases(&mut plane, "renewed");
-    assert_eq!(missed_by(&mut plane, &north("vendor"), REVOKE), ["pump"]);
+    assert_eq!(aliases(&plane), 1);
 }
 
 /// A recovered cluster that has trusted the authority `later`, and an older certificate of that authority.
@@ -487,50 +488,13 @@ fn confirm_issuers(plane: &mut TestControlPlane, named: &str) -> Result<Outcome,
     plane.run(Operation::ConfirmIssuers { tenant: TenantName::default(), authority: name(named) })
 }
 
-fn doubts_at(plane: &TestControlPlane, revision: Revision) -> Vec<plan::DenialDoubt> {
-    let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
-    plan::denial_doubts(&plane.store, &targets, revision, plane.time, &mut 0).expect("reads")
-}
-
-fn doubts_issuers(plane: &TestControlPlane, revision: Revision) -> bool {
-    doubts_at(plane, revision).iter().any(|doubt| matches!(doubt, plan::DenialDoubt::UnconfirmedIssuers(_)))
-}
-
 #[test]
 fn a_later_authority_rejects_what_other_templates_deny_until_its_issuers_are_confirmed() {
     let (mut plane, returned) = with_later_authority(&rule_with("${cn}", "site"));
-    let denial = plane.transition(north("vendor"), REVOKE).expect("denies").revision;
+    plane.transition(north("vendor"), REVOKE).expect("denies");
     refused(&mut plane, &returned, "revoqctl authority confirm-issuers later");
-    assert!(!doubts_issuers(&plane, denial));
     confirm_issuers(&mut plane, "later").expect("confirms");
     register(&mut plane, &returned).expect("registers");
-    assert_eq!(missed_by(&mut plane, &north("vendor"), REVOKE), [""; 0]);
-}
-
-#[test]
-fn denials_after_a_registration_by_a_later_authority_are_in_doubt_until_its_issuers_are_confirmed() {
-    let own = rule_with("${cn}", "site");
-    let (mut plane, returned) = with_later_authority(&own);
-    let south = Selector::Label { tenant: TenantName::default(), key: name("vendor"), value: name("south") };
-    let early = plane.transition(south, REVOKE).expect("denies").revision;
-    register(&mut plane, &returned).expect("registers");
-    let late = plane.transition(north("vendor"), REVOKE).expect("denies").revision;
-    let (tenant, authority) = (TenantName::default(), name("later"));
-    plane.run(Operation::SetFirstUse { tenant, authority, first_use: Some(own) }).expect("sets the rule");
-    plane.transition(authority_selector("later"), Transition::Delete).expect("deletes");
-    assert_eq!([early, late].map(|revision| doubts_issuers(&plane, revision)), [false, true]);
-    confirm_issuers(&mut plane, "later").expect("confirms");
-    assert!(!doubts_issuers(&plane, late));
-}
-
-#[test]
-fn a_denial_by_label_needs_no_confirmed_issuers_while_all_templates_are_the_same() {
-    let (mut plane, returned) = with_later_authority(&rule_with("old-${cn}", "vendor"));
-    register(&mut plane, &returned).expect("registers");
-    let denial = plane.transition(north("vendor"), Transition::Suspend).expect("denies").revision;
-    assert!(!doubts_issuers(&plane, denial));
-    trust(&mut plane, "lost", Some(rule_with("${cn}", "site")));
-    assert!(doubts_issuers(&plane, denial));
 }
 
 fn by_authority(plane: &TestControlPlane, named: &str, is_by_time: bool) -> Selector {
@@ -539,19 +503,11 @@ fn by_authority(plane: &TestControlPlane, named: &str, is_by_time: bool) -> Sele
 }
 
 #[test]
-fn a_denial_by_another_authority_rejects_or_doubts_the_certificates_of_a_later_one() {
-    for (is_by_time, is_registered) in [(false, false), (false, true), (true, false), (true, true)] {
+fn a_denial_by_another_authority_rejects_the_certificates_of_a_later_one() {
+    for is_by_time in [false, true] {
         let (mut plane, returned) = with_later_authority(&rule_with("old-${cn}", "vendor"));
-        if is_registered {
-            register(&mut plane, &returned).expect("registers");
-        }
-        let denial = plane.transition(by_authority(&plane, "factory", is_by_time), REVOKE).expect("denies");
-        assert_eq!(doubts_issuers(&plane, denial.revision), is_registered);
-        if !is_registered {
-            refused(&mut plane, &returned, "confirm-issuers later");
-        }
-        let own = plane.transition(by_authority(&plane, "later", is_by_time), REVOKE).expect("denies");
-        assert!(!doubts_issuers(&plane, own.revision));
+        plane.transition(by_authority(&plane, "factory", is_by_time), REVOKE).expect("denies");
+        refused(&mut plane, &returned, "confirm-issuers later");
     }
 }
 
@@ -569,22 +525,6 @@ fn a_denial_by_authority_and_time_outlasts_the_authority() {
     }
 }
 
-#[test]
-fn the_denial_of_an_authority_is_in_doubt_while_an_unrelated_rule_is_unconfirmed() {
-    let mut plane = migrated();
-    trust(&mut plane, "factory", Some(rule(false)));
-    trust(&mut plane, "other", Some(rule(false)));
-    force(&mut plane);
-    let revision = plane.transition(authority_selector("other"), REVOKE).expect("denies").revision;
-    let list = [plan::DenialTarget::Crl(TenantName::default(), name("list"))];
-    let of_list = plan::denial_doubts(&plane.store, &list, revision, plane.time, &mut 0).expect("reads");
-    for doubts in [doubts_at(&plane, revision), of_list] {
-        assert!(matches!(doubts[..], [plan::DenialDoubt::LostRegistrations(_)]), "{doubts:?}");
-    }
-    set_rule(&mut plane, Some(rule(false)));
-    assert!(doubts_at(&plane, revision).is_empty());
-}
-
 /// A DER certificate whose issuer matches `issuer` by name.
 fn der_below(subject: &str, issuer: &str) -> Vec<u8> {
     let key = rcgen::KeyPair::generate().expect("a key");
@@ -594,23 +534,6 @@ fn der_below(subject: &str, issuer: &str) -> Vec<u8> {
 fn announce(plane: &mut TestControlPlane, subject: &str, issuer: &str) {
     let intermediate = KnownIntermediate { tenant: TenantName::default(), der: der_below(subject, issuer) };
     plane.run(epoch::RecoveryStep::Announce(intermediate).into()).expect("announces");
-}
-
-#[test]
-fn a_denial_by_time_that_overtakes_the_links_of_a_restored_path_is_in_doubt_even_if_pruned() {
-    let mut plane = recovered(Some(rule(false)));
-    announce(&mut plane, "factory", "other");
-    let early = plane.transition(by_authority(&plane, "factory", true), REVOKE).expect("denies").revision;
-    let (tenant, authority) = (TenantName::default(), name("factory"));
-    plane.run_unchecked(Operation::FinishLinking { tenant, authority, scanned: None }).expect("finishes");
-    let late = plane.transition(by_authority(&plane, "factory", true), REVOKE).expect("denies").revision;
-    let pruned =
-        plan::denial_doubts(&plane.store, &[plan::DenialTarget::Pruned(None)], early, plane.time, &mut 0)
-            .expect("reads");
-    for doubts in [doubts_at(&plane, early), pruned] {
-        assert!(matches!(doubts[..], [plan::DenialDoubt::LaterIssuer]), "{doubts:?}");
-    }
-    assert!(doubts_at(&plane, late).is_empty());
 }
 
 #[test]
@@ -640,24 +563,7 @@ fn only_a_recovered_cluster_accepts_a_confirmation_of_issuers() {
 }
 
 #[test]
-fn only_the_first_confirmation_of_a_rule_doubts_earlier_denials() {
-    let mut plane = migrated();
-    trust(&mut plane, "factory", Some(rule(false)));
-    force(&mut plane);
-    let early = plane.transition(north("site"), Transition::Suspend).expect("denies").revision;
-    set_rule(&mut plane, Some(rule(false)));
-    let confirmed = plane.transition(north("site"), REVOKE).expect("denies").revision;
-    set_rule(&mut plane, Some(rule(true)));
-    trust(&mut plane, "unrelated", Some(rule(false)));
-    trust(&mut plane, "manual", None);
-    let (tenant, authority, first_use) = (TenantName::default(), name("manual"), Some(rule(false)));
-    plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("sets the rule");
-    let is_doubted = |revision| epoch::has_later_rule(&plane.store, None, revision).expect("reads");
-    assert_eq!(([early, confirmed].map(is_doubted), in_doubt(&plane)), ([true, false], 0));
-}
-
-#[test]
-fn a_denial_waits_for_new_templates_and_then_has_reached_their_aliases() {
+fn a_denial_reaches_the_aliases_of_templates_that_are_being_applied() {
     let old = rule_with("${cn}", "site");
     let mut plane = recovered(Some(old.clone()));
     let template = pump(&plane, &old);
@@ -671,18 +577,9 @@ fn a_denial_waits_for_new_templates_and_then_has_reached_their_aliases() {
     let (tenant, authority) = (TenantName::default(), name("factory"));
     let first_use = Some(rule_with("${cn}", "region"));
     plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect("sets the rule");
-    let revision = plane.transition(north("region"), REVOKE).expect("denies").revision;
-    let targets = plan::DenialTarget::at(&plane.store, revision, None).expect("reads");
-    let waits = |plane: &TestControlPlane| plan::awaited_templates(&plane.store, &targets).expect("reads");
-    assert!(waits(&plane).is_some());
-    let by_time = Selector::IssuedBefore { tenant: TenantName::default(), authority: None, time: START };
-    let by_time = [plan::DenialTarget::Selected(by_time, REVOKE)];
-    assert_eq!(plan::awaited_templates(&plane.store, &by_time).expect("reads"), None);
+    plane.transition(north("region"), REVOKE).expect("denies");
     assert_eq!(update_aliases(&mut plane, "factory"), 11);
-    assert!(waits(&plane).is_none());
     assert_eq!(device_row(&plane, "pump").status.state, State::Revoked);
-    assert_eq!(missed_at(&plane, revision), ["pump"], "its fence does not cover the later denial");
-    assert_eq!(missed_by(&mut plane, &north("region"), REVOKE), [""; 0]);
 }
 
 #[test]
@@ -773,37 +670,6 @@ fn aliases_are_removed_with_the_denial_of_their_deleted_certificate() {
 }
 
 #[test]
-fn a_denial_by_label_finds_every_alias_among_any_number_of_devices() {
-    let (mut plane, new) = (recovered(Some(rule_with("${cn}", "site"))), rule_with("new-${cn}", "site"));
-    set_rule(&mut plane, Some(new.clone()));
-    let lost_names = Vec::from_iter((0..=limits::PAGE_SIZE_MAX).map(|number| format!("pump-{number}")));
-    for (number, common_name) in (1..).zip(&lost_names) {
-        let lost = returning(&plane, &new, common_name, number);
-        plane.run_unchecked(add_certificate(&lost)).expect("registers");
-    }
-    // These have no credentials, and precede the others in the label's index.
-    let empty = (0..SELECTOR_MATCH_MAX).map(|number| format!("a-{number}"));
-    for named in empty.chain(lost_names.iter().cloned()) {
-        plane.run_unchecked(create_device("default", &named, &[("row", "north")])).expect("creates");
-    }
-    assert_eq!(missed_by(&mut plane, &north("row"), REVOKE).len(), lost_names.len());
-}
-
-#[test]
-fn awaiting_approval_does_not_stand_in_for_the_suspension_of_a_device() {
-    let new = FirstUse::new(true, "new-${cn}".parse().expect("a template"), BTreeMap::new()).expect("a rule");
-    let mut plane = recovered(Some(rule(true)));
-    set_rule(&mut plane, Some(new.clone()));
-    let lost = pump(&plane, &new);
-    register(&mut plane, &lost).expect("nothing is denied yet");
-    plane.run(create_device("default", "pump", &[])).expect("creates");
-    assert_eq!(missed_by(&mut plane, &device("pump"), Transition::Suspend), ["new-pump"]);
-    plane.transition(device("pump"), Transition::Reactivate).expect("reactivates");
-    plane.transition(device("new-pump"), Transition::Suspend).expect("suspends");
-    assert_eq!(missed_by(&mut plane, &device("pump"), Transition::Suspend), [""; 0]);
-}
-
-#[test]
 fn a_replay_repeats_more_changes_of_templates_than_the_limit() {
     let mut lost = migrated();
     trust(&mut lost, "factory", None);
@@ -844,73 +710,6 @@ fn north(key: &str) -> Selector {
     Selector::Label { tenant: TenantName::default(), key: name(key), value: name("north") }
 }
 
-/// Commits a denial, and returns the devices whose aliases put it in doubt.
-fn missed_by(plane: &mut TestControlPlane, selector: &Selector, transition: Transition) -> Vec<String> {
-    let revision = plane.transition(selector.clone(), transition).expect("denies").revision;
-    missed_at(plane, revision)
-}
-
-fn missed_at(plane: &TestControlPlane, revision: Revision) -> Vec<String> {
-    match &doubts_at(plane, revision)[..] {
-        [] => Vec::new(),
-        [plan::DenialDoubt::Aliases(devices)] => devices.iter().map(|(_, name)| name.to_string()).collect(),
-        other => panic!("{other:?}"),
-    }
-}
-
-#[test]
-fn a_denial_by_a_past_label_is_in_doubt_until_the_device_is_denied_as_strongly() {
-    let (mut plane, new) = (recovered(Some(rule_with("${cn}", "site"))), rule_with("${cn}", "region"));
-    set_rule(&mut plane, Some(new.clone()));
-    let lost = pump(&plane, &new);
-    register(&mut plane, &lost).expect("nothing is denied yet");
-    assert_eq!(missed_by(&mut plane, &north("site"), Transition::Suspend), ["pump"]);
-    assert_eq!(missed_by(&mut plane, &north("region"), Transition::Suspend), [""; 0]);
-    assert_eq!(missed_by(&mut plane, &north("site"), Transition::Suspend), [""; 0]);
-    assert_eq!(missed_by(&mut plane, &north("site"), REVOKE), ["pump"]);
-    let incomplete = plane.revision;
-    for transition in [REVOKE, Transition::Delete] {
-        plane.transition(device("pump"), transition).expect("denies");
-        assert_eq!(missed_at(&plane, incomplete), ["pump"], "its fence does not cover the later denial");
-        assert_eq!(missed_by(&mut plane, &north("site"), REVOKE), [""; 0]);
-    }
-    plane.time = plane.time.plus(1);
-    plane.add("pump", 2, None);
-    assert_eq!(missed_by(&mut plane, &north("site"), REVOKE), [""; 0], "this is another device");
-}
-
-#[test]
-fn a_denial_of_a_device_is_in_doubt_if_its_lost_certificate_has_another_name_now() {
-    let (mut plane, new) = (recovered(Some(rule_with("${cn}", "site"))), rule_with("new-${cn}", "site"));
-    set_rule(&mut plane, Some(new.clone()));
-    let lost = pump(&plane, &new);
-    register(&mut plane, &lost).expect("nothing is denied yet");
-    plane.run(create_device("default", "pump", &[("row", "north")])).expect("creates");
-    assert_eq!(missed_by(&mut plane, &north("row"), REVOKE), ["new-pump"]);
-    assert_eq!(missed_by(&mut plane, &device("pump"), REVOKE), ["new-pump"]);
-}
-
-#[test]
-fn a_denial_by_time_is_in_doubt_if_it_misses_a_registration_that_needs_approval() {
-    let mut plane = recovered(Some(rule(true)));
-    trust(&mut plane, "other", None);
-    let between = plane.time.plus(1_000);
-    plane.time = plane.time.plus(2_000);
-    let lost = pump(&plane, &rule(true));
-    register(&mut plane, &lost).expect("nothing is denied yet");
-    let before = |authority: &str, time| Selector::IssuedBefore {
-        tenant: TenantName::default(),
-        authority: Some(name(authority)),
-        time,
-    };
-    plane.transition(before("factory", between), Transition::Reactivate).expect("selects nothing");
-    assert!(awaits_approval(&plane, &lost));
-    assert_eq!(missed_by(&mut plane, &before("other", between), REVOKE), [""; 0]);
-    assert_eq!(missed_by(&mut plane, &before("factory", between), REVOKE), ["pump"]);
-    let now = plane.time.plus(1);
-    assert_eq!(missed_by(&mut plane, &before("factory", now), REVOKE), [""; 0]);
-}
-
 #[test]
 fn the_migration_finds_the_templates_and_registrations_since_a_restore() {
     let options = FirstUseOptions { existing_devices: true, direct_only: true };
@@ -924,16 +723,11 @@ fn the_migration_finds_the_templates_and_registrations_since_a_restore() {
     plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("opens");
     set_rule(&mut plane, Some(new.clone()));
     plane.transition(authority_selector("retired"), Transition::Delete).expect("deletes");
-    let time = plane.time.plus(1_000);
     plane.time = plane.time.plus(2_000);
     let returned = pump(&plane, &new);
     register(&mut plane, &returned).expect("registers");
     plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
-    set_rule(&mut plane, Some(new));
-    let by_time = Selector::IssuedBefore { tenant: TenantName::default(), authority: None, time };
-    for selector in [north("site"), north("line"), by_time] {
-        assert_eq!(missed_by(&mut plane, &selector, REVOKE), ["pump"], "{selector}");
-    }
+    assert_eq!(aliases(&plane), 3, "two labels and the time");
 }
 
 #[test]
@@ -954,28 +748,6 @@ fn the_migration_takes_an_ambiguous_template_from_its_record() {
 }
 
 #[test]
-fn the_migration_leaves_a_doubt_if_a_replaced_rule_has_no_record() {
-    for has_record in [true, false] {
-        let mut lost = TestControlPlane::new();
-        lost.run_unchecked(Operation::Repair {}).expect("repairs");
-        trust(&mut lost, "factory", Some(rule_with("${cn}, label a=b", "site")));
-        let trusted = lost.last_entry().number;
-        lost.run(create_device("default", "other", &[])).expect("creates");
-        if !has_record {
-            lost.run(Operation::PruneAudit { until: trusted }).expect("prunes");
-        }
-        let mut plane = restore(&copy(&lost));
-        let until = query::restored(&plane.store).expect("reads").expect("is closed").replayed;
-        plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("opens");
-        set_rule(&mut plane, None);
-        plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
-        assert_eq!(in_doubt(&plane), usize::from(!has_record));
-        set_rule(&mut plane, Some(rule_with("${cn}, label a=b", "site")));
-        assert_eq!(in_doubt(&plane), 0);
-    }
-}
-
-#[test]
 fn repeated_denials_by_time_do_not_accumulate_after_a_recovery() {
     let mut plane = migrated();
     force(&mut plane);
@@ -989,7 +761,7 @@ fn repeated_denials_by_time_do_not_accumulate_after_a_recovery() {
 
 #[test]
 fn a_possibly_lost_registration_counts_from_the_last_change_that_survived() {
-    let mut plane = migrated();
+    let mut plane = finalized();
     let old = newcomer(&plane, "pump", 1, "factory", false);
     plane.time = plane.time.plus(1_000);
     trust(&mut plane, "factory", Some(rule(false)));
@@ -1007,94 +779,5 @@ fn a_possibly_lost_registration_counts_from_the_last_change_that_survived() {
     for plane in [&plane, &replayed] {
         let times = [&old, &newer].map(|new| plane.certificate(new).expect("exists").issued);
         assert_eq!(times, [survived, registered]);
-    }
-}
-
-#[test]
-fn ending_a_rule_does_not_end_the_doubt_about_what_it_has_registered() {
-    let change = |first_use| {
-        vec![Operation::SetFirstUse { tenant: TenantName::default(), authority: name("factory"), first_use }]
-    };
-    let deny = |transition| change_state(authority_selector("factory"), transition);
-    let retire = deny(Transition::Revoke(RevocationReason::Superseded));
-    for ending in
-        [change(None), change(Some(rule(true))), vec![retire.clone()], vec![retire, deny(Transition::Delete)]]
-    {
-        for has_registered in [false, true] {
-            let mut plane = migrated();
-            trust(&mut plane, "factory", Some(rule(false)));
-            let lost = newcomer(&plane, "pump", 1, "factory", false);
-            force(&mut plane);
-            if has_registered {
-                register(&mut plane, &lost).expect("registers");
-            }
-            for operation in &ending {
-                plane.run(operation.clone()).expect("ends the rule");
-            }
-            assert_eq!(in_doubt(&plane), usize::from(has_registered), "{ending:?}");
-            if has_registered {
-                set_rule(&mut plane, None);
-                assert_eq!(in_doubt(&plane), 0, "{ending:?}");
-            }
-        }
-    }
-}
-
-#[test]
-fn the_migration_finds_a_removed_rule_that_has_registered_after_a_restore() {
-    let mut lost = plane(false);
-    let new = newcomer(&lost, "pump", 1, "factory", false);
-    lost.run_unchecked(Operation::Repair {}).expect("repairs");
-    for clock_error in [0, DAY] {
-        let mut plane = restore(&TestControlPlane { time: lost.time.plus(clock_error), ..copy(&lost) });
-        plane.time = plane.time.minus(clock_error);
-        crate::lineage::open(&mut plane, &lost);
-        register(&mut plane, &new).expect("registers");
-        set_rule(&mut plane, None);
-        plane.run_unchecked(Operation::MigrateToFormat4 { has_unknown_brokers: false }).expect("migrates");
-        assert_eq!(in_doubt(&plane), 1, "{clock_error}");
-    }
-}
-
-#[test]
-fn each_recovery_puts_rules_in_doubt_until_they_are_set_again() {
-    let mut plane = migrated();
-    let backup = copy(&plane);
-    trust(&mut plane, "factory", Some(rule(false)));
-    trust(&mut plane, "approved", Some(rule(true)));
-    assert_eq!(in_doubt(&plane), 0);
-    let mut restored = restore(&backup);
-    replay(&mut restored, &plane);
-    assert_eq!(in_doubt(&restored), 1, "a replay confirms nothing");
-    for _ in 0..2 {
-        force(&mut plane);
-        assert_eq!(in_doubt(&plane), 1);
-        set_rule(&mut plane, Some(rule(false)));
-        assert_eq!(in_doubt(&plane), 0);
-    }
-    trust(&mut plane, "later", Some(rule(false)));
-    assert_eq!(in_doubt(&plane), 0);
-}
-
-#[test]
-fn neither_pruning_nor_confirming_a_rule_ends_the_doubt_about_a_denial_by_time() {
-    let mut plane = migrated();
-    trust(&mut plane, "factory", Some(rule(false)));
-    plane.add("pump", 1, None);
-    force(&mut plane);
-    let (tenant, time) = (TenantName::default(), plane.time.plus(1_000));
-    let by_time = Selector::IssuedBefore { tenant: tenant.clone(), authority: None, time };
-    let [by_time, by_device] = [(by_time, Transition::Suspend), (device("pump"), Transition::Suspend)]
-        .map(|(selector, transition)| plane.transition(selector, transition).expect("denies").revision);
-    let doubts = |plane: &TestControlPlane, revision, scope| {
-        let targets = plan::DenialTarget::at(&plane.store, revision, scope).expect("reads");
-        plan::denial_doubts(&plane.store, &targets, revision, plane.time, &mut 0).expect("reads").len()
-    };
-    let (other, mut pruned) = (name("other"), copy(&plane));
-    pruned.run(Operation::PruneAudit { until: pruned.last_entry().number }).expect("prunes");
-    for (plane, after_confirmation) in [(&mut plane, [1, 0]), (&mut pruned, [1, 1])] {
-        assert_eq!([None, Some(&tenant), Some(&other)].map(|scope| doubts(plane, by_time, scope)), [1, 1, 0]);
-        set_rule(plane, Some(rule(false)));
-        assert_eq!([by_time, by_device].map(|revision| doubts(plane, revision, None)), after_confirmation);
     }
 }

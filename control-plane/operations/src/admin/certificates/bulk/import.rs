@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::x509::{Fields, ParsedCertificate};
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceName, Feature, Fingerprint, FirstUse, Labels, PathCertificate, Refusal,
+    AuthorityName, Certificate, DeviceName, Fingerprint, FirstUse, Labels, PathCertificate, Refusal,
     Revision, State, TenantName,
 };
 use revoq_pki::signer::device;
@@ -59,7 +59,6 @@ impl AdminOperations {
         self.check_entry_count(entries.len())?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
-        self.cluster.require_feature_for_change(Feature::Batches, dry_run).await?;
         let (may_cross_tenants, time) = (overlaps::may_cross_tenants(permit), self.state.clock.stamp());
         let (read_at, verified) = (reader.applied(), self.verified_signatures.clone());
         let planner = run_blocking(move || {

@@ -8,8 +8,8 @@ use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::limits::DISTINGUISHED_NAME_BYTES_MAX;
 use revoq_credentials::x509::{CertificateSummary, name_id};
 use revoq_credentials::{
-    DeviceCredential, Feature, Fingerprint, Issuer, Refusal, Revision, RevocationReason, RevokedSerial,
-    Selector, Serial, TenantName, Transition,
+    DeviceCredential, Fingerprint, Issuer, Refusal, Revision, RevocationReason, RevokedSerial, Selector,
+    Serial, TenantName, Transition,
 };
 use revoq_pki::signer::device;
 use revoq_proto::convert::{parse, values};
@@ -18,7 +18,7 @@ use revoq_proto::v1::bulk_revoke_request::entry::Target;
 use revoq_replica::Error;
 use revoq_replica::blocking::run_blocking;
 use revoq_rows::Reader;
-use revoq_state::plan::{self, DenialTarget, SerialIssuer};
+use revoq_state::plan::{self, SerialIssuer};
 use revoq_state::query::{self, SelectorMatches};
 use revoq_state::{Command, Operation};
 
@@ -26,7 +26,6 @@ use super::BulkPlan;
 use crate::access::AuthorizationProof;
 use crate::admin::certificates::serials;
 use crate::admin::cluster::warnings;
-use crate::admin::revocation::doubts::withhold_success;
 use crate::admin::revocation::successors;
 use crate::admin::revocation::transitions::{check_comment, denied_session_filters};
 use crate::admin::{AdminOperations, ensure_tenant_exists};
@@ -46,7 +45,6 @@ impl AdminOperations {
         check_comment(&comment)?;
         let reader = self.read(permit).await?;
         ensure_tenant_exists(&reader, &tenant)?;
-        self.cluster.require_feature_for_change(Feature::Batches, dry_run).await?;
         let (plan, unseen, external) = Default::default();
         let mut planner = RevocationPlanner { tenant, reason, comment, issuers, external, plan, unseen };
         let planner = run_blocking(move || {
@@ -69,33 +67,20 @@ impl AdminOperations {
             let operation = Operation::RevokeUnseenSerial { serial: serial.clone(), comment: String::new() };
             response.warnings.extend(self.precautions_warning(permit, &operation, dry_run).await?);
         }
-        let targets: Vec<_> = planner.plan.batches.iter().flatten().filter_map(DenialTarget::of).collect();
-        let mut response = match dry_run {
+        match dry_run {
             true => Box::pin(self.count_revocations(permit, planner, response)).await,
-            false => Box::pin(self.commit_revocations(permit, planner, &targets, response)).await,
-        }?;
-        let assessment = self.assess_denial(targets, Revision(response.revision), dry_run).await?;
-        response.warnings.extend(withhold_success(&assessment.doubts, dry_run)?);
-        if response.revision > 0 {
-            response.revision = match response.credentials {
-                // The audit entry of a repeat does not state its targets, so unrelated doubts could withhold its fence.
-                0 => self.covering_revision(permit).await?.0,
-                _ => response.revision.max(assessment.extended_at.0),
-            };
+            false => Box::pin(self.commit_revocations(permit, planner, response)).await,
         }
-        Ok(response)
     }
 
     async fn commit_revocations(
         &self,
         permit: AuthorizationProof<'_>,
         mut planner: RevocationPlanner,
-        targets: &[DenialTarget],
         mut response: v1::BulkRevokeResponse,
     ) -> Result<v1::BulkRevokeResponse, Error> {
         let (plan, planner, mut revoked) = (std::mem::take(&mut planner.plan), Arc::new(planner), Vec::new());
         if plan.rejected.is_empty() {
-            self.prepare_successors(targets, false).await?;
             // These come first, so that the fence of each batch covers the certificates below them.
             self.revoke_cas(permit, &planner, &mut revoked).await?;
         }

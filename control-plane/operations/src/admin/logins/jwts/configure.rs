@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::login::jwt::{JwtAlgorithm, JwtIssuer, JwtIssuerConfig, JwtKey, JwtVariant};
-use revoq_credentials::{Feature, Refusal, x509};
+use revoq_credentials::{Refusal, x509};
 use revoq_pki::jwks::{self, KeyError, KeySet};
 use revoq_pki::{Keyring, Seal as _};
 use revoq_proto::{pem, v1};
@@ -54,15 +54,6 @@ impl AdminOperations {
         set_variant(&mut config, &options)?;
         set_key_source(&mut config, &request)?;
         let exposure = self.set_authorization(&mut config, stored, options.authorization.as_deref())?;
-        if request.dry_run && config.sealed_authorization.is_some() {
-            self.cluster.require_feature_for_change(Feature::OutboundAuthorization, true).await?;
-        }
-        if request.dry_run && config.variant.is_some() {
-            self.cluster.require_feature_for_change(Feature::JwtVariants, true).await?;
-        }
-        if stored.is_none_or(|old| config.create_devices && !old.config.create_devices) {
-            self.require_jwt_history(request.dry_run).await?;
-        }
         let (keys, mut warnings) = match Box::pin(self.new_jwt_keys(&request, &config, stored)).await? {
             Some(KeySet { keys, skipped }) => (Some(keys), skipped),
             None => (None, Vec::new()),

@@ -41,9 +41,6 @@ impl AdminOperations {
         let target =
             self.jwt_target(caller, AdminAction::RemoveJwtKey, &request.tenant, &request.name).await?;
         let issuer = target.issuer()?;
-        if !is_in_row(issuer, &request.key) {
-            self.require_jwt_history(request.dry_run).await?;
-        }
         let history =
             query::jwt::key_history(&self.read(target.permit).await?, &issuer.tenant, &issuer.config.issuer)?;
         let (thumbprint, warning) = find_key(issuer, &history, &request.key)?;
@@ -75,12 +72,6 @@ impl AdminOperations {
         response.warnings.extend(is_full.then(|| LIST_IS_FULL.to_owned()));
         Ok(response)
     }
-}
-
-/// Whether `text` names a key that every release can find.
-fn is_in_row(issuer: &JwtIssuer, text: &str) -> bool {
-    issuer.keys.iter().any(|key| key.id.as_deref() == Some(text))
-        || text.parse().is_ok_and(|given| has_thumbprint(issuer, &given))
 }
 
 fn has_thumbprint(issuer: &JwtIssuer, thumbprint: &Fingerprint) -> bool {

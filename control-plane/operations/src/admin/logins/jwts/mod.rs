@@ -6,7 +6,7 @@ mod reads;
 
 use revoq_api::{AdminAction, AuthenticatedCaller};
 use revoq_credentials::login::jwt::JwtIssuer;
-use revoq_credentials::{Feature, JwtIssuerName, TenantName};
+use revoq_credentials::{JwtIssuerName, TenantName};
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_replica::Error;
@@ -73,14 +73,6 @@ impl AdminOperations {
         }
     }
 
-    /// Completes the migration that finds the deleted devices and past keys of earlier releases.
-    async fn require_jwt_history(&self, dry_run: bool) -> Result<(), Error> {
-        match dry_run {
-            true => self.cluster.require_feature_for_change(Feature::DerivedDenials, true).await,
-            false => self.cluster.migrate_to_format_4().await,
-        }
-    }
-
     /// Responds with the current revision, whose fence covers every earlier change.
     async fn unchanged_jwt_issuer(
         &self,
@@ -96,7 +88,6 @@ impl AdminOperations {
         permit: AuthorizationProof<'_>,
         operation: Operation,
     ) -> Result<v1::JwtChangeResponse, Error> {
-        self.cluster.require_feature_for_change(Feature::Jwt, true).await?;
         let applied = self.dry_run_operation(&self.read(permit).await?, permit, operation)?;
         let (changed, mut warnings) = (applied.result?.changed > 0, Vec::new());
         let filters = applied.event.as_ref().map(denied_session_filters).unwrap_or_default();

@@ -3,13 +3,10 @@
 //! Broker nodes reject such a certificate until it is marked as recorded. When a device presents one that has
 //! no row, it gets one, with the denials that it would have received if the row had never been lost.
 
-pub(crate) mod alias_updates;
-pub(crate) mod aliases;
 mod marker;
 pub(crate) mod pending;
 mod predecessors;
 pub(crate) mod registrations;
-pub(crate) mod unknown_issuers;
 
 use revoq_credentials::audit::CONTROL_PLANE_ACTOR;
 use revoq_credentials::lineage::{
@@ -33,7 +30,7 @@ use crate::query::{self, expect_found};
 use crate::revocation::apply::{compromised, denials, device_denials, transitions};
 pub use marker::GapMarker;
 use predecessors::Origin;
-pub(super) use predecessors::link_uncertain_successors;
+pub(crate) use predecessors::link_uncertain_successors;
 
 /// Records that a recovery may have lost everything since the last audit entry.
 pub(crate) fn begin_gap(transaction: &mut CommandTransaction<'_>) -> Result<(), ReadError> {
@@ -64,6 +61,20 @@ pub(crate) fn note_opening(
     (revision, time): (Revision, Millis),
 ) -> Result<(), ReadError> {
     update_gaps(transaction, |gap| gap.opened = gap.opened.or((gap.revision < revision).then_some(time)))
+}
+
+/// Removes the gap of the recovery at `revision`, which lost nothing.
+pub(crate) fn remove_gap(
+    transaction: &mut CommandTransaction<'_>,
+    revision: Revision,
+) -> Result<(), ReadError> {
+    let mut all = gaps(transaction)?;
+    all.retain(|gap| gap.revision != revision);
+    match all.is_empty() {
+        true => transaction.delete(keys::history_gaps()),
+        false => transaction.put(keys::history_gaps(), &all),
+    }
+    announce_gaps(transaction)
 }
 
 /// Ends the gaps at the transaction's time, which is confirmed.
@@ -100,9 +111,8 @@ pub(crate) fn mark_if_needed(
 ) -> Result<(), ReadError> {
     let Certificate { tenant, device, serial, not_before, status, .. } = certificate;
     let gaps = gaps(transaction)?;
-    if !gaps.is_empty()
-        && (gap_of_issue(&gaps, position_of(serial), *not_before).is_some()
-            || device_denials::was_deleted(transaction, tenant, device)?)
+    if (gap_of_issue(&gaps, position_of(serial), *not_before).is_some()
+        || device_denials::was_deleted(transaction, tenant, device)?)
         && status.state != State::Deleted
         && !query::renewals::is_registered(transaction, certificate)?
     {
@@ -174,7 +184,7 @@ pub(crate) fn record(
 
 /// Denies what `selector` selects, unless its `status` rules that out. The audit entry is that of an operator's denial,
 /// so a restore replays it.
-fn deny(
+pub(crate) fn deny(
     transaction: &mut CommandTransaction<'_>,
     selector: Selector,
     status: Status,

@@ -8,11 +8,10 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader, decode_row};
 
-use super::{aliases, unknown_issuers};
 use crate::apply::transaction::CommandTransaction;
-use crate::authorities::past_rules;
 use crate::certificates::command::NewCertificate;
 use crate::certificates::rows::authorities_above;
+use crate::compat::format_4::{aliases, past_rules, unknown_issuers};
 use crate::query::lineages::{gaps, may_have_lost_successors, pending_transition_count};
 use crate::{keys, query};
 
@@ -200,7 +199,7 @@ pub(crate) fn note_deletion(
 
 /// The transitions that a lost certificate has missed, in order, if it had this device and these labels.
 /// `may_be_above` decides for the authorities that it has no link to.
-pub(super) fn of_certificate(
+pub(crate) fn of_certificate(
     reader: &dyn Reader,
     lost: &NewCertificate,
     (device, labels): (&DeviceName, &Labels),
@@ -241,7 +240,7 @@ pub(super) fn of_certificate(
 
 /// Like [`of_certificate`], but only the transitions that select by the device or by one of the labels, and
 /// that follow the revision `after`.
-pub(super) fn of_identity(
+pub(crate) fn of_identity(
     reader: &dyn Reader,
     tenant: &TenantName,
     (device, labels): (Option<&DeviceName>, &Labels),

@@ -5,10 +5,10 @@ use revoq_credentials::lineage::{BACKDATED_MS, HistoryGap, has_external_origin, 
 use revoq_credentials::{Certificate, Millis, RevocationReason, Selector, Serial, State, Status, Transition};
 use revoq_rows::{ReadError, Reader};
 
-use super::aliases;
 use crate::apply::transaction::CommandTransaction;
 use crate::certificates::apply::{ancestry, lineages};
 use crate::certificates::command::NewCertificate;
+use crate::compat::format_4::aliases;
 use crate::error::Error;
 use crate::keys;
 use crate::query::{self, renewals};

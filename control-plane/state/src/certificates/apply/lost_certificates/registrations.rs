@@ -1,236 +1,75 @@
 //! External certificates whose registration a recovery may have lost.
 //!
-//! A first-use rule cannot tell such a certificate from one that was never presented, so it treats every
-//! certificate that predates the recovery as lost. It rejects the certificate if a denial may have selected the lost
-//! registration. Otherwise it keeps the differences between the two registrations as [`aliases`](super::aliases). A
-//! manual registration overrides the earlier denials, and gets the same aliases for later ones.
-
-use std::collections::BTreeSet;
+//! A first-use rule cannot tell such a certificate from one that was never presented. Every certificate that predates
+//! the recovery therefore counts as registered at the earliest possible time, under the current rule.
 
 use revoq_credentials::lineage::HistoryGap;
-use revoq_credentials::{
-    Authority, AuthorityName, Certificate, Device, DeviceName, Labels, Millis, RevocationReason, State,
-    TenantName, Transition,
-};
+use revoq_credentials::{Device, Labels, Millis, RevocationReason, State, Transition};
 use revoq_rows::{ReadError, Reader};
 
 use super::pending;
-use crate::authorities::past_rules::{self, NamedPath};
 use crate::certificates::command::NewCertificate;
-use crate::certificates::rows::{Registration, authorities_above};
-use crate::cluster::epoch::{IssuerConfirmation, PossibleIssuers, may_have_lost_issuers};
+use crate::query;
 use crate::query::lineages::gaps;
-use crate::revocation::crl::CrlSource;
-use crate::{keys, query};
 
-/// The registration that a certificate may have had.
-pub(crate) struct LostRegistration {
-    /// The first gap in which the certificate may have been registered.
-    pub(super) gap: HistoryGap,
+/// When a certificate may have had a registration that is lost.
+#[derive(Clone, Copy)]
+pub(crate) struct LostPeriod {
+    /// The first gap in which it may have been registered.
+    pub(crate) gap: HistoryGap,
     /// The earliest time of that.
-    pub(super) time: Millis,
-    /// One for each current or past rule.
-    pub(super) identities: Vec<Identity>,
-    path: NamedPath,
-    der: Vec<u8>,
+    pub(crate) time: Millis,
 }
 
-/// A device name and the labels that a rule derives for a certificate.
-pub(super) struct Identity {
-    pub(super) name: DeviceName,
-    /// Empty if the device precedes the gap, because a denial by label finds it by the labels that it has.
-    pub(super) labels: Labels,
-    /// The state of the device with that name, if it exists.
-    pub(super) state: Option<State>,
-}
-
-impl LostRegistration {
+impl LostPeriod {
     /// Returns `None` if the certificate is newer than every recovery.
-    fn of(
-        reader: &dyn Reader,
-        (tenant, authority): (&TenantName, Option<&AuthorityName>),
-        registration: Option<&Registration>,
-        (not_before, der): (Millis, &[u8]),
-        own: Option<(DeviceName, Labels)>,
-    ) -> Result<Option<LostRegistration>, ReadError> {
-        let Some(gap) = first_gap(reader, not_before)? else { return Ok(None) };
-        let authorities = authorities_above(authority, registration);
-        let companions = registration.into_iter().flat_map(|of| &of.companions).map(|one| &*one.der);
-        let path = past_rules::path(reader, tenant, authorities, companions.chain([der]))?;
-        let derived = path.rules.iter().filter_map(|rule| rule.describe(der).ok()).chain(own);
-        let identities = identities(reader, tenant, gap, derived)?;
-        Ok(Some(LostRegistration {
-            gap,
-            time: not_before.max(gap.from.min(gap.until)),
-            identities,
-            path,
-            der: der.to_vec(),
-        }))
+    pub(crate) fn of(reader: &dyn Reader, not_before: Millis) -> Result<Option<LostPeriod>, ReadError> {
+        let gap = gaps(reader)?.into_iter().find(|gap| not_before <= gap.end());
+        Ok(gap.map(|gap| LostPeriod { gap, time: not_before.max(gap.from.min(gap.until)) }))
     }
 
-    /// Returns `None` if this cluster has issued the certificate.
-    pub(crate) fn of_new(
-        reader: &dyn Reader,
-        new: &NewCertificate,
-    ) -> Result<Option<LostRegistration>, ReadError> {
-        if new.is_issued_here() {
-            return Ok(None);
-        }
-        let (owner, registration) = ((&new.tenant, new.authority.as_ref()), new.registration.as_ref());
-        let own = new.taken.as_ref().map(|taken| (new.device.clone(), taken.labels.clone()));
-        LostRegistration::of(reader, owner, registration, (new.not_before, &new.der), own)
+    /// Also returns `None` if this cluster has issued the certificate.
+    pub(crate) fn of_new(reader: &dyn Reader, new: &NewCertificate) -> Result<Option<LostPeriod>, ReadError> {
+        if new.is_issued_here() { Ok(None) } else { LostPeriod::of(reader, new.not_before) }
     }
 
     /// Like [`of_new`](Self::of_new), but a replayed registration precedes the recovery that replays it.
     pub(crate) fn of_restored(
         reader: &dyn Reader,
         new: &NewCertificate,
-    ) -> Result<Option<LostRegistration>, ReadError> {
-        if query::restored(reader)?.is_some() && first_gap(reader, new.not_before)? == gaps(reader)?.pop() {
-            return Ok(None);
-        }
-        LostRegistration::of_new(reader, new)
+    ) -> Result<Option<LostPeriod>, ReadError> {
+        let replaying = query::restored(reader)?.and(gaps(reader)?.pop());
+        Ok(LostPeriod::of_new(reader, new)?.filter(|period| Some(period.gap) != replaying))
     }
 
-    /// Also returns the certificate's device. Returns `None` if this cluster has issued the certificate.
-    pub(super) fn of_stored(
-        reader: &dyn Reader,
-        certificate: &Certificate,
-    ) -> Result<Option<(LostRegistration, Device)>, ReadError> {
-        let Certificate { id, tenant, device, authority, not_before, .. } = certificate;
-        let (Some(registration), Some(device)) =
-            (query::registration(reader, id)?, query::device(reader, tenant, device)?)
-        else {
-            return Ok(None);
-        };
-        let (owner, der) = ((tenant, authority.as_ref()), query::certificate_der(reader, id)?);
-        let lost = LostRegistration::of(reader, owner, Some(&registration), (*not_before, &der), None)?;
-        Ok(lost.map(|lost| (lost, device)))
-    }
-
-    /// The device names that it may have had. Every rule of the tenant counts while the certificate's path is in doubt.
-    pub(super) fn possible_names(
-        &self,
-        reader: &dyn Reader,
-        Certificate { tenant, authority, .. }: &Certificate,
-    ) -> Result<Vec<DeviceName>, ReadError> {
-        let mut names = Vec::from_iter(self.identities.iter().map(|identity| identity.name.clone()));
-        let is_in_doubt = match authority {
-            Some(name) => matches!(
-                query::row(reader, &keys::issuer_confirmation(tenant, name))?,
-                Some(IssuerConfirmation::Needed(_))
-            ),
-            None => true,
-        };
-        if is_in_doubt {
-            let rules = past_rules::of_tenant(reader, tenant)?;
-            names.extend(rules.iter().filter_map(|rule| rule.describe(&self.der).ok()).map(|(name, _)| name));
-        }
-        Ok(names)
-    }
-
-    /// Whether a denial that is still in force may have selected it. `new` is the new registration.
-    pub(crate) fn may_be_denied(&self, reader: &dyn Reader, new: &NewCertificate) -> Result<bool, ReadError> {
-        Ok((self.path.deletion >= Some(self.gap.revision) && query::derives_denials(reader)?)
-            || self.is_any_denied(reader, new, &self.identities, None)?)
-    }
-
-    /// Whether that would hold if a [lost issuer](may_have_lost_issuers) led to another authority of the tenant.
-    pub(crate) fn may_be_denied_below_others(
-        &self,
+    /// Whether a denial that is still in force would have selected the lost registration.
+    pub(crate) fn is_denied(
+        self,
         reader: &dyn Reader,
         new: &NewCertificate,
-        authority: &AuthorityName,
+        labels: &Labels,
     ) -> Result<bool, ReadError> {
-        if !may_have_lost_issuers(reader, &new.tenant, authority, self.gap)? {
-            return Ok(false);
-        }
-        let external = PossibleIssuers::of(reader, &new.tenant)?;
-        let linked = authorities_above(Some(authority), new.registration.as_ref()).collect();
-        let unreached = external.unreached(&linked, &self.path);
-        if unreached.is_empty() {
-            return Ok(false);
-        }
-        if unreached.iter().any(|of| of.status.state.is_denied() && of.changed >= Some(self.gap.revision))
-            || self.may_have_revoked_issuer(reader, &new.tenant)?
-        {
-            return Ok(true);
-        }
-        let rules = past_rules::of_tenant(reader, &new.tenant)?;
-        let derived = rules.iter().filter_map(|rule| rule.describe(&new.der).ok());
-        if self.is_any_denied(reader, new, &identities(reader, &new.tenant, self.gap, derived)?, None)? {
-            return Ok(true);
-        }
-        // One at a time, so that a reactivation below one authority does not lift a suspension below another.
-        for upper in unreached {
-            if self.is_any_denied(reader, new, &self.identities, Some(&upper.name))? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Whether a tenant has revoked a serial number that may be that of a lost intermediate.
-    fn may_have_revoked_issuer(&self, reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
-        let may_list = |source: &CrlSource| {
-            (source.entries > 0 || source.pending.is_some()) && !self.path.contains(&source.config.issuer)
-        };
-        Ok(!reader.scan_prefix(keys::revoked_serials(tenant), 1)?.is_empty()
-            || !reader.scan_prefix(keys::unseen_serials_of(tenant), 1)?.is_empty()
-            || query::crls::sources(reader, Some(tenant))?.iter().any(may_list))
-    }
-
-    fn is_any_denied(
-        &self,
-        reader: &dyn Reader,
-        new: &NewCertificate,
-        identities: &[Identity],
-        upper: Option<&AuthorityName>,
-    ) -> Result<bool, ReadError> {
-        let may_be_above = |of: &Authority| upper == Some(&of.name) || self.path.has_deleted(of);
-        for Identity { name, labels, state } in identities {
-            let missed = pending::of_certificate(
-                reader,
-                new,
-                (name, labels),
-                (self.time, Some(self.gap)),
-                false,
-                may_be_above,
-            )?;
-            if denial_in_force(state.filter(|_| *name != new.device), &missed).is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        let device = query::device(reader, &new.tenant, &new.device)?;
+        let identity = (&new.device, &lost_labels(labels.clone(), device.as_ref(), self.gap));
+        let missed =
+            pending::of_certificate(reader, new, identity, (self.time, Some(self.gap)), false, |_| false)?;
+        Ok(denial_in_force(None, &missed).is_some())
     }
 }
 
-/// The first gap in which a certificate may have been registered.
-fn first_gap(reader: &dyn Reader, not_before: Millis) -> Result<Option<HistoryGap>, ReadError> {
-    Ok(gaps(reader)?.into_iter().find(|gap| not_before <= gap.end()))
-}
-
-fn identities(
-    reader: &dyn Reader,
-    tenant: &TenantName,
-    gap: HistoryGap,
-    derived: impl Iterator<Item = (DeviceName, Labels)>,
-) -> Result<Vec<Identity>, ReadError> {
-    let mut identities = Vec::new();
-    for (name, mut labels) in BTreeSet::from_iter(derived) {
-        let device = query::device(reader, tenant, &name)?;
-        if device.as_ref().is_some_and(|device| device.created < gap.from.min(gap.resumed())) {
-            labels.clear();
-        }
-        identities.push(Identity { name, labels, state: device.map(|device| device.status.state) });
+/// The labels that were lost with a registration. A device that precedes the gap still has its own.
+pub(crate) fn lost_labels(derived: Labels, device: Option<&Device>, gap: HistoryGap) -> Labels {
+    if device.is_some_and(|device| device.created < gap.from.min(gap.resumed())) {
+        Labels::new()
+    } else {
+        derived
     }
-    Ok(identities)
 }
 
 /// The denial that results from the state of a device and from the transitions that a certificate has missed.
 ///
 /// The certificate may never have been selected, so a revocation has no reason that would block its key.
-pub(super) fn denial_in_force(device: Option<State>, missed: &[Transition]) -> Option<Transition> {
+pub(crate) fn denial_in_force(device: Option<State>, missed: &[Transition]) -> Option<Transition> {
     let is_final = |transition: &Transition| matches!(transition, Transition::Revoke(_) | Transition::Delete);
     if device == Some(State::Revoked) || missed.iter().any(is_final) {
         return Some(Transition::Revoke(RevocationReason::default()));

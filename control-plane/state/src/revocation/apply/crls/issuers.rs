@@ -8,8 +8,9 @@ use revoq_rows::{ReadError, Reader};
 use super::{registrations, sources};
 use crate::apply::check_limit;
 use crate::apply::transaction::CommandTransaction;
-use crate::authorities::apply::{first_use, links};
+use crate::authorities::apply::links;
 use crate::certificates::NewCertificate;
+use crate::compat::format_4::rules;
 use crate::error::Error;
 use crate::keys;
 use crate::limits::ANNOUNCED_INTERMEDIATES_PER_TENANT_MAX;
@@ -149,7 +150,7 @@ pub(crate) fn announce(
     for authority in query::list_authorities(transaction, tenant)? {
         links::queue_again(transaction, &authority)?;
     }
-    first_use::admit_intermediate(transaction, tenant, der)?;
+    rules::admit_intermediate(transaction, tenant, der)?;
     announce_issuers(transaction, tenant, der)?;
     Ok(true)
 }

@@ -22,7 +22,7 @@ pub(crate) use entries::forget_certificate;
 pub(crate) use issuers::{learn_from_recovery, learn_from_registration, of_lost_registration};
 pub(crate) use registrations::{admit_authority, check_certificate, match_certificate};
 pub(super) use sources::remove_all_of_tenant;
-pub(crate) use sources::{await_reload, await_reload_of};
+pub(crate) use sources::{await_reload, await_reload_of, cancel_reload};
 pub(super) use unseen::{revoke_leaves, revoke_unseen};
 
 pub(crate) fn step(

@@ -265,6 +265,16 @@ pub(crate) fn await_reload(transaction: &mut CommandTransaction<'_>) -> Result<(
     crls::sources(transaction, None)?.into_iter().try_for_each(|source| await_reload_of(transaction, source))
 }
 
+/// Reverses [`await_reload_of`].
+pub(crate) fn cancel_reload(
+    transaction: &mut CommandTransaction<'_>,
+    tenant: &TenantName,
+    name: &CrlSourceName,
+) -> Result<(), ReadError> {
+    let source = crls::source(transaction, tenant, name)?.filter(|source| source.awaited.is_some());
+    source.map_or(Ok(()), |source| save(transaction, &CrlSource { awaited: None, ..source }))
+}
+
 pub(crate) fn await_reload_of(
     transaction: &mut CommandTransaction<'_>,
     mut source: CrlSource,

@@ -10,11 +10,14 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader};
 
-use super::registrations::{Identity, LostRegistration, denial_in_force};
-use super::{pending, unknown_issuers};
+use super::registrations::{Identity, LostRegistration};
+use super::rules::{self, NEEDS_CONFIRMATION};
+use super::unknown_issuers;
 use crate::apply::transaction::CommandTransaction;
+use crate::certificates::apply::lost_certificates::pending;
+use crate::certificates::apply::lost_certificates::registrations::{LostPeriod, denial_in_force};
+use crate::certificates::command::NewCertificate;
 use crate::certificates::rows::{Alias, AliasedDevice};
-use crate::cluster::epoch::{self, NEEDS_CONFIRMATION};
 use crate::query::lineages::gaps;
 use crate::{keys, query};
 
@@ -118,20 +121,29 @@ impl Reregistration {
     }
 }
 
+/// The lost registration whose aliases a new certificate gets.
+pub(crate) fn lost_registration(
+    reader: &dyn Reader,
+    new: &NewCertificate,
+    period: Option<LostPeriod>,
+) -> Result<Option<LostRegistration>, ReadError> {
+    match period {
+        Some(period) if super::keeps_aliases(reader)? => {
+            LostRegistration::of_new(reader, new, period).map(Some)
+        }
+        _ => Ok(None),
+    }
+}
+
 /// Lets later denials of a lost registration find the certificate that is about to be registered for `device`.
 pub(crate) fn add_for_new(
     transaction: &mut CommandTransaction<'_>,
     lost: &LostRegistration,
     taken: Option<&Taken>,
-    certificate: &mut Certificate,
+    certificate: &Certificate,
     device: &Device,
 ) -> Result<(), ReadError> {
-    if !query::derives_denials(transaction)? {
-        return Ok(());
-    }
-    // An approval by time must not select a certificate that was presented after that time.
     if taken.is_some_and(|taken| !taken.needs_approval) {
-        certificate.issued = certificate.issued.min(lost.time);
         note_use_of_rule(transaction, certificate)?;
     }
     remove_deleted(transaction, &certificate.fingerprint)?;
@@ -190,20 +202,20 @@ fn add(
     row.store(transaction, certificate, lost, device)
 }
 
-/// Keeps an unconfirmed rule [in doubt](epoch::unconfirmed_rules), even if it ends.
+/// Keeps an unconfirmed rule in doubt, even if it ends.
 fn note_use_of_rule(
     transaction: &mut CommandTransaction<'_>,
     certificate: &Certificate,
 ) -> Result<(), ReadError> {
     let Some(authority) = &certificate.authority else { return Ok(()) };
-    if epoch::predates_recovery(transaction, &certificate.tenant, authority)? {
+    if rules::predates_recovery(transaction, &certificate.tenant, authority)? {
         transaction.put(keys::confirmed_rule(&certificate.tenant, authority), &NEEDS_CONFIRMATION);
     }
     Ok(())
 }
 
 /// The name of a certificate's device, and those that its lost registration may have had.
-pub(super) fn device_names(
+pub(crate) fn device_names(
     reader: &dyn Reader,
     certificate: &Certificate,
 ) -> Result<BTreeSet<DeviceName>, ReadError> {

@@ -7,6 +7,7 @@ use revoq_rows::{ReadError, Reader};
 use super::aliases::Reregistration;
 use super::registrations::LostRegistration;
 use crate::apply::transaction::CommandTransaction;
+use crate::certificates::apply::lost_certificates;
 use crate::error::Error;
 use crate::limits::REPAIR_MAX;
 use crate::query::lineages::gaps;
@@ -98,9 +99,9 @@ fn update(transaction: &mut CommandTransaction<'_>, certificate: &Certificate) -
     if let Some(denial) = known.missed_denial(transaction, &lost)? {
         // The whole device is denied, so that no approval and no reactivation by label lifts the denial.
         let selector = Selector::Device { tenant: device.tenant.clone(), name: device.name.clone() };
-        super::deny(transaction, selector, device.status, denial, DENIAL_COMMENT)?;
+        lost_certificates::deny(transaction, selector, device.status, denial, DENIAL_COMMENT)?;
     }
     known.store(transaction, certificate, &lost, &device)?;
-    super::link_uncertain_successors(transaction, certificate)?;
+    lost_certificates::link_uncertain_successors(transaction, certificate)?;
     Ok(true)
 }

@@ -6,9 +6,9 @@ use revoq_credentials::{Authority, AuthorityName, Certificate, Refusal, Revision
 use revoq_rows::ReadError;
 
 use super::alias_updates;
+use super::issuers::{self, IssuerConfirmation, UnknownIssuer, may_have_lost_issuers};
 use crate::apply::OperationResult;
 use crate::apply::transaction::CommandTransaction;
-use crate::cluster::epoch::{self, IssuerConfirmation, UnknownIssuer, may_have_lost_issuers};
 use crate::error::Error;
 use crate::{keys, query};
 
@@ -59,12 +59,15 @@ fn require_confirmation(
     Ok(())
 }
 
-/// Puts a selection by authority and time [in doubt](crate::cluster::epoch::has_later_issuer) if a CA has restored a path
+/// Puts a selection by authority and time in doubt if a CA has restored a path
 /// after the proposer completed the links.
-pub(super) fn note_selection_by_links(
+pub(crate) fn note_selection_by_links(
     transaction: &mut CommandTransaction<'_>,
     tenant: &TenantName,
 ) -> Result<(), ReadError> {
+    if !super::keeps_aliases(transaction)? {
+        return Ok(());
+    }
     let Some(extended) = query::row(transaction, &keys::path_extended(tenant))? else { return Ok(()) };
     let next = Revision(transaction.revision.0 + 1);
     for authority in query::queued_for_linking(transaction, Some(tenant))? {
@@ -90,7 +93,7 @@ pub(crate) fn confirm(
         return Err(Refusal::precondition(subject, "needs no confirmation of its issuers", remedy).into());
     }
     transaction.put(keys::issuer_confirmation(tenant, name), &IssuerConfirmation::Given);
-    if epoch::authority_with_rule(transaction, tenant)?.as_ref() == Some(name) {
+    if issuers::authority_with_rule(transaction, tenant)?.as_ref() == Some(name) {
         transaction.delete(keys::unknown_issuer(Some(tenant)));
     }
     transaction.audit(subject);

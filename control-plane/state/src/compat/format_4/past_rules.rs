@@ -41,7 +41,7 @@ fn prefix_and_row(
     authority: &Authority,
     rule: Option<&FirstUse>,
 ) -> Result<Option<(Vec<u8>, PastRule)>, ReadError> {
-    if !query::tracks_lost_certificates(reader)? {
+    if !super::keeps_aliases(reader)? {
         return Ok(None);
     }
     // An option can only reject a name.
@@ -168,7 +168,7 @@ pub(crate) fn may_be_extended_by(
     der: &[u8],
 ) -> Result<bool, ReadError> {
     let Some(new) = CertificateSummary::of(der).filter(|ca| !ca.is_self_issued()) else { return Ok(false) };
-    if !query::tracks_lost_certificates(reader)? {
+    if !super::keeps_aliases(reader)? {
         return Ok(false);
     }
     let mut known = registered_with_subject(reader, tenant, [new.subject; 2])?;
