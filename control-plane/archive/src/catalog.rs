@@ -94,6 +94,17 @@ impl Catalog {
         }
     }
 
+    /// Forgets the files that are not needed to reach `revision`. The last segment may continue beyond it.
+    /// Returns whether any file has that revision.
+    pub fn truncate(&mut self, revision: u64) -> bool {
+        let names = self.segments.iter().map(|segment| segment.name);
+        let last =
+            names.filter(|name| (name.after..=name.last).contains(&revision)).min_by_key(|name| name.last);
+        self.bases.retain(|base| base.revision() <= revision);
+        self.segments.retain(|segment| segment.name.last <= revision || Some(segment.name) == last);
+        last.is_some() || self.bases.last().is_some_and(|base| base.revision() == revision)
+    }
+
     /// Selects the files that restore `epoch`, by default the latest one.
     ///
     /// # Errors

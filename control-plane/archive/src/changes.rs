@@ -32,6 +32,10 @@ pub struct ChangeReader {
     /// The download, between two segments.
     idle: Option<Download>,
     position: ChainPosition,
+    /// The last revision whose writes are wanted.
+    until: u64,
+    /// The latest digest that was read, up to that revision.
+    digest: Digest,
     end: Option<ChainEnd>,
     bytes_read: u64,
 }
@@ -75,9 +79,18 @@ impl ChangeReader {
             reader: None,
             idle: Some(Download::new(storage.clone(), files)),
             position: ChainPosition { revision, digest, is_joined: false },
+            until: u64::MAX,
+            digest: Digest::default(),
             end: None,
             bytes_read: 0,
         }
+    }
+
+    /// Stops at a revision inside the last segment, which is still verified to its end. [`ChainEnd`] then has that
+    /// revision and its digest, but the time and keyring of the whole segment.
+    #[must_use]
+    pub fn until(self, revision: u64) -> ChangeReader {
+        ChangeReader { until: revision, ..self }
     }
 
     /// Returns the state after the last segment that has been read completely.
@@ -98,18 +111,24 @@ impl ChangeReader {
             let reader =
                 SegmentReader::open(&self.secrets, segment.name, download.begin_file(segment.bytes))?;
             self.position.observe(segment.name.after, reader.header.digest_before);
+            self.digest = reader.header.digest_before;
             self.reader = Some(reader);
         }
         let reader = self.reader.as_mut().expect("the download is idle or belongs to the reader");
         while let Some(record) = reader.next_record()? {
             match record {
-                Record::Applied(revision, digest) => self.position.observe(revision, digest),
+                Record::Applied(revision, _) | Record::Write(revision, _) if revision > self.until => {}
+                Record::Applied(revision, digest) => {
+                    self.position.observe(revision, digest);
+                    self.digest = digest;
+                }
                 Record::Write(revision, _) if revision <= self.position.revision => {}
                 Record::Write(_, write) => return self.position.check_joined().map(|()| Some(write)),
             }
         }
         self.position.check_joined()?;
-        let SegmentReader { header, keyring, chunks, .. } = self.reader.take().expect("it was just used");
+        let SegmentReader { mut header, keyring, chunks, .. } = self.reader.take().expect("it was just used");
+        (header.name.last, header.digest) = (header.name.last.min(self.until), self.digest);
         self.position =
             ChainPosition { revision: header.name.last, digest: Some(header.digest), is_joined: false };
         (self.idle, self.end) = (Some(chunks.into_source()), Some(ChainEnd { header, keyring }));

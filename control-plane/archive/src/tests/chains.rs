@@ -116,6 +116,24 @@ fn digests_are_recomputed_and_compared_with_the_survivor() {
 }
 
 #[test]
+fn a_restore_can_stop_at_any_revision() {
+    let (test, log, _) = three_segments();
+    test.segment(&log, 2, 8);
+    for (count, revision) in (1..=9_u64).enumerate() {
+        let mut catalog = test.catalog();
+        assert!(catalog.truncate(revision));
+        let plan = catalog.plan(None).expect("is complete");
+        let _runtime = test.runtime.enter();
+        let mut changes = test.archive.changes(&plan.segments, 1, None, &[secret(0)]).until(revision);
+        let writes = changes.by_ref().collect::<Result<Vec<_>, _>>().expect("reads");
+        let expected: usize = log.entries.iter().skip(1).take(count).map(|entry| entry.writes.len()).sum();
+        let end = changes.end().expect("has an end").header;
+        assert_eq!((writes.len(), end.name.last, end.digest), (expected, revision, log.digests[count + 1]));
+    }
+    assert!(!test.catalog().truncate(10));
+}
+
+#[test]
 fn each_segment_may_have_its_own_secret() {
     let (test, mut log, [_, middle, _]) = three_segments();
     log.secret = secret(1);
