@@ -55,7 +55,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME=HOST:PORT,…")]
     pub replicas: Option<String>,
     /// Bootstrap the cluster from a backup file, or from an archive: a directory or `s3://BUCKET/PREFIX`, with
-    /// `@REVISION` to stop early; needs the `secret` of the lost cluster.
+    /// `@REVISION` or `@TIME` to stop early; needs the `secret` of the lost cluster.
     #[arg(long, value_name = "LOCATION")]
     pub restore: Option<String>,
     /// Join token, from `revoqctl cluster join`.

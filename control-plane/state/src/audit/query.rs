@@ -2,7 +2,7 @@
 
 use revoq_credentials::records::AuditHead;
 use revoq_credentials::{AuditEntry, Revision, audit};
-use revoq_rows::{ReadError, Reader, decode_row};
+use revoq_rows::{ReadError, Reader, Write, decode_row};
 
 use crate::keys;
 use crate::limits::PAGE_SIZE_MAX;
@@ -25,6 +25,14 @@ pub fn audit(reader: &dyn Reader, after: u64, limit: usize) -> Result<Vec<AuditE
     let (_, to) = revoq_rows::prefix(keys::table(keys::AUDIT));
     let rows = reader.scan(&from, &to, limit.min(PAGE_SIZE_MAX))?;
     rows.iter().map(|(key, bytes)| decode_row(key, bytes)).collect()
+}
+
+/// The audit entry that a write stores, if any.
+pub fn audit_entry_in(write: &Write) -> Result<Option<AuditEntry>, ReadError> {
+    match write {
+        Write::Put(key, value) if key.starts_with(&keys::AUDIT) => decode_row(key, value).map(Some),
+        _ => Ok(None),
+    }
 }
 
 /// The first audit entries of the command at `revision`, at most `limit`.

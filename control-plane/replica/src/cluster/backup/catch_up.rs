@@ -47,6 +47,10 @@ pub(crate) async fn catch_up(
     // A revision of an earlier epoch is left over from the recovery that began this one.
     let chosen = sources.iter().find_map(|source| source.until).filter(|until| *until >= epoch);
     for source in sources {
+        if source.time.is_some() {
+            warn!(archive = %source, "ignoring `restore`: a forced recovery takes a revision, but no time");
+            continue;
+        }
         if source.until != chosen {
             warn!(archive = %source, "not catching up from this archive, because of the revision in `restore`");
             continue;

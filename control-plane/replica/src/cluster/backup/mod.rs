@@ -13,6 +13,7 @@
 //! restored cluster's logs start far above the indexes in the backup, and thus above anything that a broker
 //! node has seen of the lost cluster. No device can connect until an operator opens the cluster.
 
+mod archived_audit;
 mod base;
 mod catch_up;
 mod history;

@@ -30,7 +30,7 @@ const BASE_ADVICE: &str = "If the file is damaged, move it away to start from an
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestorePoint {
     pub revision: u64,
-    /// When that revision was backed up or archived.
+    /// When that revision was backed up or archived. Inside a segment, the time of the last audit entry.
     pub time: Millis,
     /// The state digest, which only segments record.
     pub digest: Option<Fingerprint>,
@@ -66,8 +66,10 @@ pub async fn rebuild(source: &RestoreSource, store: &Store) -> Result<RebuiltSta
         return rebuild_plan(source, (&archive, &source.plan(&catalog, None)?), store).await;
     }
     let file = File::open(&source.path).map_err(|error| {
-        let text =
-            format!("{error}; expected a backup file, or a directory or S3 URL with an optional @NUMBER");
+        let text = format!(
+            "{error}; expected a backup file, or a directory or S3 URL with an optional @NUMBER, or a time such as \
+             @2027-01-31T09:30:00Z"
+        );
         Error::file(&source.path)(std::io::Error::new(error.kind(), text))
     })?;
     if source.path.extension().is_some_and(|extension| extension == "segment") {
@@ -88,7 +90,8 @@ pub(super) async fn rebuild_plan(
     store: &Store,
 ) -> Result<RebuiltState, Error> {
     let path = archive.location().path(&plan.base.name);
-    info!(base = path, segments = plan.segments.len(), until = plan.revision(), "reading the archive");
+    let until = source.until.unwrap_or(plan.revision());
+    info!(base = path, segments = plan.segments.len(), until, "reading the archive");
     let advise = |error| match error {
         Error::Backup { path, reason } => Error::Backup { path, reason: format!("{reason}. {BASE_ADVICE}") },
         error => error,
@@ -154,7 +157,9 @@ impl RebuiltState {
         segments: &[Segment],
     ) -> Result<(), Error> {
         let before = self.point.digest.map(|digest| digest.0);
-        let mut changes = archive.changes(segments, self.point.revision, before, &source.secrets);
+        let mut changes = archive
+            .changes(segments, self.point.revision, before, &source.secrets)
+            .until(source.until.unwrap_or(u64::MAX));
         self.seed.write(archived_writes(archive, &mut changes, &mut self.base)).await?;
         if let Some(end) = changes.end() {
             let (header, digest) = (end.header, Some(Fingerprint(end.header.digest)));
@@ -162,6 +167,10 @@ impl RebuiltState {
             self.keyring = Arc::new(Keyring::decode(&end.keyring)?);
         }
         let head = query::audit_head(&self.reader()?)?.map_or(0, |head| head.number);
+        if segments.last().is_some_and(|segment| segment.name.last > self.point.revision) {
+            let entry = query::audit(&self.reader()?, head.saturating_sub(1), 1)?.pop();
+            self.point.time = entry.map_or(self.point.time, |entry| entry.time);
+        }
         let later_entry = source.last_saved_entry()?.filter(|last| *last > head);
         if let Some(last) = later_entry {
             warn!(

@@ -33,6 +33,7 @@ pub async fn restore(
     now: Millis,
 ) -> Result<ReplicaMetadata, Error> {
     info!(backup = %source, "restoring");
+    let source = &source.resolve().await?;
     data.begin_bootstrap()?;
     let store = Store::open_with(data.state(), memory.credential_store())?;
     let credentials = async {

@@ -3,10 +3,13 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use revoq_api::view::parse_time;
 use revoq_archive::{Archive, Base, Catalog, Error as ArchiveError, Location, Plan};
+use revoq_credentials::Millis;
 use revoq_proto::secret::Secret;
 use tracing::warn;
 
+use super::archived_audit::ArchivedAudit;
 use crate::error::Error;
 
 /// A backup file or an archive, and the secrets that may open its files.
@@ -15,26 +18,29 @@ pub struct RestoreSource {
     pub(super) path: PathBuf,
     /// The revision at which the operator chose to stop.
     pub(super) until: Option<u64>,
+    /// The time at which the operator chose to stop. [`RestoreSource::resolve`] finds its revision.
+    pub(super) time: Option<Millis>,
     pub(super) secrets: Vec<Secret>,
     /// The archive of the restored replica, which may continue this source.
     pub own_archive: Option<PathBuf>,
 }
 
 impl RestoreSource {
-    /// `location` is a file, or else a directory or S3 URL with an optional `@REVISION`.
+    /// `location` is a file, or else a directory or S3 URL with an optional `@REVISION` or `@TIME`.
     pub fn new(location: &Path, secrets: Vec<Secret>) -> RestoreSource {
         let split = location.to_str().filter(|_| !location.exists()).and_then(|text| text.rsplit_once('@'));
-        match split.and_then(|(path, revision)| Some((path, revision.parse().ok()?))) {
-            Some((path, until)) => {
-                RestoreSource { path: path.into(), until: Some(until), secrets, own_archive: None }
-            }
-            None => RestoreSource::whole(location, secrets),
+        let (path, end) = split.unwrap_or_default();
+        // A date alone may be part of an S3 prefix.
+        let time = parse_time(end).filter(|_| end.contains(':')).and_then(|time| u64::try_from(time).ok());
+        match (end.parse::<u64>().ok(), time.map(Millis)) {
+            (None, None) => RestoreSource::whole(location, secrets),
+            (until, time) => RestoreSource { until, time, ..RestoreSource::whole(Path::new(path), secrets) },
         }
     }
 
     /// Like [`RestoreSource::new`], but `@` has no meaning.
     pub fn whole(location: &Path, secrets: Vec<Secret>) -> RestoreSource {
-        RestoreSource { path: location.to_owned(), until: None, secrets, own_archive: None }
+        RestoreSource { path: location.to_owned(), until: None, time: None, secrets, own_archive: None }
     }
 
     /// Returns false for a single file, and for a path that does not exist.
@@ -42,9 +48,18 @@ impl RestoreSource {
         self.path.is_dir() || !matches!(self.location(), Ok(Location::Directory(_)))
     }
 
-    /// Returns whether the location names a revision.
-    pub(super) fn has_revision(&self) -> bool {
-        self.until.is_some()
+    /// Returns whether the location names a revision, by its number or by a time.
+    pub fn has_revision(&self) -> bool {
+        self.until.is_some() || self.time.is_some()
+    }
+
+    /// Returns this source with the revision of its time, if it names one.
+    pub(super) async fn resolve(&self) -> Result<RestoreSource, Error> {
+        let mut source = self.clone();
+        if let Some(time) = self.time.filter(|_| self.is_archive()) {
+            source.until = Some(ArchivedAudit::open(self).await?.revision_at(time).await?);
+        }
+        Ok(source)
     }
 
     fn location(&self) -> Result<Location, String> {
@@ -69,22 +84,25 @@ impl RestoreSource {
         Error::Backup { path: self.to_string().into(), reason: reason.into() }
     }
 
-    /// Lists the archive, without the files that end after the chosen revision.
+    /// Lists the archive, without the files that follow the chosen revision.
     pub(super) async fn list(&self) -> Result<(Archive, Catalog), Error> {
         let archive = Archive::open(&self.location().map_err(|reason| self.unusable(reason))?)?;
         let mut catalog = archive.catalog().await?;
         if let (Some(until), Some(last)) = (self.until, revisions(&catalog).max()) {
             let nearest = revisions(&catalog).min_by_key(|end| end.abs_diff(until)).unwrap_or(last);
-            if nearest != until {
+            if let Some(oldest) = catalog.bases.first().map(Base::revision).filter(|oldest| *oldest > until) {
                 return Err(self.unusable(format!(
-                    "no backup or segment ends at revision {until}; the nearest ends at {nearest}"
+                    "no base backup is as old as revision {until}: choose {oldest} or later"
+                )));
+            }
+            if !catalog.truncate(until) {
+                return Err(self.unusable(format!(
+                    "no backup or segment has revision {until}; the nearest ends at {nearest}"
                 )));
             }
             if last > until {
                 warn!(until, last, "leaving out the later revisions of the archive, as requested");
             }
-            catalog.bases.retain(|base| base.revision() <= until);
-            catalog.segments.retain(|segment| segment.name.last <= until);
         }
         Ok((archive, catalog))
     }
@@ -147,6 +165,8 @@ mod tests {
         for (text, shown, until) in [
             ("/none/archive@17", "/none/archive", Some(17)),
             ("s3://bucket/a@b@17", "s3://bucket/a@b", Some(17)),
+            ("/none/archive@2027-01-02T13:00:00+01:00", "/none/archive", None),
+            ("s3://bucket/a@2027-01-02", "s3://bucket/a@2027-01-02", None),
             ("/none/user@host", "/none/user@host", None),
             ("s3://key:password@bucket", "the location of the archive", None),
         ] {

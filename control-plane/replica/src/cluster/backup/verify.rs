@@ -46,6 +46,7 @@ pub async fn verify(
     temporary: &Path,
     memory: MemoryBudget,
 ) -> Result<Verification, Error> {
+    let source = &source.resolve().await?;
     let trial = TrialRestore { source, temporary, memory };
     if !source.is_archive() {
         return Ok(Verification {
