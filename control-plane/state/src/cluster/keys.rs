@@ -28,6 +28,8 @@
 //! | `ed` | fingerprint | a [`Denial`](revoq_credentials::Denial) of a lost history, while its credential has no row |
 //! | `ec` | id in a lost history | the certificate's fingerprint |
 //! | `rb` | | [`RestoreState`](crate::RestoreState), until the audit log of the lost cluster was replayed |
+//! | `rd` | | –, in a drill |
+//! | `rl` | first revision of an epoch | the list of the later denials that its restore dropped |
 //! | `rq` | idempotency key | the request's outcome |
 //! | `rx` | expiry time of the outcome, idempotency key | – |
 //! | `nr` | | the number of stored outcomes |
@@ -150,6 +152,14 @@ pub(crate) fn message_log_bootstrap_replica() -> Vec<u8> {
 
 pub(crate) fn restored() -> Vec<u8> {
     table(*b"rb")
+}
+
+pub(crate) fn drill() -> Vec<u8> {
+    table(*b"rd")
+}
+
+pub(crate) fn dropped_denials(epoch: Revision) -> Vec<u8> {
+    RowKeyBuilder::of(b"rl").number(epoch.0).end()
 }
 
 pub(crate) const REPLACED_SETTINGS: [u8; 2] = *b"sh";

@@ -9,6 +9,7 @@ mod kept_fence;
 pub mod key_rotation;
 pub(crate) mod keys;
 pub(crate) mod query;
+pub mod restore_options;
 mod restored;
 mod rows;
 mod sign_in;

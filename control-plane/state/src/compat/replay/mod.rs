@@ -60,6 +60,8 @@ const SKIPPED_ACTIONS: &[&str] = &[
     "repair",
     "replay",
     "restore",
+    "restore.drill",
+    "restore.drop-denials",
     "retained.delete",
     "session.disconnect",
     "session.purge",
