@@ -118,6 +118,10 @@ impl Replica {
             replica.shutdown().await;
             return Err(error);
         }
+        if let Err(error) = crate::restore::check_drill(&config, &replica.plane.state) {
+            replica.shutdown().await;
+            return Err(error);
+        }
         info!(
             node = startup.member.node,
             cluster = startup.member.cluster,

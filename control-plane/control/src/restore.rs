@@ -6,6 +6,8 @@ use async_recursion::async_recursion as boxed;
 use revoq_replica::Error;
 use revoq_replica::cluster::backup::{RestoreSource, Verification, verify};
 use revoq_replica::memory::MemoryBudget;
+use revoq_replica::state::CredentialState;
+use revoq_state::query;
 use tracing::warn;
 
 use crate::config::{Config, ExtendedConfig};
@@ -14,11 +16,27 @@ use crate::config::{Config, ExtendedConfig};
 pub(crate) fn source(config: &ExtendedConfig) -> Option<RestoreSource> {
     let mut source = RestoreSource::new(config.restore.as_ref()?, config.backup_secrets());
     source.own_archive = config.archive.as_ref().map(Into::into);
+    (source.is_drill, source.drops_later_denials) = (config.drill, config.drop_later_denials);
     Some(source)
+}
+
+/// Fails if the operator asked for a drill, but the replica belongs to an ordinary cluster. A replica that has just
+/// joined may have no state yet.
+pub(crate) fn check_drill(config: &ExtendedConfig, state: &CredentialState) -> Result<(), Error> {
+    if config.drill && query::cluster(&state.stale_read()?)?.is_some() && !state.is_drill() {
+        let remedy = "this replica's cluster is not a drill; start every replica of a drill with `drill` and an \
+                      empty data directory";
+        let (origin, key) = ("configuration".to_owned(), "drill".to_owned());
+        return Err(Error::Config { origin, key, value: "true".to_owned(), remedy: remedy.to_owned() });
+    }
+    Ok(())
 }
 
 /// Returns the archives from which a forced recovery can catch up.
 pub(crate) fn recovery_archives(config: &ExtendedConfig) -> Vec<RestoreSource> {
+    if config.drop_later_denials {
+        warn!("`drop_later_denials` is ignored in a forced recovery");
+    }
     let own = config
         .archive
         .iter()

@@ -86,6 +86,13 @@ pub struct ExtendedArgs {
     /// Restore a backup or archive into a temporary directory, check its digests, and exit; needs only `secret`.
     #[arg(long, value_name = "LOCATION")]
     pub verify_archive: Option<PathBuf>,
+    /// With --restore: make the cluster a drill, which never writes an archive or uses a bridge or webhook.
+    #[arg(long)]
+    pub drill: bool,
+    /// With --restore to a revision or time: undo the later suspensions, revocations and deletions too, which
+    /// running broker nodes would otherwise repeat.
+    #[arg(long)]
+    pub drop_later_denials: bool,
 }
 
 impl ExtendedArgs {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use revoq_archive::{Archive, Location};
 use revoq_replica::Error;
 use revoq_replica::archiver::ArchiveSettings;
+use revoq_replica::cluster::backup::RestoreSource;
 
 use super::{Config, ExtendedArgs, layers, wrong};
 
@@ -24,6 +25,10 @@ pub struct ExtendedConfig {
     pub archive_every: Duration,
     /// The size limit of the journal in bytes. `None` derives it from the size of the disk.
     pub journal_bytes: Option<u64>,
+    /// Whether `restore` creates a drill, which never writes an archive or uses a bridge or webhook.
+    pub drill: bool,
+    /// Whether `restore` drops the denials after its revision or time, which broker nodes would otherwise repeat.
+    pub drop_later_denials: bool,
 }
 
 impl ExtendedConfig {
@@ -51,6 +56,14 @@ impl ExtendedConfig {
                 "required with archive, which it encrypts; use 32 or more random characters",
             );
         }
+        if self.drill && self.restore.is_none() {
+            return wrong("drill", "true", "needs `restore`; a restored drill stays one without either key");
+        }
+        let has_revision = |location: &Path| RestoreSource::new(location, Vec::new()).has_revision();
+        if self.drop_later_denials && !self.restore.as_deref().is_some_and(has_revision) {
+            let remedy = "needs `restore` with @REVISION, or with a time such as @2027-01-31T09:30:00Z";
+            return wrong("drop_later_denials", "true", remedy);
+        }
         self.archive_settings()?;
         self.base.check()
     }
@@ -69,10 +82,14 @@ impl ExtendedConfig {
         Ok(Some(ArchiveSettings { archive, secret, keep: self.archive_keep, every: self.archive_every }))
     }
 
-    /// Fails instead of dropping an archive that the operator relies on.
+    /// Fails instead of dropping a key that the operator relies on.
     pub(super) fn into_base(self) -> Result<Config, Error> {
+        let remedy = "not supported by `Config`; this program must use `ExtendedConfig`";
         if let Some(archive) = &self.archive {
-            wrong("archive", archive, "not supported by `Config`; this program must use `ExtendedConfig`")?;
+            wrong("archive", archive, remedy)?;
+        }
+        if self.drill || self.drop_later_denials {
+            wrong(if self.drill { "drill" } else { "drop_later_denials" }, "true", remedy)?;
         }
         Ok(self.base)
     }
@@ -94,6 +111,8 @@ impl From<Config> for ExtendedConfig {
             archive_keep: 7,
             archive_every: Duration::from_secs(24 * 3_600),
             journal_bytes: None,
+            drill: false,
+            drop_later_denials: false,
         }
     }
 }

@@ -8,8 +8,8 @@ use revoq_proto::secret::Secret;
 
 use super::secrets::temporary;
 use super::values::{
-    archive, cluster, count, directory, endpoints, file, host_port, hosts, interval, node_name, size, socket,
-    time, token,
+    archive, boolean, cluster, count, directory, endpoints, file, host_port, hosts, interval, node_name,
+    size, socket, time, token,
 };
 use super::{Config, ENVIRONMENT_PREFIX, Error, ExtendedArgs, ExtendedConfig, Roster};
 
@@ -37,6 +37,8 @@ const KEYS: &[Key<ExtendedConfig>] = &[
     }),
     secret("restore_secret", |c, text| temporary(text).map(|secret| c.restore_secret = secret)),
     key("restore", |c, text| file(text).map(|path| c.restore = Some(path))),
+    key("drill", |c, text| boolean(text).map(|is_set| c.drill = is_set)),
+    key("drop_later_denials", |c, text| boolean(text).map(|is_set| c.drop_later_denials = is_set)),
     // An invalid URL may contain a password.
     secret("archive", |c, text| archive(text).map(|location| c.archive = location)),
     key("archive_keep", |c, text| count(text).map(|n| c.archive_keep = n)),
@@ -124,6 +126,8 @@ pub(super) fn merge(
         read_file(&mut config, path)?;
     }
     LOADER.apply_overrides(&mut config, |key| args.flag(key), environment).map_err(convert)?;
+    config.drill |= args.drill;
+    config.drop_later_denials |= args.drop_later_denials;
     Ok(config)
 }
 

@@ -76,6 +76,9 @@ fn errors_name_origin_key_and_value() {
         ("x = 1\nname = ", "FILE: line 2: "),
         ("archive = '/archive'", "configuration: secret = \"\": required with archive"),
         ("archive = 's3:/bucket'", "FILE: archive = \"…\": expected a directory or s3://"),
+        ("drill = 'yes'", "FILE: drill = \"yes\": expected true or false"),
+        ("drill = true", "configuration: drill = \"true\": needs `restore`"),
+        ("restore = '/a'\ndrop_later_denials = true", "configuration: drop_later_denials = \"true\": needs"),
         ("archive = '~/a'", "FILE: archive = \"…\": `~` is not expanded"),
         ("archive = '/a@47'", "FILE: archive = \"…\": remove `@REVISION`"),
         (

@@ -99,6 +99,10 @@ pub(super) fn size(value: &str, mebibytes_min: usize) -> Result<usize, String> {
     bytes.filter(|bytes| *bytes >= mebibytes_min << 20).ok_or_else(expected)
 }
 
+pub(super) fn boolean(value: &str) -> Result<bool, String> {
+    value.parse().map_err(|_| "expected true or false".to_owned())
+}
+
 pub(super) fn count(value: &str) -> Result<usize, String> {
     value.parse().ok().filter(|n| *n > 0).ok_or_else(|| "expected a whole number above 0".to_owned())
 }

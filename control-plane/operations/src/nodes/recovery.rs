@@ -5,7 +5,7 @@ use revoq_api::AuthenticatedCaller;
 use revoq_credentials::{Change, Revision};
 use revoq_proto::v1;
 use revoq_replica::Error;
-use revoq_state::cluster::epoch;
+use revoq_state::cluster::{epoch, restore_options};
 use revoq_state::query;
 
 use super::NodeOperations;
@@ -27,6 +27,10 @@ impl NodeOperations {
             self.operations.cluster.fencing.links.reports.record_lost_view();
         }
         let lost = lost.filter(|epoch| epoch.has_unknown_tail() && joined < epoch.first);
+        let lost = match lost {
+            Some(epoch) if restore_options::dropped_denials(&state, epoch.first)?.is_some() => None,
+            lost => lost,
+        };
         // Only a node whose join was lost reports to a closed cluster. The time for the others begins later.
         if query::restored(&state)?.is_none() {
             self.operations.cluster.fencing.record_return(*node, lost.is_some());

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use async_recursion::async_recursion as boxed;
 use revoq_consensus::{Features, Group, StateReader};
 use revoq_credentials::{Feature, Revision};
-use revoq_state::cluster::epoch;
+use revoq_state::cluster::{epoch, restore_options};
 use revoq_state::query;
 
 use crate::counts::ReplicaCounters;
@@ -43,6 +43,10 @@ pub(crate) fn why_closed(state: &StateReader) -> Result<Option<&'static str>, Er
         .map(|_| AWAITS_REPLAY)
         .or(query::needs_migration(state)?.then_some(AWAITS_MIGRATION)))
 }
+
+/// What a drill does not do, and how to end it.
+pub const DRILL: &str = "this cluster is a drill: it writes no archive, and uses no bridge or webhook; for \
+     production, restore into empty data directories without `drill`";
 
 /// Reads the credential state and cluster time.
 pub struct CredentialState {
@@ -83,6 +87,12 @@ impl CredentialState {
     /// until an operator opens it.
     pub fn is_open(&self) -> bool {
         self.stale_read().is_ok_and(|state| matches!(why_closed(&state), Ok(None)))
+    }
+
+    /// Returns whether the cluster was restored as a drill, which must not disturb the original. An unreadable
+    /// state counts as one.
+    pub fn is_drill(&self) -> bool {
+        !self.stale_read().is_ok_and(|state| matches!(restore_options::is_drill(&state), Ok(false)))
     }
 
     /// Returns the first revision of the current epoch, or 0 if the cluster was never recovered.

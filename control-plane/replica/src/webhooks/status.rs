@@ -4,8 +4,11 @@ use revoq_credentials::{MessageAccess, SessionStorageMode, State, TenantName};
 use revoq_message_log::query::webhooks::{self as log, WebhookBacklog};
 use revoq_message_log::webhook::{WebhookId, WebhookSubscription};
 use revoq_rows::{ReadError, Reader};
+use revoq_state::cluster::restore_options;
 use revoq_state::query;
 use revoq_state::webhooks::Webhook;
+
+use crate::state::DRILL;
 
 const NO_ACCESS: &str = "administrators have no access to messages in this cluster; to grant it, run \
                          `revoqctl setting set message_access allow`";
@@ -83,6 +86,9 @@ pub fn pause_reason(
     credentials: &dyn Reader,
     tenant: &TenantName,
 ) -> Result<Option<&'static str>, ReadError> {
+    if restore_options::is_drill(credentials)? {
+        return Ok(Some(DRILL));
+    }
     if query::settings(credentials)?.message_access != MessageAccess::Allow {
         return Ok(Some(NO_ACCESS));
     }

@@ -8,6 +8,7 @@ mod control_settings;
 mod keys;
 mod nodes;
 pub(super) mod open;
+mod opening;
 mod overload;
 mod resize;
 mod restore;
@@ -25,6 +26,7 @@ use revoq_replica::Error;
 use revoq_replica::clock::millis;
 use revoq_replica::cluster::backup::AWAITS_REPLAY;
 use revoq_replica::cluster::survey::{RaftGroupSurvey, SurveyedReplica};
+use revoq_replica::state::DRILL;
 use revoq_state::{JoinToken, Operation, query};
 
 use super::certificates::expiry;
@@ -58,6 +60,7 @@ impl AdminOperations {
         let has_policies = self.state.is_in_use(Feature::Policies);
         let mut warnings = warnings::of_settings(&settings);
         warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
+        warnings.extend(self.state.is_drill().then(|| DRILL.to_owned()));
         if permit.tenant().is_none() {
             warnings.extend(self.upgrade_warning(&known).await?);
             warnings.extend(restore::status_warning(&reader)?);

@@ -5,16 +5,52 @@ use std::ops::{ControlFlow, RangeInclusive};
 use revoq_archive::{Archive, Catalog, Error as ArchiveError, Segment};
 use revoq_credentials::{AuditEntry, Millis};
 use revoq_state::query;
+use tracing::warn;
 
 use super::source::RestoreSource;
 use crate::blocking::run_blocking;
 use crate::error::Error;
+
+/// The most dropped denials that `cluster open` shows. The log has all of them.
+const LISTED_DENIALS_MAX: usize = 1_000;
+
+const DENYING_ACTIONS: &[&str] = &[
+    "administrator.remove",
+    "bridge.delete",
+    "crl.entries",
+    "crl.import",
+    "crl.lockout",
+    "delete",
+    "jwt.keys",
+    "jwt.revoke",
+    "jwt.update",
+    "recovery.deny",
+    "revoke",
+    "suspend",
+];
 
 /// A part of the archived audit log.
 enum AuditItem<'a> {
     Entry(&'a AuditEntry),
     /// Revisions that are in no segment.
     Gap(RangeInclusive<u64>),
+}
+
+impl AuditItem<'_> {
+    /// Describes the item if it may have ended someone's access.
+    fn denial(self) -> Option<String> {
+        let AuditEntry { revision, time, actor, action, subject, before, outcome, .. } = match self {
+            AuditItem::Entry(entry) => entry,
+            AuditItem::Gap(gap) => {
+                let (first, last) = gap.into_inner();
+                return Some(format!("any denial in revisions {first} to {last}, which are in no segment"));
+            }
+        };
+        let denies =
+            DENYING_ACTIONS.contains(&action.as_str()) || (action == "password.set" && !before.is_empty());
+        (denies && outcome == "ok")
+            .then(|| format!("`{action}` of {subject} (revision {revision}, {time}, by {actor})"))
+    }
 }
 
 /// The whole archive of a source, whatever revision or time the source names.
@@ -66,6 +102,26 @@ impl ArchivedAudit {
                      name a revision"
                 ))
             })
+        })
+        .await
+    }
+
+    /// Logs and lists the denials after the revision `kept`, and the revisions whose denials are unknown.
+    pub(super) async fn denials_after(self, kept: u64) -> Result<Vec<String>, Error> {
+        run_blocking(move || {
+            let (mut list, mut count) = (Vec::new(), 0_usize);
+            let end = self.scan(kept, &mut |item| {
+                if let Some(denial) = item.denial() {
+                    warn!("the restore drops {denial}");
+                    count += 1;
+                    list.extend((count <= LISTED_DENIALS_MAX).then_some(denial));
+                }
+                ControlFlow::Continue(())
+            })?;
+            let more = count - list.len();
+            list.extend((more > 0).then(|| format!("{more} more, which the restoring replica has logged")));
+            list.push(format!("any denial after revision {end}, where the archive ends"));
+            Ok(list)
         })
         .await
     }

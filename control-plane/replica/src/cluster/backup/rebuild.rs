@@ -171,7 +171,9 @@ impl RebuiltState {
             let entry = query::audit(&self.reader()?, head.saturating_sub(1), 1)?.pop();
             self.point.time = entry.map_or(self.point.time, |entry| entry.time);
         }
-        let later_entry = source.last_saved_entry()?.filter(|last| *last > head);
+        // A replay would repeat the denials that the operator has dropped.
+        let later_entry =
+            source.last_saved_entry()?.filter(|last| *last > head && !source.drops_later_denials);
         if let Some(last) = later_entry {
             warn!(
                 "audit entries {} to {last} are in no restored segment, and need `revoqctl audit replay`",

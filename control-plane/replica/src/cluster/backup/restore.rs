@@ -9,12 +9,13 @@ use revoq_credentials::{Millis, NodeId, Outcome, Revision};
 use revoq_pki::signer::{ClusterAuthority, ClusterRole, SealedKeySigner};
 use revoq_pki::{Keyring, fresh_ticket_keys};
 use revoq_proto::backup::Summary;
-use revoq_rows::{ReadError, Reader, Rows, WriteBuffer};
+use revoq_rows::{ReadError, Reader, Rows, Write, WriteBuffer};
 use revoq_state::apply::GapMarker;
-use revoq_state::cluster::{RestoredArchive, epoch};
+use revoq_state::cluster::{RestoredArchive, epoch, restore_options};
 use revoq_state::{Command, Operation, apply, query};
 use tracing::info;
 
+use super::archived_audit::ArchivedAudit;
 use super::rebuild::{RebuiltState, RestorePoint, rebuild};
 use super::source::RestoreSource;
 use crate::cluster::bootstrap::{IssuedIdentity, Roster};
@@ -39,9 +40,13 @@ pub async fn restore(
     let credentials = async {
         let RebuiltState { point, keyring: key, archive, seed, base } =
             rebuild(source, &store).await?.extend(source).await?;
+        let dropped = match source.drops_later_denials {
+            true => Some(ArchivedAudit::open(source).await?.denials_after(point.revision).await?),
+            false => None,
+        };
         data.write_keyring(&key.encode())?;
         mark_recent_certificates(&seed, now).await?;
-        let bootstrapper = RestoreBootstrapper { roster, data, key, now };
+        let bootstrapper = RestoreBootstrapper { roster, data, key, now, is_drill: source.is_drill, dropped };
         let beginning = bootstrapper.begin(&seed.reader()?, (point, archive, &base.summary), &mut member)?;
         seed.finish(beginning).await?;
         Ok::<_, Error>((point, base))
@@ -93,6 +98,9 @@ struct RestoreBootstrapper<'a> {
     data: &'a DataDirectory,
     key: Arc<Keyring>,
     now: Millis,
+    is_drill: bool,
+    /// The later denials, if the operator chose to drop them.
+    dropped: Option<Vec<String>>,
 }
 
 impl RestoreBootstrapper<'_> {
@@ -103,7 +111,7 @@ impl RestoreBootstrapper<'_> {
         (point, archive, summary): (RestorePoint, Option<RestoredArchive>, &Summary),
         member: &mut ReplicaMetadata,
     ) -> Result<Beginning, Error> {
-        let RestoreBootstrapper { roster, data, key, now } = self;
+        let RestoreBootstrapper { roster, data, key, now, is_drill, dropped } = self;
         let cluster =
             query::cluster(reader)?.ok_or_else(|| Error::corrupt("the backup", "it has no cluster"))?;
         let ticket_keys = fresh_ticket_keys(key.as_ref(), None)?;
@@ -123,6 +131,18 @@ impl RestoreBootstrapper<'_> {
         if summary.messages.is_some() {
             // Otherwise whichever replica leads first would bootstrap a second, empty message log.
             state.apply(Operation::FoundMessages { replica: node })?;
+        }
+        if is_drill != restore_options::is_drill(reader)? {
+            let detail = if is_drill { "restored as a drill" } else { "restored a drill for production" };
+            state.record_option(restore_options::set_drill(is_drill), "restore.drill", detail.to_owned())?;
+        }
+        if let Some(list) = dropped {
+            let write = restore_options::set_dropped_denials(Revision(index), &list);
+            state.record_option(
+                write,
+                "restore.drop-denials",
+                format!("dropped every denial after revision {revision}"),
+            )?;
         }
         (member.node, member.cluster) = (node.0, cluster.name);
         let writes = state.changes.into_writes().collect();
@@ -144,6 +164,13 @@ impl RestoredState<'_> {
         let applied = apply(&*self, Revision(self.index), &command)?;
         self.changes.extend(applied.writes);
         Ok(applied.result?)
+    }
+
+    /// Stores and audits an option of the restore.
+    fn record_option(&mut self, write: Write, action: &str, detail: String) -> Result<(), Error> {
+        self.changes.extend(vec![write]);
+        let (action, subject, code) = (action.to_owned(), "cluster".to_owned(), "ok".to_owned());
+        self.apply(Operation::RecordRefusal { action, subject, code, detail }).map(drop)
     }
 }
 

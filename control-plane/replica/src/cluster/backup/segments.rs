@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 use super::history;
 use super::pages::{SEGMENT_BYTES, segment_header};
 use crate::error::Error;
-use crate::state::CredentialState;
+use crate::state::{CredentialState, DRILL};
 
 /// The maximum number of parts queued for the network.
 const QUEUED_PARTS_MAX: usize = 4;
@@ -65,6 +65,9 @@ impl SegmentSender {
     /// Returns the reason if the caller needs a new backup.
     fn run(&self, request: &TakeSegmentsRequest) -> Result<Option<&'static str>, Error> {
         let reader = self.state.stale_read()?;
+        if self.state.is_drill() {
+            return Err(Error::Precondition(DRILL.to_owned()));
+        }
         let (history, target) = (history(&reader, &self.key)?, reader.applied());
         if request.cluster.is_some_and(|cluster| cluster != history.cluster.0) {
             return Err(Error::Precondition(FOREIGN.to_owned()));

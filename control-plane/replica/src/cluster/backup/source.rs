@@ -23,6 +23,10 @@ pub struct RestoreSource {
     pub(super) secrets: Vec<Secret>,
     /// The archive of the restored replica, which may continue this source.
     pub own_archive: Option<PathBuf>,
+    /// Whether the restored cluster is a drill.
+    pub is_drill: bool,
+    /// Whether broker nodes must not repeat the denials after the chosen revision.
+    pub drops_later_denials: bool,
 }
 
 impl RestoreSource {
@@ -40,7 +44,15 @@ impl RestoreSource {
 
     /// Like [`RestoreSource::new`], but `@` has no meaning.
     pub fn whole(location: &Path, secrets: Vec<Secret>) -> RestoreSource {
-        RestoreSource { path: location.to_owned(), until: None, time: None, secrets, own_archive: None }
+        RestoreSource {
+            path: location.to_owned(),
+            until: None,
+            time: None,
+            secrets,
+            own_archive: None,
+            is_drill: false,
+            drops_later_denials: false,
+        }
     }
 
     /// Returns false for a single file, and for a path that does not exist.
