@@ -43,8 +43,10 @@ x-replica-settings: &replica-settings
   REVOQ_CONTROL_BROKER_SECRET: ${REVOQ_BROKER_SECRET:?docs/operations/compose.md says how to make it}
   REVOQ_CONTROL_PREVIOUS_BROKER_SECRET: ${REVOQ_PREVIOUS_BROKER_SECRET:-}
   REVOQ_CONTROL_ARCHIVE: ${REVOQ_ARCHIVE:-}
-  # Without a value, it is set only if `.env` or the shell has it.
+  # Without a value, each is set only if `.env` or the shell has it.
   REVOQ_CONTROL_RESTORE:
+  REVOQ_CONTROL_DRILL:
+  REVOQ_CONTROL_DROP_LATER_DENIALS:
   # For revoqctl, with the rights of the replica.
   REVOQ_CONTEXT: /var/lib/revoq
 

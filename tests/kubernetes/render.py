@@ -323,6 +323,14 @@ class Chart(unittest.TestCase):
             self.assertEqual(found["REVOQ_CONTROL_RESTORE"], expected)
             self.assertNotIn("REVOQ_CONTROL_ARCHIVE", found)
 
+    def test_the_options_of_a_restore_need_a_restore(self) -> None:
+        archive = {"restoreFrom": "revoq@2027-01-31T09:30:00Z", "claim": "shared"}
+        for key, name in [("drill", "REVOQ_CONTROL_DRILL"), ("dropLaterDenials", "REVOQ_CONTROL_DROP_LATER_DENIALS")]:
+            self.assertNotIn(name, environment(pods({"archive": archive})["control"]))
+            found = environment(pods({"archive": archive, "control": {key: True}})["control"])
+            self.assertEqual(found[name], "true")
+            self.assert_rejected({"control": {key: True}}, f"control.{key} needs")
+
     def test_verification_is_scheduled_on_request(self) -> None:
         self.assertTrue(render({"archive": ARCHIVE})["CronJob/revoq-verify"]["spec"]["suspend"])
         spec = render({"archive": {**ARCHIVE, "verifySchedule": "0 3 * * *"}})["CronJob/revoq-verify"]["spec"]

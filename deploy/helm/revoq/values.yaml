@@ -30,6 +30,10 @@ control:
   # A directory of scheduled backups on `backup.claim`, such as revoq, or one backup file in it. Replicas without data
   # bootstrap the cluster from it. See also `archive.restoreFrom`.
   restore: ""
+  # Makes the restored cluster a drill, which never writes an archive or uses a bridge or webhook.
+  drill: false
+  # In a restore to @REVISION or @TIME, undoes the later suspensions, revocations and deletions too.
+  dropLaterDenials: false
   # The Service RELEASE-admin, for revoqctl and other gRPC clients. It is created if it has a type, such as LoadBalancer.
   adminService:
     type: ""

@@ -65,6 +65,18 @@ impl Options {
     }
 }
 
+/// The options of a restore.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// With --restore: make the cluster a drill, which never writes an archive or uses a bridge or webhook.
+    #[arg(long)]
+    pub drill: bool,
+    /// With --restore to a revision or time: list the later suspensions, revocations and deletions, and drop them.
+    #[arg(long)]
+    pub drop_later_denials: bool,
+}
+
 /// A running cluster: stop it with [`Cluster::shutdown`].
 pub struct Cluster {
     options: Options,
@@ -73,6 +85,7 @@ pub struct Cluster {
     /// The backup or archive from which the first replica bootstraps the cluster.
     backup: Option<PathBuf>,
     archive: Option<String>,
+    restore: RestoreOptions,
     serves_est: bool,
     replicas: Vec<Option<Replica>>,
     brokers: Vec<Option<Broker>>,
@@ -102,6 +115,17 @@ impl Cluster {
         backup: Option<PathBuf>,
         archive: Option<String>,
     ) -> Result<Cluster> {
+        Cluster::start_control_plane_with_restore(options, backup, archive, RestoreOptions::default()).await
+    }
+
+    /// Like [`Cluster::start_control_plane_with_archive`], with options for the restore.
+    #[boxed]
+    pub async fn start_control_plane_with_restore(
+        options: Options,
+        backup: Option<PathBuf>,
+        archive: Option<String>,
+        restore: RestoreOptions,
+    ) -> Result<Cluster> {
         ensure!([1, 3, 5].contains(&options.replicas), "replicas: {} is not 1, 3 or 5", options.replicas);
         let layout = Layout::load_or_draw(
             &options.data,
@@ -124,6 +148,7 @@ impl Cluster {
             secret,
             backup,
             archive,
+            restore,
             serves_est: false,
         };
         ensure!(
@@ -369,6 +394,8 @@ impl Cluster {
         config.data = self.replica_folder(n);
         config.secret = Some(self.secret.clone());
         config.restore = self.backup.clone().or(config.base.restore.take()).filter(|_| n == 0);
+        config.drill = n == 0 && (config.drill || self.restore.drill);
+        config.drop_later_denials = n == 0 && (config.drop_later_denials || self.restore.drop_later_denials);
         config.archive = self.archive.clone().or(config.archive);
         Ok(config)
     }

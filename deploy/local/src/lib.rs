@@ -10,6 +10,6 @@ mod config;
 mod layout;
 mod secret;
 
-pub use cluster::{Cluster, Options};
+pub use cluster::{Cluster, Options, RestoreOptions};
 pub use config::ConfigFiles;
 pub use layout::{BrokerAddresses, Layout, Ports, ReplicaAddresses, reserve_address};

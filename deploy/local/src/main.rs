@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Parser;
 use revoq_broker::{Broker, ListenerKind};
-use revoq_local::{Cluster, ConfigFiles, Options, Ports};
+use revoq_local::{Cluster, ConfigFiles, Options, Ports, RestoreOptions};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// How often a restored cluster is checked for having been opened.
@@ -51,6 +51,8 @@ struct LocalClusterArguments {
     /// cluster.
     #[arg(long, value_name = "LOCATION")]
     restore: Option<PathBuf>,
+    #[command(flatten)]
+    restore_options: RestoreOptions,
     /// Restore this archive or backup into a temporary directory, check its digests, and exit.
     #[arg(long, value_name = "LOCATION", conflicts_with_all = ["archive", "restore"])]
     verify_archive: Option<PathBuf>,
@@ -89,7 +91,12 @@ async fn main() -> Result<()> {
         println!("{}", verified.context("the verification was interrupted")?);
         return Ok(());
     }
-    let starting = Cluster::start_control_plane_with_archive(options, arguments.restore, arguments.archive);
+    let starting = Cluster::start_control_plane_with_restore(
+        options,
+        arguments.restore,
+        arguments.archive,
+        arguments.restore_options,
+    );
     let mut cluster = Box::pin(starting).await?;
     if arguments.est {
         cluster.enable_est();

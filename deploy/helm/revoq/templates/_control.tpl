@@ -66,12 +66,18 @@ volumes:
 - {name: REVOQ_CONTROL_UPGRADE_HOLD, value: "true"}
 {{- end }}
 {{- with .Values.control.restore }}
-- {name: REVOQ_CONTROL_RESTORE, value: /backup/{{ . }}}
+- {name: REVOQ_CONTROL_RESTORE, value: {{ printf "/backup/%s" . | quote }}}
 {{- end }}
 {{- $archive := .Values.archive | default dict }}
 {{- if $archive.restoreFrom }}
 {{- if .Values.control.restore }}{{ fail "set only one of control.restore and archive.restoreFrom" }}{{ end }}
 - {name: REVOQ_CONTROL_RESTORE, value: {{ include "revoq.archive-location" (list . "restoreFrom") }}}
+{{- end }}
+{{- range $key, $name := dict "drill" "DRILL" "dropLaterDenials" "DROP_LATER_DENIALS" }}
+{{- if get $.Values.control $key }}
+{{- if not (or $.Values.control.restore $archive.restoreFrom) }}{{ fail (printf "control.%s needs archive.restoreFrom or control.restore" $key) }}{{ end }}
+- {name: REVOQ_CONTROL_{{ $name }}, value: "true"}
+{{- end }}
 {{- end }}
 {{- if $archive.location }}
 - {name: REVOQ_CONTROL_ARCHIVE, value: {{ include "revoq.archive-location" (list . "location") }}}
