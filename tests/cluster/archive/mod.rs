@@ -2,6 +2,7 @@
 
 mod continuous;
 mod restore;
+mod restore_options;
 mod s3;
 mod schedule;
 
