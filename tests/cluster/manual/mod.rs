@@ -2,6 +2,7 @@
 
 mod commands;
 mod guides;
+mod restore;
 mod tutorials;
 
 use std::path::Path;

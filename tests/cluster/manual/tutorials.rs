@@ -101,7 +101,7 @@ fn with_actual_ports(mut script: String, cluster: &OutputFollower) -> Result<Str
 
 /// A command that runs in `directory`, with our binaries on its `PATH` and without the developer's own
 /// configuration.
-fn command(program: &str, directory: &Path) -> Result<Command> {
+pub(super) fn command(program: &str, directory: &Path) -> Result<Command> {
     let revoqctl = binary("revoqctl")?;
     let mut path = OsString::from(revoqctl.parent().context("a binary is in a directory")?);
     path.push(":");
