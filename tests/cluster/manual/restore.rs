@@ -27,7 +27,8 @@ async fn a_restore_a_drill_and_an_undo_work_as_described() -> Result<()> {
     ensure!(!host.run("revoqctl cluster status").await?.contains("is a drill"));
 
     // The time must follow the new epoch's first base backup.
-    host.run("revoqctl device suspend pump-7 --yes --wait --archived").await?;
+    host.run("revoqctl device create late").await?;
+    host.run("revoqctl device revoke late --yes --wait --archived").await?;
     host.run("revoqctl authority create factory").await?;
     host.run("revoqctl audit list --limit 1 --output json > last.json").await?;
     let last: Value = serde_json::from_slice(&fs::read(host.directory.path().join("last.json"))?)?;
