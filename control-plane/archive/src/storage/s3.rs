@@ -3,15 +3,17 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{
     ClientConfigKey, GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
+    RetryError,
 };
 
 use super::with_timeout;
@@ -33,6 +35,10 @@ const CREDENTIAL_SOURCES: [&[Key]; 5] = [
 #[derive(Clone)]
 pub(super) struct Bucket {
     client: AmazonS3,
+    /// Adds a checksum to each upload. Object Lock requires one, but some providers reject it.
+    checksum_client: AmazonS3,
+    /// Selects the client of the next upload. It changes whenever the service rejects an upload.
+    sends_checksum: Arc<AtomicBool>,
     /// Empty, or ends with a slash.
     prefix: Arc<str>,
 }
@@ -41,10 +47,15 @@ impl Bucket {
     pub(super) fn open(bucket: &str, prefix: &str, variables: Vec<(String, String)>) -> io::Result<Bucket> {
         let retry =
             RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-        let builder = configure(variables).map_err(io::Error::other)?;
+        let builder =
+            configure(variables).map_err(io::Error::other)?.with_bucket_name(bucket).with_retry(retry);
+        let checksum =
+            builder.get_config_value(&Key::Checksum).unwrap_or_else(|| Checksum::SHA256.to_string());
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         Ok(Bucket {
-            client: builder.with_bucket_name(bucket).with_retry(retry).build()?,
+            client: builder.clone().build()?,
+            checksum_client: builder.with_config(Key::Checksum, checksum).build()?,
+            sends_checksum: Arc::new(AtomicBool::new(true)),
             prefix: prefix.into(),
         })
     }
@@ -92,6 +103,15 @@ impl Bucket {
         let deleted = self.client.delete_stream(stream::iter(keys).map(Ok).boxed());
         with_timeout(deleted.try_collect::<Vec<_>>()).await.map(drop)
     }
+}
+
+/// Returns the HTTP request that caused `error`.
+fn failed_request(error: &io::Error) -> Option<&RetryError> {
+    let mut cause: &(dyn std::error::Error + 'static) = error;
+    while !cause.is::<RetryError>() {
+        cause = cause.source()?;
+    }
+    cause.downcast_ref()
 }
 
 fn configure(variables: Vec<(String, String)>) -> Result<AmazonS3Builder, String> {
@@ -145,16 +165,29 @@ fn configure(variables: Vec<(String, String)>) -> Result<AmazonS3Builder, String
 /// An object that is being written. Dropping it aborts its multipart upload.
 pub(super) struct PartialObject {
     bucket: Bucket,
+    has_checksum: bool,
     upload: Option<Box<dyn MultipartUpload>>,
 }
 
 impl PartialObject {
     pub(super) fn new(bucket: Bucket) -> PartialObject {
-        PartialObject { bucket, upload: None }
+        let has_checksum = bucket.sends_checksum.load(Ordering::Relaxed);
+        PartialObject { bucket, has_checksum, upload: None }
     }
 
     pub(super) async fn append(&mut self, name: &str, part: Vec<u8>, is_last: bool) -> io::Result<()> {
-        let (client, key) = (&self.bucket.client, self.bucket.key(name)?);
+        let sent = self.send(name, part, is_last).await;
+        let status = sent.as_ref().err().and_then(failed_request).and_then(RetryError::status);
+        // Providers have no common error code for a missing or an unsupported checksum.
+        if status.is_some_and(|status| matches!(status.as_u16(), 400 | 403 | 501)) {
+            self.bucket.sends_checksum.store(!self.has_checksum, Ordering::Relaxed);
+        }
+        sent
+    }
+
+    async fn send(&mut self, name: &str, part: Vec<u8>, is_last: bool) -> io::Result<()> {
+        let client = if self.has_checksum { &self.bucket.checksum_client } else { &self.bucket.client };
+        let key = self.bucket.key(name)?;
         let upload = match self.upload.take() {
             Some(upload) => upload,
             None if is_last => return with_timeout(client.put(&key, part.into())).await.map(drop),

@@ -1,6 +1,7 @@
 //! Tests of whole archives in a directory. The cluster tests cover a real S3 server.
 
 mod chains;
+mod providers;
 mod retention;
 mod storage;
 
