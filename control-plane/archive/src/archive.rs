@@ -2,7 +2,7 @@
 
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
-use revoq_proto::backup::Summary;
+use revoq_proto::backup::{LINE_BYTES_MAX, Summary};
 use revoq_proto::secret::Secret;
 use revoq_rows::{Digest, Entry};
 use zeroize::Zeroizing;
@@ -56,7 +56,7 @@ impl Archive {
             if let Some(name) = SegmentName::parse(&name) {
                 segments.push(Segment { name, bytes });
             } else if name.ends_with(BASE_SUFFIX) {
-                let Some(start) = self.start(&name).await? else { continue };
+                let Some(start) = self.first_bytes(&name, LINE_BYTES_MAX as u64).await? else { continue };
                 match Summary::parse(&start) {
                     Some(summary) => bases.push(Base { name, bytes, summary }),
                     None => damaged.push(name),
@@ -118,8 +118,12 @@ impl Archive {
     /// Returns the first 16 KiB of a file, or `None` if it does not exist.
     #[boxed]
     pub async fn start(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        self.first_bytes(name, START_BYTES).await
+    }
+
+    async fn first_bytes(&self, name: &str, count: u64) -> Result<Option<Bytes>, Error> {
         let Some(bytes) = self.storage.size(name).await? else { return Ok(None) };
-        let start = self.storage.read(name, 0..bytes.min(START_BYTES)).await;
+        let start = self.storage.read(name, 0..bytes.min(count)).await;
         // A writer may be pruning the archive.
         if start.is_err() && !self.contains(name).await? { Ok(None) } else { start.map(Some) }
     }

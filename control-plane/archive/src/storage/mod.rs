@@ -20,7 +20,7 @@ pub use location::Location;
 use s3::Bucket;
 pub use upload::Upload;
 
-/// The time limit of one request, including its retries. A request moves at most 8 MiB or one page of names.
+/// The time limit of one request, including its retries. Transfers to and from S3 may take longer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of files that one request lists or deletes.
 const PAGE_FILES: usize = 1_000;
@@ -110,11 +110,16 @@ impl Backend {
 }
 
 async fn with_timeout<T, E: Into<io::Error>>(request: impl Future<Output = Result<T, E>>) -> io::Result<T> {
-    match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+    within(REQUEST_TIMEOUT, request).await
+}
+
+async fn within<T, E: Into<io::Error>>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, E>>,
+) -> io::Result<T> {
+    match tokio::time::timeout(limit, request).await {
         Ok(result) => result.map_err(Into::into),
-        Err(_) => {
-            Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {REQUEST_TIMEOUT:?}")))
-        }
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {limit:?}"))),
     }
 }
 

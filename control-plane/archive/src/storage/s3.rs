@@ -12,15 +12,20 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Che
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{
-    ClientConfigKey, GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
-    RetryError,
+    ClientConfigKey, ClientOptions, GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _,
+    RetryConfig, RetryError,
 };
 
-use super::with_timeout;
+use super::{REQUEST_TIMEOUT, with_timeout, within};
 
 /// Retries end early, so that the operator sees the service's error instead of a timeout.
 const RETRIES_MAX: usize = 5;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Leaves time for a second DNS server, and for a TLS handshake on a saturated link.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The slowest supported uplink, 128 kbit/s.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 16_000;
+/// A service can take minutes to assemble the parts of an object.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The sets of variables that each select a source of credentials. Without one, the client would query the
 /// instance metadata service unasked.
@@ -45,8 +50,7 @@ pub(super) struct Bucket {
 
 impl Bucket {
     pub(super) fn open(bucket: &str, prefix: &str, variables: Vec<(String, String)>) -> io::Result<Bucket> {
-        let retry =
-            RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+        let retry = RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() };
         let builder =
             configure(variables).map_err(io::Error::other)?.with_bucket_name(bucket).with_retry(retry);
         let checksum =
@@ -88,20 +92,22 @@ impl Bucket {
 
     pub(super) async fn read(&self, name: &str, range: Range<u64>, mut data: Vec<u8>) -> io::Result<Bytes> {
         let (key, options) = (self.key(name)?, GetOptions::new().with_range(Some(range)));
-        with_timeout(async move {
-            let mut parts = self.client.get_opts(&key, options).await?.into_stream();
-            while let Some(part) = parts.try_next().await? {
-                data.extend_from_slice(&part);
-            }
-            Ok::<_, object_store::Error>(Bytes::from(data))
-        })
-        .await
+        let mut parts = with_timeout(self.client.get_opts(&key, options)).await?.into_stream();
+        // Many reads share the link, so only a lack of progress is an error.
+        while let Some(part) = with_timeout(parts.try_next()).await? {
+            data.extend_from_slice(&part);
+        }
+        Ok(data.into())
     }
 
     pub(super) async fn delete(&self, names: &[String]) -> io::Result<()> {
         let keys = names.iter().map(|name| self.key(name)).collect::<io::Result<Vec<_>>>()?;
         let deleted = self.client.delete_stream(stream::iter(keys).map(Ok).boxed());
-        with_timeout(deleted.try_collect::<Vec<_>>()).await.map(drop)
+        let Err(error) = with_timeout(deleted.try_collect::<Vec<_>>()).await else { return Ok(()) };
+        // The client's own message lists up to 1,000 keys.
+        let reason =
+            failed_request(&error).filter(|request| request.status().is_some()).map(ToString::to_string);
+        Err(reason.map_or(error, io::Error::other))
     }
 }
 
@@ -115,7 +121,9 @@ fn failed_request(error: &io::Error) -> Option<&RetryError> {
 }
 
 fn configure(variables: Vec<(String, String)>) -> Result<AmazonS3Builder, String> {
-    let mut builder = AmazonS3Builder::new();
+    // Each request has its own time limit. The client's default of 30 s is too short for a part on a slow link.
+    let options = ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_TIMEOUT);
+    let mut builder = AmazonS3Builder::new().with_client_options(options);
     for (name, value) in variables {
         // Templates leave unused variables empty, and a Kubernetes secret often ends with a newline.
         let value = value.trim();
@@ -188,15 +196,16 @@ impl PartialObject {
     async fn send(&mut self, name: &str, part: Vec<u8>, is_last: bool) -> io::Result<()> {
         let client = if self.has_checksum { &self.bucket.checksum_client } else { &self.bucket.client };
         let key = self.bucket.key(name)?;
+        let limit = REQUEST_TIMEOUT + Duration::from_secs(part.len() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
         let upload = match self.upload.take() {
             Some(upload) => upload,
-            None if is_last => return with_timeout(client.put(&key, part.into())).await.map(drop),
+            None if is_last => return within(limit, client.put(&key, part.into())).await.map(drop),
             None => with_timeout(client.put_multipart(&key)).await?,
         };
         let upload = self.upload.insert(upload);
-        with_timeout(upload.put_part(part.into())).await?;
+        within(limit, upload.put_part(part.into())).await?;
         if is_last {
-            with_timeout(upload.complete()).await?;
+            within(COMPLETION_TIMEOUT, upload.complete()).await?;
             self.upload = None;
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! S3 services with special requirements, as mocks on the loopback interface.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -14,6 +15,8 @@ const BODY: &str = "<Result><UploadId>1</UploadId><ETag>1</ETag></Result>";
 enum Provider {
     ObjectLock,
     WithoutChecksums,
+    /// Receives 256 kbit/s.
+    SlowUplink,
 }
 
 impl Provider {
@@ -46,6 +49,12 @@ impl Provider {
         let status = match self {
             Provider::ObjectLock if head.starts_with("PUT") && !has_checksum => "400 Bad Request",
             Provider::WithoutChecksums if has_checksum => "400 Bad Request",
+            Provider::SlowUplink => {
+                tokio::time::pause();
+                tokio::time::sleep(Duration::from_secs(body.len() as u64 / 32_000)).await;
+                tokio::time::resume();
+                "200 OK"
+            }
             _ => "200 OK",
         };
         let headers = format!("etag: 1\r\nconnection: close\r\ncontent-length: {}", BODY.len());
@@ -72,5 +81,12 @@ async fn a_provider_without_checksums_rejects_only_the_first_upload() -> Result<
     let archive = Provider::WithoutChecksums.start().await;
     assert!(upload(&archive, 1).await.is_err());
     upload(&archive, 1).await?;
+    upload(&archive, 9).await
+}
+
+#[tokio::test]
+async fn an_upload_may_take_minutes_on_a_slow_uplink() -> Result<(), Error> {
+    let archive = Provider::SlowUplink.start().await;
+    upload(&archive, 4).await?;
     upload(&archive, 9).await
 }
